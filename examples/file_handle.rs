@@ -27,8 +27,8 @@ async fn main() -> Result<()> {
     // All handles that are opened with these options share one cache.
     let options = HandleOptions::default();
     loop {
-        let mut file = match client.open(&path, &options).await {
-            Err(error) if error.code == Code::NotFound => client.create(&path, &options),
+        let mut file = match client.files().open(&path, &options).await {
+            Err(error) if error.code == Code::NotFound => client.files().create(&path, &options),
             opened => opened?,
         };
         let count = increment(&mut file).await?;

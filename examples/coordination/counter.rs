@@ -15,7 +15,11 @@ pub async fn increment(client: &Client, path: &DfsPath) -> Result<u64> {
             ..PutOptions::default()
         };
         let content = format!("{}\n", count + 1);
-        match client.put_bytes(content.into(), path, &options).await {
+        match client
+            .files()
+            .put_bytes(content.into(), path, &options)
+            .await
+        {
             Ok(_) => return Ok(count + 1),
             // Another process has committed first, and this write has changed nothing.
             Err(error) if error.current_etag().is_some() => {}
@@ -28,7 +32,11 @@ pub async fn increment(client: &Client, path: &DfsPath) -> Result<u64> {
 async fn read(client: &Client, path: &DfsPath) -> Result<(u64, Overwrite)> {
     let (mut content, options) = (Vec::new(), GetOptions::default());
     // The ETag is that of the bytes that were read. A separate stat could see another version.
-    let etag = match client.cat(path, &mut content, &options, &NoProgress).await {
+    let etag = match client
+        .files()
+        .cat(path, &mut content, &options, &NoProgress)
+        .await
+    {
         Ok(report) => report.etag,
         Err(error) if error.code == Code::NotFound => return Ok((0, Overwrite::IfAbsent)),
         Err(error) => return Err(error),

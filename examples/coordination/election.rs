@@ -29,7 +29,7 @@ pub async fn campaign(client: &Client, path: &DfsPath, name: &str) -> Result<Loc
         wait: Duration::MAX,
         ..LockOptions::default()
     };
-    let lock = client.lock(path, &options).await?;
+    let lock = client.locks().acquire(path, &options).await?;
     announce(&lock, path, name).await?;
     Ok(lock)
 }
@@ -41,6 +41,9 @@ pub async fn announce(lock: &LockGuard, path: &DfsPath, name: &str) -> Result<()
         ..PutOptions::default()
     };
     let content = format!("{name} {}\n", lock.fence());
-    let written = lock.client().put_bytes(content.into(), path, &options);
+    let written = lock
+        .client()
+        .files()
+        .put_bytes(content.into(), path, &options);
     written.await.map(drop)
 }

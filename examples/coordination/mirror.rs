@@ -34,6 +34,7 @@ impl Mirror {
     pub async fn start(client: &Client, remote: &DfsPath, local: &Path) -> Result<Mirror> {
         let (from, recursive) = (None, true);
         let watch = client
+            .fs()
             .watch(remote, WatchOptions { from, recursive })
             .await?;
         let local = std::path::absolute(local).map_err(|e| Error::io("find", local, &e))?;
@@ -87,6 +88,7 @@ impl Mirror {
         }
         match self
             .client
+            .fs()
             .stat(path, ReadLevel::Linearizable)
             .await?
             .kind()
@@ -94,13 +96,19 @@ impl Mirror {
             Kind::File => {
                 let options = GetOptions::default();
                 self.client
+                    .files()
                     .get_file(path, &local, &options, &NoProgress)
                     .await?;
                 Ok(Vec::new())
             }
             Kind::Dir => {
                 std::fs::create_dir(&local).map_err(|e| Error::io("create", &local, &e))?;
-                let listing = self.client.list_all(path, ListOptions::default()).await?;
+                let listing = self
+                    .client
+                    .fs()
+                    .list(path, ListOptions::default())
+                    .all()
+                    .await?;
                 listing
                     .entries
                     .iter()

@@ -62,14 +62,19 @@ async fn measure_large_file(
     let remote = top.join(&Name::parse("large")?)?;
     let put = PutOptions::default();
     let started = env.clock.now();
-    client.put_file(&local, &remote, &put, &NoProgress).await?;
+    client
+        .files()
+        .put_file(&local, &remote, &put, &NoProgress)
+        .await?;
     let stored = env.clock.now();
     let back = scratch.join("back");
     client
+        .files()
         .get_file(&remote, &back, &GetOptions::default(), &NoProgress)
         .await?;
     let fetched = env.clock.now();
     client
+        .files()
         .cat(
             &remote,
             &mut tokio::io::sink(),
@@ -106,6 +111,7 @@ fn medium_puts(
             let path = dir.join(&Name::parse(&format!("m{number}"))?)?;
             let options = PutOptions::default();
             client
+                .files()
                 .put_bytes(Bytes::from(content), &path, &options)
                 .await
                 .map(drop)
@@ -127,11 +133,13 @@ async fn measure_small_tree(
     let remote = top.join(&Name::parse("tree")?)?;
     let started = env.clock.now();
     let put = client
+        .files()
         .put_tree(&tree, &remote, &PutOptions::default(), &NoProgress)
         .await?;
     let stored = env.clock.now();
     let back = scratch.join("tree-back");
     let get = client
+        .files()
         .get_tree(&remote, &back, &GetOptions::default(), &NoProgress)
         .await?;
     let fetched = env.clock.now();

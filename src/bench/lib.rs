@@ -45,7 +45,7 @@ pub async fn run(
     };
     // Not cancellable: a cancelled mkdir could still be applied after the cleanup.
     let ids = OpIds::Automatic;
-    client.mkdir(&dirs.top, 0o755, false, &ids).await?;
+    client.fs().mkdir(&dirs.top, 0o755, false, &ids).await?;
     let measured = tokio::select! {
         biased;
         () = stop => Err(Error::new(Code::Interrupted, "interrupted")

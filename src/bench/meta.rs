@@ -114,6 +114,7 @@ pub(crate) async fn run(
             let to = dir.join(&Name::parse(&format!("r{number:08}"))?)?;
             let (client, ids) = (&files.client, OpIds::Automatic);
             client
+                .fs()
                 .rename(&from, &to, Replacement::Never, &ids)
                 .await
                 .map(drop)
@@ -151,7 +152,7 @@ pub(crate) fn stats(
         let files = files.clone();
         Box::pin(async move {
             let path = files.path(number % count.max(1))?;
-            files.client.stat(&path, level).await.map(drop)
+            files.client.fs().stat(&path, level).await.map(drop)
         })
     }
 }
@@ -166,6 +167,7 @@ pub(crate) fn creates(
             let path = files.path(number)?;
             files
                 .client
+                .files()
                 .put_bytes(files.content.clone(), &path, &options)
                 .await
                 .map(drop)
@@ -182,7 +184,7 @@ async fn list(env: &Env, files: &Arc<Files>, file_count: u64) -> Result<Measurem
             attrs: true,
             ..ListOptions::default()
         };
-        let mut pages = files.client.list(dir, options);
+        let mut pages = files.client.fs().list(dir, options);
         while let Some(page) = pages.next_page().await? {
             seen += page.entries.len() as u64;
         }
@@ -201,6 +203,7 @@ async fn remove_tree(env: &Env, client: &Client, top: &DfsPath) -> Result<Vec<Me
     let started = env.clock.now();
     let ids = OpIds::Automatic;
     let report = client
+        .fs()
         .remove(top, Removal::Tree, Precondition::Any, &ids)
         .await?;
     let removed = env.clock.now();
@@ -216,7 +219,7 @@ async fn remove_tree(env: &Env, client: &Client, top: &DfsPath) -> Result<Vec<Me
         return Ok(measured);
     }
     loop {
-        let status = client.cluster_status().await?;
+        let status = client.admin().status().await?;
         // Only administrators see the shards.
         if status.groups.is_empty() {
             return Ok(measured);

@@ -121,7 +121,11 @@ impl Bench {
             Box::pin(async move {
                 let (dirs, prefix, options) = &*shared;
                 let path = numbered(&dirs[number as usize % dirs.len()], prefix, number)?;
-                client.put_bytes(content, &path, options).await.map(drop)
+                client
+                    .files()
+                    .put_bytes(content, &path, options)
+                    .await
+                    .map(drop)
             })
         };
         measure(&self.env, phase, limits, create).await
@@ -129,7 +133,7 @@ impl Bench {
 
     async fn mv(&self, from: &DfsPath, to: &DfsPath) -> Result<()> {
         let ids = OpIds::Automatic;
-        let moved = self.client.rename(from, to, Replacement::Never, &ids);
+        let moved = self.client.fs().rename(from, to, Replacement::Never, &ids);
         moved.await.map(drop)
     }
 
@@ -266,7 +270,11 @@ impl Bench {
                     };
                     let ops: Vec<BatchOp> = (0..BATCH).map(create).collect::<Result<_>>()?;
                     let options = PutOptions::default();
-                    let done = bench.client.atomic_batch(&ops, &options, &NoProgress).await;
+                    let done = bench
+                        .client
+                        .fs()
+                        .atomic_batch(&ops, &options, &NoProgress)
+                        .await;
                     done.map(drop).map_err(|rejected| *rejected.error)
                 })
             };

@@ -104,7 +104,7 @@ impl Sharing<'_> {
                 from: None,
                 recursive: true,
             };
-            watches.push(self.client.watch(dir, options).await?);
+            watches.push(self.client.fs().watch(dir, options).await?);
         }
         Ok(watches)
     }
@@ -190,7 +190,10 @@ fn locks(
     move |_, number| {
         let (client, path) = (client.clone(), names.path(number));
         Box::pin(async move {
-            let lock = client.lock(&path?, &LockOptions::default()).await?;
+            let lock = client
+                .locks()
+                .acquire(&path?, &LockOptions::default())
+                .await?;
             lock.release().await
         })
     }

@@ -35,7 +35,9 @@ pub(crate) async fn clean_up(client: &Client, dirs: &WorkDirs) -> Vec<Leftover> 
     let WorkDirs { top, scratch } = dirs;
     let mut left = Vec::new();
     let ids = OpIds::Automatic;
-    let removed = client.remove(top, Removal::Tree, Precondition::Any, &ids);
+    let removed = client
+        .fs()
+        .remove(top, Removal::Tree, Precondition::Any, &ids);
     match removed.await {
         Ok(_) => {}
         Err(why) if why.code == Code::NotFound => {}
@@ -102,7 +104,10 @@ pub(crate) fn with_leftovers(
 /// Creates the directory for one phase.
 pub(crate) async fn subdirectory(client: &Client, top: &DfsPath, name: &str) -> Result<DfsPath> {
     let dir = top.join(&Name::parse(name)?)?;
-    client.mkdir(&dir, 0o755, false, &OpIds::Automatic).await?;
+    client
+        .fs()
+        .mkdir(&dir, 0o755, false, &OpIds::Automatic)
+        .await?;
     Ok(dir)
 }
 

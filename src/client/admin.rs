@@ -1,9 +1,10 @@
 //! Cluster status and administration: status, metrics, fsck, garbage collection and admin requests.
 //! None of these has an operation id; each is safe to repeat if its response is lost.
 
-use crate::client::Client;
-use crate::error::is_transient;
-use crate::in_flight::PendingChange;
+mod renewal;
+mod space;
+
+use crate::client::Admin;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId};
@@ -16,26 +17,15 @@ use dfs_proto::{
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tokio::time::Instant;
 
 pub use dfs_proto::call::admin::*;
 
 /// Attempt timeout for long-running requests: effectively unlimited while the node is alive.
 const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
-/// How often a long-running request is started, each time on a new leader of its shard.
-const STARTS_MAX: u32 = 5;
-/// A request that finds no leader fails at most this long after the client's timeout.
-const NO_LEADER_MARGIN: Duration = Duration::from_secs(10);
 /// Lookups of a shard that is no longer at its path, and the pause between them while nodes still
 /// report the old path. Nodes learn the new one with their heartbeats.
 const SHARD_LOOKUPS_MAX: u32 = 10;
 const SHARD_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Cluster status and administration. Returned by [`Client::admin`].
-#[derive(Clone, Copy, Debug)]
-pub struct Admin<'a> {
-    client: &'a Client,
-}
 
 impl<'a> Admin<'a> {
     /// Sends one of the calls of [this module](self). If the response is lost, the request is sent
@@ -54,31 +44,24 @@ impl<'a> Admin<'a> {
                 ClientRequest::FsckPart { .. } | ClientRequest::Admin(AdminRequest::Recover(_)) => {
                     LONG_REQUEST_TIMEOUT
                 }
-                _ => self.client.core.timeout,
+                _ => self.rpc.timeout(),
             };
             let to = destination(&request);
             let changes = is_change(&request);
-            self.client
+            self.rpc
                 .call_management(to, &request, changes, timeout)
                 .await
         })
-    }
-}
-
-impl Client {
-    /// Returns the API for cluster status and administration.
-    pub fn admin(&self) -> Admin<'_> {
-        Admin { client: self }
     }
 
     /// Returns the state of all groups.
     ///
     /// # Errors
-    /// As [`Client::cluster_status`], whose list of groups is empty for an ordinary user; here that is
+    /// As [`Admin::status`], whose list of groups is empty for an ordinary user; here that is
     /// `denied`.
-    pub async fn shards(&self) -> Result<Vec<dfs_proto::GroupInfo>> {
-        let groups = self.cluster_status().await?.groups;
-        if self.with_hello(|hello| hello.admin) {
+    pub async fn shards(self) -> Result<Vec<dfs_proto::GroupInfo>> {
+        let groups = self.status().await?.groups;
+        if self.rpc.with_hello(|hello| hello.admin) {
             return Ok(groups);
         }
         let error = Error::new(Code::Denied, "only an administrator may list the shards");
@@ -89,12 +72,17 @@ impl Client {
     ///
     /// # Errors
     /// `unavailable` if no node responds within the client's timeout.
-    pub async fn cluster_status(&self) -> Result<ClusterStatus> {
-        // Prefer a node that has the root group. Without one, any node reports what it sees.
-        if let Some(node) = self.with_hello(|it| (!it.down.is_empty()).then_some(it.node)) {
-            let _ = self.core.pool.check_quorum(GroupId::ROOT, node).await;
-        }
-        self.call(Destination::Any, call::ClusterStatus).await
+    pub fn status(self) -> BoxFuture<'a, Result<ClusterStatus>> {
+        Box::pin(async move {
+            // Prefer a node that has the root group. Without one, any node reports what it sees.
+            if let Some(node) = self
+                .rpc
+                .with_hello(|it| (!it.down.is_empty()).then_some(it.node))
+            {
+                let _ = self.rpc.pool().check_quorum(GroupId::ROOT, node).await;
+            }
+            self.rpc.call(Destination::Any, call::ClusterStatus).await
+        })
     }
 
     /// Checks everything below `path`, including child shards, without changing anything. With
@@ -103,63 +91,61 @@ impl Client {
     ///
     /// # Errors
     /// Only if the check cannot run. The problems that it finds are in the report.
-    pub async fn fsck(&self, path: &DfsPath, chunks: bool) -> Result<FsckReport> {
-        // Those of these shards that are gone after the first check were merged or removed.
-        let mut merged = self.shards_below(path);
-        let mut all = self.fsck_shard(path, chunks).await?;
-        let first = self.shard_of(path);
-        let mut visited = BTreeSet::from([first]);
-        // Repeat until no new shard appears: a shard that is split before its check has ended leaves
-        // entries in a new one.
-        loop {
-            self.core.pool.refresh(first, self.core.timeout).await?;
-            let mut pending = self.shards_below(path);
-            merged.retain(|shard, _| !pending.contains_key(shard));
-            pending.retain(|shard, _| !visited.contains(shard));
-            // The entries of a child that was merged during the first check may have arrived too late
-            // for that check. Check the shard that owns them now, again if necessary.
-            for root in std::mem::take(&mut merged).into_values() {
-                pending.entry(self.shard_of(&root)).or_insert(root);
-            }
-            if pending.is_empty() {
-                return Ok(all.into_report());
-            }
-            for (shard, root) in pending {
-                let is_repeat = !visited.insert(shard);
-                let Some(mut more) = self.fsck_child_shard(root, shard).await? else {
-                    continue;
-                };
-                // Do not repeat the node-level findings of the first shard's report.
-                (more.report.chunks, more.report.chunk_bytes) = (0, 0);
-                let mut problems = std::mem::take(&mut more.report.problems);
-                if !problems.is_empty() {
-                    let known: BTreeSet<&String> = all.report.problems.iter().collect();
-                    problems.retain(|problem| !known.contains(problem));
+    pub fn fsck(self, path: &'a DfsPath, chunks: bool) -> BoxFuture<'a, Result<FsckReport>> {
+        Box::pin(async move {
+            // Those of these shards that are gone after the first check were merged or removed.
+            let mut merged = self.shards_below(path);
+            let mut all = self.fsck_shard(path, chunks).await?;
+            let first = self.rpc.shard_of(path);
+            let mut visited = BTreeSet::from([first]);
+            // Repeat until no new shard appears: a shard that is split before its check has ended leaves
+            // entries in a new one.
+            loop {
+                self.rpc.fetch_routes(first).await?;
+                let mut pending = self.shards_below(path);
+                merged.retain(|shard, _| !pending.contains_key(shard));
+                pending.retain(|shard, _| !visited.contains(shard));
+                // The entries of a child that was merged during the first check may have arrived too late
+                // for that check. Check the shard that owns them now, again if necessary.
+                for root in std::mem::take(&mut merged).into_values() {
+                    pending.entry(self.rpc.shard_of(&root)).or_insert(root);
                 }
-                if is_repeat {
-                    // Its entries were counted already.
-                    more.report = FsckReport::default();
+                if pending.is_empty() {
+                    return Ok(all.into_report());
                 }
-                more.report.problems = problems;
-                all.append(more);
+                for (shard, root) in pending {
+                    let is_repeat = !visited.insert(shard);
+                    let Some(mut more) = self.fsck_child_shard(root, shard).await? else {
+                        continue;
+                    };
+                    // Do not repeat the node-level findings of the first shard's report.
+                    (more.report.chunks, more.report.chunk_bytes) = (0, 0);
+                    let mut problems = std::mem::take(&mut more.report.problems);
+                    if !problems.is_empty() {
+                        let known: BTreeSet<&String> = all.report.problems.iter().collect();
+                        problems.retain(|problem| !known.contains(problem));
+                    }
+                    if is_repeat {
+                        // Its entries were counted already.
+                        more.report = FsckReport::default();
+                    }
+                    more.report.problems = problems;
+                    all.append(more);
+                }
             }
-        }
+        })
     }
 
     /// Returns the shards whose roots are at or below `path`, according to the cached routes.
-    fn shards_below(&self, path: &DfsPath) -> BTreeMap<GroupId, DfsPath> {
-        let all = self.core.pool.routes(|routes| routes.all()).into_iter();
+    fn shards_below(self, path: &DfsPath) -> BTreeMap<GroupId, DfsPath> {
+        let all = self.rpc.shard_roots().into_iter();
         let below = all.filter(|(root, _)| root.is_at_or_below(path));
         below.map(|(root, shard)| (shard, root)).collect()
     }
 
     /// Checks a child shard last seen at `root`, following it if it was renamed. `None`: the shard
     /// no longer exists.
-    async fn fsck_child_shard(
-        &self,
-        mut root: DfsPath,
-        shard: GroupId,
-    ) -> Result<Option<FsckPart>> {
+    async fn fsck_child_shard(self, mut root: DfsPath, shard: GroupId) -> Result<Option<FsckPart>> {
         let mut lookups = 0;
         loop {
             match self.fsck_shard(&root, false).await {
@@ -168,8 +154,8 @@ impl Client {
                 }
                 checked => return checked.map(Some),
             }
-            self.core.pool.refresh(shard, self.core.timeout).await?;
-            let all = self.core.pool.routes(|routes| routes.all());
+            self.rpc.fetch_routes(shard).await?;
+            let all = self.rpc.shard_roots();
             let Some((now, _)) = all.into_iter().find(|(_, one)| *one == shard) else {
                 return Ok(None);
             };
@@ -181,7 +167,7 @@ impl Client {
     }
 
     /// Checks the shard that owns `path`, in several requests.
-    async fn fsck_shard(&self, path: &DfsPath, chunks: bool) -> Result<FsckPart> {
+    async fn fsck_shard(self, path: &DfsPath, chunks: bool) -> Result<FsckPart> {
         let (mut all, mut from) = (FsckPart::default(), None);
         loop {
             let request = call::FsckPart {
@@ -189,7 +175,7 @@ impl Client {
                 chunks,
                 from,
             };
-            let response = self.admin().call(request).await;
+            let response = self.call(request).await;
             let (found, next) = response.map_err(|error| error.at(path))?;
             all.append(found);
             if next.is_none() {
@@ -205,36 +191,40 @@ impl Client {
     ///
     /// # Errors
     /// `unavailable`, with `may_have_happened` set if a purge may have run.
-    pub async fn gc(&self, now: bool) -> Result<u64> {
-        let first = GroupId::FIRST;
-        let (mut counts, mut visited) = (Vec::new(), BTreeSet::from([first]));
-        for is_second_pass in [false, true] {
-            if is_second_pass {
-                // New shards may have been split off meanwhile.
-                self.core.pool.refresh(first, self.core.timeout).await?;
-            }
-            let mut shards = self.core.pool.routes(|routes| routes.shards());
-            shards.retain(|shard| visited.insert(*shard));
-            for shard in shards {
-                match self.gc_shard(shard, now).await {
-                    // The shard was destroyed. If the queried node merely did not know it, the
-                    // second pass retries it.
-                    Err(_) if !self.knows_shard(shard) => drop(visited.remove(&shard)),
-                    count => counts.push(count),
+    pub fn gc(self, now: bool) -> BoxFuture<'a, Result<u64>> {
+        Box::pin(async move {
+            let first = GroupId::FIRST;
+            let (mut counts, mut visited) = (Vec::new(), BTreeSet::from([first]));
+            for is_second_pass in [false, true] {
+                if is_second_pass {
+                    // New shards may have been split off meanwhile.
+                    self.rpc.fetch_routes(first).await?;
+                }
+                let mut shards = self.rpc.pool().routes(|routes| routes.shards());
+                shards.retain(|shard| visited.insert(*shard));
+                for shard in shards {
+                    match self.gc_shard(shard, now).await {
+                        // The shard was destroyed. If the queried node merely did not know it, the
+                        // second pass retries it.
+                        Err(_) if !self.rpc.knows_shard(shard) => drop(visited.remove(&shard)),
+                        count => counts.push(count),
+                    }
                 }
             }
-        }
-        // The first shard comes last: with `now`, it makes all nodes delete the chunks that no
-        // shard references.
-        counts.push(self.gc_shard(first, now).await);
-        // Report a failure only now, so that it does not prevent the purge of other shards.
-        counts.into_iter().sum()
+            // The first shard comes last: with `now`, it makes all nodes delete the chunks that no
+            // shard references.
+            counts.push(self.gc_shard(first, now).await);
+            // Report a failure only now, so that it does not prevent the purge of other shards.
+            counts.into_iter().sum()
+        })
     }
 
-    async fn gc_shard(&self, shard: GroupId, now: bool) -> Result<u64> {
+    async fn gc_shard(self, shard: GroupId, now: bool) -> Result<u64> {
         let request = call::ForShard(shard, call::Gc { now }).into_request();
         let to = Destination::Shard(shard);
-        let sent = self.call_management(to, &request, now, LONG_REQUEST_TIMEOUT);
+        let sent = self
+            .rpc
+            .call_management(to, &request, now, LONG_REQUEST_TIMEOUT);
         call::Gc::response(sent.await?)
     }
 
@@ -242,49 +232,8 @@ impl Client {
     ///
     /// # Errors
     /// `unavailable` if no node responds within the client's timeout.
-    pub async fn metrics(&self) -> Result<String> {
-        self.call(Destination::Any, call::Metrics).await
-    }
-
-    /// Sends a request that has no operation id and is executed again if its response is lost.
-    /// `changes` is true if the request is not read-only. If the leader changes during a
-    /// long-running request, the next leader starts it over.
-    async fn call_management(
-        &self,
-        to: Destination<'_>,
-        request: &ClientRequest,
-        changes: bool,
-        attempt_timeout: Duration,
-    ) -> Result<ClientResponse> {
-        let change = changes.then(|| self.core.in_flight.register(PendingChange::default()));
-        let (mut starts, mut maybe_executed) = (0, false);
-        let result = loop {
-            let started = Instant::now();
-            let error = match self.call_idempotent(to, request, attempt_timeout).await {
-                Err(error) => error,
-                response => break response,
-            };
-            starts += 1;
-            maybe_executed |= error.may_have_happened;
-            let was_running =
-                started.elapsed() > self.core.timeout.saturating_add(NO_LEADER_MARGIN);
-            if starts == STARTS_MAX || !was_running || !is_transient(&error) {
-                break Err(Error {
-                    may_have_happened: changes && maybe_executed,
-                    ..error
-                });
-            }
-        };
-        if let Some(change) = change {
-            self.core.in_flight.unregister(change);
-        }
-        result.map_err(|error| {
-            if !error.is_unknown_request() {
-                return error;
-            }
-            let level = self.with_hello(dfs_proto::HelloResponse::feature_level);
-            error.hint(format!("a node runs dfs {level}, and may need an upgrade"))
-        })
+    pub async fn metrics(self) -> Result<String> {
+        self.rpc.call(Destination::Any, call::Metrics).await
     }
 }
 

@@ -15,14 +15,14 @@
 //! let client = Client::connect(env, ConnectOptions::new(identity.addresses.clone(), tls)).await?;
 //!
 //! let dir = DfsPath::parse("/notes")?;
-//! client.mkdir(&dir, 0o755, true, &OpIds::Automatic).await?;
+//! client.fs().mkdir(&dir, 0o755, true, &OpIds::Automatic).await?;
 //!
 //! let file = DfsPath::parse("/notes/hello.txt")?;
-//! let put = client.put_bytes(Bytes::from("hello"), &file, &PutOptions::default()).await?;
+//! let put = client.files().put_bytes(Bytes::from("hello"), &file, &PutOptions::default()).await?;
 //! println!("stored as {}", put.etag);
 //!
 //! let mut content = Vec::new();
-//! client.cat(&file, &mut content, &GetOptions::default(), &NoProgress).await?;
+//! client.files().cat(&file, &mut content, &GetOptions::default(), &NoProgress).await?;
 //! assert_eq!(content, b"hello");
 //! # Ok(())
 //! # }
@@ -39,12 +39,12 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `object/` | the tree as an object store, for gateways: [`Client::put_object`], [`Object`] |
+//! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
 //! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
-//! | `sync/` | [`Client::sync`]: compares two trees, and copies only what differs |
+//! | `sync/` | [`Files::sync`]: compares two trees, and copies only what differs |
 //! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
-//! | `watch/` | [`Client::watch`]: the changes of a tree, in order, from a cursor |
+//! | `watch/` | [`Fs::watch`]: the changes of a tree, in order, from a cursor |
 //! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
 //! | `version/`, `local/` | an open, pinned file version; safe writes below a local directory |
 //! | `transfer/` | what uploads and downloads share: reports, hashing, pacing |
@@ -72,7 +72,7 @@
 //! All transfers of a client share its [`MemoryPool`]. Each also holds one page of
 //! extents per file, regardless of file size. A tree download holds one listing page per open
 //! directory level, regardless of directory size, and its [`TreeWalk`] at most 128 more.
-//! [`Client::put_object`], [`Client::put_stream`] and [`Object::read`] hold up to 256 KiB for each
+//! [`Objects::put`], [`Files::put_stream`] and [`Object::read`] hold up to 256 KiB for each
 //! call outside the pool.
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
@@ -105,7 +105,7 @@ mod upload;
 mod version;
 mod watch;
 
-pub use client::Client;
+pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
 pub use download::GetOptions;

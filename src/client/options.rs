@@ -51,14 +51,14 @@ pub struct ConnectOptions {
 /// A call that is announced in [`ConnectOptions::first_reads`]. All but `Guess` are linearizable.
 #[derive(Clone, Debug)]
 pub enum FirstRead {
-    /// [`Client::stat_many`](crate::Client::stat_many) of this one path.
+    /// [`Fs::stat_many`](crate::Fs::stat_many) of this one path.
     Stat(DfsPath),
-    /// [`Client::locks`](crate::Client::locks).
+    /// [`Locks::holders`](crate::Locks::holders).
     Locks(Vec<(DfsPath, LockScope)>),
-    /// [`Client::get_file`](crate::Client::get_file) or [`Client::cat`](crate::Client::cat) of this
+    /// [`Files::get_file`](crate::Files::get_file) or [`Files::cat`](crate::Files::cat) of this
     /// version; `None`: the current one.
     Open(DfsPath, Option<FileVersion>),
-    /// [`Client::list`](crate::Client::list) of a whole directory, or with `is_tree` the first page
+    /// [`Fs::list`](crate::Fs::list) of a whole directory, or with `is_tree` the first page
     /// of a [`TreeWalk`](crate::TreeWalk).
     List {
         /// The directory.
@@ -68,7 +68,7 @@ pub enum FirstRead {
         /// The directory is the root of a walk.
         is_tree: bool,
     },
-    /// [`Client::guess_kind`](crate::Client::guess_kind).
+    /// [`Fs::guess_kind`](crate::Fs::guess_kind).
     Guess(DfsPath),
 }
 

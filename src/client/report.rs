@@ -11,7 +11,7 @@ pub use dfs_proto::Page;
 pub struct ChangeReport {
     /// What the shard reported, such as the file's new ETag.
     pub done: OpOutput,
-    /// The id for `Client::op_status`: the supplied or generated id, or `SESSION-SLOT-SEQ`.
+    /// The id for `Ops::status`: the supplied or generated id, or `SESSION-SLOT-SEQ`.
     pub op_id: String,
 }
 
@@ -32,7 +32,7 @@ pub struct Listing {
     pub cursor: Option<Cursor>,
 }
 
-/// The state of an earlier request, as returned by `Client::op_status`.
+/// The state of an earlier request, as returned by `Ops::status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpState {
     /// The request was executed; holds one result per operation. Empty for a multi-request command

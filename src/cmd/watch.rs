@@ -47,6 +47,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         .get_or_init(|| "to miss no change, continue with --from and the last revision");
     let client = cx.connect().await?;
     let mut watch = client
+        .fs()
         .watch(&path, WatchOptions { from, recursive })
         .await?;
     if !cx.quiet() && !cx.json() {

@@ -97,7 +97,7 @@ pub async fn locks_on(
         asked.extend(lock_scopes(path));
         indices.resize(asked.len(), index);
     }
-    let found = client.locks(&asked, level).await?;
+    let found = client.locks().holders(&asked, level).await?;
     let mut shown = vec![None; paths.len()];
     for ((index, (_, scope)), lock) in indices.into_iter().zip(asked).zip(found) {
         if let (Some(lock), None) = (lock, &shown[index]) {

@@ -72,7 +72,7 @@ impl Run {
         self.replace(&lost);
         self.task("finishing the recovery", |client| async move {
             repeat(&client, RecoveryRequest::Finish).await?;
-            client.gc(true).await
+            client.admin().gc(true).await
         })?;
         if !may_be_lost {
             invariants::health::check(self);

@@ -209,7 +209,10 @@ impl Run {
             if let Some(shared) = &shared {
                 objects::prepare(&client, shared).await?;
             }
-            (client.mkdir(&parent_dirs()[0], 0o755, false, &OpIds::Automatic)).await?;
+            (client
+                .fs()
+                .mkdir(&parent_dirs()[0], 0o755, false, &OpIds::Automatic))
+            .await?;
             watcher.resume(&client).await.map(drop)
         })
     }

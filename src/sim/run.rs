@@ -128,7 +128,10 @@ impl Run {
                 )));
                 // Ignore errors: another client may have done it, or may still do it.
                 let far = cross_shard_rename::path(FAR);
-                let _ = shared.mkdir(&far, 0o755, true, &OpIds::Automatic).await;
+                let _ = shared
+                    .fs()
+                    .mkdir(&far, 0o755, true, &OpIds::Automatic)
+                    .await;
                 let _ = shared.admin().call(admin::SplitShard(far)).await;
             }
         };

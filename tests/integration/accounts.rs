@@ -124,7 +124,7 @@ fn a_change_of_groups_holds_on_an_open_connection() {
     ] {
         dfs(line);
         until(WITHIN, line, || {
-            let stat = runtime.block_on(client.stat(&path, ReadLevel::Linearizable));
+            let stat = runtime.block_on(client.fs().stat(&path, ReadLevel::Linearizable));
             stat.err().map(|error| error.code) == error
         });
     }

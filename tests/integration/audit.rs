@@ -138,7 +138,7 @@ async fn a_limited_user_is_slow_on_all_connections_but_does_not_fail() {
     let (timeout, at_least) = (Duration::from_secs(3), Duration::from_millis(3_900));
     let clients = [connect(&node, timeout).await, connect(&node, timeout).await];
     let (root, started) = (DfsPath::root(), Instant::now());
-    let stats = (0..200).map(|index| clients[index % 2].stat(&root, ReadLevel::Linearizable));
+    let stats = (0..200).map(|index| clients[index % 2].fs().stat(&root, ReadLevel::Linearizable));
     try_join_all(stats).await.unwrap();
     assert!(started.elapsed() >= at_least);
 

@@ -31,7 +31,7 @@ async fn a_deposed_leader_cannot_overwrite_its_successor() {
     let ann = election::campaign(&client, &path, "ann").await.unwrap();
     let depose = async {
         assert!(node.dfs(&["cat", "/leader"]).ok().starts_with("ann "));
-        client.force_unlock(&path).await.unwrap();
+        client.locks().force_release(&path).await.unwrap();
     };
     let (bob, ()) = tokio::join!(election::campaign(&client, &path, "bob"), depose);
     let bob = bob.unwrap();

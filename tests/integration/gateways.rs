@@ -52,13 +52,18 @@ async fn only_a_node_acts_for_a_key_and_then_has_no_more_than_the_keys_rights() 
     // Large enough for tickets, proofs and bulk streams, which are all bound to the user.
     let (file, content) = (path("/home/bob/f"), bytes(1, 1 << 20));
     let options = PutOptions::default();
-    let put = bob.put_bytes(content.clone().into(), &file, &options);
+    let put = bob
+        .files()
+        .put_bytes(content.clone().into(), &file, &options);
     put.await.unwrap();
     let stat = node.dfs(&["--json", "stat", "/home/bob/f"]).json();
     assert_eq!(stat["owner"], "bob");
     let read = async |client: &Client, at: &str| {
         let (mut found, at, options) = (Vec::new(), path(at), GetOptions::default());
-        let done = client.cat(&at, &mut found, &options, &NoProgress).await;
+        let done = client
+            .files()
+            .cat(&at, &mut found, &options, &NoProgress)
+            .await;
         done.map(|_| found).map_err(|error| error.code)
     };
     assert!(read(&bob, "/home/bob/f").await == Ok(content));
@@ -74,10 +79,13 @@ async fn only_a_node_acts_for_a_key_and_then_has_no_more_than_the_keys_rights() 
     assert!(read(&reader, "/home/bob/f").await.is_ok());
     assert_eq!(read(&reader, "/private").await, Err(Code::Denied));
     let dir = path("/home/d");
-    let made = reader.mkdir(&dir, 0o755, false, &OpIds::Automatic).await;
+    let made = reader
+        .fs()
+        .mkdir(&dir, 0o755, false, &OpIds::Automatic)
+        .await;
     assert_eq!(made.unwrap_err().code, Code::Denied);
     assert_eq!(
-        reader.cluster_status().await.unwrap_err().code,
+        reader.admin().status().await.unwrap_err().code,
         Code::Denied
     );
 
@@ -90,7 +98,7 @@ async fn only_a_node_acts_for_a_key_and_then_has_no_more_than_the_keys_rights() 
     node.dfs(&["key", "rm", "--yes", &id]).ok();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     loop {
-        if let Err(error) = bob.stat(&file, ReadLevel::Linearizable).await {
+        if let Err(error) = bob.fs().stat(&file, ReadLevel::Linearizable).await {
             break assert_eq!(error.code, Code::Denied, "{error}");
         }
         assert!(

@@ -35,7 +35,7 @@ async fn edits_of_packed_and_large_chunks_round_trip() {
     for size in [10, 500_000, 5_000_000] {
         let (mut model, name) = (bytes(1, size), format!("/{size}"));
         node.dfs_with(&["put", "-", &name], &model).ok();
-        let mut file = client.open(&path(&name), &options).await.unwrap();
+        let mut file = client.files().open(&path(&name), &options).await.unwrap();
         // Embedded in the commit, stored at the commit, and spilled before it.
         for len in [3, 400_000, 2_500_000] {
             let (offset, data) = (model.len() / 3, bytes(len as u64, len));
@@ -63,7 +63,7 @@ async fn a_handle_keeps_its_content_when_the_file_is_replaced_and_moved_away() {
         dirty: DirtyBuffers::new(&MemoryPool::default(), 100_000),
         ..HandleOptions::default()
     };
-    let mut file = client.open(&path("/a/f"), &options).await.unwrap();
+    let mut file = client.files().open(&path("/a/f"), &options).await.unwrap();
     file.write_at(1, &[7; 500_000]).await.unwrap();
     mine[1..=500_000].fill(7);
 

@@ -450,11 +450,12 @@ async fn range_locks_queue_follow_their_file_and_fence_a_commit() {
     }
     let (client, file) = (connect(&node).await, path("/a/f"));
     let id = client
+        .fs()
         .stat(&file, ReadLevel::Linearizable)
         .await
         .unwrap()
         .id();
-    let [reader, writer, newcomer] = [(); 3].map(|()| client.range_locks(&file, id, WITHIN));
+    let [reader, writer, newcomer] = [(); 3].map(|()| client.locks().ranges(&file, id, WITHIN));
     let range = |start, end| ByteRange { start, end };
     reader.try_lock(range(0, 10), Shared).await.unwrap();
     assert_eq!(writer.query(range(10, 20), Exclusive).await.unwrap(), None);
@@ -473,7 +474,11 @@ async fn range_locks_queue_follow_their_file_and_fence_a_commit() {
     let both = tokio::time::timeout(WITHIN, futures::future::join(waiting, meanwhile));
     both.await.unwrap().0.unwrap();
 
-    let mut handle = client.open(&file, &HandleOptions::default()).await.unwrap();
+    let mut handle = client
+        .files()
+        .open(&file, &HandleOptions::default())
+        .await
+        .unwrap();
     for line in ["mv /a/f /a/g", "mv /a/g /b/h"] {
         dfs(&node, line).ok();
     }

@@ -97,7 +97,7 @@ fn followers_serve_reads_and_only_bounded_ones_when_cut_off() {
     let (node, hour) = (&nodes[survivor], bounded(3_600_000));
     cluster.dfs(&["mkdir", "/last"]).ok();
     until(WITHIN, "the follower serves a read", || {
-        let found = node.stat("/last", ReadLevel::Follower);
+        let found = node.fs().stat("/last", ReadLevel::Follower);
         assert_ne!(found, Err(Code::NotFound));
         found.is_ok()
     });
@@ -105,9 +105,9 @@ fn followers_serve_reads_and_only_bounded_ones_when_cut_off() {
         cluster.kill(index);
     }
     until(WITHIN, "the survivor knows that it has no quorum", || {
-        assert_eq!(node.stat("/last", hour), Ok(()));
-        assert!(node.stat("/last", bounded(1)).is_err());
-        let found = node.stat("/last", ReadLevel::Follower);
+        assert_eq!(node.fs().stat("/last", hour), Ok(()));
+        assert!(node.fs().stat("/last", bounded(1)).is_err());
+        let found = node.fs().stat("/last", ReadLevel::Follower);
         found.expect_err("no leader gives a read index") == Code::Unavailable
     });
     cluster.dfs(&["ls", "--read", "bounded:1h", "/last"]).ok();

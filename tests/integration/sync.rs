@@ -265,7 +265,10 @@ async fn sync_with(node: &Node, direction: Direction, progress: &dyn SyncProgres
         ..SyncOptions::default()
     };
     let client = connect(node).await;
-    let report = client.sync(paths, direction, &options, progress).await;
+    let report = client
+        .files()
+        .sync(paths, direction, &options, progress)
+        .await;
     counts(&serde_json::to_value(report.unwrap()).unwrap())
 }
 

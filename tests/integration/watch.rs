@@ -318,12 +318,22 @@ async fn idle_watches_leave_their_client_free_for_other_requests() {
     let (client, idle) = (connect(&cluster).await, path("/idle"));
     let mut watches = Vec::new();
     for _ in 0..1_100 {
-        watches.push(client.watch(&idle, WatchOptions::default()).await.unwrap());
+        watches.push(
+            client
+                .fs()
+                .watch(&idle, WatchOptions::default())
+                .await
+                .unwrap(),
+        );
     }
     let write = async {
         for at in ["/busy/a", "/busy/b", "/busy/c", "/idle/f"] {
             let (at, options) = (path(at), PutOptions::default());
-            client.put_bytes("x".into(), &at, &options).await.unwrap();
+            client
+                .files()
+                .put_bytes("x".into(), &at, &options)
+                .await
+                .unwrap();
         }
     };
     let (events, ()) = tokio::join!(join_all(watches.iter_mut().map(|it| it.next())), write);

@@ -69,7 +69,7 @@ impl<'a> GetBatches<'a> {
         };
         let mut batches = GetBatches {
             download,
-            walk: download.client.walk(path, options),
+            walk: download.client.fs().walk(path, options),
             stack: Vec::new(),
             has_left: false,
         };
@@ -115,8 +115,11 @@ impl<'a> GetBatches<'a> {
         }
         if options.follow_links && entry.info.kind() == Kind::Symlink {
             let client = self.download.client;
-            let followed =
-                client.follow_from(self.walk.dir().clone(), entry.name.as_str(), options.level);
+            let followed = client.fs().follow_from(
+                self.walk.dir().clone(),
+                entry.name.as_str(),
+                options.level,
+            );
             (entry.path, entry.info) = followed.await.map_err(|e| e.at(&entry.path))?;
             if self.walk.is_excluded(&entry.name, entry.info.kind()) {
                 return Ok(());
@@ -147,12 +150,12 @@ impl<'a> GetBatches<'a> {
             return Err(error.hint("leave it out with --exclude, or get it without -L"));
         }
         let xattrs = match options.archive && attrs.xattrs.is_some() {
-            true => client.xattrs(remote, options.level).await?,
+            true => client.fs().xattrs(remote, options.level).await?,
             false => Xattrs::default(),
         };
         let (mode, adopt_any) = (attrs.mode, options.archive);
         let make_dir = move || target.make_dir(mode, adopt_any);
-        let made = client.core.env.run_blocking(make_dir).await?;
+        let made = client.env().run_blocking(make_dir).await?;
         let attributes = self.download.attributes(&attrs, xattrs);
         self.stack.push(Frame {
             id: attrs.id,
@@ -170,7 +173,7 @@ impl<'a> GetBatches<'a> {
         // The listing has no attributes if the directory's shard did not respond.
         if entry.attrs().is_none() {
             let (client, level) = (self.download.client, self.download.options.level);
-            entry = client.stat(remote, level).await?;
+            entry = client.fs().stat(remote, level).await?;
         }
         match entry {
             EntryInfo::Dir(dir) => Ok(dir.attrs),

@@ -1,6 +1,6 @@
 //! Copies the ordered stream of a file to a writer.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::download::options::GetOptions;
 use crate::download::read_ahead::ReadAhead;
 use crate::download::reader::Reader;
@@ -10,13 +10,14 @@ use crate::version::OpenVersion;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Content, DfsPath, Special};
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 
-impl Client {
+impl<'a> Files<'a> {
     /// Writes a remote file, or a range of it, to `to` in order, then flushes `to`. Holes are
     /// written as zeros. Each chunk is verified before it is written. Memory is bounded by the
     /// window. The read finishes whatever happens to the file's name, however long `to` takes.
@@ -25,26 +26,28 @@ impl Client {
     /// `usage` for a range outside the file; `conflict` if it is no regular file, or the version
     /// has expired; `corrupt` if no node has an intact copy of a chunk, or, before the last piece, if
     /// an entire file does not match its hash. Some bytes may have been written before any error.
-    pub async fn cat(
-        &self,
-        path: &DfsPath,
-        to: &mut (dyn AsyncWrite + Send + Unpin),
-        options: &GetOptions,
-        progress: &dyn Progress,
-    ) -> Result<GetReport> {
-        let version = Arc::new(self.open_source(path, options).await?);
-        ensure_readable(&version)?;
-        let bytes = options.bytes_of(version.file.size);
-        let bytes = bytes.map_err(|e| e.at(path))?;
-        let mut report = version.report(bytes.end - bytes.start);
-        progress.expect(1, report.size);
-        version.expect_to_read(report.size);
-        let written = copy(&version, bytes, to, options, progress).await;
-        version.close().await;
-        report.fetched_bytes = written.map_err(|e| e.at(path))?;
-        to.flush().await.map_err(output_error)?;
-        progress.got(&report);
-        Ok(report)
+    pub fn cat(
+        self,
+        path: &'a DfsPath,
+        to: &'a mut (dyn AsyncWrite + Send + Unpin),
+        options: &'a GetOptions,
+        progress: &'a dyn Progress,
+    ) -> BoxFuture<'a, Result<GetReport>> {
+        Box::pin(async move {
+            let version = Arc::new(self.client.fs().open_source(path, options).await?);
+            ensure_readable(&version)?;
+            let bytes = options.bytes_of(version.file.size);
+            let bytes = bytes.map_err(|e| e.at(path))?;
+            let mut report = version.report(bytes.end - bytes.start);
+            progress.expect(1, report.size);
+            version.expect_to_read(report.size);
+            let written = copy(&version, bytes, to, options, progress).await;
+            version.close().await;
+            report.fetched_bytes = written.map_err(|e| e.at(path))?;
+            to.flush().await.map_err(output_error)?;
+            progress.got(&report);
+            Ok(report)
+        })
     }
 }
 

@@ -252,6 +252,6 @@ impl ContentDownload<'_> {
     }
 
     fn env(&self) -> &Env {
-        &self.version.client.core.env
+        self.version.client.env()
     }
 }

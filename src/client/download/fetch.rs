@@ -92,7 +92,7 @@ impl<'a> Fetcher<'a> {
         source: &ChunkSource,
         on_progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Bytes> {
-        let mut sink = MemorySink::new(source.range, &self.client.core.memory.read);
+        let mut sink = MemorySink::new(source.range, &self.client.memory().read);
         // Boxed, so that a read from the cache does not pay for the size of this future.
         self.fetch(source, &mut sink, on_progress).boxed().await?;
         Ok(sink.into_bytes())
@@ -128,9 +128,9 @@ impl<'a> Fetcher<'a> {
 
 impl<S: Sink> ChunkFetch<'_, S> {
     async fn run(mut self) -> Result<()> {
-        let core = &self.client.core;
-        let mut retry = Retry::within(core.timeout);
-        let (mut busy_wait, mut rounds, mut refreshed) = (BusyWait::begin(core), 0, false);
+        let rpc = &self.client.rpc;
+        let mut retry = Retry::within(rpc.timeout());
+        let (mut busy_wait, mut rounds, mut refreshed) = (BusyWait::begin(rpc), 0, false);
         loop {
             let cause = match self.try_owners().await {
                 Ok(()) => {
@@ -158,11 +158,11 @@ impl<S: Sink> ChunkFetch<'_, S> {
             // The first round may have used up the deadline: a sole owner gets the full timeout,
             // and this process may have been suspended.
             if std::mem::take(&mut self.advanced) || !was_busy && rounds == 0 {
-                retry.reset(core.timeout);
+                retry.reset(rpc.timeout());
             }
             let paused = match self.is_lost() || !was_busy && rounds >= ROUNDS_MAX {
                 true => Err(cause),
-                false => retry.pause(&*core.env.rng, cause, Backoff::Normal).await,
+                false => retry.pause(&*rpc.env().rng, cause, Backoff::Normal).await,
             };
             if let Err(cause) = paused {
                 return Err(self.explain(cause).await);
@@ -203,19 +203,19 @@ impl<S: Sink> ChunkFetch<'_, S> {
     /// the last error.
     async fn try_owners(&mut self) -> Result<()> {
         let len = u64::from(self.source.range.len);
-        let mut order = self.client.core.pool.rank_by_load(&self.candidates(), len);
-        self.client.core.pool.put_nearest_first(&mut order).await;
+        let mut order = self.client.rpc.pool().rank_by_load(&self.candidates(), len);
+        self.client.rpc.pool().put_nearest_first(&mut order).await;
         // No owner has a known address, so the owners must be refreshed.
         self.missed |= order.is_empty();
         let mut transient: Option<Error> = None;
         let mut bad_copy = Error::unavailable("no owner of the chunk can be reached");
         let mut down = Vec::new();
         for (position, node) in order.iter().enumerate() {
-            if Box::pin(self.client.core.pool.is_down(*node)).await {
+            if Box::pin(self.client.rpc.pool().is_down(*node)).await {
                 down.push(*node);
                 continue;
             }
-            let timeout = self.client.core.timeout;
+            let timeout = self.client.rpc.timeout();
             let stall_timeout = match (order.len(), position + 1 == order.len()) {
                 (1, _) => timeout,
                 (_, true) => timeout.min(LAST_OWNER_STALL_TIMEOUT),
@@ -287,10 +287,11 @@ impl<S: Sink> ChunkFetch<'_, S> {
     }
 
     async fn fetch_from(&mut self, node: NodeId, stall_timeout: Duration) -> Result<()> {
-        let (core, range) = (&self.client.core, self.source.range);
-        let connect_timeout = stall_timeout.max(CONNECT_TIMEOUT.min(core.timeout));
-        let connect_timeout = core.pool.dial_timeout(connect_timeout);
-        let conn = core.pool.connect_to(node, connect_timeout).await?;
+        let rpc = &self.client.rpc;
+        let range = self.source.range;
+        let connect_timeout = stall_timeout.max(CONNECT_TIMEOUT.min(rpc.timeout()));
+        let connect_timeout = rpc.pool().dial_timeout(connect_timeout);
+        let conn = rpc.pool().connect_to(node, connect_timeout).await?;
         self.sink.restart();
         let part_bytes = self.part_bytes();
         for done in (0..range.len).step_by(part_bytes as usize) {
@@ -302,7 +303,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
             self.fetcher.pacer.throttle(part.len.into()).await;
             self.sink.begin(part);
             let outboard = self.request(&conn, part, stall_timeout).await?;
-            if !self.sink.verify(&core.env, outboard).await? {
+            if !self.sink.verify(rpc.env(), outboard).await? {
                 return Err(Error::corrupt(format!(
                     "chunk {} from {} does not match its hash",
                     range.chunk.hash, conn.address
@@ -349,7 +350,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
         part: ChunkRange,
         stall_timeout: Duration,
     ) -> Result<Bytes> {
-        let frame = self.client.encode_request(&ClientRequest::GetChunk {
+        let frame = self.client.rpc.encode_request(&ClientRequest::GetChunk {
             proof: self.source.proof,
             range: part,
         });
@@ -376,7 +377,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
             conn.record_response();
             got += more;
             transfer.advance(more);
-            self.sink.write(&self.client.core.env, &mut packets).await?;
+            self.sink.write(self.client.env(), &mut packets).await?;
             self.record_received(u64::from(part.offset - self.source.range.offset) + got);
         }
         Ok(outboard)
@@ -395,12 +396,12 @@ impl<S: Sink> ChunkFetch<'_, S> {
 
 /// Returns the nodes that may have a chunk, including handoff nodes.
 async fn readers_of(client: &Client, hash: ChunkHash) -> Result<Vec<NodeId>> {
-    if let Some(only) = client.core.pool.only_node() {
+    if let Some(only) = client.rpc.pool().only_node() {
         return Ok(vec![only]);
     }
     let request = call::ReadCandidates { hashes: vec![hash] };
-    let (candidates, nodes) = client.call(Destination::Any, request).await?;
-    client.core.pool.learn_nodes(&nodes);
+    let (candidates, nodes) = client.rpc.call(Destination::Any, request).await?;
+    client.rpc.pool().learn_nodes(&nodes);
     let mut readers = exactly(1, candidates)?.remove(0);
     readers.truncate(READERS_MAX);
     Ok(readers)

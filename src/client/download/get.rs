@@ -1,6 +1,6 @@
 //! Downloads one file to a local path.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::download::options::GetOptions;
 use crate::download::place::{Download, Plan};
 use crate::local::Entry;
@@ -8,9 +8,10 @@ use crate::transfer::progress::Progress;
 use crate::transfer::report::GetReport;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind};
+use futures::future::BoxFuture;
 use std::path::Path;
 
-impl Client {
+impl<'a> Files<'a> {
     /// Downloads a remote file, or a range of it, to `local`, with its holes, permissions and
     /// modification time. A symbolic link becomes a local link.
     ///
@@ -24,31 +25,36 @@ impl Client {
     /// beyond the end; `corrupt` if a chunk has no intact copy or the content does not match the
     /// file's hash; `conflict` if `local` is a directory, another get is writing it, the version
     /// has expired, or it is a special file and `archive` is not set.
-    pub async fn get_file(
-        &self,
-        path: &DfsPath,
-        local: &Path,
-        options: &GetOptions,
-        progress: &dyn Progress,
-    ) -> Result<GetReport> {
-        let (local, force) = (local.to_owned(), options.force);
-        let target = self.core.env.run_blocking(move || target(&local, force));
-        let target = target.await?;
-        let open = self.open_source(path, options);
-        let version = self.core.pool.racing_during(open).await?;
-        let kind = version.file.kind();
-        let download = Download::new(self, options, progress);
-        let (plan, bytes) = download.plan(version, target).await?;
-        progress.expect(1, bytes);
-        let report = match plan {
-            Plan::Paged(write) => download.write_paged(write).await?,
-            Plan::Local(write) => {
-                let result = download.write_local(vec![write]).await.remove(0);
-                result?.ok_or_else(|| left_out(kind, options).at(path))?
-            }
-        };
-        progress.got(&report);
-        Ok(report)
+    pub fn get_file(
+        self,
+        path: &'a DfsPath,
+        local: &'a Path,
+        options: &'a GetOptions,
+        progress: &'a dyn Progress,
+    ) -> BoxFuture<'a, Result<GetReport>> {
+        Box::pin(async move {
+            let (local, force) = (local.to_owned(), options.force);
+            let target = self
+                .client
+                .env()
+                .run_blocking(move || target(&local, force));
+            let target = target.await?;
+            let open = self.client.fs().open_source(path, options);
+            let version = self.rpc.pool().racing_during(open).await?;
+            let kind = version.file.kind();
+            let download = Download::new(self.client, options, progress);
+            let (plan, bytes) = download.plan(version, target).await?;
+            progress.expect(1, bytes);
+            let report = match plan {
+                Plan::Paged(write) => download.write_paged(write).await?,
+                Plan::Local(write) => {
+                    let result = download.write_local(vec![write]).await.remove(0);
+                    result?.ok_or_else(|| left_out(kind, options).at(path))?
+                }
+            };
+            progress.got(&report);
+            Ok(report)
+        })
     }
 }
 

@@ -1,18 +1,19 @@
 //! Follows symbolic links within the cluster. Nodes never do, so the client walks the path.
 
-use crate::client::Client;
+use crate::client::Fs;
 use crate::download::options::GetOptions;
 use crate::version::OpenVersion;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Content, DfsPath, FileInfo, Kind, Name, ReadLevel, Special};
 use dfs_proto::EntryInfo;
+use futures::future::BoxFuture;
 
 /// Links followed for one path (Linux `MAXSYMLINKS`).
 const LINKS_MAX: u32 = 40;
 /// The mode bit that protects the users of a shared directory from each other (`S_ISVTX`).
 const STICKY: u16 = 0o1000;
 
-impl Client {
+impl<'a> Fs<'a> {
     /// Follows every symbolic link in `path`, as realpath(3) does, and returns the resulting path
     /// with its attributes. An absolute target starts at the root of the cluster. Each component is
     /// read at its own point in time.
@@ -20,18 +21,20 @@ impl Client {
     /// # Errors
     /// `not_found` for a dangling link; `failed` for a loop; `denied` for another user's link in a
     /// sticky directory.
-    pub async fn follow_links(
-        &self,
-        path: &DfsPath,
+    pub fn follow_links(
+        self,
+        path: &'a DfsPath,
         level: ReadLevel,
-    ) -> Result<(DfsPath, EntryInfo)> {
-        let followed = self.follow_from(DfsPath::root(), path.as_str(), level);
-        followed.await.map_err(|e| e.at(path))
+    ) -> BoxFuture<'a, Result<(DfsPath, EntryInfo)>> {
+        Box::pin(async move {
+            let followed = self.follow_from(DfsPath::root(), path.as_str(), level);
+            followed.await.map_err(|e| e.at(path))
+        })
     }
 
-    /// Like [`Client::follow_links`] for a path relative to `dir`, which must contain no links.
+    /// Like [`Fs::follow_links`] for a path relative to `dir`, which must contain no links.
     pub(super) async fn follow_from(
-        &self,
+        self,
         dir: DfsPath,
         relative: &str,
         level: ReadLevel,
@@ -88,13 +91,13 @@ impl Client {
     /// Rejects a link in a sticky directory unless the caller or the directory's owner owns it, like
     /// Linux's `fs.protected_symlinks`. It could lead to a file that only the caller may read.
     async fn ensure_link_trusted(
-        &self,
+        self,
         dir: &DfsPath,
         link: &EntryInfo,
         level: ReadLevel,
     ) -> Result<()> {
         let owner = link.attrs().map(|attrs| attrs.uid);
-        if owner == Some(self.with_hello(|hello| hello.user.0)) {
+        if owner == Some(self.rpc.with_hello(|hello| hello.user.0)) {
             return Ok(());
         }
         let dir = self.stat(dir, level).await?;
@@ -111,7 +114,7 @@ impl Client {
 
     /// Opens the version that `options` selects, after following links if it asks for that.
     pub(super) async fn open_source(
-        &self,
+        self,
         path: &DfsPath,
         options: &GetOptions,
     ) -> Result<OpenVersion> {
@@ -119,7 +122,9 @@ impl Client {
             true => &self.follow_links(path, options.level).await?.0,
             false => path,
         };
-        self.open_version(path, options.version, options.level)
+        self.client
+            .files()
+            .open_version(path, options.version, options.level)
             .await
     }
 }

@@ -78,7 +78,7 @@ impl<'a> Download<'a> {
             options,
             progress,
             pacer: options.pacer(),
-            memory: client.core.memory.read.limited_to(options.window_bytes),
+            memory: client.memory().read.limited_to(options.window_bytes),
             keeps_copies: false,
         }
     }
@@ -94,7 +94,7 @@ impl<'a> Download<'a> {
         match self.options.archive {
             true if self.options.force => Attributes::all(attrs, xattrs).replacing_xattrs(),
             true => Attributes::all(attrs, xattrs),
-            false => Attributes::basic(attrs, self.client.with_hello(|hello| hello.user.0)),
+            false => Attributes::basic(attrs, self.client.rpc.with_hello(|hello| hello.user.0)),
         }
     }
 
@@ -132,7 +132,7 @@ impl<'a> Download<'a> {
             attributes: self.attributes(&version.file.attrs, version.xattrs.clone()),
             force: self.options.force,
             keeps_copy: self.keeps_copies,
-            random: self.client.core.env.rng.u64(),
+            random: self.client.env().rng.u64(),
         };
         let plan = match body {
             Some(body) => Plan::Local(LocalWrite { placement, body }),
@@ -151,7 +151,7 @@ impl<'a> Download<'a> {
         writes: Vec<LocalWrite>,
     ) -> Vec<Result<Option<GetReport>>> {
         let run_all = move || writes.into_iter().map(LocalWrite::run).collect::<Vec<_>>();
-        let results = self.client.core.env.run_blocking(run_all).await;
+        let results = self.client.env().run_blocking(run_all).await;
         let reports = results.iter().flatten().flatten();
         let sizes = reports.map(|done| done.size);
         self.progress.advance(sizes.fold(0, u64::saturating_add));
@@ -172,10 +172,10 @@ impl<'a> Download<'a> {
         bytes: Range<u64>,
         placement: Placement,
     ) -> Result<GetReport> {
-        let (env, len) = (&self.client.core.env, bytes.end - bytes.start);
+        let (env, len) = (self.client.env(), bytes.end - bytes.start);
         let is_resumable = self.options.range.is_none() && version.file.chunks() > 1;
         let identity = is_resumable.then(|| ContentIdentity {
-            cluster: self.client.with_hello(|hello| hello.cluster),
+            cluster: self.client.rpc.with_hello(|hello| hello.cluster),
             path: version.path.clone(),
             etag: version.file.etag(),
         });

@@ -91,7 +91,7 @@ impl Reader {
         let mut read = OrderedRead::new(self.clone(), bytes, window, Purpose::ReadAhead);
         // Errors are ignored: the read that needs these bytes fetches them again.
         let task = async move { while let Ok(Some(_)) = read.next().await {} };
-        let env = &self.version.client.core.env;
+        let env = self.version.client.env();
         env.spawn.spawn("read-ahead", task.boxed());
     }
 }
@@ -102,7 +102,7 @@ impl OrderedRead {
         // Inline content was checked when the reader was opened.
         let is_checked = bytes == (0..file.size) && file.content.pages().is_some();
         let file_check = file.hash().filter(|_| is_checked).map(FileCheck::new);
-        let share_bytes = reader.version.client.core.memory.read.limit_bytes();
+        let share_bytes = reader.version.client.memory().read.limit_bytes();
         OrderedRead {
             reader,
             purpose,
@@ -133,7 +133,7 @@ impl OrderedRead {
         self._consumed = piece.memory;
         let parts = piece.parts.await?;
         if let Some(check) = self.file_check.take() {
-            let env = &self.reader.version.client.core.env;
+            let env = self.reader.version.client.env();
             let check = check.add(env, parts.clone()).await?;
             if self.rest.is_empty() && self.pending.is_empty() {
                 check.finish().await?;
@@ -176,7 +176,7 @@ impl OrderedRead {
         // that is not read. The only piece of a read is awaited at once, and needs no task.
         let is_only = is_first && self.rest.is_empty();
         if window_bytes > 0 && !is_only {
-            parts = in_background(&version.client.core.env, parts);
+            parts = in_background(version.client.env(), parts);
         }
         Some(PendingPiece {
             parts,
@@ -196,7 +196,7 @@ impl OrderedRead {
     /// Returns the memory for a piece, if it is free now. Each piece counts as at least one group,
     /// which bounds their number. Filling the cache leaves half of the share to actual reads.
     fn reserve(&self, piece: &Piece) -> Option<MemoryPermit> {
-        let share = &self.reader.version.client.core.memory.read;
+        let share = &self.reader.version.client.memory().read;
         let stats = share.stats();
         if self.purpose == Purpose::ReadAhead && stats.used_bytes >= stats.limit_bytes / 2 {
             return None;

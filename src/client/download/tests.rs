@@ -50,7 +50,11 @@ async fn part_of_a_chunk_is_verified() {
     };
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("f");
-    let get = || client.get_file(path("/d/f"), &out, &options, &NoProgress);
+    let get = || {
+        client
+            .files()
+            .get_file(path("/d/f"), &out, &options, &NoProgress)
+    };
     let expected = &data[start as usize..end as usize];
     cluster.faults(|faults| faults.flipped = 2);
     assert!(cat(&client, "/d/f", &options).await.unwrap() == expected);
@@ -92,9 +96,14 @@ async fn every_read_of_an_entire_file_detects_chunks_in_the_wrong_order() {
     let options = GetOptions::default();
     let dir = tempfile::tempdir().unwrap();
     let local = dir.path().join("g");
-    let handle = client.open(file, &HandleOptions::default()).await.unwrap();
+    let handle = client
+        .files()
+        .open(file, &HandleOptions::default())
+        .await
+        .unwrap();
     let object = client
-        .open_object(file, None, ReadLevel::Linearizable)
+        .objects()
+        .open(file, None, ReadLevel::Linearizable)
         .await
         .unwrap();
     let mut stream = object.read(0..2 * CHUNK).unwrap();
@@ -104,6 +113,7 @@ async fn every_read_of_an_entire_file_detects_chunks_in_the_wrong_order() {
         stream.next().await.unwrap().unwrap_err(),
         cat(&client, "/d/g", &options).await.unwrap_err(),
         client
+            .files()
             .get_file(file, &local, &options, &NoProgress)
             .await
             .unwrap_err(),
@@ -125,7 +135,9 @@ async fn a_stalled_read_renews_its_pin_and_proofs() {
     assert_eq!(calls(&cluster, "Pin"), 0, "a short read needs no pin");
 
     let (mut to, mut from) = tokio::io::duplex(10);
-    let mut reading = Box::pin(client.cat(path("/d/f"), &mut to, &options, &NoProgress));
+    let mut reading = client
+        .files()
+        .cat(path("/d/f"), &mut to, &options, &NoProgress);
     let _ = timeout(Duration::from_secs(1), &mut reading).await;
     // The read is not even polled.
     tokio::time::sleep(Duration::from_millis(2 * PIN_TTL_MS)).await;
@@ -154,7 +166,9 @@ async fn a_read_of_many_bytes_or_pages_pins_at_once() {
         let body = Body::Replace { data, hash: None };
         let write = dfs_shard::testing::write("/d/g", body, Precondition::Absent);
         cluster.state().shard.op(write);
-        let version = client.open_version(path("/d/g"), None, ReadLevel::Linearizable);
+        let version = client
+            .files()
+            .open_version(path("/d/g"), None, ReadLevel::Linearizable);
         let version = version.await.unwrap();
         version.expect_to_read(wanted);
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -170,7 +184,9 @@ async fn a_version_that_is_dropped_without_a_pin_has_expired_and_is_not_corrupt(
         ..GetOptions::default()
     };
     let (mut to, mut from) = tokio::io::duplex(10);
-    let mut reading = Box::pin(client.cat(path("/d/f"), &mut to, &options, &NoProgress));
+    let mut reading = client
+        .files()
+        .cat(path("/d/f"), &mut to, &options, &NoProgress);
     let _ = timeout(Duration::from_secs(1), &mut reading).await;
     {
         let mut state = cluster.state();
@@ -226,14 +242,16 @@ impl Tree {
         let options = PutOptions::default();
         for (at, mode) in STORED {
             let at = format!("/d/t/{at}");
-            let made = client.mkdir(path(&at), 0o700, false, &OpIds::Automatic);
+            let made = client
+                .fs()
+                .mkdir(path(&at), 0o700, false, &OpIds::Automatic);
             made.await.unwrap();
             let (file, data) = (format!("{at}/f"), bytes(2 * CHUNK, u64::from(mode)));
             put(&client, &data, &file, &options).await.unwrap();
         }
         for (at, mode) in STORED {
             let (at, attrs) = (format!("/d/t/{at}"), dfs_proto::AttrChanges::mode(mode));
-            let changed = client.set_attrs(path(&at), attrs, &OpIds::Automatic);
+            let changed = client.fs().set_attrs(path(&at), attrs, &OpIds::Automatic);
             changed.await.unwrap();
         }
         let local = tempfile::tempdir().unwrap();
@@ -254,7 +272,10 @@ impl Tree {
             ..GetOptions::default()
         };
         let (from, to) = (path("/d/t"), self.local(""));
-        self.client.get_tree(from, &to, &options, &NoProgress).await
+        self.client
+            .files()
+            .get_tree(from, &to, &options, &NoProgress)
+            .await
     }
 
     fn modes(&self) -> [u32; 4] {

@@ -1,7 +1,7 @@
 //! Downloads a remote tree: takes the batches of the walk, opens each with one request, and places
 //! its files.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::download::batches::{GetBatches, TreeDir, TreeJob};
 use crate::download::options::GetOptions;
 use crate::download::place::{Download, PagedWrite, Plan};
@@ -28,7 +28,7 @@ pub(crate) struct TreeGet<'a> {
     report: Mutex<TreeReport>,
 }
 
-impl Client {
+impl<'a> Files<'a> {
     /// Downloads the remote directory `path` as the local directory `local`, which is created if
     /// missing. Nothing is written outside it: `local` itself and the names below it are never
     /// followed if they are links.
@@ -42,42 +42,48 @@ impl Client {
     /// Only failures of the whole tree, for example: the cluster is unavailable, the root is
     /// missing, or the local disk is full. `usage` if `options` has a version or a range.
     pub async fn get_tree(
-        &self,
+        self,
         path: &DfsPath,
         local: &Path,
         options: &GetOptions,
         progress: &dyn Progress,
     ) -> Result<TreeReport> {
         let root = match options.follow_links {
-            true => self.follow_links(path, options.level).await?,
-            false => (path.clone(), self.stat(path, options.level).await?),
+            true => self.client.fs().follow_links(path, options.level).await?,
+            false => (
+                path.clone(),
+                self.client.fs().stat(path, options.level).await?,
+            ),
         };
         self.get_found_tree(root, local, options, progress).await
     }
 
-    /// Like [`Client::get_tree`], for a directory that the caller has just looked up. `root` is its
+    /// Like [`Files::get_tree`], for a directory that the caller has just looked up. `root` is its
     /// path, after following links if `options` asks for that, and its attributes.
-    pub async fn get_found_tree(
-        &self,
+    #[doc(hidden)]
+    pub fn get_found_tree(
+        self,
         root: (DfsPath, EntryInfo),
-        local: &Path,
-        options: &GetOptions,
-        progress: &dyn Progress,
-    ) -> Result<TreeReport> {
-        if options.version.is_some() || options.range.is_some() {
-            return Err(Error::usage(
-                "a version or a range can be requested only for a single file",
-            ));
-        }
-        let (local, jobs) = (local.to_owned(), options.jobs.max(1));
-        let target = self.core.env.run_blocking(move || Entry::at(&local));
-        let tree = TreeGet::new(Download::new(self, options, progress).keeping_copies());
-        let (path, info) = root;
-        let walk = GetBatches::start(&tree.download, &path, info, target.await?).await?;
-        let steps = stream::unfold(walk, |mut walk| async { Some((walk.next().await?, walk)) });
-        let done = steps.map(|step| tree.process(step)).buffer_unordered(jobs);
-        done.boxed().try_collect::<()>().await?;
-        Ok(tree.take_report())
+        local: &'a Path,
+        options: &'a GetOptions,
+        progress: &'a dyn Progress,
+    ) -> BoxFuture<'a, Result<TreeReport>> {
+        Box::pin(async move {
+            if options.version.is_some() || options.range.is_some() {
+                return Err(Error::usage(
+                    "a version or a range can be requested only for a single file",
+                ));
+            }
+            let (local, jobs) = (local.to_owned(), options.jobs.max(1));
+            let target = self.client.env().run_blocking(move || Entry::at(&local));
+            let tree = TreeGet::new(Download::new(self.client, options, progress).keeping_copies());
+            let (path, info) = root;
+            let walk = GetBatches::start(&tree.download, &path, info, target.await?).await?;
+            let steps = stream::unfold(walk, |mut walk| async { Some((walk.next().await?, walk)) });
+            let done = steps.map(|step| tree.process(step)).buffer_unordered(jobs);
+            done.boxed().try_collect::<()>().await?;
+            Ok(tree.take_report())
+        })
     }
 }
 
@@ -141,7 +147,12 @@ impl<'a> TreeGet<'a> {
         let files: Vec<_> = paths.into_iter().map(|path| (path, None)).collect();
         let mut opened = Vec::with_capacity(files.len());
         while opened.len() < files.len() {
-            opened.extend(client.open_some(&files[opened.len()..], level).await?);
+            opened.extend(
+                client
+                    .files()
+                    .open_some(&files[opened.len()..], level)
+                    .await?,
+            );
         }
         Ok(opened)
     }
@@ -161,7 +172,7 @@ impl<'a> TreeGet<'a> {
             self.report.lock().not_kept.dir_attrs += 1;
             return Ok(());
         };
-        let env = &self.download.client.core.env;
+        let env = self.download.client.env();
         match env.run_blocking(move || dir.finish(&attributes)).await {
             Ok(not_kept) => self.report.lock().not_kept += not_kept,
             Err(error) => self.fail(error)?,

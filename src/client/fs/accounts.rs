@@ -1,6 +1,6 @@
 //! Translates between the names and the numeric ids of users and groups. Entries store only ids.
 
-use crate::client::Client;
+use crate::client::{Client, Fs};
 use crate::rpc::call::Destination;
 use dfs_core::error::Result;
 use dfs_core::types::{Gid, Uid};
@@ -24,7 +24,7 @@ impl AccountNames {
     pub async fn learn(&mut self, client: &Client, uid: Uid, gid: Gid) -> Result<()> {
         let Accounts { users, groups } = &self.accounts;
         if !self.is_complete && name_of(users, uid).and(name_of(groups, gid)).is_none() {
-            *self = client.all_account_names().await?;
+            *self = client.fs().all_account_names().await?;
         }
         Ok(())
     }
@@ -60,10 +60,10 @@ impl From<Accounts> for AccountNames {
     }
 }
 
-impl Client {
+impl Fs<'_> {
     /// Returns a cache that knows the caller's user and group. Sends no request.
-    pub fn account_names(&self) -> AccountNames {
-        let accounts = self.with_hello(|hello| Accounts {
+    pub fn account_names(self) -> AccountNames {
+        let accounts = self.rpc.with_hello(|hello| Accounts {
             users: vec![hello.user.clone()],
             groups: vec![hello.group.clone()],
         });
@@ -77,8 +77,12 @@ impl Client {
     ///
     /// # Errors
     /// `unavailable` if no node responds within the client's timeout.
-    pub async fn all_account_names(&self) -> Result<AccountNames> {
-        Ok(self.call(Destination::Any, call::Accounts).await?.into())
+    pub async fn all_account_names(self) -> Result<AccountNames> {
+        Ok(self
+            .rpc
+            .call(Destination::Any, call::Accounts)
+            .await?
+            .into())
     }
 }
 

@@ -1,27 +1,28 @@
 //! Reads across shard boundaries. The attributes of a shard's root are stored in that shard, and a
 //! directory's recursive stats exclude its child shards, so the client combines several responses.
 
-use crate::client::Client;
+use crate::client::Fs;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{lacks_permission, user_error};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, Kind, Name, ReadLevel, RecursiveStats};
 use dfs_proto::EntryInfo;
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
 /// Concurrent requests to the shards below one directory.
 const CONCURRENT_REQUESTS_MAX: usize = 16;
 
-impl Client {
+impl<'a> Fs<'a> {
     /// Adds the recursive stats of all shards below `path` to `info`, the result of a
-    /// [`stat`](Client::stat) of that path. Anything but a directory is returned unchanged. The
+    /// [`stat`](Fs::stat) of that path. Anything but a directory is returned unchanged. The
     /// shards are read separately, so the sum is not one point in time. It lacks the shards that
     /// the user may not read.
     ///
     /// # Errors
     /// `unavailable` if not all of these shards are known and respond within the client's timeout.
     pub async fn with_child_shards(
-        &self,
+        self,
         path: &DfsPath,
         info: EntryInfo,
         level: ReadLevel,
@@ -29,61 +30,65 @@ impl Client {
         Ok(self.with_readable_child_shards(path, info, level).await?.0)
     }
 
-    /// Like [`Client::with_child_shards`], and also returns a `denied` error for each shard that
+    /// Like [`Fs::with_child_shards`], and also returns a `denied` error for each shard that
     /// the sum lacks. Fails in the same way.
-    pub async fn with_readable_child_shards(
-        &self,
-        path: &DfsPath,
+    #[doc(hidden)]
+    pub fn with_readable_child_shards(
+        self,
+        path: &'a DfsPath,
         mut info: EntryInfo,
         level: ReadLevel,
-    ) -> Result<(EntryInfo, Vec<Error>)> {
-        let mut retry = Retry::within(self.core.timeout).with_warning();
-        loop {
-            let EntryInfo::Dir(dir) = &mut info else {
-                return Ok((info, Vec::new()));
-            };
-            if dir.stats.junctions == 0 {
-                return Ok((info, Vec::new()));
-            }
-            let (mut stats, mut shards, mut denied) = (dir.stats, 0, Vec::new());
-            for root in self.child_shard_stats(path, level).await? {
-                match root {
-                    Ok(root) => {
-                        stats = RecursiveStats {
-                            bytes: stats.bytes.saturating_add(root.bytes),
-                            ..stats.zip(root, u64::wrapping_add)
-                        };
-                    }
-                    Err(error) => denied.push(error),
+    ) -> BoxFuture<'a, Result<(EntryInfo, Vec<Error>)>> {
+        Box::pin(async move {
+            let mut retry = Retry::within(self.rpc.timeout()).with_warning();
+            loop {
+                let EntryInfo::Dir(dir) = &mut info else {
+                    return Ok((info, Vec::new()));
+                };
+                if dir.stats.junctions == 0 {
+                    return Ok((info, Vec::new()));
                 }
-                shards += 1;
+                let (mut stats, mut shards, mut denied) = (dir.stats, 0, Vec::new());
+                for root in self.child_shard_stats(path, level).await? {
+                    match root {
+                        Ok(root) => {
+                            stats = RecursiveStats {
+                                bytes: stats.bytes.saturating_add(root.bytes),
+                                ..stats.zip(root, u64::wrapping_add)
+                            };
+                        }
+                        Err(error) => denied.push(error),
+                    }
+                    shards += 1;
+                }
+                // The sum is complete if there is one shard for each junction counted at any level.
+                if stats.junctions == shards {
+                    // A junction counts as an entry, but not as a directory.
+                    stats.dirs += shards;
+                    dir.stats = stats;
+                    return Ok((info, denied));
+                }
+                let cause =
+                    Error::unavailable("not all of its child shards are known yet").at(path);
+                let paused = retry
+                    .pause(&*self.client.env().rng, cause, Backoff::Normal)
+                    .await;
+                paused.map_err(user_error)?;
+                let shard = self.rpc.shard_of(path);
+                self.rpc.fetch_routes(shard).await?;
+                info = self.stat(path, level).await?;
             }
-            // The sum is complete if there is one shard for each junction counted at any level.
-            if stats.junctions == shards {
-                // A junction counts as an entry, but not as a directory.
-                stats.dirs += shards;
-                dir.stats = stats;
-                return Ok((info, denied));
-            }
-            let cause = Error::unavailable("not all of its child shards are known yet").at(path);
-            let paused = retry
-                .pause(&*self.core.env.rng, cause, Backoff::Normal)
-                .await;
-            paused.map_err(user_error)?;
-            let shard = self.shard_of(path);
-            self.core.pool.refresh(shard, self.core.timeout).await?;
-            info = self.stat(path, level).await?;
-        }
+        })
     }
 
     /// Returns the recursive stats of the root of each known shard below a directory, or the reason
     /// why the user may not have them. Shards below such a root are left out.
     async fn child_shard_stats(
-        &self,
+        self,
         path: &DfsPath,
         level: ReadLevel,
     ) -> Result<Vec<Result<RecursiveStats>>> {
-        let all = self.core.pool.routes(|routes| routes.all()).into_iter();
+        let all = self.rpc.shard_roots().into_iter();
         // Ancestors come first.
         let below = all.rev().map(|(root, _)| root);
         let below = below.filter(|root| root != path && root.is_at_or_below(path));
@@ -113,7 +118,7 @@ impl Client {
     /// shards. An entry whose shard is unavailable is left without attributes, so that the rest can
     /// still be listed. So is one that has lost its name since the page was read.
     pub(crate) async fn fill_child_shard_attrs(
-        &self,
+        self,
         dir: &DfsPath,
         entries: &mut [(Name, EntryInfo)],
         level: ReadLevel,

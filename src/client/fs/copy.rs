@@ -1,7 +1,7 @@
 //! Copies, concatenates and restores files by reference. Each is a write of the extents that reading
 //! the sources has returned. So it works at any size, and wherever the shard boundaries are.
 
-use crate::client::Client;
+use crate::client::{Client, Files};
 use crate::options::OpIds;
 use crate::transfer::progress::NoProgress;
 use crate::transfer::report::PutReport;
@@ -17,41 +17,44 @@ use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::CONCAT_SOURCES_MAX;
 use dfs_core::types::{Content, DfsPath, FileVersion, Precondition, ReadLevel};
 use dfs_proto::EntryInfo;
+use futures::future::BoxFuture;
 use std::collections::VecDeque;
 
 /// A file version to copy; `None` is the current one.
 pub(super) type CopySource = (DfsPath, Option<FileVersion>);
 
-impl Client {
+impl<'a> Files<'a> {
     /// Copies a version of `from` (`None`: the current one) to `to`, with its mode and its extended
     /// attributes. With `archive` in `options`, it also keeps its time, owner and set-id bits. A
     /// symbolic link is copied as a link. No chunk is transferred.
     ///
     /// # Errors
     /// `not_found` for a missing source, and `conflict` for a directory; otherwise as for
-    /// [`put_bytes`](Client::put_bytes).
-    pub async fn copy(
-        &self,
-        from: &DfsPath,
+    /// [`put_bytes`](Files::put_bytes).
+    pub fn copy(
+        self,
+        from: &'a DfsPath,
         version: Option<FileVersion>,
-        to: &DfsPath,
-        options: &PutOptions,
-    ) -> Result<PutReport> {
-        let writer = Writer::new(self, options, &NoProgress);
-        let mut target = writer.replacing(to, CopiedAttrs::default());
-        target.from = Some(from.clone());
-        let prepare = async {
-            let precondition = self.precondition(&target).await?;
-            let source = self
-                .open_version(from, version, ReadLevel::Linearizable)
-                .await?;
+        to: &'a DfsPath,
+        options: &'a PutOptions,
+    ) -> BoxFuture<'a, Result<PutReport>> {
+        Box::pin(async move {
+            let writer = Writer::new(self.client, options, &NoProgress);
+            let mut target = writer.replacing(to, CopiedAttrs::default());
+            target.from = Some(from.clone());
+            let prepare = async {
+                let precondition = self.precondition(&target).await?;
+                let source = self
+                    .open_version(from, version, ReadLevel::Linearizable)
+                    .await?;
+                writer
+                    .prepare_copy(target.clone(), precondition, &source)
+                    .await
+            };
             writer
-                .prepare_copy(target.clone(), precondition, &source)
+                .commit_once(&target, target.digest(&(from, version)), prepare)
                 .await
-        };
-        writer
-            .commit_once(&target, target.digest(&(from, version)), prepare)
-            .await
+        })
     }
 
     /// Makes the content of an old version the content of a new one. The file keeps its current
@@ -59,32 +62,34 @@ impl Client {
     ///
     /// # Errors
     /// `not_found` if there is no such version; `conflict` if another version is committed
-    /// meanwhile; otherwise as for [`put_bytes`](Client::put_bytes).
-    pub async fn restore(
-        &self,
-        path: &DfsPath,
+    /// meanwhile; otherwise as for [`put_bytes`](Files::put_bytes).
+    pub fn restore(
+        self,
+        path: &'a DfsPath,
         version: FileVersion,
-        ids: &OpIds,
-    ) -> Result<PutReport> {
-        let options = PutOptions {
-            overwrite: Overwrite::Current,
-            op: ids.clone(),
-            ..PutOptions::default()
-        };
-        let writer = Writer::new(self, &options, &NoProgress);
-        let target = writer.replacing(path, CopiedAttrs::default());
-        let prepare = async {
-            let precondition = self.precondition(&target).await?;
-            let old = self
-                .open_version(path, Some(version), ReadLevel::Linearizable)
-                .await?;
+        ids: &'a OpIds,
+    ) -> BoxFuture<'a, Result<PutReport>> {
+        Box::pin(async move {
+            let options = PutOptions {
+                overwrite: Overwrite::Current,
+                op: ids.clone(),
+                ..PutOptions::default()
+            };
+            let writer = Writer::new(self.client, &options, &NoProgress);
+            let target = writer.replacing(path, CopiedAttrs::default());
+            let prepare = async {
+                let precondition = self.precondition(&target).await?;
+                let old = self
+                    .open_version(path, Some(version), ReadLevel::Linearizable)
+                    .await?;
+                writer
+                    .prepare_restore(target.clone(), precondition, &old)
+                    .await
+            };
             writer
-                .prepare_restore(target.clone(), precondition, &old)
+                .commit_once(&target, target.digest(&version), prepare)
                 .await
-        };
-        writer
-            .commit_once(&target, target.digest(&version), prepare)
-            .await
+        })
     }
 
     /// Writes the contents of 1 to 10,000 regular files, one after the other, as a version of `to`.
@@ -93,43 +98,45 @@ impl Client {
     ///
     /// # Errors
     /// `not_found` or `conflict` if a source is missing or not a regular file; nothing is changed
-    /// then. Otherwise as for [`put_bytes`](Client::put_bytes).
-    pub async fn concat(
-        &self,
-        sources: &[DfsPath],
-        to: &DfsPath,
-        options: &PutOptions,
-    ) -> Result<PutReport> {
-        if !(1..=CONCAT_SOURCES_MAX).contains(&sources.len()) {
-            let count = sources.len();
-            let why = format!("{count} sources (there must be 1 to {CONCAT_SOURCES_MAX})");
-            return Err(Error::usage(why)
-                .at(to)
-                .hint("concatenate them in several steps"));
-        }
-        let writer = Writer::new(self, options, &NoProgress);
-        let target = writer.replacing(to, writer.fidelity.of_stream());
-        let prepare = async {
-            let precondition = self.precondition(&target).await?;
-            let reserve = |upload| target.reserve(upload, precondition);
-            let mut composer = Composer::new(&writer.uploader, to, &reserve);
-            match self.add_all(&mut composer, sources).await {
-                Ok(()) => Ok(PendingWrite::new(
-                    target.clone(),
-                    precondition,
-                    composer.finish(None),
-                )),
-                Err(error) => Err(composer.abandon(error).await),
+    /// then. Otherwise as for [`put_bytes`](Files::put_bytes).
+    pub fn concat(
+        self,
+        sources: &'a [DfsPath],
+        to: &'a DfsPath,
+        options: &'a PutOptions,
+    ) -> BoxFuture<'a, Result<PutReport>> {
+        Box::pin(async move {
+            if !(1..=CONCAT_SOURCES_MAX).contains(&sources.len()) {
+                let count = sources.len();
+                let why = format!("{count} sources (there must be 1 to {CONCAT_SOURCES_MAX})");
+                return Err(Error::usage(why)
+                    .at(to)
+                    .hint("concatenate them in several steps"));
             }
-        };
-        writer
-            .commit_once(&target, target.digest(&sources), prepare)
-            .await
+            let writer = Writer::new(self.client, options, &NoProgress);
+            let target = writer.replacing(to, writer.fidelity.of_stream());
+            let prepare = async {
+                let precondition = self.precondition(&target).await?;
+                let reserve = |upload| target.reserve(upload, precondition);
+                let mut composer = Composer::new(&writer.uploader, to, &reserve);
+                match self.add_all(&mut composer, sources).await {
+                    Ok(()) => Ok(PendingWrite::new(
+                        target.clone(),
+                        precondition,
+                        composer.finish(None),
+                    )),
+                    Err(error) => Err(composer.abandon(error).await),
+                }
+            };
+            writer
+                .commit_once(&target, target.digest(&sources), prepare)
+                .await
+        })
     }
 
-    async fn add_all(&self, composer: &mut Composer<'_>, sources: &[DfsPath]) -> Result<()> {
+    async fn add_all(self, composer: &mut Composer<'_>, sources: &[DfsPath]) -> Result<()> {
         let current: Vec<CopySource> = sources.iter().map(|path| (path.clone(), None)).collect();
-        let mut opener = SourceOpener::new(self, &current);
+        let mut opener = SourceOpener::new(self.client, &current);
         for _ in sources {
             composer.add(&opener.open_next().await??).await?;
         }
@@ -159,6 +166,7 @@ impl<'a> SourceOpener<'a> {
         if self.opened.is_empty() {
             let opening = self
                 .client
+                .files()
                 .open_some(self.unopened, ReadLevel::Linearizable);
             self.opened = opening.await?.into();
             self.unopened = &self.unopened[self.opened.len()..];
@@ -249,7 +257,7 @@ impl Writer<'_> {
     /// Adds the hash, which a stored reply lacks, if the written version is still the current one.
     /// The write has succeeded, so a failed read only leaves the hash unknown.
     async fn with_stored_hash(&self, mut report: PutReport) -> PutReport {
-        let found = self.client.stat(&report.path, ReadLevel::Linearizable);
+        let found = self.client.fs().stat(&report.path, ReadLevel::Linearizable);
         if let Ok(EntryInfo::File(file)) = found.await
             && file.etag() == report.etag
         {
@@ -276,15 +284,18 @@ mod tests {
             op: OpIds::Given("copy".into()),
             ..PutOptions::default()
         };
-        let source = client.put_bytes("text".into(), &from, &replace).await;
+        let source = client
+            .files()
+            .put_bytes("text".into(), &from, &replace)
+            .await;
         let hash = source.unwrap().hash.unwrap();
         for _ in 0..2 {
-            let copied = client.copy(&from, None, &to, &once).await.unwrap();
+            let copied = client.files().copy(&from, None, &to, &once).await.unwrap();
             assert_eq!(copied.hash, Some(hash));
         }
-        let replaced = client.put_bytes("other".into(), &to, &replace);
+        let replaced = client.files().put_bytes("other".into(), &to, &replace);
         replaced.await.unwrap();
-        let copied = client.copy(&from, None, &to, &once).await.unwrap();
+        let copied = client.files().copy(&from, None, &to, &once).await.unwrap();
         assert_eq!(copied.hash, None);
     }
 
@@ -293,10 +304,12 @@ mod tests {
         let client = TestCluster::one().client(None).await;
         let options = PutOptions::default();
         let [own, other] = ["/own", "/other"].map(|path| DfsPath::parse(path).unwrap());
-        let put = |path| client.put_bytes("text".into(), path, &options);
+        let put = |path| client.files().put_bytes("text".into(), path, &options);
         let etag = put(&own).await.unwrap().etag;
         put(&other).await.unwrap();
-        let old = client.open_version(&other, None, ReadLevel::Linearizable);
+        let old = client
+            .files()
+            .open_version(&other, None, ReadLevel::Linearizable);
         let old = old.await.unwrap();
         let writer = Writer::new(&client, &options, &NoProgress);
         for precondition in [Precondition::Matches(etag), Precondition::Absent] {

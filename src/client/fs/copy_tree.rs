@@ -2,7 +2,7 @@
 //! directories of a batch are created, and its files are then opened and written with one request
 //! each way, concurrently with other batches.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::fs::copy::{CopySource, SourceOpener};
 use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
 use crate::transfer::progress::Progress;
@@ -16,6 +16,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use dfs_core::types::{DfsPath, Kind, ReadLevel, Xattrs};
 use dfs_proto::EntryInfo;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 
 /// An entry of the source, and the path of its copy.
@@ -34,48 +35,51 @@ struct CopyBatches<'a> {
     batch: Vec<Entry>,
 }
 
-impl Client {
+impl<'a> Files<'a> {
     /// Copies the directory `from` as `to`, which is created if it is missing and merged into
-    /// otherwise. Files keep what [`copy`](Client::copy) keeps. The copy is not a snapshot: each
+    /// otherwise. Files keep what [`copy`](Files::copy) keeps. The copy is not a snapshot: each
     /// entry is copied as it is when the copy reaches it. Existing directories, failures of single
-    /// entries and operation ids are handled as by [`put_tree`](Client::put_tree).
+    /// entries and operation ids are handled as by [`put_tree`](Files::put_tree).
     ///
     /// # Errors
     /// Only failures of the whole tree. `usage` for a copy into itself, or for `Overwrite::IfMatch`.
-    pub async fn copy_tree(
-        &self,
-        from: &DfsPath,
-        to: &DfsPath,
-        options: &PutOptions,
-        progress: &dyn Progress,
-    ) -> Result<TreeReport> {
-        if to.is_at_or_below(from) {
-            return Err(Error::usage("a directory cannot be copied into itself")
-                .at(to)
-                .hint("choose a target outside the source directory"));
-        }
-        let info = self.stat(from, ReadLevel::Linearizable).await?;
-        if info.kind() != Kind::Dir {
-            return Err(Reason::NotDir { kind: info.kind() }.at(from));
-        }
-        let writer = Writer::new(self, options, progress);
-        let tree = &TreeWriter::begin(&writer, to).await?;
-        let walk_options = WalkOptions {
-            attrs: true,
-            ..WalkOptions::default()
-        };
-        let mut batches = CopyBatches {
-            tree,
-            walk: self.walk(from, walk_options),
-            targets: Vec::new(),
-            batch: Vec::new(),
-        };
-        batches.add(from.clone(), to.clone(), info);
-        let batches = stream::try_unfold(batches, |batches| batches.next_files().boxed()).boxed();
-        let copy = |files| copy_files(tree, files).boxed();
-        let copied = batches.try_for_each_concurrent(options.jobs.max(1), copy);
-        copied.boxed().await?;
-        tree.finish().await
+    pub fn copy_tree(
+        self,
+        from: &'a DfsPath,
+        to: &'a DfsPath,
+        options: &'a PutOptions,
+        progress: &'a dyn Progress,
+    ) -> BoxFuture<'a, Result<TreeReport>> {
+        Box::pin(async move {
+            if to.is_at_or_below(from) {
+                return Err(Error::usage("a directory cannot be copied into itself")
+                    .at(to)
+                    .hint("choose a target outside the source directory"));
+            }
+            let info = self.client.fs().stat(from, ReadLevel::Linearizable).await?;
+            if info.kind() != Kind::Dir {
+                return Err(Reason::NotDir { kind: info.kind() }.at(from));
+            }
+            let writer = Writer::new(self.client, options, progress);
+            let tree = &TreeWriter::begin(&writer, to).await?;
+            let walk_options = WalkOptions {
+                attrs: true,
+                ..WalkOptions::default()
+            };
+            let mut batches = CopyBatches {
+                tree,
+                walk: self.client.fs().walk(from, walk_options),
+                targets: Vec::new(),
+                batch: Vec::new(),
+            };
+            batches.add(from.clone(), to.clone(), info);
+            let batches =
+                stream::try_unfold(batches, |batches| batches.next_files().boxed()).boxed();
+            let copy = |files| copy_files(tree, files).boxed();
+            let copied = batches.try_for_each_concurrent(options.jobs.max(1), copy);
+            copied.boxed().await?;
+            tree.finish().await
+        })
     }
 }
 
@@ -138,6 +142,7 @@ impl CopyBatches<'_> {
         if attrs.xattrs.is_some() {
             match writer
                 .client
+                .fs()
                 .xattrs(&dir.from, ReadLevel::Linearizable)
                 .await
             {
@@ -158,7 +163,7 @@ async fn copy_files(tree: &TreeWriter<'_>, files: Vec<Entry>) -> Result<()> {
         }
     }
     let (writer, mut writes) = (tree.writer, Vec::with_capacity(targets.len()));
-    let preconditions = writer.client.preconditions(&targets).await?;
+    let preconditions = writer.client.files().preconditions(&targets).await?;
     let mut opener = SourceOpener::new(writer.client, &sources);
     let mut bytes = 0;
     for (target, precondition) in targets.into_iter().zip(preconditions) {

@@ -1,6 +1,6 @@
 //! Lists directories of any size, page by page.
 
-use crate::client::Client;
+use crate::client::{Client, Fs};
 use crate::error::invalid_response;
 use crate::options::ListOptions;
 use crate::report::{Listing, Page};
@@ -8,9 +8,10 @@ use dfs_core::error::Result;
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, DirTag, Name};
 use dfs_proto::watch::Cursor;
+use futures::future::BoxFuture;
 
 /// A directory listing that fetches one page per call, without reading ahead. Created by
-/// [`Client::list`].
+/// [`Fs::list`].
 pub struct Pages {
     client: Client,
     path: DfsPath,
@@ -51,14 +52,14 @@ impl Pages {
         self.cursor.as_ref()
     }
 
-    /// Returns the tag for [`Client::is_listing_current`]; `None` unless the listing is
+    /// Returns the tag for [`Fs::is_listing_current`]; `None` unless the listing is
     /// [`one_point_in_time`](Self::one_point_in_time). It covers the attributes of subdirectories
     /// only [`with_cursor`](Self::with_cursor), and if there is no shard below the directory.
     pub fn validator(&self) -> Option<DirTag> {
         self.validator.or(self.first_tag).filter(|_| !self.changed)
     }
 
-    /// Reads the remaining pages into memory. Fails like [`Client::list_page`].
+    /// Reads the remaining pages into memory. Fails like [`Fs::list_page`].
     pub async fn all(mut self) -> Result<Listing> {
         let mut entries = Vec::new();
         let mut dir = self.first_tag;
@@ -80,31 +81,38 @@ impl Pages {
     /// page. Even an empty directory yields one page, which carries its version.
     ///
     /// # Errors
-    /// As for [`Client::list_page`]. A failed call can be repeated.
-    pub async fn next_page(&mut self) -> Result<Option<Page>> {
-        if self.ended {
-            return Ok(None);
-        }
-        let limit = self.remaining.min(PAGE_ENTRIES_MAX as u64);
-        let (limit, after) = (
-            u32::try_from(limit).unwrap_or(u32::MAX),
-            self.after.as_ref(),
-        );
-        let (client, path, options) = (&self.client, &self.path, &self.options);
-        let page = match self.wants_cursor {
-            Some(recursive) => {
-                let request =
-                    client.list_page_with_cursor(path, (after, limit), options, recursive);
-                let (page, validator, cursor) = Box::pin(request).await?;
-                self.validator = Some(validator);
-                (self.cursor, self.wants_cursor) = (cursor, None);
-                page
+    /// As for [`Fs::list_page`]. A failed call can be repeated.
+    pub fn next_page(&mut self) -> BoxFuture<'_, Result<Option<Page>>> {
+        Box::pin(async move {
+            if self.ended {
+                return Ok(None);
             }
-            None => (client.list_page(path, after, limit, None, options).await?)
-                .ok_or_else(|| invalid_response("a listing").at(path))?,
-        };
-        self.advance(&page)?;
-        Ok(Some(page))
+            let limit = self.remaining.min(PAGE_ENTRIES_MAX as u64);
+            let (limit, after) = (
+                u32::try_from(limit).unwrap_or(u32::MAX),
+                self.after.as_ref(),
+            );
+            let (client, path, options) = (&self.client, &self.path, &self.options);
+            let page = match self.wants_cursor {
+                Some(recursive) => {
+                    let request =
+                        client
+                            .fs()
+                            .list_page_with_cursor(path, (after, limit), options, recursive);
+                    let (page, validator, cursor) = Box::pin(request).await?;
+                    self.validator = Some(validator);
+                    (self.cursor, self.wants_cursor) = (cursor, None);
+                    page
+                }
+                None => (client
+                    .fs()
+                    .list_page(path, after, limit, None, options)
+                    .await?)
+                    .ok_or_else(|| invalid_response("a listing").at(path))?,
+            };
+            self.advance(&page)?;
+            Ok(Some(page))
+        })
     }
 
     fn advance(&mut self, page: &Page) -> Result<()> {
@@ -138,12 +146,12 @@ impl Pages {
     }
 }
 
-impl Client {
+impl Fs<'_> {
     /// Starts a paged listing of a directory of any size. Sends no request until the first page is
     /// fetched.
-    pub fn list(&self, path: &DfsPath, options: ListOptions) -> Pages {
+    pub fn list(self, path: &DfsPath, options: ListOptions) -> Pages {
         Pages {
-            client: self.clone(),
+            client: self.client.clone(),
             path: path.clone(),
             after: options.after.clone(),
             remaining: options.limit.unwrap_or(u64::MAX).max(1),
@@ -161,20 +169,14 @@ impl Client {
     /// Returns whether a listing of the directory with the tag `known` is still current, in one
     /// small request. Permissions are checked as for a listing. With `options.attrs` the result is
     /// false unless the tag covers the attributes of all subdirectories; see [`Pages::validator`].
-    /// Fails like [`Client::list_page`], which can also validate and list in one request.
+    /// Fails like [`Fs::list_page`], which can also validate and list in one request.
     pub async fn is_listing_current(
-        &self,
+        self,
         path: &DfsPath,
         known: DirTag,
         options: &ListOptions,
     ) -> Result<bool> {
         let page = self.list_page(path, None, 1, Some(known), options).await?;
         Ok(page.is_none())
-    }
-
-    /// Reads a whole listing, up to the limit in `options`, into memory. Fails like
-    /// [`Client::list_page`].
-    pub async fn list_all(&self, path: &DfsPath, options: ListOptions) -> Result<Listing> {
-        self.list(path, options).all().await
     }
 }

@@ -1,4 +1,4 @@
-//! The namespace operations of `Client`.
+//! The namespace operations of `Fs`, and the copies of `Files`.
 //!
 //! - `read`, `list`: metadata reads; `boundaries`: reads that span shards
 //! - `walk`: walks a tree
@@ -7,7 +7,6 @@
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
 //! - `accounts`: the names of users and groups
 //! - `op_status`: the result of an earlier change
-//! - `space`: what uses the space of the cluster; unfinished uploads
 //! - `posix`: what only a mount asks
 
 pub(crate) mod accounts;
@@ -20,7 +19,6 @@ pub(crate) mod op_status;
 pub(crate) mod posix;
 pub(crate) mod read;
 mod remove_tree;
-mod space;
 mod undelete_tree;
 pub(crate) mod walk;
 pub(crate) mod write;

@@ -1,7 +1,7 @@
 //! Looks up the result of an earlier change by its operation id, and records the start and end of
 //! multi-request commands for that purpose.
 
-use crate::client::Client;
+use crate::client::Ops;
 use crate::options::OpIds;
 use crate::report::OpState;
 use crate::rpc::change::digest_of;
@@ -10,28 +10,26 @@ use crate::state::opid::{OpId, START_STEP};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::DfsPath;
 use dfs_proto::Scope;
-use futures::future::try_join;
+use futures::future::{BoxFuture, try_join};
 use serde::Serialize;
 
-impl Client {
+impl<'a> Ops<'a> {
     /// Records the start of a multi-request command under its id. Each request of such a command
-    /// has a derived id, so [`op_status`](Client::op_status) finds the command by this marker. Does
+    /// has a derived id, so [`status`](Ops::status) finds the command by this marker. Does
     /// nothing for `OpIds::Automatic`.
     ///
     /// # Errors
     /// `usage` for an id of the form `SESSION-SLOT-SEQ`, which identifies a single request.
-    pub async fn begin_steps(&self, ids: &OpIds) -> Result<()> {
-        self.record_marker(ids, START_STEP, None).await
+    pub async fn begin(self, ids: &OpIds) -> Result<()> {
+        self.rpc.record_marker(ids, START_STEP, None).await
     }
 
     /// Records the start of a tree as `step`. Under a generated id it concurrently does the work of
-    /// [`begin_steps`](Client::begin_steps), so that a command with one tree need not wait for both.
-    pub(crate) async fn begin_tree(&self, ids: &OpIds, step: &str) -> Result<()> {
-        let tree = self.record_marker(ids, step, None);
+    /// [`begin`](Ops::begin), so that a command with one tree need not wait for both.
+    pub(crate) async fn begin_tree(self, ids: &OpIds, step: &str) -> Result<()> {
+        let tree = self.rpc.record_marker(ids, step, None);
         match ids {
-            OpIds::Generated(_) => Box::pin(try_join(self.begin_steps(ids), tree))
-                .await
-                .map(drop),
+            OpIds::Generated(_) => Box::pin(try_join(self.begin(ids), tree)).await.map(drop),
             OpIds::Automatic | OpIds::Given(_) => tree.await,
         }
     }
@@ -39,9 +37,9 @@ impl Client {
     /// Records that all requests of a multi-request command were executed.
     ///
     /// # Errors
-    /// As for [`begin_steps`](Client::begin_steps).
-    pub async fn end_steps(&self, ids: &OpIds) -> Result<()> {
-        self.record_marker(ids, "", None).await
+    /// As for [`begin`](Ops::begin).
+    pub async fn end(self, ids: &OpIds) -> Result<()> {
+        self.rpc.record_marker(ids, "", None).await
     }
 
     /// Binds an id to the entries that its command has `found`, such as the matches of a pattern.
@@ -51,12 +49,12 @@ impl Client {
     ///
     /// # Errors
     /// `usage` with `may_have_happened` if an earlier run has found something else.
-    pub async fn bind_id(&self, ids: &OpIds, step: &str, found: &impl Serialize) -> Result<()> {
+    pub async fn bind(self, ids: &OpIds, step: &str, found: &impl Serialize) -> Result<()> {
         let Some(id) = ids.text().filter(|_| ids.has_steps()) else {
             return Ok(());
         };
         let (step, digest) = (format!("#found {step}"), digest_of(found));
-        match self.record_marker(ids, &step, Some(digest)).await {
+        match self.rpc.record_marker(ids, &step, Some(digest)).await {
             Err(error) if error.is(Reason::OpIdReused) => {
                 let why = "an earlier run under this operation id found other entries, so the \
                            command is not repeated";
@@ -72,31 +70,33 @@ impl Client {
     ///
     /// # Errors
     /// `unavailable` if a shard does not respond within the client's timeout.
-    pub async fn op_status(&self, id: &str) -> Result<OpState> {
+    pub async fn status(self, id: &str) -> Result<OpState> {
         self.state_of(id, Scope::Trees(vec![DfsPath::root()])).await
     }
 
-    /// Like [`op_status`](Client::op_status), for a command that changes these paths or entries in
+    /// Like [`status`](Ops::status), for a command that changes these paths or entries in
     /// them. Asks only the shards on the way there, and none unless the id was supplied.
     ///
     /// # Errors
-    /// As for [`op_status`](Client::op_status).
-    pub async fn op_status_at(&self, ids: &OpIds, paths: &[DfsPath]) -> Result<OpState> {
+    /// As for [`status`](Ops::status).
+    pub async fn status_at(self, ids: &OpIds, paths: &[DfsPath]) -> Result<OpState> {
         match ids {
             OpIds::Given(id) => self.state_of(id, Scope::Paths(paths.to_vec())).await,
             OpIds::Automatic | OpIds::Generated(_) => Ok(OpState::Unknown),
         }
     }
 
-    async fn state_of(&self, id: &str, scope: Scope) -> Result<OpState> {
-        let ids = [OpId::from_user(id), OpId::given(id, START_STEP)];
-        let mut known = self.look_up(id, &ids, scope).await?.into_iter();
-        let mut next_reply = || known.next().and_then(|known| known.reply);
-        Ok(match (next_reply(), next_reply()) {
-            (None, None) => OpState::Unknown,
-            (Some(only), None) => OpState::Applied(only.results),
-            (None, Some(_start)) => OpState::Started,
-            (Some(_end), Some(_start)) => OpState::Applied(Vec::new()),
+    fn state_of(self, id: &'a str, scope: Scope) -> BoxFuture<'a, Result<OpState>> {
+        Box::pin(async move {
+            let ids = [OpId::from_user(id), OpId::given(id, START_STEP)];
+            let mut known = self.rpc.look_up(id, &ids, scope).await?.into_iter();
+            let mut next_reply = || known.next().and_then(|known| known.reply);
+            Ok(match (next_reply(), next_reply()) {
+                (None, None) => OpState::Unknown,
+                (Some(only), None) => OpState::Applied(only.results),
+                (None, Some(_start)) => OpState::Started,
+                (Some(_end), Some(_start)) => OpState::Applied(Vec::new()),
+            })
         })
     }
 }
@@ -114,8 +114,8 @@ mod tests {
         let client = cluster.client(None).await;
         cluster.set_latency(Duration::from_millis(500));
         let (ids, start) = (OpIds::Generated("id".into()), Instant::now());
-        client.begin_tree(&ids, "begin /d").await.unwrap();
+        client.ops().begin_tree(&ids, "begin /d").await.unwrap();
         assert_eq!(start.elapsed().as_secs(), 1);
-        assert_eq!(client.op_status("id").await.unwrap(), OpState::Started);
+        assert_eq!(client.ops().status("id").await.unwrap(), OpState::Started);
     }
 }

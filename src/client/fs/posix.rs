@@ -1,7 +1,7 @@
 //! What a mount needs to ask besides the ordinary reads: where an entry has gone, and how much the
 //! cluster holds.
 
-use crate::client::Client;
+use crate::client::Fs;
 use crate::rpc::call::Destination;
 use dfs_core::error::Result;
 use dfs_core::limits::COPIES;
@@ -9,6 +9,7 @@ use dfs_core::types::{DfsPath, FileId};
 use dfs_proto::Located;
 use dfs_proto::call::client as call;
 use dfs_proto::space::Detail;
+use futures::future::BoxFuture;
 
 /// The space of a cluster in bytes of file content, with the default number of copies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,36 +20,43 @@ pub struct Capacity {
     pub available_bytes: u64,
 }
 
-impl Client {
+impl<'a> Fs<'a> {
     /// Finds a file or directory that had the path `last_known`. Follows its renames and those of
     /// its ancestors, also across shards, for as long as the changelog has them.
     ///
     /// # Errors
     /// `unavailable` if a shard on the way does not respond.
-    pub async fn locate(&self, id: FileId, last_known: &DfsPath) -> Result<Located> {
+    pub async fn locate(self, id: FileId, last_known: &DfsPath) -> Result<Located> {
         let path = last_known.clone();
-        let located = self.call(Destination::Any, call::Locate { id, path }).await;
+        let located = self
+            .rpc
+            .call(Destination::Any, call::Locate { id, path })
+            .await;
         located.map_err(|error| error.at(last_known))
     }
 
     /// Returns the usable space, as `dfs df` shows it. Any user may ask.
     ///
     /// # Errors
-    /// As [`Client::cluster_status`].
-    pub async fn capacity(&self) -> Result<Capacity> {
-        if let Some(usable) = self.space(Detail::Capacity).await?.usable {
-            return Ok(Capacity {
-                total_bytes: usable.total,
-                available_bytes: usable.available,
-            });
-        }
-        // A mount cannot report an unknown size, so estimate it from the nodes that have reported.
-        let status = self.cluster_status().await?;
-        let mut nodes: Vec<_> = status.nodes.iter().filter_map(|node| node.usage).collect();
-        nodes.retain(|node| node.disk_total > 0);
-        Ok(Capacity {
-            total_bytes: usable_bytes(nodes.iter().map(|node| node.disk_total).collect()),
-            available_bytes: usable_bytes(nodes.iter().map(|node| node.disk_available).collect()),
+    /// As [`Admin::status`](crate::Admin::status).
+    pub fn capacity(self) -> BoxFuture<'a, Result<Capacity>> {
+        Box::pin(async move {
+            if let Some(usable) = self.client.admin().space(Detail::Capacity).await?.usable {
+                return Ok(Capacity {
+                    total_bytes: usable.total,
+                    available_bytes: usable.available,
+                });
+            }
+            // A mount cannot report an unknown size, so estimate it from the nodes that have reported.
+            let status = self.client.admin().status().await?;
+            let mut nodes: Vec<_> = status.nodes.iter().filter_map(|node| node.usage).collect();
+            nodes.retain(|node| node.disk_total > 0);
+            Ok(Capacity {
+                total_bytes: usable_bytes(nodes.iter().map(|node| node.disk_total).collect()),
+                available_bytes: usable_bytes(
+                    nodes.iter().map(|node| node.disk_available).collect(),
+                ),
+            })
         })
     }
 }

@@ -1,27 +1,25 @@
 //! The client's metadata reads. Each is retried on other nodes until its deadline.
 
-use crate::client::Client;
+use crate::client::Fs;
 use crate::conn::retry::READ_ATTEMPT_TIMEOUT;
-use crate::error::{exactly, is_transient};
 use crate::options::{FirstRead, ListOptions};
 use crate::report::Page;
 use dfs_core::error::Result;
-use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, DirTag, FileInfo, GroupId, Kind, Name, Policy, ReadLevel, Xattrs};
+use dfs_core::types::{DfsPath, DirTag, FileInfo, Kind, Name, Policy, ReadLevel, Xattrs};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{DeletedInfo, EntryInfo, StatTag};
-use std::collections::BTreeMap;
+use futures::future::BoxFuture;
 
-impl Client {
+impl<'a> Fs<'a> {
     /// Returns the attributes of the entry at `path`, read at the consistency `level`. Symbolic
     /// links are not followed. A directory's recursive stats exclude its child shards; see
-    /// [`Client::with_child_shards`].
+    /// [`Fs::with_child_shards`].
     ///
     /// # Errors
     /// `not_found` if the path does not exist; `conflict` if an ancestor is not a directory;
     /// `denied` if the user may not search an ancestor;
     /// `unavailable` if no suitable replica responds within the client's timeout.
-    pub async fn stat(&self, path: &DfsPath, level: ReadLevel) -> Result<EntryInfo> {
+    pub async fn stat(self, path: &DfsPath, level: ReadLevel) -> Result<EntryInfo> {
         let request = |path, level| call::Stat { path, level };
         self.read_path(path, level, request).await
     }
@@ -30,17 +28,18 @@ impl Client {
     /// barrier, but may be arbitrarily old: use it only to choose a change that fails if it is wrong.
     ///
     /// # Errors
-    /// As for [`Client::stat`], and any transient one: the request is not retried.
-    pub async fn guess_kind(&self, path: &DfsPath) -> Result<Kind> {
+    /// As for [`Fs::stat`], and any transient one: the request is not retried.
+    #[doc(hidden)]
+    pub async fn guess_kind(self, path: &DfsPath) -> Result<Kind> {
         let request = FirstRead::Guess(path.clone()).into_request();
-        let timeout = READ_ATTEMPT_TIMEOUT.min(self.core.timeout);
-        Ok(call::Stat::response(self.call_once(request, timeout).await?)?.kind())
+        let timeout = READ_ATTEMPT_TIMEOUT.min(self.rpc.timeout());
+        Ok(call::Stat::response(self.rpc.call_once(request, timeout).await?)?.kind())
     }
 
-    /// Like [`Client::stat`], but returns `None` if the result still has the tag `known`, which
+    /// Like [`Fs::stat`], but returns `None` if the result still has the tag `known`, which
     /// [`StatTag::of`] computes. Permissions are checked either way.
     pub async fn stat_unless(
-        &self,
+        self,
         path: &DfsPath,
         known: StatTag,
         level: ReadLevel,
@@ -49,115 +48,82 @@ impl Client {
         self.read_path(path, level, request).await
     }
 
-    /// Like [`Client::stat`] for many paths. Returns one result per path, in order. Paths in
+    /// Like [`Fs::stat`] for many paths. Returns one result per path, in order. Paths in
     /// different shards, or beyond `limits::BATCH_ITEMS_MAX` or `limits::READ_NAMES_MAX`, are read by
     /// separate requests, each at its own point in time.
     ///
     /// # Errors
     /// Only the failure of a whole request, such as `unavailable`.
     pub async fn stat_many(
-        &self,
+        self,
         paths: &[DfsPath],
         level: ReadLevel,
     ) -> Result<Vec<Result<EntryInfo>>> {
-        let mut found: Vec<Option<Result<EntryInfo>>> = vec![None; paths.len()];
-        let mut left: Vec<usize> = (0..paths.len()).collect();
-        while !left.is_empty() {
-            let mut by_shard: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-            for index in &left {
-                by_shard
-                    .entry(self.shard_of(&paths[*index]))
-                    .or_default()
-                    .push(*index);
-            }
-            for part in by_shard
-                .values()
-                .flat_map(|own| own.chunks(BATCH_ITEMS_MAX))
-            {
-                let part_paths = part.iter().map(|index| paths[*index].clone()).collect();
-                for (index, info) in part
-                    .iter()
-                    .zip(self.stat_in_shard(part_paths, level).await?)
-                {
-                    // A path whose route was stale is read again in the next round. That ends,
-                    // because the first path of a request never has a transient result.
-                    if !info.as_ref().is_err_and(is_transient) {
-                        found[*index] = Some(info.map_err(|error| error.at(&paths[*index])));
-                    }
-                }
-            }
-            left.retain(|index| found[*index].is_none());
-        }
-        Ok(found.into_iter().flatten().collect())
+        self.rpc.stat_many(paths, level).await
     }
 
-    /// Stats one or more paths at the shard of the first.
-    async fn stat_in_shard(
-        &self,
-        paths: Vec<DfsPath>,
-        level: ReadLevel,
-    ) -> Result<Vec<Result<EntryInfo>>> {
-        let (first, count) = (paths[0].clone(), paths.len());
-        let (to, level) = self.read_destination(&first, level);
-        let response = self.call(to, call::StatMany { paths, level }).await;
-        let infos = response.map_err(|error| error.at_first_of(&first, count))?;
-        exactly(count, infos).map_err(|error| error.at(&first))
+    /// Like a linearizable [`Fs::stat_many`] of a few paths. Concurrent calls share a request.
+    #[doc(hidden)]
+    pub fn stat_shared(self, paths: Vec<DfsPath>) -> BoxFuture<'a, Result<Vec<Result<EntryInfo>>>> {
+        Box::pin(self.rpc.stat_shared(paths))
     }
 
     /// Fetches one page of at most `limit` entries that follow the name `after`. Only the attribute
     /// flag and the read level of `options` are used. Returns `None` if the directory still has the
-    /// tag `known`. Fails like [`Client::stat`], and with `conflict` if `path` is not a directory.
-    pub async fn list_page(
-        &self,
-        path: &DfsPath,
-        after: Option<&Name>,
+    /// tag `known`. Fails like [`Fs::stat`], and with `conflict` if `path` is not a directory.
+    pub fn list_page(
+        self,
+        path: &'a DfsPath,
+        after: Option<&'a Name>,
         limit: u32,
         known: Option<DirTag>,
-        options: &ListOptions,
-    ) -> Result<Option<Page>> {
-        let request = |path, level| call::List {
-            path,
-            after: after.cloned(),
-            limit,
-            attrs: options.attrs,
-            known,
-            level,
-        };
-        let mut page = self.read_path(path, options.level, request).await?;
-        if let Some(page) = &mut page
-            && options.attrs
-        {
-            self.fill_child_shard_attrs(path, &mut page.entries, options.level)
-                .await?;
-        }
-        Ok(page)
+        options: &'a ListOptions,
+    ) -> BoxFuture<'a, Result<Option<Page>>> {
+        Box::pin(async move {
+            let request = |path, level| call::List {
+                path,
+                after: after.cloned(),
+                limit,
+                attrs: options.attrs,
+                known,
+                level,
+            };
+            let mut page = self.read_path(path, options.level, request).await?;
+            if let Some(page) = &mut page
+                && options.attrs
+            {
+                self.fill_child_shard_attrs(path, &mut page.entries, options.level)
+                    .await?;
+            }
+            Ok(page)
+        })
     }
 
     /// Returns the versions of a file, newest first, including the current one. Fails like
-    /// [`Client::stat`], and with `conflict` for a directory.
-    pub async fn versions(&self, path: &DfsPath, level: ReadLevel) -> Result<Vec<FileInfo>> {
+    /// [`Fs::stat`], and with `conflict` for a directory.
+    pub async fn versions(self, path: &DfsPath, level: ReadLevel) -> Result<Vec<FileInfo>> {
         let request = |path, level| call::Versions { path, level };
         self.read_path(path, level, request).await
     }
 
     /// Returns the deleted entries of a directory that can still be restored. Fails like
-    /// [`Client::stat`].
-    pub async fn deleted(&self, path: &DfsPath, level: ReadLevel) -> Result<Vec<DeletedInfo>> {
+    /// [`Fs::stat`].
+    pub async fn deleted(self, path: &DfsPath, level: ReadLevel) -> Result<Vec<DeletedInfo>> {
         let request = |path, level| call::Deleted { path, level };
         self.read_path(path, level, request).await
     }
 
-    /// Returns all extended attributes of an entry. Fails like [`Client::stat`].
-    pub async fn xattrs(&self, path: &DfsPath, level: ReadLevel) -> Result<Xattrs> {
+    /// Returns all extended attributes of an entry. Fails like [`Fs::stat`].
+    pub async fn xattrs(self, path: &DfsPath, level: ReadLevel) -> Result<Xattrs> {
         let request = |path, level| call::Xattrs { path, level };
         self.read_path(path, level, request).await
     }
 
     /// Returns the directories from `/` down to `path` that set a field of the policy, each with
     /// the fields that it sets. Of those that set a field, the last one decides. Fails like
-    /// [`Client::stat`].
+    /// [`Fs::stat`].
     pub async fn policies(
-        &self,
+        self,
         path: &DfsPath,
         level: ReadLevel,
     ) -> Result<Vec<(DfsPath, Policy)>> {
@@ -167,13 +133,13 @@ impl Client {
 
     /// Sends a read of one path to a replica that can serve it at this level.
     pub(crate) async fn read_path<C: ClientCall>(
-        &self,
+        self,
         path: &DfsPath,
         level: ReadLevel,
         request: impl FnOnce(DfsPath, ReadLevel) -> C,
     ) -> Result<C::Response> {
-        let (to, level) = self.read_destination(path, level);
-        let response = self.call(to, request(path.clone(), level)).await;
+        let (to, level) = self.rpc.read_destination(path, level);
+        let response = self.rpc.call(to, request(path.clone(), level)).await;
         response.map_err(|error| error.at(path))
     }
 }

@@ -1,7 +1,7 @@
 //! Removes a tree that has directories of other users, entry by entry. Each subtree that the user
 //! owns entirely still goes in one step.
 
-use crate::client::Client;
+use crate::client::{Client, Fs};
 use crate::error::is_transient;
 use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
 use crate::options::OpIds;
@@ -11,6 +11,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Name, Precondition};
 use dfs_proto::{Op, Removal};
+use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 
 /// Receives the error of each entry that stays.
@@ -24,26 +25,28 @@ struct Remover<'a> {
     failed: u64,
 }
 
-impl Client {
+impl<'a> Fs<'a> {
     /// Removes a file, or a directory with all that the user may remove below it: in one step if the
-    /// shard accepts that, and otherwise as [`remove_by_entry`](Client::remove_by_entry) does. With
+    /// shard accepts that, and otherwise as [`remove_by_entry`](Fs::remove_by_entry) does. With
     /// `purge`, nothing goes to the trash.
     ///
     /// # Errors
-    /// As [`change`](Client::change) and [`remove_by_entry`](Client::remove_by_entry).
-    pub async fn remove_tree(
-        &self,
-        path: &DfsPath,
+    /// As [`change`](Fs::change) and [`remove_by_entry`](Fs::remove_by_entry).
+    pub fn remove_tree(
+        self,
+        path: &'a DfsPath,
         purge: bool,
-        ids: &OpIds,
-        on_failure: &(dyn Fn(&Error) + Sync),
-    ) -> Result<ChangeReport> {
-        match self.change(remove(path, Removal::Tree, purge), ids).await {
-            Err(error) if error.is(Reason::NotOwnerOfTree) => {
-                self.remove_by_entry(path, purge, ids, on_failure).await
+        ids: &'a OpIds,
+        on_failure: &'a (dyn Fn(&Error) + Sync),
+    ) -> BoxFuture<'a, Result<ChangeReport>> {
+        Box::pin(async move {
+            match self.change(remove(path, Removal::Tree, purge), ids).await {
+                Err(error) if error.is(Reason::NotOwnerOfTree) => {
+                    self.remove_by_entry(path, purge, ids, on_failure).await
+                }
+                removed => removed,
             }
-            removed => removed,
-        }
+        })
     }
 
     /// Empties a directory as far as permissions allow, and then removes it. This is not atomic, and
@@ -52,34 +55,42 @@ impl Client {
     ///
     /// # Errors
     /// `partial` if entries stay; the error of listing or removing `path` itself; `unavailable`.
-    pub async fn remove_by_entry(
-        &self,
-        path: &DfsPath,
+    #[doc(hidden)]
+    pub fn remove_by_entry(
+        self,
+        path: &'a DfsPath,
         purge: bool,
-        ids: &OpIds,
-        on_failure: &(dyn Fn(&Error) + Sync),
-    ) -> Result<ChangeReport> {
-        let ids = match ids.has_steps() {
-            true => ids.part(digest_of(path)),
-            false => OpIds::Automatic,
-        };
-        let earlier = self.earlier_reply(&ids, std::iter::once(path.clone()));
-        if earlier.await?.is_none() {
-            let mut remover = Remover {
-                client: self,
-                purge,
-                on_failure,
-                failed: 0,
+        ids: &'a OpIds,
+        on_failure: &'a (dyn Fn(&Error) + Sync),
+    ) -> BoxFuture<'a, Result<ChangeReport>> {
+        Box::pin(async move {
+            let ids = match ids.has_steps() {
+                true => ids.part(digest_of(path)),
+                false => OpIds::Automatic,
             };
-            remover.empty(path).await?;
-            if remover.failed > 0 {
-                let why = format!("not removed (failures below it: {})", remover.failed);
-                let error = Error::new(Code::Partial, why).at(path);
-                return Err(error.hint("ask their owners or an administrator to remove the rest"));
+            let earlier = self
+                .client
+                .files()
+                .earlier_reply(&ids, std::iter::once(path.clone()));
+            if earlier.await?.is_none() {
+                let mut remover = Remover {
+                    client: self.client,
+                    purge,
+                    on_failure,
+                    failed: 0,
+                };
+                remover.empty(path).await?;
+                if remover.failed > 0 {
+                    let why = format!("not removed (failures below it: {})", remover.failed);
+                    let error = Error::new(Code::Partial, why).at(path);
+                    return Err(
+                        error.hint("ask their owners or an administrator to remove the rest")
+                    );
+                }
             }
-        }
-        self.change(remove(path, Removal::EmptyDir, purge), &ids)
-            .await
+            self.change(remove(path, Removal::EmptyDir, purge), &ids)
+                .await
+        })
     }
 }
 
@@ -89,7 +100,7 @@ impl Remover<'_> {
             on_demand: true,
             ..WalkOptions::default()
         };
-        let mut walk = self.client.walk(top, options);
+        let mut walk = self.client.fs().walk(top, options);
         // For each open subdirectory, the number of failures before the walk entered it.
         let mut failed_before = Vec::new();
         while let Some(step) = walk.next().await {
@@ -134,7 +145,7 @@ impl Remover<'_> {
         let purge = self.purge;
         for paths in paths.chunks(BATCH_ITEMS_MAX) {
             let ops = paths.iter().map(|path| remove(path, what, purge)).collect();
-            let results = self.client.change_many(ops, &OpIds::Automatic).await?;
+            let results = self.client.fs().change_many(ops, &OpIds::Automatic).await?;
             for (path, result) in paths.iter().zip(results) {
                 match result {
                     Ok(_) => {}

@@ -1,6 +1,6 @@
 //! Restores a tree that was removed entry by entry, as `rm -r` does on a mount.
 
-use crate::client::Client;
+use crate::client::Fs;
 use crate::fs::walk::{WalkOptions, WalkStep};
 use crate::options::OpIds;
 use crate::report::ChangeReport;
@@ -13,14 +13,14 @@ use std::collections::BTreeSet;
 /// Entries of one directory that are restored concurrently.
 const CONCURRENT_UNDELETES_MAX: usize = 32;
 
-impl Client {
+impl Fs<'_> {
     /// Restores `path` unless it exists, and then the newest removed entry of each free name in every
     /// directory below it. It is not atomic and replaces nothing, so it can be repeated.
     ///
     /// `record` gets each entry that was restored, and each entry or directory that has failed. The
     /// first error that it returns ends the call.
     pub async fn undelete_tree<E>(
-        &self,
+        self,
         path: &DfsPath,
         mut record: impl FnMut(&DfsPath, Result<ChangeReport>) -> Result<(), E>,
     ) -> Result<(), E> {
@@ -58,7 +58,7 @@ impl Client {
     /// Restores the entries of one directory. Its trash is listed only in part, so that is repeated
     /// while it shows new names.
     async fn undelete_entries<E>(
-        &self,
+        self,
         dir: &DfsPath,
         record: &mut impl FnMut(&DfsPath, Result<ChangeReport>) -> Result<(), E>,
     ) -> Result<(), E> {

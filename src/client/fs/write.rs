@@ -1,6 +1,6 @@
 //! The client's metadata changes: mkdir, remove, rename, attributes and so on.
 
-use crate::client::Client;
+use crate::client::Fs;
 use crate::options::OpIds;
 use crate::report::ChangeReport;
 use crate::rpc::change::{Change, digest_of};
@@ -8,19 +8,27 @@ use crate::state::opid::display_id;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Policy, Precondition, Replacement, Special};
-use dfs_proto::{AttrChanges, Body, Op, Removal, Target, Write, XattrChange};
+use dfs_proto::{AttrChanges, Body, Op, OpOutput, Removal, Target, Write, XattrChange};
+use futures::future::BoxFuture;
 use serde::Serialize;
 
-impl Client {
+impl<'a> Fs<'a> {
     /// Executes one operation as one request, at most once.
     ///
     /// # Errors
     /// The shard's rejection, with the operation's path. `unavailable` with `may_have_happened` if
     /// the outcome is unknown at the timeout; its hint names the id for
-    /// [`op_status`](Client::op_status).
-    pub async fn change(&self, op: Op, ids: &OpIds) -> Result<ChangeReport> {
+    /// [`status`](crate::Ops::status).
+    pub async fn change(self, op: Op, ids: &OpIds) -> Result<ChangeReport> {
         let mut results = self.change_many(vec![op], ids).await?;
         results.pop().expect("there is one result per operation")
+    }
+
+    /// Like [`Fs::change`] with an automatic id, for an operation that names no chunks. Concurrent
+    /// calls share a request.
+    #[doc(hidden)]
+    pub async fn change_shared(self, op: Op) -> Result<OpOutput> {
+        self.rpc.change_shared(op).await
     }
 
     /// Executes 1 to `limits::BATCH_ITEMS_MAX` operations in order, with one request per shard
@@ -32,19 +40,16 @@ impl Client {
     ///
     /// # Errors
     /// `usage` for an empty or too long list; `unavailable` if the request as a whole failed.
-    pub async fn change_many(
-        &self,
-        ops: Vec<Op>,
-        ids: &OpIds,
-    ) -> Result<Vec<Result<ChangeReport>>> {
+    pub async fn change_many(self, ops: Vec<Op>, ids: &OpIds) -> Result<Vec<Result<ChangeReport>>> {
         self.send_and_report(Change::new(ops).under(ids, "")).await
     }
 
-    /// Like [`change_many`](Client::change_many), for operations that the caller derives from a
+    /// Like [`change_many`](Fs::change_many), for operations that the caller derives from a
     /// `command` and from the state of the tree. If the same command is repeated under its id, it
     /// gets its first results even though it now leads to other operations.
+    #[doc(hidden)]
     pub async fn change_many_for(
-        &self,
+        self,
         command: &impl Serialize,
         ops: Vec<Op>,
         ids: &OpIds,
@@ -56,32 +61,37 @@ impl Client {
         self.send_and_report(change).await
     }
 
-    async fn send_and_report(&self, mut change: Change) -> Result<Vec<Result<ChangeReport>>> {
-        if let Some(shared) = self.generate_shared_id(&change) {
-            change.ids = shared;
-        }
-        let Change { ops, ids, .. } = &change;
-        let sent = self.send(&change).await;
-        let sent = sent.map_err(|error| match ops.iter().find_map(Op::path) {
-            Some(first) => error.at_first_of(first, ops.len()),
-            None => error,
-        })?;
-        let results = sent.results.into_iter().zip(sent.ids).zip(ops);
-        let reports = results.map(|((result, id), op)| match (result, op.path()) {
-            (Ok(done), _) => {
-                let op_id = display_id(ids, "", id);
-                Ok(ChangeReport { done, op_id })
+    fn send_and_report(
+        self,
+        mut change: Change,
+    ) -> BoxFuture<'a, Result<Vec<Result<ChangeReport>>>> {
+        Box::pin(async move {
+            if let Some(shared) = self.rpc.generate_shared_id(&change) {
+                change.ids = shared;
             }
-            (Err(error), Some(path)) => Err(error.at(path)),
-            (Err(error), None) => Err(error),
-        });
-        Ok(reports.collect())
+            let Change { ops, ids, .. } = &change;
+            let sent = self.rpc.send(&change).await;
+            let sent = sent.map_err(|error| match ops.iter().find_map(Op::path) {
+                Some(first) => error.at_first_of(first, ops.len()),
+                None => error,
+            })?;
+            let results = sent.results.into_iter().zip(sent.ids).zip(ops);
+            let reports = results.map(|((result, id), op)| match (result, op.path()) {
+                (Ok(done), _) => {
+                    let op_id = display_id(ids, "", id);
+                    Ok(ChangeReport { done, op_id })
+                }
+                (Err(error), Some(path)) => Err(error.at(path)),
+                (Err(error), None) => Err(error),
+            });
+            Ok(reports.collect())
+        })
     }
 
     /// Creates a directory with the permission bits `mode`. With `parents`, also creates missing
-    /// ancestors and accepts an existing directory. Fails like [`change`](Client::change).
+    /// ancestors and accepts an existing directory. Fails like [`change`](Fs::change).
     pub async fn mkdir(
-        &self,
+        self,
         path: &DfsPath,
         mode: u16,
         parents: bool,
@@ -96,13 +106,8 @@ impl Client {
     }
 
     /// Creates a symbolic link at `path`, which must be free. The `target` is stored as it is and
-    /// need not exist. Fails like [`change`](Client::change).
-    pub async fn symlink(
-        &self,
-        target: Bytes,
-        path: &DfsPath,
-        ids: &OpIds,
-    ) -> Result<ChangeReport> {
+    /// need not exist. Fails like [`change`](Fs::change).
+    pub async fn symlink(self, target: Bytes, path: &DfsPath, ids: &OpIds) -> Result<ChangeReport> {
         let write = Write {
             target: Target::Path(path.clone()),
             precondition: Precondition::Absent,
@@ -114,10 +119,10 @@ impl Client {
     }
 
     /// Removes the entry at `path`, if it is of a kind that `what` allows and `precondition` holds.
-    /// [`undelete`](Client::undelete) can restore it while it is in the trash. Fails like
-    /// [`change`](Client::change).
+    /// [`undelete`](Fs::undelete) can restore it while it is in the trash. Fails like
+    /// [`change`](Fs::change).
     pub async fn remove(
-        &self,
+        self,
         path: &DfsPath,
         what: Removal,
         precondition: Precondition,
@@ -132,10 +137,10 @@ impl Client {
         self.change(op, ids).await
     }
 
-    /// Like [`remove`](Client::remove), but erases the entry with its old versions, so that it
+    /// Like [`remove`](Fs::remove), but erases the entry with its old versions, so that it
     /// cannot be undeleted.
     pub async fn purge(
-        &self,
+        self,
         path: &DfsPath,
         what: Removal,
         precondition: Precondition,
@@ -152,9 +157,9 @@ impl Client {
 
     /// Renames a file or directory atomically, within a shard or across shards. `replace` says what
     /// happens to an existing `to`; [`Replacement::Exchange`] swaps the two. Fails like
-    /// [`change`](Client::change).
+    /// [`change`](Fs::change).
     pub async fn rename(
-        &self,
+        self,
         from: &DfsPath,
         to: &DfsPath,
         replace: Replacement,
@@ -166,9 +171,9 @@ impl Client {
     }
 
     /// Changes attributes of a directory or of a file's current version. Symbolic links are not
-    /// followed. Fails like [`change`](Client::change).
+    /// followed. Fails like [`change`](Fs::change).
     pub async fn set_attrs(
-        &self,
+        self,
         path: &DfsPath,
         attrs: AttrChanges,
         ids: &OpIds,
@@ -181,9 +186,9 @@ impl Client {
         self.change(op, ids).await
     }
 
-    /// Sets, removes or replaces extended attributes. Fails like [`change`](Client::change).
+    /// Sets, removes or replaces extended attributes. Fails like [`change`](Fs::change).
     pub async fn change_xattrs(
-        &self,
+        self,
         path: &DfsPath,
         change: XattrChange,
         ids: &OpIds,
@@ -196,9 +201,9 @@ impl Client {
     }
 
     /// Sets those fields of a directory's policy that are `Some` in `set`. With `reset`, the others
-    /// inherit again; otherwise they stay. Fails like [`change`](Client::change).
+    /// inherit again; otherwise they stay. Fails like [`change`](Fs::change).
     pub async fn set_policy(
-        &self,
+        self,
         path: &DfsPath,
         set: Policy,
         reset: bool,
@@ -208,8 +213,8 @@ impl Client {
         self.change(Op::SetPolicy { path, set, reset }, ids).await
     }
 
-    /// Restores the most recently deleted entry at `path`. Fails like [`change`](Client::change).
-    pub async fn undelete(&self, path: &DfsPath, ids: &OpIds) -> Result<ChangeReport> {
+    /// Restores the most recently deleted entry at `path`. Fails like [`change`](Fs::change).
+    pub async fn undelete(self, path: &DfsPath, ids: &OpIds) -> Result<ChangeReport> {
         let path = path.clone();
         self.change(Op::Undelete { path }, ids).await
     }

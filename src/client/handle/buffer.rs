@@ -132,7 +132,7 @@ impl Buffer {
             let spilled = buffer.place.spill(bytes).await;
             let _ = done.send(buffer.end_spill(spilled));
         };
-        let env = &self.place.client.core.env;
+        let env = self.place.client.env();
         env.spawn.spawn("spill", Box::pin(task));
         Some(spilling)
     }

@@ -13,6 +13,7 @@ use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::INLINE_BYTES_MAX;
 use dfs_core::types::{DfsPath, ETag, Precondition};
 use dfs_proto::{Body, LockToken, Op, PosixOptions, Proof, Target, Write};
+use futures::future::BoxFuture;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ impl FileHandle {
             token.path.clone_from(&self.path);
         }
         if self.is_dirty() {
-            let committed = Box::pin(self.commit_changes(&tokens)).await;
+            let committed = self.commit_changes(&tokens).await;
             committed.map_err(|error| error.at(&self.path))?;
         }
         Ok(self.etag().expect("a file that does not exist is dirty"))
@@ -88,7 +89,7 @@ impl FileHandle {
         self.settle().await?;
         // An earlier call may have succeeded in the background.
         if !was_elsewhere || *self.path != *path {
-            let saved = Box::pin(self.commit_copy(path)).await;
+            let saved = self.commit_copy(path).await;
             saved.map_err(|error| error.at(path))?;
         }
         Ok(self.etag().expect("the copy exists"))
@@ -100,50 +101,55 @@ impl FileHandle {
         self.own = None;
     }
 
-    async fn commit_copy(&mut self, path: &DfsPath) -> Result<()> {
-        self.finish_spills().await?;
-        let place = self.place.at(path);
-        let planner = Planner {
-            place: &place,
-            ..self.planner(0..0)
-        };
-        let plan = planner.whole().await?;
-        self.start_write(plan, Kind::Copy(place), &[]);
-        self.await_outcome().await?;
-        self.read_from_version().await;
-        Ok(())
+    fn commit_copy<'a>(&'a mut self, path: &'a DfsPath) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.finish_spills().await?;
+            let place = self.place.at(path);
+            let planner = Planner {
+                place: &place,
+                ..self.planner(0..0)
+            };
+            let plan = planner.whole().await?;
+            self.start_write(plan, Kind::Copy(place), &[]);
+            self.await_outcome().await?;
+            self.read_from_version().await;
+            Ok(())
+        })
     }
 
-    async fn commit_changes(&mut self, tokens: &[LockToken]) -> Result<()> {
-        self.finish_spills().await?;
-        let is_due = self.is_compaction_due();
-        let mut attempt = Attempt::default();
-        if is_due {
-            attempt.compacted = Box::pin(self.find_fragments()).await?;
-        }
-        let mut retry = Retry::within(self.place.client.core.timeout);
-        while let Err(error) = self.attempt(&attempt, tokens).await {
-            let is_outdated = matches!(
-                error.reason,
-                Some(Reason::VersionMismatch { .. } | Reason::VersionExpired)
-            );
-            let is_too_costly = error.is(Reason::TooManyExtents) || error.is(Reason::OverBudget);
-            if error.may_have_happened || is_transient(&error) {
-                return Err(error);
-            } else if !attempt.compacted.is_empty() {
-                attempt.compacted = 0..0;
-            } else if is_too_costly && !attempt.as_one_edit {
-                attempt.as_one_edit = true;
-            } else if is_outdated && self.options.posix {
-                Box::pin(self.rebase_after(error, &mut retry)).await?;
-            } else {
-                return Err(error);
+    fn commit_changes<'a>(&'a mut self, tokens: &'a [LockToken]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.finish_spills().await?;
+            let is_due = self.is_compaction_due();
+            let mut attempt = Attempt::default();
+            if is_due {
+                attempt.compacted = Box::pin(self.find_fragments()).await?;
             }
-        }
-        if is_due || !self.options.posix || !self.content.has_small_base() {
-            Box::pin(self.read_from_version()).await;
-        }
-        Ok(())
+            let mut retry = Retry::within(self.place.client.rpc.timeout());
+            while let Err(error) = self.attempt(&attempt, tokens).await {
+                let is_outdated = matches!(
+                    error.reason,
+                    Some(Reason::VersionMismatch { .. } | Reason::VersionExpired)
+                );
+                let is_too_costly =
+                    error.is(Reason::TooManyExtents) || error.is(Reason::OverBudget);
+                if error.may_have_happened || is_transient(&error) {
+                    return Err(error);
+                } else if !attempt.compacted.is_empty() {
+                    attempt.compacted = 0..0;
+                } else if is_too_costly && !attempt.as_one_edit {
+                    attempt.as_one_edit = true;
+                } else if is_outdated && self.options.posix {
+                    Box::pin(self.rebase_after(error, &mut retry)).await?;
+                } else {
+                    return Err(error);
+                }
+            }
+            if is_due || !self.options.posix || !self.content.has_small_base() {
+                Box::pin(self.read_from_version()).await;
+            }
+            Ok(())
+        })
     }
 
     /// Waits for the buffers that are being spilled, so that their bytes are not sent twice.
@@ -186,12 +192,10 @@ impl FileHandle {
 
     /// Moves the changes onto the newest version, after `error` has shown that there is one.
     async fn rebase_after(&mut self, error: Error, retry: &mut Retry) -> Result<()> {
-        let core = self.place.client.core.clone();
+        let rng = self.place.client.env().rng.clone();
         let contended = Error::unavailable("other writers keep changing the file");
         let contended = contended.hint("let the writers take turns with a lock");
-        retry
-            .pause(&*core.env.rng, contended, Backoff::Immediate)
-            .await?;
+        retry.pause(&*rng, contended, Backoff::Immediate).await?;
         match self.refresh(Follow::SameGeneration).await {
             Ok(Refreshed::Moved) => Ok(()),
             Err(cause) if !lacks_permission(&cause) => Err(cause),
@@ -259,7 +263,7 @@ impl FileHandle {
         };
         let (creates, now) = (
             precondition == Precondition::Absent,
-            place.client.core.env.clock.now(),
+            place.client.env().clock.now(),
         );
         let is_recent =
             |(_, kept_at): &(ETag, Duration)| now.saturating_sub(*kept_at) < KEEP_ONE_EVERY;

@@ -91,7 +91,7 @@ impl DirtyBuffers {
         data: &[u8],
     ) -> Result<Piece<Arc<Buffer>>> {
         let bytes_max = self.0.buffer_bytes_max;
-        let timeout = place.client.core.timeout;
+        let timeout = place.client.rpc.timeout();
         loop {
             let Some(source) = filling.buffer.clone() else {
                 let capacity = if filling.is_streaming {

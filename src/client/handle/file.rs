@@ -1,6 +1,6 @@
 //! The file handle: opening, its attributes, and reading.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::download::reader::Reader;
 use crate::error::lacks_permission;
 use crate::handle::content::Content;
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, ETag, FileId, FileInfo, Generation};
 use dfs_proto::AttrChanges;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ use std::time::Duration;
 ///
 /// # async fn example(client: Client) -> Result<()> {
 /// let path = DfsPath::parse("/images/disk.img")?;
-/// let mut file = client.open(&path, &HandleOptions::default()).await?;
+/// let mut file = client.files().open(&path, &HandleOptions::default()).await?;
 /// let header = file.read_at(0, 512).await?;
 /// file.write_at(1 << 30, &header).await?;
 /// println!("the new version is {}", file.commit().await?);
@@ -68,30 +69,32 @@ pub struct FileHandle {
     pub(super) has_foreign_changes: bool,
 }
 
-impl Client {
-    /// Opens a regular file. Links are not followed; see [`Client::follow_links`]. Concurrent calls
+impl<'a> Files<'a> {
+    /// Opens a regular file. Links are not followed; see [`Fs::follow_links`](crate::Fs::follow_links). Concurrent calls
     /// share a request.
     ///
     /// # Errors
     /// `not_found` if there is no such file or version; `conflict` if it is no regular file.
-    pub async fn open(&self, path: &DfsPath, options: &HandleOptions) -> Result<FileHandle> {
-        let wanted = (path.clone(), options.version);
-        let resolved = self.resolve_shared(wanted, options.level).await?;
-        let version = OpenVersion::new(self, path, resolved).map_err(|e| e.at(path))?;
-        let reader = options.open_reader(version).await?;
-        let mut handle = self.create(path, options);
-        handle.start_at(reader.version.file.clone(), Some(reader));
-        Ok(handle)
+    pub fn open(
+        self,
+        path: &'a DfsPath,
+        options: &'a HandleOptions,
+    ) -> BoxFuture<'a, Result<FileHandle>> {
+        Box::pin(async move {
+            let wanted = (path.clone(), options.version);
+            let resolved = self.rpc.resolve_shared(wanted, options.level).await?;
+            let version = OpenVersion::new(self.client, path, resolved).map_err(|e| e.at(path))?;
+            let reader = options.open_reader(version).await?;
+            let mut handle = self.create(path, options);
+            handle.start_at(reader.version.file.clone(), Some(reader));
+            Ok(handle)
+        })
     }
 
     /// Opens the version of a regular file that a stat has returned. Sends no request until the
     /// stored content is needed, so a user without read permission can append to it or replace it.
-    pub fn open_known(
-        &self,
-        path: &DfsPath,
-        file: FileInfo,
-        options: &HandleOptions,
-    ) -> FileHandle {
+    #[doc(hidden)]
+    pub fn open_known(self, path: &DfsPath, file: FileInfo, options: &HandleOptions) -> FileHandle {
         let mut handle = self.create(path, options);
         handle.start_at(file, None);
         handle
@@ -99,17 +102,17 @@ impl Client {
 
     /// Returns the handle of a new, empty file. Sends no request: the first commit creates the
     /// file, and fails with `exists` if the name is taken by then.
-    pub fn create(&self, path: &DfsPath, options: &HandleOptions) -> FileHandle {
+    pub fn create(self, path: &DfsPath, options: &HandleOptions) -> FileHandle {
         let uploader = Uploader {
-            client: self.clone(),
+            client: self.client.clone(),
             ack: options.ack,
             pacer: options.dirty.pacer(),
-            memory: self.core.memory.upload.clone(),
+            memory: self.client.memory().upload.clone(),
         };
         let spools = SpoolOptions::new(uploader, options.posix);
         FileHandle {
             path: Arc::new(path.clone()),
-            place: Place::new(self, path, spools, options.cache.clone()),
+            place: Place::new(self.client, path, spools, options.cache.clone()),
             options: options.clone(),
             parent: None,
             version: None,

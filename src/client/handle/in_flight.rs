@@ -55,24 +55,25 @@ impl InFlight {
         holders: Vec<Holder>,
         sent: Sent,
     ) -> InFlight {
-        let (core, (done, outcome)) = (client.core.clone(), oneshot::channel());
+        let rpc = client.rpc.clone();
+        let (done, outcome) = oneshot::channel();
         let task = async move {
             let output = if change.proofs.is_empty() && change.ack == Ack::default() {
                 let op = change.ops.remove(0);
-                client.commit_shared(op, OUTCOME_WAIT).await
+                client.rpc.commit_shared(op, OUTCOME_WAIT).await
             } else {
                 change.outcome_wait = OUTCOME_WAIT;
-                let response = Box::pin(client.send_references(&change)).await;
+                let response = Box::pin(client.files().send_references(&change)).await;
                 response.and_then(|response| Ok(response.into_single()?.1))
             };
             drop(holders);
             let _ = done.send(output);
         };
-        core.env.spawn.spawn("commit", Box::pin(task));
+        rpc.env().spawn.spawn("commit", Box::pin(task));
         InFlight {
             sent,
             outcome,
-            timeout: core.timeout.saturating_add(GRACE),
+            timeout: rpc.timeout().saturating_add(GRACE),
         }
     }
 

@@ -11,7 +11,7 @@ use dfs_core::limits::MIB;
 use dfs_core::types::{Ack, FileVersion, ReadLevel};
 use std::sync::Arc;
 
-/// Options for [`Client::open`](crate::Client::open) and [`Client::create`](crate::Client::create).
+/// Options for [`Files::open`](crate::Files::open) and [`Files::create`](crate::Files::create).
 #[derive(Clone, Debug)]
 pub struct HandleOptions {
     /// The version to open. `None`: the current one.

@@ -83,10 +83,13 @@ impl FileHandle {
             None => self.content.mark_committed(),
         }
         let client = &self.place.client;
-        let (author, before) = (client.with_hello(|hello| hello.user.0), self.info.take());
+        let (author, before) = (
+            client.rpc.with_hello(|hello| hello.user.0),
+            self.info.take(),
+        );
         self.info = reported.map(|it| written(before, (etag, author), &it, &sent.attrs));
         let kept_at = self.own.filter(|_| sent.discards).map(|(_, at)| at);
-        self.own = Some((etag, kept_at.unwrap_or_else(|| client.core.env.clock.now())));
+        self.own = Some((etag, kept_at.unwrap_or_else(|| client.env().clock.now())));
         self.has_foreign_changes |= is_interleaved;
         (self.version, self.is_in_doubt) = (Some(version), false);
         Ok(())

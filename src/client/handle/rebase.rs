@@ -48,7 +48,7 @@ impl FileHandle {
             level: ReadLevel::Linearizable,
             ..self.options.clone()
         };
-        let newest = self.place.client.open(&self.path, &options).await;
+        let newest = self.place.client.files().open(&self.path, &options).await;
         let newest = newest.map_err(|error| as_stale_path(error, &self.path))?;
         self.move_to(newest, follow).await
     }

@@ -58,7 +58,7 @@ impl Version {
         let (client, path) = (&self.place.client, self.place.path());
         let resolve = |version| {
             let wanted = (path.clone(), version);
-            client.resolve_shared(wanted, ReadLevel::Linearizable)
+            client.rpc.resolve_shared(wanted, ReadLevel::Linearizable)
         };
         let resolved = match resolve(Some(self.etag.version)).await {
             // That may also be the answer of another file.

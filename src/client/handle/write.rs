@@ -8,6 +8,7 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::limits::FILE_BYTES_MAX;
 use dfs_core::types::SET_ID_BITS;
 use dfs_proto::AttrChanges;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 
 impl FileHandle {
@@ -67,28 +68,30 @@ impl FileHandle {
     /// Writes a slice of any handle of the same client at `offset`, by reference. The commit
     /// transfers only the groups of 64 KiB that the slice has in part. Fails like
     /// [`write_at`](FileHandle::write_at), and like [`read_at`](FileHandle::read_at) of the source.
-    pub async fn copy_from(&mut self, offset: u64, slice: FileSlice) -> Result<()> {
-        self.prepare_change(offset, slice.len()).await?;
-        let mut pieces = Vec::with_capacity(slice.pieces.len());
-        for piece in slice.pieces {
-            match &piece.source {
-                Source::Hole => {}
-                Source::Buffer(buffer) => buffer.seal(),
-                Source::Version(version) => {
-                    // Resolved now, because the source may lose its name before the commit.
-                    let reader = version.reader().await?.clone();
-                    // A reference would keep an inline content in memory, outside of the budget.
-                    if reader.version.file.content.pages().is_none() {
-                        let data = slice::read(vec![piece], false).await?;
-                        pieces.extend(self.buffer(&data).await?);
-                        continue;
+    pub fn copy_from(&mut self, offset: u64, slice: FileSlice) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.prepare_change(offset, slice.len()).await?;
+            let mut pieces = Vec::with_capacity(slice.pieces.len());
+            for piece in slice.pieces {
+                match &piece.source {
+                    Source::Hole => {}
+                    Source::Buffer(buffer) => buffer.seal(),
+                    Source::Version(version) => {
+                        // Resolved now, because the source may lose its name before the commit.
+                        let reader = version.reader().await?.clone();
+                        // A reference would keep an inline content in memory, outside of the budget.
+                        if reader.version.file.content.pages().is_none() {
+                            let data = slice::read(vec![piece], false).await?;
+                            pieces.extend(self.buffer(&data).await?);
+                            continue;
+                        }
                     }
                 }
+                pieces.push(piece);
             }
-            pieces.push(piece);
-        }
-        self.content.write(offset, pieces);
-        Ok(())
+            self.content.write(offset, pieces);
+            Ok(())
+        })
     }
 
     /// Adds to the attribute changes of the next commit. A change of extended attributes takes the

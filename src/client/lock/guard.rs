@@ -1,6 +1,6 @@
 //! Locks on names and on the entries of directories.
 
-use crate::client::Client;
+use crate::client::{Client, Locks};
 use crate::error::invalid_response;
 use crate::lock::lease::{Lease, Renewer};
 use crate::lock::send::{Grant, millis};
@@ -10,11 +10,12 @@ use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, GroupId, LeaseId, ReadLevel, WallTime};
 use dfs_proto::call::client as call;
 use dfs_proto::{LeaseOp, LockInfo, LockScope, LockToken};
+use futures::future::BoxFuture;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Options for [`Client::lock`].
+/// Options for [`Locks::acquire`].
 #[derive(Clone, Copy, Debug)]
 pub struct LockOptions {
     /// What the lock protects. Default: the name.
@@ -49,8 +50,8 @@ impl Default for LockOptions {
 ///
 /// # async fn example(client: Client) -> Result<()> {
 /// let path = DfsPath::parse("/jobs/state")?;
-/// let lock = client.lock(&path, &LockOptions::default()).await?;
-/// let mut file = lock.client().open(&path, &HandleOptions::default()).await?;
+/// let lock = client.locks().acquire(&path, &LockOptions::default()).await?;
+/// let mut file = lock.client().files().open(&path, &HandleOptions::default()).await?;
 /// file.append(b"done\n").await?;
 /// file.commit().await?;
 /// lock.release().await
@@ -64,7 +65,7 @@ pub struct LockGuard {
     ttl: Duration,
 }
 
-impl Client {
+impl<'a> Locks<'a> {
     /// Locks a name, present or not, or the entries of a directory. Waiters get the lock in order of
     /// arrival. Needs write permission.
     ///
@@ -72,21 +73,24 @@ impl Client {
     /// `locked` if another holder still has it after `options.wait`; `usage` for a TTL out of range;
     /// `no_space` if the user or the shard has too many leases. After `unavailable` with
     /// `may_have_happened`, the name may be locked until the TTL has passed.
-    pub async fn lock(&self, path: &DfsPath, options: &LockOptions) -> Result<LockGuard> {
-        let interrupt = std::future::pending();
-        self.lock_unless(path, options, interrupt).await
+    pub fn acquire(
+        self,
+        path: &'a DfsPath,
+        options: &'a LockOptions,
+    ) -> BoxFuture<'a, Result<LockGuard>> {
+        Box::pin(self.acquire_unless(path, options, std::future::pending()))
     }
 
-    /// Like [`lock`](Client::lock), but also stops waiting when `interrupt` completes. Prefer that
+    /// Like [`acquire`](Locks::acquire), but also stops waiting when `interrupt` completes. Prefer that
     /// to dropping the future, which may leave the name locked until the TTL has passed.
-    pub async fn lock_unless(
-        &self,
+    pub(super) async fn acquire_unless(
+        self,
         path: &DfsPath,
         options: &LockOptions,
         interrupt: impl Future<Output = ()>,
     ) -> Result<LockGuard> {
         let LockOptions { scope, ttl, wait } = *options;
-        let id = LeaseId(self.core.env.rng.bytes16());
+        let id = LeaseId(self.client.env().rng.bytes16());
         let op = || LeaseOp::Acquire {
             path: path.clone(),
             scope,
@@ -108,19 +112,23 @@ impl Client {
     ///
     /// # Errors
     /// `locked` if the lease has ended or is another user's.
-    pub async fn renew_lock(&self, token: &LockToken, ttl: Duration) -> Result<LockGuard> {
-        let (token, ttl_ms) = (token.clone(), millis(ttl));
-        let grant = self.send_lease_op(LeaseOp::Renew { token, ttl_ms }).await?;
-        let grant = grant.ok_or_else(|| invalid_response("a lease"))?;
-        self.guard(grant, ttl).await
+    pub fn renew(self, token: &'a LockToken, ttl: Duration) -> BoxFuture<'a, Result<LockGuard>> {
+        Box::pin(async move {
+            let (token, ttl_ms) = (token.clone(), millis(ttl));
+            let grant = self.send_lease_op(LeaseOp::Renew { token, ttl_ms }).await?;
+            let grant = grant.ok_or_else(|| invalid_response("a lease"))?;
+            self.guard(grant, ttl).await
+        })
     }
 
-    async fn guard(&self, grant: Grant, ttl: Duration) -> Result<LockGuard> {
-        let tokens = self.lock_tokens().iter().cloned();
+    async fn guard(self, grant: Grant, ttl: Duration) -> Result<LockGuard> {
+        let tokens = self.client.lock_tokens().iter().cloned();
         let others = tokens
             .filter(|token| token.path != grant.token.path || token.scope() != grant.token.scope());
-        let client = self.with_lock_tokens(others.chain([grant.token.clone()]));
-        let (lease, renewer) = Lease::start(self, grant, ttl).await?;
+        let client = self
+            .client
+            .with_lock_tokens(others.chain([grant.token.clone()]));
+        let (lease, renewer) = Lease::start(self.client, grant, ttl).await?;
         Ok(LockGuard {
             lease,
             renewer,
@@ -133,7 +141,7 @@ impl Client {
     ///
     /// # Errors
     /// `not_found` if the lease has ended or is another user's.
-    pub async fn unlock(&self, token: &LockToken) -> Result<()> {
+    pub async fn release(self, token: &LockToken) -> Result<()> {
         let released = self.send_lease_op(LeaseOp::Release(token.clone())).await;
         released.map(drop)
     }
@@ -143,7 +151,7 @@ impl Client {
     ///
     /// # Errors
     /// `denied` unless the caller is an administrator; `not_found` if there was no lock.
-    pub async fn force_unlock(&self, path: &DfsPath) -> Result<()> {
+    pub async fn force_release(self, path: &DfsPath) -> Result<()> {
         let mut released = Err(Reason::NoSuchLease.at(path));
         // The entries come first, because a holder of both takes them last.
         for scope in [LockScope::Entries, LockScope::Name] {
@@ -168,34 +176,36 @@ impl Client {
     ///
     /// # Errors
     /// `unavailable` if no suitable replica responds within the client's timeout.
-    pub async fn locks(
-        &self,
-        paths: &[(DfsPath, LockScope)],
+    pub fn holders(
+        self,
+        paths: &'a [(DfsPath, LockScope)],
         level: ReadLevel,
-    ) -> Result<Vec<Option<LockInfo>>> {
-        let mut by_shard: BTreeMap<GroupId, VecDeque<usize>> = BTreeMap::new();
-        for (index, (path, scope)) in paths.iter().enumerate() {
-            let shard = self.shard_of(&scope.dir_of(path));
-            by_shard.entry(shard).or_default().push_back(index);
-        }
-        let mut all = vec![None; paths.len()];
-        for mut left in by_shard.into_values() {
-            while let Some((path, scope)) = left.front().map(|index| &paths[*index]) {
-                let dir = scope.dir_of(path);
-                let (to, level) = self.read_destination(&dir, level);
-                let part = left.iter().take(BATCH_ITEMS_MAX);
-                let paths = part.map(|index| paths[*index].clone()).collect();
-                let found = self.call(to, call::Locks { paths, level }).await;
-                let found = found.map_err(|error| error.at(path))?;
-                if !(1..=left.len()).contains(&found.len()) {
-                    return Err(invalid_response("locks"));
-                }
-                for (index, lock) in left.drain(..found.len()).zip(found) {
-                    all[index] = lock;
+    ) -> BoxFuture<'a, Result<Vec<Option<LockInfo>>>> {
+        Box::pin(async move {
+            let mut by_shard: BTreeMap<GroupId, VecDeque<usize>> = BTreeMap::new();
+            for (index, (path, scope)) in paths.iter().enumerate() {
+                let shard = self.rpc.shard_of(&scope.dir_of(path));
+                by_shard.entry(shard).or_default().push_back(index);
+            }
+            let mut all = vec![None; paths.len()];
+            for mut left in by_shard.into_values() {
+                while let Some((path, scope)) = left.front().map(|index| &paths[*index]) {
+                    let dir = scope.dir_of(path);
+                    let (to, level) = self.rpc.read_destination(&dir, level);
+                    let part = left.iter().take(BATCH_ITEMS_MAX);
+                    let paths = part.map(|index| paths[*index].clone()).collect();
+                    let found = self.rpc.call(to, call::Locks { paths, level }).await;
+                    let found = found.map_err(|error| error.at(path))?;
+                    if !(1..=left.len()).contains(&found.len()) {
+                        return Err(invalid_response("locks"));
+                    }
+                    for (index, lock) in left.drain(..found.len()).zip(found) {
+                        all[index] = lock;
+                    }
                 }
             }
-        }
-        Ok(all)
+            Ok(all)
+        })
     }
 
     /// Returns one of the locks that keep a directory from being renamed or removed, with its path.
@@ -203,23 +213,28 @@ impl Client {
     ///
     /// # Errors
     /// `unavailable` if a shard below the directory does not respond within the client's timeout.
-    pub async fn lock_below(&self, top: &DfsPath) -> Result<Option<(DfsPath, LockInfo)>> {
-        self.refresh_routes(self.shard_of(top)).await;
-        let roots = self.core.pool.routes(|routes| routes.all()).into_iter();
-        let below = roots.map(|(root, _)| root);
-        let below = below.filter(|root| root != top && root.is_at_or_below(top));
-        let dirs = Vec::from_iter(std::iter::once(top.clone()).chain(below));
-        for dir in &dirs {
-            let query = call::LockBelow {
-                dir: dir.clone(),
-                top: top.clone(),
-            };
-            let found = self.query_lock(Destination::Path(dir), query).await;
-            if let Some(lock) = found.map_err(|error| error.at(top))? {
-                return Ok(Some(lock));
+    pub fn find_below(
+        self,
+        top: &'a DfsPath,
+    ) -> BoxFuture<'a, Result<Option<(DfsPath, LockInfo)>>> {
+        Box::pin(async move {
+            self.rpc.refresh_routes(self.rpc.shard_of(top)).await;
+            let roots = self.rpc.shard_roots().into_iter();
+            let below = roots.map(|(root, _)| root);
+            let below = below.filter(|root| root != top && root.is_at_or_below(top));
+            let dirs = Vec::from_iter(std::iter::once(top.clone()).chain(below));
+            for dir in &dirs {
+                let query = call::LockBelow {
+                    dir: dir.clone(),
+                    top: top.clone(),
+                };
+                let found = self.query_lock(Destination::Path(dir), query).await;
+                if let Some(lock) = found.map_err(|error| error.at(top))? {
+                    return Ok(Some(lock));
+                }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
     }
 }
 
@@ -266,7 +281,7 @@ impl LockGuard {
         self.lease.renewed_after(self.lease.grant().sent_at)
     }
 
-    /// Stops renewing and keeps the lock. It ends with its lease, or by [`Client::unlock`].
+    /// Stops renewing and keeps the lock. It ends with its lease, or by [`Locks::release`].
     pub fn detach(self) -> LockToken {
         let token = self.token();
         self.renewer.stop();

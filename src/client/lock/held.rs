@@ -35,9 +35,12 @@ impl HeldLock {
         let lock = async |scope| {
             let wait = Duration::MAX;
             let options = LockOptions { scope, ttl, wait };
-            client.lock_unless(path, &options, give_up.clone()).await
+            client
+                .locks()
+                .acquire_unless(path, &options, give_up.clone())
+                .await
         };
-        let is_dir = async || match client.stat(path, ReadLevel::Linearizable).await {
+        let is_dir = async || match client.fs().stat(path, ReadLevel::Linearizable).await {
             Err(error) if error.code == Code::NotFound => Ok(false),
             info => info.map(|info| matches!(info, EntryInfo::Dir(_))),
         };
@@ -74,7 +77,7 @@ impl HeldLock {
     pub async fn renew(client: &Client, tokens: &[LockToken], ttl: Duration) -> Result<HeldLock> {
         let mut held = HeldLock(Vec::new());
         for token in tokens {
-            match client.renew_lock(token, ttl).await {
+            match client.locks().renew(token, ttl).await {
                 Ok(guard) => held.0.push(guard),
                 Err(error) => {
                     // The token's owner may try again.
@@ -125,12 +128,12 @@ impl HeldLock {
         released.into_iter().collect()
     }
 
-    /// Releases the lock that these tokens name. Fails like [`Client::unlock`].
+    /// Releases the lock that these tokens name. Fails like [`Locks::release`](crate::Locks::release).
     pub async fn unlock(client: &Client, tokens: &[LockToken]) -> Result<()> {
         let mut released = Ok(());
         for token in tokens.iter().rev() {
             // One lease that has ended must not keep the other from being released.
-            released = released.and(client.unlock(token).await);
+            released = released.and(client.locks().release(token).await);
         }
         released
     }
@@ -155,7 +158,11 @@ async fn await_lock_on_name(
     let both = [LockScope::Name, LockScope::Entries].map(|scope| (path.clone(), scope));
     let mut give_up = pin!(give_up);
     loop {
-        let lock = match client.locks(&both, ReadLevel::Linearizable).await?[..] {
+        let lock = match client
+            .locks()
+            .holders(&both, ReadLevel::Linearizable)
+            .await?[..]
+        {
             [Some(lock), None] if lock.held == Held::Lock(LockScope::Name) => lock,
             _ => return Ok(()),
         };

@@ -74,7 +74,7 @@ impl Lease {
         });
         let (stop, stopped) = oneshot::channel();
         let task = Box::pin(lease.clone().hold(stopped));
-        client.core.env.spawn.spawn("lease renewal", task);
+        client.env().spawn.spawn("lease renewal", task);
         Ok((lease, Renewer(stop)))
     }
 
@@ -154,7 +154,11 @@ impl Lease {
     /// Ends the lease in the shard.
     pub(super) async fn release(&self) -> Result<()> {
         let grant = self.grant();
-        let released = self.client.send_for_lease(&grant, LeaseOp::Release).await;
+        let released = self
+            .client
+            .locks()
+            .send_for_lease(&grant, LeaseOp::Release)
+            .await;
         released.map(drop)
     }
 
@@ -203,7 +207,9 @@ impl Lease {
 
 async fn renew(client: &Client, grant: &Grant, ttl: Duration) -> Result<Grant> {
     let ttl_ms = millis(ttl);
-    let renewed = client.send_for_lease(grant, |token| LeaseOp::Renew { token, ttl_ms });
+    let renewed = client
+        .locks()
+        .send_for_lease(grant, |token| LeaseOp::Renew { token, ttl_ms });
     let renewed = renewed.await?;
     renewed.ok_or_else(|| Reason::LeaseLost.at(&grant.token.path))
 }

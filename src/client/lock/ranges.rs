@@ -1,6 +1,6 @@
 //! Advisory locks on byte ranges, as `fcntl` and `flock` need them.
 
-use crate::client::Client;
+use crate::client::{Client, Locks};
 use crate::lock::lease::{Lease, Renewer};
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
@@ -55,17 +55,17 @@ struct State {
     lease: Option<(Arc<Lease>, Renewer)>,
 }
 
-impl Client {
+impl Locks<'_> {
     /// Returns a new owner of advisory locks on the file with this id, which is at `path`. Sends no
     /// request. `ttl` is as in [`LockOptions`](crate::LockOptions).
-    pub fn range_locks(&self, path: &DfsPath, file: FileId, ttl: Duration) -> RangeLocks {
+    pub fn ranges(self, path: &DfsPath, file: FileId, ttl: Duration) -> RangeLocks {
         RangeLocks {
-            client: self.clone(),
+            client: self.client.clone(),
             file,
             ttl,
             state: Mutex::new(State {
                 path: path.clone(),
-                id: LeaseId(self.core.env.rng.bytes16()),
+                id: LeaseId(self.client.env().rng.bytes16()),
                 lease: None,
             }),
             changing: tokio::sync::Mutex::default(),
@@ -95,7 +95,7 @@ impl RangeLocks {
     ) -> Result<()> {
         let op = || self.op(self.token(), range, Some(mode));
         let attempt = || self.try_lock(range, mode);
-        self.client.in_turn(op, attempt, give_up).await
+        self.client.locks().in_turn(op, attempt, give_up).await
     }
 
     /// Unlocks a range, whether or not it is locked. Fails like [`try_lock`](RangeLocks::try_lock).
@@ -121,7 +121,11 @@ impl RangeLocks {
         let op = self.op(self.token(), range, Some(mode));
         let (dir, path) = (op.dir(), op.path().clone());
         let query = call::BlockingLock(op);
-        let lock = self.client.query_lock(Destination::Path(&dir), query).await;
+        let lock = self
+            .client
+            .locks()
+            .query_lock(Destination::Path(&dir), query)
+            .await;
         lock.map_err(|error| error.at(&path))
     }
 
@@ -162,7 +166,7 @@ impl RangeLocks {
         let (lease, renewer) = state.lease.take()?;
         renewer.stop();
         state.path = lease.grant().token.path;
-        state.id = LeaseId(self.client.core.env.rng.bytes16());
+        state.id = LeaseId(self.client.env().rng.bytes16());
         Some(lease)
     }
 
@@ -186,8 +190,8 @@ impl RangeLocks {
             return Ok(());
         }
         let unlock = self.op(None, ByteRange::ALL, None);
-        self.state.lock().id = LeaseId(self.client.core.env.rng.bytes16());
-        match self.client.send_lease_op(unlock).await {
+        self.state.lock().id = LeaseId(self.client.env().rng.bytes16());
+        match self.client.locks().send_lease_op(unlock).await {
             Err(error) if !matches!(error.code, Code::NotFound | Code::Conflict) => Err(error),
             _ => Ok(()),
         }
@@ -198,7 +202,11 @@ impl RangeLocks {
         let Some(lease) = self.lease() else {
             self.settle(&mut is_in_doubt).await?;
             *is_in_doubt = true;
-            let sent = self.client.send_lease_op(self.op(None, range, mode)).await;
+            let sent = self
+                .client
+                .locks()
+                .send_lease_op(self.op(None, range, mode))
+                .await;
             if let Some(grant) = sent.inspect_err(|error| *is_in_doubt = error.may_have_happened)? {
                 let lease = Lease::start(&self.client, grant, self.ttl).await?;
                 self.state.lock().lease = Some(lease);
@@ -214,7 +222,7 @@ impl RangeLocks {
             }
         };
         let mut in_doubt = InDoubt((mode != Some(RangeMode::Exclusive)).then_some(&*lease));
-        let sent = self.client.send_for_lease(&grant, op).await;
+        let sent = self.client.locks().send_for_lease(&grant, op).await;
         if !sent.as_ref().is_err_and(|error| error.may_have_happened) {
             in_doubt.0 = None;
         }

@@ -1,12 +1,13 @@
 //! Sends one lease operation or query. Follows the file of an advisory lock through renames.
 
-use crate::client::Client;
+use crate::client::{Client, Locks};
 use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, WallTime};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{Effect, FileLocation, LeaseOp, LeaseTarget, LockToken, Op};
+use futures::future::BoxFuture;
 use std::time::Duration;
 
 /// Timeout of one attempt of a query. The leader holds a poll for a second.
@@ -30,7 +31,7 @@ pub(super) struct Grant {
 /// Returns the time by which a holder counts its lease. It includes suspensions of the host, during
 /// which the shard's time goes on.
 pub(super) fn lease_clock(client: &Client) -> Duration {
-    let clock = &client.core.env.clock;
+    let clock = &client.env().clock;
     clock.now() + clock.suspended()
 }
 
@@ -39,31 +40,35 @@ pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Client {
+impl<'a> Locks<'a> {
     /// Executes an operation. Returns the lease that the caller holds afterwards, if any.
-    pub(super) async fn send_lease_op(&self, op: LeaseOp) -> Result<Option<Grant>> {
-        let (sent_at, sent_at_wall) = (lease_clock(self), self.core.env.clock.wall());
-        let change = Change::new(vec![Op::Lease(Box::new(op.clone()))]);
-        // The operation names its own lease, and must not fail because another one is lost.
-        let client = self.with_lock_tokens([]);
-        let sent = client.send(&change).await;
-        let sent = sent.and_then(|sent| sent.into_single());
-        let (_, output) = sent.map_err(|error| error.at(op.path()))?;
-        let (Some(token), Effect::Leased { shard, .. }) = (op.token(&output), output.effect) else {
-            return Ok(None);
-        };
-        Ok(Some(Grant {
-            token,
-            shard,
-            sent_at,
-            sent_at_wall,
-        }))
+    pub(super) fn send_lease_op(self, op: LeaseOp) -> BoxFuture<'a, Result<Option<Grant>>> {
+        Box::pin(async move {
+            let (sent_at, sent_at_wall) =
+                (lease_clock(self.client), self.client.env().clock.wall());
+            let change = Change::new(vec![Op::Lease(Box::new(op.clone()))]);
+            // The operation names its own lease, and must not fail because another one is lost.
+            let client = self.client.with_lock_tokens([]);
+            let sent = client.rpc.send(&change).await;
+            let sent = sent.and_then(|sent| sent.into_single());
+            let (_, output) = sent.map_err(|error| error.at(op.path()))?;
+            let (Some(token), Effect::Leased { shard, .. }) = (op.token(&output), output.effect)
+            else {
+                return Ok(None);
+            };
+            Ok(Some(Grant {
+                token,
+                shard,
+                sent_at,
+                sent_at_wall,
+            }))
+        })
     }
 
     /// Executes the operation that `build` makes of a lease's token. If the file of an advisory lock
     /// is not at its path, finds it and tries again.
     pub(super) async fn send_for_lease(
-        &self,
+        self,
         grant: &Grant,
         build: impl Fn(LockToken) -> LeaseOp,
     ) -> Result<Option<Grant>> {
@@ -91,7 +96,7 @@ impl Client {
 
     /// Returns the next place to try for a file that was last seen in `shard` at `path`.
     async fn locate_file(
-        &self,
+        self,
         shard: GroupId,
         path: &DfsPath,
         (file, id): (FileId, LeaseId),
@@ -103,8 +108,9 @@ impl Client {
             Err(error) if error.code == Code::Redirect => None,
             Err(error) => return Err(error),
         };
-        self.refresh_routes(shard).await;
-        let shard_of = |path: &DfsPath| self.core.pool.routes(|routes| routes.shard_of_entry(path));
+        self.rpc.refresh_routes(shard).await;
+        let shard_of =
+            |path: &DfsPath| self.rpc.pool().routes(|routes| routes.shard_of_entry(path));
         Ok(match &found {
             Some(FileLocation::Here(path)) => Some((path.clone(), shard)),
             Some(FileLocation::Renamed(path)) => Some((path.clone(), shard_of(path))),
@@ -115,11 +121,13 @@ impl Client {
 
     /// Sends a query to a shard's leader.
     pub(super) async fn query_lock<C: ClientCall>(
-        &self,
+        self,
         to: Destination<'_>,
         query: C,
     ) -> Result<C::Response> {
-        let response = self.read(to, query.into_request(), QUERY_ATTEMPT_TIMEOUT);
+        let response = self
+            .rpc
+            .read(to, query.into_request(), QUERY_ATTEMPT_TIMEOUT);
         C::response(response.await?)
     }
 }

@@ -1,6 +1,6 @@
 //! Waits for a lock in the queue of its shard's leader.
 
-use crate::client::Client;
+use crate::client::Locks;
 use crate::error::is_transient;
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
@@ -24,7 +24,7 @@ fn is_held_by_another(error: &Error) -> bool {
     )
 }
 
-impl Client {
+impl Locks<'_> {
     /// Calls `attempt` at once, and again whenever it is this waiter's turn, until it succeeds or
     /// `give_up` completes. `op` returns the operation that an attempt would send.
     ///
@@ -34,7 +34,7 @@ impl Client {
     /// The last rejection, or the last failure to reach the shard, once `give_up` completes. Any
     /// other error at once.
     pub(super) async fn in_turn<T, F: Future<Output = Result<T>>>(
-        &self,
+        self,
         op: impl Fn() -> LeaseOp,
         attempt: impl Fn() -> F,
         give_up: impl Future<Output = ()>,
@@ -47,7 +47,7 @@ impl Client {
         if give_up.as_mut().now_or_never().is_some() {
             return Err(last);
         }
-        let arrived = self.core.env.clock.now();
+        let arrived = self.client.env().clock.now();
         loop {
             tokio::select! {
                 biased;
@@ -74,7 +74,7 @@ impl Client {
 
     /// Polls until this waiter should make an attempt. Keeps the reason for the wait in `last`.
     async fn await_turn(
-        &self,
+        self,
         op: &impl Fn() -> LeaseOp,
         arrived: Duration,
         last: &mut Error,
@@ -82,7 +82,7 @@ impl Client {
         loop {
             let op = op();
             let (dir, path) = (op.dir(), op.path().clone());
-            let waited_ms = millis(self.core.env.clock.now().saturating_sub(arrived));
+            let waited_ms = millis(self.client.env().clock.now().saturating_sub(arrived));
             let poll = call::WaitForLock { op, waited_ms };
             match self.query_lock(Destination::Path(&dir), poll).await {
                 Ok(None) => return Ok(()),

@@ -1,22 +1,26 @@
 //! The changes of buckets and keys that move no content. Each is one operation of one shard, and
-//! takes effect at most once. All fail like [`Client::change`].
+//! takes effect at most once. All fail like [`Fs::change`](crate::Fs::change).
 
-use crate::client::Client;
+use crate::client::Objects;
 use crate::options::OpIds;
 use crate::rpc::change::Change;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, ETag, Precondition, Replacement, Xattrs};
 use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, Op, XattrChange};
+use futures::future::BoxFuture;
 
 /// The mode of the directory of all buckets: all users may create one, and remove only their own.
 const BUCKET_DIR_MODE: u16 = 0o1777;
 /// The mode of a new bucket, which is private.
 const BUCKET_MODE: u16 = 0o700;
 
-impl Client {
+impl<'a> Objects<'a> {
     /// Creates the directory of all buckets with its ancestors, unless it exists.
-    pub async fn create_bucket_dir(&self, dir: &DfsPath) -> Result<()> {
-        let made = self.mkdir(dir, BUCKET_DIR_MODE, true, &OpIds::Automatic);
+    pub async fn create_bucket_dir(self, dir: &DfsPath) -> Result<()> {
+        let made = self
+            .client
+            .fs()
+            .mkdir(dir, BUCKET_DIR_MODE, true, &OpIds::Automatic);
         made.await.map(drop)
     }
 
@@ -24,7 +28,7 @@ impl Client {
     ///
     /// # Errors
     /// `exists`; [`Reason::NoSuchAncestor`] without the directory of all buckets.
-    pub async fn create_bucket(&self, bucket: &DfsPath, xattrs: Xattrs) -> Result<()> {
+    pub async fn create_bucket(self, bucket: &DfsPath, xattrs: Xattrs) -> Result<()> {
         let op = Op::Mkdir {
             path: bucket.clone(),
             parents: false,
@@ -33,16 +37,24 @@ impl Client {
                 ..AttrChanges::mode(BUCKET_MODE)
             },
         };
-        self.change(op, &OpIds::Automatic).await.map(drop)
+        self.client
+            .fs()
+            .change(op, &OpIds::Automatic)
+            .await
+            .map(drop)
     }
 
     /// Moves a bucket to the trash, in the same step that finds it without keys.
     ///
     /// # Errors
     /// `not_empty`; `not_found`.
-    pub async fn delete_bucket(&self, bucket: &DfsPath) -> Result<()> {
+    pub async fn delete_bucket(self, bucket: &DfsPath) -> Result<()> {
         let op = ObjectOp::new(bucket, bucket, ObjectStep::DeleteBucket);
-        self.change(op.into(), &OpIds::Automatic).await.map(drop)
+        self.client
+            .fs()
+            .change(op.into(), &OpIds::Automatic)
+            .await
+            .map(drop)
     }
 
     /// Moves an object to the trash, or erases one `version` of it. Returns the ETag of what was
@@ -50,8 +62,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Reason::NoSuchAncestor`] without the bucket.
-    pub async fn delete_object(
-        &self,
+    pub async fn delete(
+        self,
         bucket: &DfsPath,
         path: &DfsPath,
         precondition: Precondition,
@@ -62,55 +74,47 @@ impl Client {
             version,
         };
         let op = ObjectOp::new(bucket, path, step);
-        let output = self.change_shared(op.into()).await?;
+        let output = self.rpc.change_shared(op.into()).await?;
         Ok((output.effect != Effect::Unchanged).then_some(output.etag))
     }
 
-    /// Creates the key `path/`, which stays while objects come and go below it.
+    /// Creates the key `path/`, which stays while objects come and go below it. A shard keeps the
+    /// `xattrs` only once all nodes run version 0.22.
     ///
     /// # Errors
     /// [`Reason::NotDir`] if `path` is a file.
-    pub async fn put_dir_marker(
-        &self,
-        bucket: &DfsPath,
-        path: &DfsPath,
-        precondition: Precondition,
-    ) -> Result<()> {
-        let op = ObjectOp::new(bucket, path, ObjectStep::PutDirMarker { precondition });
-        self.change_shared(op.into()).await.map(drop)
-    }
-
-    /// Like [`Client::put_dir_marker`], and stores the key's metadata. A shard keeps none until all
-    /// nodes run version 0.22.
-    pub async fn put_dir_marker_with(
-        &self,
-        bucket: &DfsPath,
-        path: &DfsPath,
+    pub fn put_dir_marker(
+        self,
+        bucket: &'a DfsPath,
+        path: &'a DfsPath,
         precondition: Precondition,
         xattrs: Xattrs,
-    ) -> Result<()> {
-        if !xattrs.is_within_limit() {
-            let bytes = xattrs.bytes() as u64;
-            return Err(Reason::XattrsTooLarge { bytes }.at(path));
-        }
-        if !xattrs.0.is_empty() {
-            let step = ObjectStep::PutDirMarkerWith {
-                precondition,
-                xattrs,
-            };
-            let op = ObjectOp::new(bucket, path, step);
-            match self.change_shared(op.into()).await {
-                Err(error) if error.is_unknown_request() => {}
-                result => return result.map(drop),
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if !xattrs.is_within_limit() {
+                let bytes = xattrs.bytes() as u64;
+                return Err(Reason::XattrsTooLarge { bytes }.at(path));
             }
-        }
-        self.put_dir_marker(bucket, path, precondition).await
+            if !xattrs.0.is_empty() {
+                let step = ObjectStep::PutDirMarkerWith {
+                    precondition,
+                    xattrs,
+                };
+                let op = ObjectOp::new(bucket, path, step);
+                match self.rpc.change_shared(op.into()).await {
+                    Err(error) if error.is_unknown_request() => {}
+                    result => return result.map(drop),
+                }
+            }
+            let op = ObjectOp::new(bucket, path, ObjectStep::PutDirMarker { precondition });
+            self.rpc.change_shared(op.into()).await.map(drop)
+        })
     }
 
     /// Removes the key `path/` if it exists, and nothing below it.
-    pub async fn delete_dir_marker(&self, bucket: &DfsPath, path: &DfsPath) -> Result<()> {
+    pub async fn delete_dir_marker(self, bucket: &DfsPath, path: &DfsPath) -> Result<()> {
         let op = ObjectOp::new(bucket, path, ObjectStep::DeleteDirMarker);
-        self.change_shared(op.into()).await.map(drop)
+        self.rpc.change_shared(op.into()).await.map(drop)
     }
 
     /// Renames an object with all its versions, if both preconditions hold. An object that it
@@ -118,8 +122,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Reason::NoSuchEntry`] if `from` is no object. An error has the path that it concerns.
-    pub async fn rename_object(
-        &self,
+    pub async fn rename(
+        self,
         bucket: &DfsPath,
         from: &DfsPath,
         to: &DfsPath,
@@ -134,6 +138,6 @@ impl Client {
         let (from, to) = (from.clone(), to.clone());
         // A rename between shards would delay the operations that shared its request.
         let change = Change::new(vec![Op::Rename { from, to, replace }]);
-        Ok(self.send(&change).await?.into_single()?.1.etag)
+        Ok(self.rpc.send(&change).await?.into_single()?.1.etag)
     }
 }

@@ -1,7 +1,7 @@
 //! Multipart uploads. The cluster holds all their state, so any client of the same user can continue
 //! one.
 
-use crate::client::Client;
+use crate::client::Objects;
 use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
 use crate::upload::pipeline::store::StoreOptions;
@@ -23,7 +23,7 @@ const ID_TIME_BYTES: usize = 6;
 pub struct MultipartRef {
     /// The path of its object.
     pub path: DfsPath,
-    /// The id that [`Client::create_multipart`] returned.
+    /// The id that [`Objects::create_multipart`] returned.
     pub id: UploadId,
 }
 
@@ -37,21 +37,21 @@ impl MultipartRef {
     }
 }
 
-impl Client {
+impl Objects<'_> {
     /// Starts a multipart upload of the object at `path`, and creates its missing ancestors below
     /// `bucket`. The upload keeps `xattrs` for the caller. Ids sort by creation time, and their last
     /// byte is the caller's `label`.
     ///
     /// # Errors
-    /// As [`Client::put_object`].
+    /// As [`Objects::put`].
     pub async fn create_multipart(
-        &self,
+        self,
         bucket: &DfsPath,
         path: &DfsPath,
         xattrs: Xattrs,
         label: u8,
     ) -> Result<UploadId> {
-        let env = &self.core.env;
+        let env = self.client.env();
         let (mut id, now) = (env.rng.bytes16(), env.clock.wall().0.to_be_bytes());
         id[..ID_TIME_BYTES].copy_from_slice(&now[now.len() - ID_TIME_BYTES..]);
         id[id.len() - 1] = label;
@@ -60,7 +60,7 @@ impl Client {
             bucket_depth: bucket.depth() as u16,
             xattrs,
         });
-        self.change_shared(create).await.map(|_| id)
+        self.rpc.change_shared(create).await.map(|_| id)
     }
 
     /// Stores a body as the part with this number, in place of any earlier one. `finish` runs after
@@ -70,7 +70,7 @@ impl Client {
     /// `Reason::NoSuchMultipartUpload`; `Reason::OtherUsersUpload`; those of the body and of
     /// `finish`; `usage` if the body does not have `size` bytes.
     pub async fn upload_part(
-        &self,
+        self,
         upload: &MultipartRef,
         number: u16,
         (body, size): (impl Stream<Item = Result<Bytes>> + Send + Unpin, u64),
@@ -99,9 +99,9 @@ impl Client {
     ///
     /// # Errors
     /// `Reason::NoSuchMultipartUpload`, also if it is complete already; `Reason::InvalidPart`;
-    /// otherwise as [`Client::put_object`].
+    /// otherwise as [`Objects::put`].
     pub async fn complete_multipart(
-        &self,
+        self,
         upload: &MultipartRef,
         completion: Completion,
     ) -> Result<ETag> {
@@ -113,7 +113,7 @@ impl Client {
     ///
     /// # Errors
     /// `Reason::NoSuchMultipartUpload`; `Reason::OtherUsersUpload`.
-    pub async fn abort_multipart(&self, upload: &MultipartRef) -> Result<()> {
+    pub async fn abort_multipart(self, upload: &MultipartRef) -> Result<()> {
         let abort = upload.op(MultipartStep::Abort);
         self.send_alone(abort).await.map(drop)
     }
@@ -123,7 +123,7 @@ impl Client {
     /// # Errors
     /// `Reason::NoSuchMultipartUpload`; `Reason::OtherUsersUpload`.
     pub async fn list_parts(
-        &self,
+        self,
         upload: &MultipartRef,
         after: u16,
         limit: u16,
@@ -135,7 +135,7 @@ impl Client {
             limit,
         };
         let dir = upload.path.parent().unwrap_or_else(DfsPath::root);
-        let page = self.call(Destination::Path(&dir), query).await;
+        let page = self.rpc.call(Destination::Path(&dir), query).await;
         page.map_err(|error| error.at(&dir))
     }
 
@@ -144,16 +144,21 @@ impl Client {
     /// directory is renamed or moves to another shard meanwhile.
     ///
     /// # Errors
-    /// As [`Client::list`] for `top`; `unavailable` if a shard below it is.
+    /// As [`Fs::list`](crate::Fs::list) for `top`; `unavailable` if a shard below it is.
     pub async fn visit_multipart_uploads(
-        &self,
+        self,
         top: &DfsPath,
         mut visit: impl FnMut(MultipartInfo) + Send,
     ) -> Result<()> {
         let mut pending = vec![(top.clone(), None)];
         while let Some((dir, from)) = pending.pop() {
             let query = |dir, _| call::MultipartUploads { dir, from };
-            let page = match self.read_path(&dir, ReadLevel::Linearizable, query).await {
+            let page = match self
+                .client
+                .fs()
+                .read_path(&dir, ReadLevel::Linearizable, query)
+                .await
+            {
                 Ok(page) => page,
                 // A child shard that was removed meanwhile, or that belongs to other users.
                 Err(error)
@@ -171,7 +176,12 @@ impl Client {
     }
 
     /// Sends an operation that may use up the work limit of a request, and so must not share one.
-    async fn send_alone(&self, op: Op) -> Result<OpOutput> {
-        Ok(self.send(&Change::new(vec![op])).await?.into_single()?.1)
+    async fn send_alone(self, op: Op) -> Result<OpOutput> {
+        Ok(self
+            .rpc
+            .send(&Change::new(vec![op]))
+            .await?
+            .into_single()?
+            .1)
     }
 }

@@ -1,6 +1,6 @@
 //! Writes an object, from a stream or as a copy of another file.
 
-use crate::client::Client;
+use crate::client::Objects;
 use crate::object::read::Object;
 use crate::rpc::change::Change;
 use crate::upload::options::PutOptions;
@@ -41,7 +41,7 @@ pub struct ObjectAttrs {
     pub checksum: Option<S3Checksum>,
 }
 
-impl Client {
+impl<'a> Objects<'a> {
     /// Stores `body` as an object, and returns the new version. `size` is the length that the sender
     /// has declared, if any. `finish` is called between the end of the body and the commit.
     ///
@@ -52,8 +52,8 @@ impl Client {
     /// The error of `body` or `finish`, or `usage` if the length differs from `size`; nothing is
     /// committed then. `exists` or `conflict` if the precondition fails, which a large body may learn
     /// before it is read. `unavailable`, with `may_have_happened` set if the outcome is unknown.
-    pub async fn put_object(
-        &self,
+    pub async fn put(
+        self,
         target: &ObjectTarget,
         body: impl Stream<Item = Result<Bytes>> + Send + Unpin,
         size: Option<u64>,
@@ -72,15 +72,15 @@ impl Client {
     ///
     /// # Errors
     /// `conflict` if the source is not a regular file; otherwise as for
-    /// [`put_object`](Self::put_object).
-    pub fn copy_object<'a>(
-        &'a self,
+    /// [`put`](Self::put).
+    pub fn copy(
+        self,
         source: &'a Object,
         target: &'a ObjectTarget,
         attrs: ObjectAttrs,
     ) -> BoxFuture<'a, Result<ETag>> {
         let copy = async move {
-            let uploader = Uploader::new(self, &PutOptions::default());
+            let uploader = Uploader::new(self.client, &PutOptions::default());
             let reserve = |upload| target.reserve(upload);
             let mut composer = Composer::new(&uploader, &target.path, &reserve);
             if let Err(error) = composer.add_open(&source.version).await {
@@ -95,8 +95,8 @@ impl Client {
 
     /// Writes a body for `path`. A small one is embedded in the operation of `commit`; for a large
     /// one, `reserve` starts an upload. `commit` is called only if the body ends without an error.
-    pub(super) fn put_body<'a>(
-        &'a self,
+    pub(super) fn put_body(
+        self,
         path: &'a DfsPath,
         mut body: UploadSource<'a>,
         options: StoreOptions<'a>,
@@ -104,13 +104,13 @@ impl Client {
         commit: CommitOp<'a>,
     ) -> BoxFuture<'a, Result<OpOutput>> {
         let put = async move {
-            let small = body.read_if_small(&self.core.env, self.core.embedded_bytes_max);
+            let small = body.read_if_small(self.client.env(), self.client.embedded_bytes_max());
             if let Some(bytes) = small.await? {
                 let hash = options.hashes_content.then(|| ChunkHash::of(&bytes));
                 let op = commit(bytes.into(), hash)?;
-                return self.change_shared(op).await;
+                return self.rpc.change_shared(op).await;
             }
-            let uploader = Uploader::new(self, &PutOptions::default());
+            let uploader = Uploader::new(self.client, &PutOptions::default());
             let upload = uploader.reserve(path, reserve).await?;
             let content = upload.store(&mut body, options).await?;
             self.commit_content(content, commit).await
@@ -118,7 +118,7 @@ impl Client {
         put.map_err(move |error| error.at(path)).boxed()
     }
 
-    async fn commit_content(&self, content: StoredContent, op: CommitOp<'_>) -> Result<OpOutput> {
+    async fn commit_content(self, content: StoredContent, op: CommitOp<'_>) -> Result<OpOutput> {
         let StoredContent {
             data,
             mut summary,
@@ -127,7 +127,7 @@ impl Client {
         match op(data, summary.hash) {
             Ok(op) => {
                 let change = Change::new(vec![op]);
-                Ok(chunks.commit(self, change, &mut summary).await?.1)
+                Ok(chunks.commit(self.client, change, &mut summary).await?.1)
             }
             Err(error) => {
                 chunks.abort().await;

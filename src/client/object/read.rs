@@ -1,6 +1,6 @@
 //! Opens a version of a file, and streams ranges of it to the client of a gateway.
 
-use crate::client::Client;
+use crate::client::Objects;
 use crate::download::read_ahead::{READ_AHEAD_BYTES_DEFAULT, ReadAhead};
 use crate::download::reader::Reader;
 use crate::version::OpenVersion;
@@ -9,6 +9,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{DfsPath, FileInfo, FileVersion, ReadLevel, Xattrs};
 use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,22 +27,28 @@ pub struct Object {
     pub(super) version: Arc<OpenVersion>,
 }
 
-impl Client {
+impl<'a> Objects<'a> {
     /// Opens a version (`None`: the current one) of anything but a directory. That takes one request,
     /// which concurrent linearizable calls share, and which also returns inline content.
     ///
     /// # Errors
     /// `not_found`; `denied` without read permission; `conflict` for a directory.
-    pub async fn open_object(
-        &self,
-        path: &DfsPath,
+    pub fn open(
+        self,
+        path: &'a DfsPath,
         version: Option<FileVersion>,
         level: ReadLevel,
-    ) -> Result<Object> {
-        let resolved = self.resolve_shared((path.clone(), version), level).await?;
-        let version = OpenVersion::new(self, path, resolved).map_err(|error| error.at(path))?;
-        let version = Arc::new(version);
-        Ok(Object { version })
+    ) -> BoxFuture<'a, Result<Object>> {
+        Box::pin(async move {
+            let resolved = self
+                .rpc
+                .resolve_shared((path.clone(), version), level)
+                .await?;
+            let version =
+                OpenVersion::new(self.client, path, resolved).map_err(|error| error.at(path))?;
+            let version = Arc::new(version);
+            Ok(Object { version })
+        })
     }
 }
 
@@ -65,7 +72,7 @@ impl Object {
     ///
     /// # Errors
     /// `conflict` unless the file is a regular one; `usage` if the range exceeds it. The stream fails
-    /// like [`Client::cat`].
+    /// like [`Files::cat`](crate::Files::cat).
     pub fn read(&self, range: Range<u64>) -> Result<ObjectStream> {
         let (version, size) = (self.version.clone(), self.file().size);
         version.ensure_regular()?;

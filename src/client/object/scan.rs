@@ -1,13 +1,14 @@
 //! Lists the keys of a bucket in S3's order, across shards.
 
-use crate::client::Client;
+use crate::client::Objects;
 use crate::error::invalid_response;
 use dfs_core::error::Result;
 use dfs_core::types::{Attrs, DfsPath, ReadLevel};
 use dfs_proto::call::client as call;
 use dfs_proto::{ScanEntry, ScanItem, ScanPage, ScanRequest};
+use futures::future::BoxFuture;
 
-/// The parameters of [`Client::scan`].
+/// The parameters of [`Objects::scan`].
 #[derive(Clone, Debug, Default)]
 pub struct ScanOptions {
     /// Only keys that start with this text. It may end inside a name.
@@ -23,7 +24,7 @@ pub struct ScanOptions {
     pub level: ReadLevel,
 }
 
-/// The result of [`Client::scan`].
+/// The result of [`Objects::scan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPage {
     /// The keys and common prefixes, in byte order.
@@ -32,61 +33,73 @@ pub struct KeyPage {
     pub is_truncated: bool,
 }
 
-impl Client {
+impl<'a> Objects<'a> {
     /// Returns a page of the keys below the directory `bucket`: its regular files and markers, by
     /// their relative paths. It includes every key that exists throughout the call. A page takes
     /// one request, and more where it crosses a shard boundary or thousands of entries that are not
     /// keys.
     ///
     /// # Errors
-    /// As for [`Client::stat`] of the bucket, and `conflict` if that is not a directory. `denied`
+    /// As for [`Fs::stat`](crate::Fs::stat) of the bucket, and `conflict` if that is not a directory. `denied`
     /// or `unavailable` if a directory or shard within the page cannot be read; its keys are never
     /// left out.
-    pub async fn scan(&self, bucket: &DfsPath, options: &ScanOptions) -> Result<KeyPage> {
-        let ScanOptions { limit, level, .. } = *options;
-        let mut request =
-            ScanRequest::new(bucket, &options.prefix, &options.delimiter, &options.after);
-        let mut items = Vec::new();
-        // One more item than the limit shows that the page is truncated.
-        while items.len() <= limit {
-            let wanted = (limit - items.len()).saturating_add(1);
-            request.limit = u32::try_from(wanted).unwrap_or(u32::MAX);
-            let page = self.scan_shard(request.clone(), level).await?;
-            items.extend(page.items);
-            match page.next {
-                Some(next) if next > request.from => request.from = next,
-                Some(_) => return Err(invalid_response("a later position").at(bucket)),
-                None => break,
+    pub fn scan(
+        self,
+        bucket: &'a DfsPath,
+        options: &'a ScanOptions,
+    ) -> BoxFuture<'a, Result<KeyPage>> {
+        Box::pin(async move {
+            let ScanOptions { limit, level, .. } = *options;
+            let mut request =
+                ScanRequest::new(bucket, &options.prefix, &options.delimiter, &options.after);
+            let mut items = Vec::new();
+            // One more item than the limit shows that the page is truncated.
+            while items.len() <= limit {
+                let wanted = (limit - items.len()).saturating_add(1);
+                request.limit = u32::try_from(wanted).unwrap_or(u32::MAX);
+                let page = self.scan_shard(request.clone(), level).await?;
+                items.extend(page.items);
+                match page.next {
+                    Some(next) if next > request.from => request.from = next,
+                    Some(_) => return Err(invalid_response("a later position").at(bucket)),
+                    None => break,
+                }
             }
-        }
-        let is_truncated = items.len() > limit;
-        items.truncate(limit);
-        Ok(KeyPage {
-            items,
-            is_truncated,
+            let is_truncated = items.len() > limit;
+            items.truncate(limit);
+            Ok(KeyPage {
+                items,
+                is_truncated,
+            })
         })
     }
 
     /// Returns the attributes of the directory that a key ending in `/` names, if
-    /// [`Client::scan`] lists that key. Fails in the same way.
-    pub async fn stat_marker(&self, bucket: &DfsPath, key: &str) -> Result<Option<Attrs>> {
-        let request = ScanRequest {
-            limit: 1,
-            ..ScanRequest::new(bucket, key, "/", "")
-        };
-        let page = self.scan_shard(request, ReadLevel::Linearizable).await?;
-        let item = page.items.into_iter().find(|item| item.key == key);
-        Ok(match item.map(|item| item.entry) {
-            Some(ScanEntry::Marker(attrs)) => Some(attrs),
-            _ => None,
+    /// [`Objects::scan`] lists that key. Fails in the same way.
+    pub fn stat_dir_marker(
+        self,
+        bucket: &'a DfsPath,
+        key: &'a str,
+    ) -> BoxFuture<'a, Result<Option<Attrs>>> {
+        Box::pin(async move {
+            let request = ScanRequest {
+                limit: 1,
+                ..ScanRequest::new(bucket, key, "/", "")
+            };
+            let page = self.scan_shard(request, ReadLevel::Linearizable).await?;
+            let item = page.items.into_iter().find(|item| item.key == key);
+            Ok(match item.map(|item| item.entry) {
+                Some(ScanEntry::Marker(attrs)) => Some(attrs),
+                _ => None,
+            })
         })
     }
 
-    async fn scan_shard(&self, request: ScanRequest, level: ReadLevel) -> Result<ScanPage> {
+    async fn scan_shard(self, request: ScanRequest, level: ReadLevel) -> Result<ScanPage> {
         let (bucket, start) = (request.bucket.clone(), request.start_dir());
-        let (to, level) = self.read_destination(&start, level);
+        let (to, level) = self.rpc.read_destination(&start, level);
         let request = call::Scan(Box::new(ScanRequest { level, ..request }));
-        let page = self.call(to, request).await;
+        let page = self.rpc.call(to, request).await;
         page.map_err(|error| error.at(&bucket))
     }
 }
@@ -116,7 +129,7 @@ mod tests {
             ..ScanOptions::default()
         };
         let client = cluster.client(None).await;
-        let page = client.scan(&path("/b"), &options).await?;
+        let page = client.objects().scan(&path("/b"), &options).await?;
         Ok((page.items.len(), page.is_truncated))
     }
 

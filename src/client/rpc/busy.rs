@@ -1,8 +1,8 @@
 //! Decides how long a transfer waits for busy nodes. Used by chunk uploads, chunk downloads and
 //! changes that embed files.
 
-use crate::client::Core;
 use crate::conn::retry::Retry;
+use crate::rpc::component::Rpc;
 use dfs_core::error::{Code, Error, Reason};
 use tokio::time::Instant;
 
@@ -19,17 +19,17 @@ const BUSY_TIMEOUTS_MAX: u32 = 60;
 /// therefore does not count against the timeout, as long as this client occasionally completes a
 /// transfer.
 pub(crate) struct BusyWait<'a> {
-    core: &'a Core,
+    rpc: &'a Rpc,
     started: Instant,
     /// When the last attempt failed.
     last_failure: Instant,
 }
 
 impl BusyWait<'_> {
-    pub(crate) fn begin(core: &Core) -> BusyWait<'_> {
+    pub(crate) fn begin(rpc: &Rpc) -> BusyWait<'_> {
         let now = Instant::now();
         BusyWait {
-            core,
+            rpc,
             started: now,
             last_failure: now,
         }
@@ -52,12 +52,12 @@ impl BusyWait<'_> {
             // `Retry::pause` extends the deadline.
             return true;
         }
-        let last_transfer = *self.core.last_transfer.lock();
+        let last_transfer = *self.rpc.state.last_transfer.lock();
         let (last, timeouts) = match same_user {
             true => (last_transfer.max(Some(self.started)), BUSY_TIMEOUTS_MAX),
             false => (last_transfer, 1),
         };
-        let wait_max = self.core.timeout.saturating_mul(timeouts);
+        let wait_max = self.rpc.timeout().saturating_mul(timeouts);
         let extended =
             cause.code == Code::Busy && last.is_some_and(|last| last.elapsed() < wait_max);
         if extended {
@@ -68,6 +68,6 @@ impl BusyWait<'_> {
 
     /// Records that the transfer succeeded.
     pub(crate) fn succeeded(self) {
-        *self.core.last_transfer.lock() = Some(Instant::now());
+        *self.rpc.state.last_transfer.lock() = Some(Instant::now());
     }
 }

@@ -1,11 +1,11 @@
 //! Sends a request to a node that can serve it, and chooses the next node after a failure. Used by
-//! all reads and, through `Client::attempt`, by changes.
+//! all reads and, through `Rpc::attempt`, by changes.
 
-use crate::client::{Client, RequestFrame};
 use crate::conn::connection::NodeConnection;
 use crate::conn::first_reads::SentRead;
 use crate::conn::retry::{Backoff, READ_ATTEMPT_TIMEOUT, Retry};
 use crate::error::{is_transient, user_error};
+use crate::rpc::component::{RequestFrame, Rpc};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -48,7 +48,7 @@ pub(crate) struct Recipient {
     shard: Option<GroupId>,
 }
 
-impl Client {
+impl Rpc {
     /// Returns the destination for a read at `level`, and the level to put in the request.
     pub(crate) fn read_destination<'a>(
         &self,
@@ -63,7 +63,7 @@ impl Client {
     }
 
     fn level_to_request(&self, shard: GroupId, level: ReadLevel) -> ReadLevel {
-        let watermarks = self.core.watermarks.of(self.core.pool.incarnation.get());
+        let watermarks = self.state.watermarks.of(self.pool().incarnation.get());
         watermarks.level(shard, level)
     }
 
@@ -73,12 +73,12 @@ impl Client {
         to: Destination<'_>,
         call: C,
     ) -> Result<C::Response> {
-        let attempt_timeout = READ_ATTEMPT_TIMEOUT.min(self.core.timeout);
+        let attempt_timeout = READ_ATTEMPT_TIMEOUT.min(self.timeout());
         C::response(self.read(to, call.into_request(), attempt_timeout).await?)
     }
 
     /// Sends a read-only request with an explicit timeout for each attempt. See
-    /// [`Client::call_idempotent`].
+    /// [`Rpc::call_idempotent`].
     pub(crate) fn read<'a>(
         &'a self,
         to: Destination<'a>,
@@ -116,7 +116,7 @@ impl Client {
         request: &ClientRequest,
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
-        let retry = Retry::within(self.core.timeout).with_warning();
+        let retry = Retry::within(self.timeout()).with_warning();
         let level = request.level().unwrap_or_default();
         if let Destination::Path(path) = to
             && level != ReadLevel::Linearizable
@@ -139,7 +139,7 @@ impl Client {
     ) -> Result<ClientResponse> {
         let mut request = Cow::Borrowed(request);
         let mut frame = self.encode_request(&request);
-        let timeout = self.core.timeout;
+        let timeout = self.timeout();
         // Errors of a request for any node name no shard, even after a redirect to the first
         // shard's leader.
         let is_of_shard = !matches!(to, Destination::Any);
@@ -158,7 +158,7 @@ impl Client {
             let next = survivor.map_or(to, Destination::Node);
             let (recipient, result) = self.attempt(next, &frame, limit).await;
             let accepted =
-                result.and_then(|response| self.core.watermarks.accept(&request, response));
+                result.and_then(|response| self.state.watermarks.accept(&request, response));
             let cause = match accepted.map(fail_if_first_is_transient) {
                 Ok(ClientResponse::Failed(error)) => {
                     last_error = Some(error.message.clone());
@@ -201,7 +201,7 @@ impl Client {
             {
                 return Err(cause);
             }
-            let paused = retry.pause(&*self.core.env.rng, cause, backoff).await;
+            let paused = retry.pause(&*self.env().rng, cause, backoff).await;
             let shard = recipient.shard.filter(|_| is_of_shard);
             paused.map_err(|error| self.user_error_for_shard(shard, error))?;
         }
@@ -223,13 +223,13 @@ impl Client {
             },
             _ => return None,
         };
-        self.core.pool.routes(|it| it.survivor(shard, tried))
+        self.pool().routes(|it| it.survivor(shard, tried))
     }
 
     /// Converts the last error of a request into the user-facing error, naming the shard that did
     /// not respond.
     pub(crate) fn user_error_for_shard(&self, shard: Option<GroupId>, error: Error) -> Error {
-        let known = self.core.pool.routes(|routes| routes.all());
+        let known = self.shard_roots();
         name_shard(&known, shard, user_error(error))
     }
 
@@ -264,7 +264,7 @@ impl Client {
         if cause.code != Code::Redirect {
             return false;
         }
-        self.core.pool.refresh_from(node).await;
+        self.pool().refresh_from(node).await;
         self.shard_of(path) != shard
     }
 
@@ -283,7 +283,7 @@ impl Client {
             Destination::Path(path) => Some(self.shard_of(path)),
             Destination::Replica(_) | Destination::Any | Destination::Node(_) => None,
         };
-        let pool = &self.core.pool;
+        let pool = self.pool();
         let (first_read, mut leader) = (pool.first_reads.take(frame), None);
         if let Some(id) = shard {
             if let Err(error) = pool.ensure_quorum(id).await {
@@ -300,7 +300,7 @@ impl Client {
             None => match Box::pin(self.connect_for(to, attempt_timeout)).await {
                 Ok(mut conn) => {
                     if matches!(to, Destination::Replica(_)) {
-                        conn = Box::pin(self.core.pool.nearer_than(conn)).await;
+                        conn = Box::pin(self.pool().nearer_than(conn)).await;
                     }
                     node = Some(conn.node);
                     Box::pin(self.call_any(&conn, (frame, first_read), attempt_timeout)).await
@@ -324,8 +324,8 @@ impl Client {
         timeout: Duration,
     ) -> Result<Arc<NodeConnection>> {
         match to {
-            Destination::Node(node) => self.core.pool.connect_to(node, timeout).await,
-            _ => self.core.pool.connect_any(None, timeout).await,
+            Destination::Node(node) => self.pool().connect_to(node, timeout).await,
+            _ => self.pool().connect_any(None, timeout).await,
         }
     }
 
@@ -336,7 +336,7 @@ impl Client {
         (frame, first_read): (&Bytes, Option<SentRead>),
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
-        let pool = &self.core.pool;
+        let pool = self.pool();
         let sent = AtomicBool::new(false);
         let attempt = async {
             let conn = pool.connect_to(leader, attempt_timeout).await?;
@@ -369,7 +369,7 @@ impl Client {
         tokio::select! {
             biased;
             reply = conn.call_unless_sent(first_read, frame, attempt_timeout) => decode_response(reply),
-            () = self.core.pool.wait_until_unresponsive(conn, ANY_NODE_UNRESPONSIVE_AFTER) => {
+            () = self.pool().wait_until_unresponsive(conn, ANY_NODE_UNRESPONSIVE_AFTER) => {
                 Err(conn.no_response_error().unknown_outcome())
             }
         }
@@ -381,7 +381,7 @@ impl Client {
         if cause.is(Reason::RateLimited) {
             return Backoff::Normal;
         }
-        let pool = &self.core.pool;
+        let pool = self.pool();
         let (Some(node), None) = (recipient.node, cause.group_without_quorum()) else {
             return Backoff::Normal;
         };

@@ -9,7 +9,7 @@
 //!
 //! With an automatic id, each shard receives only its own operations, on a session slot whose
 //! record the next request overwrites. That is cheap, but each request has a different id. If one
-//! id must cover all of them, it is generated first ([`Client::generate_shared_id`]), based on the
+//! id must cover all of them, it is generated first ([`Rpc::generate_shared_id`]), based on the
 //! cached routes.
 //!
 //! # Order
@@ -22,11 +22,11 @@
 //! Without one, the whole call fails: it is part of a larger task, such as a tree upload, which the
 //! failure ends.
 
-use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{invalid_response, user_error};
 use crate::options::OpIds;
 use crate::rpc::change::{Change, ChangeResponse, is_redirect};
+use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId, SessionId};
@@ -139,7 +139,7 @@ impl<'a> FanOut<'a> {
     }
 }
 
-impl Client {
+impl Rpc {
     /// Sends a change to the shards that own its paths, and follows their redirects. Independent
     /// operations go as one request per shard; an atomic change goes to the shard of its first.
     ///
@@ -164,7 +164,7 @@ impl Client {
             }
             let mut fan_out = FanOut::new(change);
             fan_out.record_response(&all, sent);
-            Box::pin(self.refresh_routes(first)).await;
+            self.refresh_routes(first).await;
             let left = fan_out.take_pending();
             Box::pin(self.fan_out(fan_out, left)).await
         })
@@ -178,12 +178,12 @@ impl Client {
         }
         let targets = self.route_ops(change, &Vec::from_iter(0..change.ops.len()));
         let are_several = targets.iter().any(|shard| *shard != targets[0]);
-        are_several.then(|| OpIds::Generated(SessionId(self.core.env.rng.bytes16()).to_string()))
+        are_several.then(|| OpIds::Generated(SessionId(self.env().rng.bytes16()).to_string()))
     }
 
     /// Sends an atomic change to the shard of its first operation.
     async fn send_atomic(&self, change: &Change) -> Result<ChangeResponse> {
-        let mut retry = Retry::within(self.core.timeout).with_warning();
+        let mut retry = Retry::within(self.timeout()).with_warning();
         loop {
             if let Some(earlier) = self.earlier_response(change).await? {
                 return Ok(earlier);
@@ -195,11 +195,7 @@ impl Client {
                 return Ok(sent);
             }
             self.refresh_routes(shard).await;
-            let paused = retry.pause(
-                &*self.core.env.rng,
-                no_owner_error(change, 0),
-                Backoff::Quick,
-            );
+            let paused = retry.pause(&*self.env().rng, no_owner_error(change, 0), Backoff::Quick);
             paused.await.map_err(user_error)?;
         }
     }
@@ -211,7 +207,7 @@ impl Client {
         mut fan_out: FanOut<'_>,
         mut indices: Vec<usize>,
     ) -> Result<ChangeResponse> {
-        let mut retry = Retry::within(self.core.timeout).with_warning();
+        let mut retry = Retry::within(self.timeout()).with_warning();
         loop {
             indices = self.drop_executed(&mut fan_out, indices).await;
             let mut by_shard = OpsByShard::new();
@@ -229,7 +225,7 @@ impl Client {
                 self.refresh_routes(shard).await;
             }
             let cause = no_owner_error(fan_out.change, *first);
-            let rng = &*self.core.env.rng;
+            let rng = &*self.env().rng;
             if let Err(error) = retry.pause(rng, cause, Backoff::Quick).await {
                 for index in indices {
                     fan_out.results[index] = Some(Err(user_error(error.clone())));
@@ -273,7 +269,7 @@ impl Client {
 
     /// Returns the shard that owns each of the operations at these indices.
     pub(super) fn route_ops(&self, change: &Change, indices: &[usize]) -> Vec<GroupId> {
-        self.core.pool.routes(|routes| {
+        self.pool().routes(|routes| {
             let target = |op: &Op| match (op.plain(), change.path_of(op)) {
                 // The attributes and the policy of a shard's root are in that shard; everything
                 // else is in the parent directory's shard.

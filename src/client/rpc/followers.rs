@@ -5,10 +5,10 @@
 //! until the list of replicas is fetched again: followers apply entries at different moments, so a
 //! client that alternated would often find the next one behind its read watermark.
 
-use crate::client::Client;
 use crate::conn::retry::Retry;
 use crate::error::is_transient;
 use crate::rpc::call::{Destination, fail_if_first_is_transient};
+use crate::rpc::component::Rpc;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
 use dfs_proto::{ClientRequest, ClientResponse};
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// The number of nodes that are asked for the replicas of a shard, if the first does not respond.
 const LIST_ATTEMPTS_MAX: usize = 2;
 
-impl Client {
+impl Rpc {
     /// Tries each follower at most once. Returns `None` if the leader must be asked.
     pub(super) async fn ask_followers(
         &self,
@@ -28,7 +28,7 @@ impl Client {
     ) -> Option<Result<ClientResponse>> {
         let limit = || retry.attempt_timeout(attempt_timeout);
         self.refresh_replicas(shard, limit).await;
-        let pool = &self.core.pool;
+        let pool = self.pool();
         let mut followers = pool.state.lock().replicas.get(shard).to_vec();
         let leader = pool.routes(|routes| routes.leader_of(shard));
         followers.retain(|node| Some(*node) != leader);
@@ -38,7 +38,8 @@ impl Client {
         let frame = self.encode_request(request);
         while let Some(node) = self.nearest_follower(&followers, leader).await {
             let (_, result) = self.attempt(Destination::Node(node), &frame, limit()).await;
-            let result = result.and_then(|response| self.core.watermarks.accept(request, response));
+            let result =
+                result.and_then(|response| self.state.watermarks.accept(request, response));
             let error = match result.map(fail_if_first_is_transient) {
                 Ok(ClientResponse::Failed(error)) | Err(error) => error,
                 Ok(response) => return Some(Ok(response)),
@@ -63,15 +64,15 @@ impl Client {
             return None;
         }
         let nodes: Vec<NodeId> = followers.iter().copied().chain(leader).collect();
-        let mut order = self.core.pool.rank_by_liveness(&nodes);
-        self.core.pool.put_nearest_first(&mut order).await;
+        let mut order = self.pool().rank_by_liveness(&nodes);
+        self.pool().put_nearest_first(&mut order).await;
         order.first().copied().filter(|node| Some(*node) != leader)
     }
 
     /// Fetches the replicas of a shard if their list has expired. Keeps the old list, which may be
     /// empty, if no node sends one.
     async fn refresh_replicas(&self, shard: GroupId, limit: impl Fn() -> Duration) {
-        let (pool, now) = (&self.core.pool, self.core.env.clock.now());
+        let (pool, now) = (self.pool(), self.env().clock.now());
         if !pool.state.lock().replicas.begin_refresh(shard, now) {
             return;
         }
@@ -83,7 +84,7 @@ impl Client {
                     pool.learn_nodes(&addresses);
                     let mut nodes: Vec<NodeId> = addresses.iter().map(|one| one.node).collect();
                     // Every follower must be as likely to come first.
-                    nodes.sort_by_cached_key(|_| self.core.env.rng.u64());
+                    nodes.sort_by_cached_key(|_| self.env().rng.u64());
                     pool.state.lock().replicas.set(shard, nodes);
                     return;
                 }
@@ -97,7 +98,7 @@ impl Client {
     }
 
     fn rotate_randomly(&self, nodes: &mut [NodeId]) {
-        if let Some(by) = self.core.env.rng.u64().checked_rem(nodes.len() as u64) {
+        if let Some(by) = self.env().rng.u64().checked_rem(nodes.len() as u64) {
             nodes.rotate_left(by as usize);
         }
     }

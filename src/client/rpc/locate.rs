@@ -1,29 +1,29 @@
 //! Asks the cluster for the owners of chunks. Concurrent lookups share a request, and
 //! `state::locations` caches their results.
 
-use crate::client::Client;
 use crate::error::exactly;
 use crate::rpc::call::Destination;
+use crate::rpc::component::Rpc;
 use crate::state::locations::Owners;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, GroupId};
 use dfs_proto::call::client as call;
 use std::sync::Arc;
 
-impl Client {
+impl Rpc {
     /// Returns the owners of a chunk in order of preference. `refresh` bypasses the cache. Sends no
     /// request in a single-node cluster.
     pub(crate) async fn owners_of(&self, hash: ChunkHash, refresh: bool) -> Result<Owners> {
-        if let Some(only) = self.core.pool.only_node() {
+        if let Some(only) = self.pool().only_node() {
             return Ok(Arc::new(vec![only]));
         }
-        let env = &self.core.env;
-        if !refresh && let Some(owners) = self.core.owners.cached(&hash, env.clock.now()) {
+        let env = self.env();
+        if !refresh && let Some(owners) = self.state.owners.cached(&hash, env.clock.now()) {
             return Ok(owners);
         }
-        let client = self.clone();
-        let send = move |hashes| client.clone().look_up_owners(hashes);
-        let lookups = &self.core.owners.lookups;
+        let rpc = self.clone();
+        let send = move |hashes| rpc.clone().look_up_owners(hashes);
+        let lookups = &self.state.owners.lookups;
         lookups
             .call(env, GroupId::ROOT, size_of::<ChunkHash>(), hash, send)
             .await
@@ -35,9 +35,9 @@ impl Client {
         };
         let (owners, nodes) = self.call(Destination::Any, request).await?;
         let owners = exactly(hashes.len(), owners)?;
-        self.core.pool.learn_nodes(&nodes);
-        let now = self.core.env.clock.now();
-        let record = |(hash, owners)| Ok(self.core.owners.record(hash, owners, now));
+        self.pool().learn_nodes(&nodes);
+        let now = self.env().clock.now();
+        let record = |(hash, owners)| Ok(self.state.owners.record(hash, owners, now));
         Ok(hashes.into_iter().zip(owners).map(record).collect())
     }
 }

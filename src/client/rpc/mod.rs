@@ -1,5 +1,6 @@
 //! Sends requests to the right shard or node, and retries them safely.
 //!
+//! - `component`: `Rpc` and its state, which is private to this folder
 //! - `call`: one attempt, failover, and the retry loop of reads
 //! - `followers`: offers follower and bounded reads to the followers
 //! - `change`: what a sender says about a change, and what it gets back
@@ -8,16 +9,17 @@
 //! - `route`: the shard of a path; `locate`: the owners of a chunk
 //! - `stored_reply`: the result of an earlier change
 //! - `busy`: waits for busy nodes
-//! - `renewal`: certificate renewal
+//! - `management`: administrative requests, which are safe to repeat
 
 pub(crate) mod busy;
 pub(crate) mod call;
 pub(crate) mod change;
+pub(crate) mod component;
 pub(crate) mod fan_out;
 mod followers;
 pub(crate) mod locate;
+mod management;
 pub(crate) mod mutate;
-pub(crate) mod renewal;
 pub(crate) mod route;
 mod shared;
 pub(crate) mod stored_reply;

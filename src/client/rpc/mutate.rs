@@ -2,13 +2,13 @@
 //! shard responds or the deadline passes. The shard's side is "Exactly-once execution" in the
 //! `dfs_shard` documentation.
 
-use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{invalid_response, is_transient};
 use crate::in_flight::PendingChange;
 use crate::rpc::busy::BusyWait;
 use crate::rpc::call::{Destination, with_previous_error};
 use crate::rpc::change::{Change, ChangeResponse};
+use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
 use crate::state::sessions::SlotLease;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -64,9 +64,9 @@ impl Reply {
     }
 }
 
-impl Client {
+impl Rpc {
     /// Sends a change to one shard as one request. An operation that the shard does not own, also
-    /// because the shard no longer exists, gets a `redirect` result. Fails like [`Client::send`].
+    /// because the shard no longer exists, gets a `redirect` result. Fails like [`Rpc::send`].
     pub(crate) async fn send_to_shard(
         &self,
         shard: GroupId,
@@ -146,11 +146,11 @@ impl Client {
             };
             if reply.needs_newer_session() && tried < SESSIONS_TRIED_MAX {
                 tried += 1;
-                self.core.sessions.discard(shard);
-                Box::pin(self.core.pool.refresh(shard, self.core.timeout)).await?;
+                self.state.sessions.discard(shard);
+                self.fetch_routes(shard).await?;
                 continue;
             }
-            self.core.sessions.release(lease);
+            self.state.sessions.release(lease);
             return Ok(Some(reply.into_response(request)));
         }
     }
@@ -158,7 +158,7 @@ impl Client {
     /// Sends a request and tracks it as in flight. `None`: the shard was removed and did not
     /// execute it.
     async fn send_request(&self, request: Request<'_>) -> Result<Option<Reply>> {
-        let in_flight = &self.core.in_flight;
+        let in_flight = &self.state.in_flight;
         let number = pending_change(request).map(|change| in_flight.register(change));
         let reply = self.send_with_retries(request).await;
         if let Some(number) = number {
@@ -171,11 +171,11 @@ impl Client {
         let Request { shard, change, .. } = request;
         let frame = self.encode_request(&to_wire(request, self.lock_tokens()));
         let transfer_time = Duration::from_secs(frame.bytes().len() as u64 / RATE_BYTES_MIN);
-        let mut retry = Retry::within(self.core.timeout).with_warning();
-        let (has_files, mut busy_wait) = (has_embedded_files(change), BusyWait::begin(&self.core));
+        let mut retry = Retry::within(self.timeout()).with_warning();
+        let (has_files, mut busy_wait) = (has_embedded_files(change), BusyWait::begin(self));
         let (mut attempts, mut late_attempts, mut maybe_executed) = (0u32, 0, false);
         let first_sent = Instant::now();
-        let is_overdue = || first_sent.elapsed() >= self.core.timeout;
+        let is_overdue = || first_sent.elapsed() >= self.timeout();
         // The last error that a node returned.
         let mut last_error = None;
         loop {
@@ -241,7 +241,7 @@ impl Client {
                         true if !maybe_executed => return Ok(None),
                         // A shard that is gone never responds.
                         true if !change.outcome_wait.is_zero() && is_overdue() => Err(cause),
-                        _ => retry.pause(&*self.core.env.rng, cause, backoff).await,
+                        _ => retry.pause(&*self.env().rng, cause, backoff).await,
                     }
                 }
                 false => Err(cause),
@@ -265,11 +265,14 @@ impl Client {
 
     /// Leases a session slot. `None`: the shard no longer exists.
     async fn lease_slot(&self, shard: GroupId) -> Result<Option<SlotLease>> {
-        let core = &self.core;
         let mut time = None;
         loop {
-            let now = core.env.clock.now();
-            if let Some(lease) = core.sessions.lease(shard, time, now, &*core.env.rng) {
+            let now = self.env().clock.now();
+            if let Some(lease) = self
+                .state
+                .sessions
+                .lease(shard, time, now, &*self.env().rng)
+            {
                 return Ok(Some(lease));
             }
             time = Box::pin(self.shard_time(shard)).await?;
@@ -282,9 +285,9 @@ impl Client {
     /// Returns a recent time of the shard, fetching it if needed. `None`: the shard no longer
     /// exists.
     async fn shard_time(&self, shard: GroupId) -> Result<Option<ShardTime>> {
-        let (core, pool) = (&self.core, &self.core.pool);
-        let mut retry = Retry::within(core.timeout).with_warning();
-        let known = || pool.routes(|routes| routes.time_of(shard, core.env.clock.now()));
+        let pool = self.pool();
+        let mut retry = Retry::within(self.timeout()).with_warning();
+        let known = || pool.routes(|routes| routes.time_of(shard, self.env().clock.now()));
         loop {
             if let Some(time) = known() {
                 return Ok(Some(time));
@@ -302,15 +305,14 @@ impl Client {
                 Err(error) if is_transient(&error) => error,
                 Err(error) => return Err(error),
             };
-            let paused = retry.pause(&*core.env.rng, cause, Backoff::Quick).await;
+            let paused = retry.pause(&*self.env().rng, cause, Backoff::Quick).await;
             paused.map_err(|error| self.user_error_for_shard(Some(shard), error))?;
         }
     }
 
     fn record_shard_time(&self, shard: GroupId, time: ShardTime) {
-        let now = self.core.env.clock.now();
-        self.core
-            .pool
+        let now = self.env().clock.now();
+        self.pool()
             .routes(|routes| routes.record_time(shard, time, now));
     }
 }

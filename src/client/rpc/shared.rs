@@ -1,54 +1,56 @@
 //! Small changes, stats and opens that share a request with those of concurrent callers. A gateway
 //! gets one object per call, and a request of its own for each would cost more than the work itself.
 
-use crate::client::Client;
-use crate::error::{exactly, invalid_response, user_error};
+use crate::error::{exactly, invalid_response, is_transient, user_error};
 use crate::rpc::call::Destination;
 use crate::rpc::change::{Change, is_redirect};
+use crate::rpc::component::Rpc;
 use crate::state::batcher::Batcher;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, READ_NAMES_MAX};
-use dfs_core::types::{DfsPath, FileVersion, ReadLevel};
+use dfs_core::types::{DfsPath, FileVersion, GroupId, ReadLevel};
 use dfs_proto::call::client as call;
 use dfs_proto::{EntryInfo, Op, OpOutput, Resolved};
+use futures::future::BoxFuture;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A file and its version; `None`: the current one.
 type Wanted = (DfsPath, Option<FileVersion>);
 
-impl Client {
+impl Rpc {
     /// Executes an operation that names no chunks, exactly once. Concurrent calls share a request.
     ///
     /// # Errors
     /// Its rejection; `unavailable` with `may_have_happened` if the outcome is unknown at the
     /// client's timeout.
-    pub async fn change_shared(&self, op: Op) -> Result<OpOutput> {
-        self.send_shared(&self.core.changes, op, Duration::ZERO)
+    pub(crate) fn change_shared(&self, op: Op) -> BoxFuture<'_, Result<OpOutput>> {
+        Box::pin(self.send_shared(&self.state.changes, op, Duration::ZERO))
+    }
+
+    /// Like [`Rpc::change_shared`], with a [`Change::outcome_wait`] that is the same for all
+    /// callers. Other changes must not be repeated for that long, so they have other requests.
+    pub(crate) async fn commit_shared(&self, op: Op, outcome_wait: Duration) -> Result<OpOutput> {
+        self.send_shared(&self.state.commits, op, outcome_wait)
             .await
     }
 
-    /// Like [`Client::change_shared`], with a [`Change::outcome_wait`] that is the same for all
-    /// callers. Other changes must not be repeated for that long, so they have other requests.
-    pub(crate) async fn commit_shared(&self, op: Op, outcome_wait: Duration) -> Result<OpOutput> {
-        self.send_shared(&self.core.commits, op, outcome_wait).await
-    }
-
-    /// Like a linearizable [`Client::stat_many`] of a few paths. Concurrent calls share a request.
-    pub async fn stat_shared(&self, paths: Vec<DfsPath>) -> Result<Vec<Result<EntryInfo>>> {
+    /// Like a linearizable [`Rpc::stat_many`] of a few paths. Concurrent calls share a request.
+    pub(crate) async fn stat_shared(&self, paths: Vec<DfsPath>) -> Result<Vec<Result<EntryInfo>>> {
         let level = ReadLevel::Linearizable;
         let shard = paths.first().map(|path| self.shard_of(path));
         // The failure of another shard would be that of all callers.
         let may_share =
             |path: &DfsPath| Some(self.shard_of(path)) == shard && self.is_in_scope(path);
         let Some(shard) = shard.filter(|_| paths.iter().all(may_share)) else {
-            return Box::pin(self.stat_many(&paths, level)).await;
+            return self.stat_many(&paths, level).await;
         };
-        let client = self.clone();
+        let rpc = self.clone();
         let send = move |calls: Vec<Vec<DfsPath>>| {
-            let client = client.clone();
+            let rpc = rpc.clone();
             async move {
-                let mut all = client.stat_many(&calls.concat(), level).await?.into_iter();
+                let mut all = rpc.stat_many(&calls.concat(), level).await?.into_iter();
                 let own = |call: &Vec<DfsPath>| Ok(all.by_ref().take(call.len()).collect());
                 Ok(calls.iter().map(own).collect())
             }
@@ -57,8 +59,12 @@ impl Client {
         let names: usize = paths.iter().map(DfsPath::read_cost).sum();
         let cost = paths.len() * (BATCH_BYTES_MAX / BATCH_ITEMS_MAX);
         let cost = cost.max(names * (BATCH_BYTES_MAX / READ_NAMES_MAX));
-        let (core, last) = (&self.core, paths[paths.len() - 1].clone());
-        let found = core.stats.call(&core.env, shard, cost, paths, send).await;
+        let last = paths[paths.len() - 1].clone();
+        let found = self
+            .state
+            .stats
+            .call(self.env(), shard, cost, paths, send)
+            .await;
         found.map_err(|error| error.at(&last))
     }
 
@@ -80,21 +86,21 @@ impl Client {
             && path.iter().all(|it| self.is_in_scope(it))
             && !self.involves_other_shards(&change.ops[0])
         {
-            let (client, shard) = (self.clone(), self.route_ops(&change, &[0])[0]);
+            let (rpc, shard) = (self.clone(), self.route_ops(&change, &[0])[0]);
             // The batch follows no redirect: if another shard failed, the callers whose operations
             // this one has applied would get an error.
             let send = move |ops| {
-                let client = client.clone();
+                let rpc = rpc.clone();
                 async move {
-                    let sent = client.send_to_shard(shard, &change_of(ops)).await?;
+                    let sent = rpc.send_to_shard(shard, &change_of(ops)).await?;
                     if sent.results.iter().any(is_redirect) {
-                        client.refresh_routes(shard).await;
+                        rpc.refresh_routes(shard).await;
                     }
                     Ok(sent.results)
                 }
             };
-            let (core, op) = (&self.core, change.ops[0].clone());
-            let sent = batcher.call(&core.env, shard, bytes, op, send).await;
+            let op = change.ops[0].clone();
+            let sent = batcher.call(self.env(), shard, bytes, op, send).await;
             if !is_redirect(&sent) {
                 return sent.map_err(at_path);
             }
@@ -112,7 +118,7 @@ impl Client {
             Op::Remove { path, .. } => (path, path),
             _ => return false,
         };
-        self.core.pool.routes(|routes| {
+        self.pool().routes(|routes| {
             let own = routes.shard_of_entry(from);
             let others = [
                 routes.shard_of(from),
@@ -128,15 +134,17 @@ impl Client {
         let (path, version) = file.clone();
         let resolved = match level {
             ReadLevel::Linearizable if self.is_in_scope(&path) => {
-                let client = self.clone();
+                let rpc = self.clone();
                 let send = move |files: Vec<Wanted>| {
-                    let client = client.clone();
-                    async move { client.resolve_all(&files, level).await }
+                    let rpc = rpc.clone();
+                    async move { rpc.resolve_all(&files, level).await }
                 };
-                let core = &self.core;
                 let shard = self.shard_of(&path);
                 let bytes = path.as_str().len();
-                core.opens.call(&core.env, shard, bytes, file, send).await
+                self.state
+                    .opens
+                    .call(self.env(), shard, bytes, file, send)
+                    .await
             }
             _ => {
                 let files = [file];
@@ -209,5 +217,57 @@ impl Client {
         }
         let results = results.into_iter();
         Ok(results.map(|result| result.map_err(user_error)).collect())
+    }
+
+    /// Stats many paths, with one request for each shard and batch.
+    pub(crate) fn stat_many<'a>(
+        &'a self,
+        paths: &'a [DfsPath],
+        level: ReadLevel,
+    ) -> BoxFuture<'a, Result<Vec<Result<EntryInfo>>>> {
+        Box::pin(async move {
+            let mut found: Vec<Option<Result<EntryInfo>>> = vec![None; paths.len()];
+            let mut left: Vec<usize> = (0..paths.len()).collect();
+            while !left.is_empty() {
+                let mut by_shard: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+                for index in &left {
+                    by_shard
+                        .entry(self.shard_of(&paths[*index]))
+                        .or_default()
+                        .push(*index);
+                }
+                for part in by_shard
+                    .values()
+                    .flat_map(|own| own.chunks(BATCH_ITEMS_MAX))
+                {
+                    let part_paths = part.iter().map(|index| paths[*index].clone()).collect();
+                    for (index, info) in part
+                        .iter()
+                        .zip(self.stat_in_shard(part_paths, level).await?)
+                    {
+                        // A path whose route was stale is read again in the next round. That ends,
+                        // because the first path of a request never has a transient result.
+                        if !info.as_ref().is_err_and(is_transient) {
+                            found[*index] = Some(info.map_err(|error| error.at(&paths[*index])));
+                        }
+                    }
+                }
+                left.retain(|index| found[*index].is_none());
+            }
+            Ok(found.into_iter().flatten().collect())
+        })
+    }
+
+    /// Stats one or more paths at the shard of the first.
+    async fn stat_in_shard(
+        &self,
+        paths: Vec<DfsPath>,
+        level: ReadLevel,
+    ) -> Result<Vec<Result<EntryInfo>>> {
+        let (first, count) = (paths[0].clone(), paths.len());
+        let (to, level) = self.read_destination(&first, level);
+        let response = self.call(to, call::StatMany { paths, level }).await;
+        let infos = response.map_err(|error| error.at_first_of(&first, count))?;
+        exactly(count, infos).map_err(|error| error.at(&first))
     }
 }

@@ -7,18 +7,19 @@
 //! What the replies cannot tell is recorded by markers: requests that change nothing, in the first
 //! shard, which never moves.
 
-use crate::client::Client;
 use crate::error::exactly;
 use crate::options::OpIds;
 use crate::rpc::call::Destination;
 use crate::rpc::change::{Change, ChangeResponse};
+use crate::rpc::component::Rpc;
 use crate::state::opid::{MOVED_STEP, OpId};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Precondition};
 use dfs_proto::call::client as call;
 use dfs_proto::{Op, Recollection, RequestId, Scope, is_rejected};
+use futures::future::BoxFuture;
 
-impl Client {
+impl Rpc {
     /// Returns what is known about each of fewer than `BATCH_ITEMS_MAX` requests of the command with
     /// the id `text`. Asks all shards if a reply may be outside `scope`.
     pub(crate) async fn look_up(
@@ -46,7 +47,7 @@ impl Client {
         exactly(ids.len(), self.call(Destination::Any, request).await?)
     }
 
-    /// Like [`look_up`](Client::look_up), for one request.
+    /// Like [`look_up`](Rpc::look_up), for one request.
     pub(crate) async fn look_up_one(
         &self,
         text: &str,
@@ -60,33 +61,36 @@ impl Client {
     ///
     /// # Errors
     /// [`Reason::OpIdReused`] if an earlier run has recorded it with another digest.
-    pub(crate) async fn record_marker(
-        &self,
-        ids: &OpIds,
-        step: &str,
+    pub(crate) fn record_marker<'a>(
+        &'a self,
+        ids: &'a OpIds,
+        step: &'a str,
         digest: Option<u64>,
-    ) -> Result<()> {
-        if *ids == OpIds::Automatic {
-            return Ok(());
-        }
-        // A no-op, because the root exists, but the shard stores the reply.
-        let op = Op::Check {
-            path: DfsPath::root(),
-            precondition: Precondition::Any,
-        };
-        let change = Change {
-            digest,
-            ..Change::new(vec![op]).under(ids, step)
-        };
-        match self.send_to_shard(GroupId::FIRST, &change).await {
-            // The user has not asked for an id, so the command must not depend on another shard.
-            Err(error)
-                if matches!(ids, OpIds::Generated(_)) && error.group_without_quorum().is_some() =>
-            {
-                Ok(())
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if *ids == OpIds::Automatic {
+                return Ok(());
             }
-            sent => sent?.into_single().map(drop),
-        }
+            // A no-op, because the root exists, but the shard stores the reply.
+            let op = Op::Check {
+                path: DfsPath::root(),
+                precondition: Precondition::Any,
+            };
+            let change = Change {
+                digest,
+                ..Change::new(vec![op]).under(ids, step)
+            };
+            match self.send_to_shard(GroupId::FIRST, &change).await {
+                // The user has not asked for an id, so the command must not depend on another shard.
+                Err(error)
+                    if matches!(ids, OpIds::Generated(_))
+                        && error.group_without_quorum().is_some() =>
+                {
+                    Ok(())
+                }
+                sent => sent?.into_single().map(drop),
+            }
+        })
     }
 
     /// Records that a request of the command is about to go to another path than the command names.

@@ -71,7 +71,7 @@ impl Run<'_> {
                 listed => listed,
             }
         };
-        self.client.core.env.run_blocking(list).await
+        self.client.env().run_blocking(list).await
     }
 
     async fn list_remote(&self, item: &Item) -> Result<Listings> {

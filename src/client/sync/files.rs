@@ -44,7 +44,7 @@ impl Run<'_> {
             items.into_iter().map(inspect).collect::<Vec<Result<_>>>()
         };
         let mut included = Vec::new();
-        for inspected in self.client.core.env.run_blocking(inspect_all).await {
+        for inspected in self.client.env().run_blocking(inspect_all).await {
             match inspected {
                 Ok(Some(item)) => included.push(item),
                 Ok(None) => occupy(scope),
@@ -52,7 +52,7 @@ impl Run<'_> {
             }
         }
         let elapsed = self.started.elapsed();
-        let local_period = Period::until(self.client.core.env.clock.wall(), elapsed);
+        let local_period = Period::until(self.client.env().clock.wall(), elapsed);
         let period = direction.order(local_period, remote_period).1;
         for item in &mut included {
             let written = item.target_time(direction);
@@ -152,7 +152,7 @@ impl Run<'_> {
             items.into_iter().map(hash).collect::<Vec<_>>()
         };
         let mut actions = Vec::new();
-        for (local, item) in self.client.core.env.run_blocking(hash_all).await {
+        for (local, item) in self.client.env().run_blocking(hash_all).await {
             // A copy repairs a target that cannot be read, and reports such a source.
             let is_equal = local.is_some() && local == self.remote_hash(&item).await;
             let action = match item.states(self.direction) {
@@ -177,7 +177,10 @@ impl Run<'_> {
         }
         let _turn = self.hashing.lock().await;
         let (mut hasher, options) = (HashWriter::default(), self.options.for_get());
-        let read = self.client.cat(path, &mut hasher, &options, &NoProgress);
+        let read = self
+            .client
+            .files()
+            .cat(path, &mut hasher, &options, &NoProgress);
         let is_listed_version = read.await.ok()?.etag == file.etag();
         is_listed_version.then(|| ChunkHash(*hasher.0.finalize().as_bytes()))
     }

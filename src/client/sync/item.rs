@@ -117,14 +117,14 @@ impl Item {
     pub(super) async fn complete(&mut self, client: &Client, archive: bool) -> Result<()> {
         let (path, level) = (self.path.clone()?, ReadLevel::Linearizable);
         if self.remote.is_none() {
-            let info = client.stat(&path, level).await?;
+            let info = client.fs().stat(&path, level).await?;
             self.remote = Some(remote_state(&info).ok_or_else(|| Reason::DirReplaced.at(&path))?);
             self.info = Some(info);
         }
         if self.is_incomplete(archive)
             && let Some(remote) = &mut self.remote
         {
-            remote.xattrs = client.xattrs(&path, level).await?;
+            remote.xattrs = client.fs().xattrs(&path, level).await?;
         }
         Ok(())
     }

@@ -43,7 +43,7 @@ impl Listings {
             on_demand: true,
             ..WalkOptions::default()
         };
-        let walk = client.walk(&path, options);
+        let walk = client.fs().walk(&path, options);
         let mut listings = Listings {
             remote: Some(RemoteDir { walk, id, started }),
             ..Listings::default()

@@ -32,7 +32,7 @@ impl<'a> Push<'a> {
         self.make_writable(&items).await?;
         let read = move || items.iter().map(upload_of).collect::<Vec<_>>();
         let mut uploads = Vec::new();
-        for upload in self.writer.client.core.env.run_blocking(read).await {
+        for upload in self.writer.client.env().run_blocking(read).await {
             match upload {
                 Ok((mut entry, overwrite)) => {
                     entry.is_hard_link = entry.stat.has_other_names
@@ -49,7 +49,7 @@ impl<'a> Push<'a> {
     /// read-only. They get the mode of their source with the change, or after it.
     pub(super) async fn make_writable(&self, items: &[Item]) -> Result<()> {
         let client = self.writer.client;
-        let (user, is_admin) = client.with_hello(|hello| (hello.user.0, hello.admin));
+        let (user, is_admin) = client.rpc.with_hello(|hello| (hello.user.0, hello.admin));
         let grant = |item: &Item| {
             let (remote, path) = (item.remote.as_ref()?, item.path.as_ref().ok()?);
             let set = match remote.kind {
@@ -73,7 +73,7 @@ impl<'a> Push<'a> {
             ops.collect::<Vec<_>>()
         };
         let (mut ops, mut not_kept, mut results) = (Vec::new(), Vec::new(), Vec::new());
-        for read in self.writer.client.core.env.run_blocking(read).await {
+        for read in self.writer.client.env().run_blocking(read).await {
             match read {
                 Ok((op, lost)) => {
                     ops.push(op);
@@ -123,10 +123,10 @@ impl<'a> Push<'a> {
             parents: false,
             attrs: AttrChanges::mode(mode & !SET_ID_BITS | OWNER_RIGHTS),
         };
-        let id = match client.change(mkdir, &self.writer.options.op).await {
+        let id = match client.fs().change(mkdir, &self.writer.options.op).await {
             Ok(made) => made.done.etag.id,
             Err(error) if error.is(Reason::DirExists) => {
-                client.stat(&path, ReadLevel::Linearizable).await?.id()
+                client.fs().stat(&path, ReadLevel::Linearizable).await?.id()
             }
             Err(error) => return Err(error),
         };

@@ -1,6 +1,6 @@
 //! Starts a sync: finds out what its two paths mean, and sets up the run.
 
-use crate::client::Client;
+use crate::client::{Client, Files};
 use crate::download::place::Download;
 use crate::download::tree::TreeGet;
 use crate::local::{Entry, remote_path};
@@ -16,12 +16,13 @@ use crate::sync::target::Target;
 use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Gid, Kind, ReadLevel, Uid};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use tokio::time::Instant;
 
-impl Client {
+impl<'a> Files<'a> {
     /// Makes `remote` like `local`, or `local` like `remote`. The source is a directory or a single
     /// file; a file goes into the target if that is a directory. Links are never followed, except
     /// for `local` if it ends in a slash.
@@ -35,52 +36,57 @@ impl Client {
     /// Only failures of the whole sync, for example: the cluster is unavailable, the source is
     /// missing or unreadable, or it is a directory and the target is a file. For a single file, any
     /// failure.
-    pub async fn sync(
-        &self,
-        (local, remote): (&Path, &DfsPath),
+    pub fn sync(
+        self,
+        local: &'a Path,
+        remote: &'a DfsPath,
         direction: Direction,
-        options: &SyncOptions,
-        progress: &dyn SyncProgress,
-    ) -> Result<SyncReport> {
-        let started = Instant::now();
-        let root = Roots {
-            client: self,
-            direction,
-            options,
-        };
-        let item = root.item(local, remote).await?;
-        let rules = root.rules(item.entry().clone()).await;
-        let is_tree = is_dir(item.states(direction).0);
-        let tally = Tally {
-            progress,
-            report: Mutex::default(),
-            sole_failure: (!is_tree).then(Mutex::default),
-        };
-        let (put, get) = (options.for_put(), options.for_get());
-        let target = match direction {
-            Direction::Push => Target::Remote(Push::new(Writer::new(self, &put, &tally))),
-            Direction::Pull => Target::Local(Pull {
-                tree: TreeGet::new(Download::new(self, &get, &tally)),
-                env: &self.core.env,
-            }),
-        };
-        let run = Run {
-            client: self,
-            direction,
-            options,
-            rules,
-            started,
-            target,
-            tally: &tally,
-            hashing: tokio::sync::Mutex::default(),
-        };
-        let tasks = match is_tree {
-            true => run.enter(&None, item).await?,
-            false => run.decide(&None, vec![item]).await?,
-        };
-        run.run_tasks(tasks).await?;
-        let failure = tally.sole_failure.as_ref().and_then(|f| f.lock().take());
-        failure.map_or_else(|| Ok(tally.report.lock().clone()), Err)
+        options: &'a SyncOptions,
+        progress: &'a dyn SyncProgress,
+    ) -> BoxFuture<'a, Result<SyncReport>> {
+        Box::pin(async move {
+            let started = Instant::now();
+            let root = Roots {
+                client: self.client,
+                direction,
+                options,
+            };
+            let item = root.item(local, remote).await?;
+            let rules = root.rules(item.entry().clone()).await;
+            let is_tree = is_dir(item.states(direction).0);
+            let tally = Tally {
+                progress,
+                report: Mutex::default(),
+                sole_failure: (!is_tree).then(Mutex::default),
+            };
+            let (put, get) = (options.for_put(), options.for_get());
+            let target = match direction {
+                Direction::Push => {
+                    Target::Remote(Push::new(Writer::new(self.client, &put, &tally)))
+                }
+                Direction::Pull => Target::Local(Pull {
+                    tree: TreeGet::new(Download::new(self.client, &get, &tally)),
+                    env: self.client.env(),
+                }),
+            };
+            let run = Run {
+                client: self.client,
+                direction,
+                options,
+                rules,
+                started,
+                target,
+                tally: &tally,
+                hashing: tokio::sync::Mutex::default(),
+            };
+            let tasks = match is_tree {
+                true => run.enter(&None, item).await?,
+                false => run.decide(&None, vec![item]).await?,
+            };
+            run.run_tasks(tasks).await?;
+            let failure = tally.sole_failure.as_ref().and_then(|f| f.lock().take());
+            failure.map_or_else(|| Ok(tally.report.lock().clone()), Err)
+        })
     }
 }
 
@@ -146,19 +152,22 @@ impl Roots<'_> {
 
     async fn make_target(&self, local: &Path, remote: &DfsPath) -> Result<()> {
         if self.direction == Direction::Push {
-            let made = self.client.mkdir(remote, 0o755, false, &OpIds::Automatic);
+            let made = self
+                .client
+                .fs()
+                .mkdir(remote, 0o755, false, &OpIds::Automatic);
             return made.await.map(drop);
         }
         let local = local.to_owned();
         let make = move || {
             std::fs::create_dir(&local).map_err(|e| Error::io("make the directory", &local, &e))
         };
-        self.client.core.env.run_blocking(make).await
+        self.client.env().run_blocking(make).await
     }
 
     /// Reads both sides of a pair of paths.
     async fn inspect(&self, local: &Path, remote: &DfsPath) -> Result<Item> {
-        let info = match self.client.stat(remote, ReadLevel::Linearizable).await {
+        let info = match self.client.fs().stat(remote, ReadLevel::Linearizable).await {
             Err(error) if error.code == Code::NotFound => None,
             info => Some(info?).filter(|info| info.kind() != Kind::DeleteMarker),
         };
@@ -171,7 +180,7 @@ impl Roots<'_> {
             }
             Ok::<_, Error>(item)
         };
-        let mut item = self.client.core.env.run_blocking(inspect).await?;
+        let mut item = self.client.env().run_blocking(inspect).await?;
         if item.is_incomplete(archive) {
             item.complete(self.client, archive).await?;
         }
@@ -179,12 +188,12 @@ impl Roots<'_> {
     }
 
     async fn rules(&self, local: Entry) -> Rules {
-        let env = &self.client.core.env;
+        let env = self.client.env();
         let time_step_ns = env.run_blocking(move || local.time_step_ns()).await;
         let (user, is_privileged) = match self.direction {
-            Direction::Push => {
-                (self.client).with_hello(|hello| ((hello.user.0, hello.group.0), hello.admin))
-            }
+            Direction::Push => (self.client)
+                .rpc
+                .with_hello(|hello| ((hello.user.0, hello.group.0), hello.admin)),
             Direction::Pull => {
                 let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
                 ((Uid(uid.as_raw()), Gid(gid.as_raw())), uid.is_root())

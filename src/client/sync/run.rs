@@ -114,7 +114,7 @@ impl Run<'_> {
             if let (Direction::Pull, Some(local), true) =
                 (self.direction, dir.local.clone(), is_read_only)
             {
-                let env = &self.client.core.env;
+                let env = self.client.env();
                 env.run_blocking(move || local.make_writable()).await;
             }
             if let Target::Remote(push) = &self.target

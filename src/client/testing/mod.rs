@@ -6,7 +6,7 @@ mod content;
 mod handlers;
 mod transport;
 
-use crate::client::{Client, Core};
+use crate::client::Client;
 use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
 use crate::conn::first_reads::FirstReads;
@@ -14,6 +14,7 @@ use crate::conn::last_leader::LastLeader;
 use crate::conn::pool::ConnectionPool;
 use crate::fs::list::Pages;
 use crate::options::{ConnectOptions, FirstRead, OpIds};
+use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
 use crate::transfer::progress::NoProgress;
 use crate::{GetOptions, PutOptions};
@@ -283,11 +284,9 @@ impl TestCluster {
         let first_reads = std::mem::take(&mut self.state().first_reads);
         pool.first_reads = FirstReads::new(first_reads, timeout);
         pool.waits_for_quorum = self.state().waits_for_quorum;
-        let core = Core {
-            embedded_bytes_max,
-            ..Core::new(env, pool.into(), timeout)
-        };
-        core.connect().await.unwrap()
+        let rpc = Rpc::connect(env, pool, timeout, Default::default()).await;
+        let client = Client::new(rpc.unwrap(), Default::default());
+        client.with_embedded_bytes_max(embedded_bytes_max)
     }
 
     pub(crate) fn faults(&self, set: impl FnOnce(&mut Faults)) {
@@ -430,21 +429,25 @@ fn client_futures_are_send(
     let (put, get) = (PutOptions::default(), GetOptions::default());
     let local = std::path::Path::new("x");
     assert_send(Client::connect(env, connect));
-    assert_send(client.stat(path, ReadLevel::Stale));
-    assert_send(client.mkdir(path, 0, false, &OpIds::Automatic));
-    assert_send(client.stat_many(&[], ReadLevel::Stale));
+    assert_send(client.fs().stat(path, ReadLevel::Stale));
+    assert_send(client.fs().mkdir(path, 0, false, &OpIds::Automatic));
+    assert_send(client.rpc.stat_many(&[], ReadLevel::Stale));
     assert_send(pages.next_page());
-    assert_send(client.put_bytes(Bytes::new(), path, &put));
-    assert_send(client.put_file(local, path, &put, &NoProgress));
-    assert_send(client.put_reader(reader, path, &put, &NoProgress));
-    assert_send(client.put_tree(local, path, &put, &NoProgress));
+    assert_send(client.files().put_bytes(Bytes::new(), path, &put));
+    assert_send(client.files().put_file(local, path, &put, &NoProgress));
+    assert_send(client.files().put_reader(reader, path, &put, &NoProgress));
+    assert_send(client.files().put_tree(local, path, &put, &NoProgress));
     let (direction, sync) = (crate::Direction::Push, crate::SyncOptions::default());
-    assert_send(client.sync((local, path), direction, &sync, &NoProgress));
-    assert_send(client.copy(path, None, path, &put));
-    assert_send(client.copy_tree(path, path, &put, &NoProgress));
-    assert_send(client.concat(&[], path, &put));
-    assert_send(client.atomic_batch(&[], &put, &NoProgress));
-    assert_send(client.get_file(path, local, &get, &NoProgress));
-    assert_send(client.get_tree(path, local, &get, &NoProgress));
-    assert_send(client.cat(path, writer, &get, &NoProgress));
+    assert_send(
+        client
+            .files()
+            .sync(local, path, direction, &sync, &NoProgress),
+    );
+    assert_send(client.files().copy(path, None, path, &put));
+    assert_send(client.files().copy_tree(path, path, &put, &NoProgress));
+    assert_send(client.files().concat(&[], path, &put));
+    assert_send(client.fs().atomic_batch(&[], &put, &NoProgress));
+    assert_send(client.files().get_file(path, local, &get, &NoProgress));
+    assert_send(client.files().get_tree(path, local, &get, &NoProgress));
+    assert_send(client.files().cat(path, writer, &get, &NoProgress));
 }

@@ -75,7 +75,9 @@ async fn overwrite_fails_if_the_file_was_recreated_meanwhile() {
             overwrite: Overwrite::Current,
             ..PutOptions::default()
         };
-        let error = client.put_reader(&mut reader, path("/d/f"), &options, &NoProgress);
+        let error = client
+            .files()
+            .put_reader(&mut reader, path("/d/f"), &options, &NoProgress);
         let error = error.await.unwrap_err();
         assert_eq!(
             (error.code, error.current_etag().map(|etag| etag.version.0)),
@@ -84,7 +86,9 @@ async fn overwrite_fails_if_the_file_was_recreated_meanwhile() {
         let kept = cat(&client, "/d/f", &GetOptions::default()).await.unwrap();
         assert_eq!(kept, b"theirs");
         let ids = OpIds::Automatic;
-        let removed = client.remove(path("/d/f"), Removal::File, Precondition::Any, &ids);
+        let removed = client
+            .fs()
+            .remove(path("/d/f"), Removal::File, Precondition::Any, &ids);
         removed.await.unwrap();
     }
 }
@@ -104,7 +108,10 @@ async fn resumed_put_does_not_reuse_pages_of_different_content() {
         ..PutOptions::default()
     };
     let to = path("/d/f");
-    let cut = client.put_file(&local, to, &options, &NoProgress).await;
+    let cut = client
+        .files()
+        .put_file(&local, to, &options, &NoProgress)
+        .await;
     assert_eq!(cut.unwrap_err().code, Code::Unavailable);
 
     // Change the content but keep size, inode and modification time.
@@ -118,7 +125,10 @@ async fn resumed_put_does_not_reuse_pages_of_different_content() {
     file.set_modified(modified).unwrap();
     drop(file);
     let client = node.client(None).await;
-    let report = client.put_file(&local, to, &options, &NoProgress).await;
+    let report = client
+        .files()
+        .put_file(&local, to, &options, &NoProgress)
+        .await;
     assert_eq!(report.unwrap().hash, Some(ChunkHash::of(&new)));
     let stored = cat(&client, "/d/f", &GetOptions::default()).await.unwrap();
     assert!(stored == new);
@@ -151,7 +161,7 @@ async fn mkdir(
     at: &str,
     ids: &OpIds,
 ) -> Result<crate::report::ChangeReport, Error> {
-    client.mkdir(path(at), 0o755, false, ids).await
+    client.fs().mkdir(path(at), 0o755, false, ids).await
 }
 
 /// Returns a second shard rooted at `/d/a`.
@@ -180,7 +190,10 @@ async fn multi_shard_change_is_applied_once_across_a_merge() {
             },
         });
         let ops = ["/d/x", "/d/a/y"].map(|at| testing::remove(at, Removal::Tree));
-        let removed = client.change_many(ops.to_vec(), &OpIds::Automatic).await;
+        let removed = client
+            .fs()
+            .change_many(ops.to_vec(), &OpIds::Automatic)
+            .await;
         // A second execution would find nothing to remove.
         let removed = removed.unwrap();
         assert!(removed.iter().all(Result::is_ok), "{removed:?}");
@@ -196,7 +209,10 @@ async fn child_shard_entries_are_removed_before_their_junction() {
     node.state().second = Some(second());
     let client = node.client(None).await;
     let ops = ["/d/x", "/d/a/y", "/d/a"].map(|at| testing::remove(at, Removal::EmptyDir));
-    let removed = client.change_many(ops.to_vec(), &OpIds::Automatic).await;
+    let removed = client
+        .fs()
+        .change_many(ops.to_vec(), &OpIds::Automatic)
+        .await;
     let removed = removed.unwrap();
     assert!(removed.iter().all(Result::is_ok), "{removed:?}");
 }
@@ -211,7 +227,10 @@ async fn results_of_one_shard_are_reported_if_another_fails() {
     });
     let client = node.client(None).await;
     let ops = ["/d/a/x", "/d/y", "/d/a/z"].map(testing::mkdir);
-    let made = client.change_many(ops.to_vec(), &OpIds::Automatic).await;
+    let made = client
+        .fs()
+        .change_many(ops.to_vec(), &OpIds::Automatic)
+        .await;
     let made = made.unwrap().into_iter();
     let failed = made.map(|made| made.err().map(|error| (error.code, error.path)));
     let lost = |at: &str| Some((Code::Unavailable, Some(at.to_owned())));
@@ -230,7 +249,9 @@ async fn change_rejected_until_the_deadline_has_a_known_outcome() {
     let client = node.client(None).await;
     for work_ms in [50, 400, 1_300, 3_000] {
         node.set_processing_time(Duration::from_millis(work_ms));
-        let made = client.change(testing::mkdir("/d/a/x"), &OpIds::Automatic);
+        let made = client
+            .fs()
+            .change(testing::mkdir("/d/a/x"), &OpIds::Automatic);
         let error = made.await.unwrap_err();
         assert_eq!(error.code, Code::Unavailable);
         assert!(!error.may_have_happened, "{work_ms} ms: {error}");
@@ -246,6 +267,7 @@ async fn put_that_fails_before_its_commit_has_a_known_outcome() {
     node.faults(|faults| faults.lost_replies = u32::MAX);
     let (data, to) = (vec![7; 3 * CHUNK as usize], path("/d/f"));
     let put = client
+        .files()
         .put_bytes(data.into(), to, &PutOptions::default())
         .await;
     let error = put.unwrap_err();
@@ -283,7 +305,7 @@ async fn remainder_of_a_request_is_executed_under_its_id_after_a_merge() {
             let second = state.second.as_mut().unwrap();
             (second.no_quorum, second.root) = (false, None);
         }
-        let removed = client.change_many(ops.to_vec(), &given("job")).await;
+        let removed = client.fs().change_many(ops.to_vec(), &given("job")).await;
         let removed = removed.unwrap();
         // A second execution would find nothing to remove.
         assert!(removed[0].is_ok(), "{removed:?}");
@@ -298,7 +320,11 @@ async fn each_change_reports_the_id_known_to_its_shard_after_a_split() {
     node.state().shard.mkdir("/d/a");
     node.state().second = Some(second());
     let ops = vec![testing::mkdir("/d/x"), testing::mkdir("/d/a/y")];
-    let made = client.change_many(ops, &OpIds::Automatic).await.unwrap();
+    let made = client
+        .fs()
+        .change_many(ops, &OpIds::Automatic)
+        .await
+        .unwrap();
     let state = node.state();
     let replies = &state.second.as_ref().unwrap().replies;
     for (made, shard) in made.into_iter().zip([GroupId::FIRST, SECOND]) {
@@ -332,7 +358,9 @@ async fn resending_with_an_automatic_id_returns_the_stored_reply() {
         (error.code, error.may_have_happened),
         (Code::Unavailable, true)
     );
-    let gone = again.stat(path("/d/c"), dfs_core::types::ReadLevel::Linearizable);
+    let gone = again
+        .fs()
+        .stat(path("/d/c"), dfs_core::types::ReadLevel::Linearizable);
     assert!(gone.await.is_err());
 }
 
@@ -353,7 +381,7 @@ async fn supplied_id_works_if_a_node_reports_a_stale_shard_time() {
 async fn cancelled_change_stays_in_flight_under_its_id() {
     let node = TestCluster::one();
     let client = node.client(None).await;
-    let in_flight = client.core.in_flight.clone();
+    let in_flight = client.rpc.in_flight().clone();
     mkdir(&client, "/d/a", &OpIds::Automatic).await.unwrap();
     assert_eq!(
         in_flight.newest(),
@@ -369,7 +397,7 @@ async fn cancelled_change_stays_in_flight_under_its_id() {
     let pending = in_flight.newest().unwrap();
     assert_eq!(pending.path.as_ref(), Some(path("/d/b")));
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let state = client.op_status(&pending.op_id.unwrap()).await.unwrap();
+    let state = client.ops().status(&pending.op_id.unwrap()).await.unwrap();
     assert!(matches!(state, OpState::Applied(_)), "{state:?}");
 }
 
@@ -380,10 +408,12 @@ async fn upload_cancelled_before_its_commit_leaves_nothing_in_flight() {
     node.set_processing_time(Duration::from_secs(2));
     let (data, options) = (bytes(3 * CHUNK, 1), PutOptions::default());
     let mut pipe = &data[..];
-    let put = client.put_reader(&mut pipe, path("/d/f"), &options, &NoProgress);
+    let put = client
+        .files()
+        .put_reader(&mut pipe, path("/d/f"), &options, &NoProgress);
     let dropped = tokio::time::timeout(Duration::from_secs(1), put).await;
     assert!(dropped.is_err(), "its reservation takes longer");
-    assert_eq!(client.core.in_flight.newest(), None);
+    assert_eq!(client.rpc.in_flight().newest(), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -462,7 +492,9 @@ async fn slow_upload_keeps_its_reservation() {
     let options = PutOptions::default();
     let to = path("/d/f");
     let (stored, ()) = tokio::join!(
-        client.put_reader(&mut reader, to, &options, &NoProgress),
+        client
+            .files()
+            .put_reader(&mut reader, to, &options, &NoProgress),
         write
     );
     assert_eq!(stored.unwrap().hash, Some(ChunkHash::of(&data)));
@@ -529,12 +561,13 @@ async fn each_file_of_a_tree_can_be_looked_up_by_its_id() {
     let (first, again) = (Ids::default(), Ids::default());
     for ids in [&first, &again] {
         let put = client
+            .files()
             .put_tree(dir.path(), path("/d/t"), &with_op_id("job"), ids)
             .await;
         assert_eq!(put.unwrap().files, 2);
         let recorded = ids.0.lock().clone();
         for id in recorded {
-            let state = client.op_status(&id).await.unwrap();
+            let state = client.ops().status(&id).await.unwrap();
             assert!(matches!(state, OpState::Applied(_)), "{id}");
         }
     }
@@ -567,12 +600,16 @@ async fn tree_put_resumes_under_the_id_of_its_root_directory() {
         ..PutOptions::default()
     };
     node.faults(|faults| faults.chunks_until_down = Some(20));
-    let put = client.put_tree(&local, to, &first, &NoProgress).await;
+    let put = client
+        .files()
+        .put_tree(&local, to, &first, &NoProgress)
+        .await;
     assert_eq!(put.unwrap_err().code, Code::Unavailable);
     node.faults(|faults| faults.chunks_until_down = None);
     let sent = node.counts().chunks_put;
 
     let put = client
+        .files()
         .put_tree(&local, to, &with_op_id("job"), &NoProgress)
         .await;
     let report = put.unwrap();
@@ -583,11 +620,15 @@ async fn tree_put_resumes_under_the_id_of_its_root_directory() {
     assert_eq!(sent + node.counts().chunks_put, 40);
     // A put with another id does not adopt the existing files.
     let other = with_op_id("other");
-    let put = client.put_tree(&local, to, &other, &NoProgress).await;
+    let put = client
+        .files()
+        .put_tree(&local, to, &other, &NoProgress)
+        .await;
     assert_eq!(put.unwrap().failed, 21);
     // A file with different content is a conflict.
     std::fs::write(local.join("f0"), "changed").unwrap();
     let put = client
+        .files()
         .put_tree(&local, to, &with_op_id("job"), &NoProgress)
         .await;
     assert_eq!(put.unwrap().failed, 1);
@@ -600,26 +641,41 @@ async fn tree_get_resumes_in_the_directory_that_it_created() {
     let client = node.client(None).await;
     let (local, from) = (tree(dir.path(), 5), path("/d/t"));
     let options = PutOptions::default();
-    let put = client.put_tree(&local, from, &options, &NoProgress).await;
+    let put = client
+        .files()
+        .put_tree(&local, from, &options, &NoProgress)
+        .await;
     put.unwrap();
     let out = dir.path().join("out");
     let lost = ChunkHash::of(&bytes(5 * CHUNK, 99)[..CHUNK as usize]);
     let kept = node.state().chunks().remove(&lost).unwrap();
     let options = GetOptions::default();
-    let got = client.get_tree(from, &out, &options, &NoProgress).await;
+    let got = client
+        .files()
+        .get_tree(from, &out, &options, &NoProgress)
+        .await;
     assert_eq!(got.unwrap().failed, 1);
     // A local file that was modified meanwhile is not replaced.
     std::fs::write(out.join("f0"), "changed").unwrap();
     node.state().chunks().insert(lost, kept);
-    let got = client.get_tree(from, &out, &options, &NoProgress).await;
+    let got = client
+        .files()
+        .get_tree(from, &out, &options, &NoProgress)
+        .await;
     let report = got.unwrap();
     assert_eq!((report.files, report.failed), (20, 1));
     assert!(report.reused_bytes >= 19 * INLINE, "{report:?}");
     assert_eq!(std::fs::read(out.join("f0")).unwrap(), b"changed");
     std::fs::remove_file(out.join("f0")).unwrap();
-    let got = client.get_tree(from, &out, &options, &NoProgress).await;
+    let got = client
+        .files()
+        .get_tree(from, &out, &options, &NoProgress)
+        .await;
     assert_eq!(got.unwrap().transferred_bytes, INLINE);
-    let got = client.get_tree(from, &out, &options, &NoProgress).await;
+    let got = client
+        .files()
+        .get_tree(from, &out, &options, &NoProgress)
+        .await;
     let report = got.unwrap();
     assert_eq!((report.failed, report.transferred_bytes), (0, 0));
 }
@@ -646,8 +702,12 @@ async fn different_content_under_a_used_id_is_rejected() {
             let mut pipe = &data[..];
             let ways = [
                 put(&client, &data, to.as_str(), &options).await,
-                client.put_file(&local, to, &options, &NoProgress).await,
                 client
+                    .files()
+                    .put_file(&local, to, &options, &NoProgress)
+                    .await,
+                client
+                    .files()
                     .put_reader(&mut pipe, to, &options, &NoProgress)
                     .await,
             ];
@@ -675,7 +735,9 @@ async fn concurrent_puts_of_different_content_with_one_id_store_one() {
             let mut pipe = &second[..];
             let later = async {
                 tokio::time::sleep(delay).await;
-                two.put_reader(&mut pipe, to, &options, &NoProgress).await
+                two.files()
+                    .put_reader(&mut pipe, to, &options, &NoProgress)
+                    .await
             };
             let now = put(&one, &first, "/d/f", &options);
             let (now, later) = tokio::join!(now, later);
@@ -699,7 +761,9 @@ async fn chunks_lost_before_the_commit_are_resent() {
     std::fs::write(&local, &data).unwrap();
     node.faults(|faults| faults.chunks_lost = 3);
     let options = PutOptions::default();
-    let put = client.put_file(&local, path("/d/f"), &options, &NoProgress);
+    let put = client
+        .files()
+        .put_file(&local, path("/d/f"), &options, &NoProgress);
     let report = put.await.unwrap();
     assert_eq!(report.etag.version, FileVersion(1));
     assert_eq!((report.sent_bytes, report.reused_bytes), (8 * CHUNK, 0));
@@ -710,7 +774,9 @@ async fn chunks_lost_before_the_commit_are_resent() {
     node.faults(|faults| faults.chunks_lost = 1);
     let (data, options) = (bytes(5 * CHUNK, 3), PutOptions::default());
     let mut pipe = &data[..];
-    let put = client.put_reader(&mut pipe, path("/d/g"), &options, &NoProgress);
+    let put = client
+        .files()
+        .put_reader(&mut pipe, path("/d/g"), &options, &NoProgress);
     put.await.unwrap();
     assert_eq!(
         cat(&client, "/d/g", &GetOptions::default()).await.unwrap(),
@@ -727,11 +793,15 @@ async fn resumed_put_resends_chunks_lost_meanwhile() {
     std::fs::write(&local, &data).unwrap();
     node.faults(|faults| faults.chunks_until_down = Some(10));
     let options = PutOptions::default();
-    let put = client.put_file(&local, path("/d/f"), &options, &NoProgress);
+    let put = client
+        .files()
+        .put_file(&local, path("/d/f"), &options, &NoProgress);
     assert_eq!(put.await.unwrap_err().code, Code::Unavailable);
     node.faults(|faults| faults.chunks_until_down = None);
     node.state().chunks().clear();
-    let put = client.put_file(&local, path("/d/f"), &options, &NoProgress);
+    let put = client
+        .files()
+        .put_file(&local, path("/d/f"), &options, &NoProgress);
     assert_eq!(put.await.unwrap().sent_bytes, 20 * CHUNK);
     let options = GetOptions::default();
     assert_eq!(cat(&client, "/d/f", &options).await.unwrap(), data);
@@ -747,14 +817,20 @@ async fn resumed_put_does_not_follow_a_renamed_directory() {
     let (ids, options) = (OpIds::Automatic, PutOptions::default());
     mkdir(&client, "/d/a", &ids).await.unwrap();
     node.faults(|faults| faults.chunks_until_down = Some(10));
-    let put = client.put_file(&local, path("/d/a/f"), &options, &NoProgress);
+    let put = client
+        .files()
+        .put_file(&local, path("/d/a/f"), &options, &NoProgress);
     assert_eq!(put.await.unwrap_err().code, Code::Unavailable);
     node.faults(|faults| faults.chunks_until_down = None);
 
-    let moved = client.rename(path("/d/a"), path("/d/old"), Replacement::Never, &ids);
+    let moved = client
+        .fs()
+        .rename(path("/d/a"), path("/d/old"), Replacement::Never, &ids);
     moved.await.unwrap();
     mkdir(&client, "/d/a", &ids).await.unwrap();
-    let put = client.put_file(&local, path("/d/a/f"), &options, &NoProgress);
+    let put = client
+        .files()
+        .put_file(&local, path("/d/a/f"), &options, &NoProgress);
     put.await.unwrap();
     let get_options = GetOptions::default();
     assert!(cat(&client, "/d/a/f", &get_options).await.unwrap() == data);

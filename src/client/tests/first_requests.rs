@@ -28,6 +28,7 @@ async fn announcing(cluster: &TestCluster, node: u64, read: FirstRead) -> Client
 
 async fn exists(client: &Client, at: &str) -> bool {
     let mut found = client
+        .rpc
         .stat_many(std::slice::from_ref(path(at)), Linearizable)
         .await
         .unwrap();
@@ -64,9 +65,9 @@ async fn an_announced_listing_takes_no_round_trip_of_its_own() {
                 attrs,
                 ..WalkOptions::default()
             };
-            client.walk(dir, options).try_next().await.unwrap();
+            client.fs().walk(dir, options).try_next().await.unwrap();
         } else {
-            client.list_all(dir, options).await.unwrap();
+            client.fs().list(dir, options).all().await.unwrap();
         }
         assert_eq!(connected.elapsed(), Duration::ZERO);
     }
@@ -109,17 +110,17 @@ async fn a_guess_and_a_small_get_take_no_round_trip_of_their_own() {
     let cluster = far(TestCluster::new(3));
     let client = announcing(&cluster, 1, FirstRead::Guess(path("/d").clone())).await;
     let connected = Instant::now();
-    assert_eq!(client.guess_kind(path("/d")).await, Ok(Kind::Dir));
+    assert_eq!(client.fs().guess_kind(path("/d")).await, Ok(Kind::Dir));
     assert_eq!(connected.elapsed(), Duration::ZERO);
 
     let (file, dir) = (path("/d/f"), tempfile::tempdir().unwrap());
     let options = PutOptions::default();
-    let put = client.put_bytes(Bytes::from("x"), file, &options);
+    let put = client.files().put_bytes(Bytes::from("x"), file, &options);
     put.await.unwrap();
     cluster.counts();
     let client = announcing(&cluster, 1, FirstRead::Open(file.clone(), None)).await;
     let (local, options) = (dir.path().join("f"), GetOptions::default());
-    let get = client.get_file(file, &local, &options, &NoProgress);
+    let get = client.files().get_file(file, &local, &options, &NoProgress);
     get.await.unwrap();
     assert_eq!(cluster.counts().calls["Resolve"], 1);
 }
@@ -144,7 +145,7 @@ async fn a_put_of_one_chunk_waits_only_for_its_reservation_and_its_commit() {
         let mut data = vec![1; MIB as usize];
         data[0] = first_byte;
         let (file, options, started) = (path("/d/f"), PutOptions::default(), Instant::now());
-        let put = client.put_bytes(data.into(), file, &options);
+        let put = client.files().put_bytes(data.into(), file, &options);
         put.await.unwrap();
         // The chunk itself takes no time here.
         assert_eq!(started.elapsed(), ROUND_TRIP * 2);

@@ -25,12 +25,17 @@ pub(super) const fn ms(ms: u64) -> Duration {
 
 pub(super) async fn mkdir(client: &Client, at: &str) -> Result<crate::report::ChangeReport> {
     client
+        .fs()
         .mkdir(path(at), 0o755, false, &OpIds::Automatic)
         .await
 }
 
 async fn names(client: &Client) -> BTreeSet<String> {
-    let listing = client.list_all(path("/d"), ListOptions::default()).await;
+    let listing = client
+        .fs()
+        .list(path("/d"), ListOptions::default())
+        .all()
+        .await;
     let entries = listing.unwrap().entries.into_iter();
     entries.map(|(name, _)| name.to_string()).collect()
 }
@@ -176,7 +181,9 @@ async fn large_request_gets_extra_time_on_a_slow_network() {
         };
         cluster.counts();
         let started = Instant::now();
-        let puts = client.change_many((0..32).map(put).collect(), &OpIds::Automatic);
+        let puts = client
+            .fs()
+            .change_many((0..32).map(put).collect(), &OpIds::Automatic);
         assert!(puts.await.unwrap().iter().all(Result::is_ok));
         assert!(started.elapsed() < ms(23_000), "{:?}", started.elapsed());
         assert_eq!(cluster.counts().requests, 1, "it is sent once");
@@ -320,7 +327,7 @@ async fn failed_request_with_many_paths_names_the_first() {
     let client = cluster.client(None).await;
     cluster.elect(None);
     let ops = ["/d/a", "/d/b", "/d/c"].map(testing::mkdir).to_vec();
-    let error = client.change_many(ops, &OpIds::Automatic).await;
+    let error = client.fs().change_many(ops, &OpIds::Automatic).await;
     let error = error.unwrap_err();
     assert_eq!(error.path.as_deref(), Some("/d/a"));
     assert!(error.message.ends_with(" (the same for 2 more)"), "{error}");
@@ -354,17 +361,17 @@ async fn long_request_outlasts_the_timeout_only_while_its_node_works() {
     let cluster = TestCluster::new(3);
     let client = cluster.client(None).await;
     cluster.set_processing_time(ms(20 * 60_000));
-    client.gc(true).await.unwrap();
-    client.fsck(path("/d"), true).await.unwrap();
+    client.admin().gc(true).await.unwrap();
+    client.admin().fsck(path("/d"), true).await.unwrap();
 
     cluster.set_processing_time(ms(0));
     cluster.elect(None);
     for stopped in [0, 3] {
         (1..=stopped).for_each(|node| cluster.freeze(node));
         let started = Instant::now();
-        let checked = client.fsck(path("/d"), true).await;
+        let checked = client.admin().fsck(path("/d"), true).await;
         assert_eq!(checked.unwrap_err().code, Code::Unavailable);
-        let cleaned = client.gc(true).await.unwrap_err();
+        let cleaned = client.admin().gc(true).await.unwrap_err();
         assert_eq!(cleaned.code, Code::Unavailable);
         // Twice the client's timeout, plus the final dial of a node.
         assert!(started.elapsed() < ms(30_000), "{:?}", started.elapsed());
@@ -383,9 +390,9 @@ async fn long_request_restarts_on_the_next_leader() {
             cluster.elect(Some(leader));
         }
     };
-    let (checked, ()) = tokio::join!(client.fsck(path("/d"), true), elect(2));
+    let (checked, ()) = tokio::join!(client.admin().fsck(path("/d"), true), elect(2));
     checked.unwrap();
-    let (cleaned, ()) = tokio::join!(client.gc(true), elect(3));
+    let (cleaned, ()) = tokio::join!(client.admin().gc(true), elect(3));
     cleaned.unwrap();
 }
 
@@ -415,7 +422,7 @@ async fn fsck_continues_if_a_shard_is_renamed_or_removed_meanwhile() {
             });
             state.second = Some(second(to));
         };
-        let (checked, ()) = tokio::join!(client.fsck(path("/d"), true), nemesis);
+        let (checked, ()) = tokio::join!(client.admin().fsck(path("/d"), true), nemesis);
         checked.unwrap();
         assert_eq!(cluster.counts().calls["FsckPart"], parts, "{to:?}");
     }
@@ -436,7 +443,7 @@ async fn fsck_covers_a_shard_that_is_merged_during_the_check_of_its_parent() {
         cluster.state().second = Some(second(None));
         cluster.state().third = None;
     };
-    let (checked, ()) = tokio::join!(client.fsck(path("/d"), true), merge);
+    let (checked, ()) = tokio::join!(client.admin().fsck(path("/d"), true), merge);
     checked.unwrap();
     // The parent is checked once more, however many children were merged into it.
     assert_eq!(cluster.counts().calls["FsckPart"], 3 + 2);
@@ -455,7 +462,7 @@ async fn fsck_covers_a_shard_that_is_split_off_a_child_during_the_check() {
         sleep(ms(210_000)).await;
         cluster.state().third = Some(path("/d/a/b").clone());
     };
-    let (checked, ()) = tokio::join!(client.fsck(path("/d"), true), split);
+    let (checked, ()) = tokio::join!(client.admin().fsck(path("/d"), true), split);
     checked.unwrap();
     assert_eq!(cluster.counts().calls["FsckPart"], 3 + 2 + 2);
 }
@@ -469,7 +476,7 @@ async fn gc_covers_new_shards_and_skips_destroyed_ones() {
         cluster.state().second = Some(second(before));
         let client = cluster.client(None).await;
         cluster.state().second = Some(second(now));
-        client.gc(true).await.unwrap();
+        client.admin().gc(true).await.unwrap();
         assert_eq!(cluster.counts().purged, cleaned);
     }
 }
@@ -480,7 +487,7 @@ async fn read_takes_no_longer_than_its_timeout() {
     let client = cluster.client_with_timeout(ms(1_000), &[1], None).await;
     cluster.freeze(1);
     let started = Instant::now();
-    let read = client.stat(path("/d"), ReadLevel::Linearizable).await;
+    let read = client.fs().stat(path("/d"), ReadLevel::Linearizable).await;
     assert_eq!(read.unwrap_err().code, Code::Unavailable);
     assert!(started.elapsed() <= ms(1_500), "{:?}", started.elapsed());
 }
@@ -508,7 +515,7 @@ async fn cached_addresses_bypass_a_dead_endpoint() {
     let client = cluster.client_at(&[1], Some(state.clone())).await;
     mkdir(&client, "/d/a").await.unwrap();
     // The hello of a later connection lists only one node.
-    let pool = &client.core.pool;
+    let pool = client.rpc.pool();
     pool.connect_to(NodeId(3), ms(1_000)).await.unwrap();
     drop(client);
     cluster.freeze(1);
@@ -574,14 +581,14 @@ async fn stale_reads_are_served_by_any_node_with_a_replica() {
         ReadLevel::Follower,
     ] {
         let started = Instant::now();
-        client.stat(path("/d/a"), level).await.unwrap();
+        client.fs().stat(path("/d/a"), level).await.unwrap();
         assert!(started.elapsed() < ms(2_000), "{:?}", started.elapsed());
     }
     // A node without a replica redirects to the leader.
     cluster.resume(1);
     cluster.state().without_replica = BTreeSet::from([NodeId(2), NodeId(3)]);
     let level = ReadLevel::Stale;
-    client.stat(path("/d/a"), level).await.unwrap();
+    client.fs().stat(path("/d/a"), level).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -591,24 +598,24 @@ async fn stale_reads_are_monotonic() {
     let client = cluster.client_with_timeout(ms(3_000), &[2], None).await;
     cluster.fall_behind(3);
     mkdir(&client, "/d/a").await.unwrap();
-    client.stat(path("/d/a"), level).await.unwrap();
+    client.fs().stat(path("/d/a"), level).await.unwrap();
     cluster.freeze(1);
     cluster.freeze(2);
     let started = Instant::now();
-    let rejected = client.stat(path("/d/a"), level).await.unwrap_err();
+    let rejected = client.fs().stat(path("/d/a"), level).await.unwrap_err();
     assert_eq!(rejected.code, Code::Unavailable, "{rejected}");
     assert!(started.elapsed() < ms(5_000), "{:?}", started.elapsed());
     // A client without a watermark may get the lagging replica's result.
     let other = cluster.client_at(&[3], None).await;
-    let stale = other.stat(path("/d/a"), level).await.unwrap_err();
+    let stale = other.fs().stat(path("/d/a"), level).await.unwrap_err();
     assert_eq!(stale.code, Code::NotFound, "{stale}");
 
     // The first client switches to a replica that has caught up.
     cluster.resume(1);
-    client.stat(path("/d/a"), level).await.unwrap();
+    client.fs().stat(path("/d/a"), level).await.unwrap();
     cluster.freeze(1);
     cluster.state().node(3).lagging = None;
-    client.stat(path("/d/a"), level).await.unwrap();
+    client.fs().stat(path("/d/a"), level).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

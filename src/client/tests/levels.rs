@@ -13,7 +13,7 @@ const BOUNDED: ReadLevel = ReadLevel::Bounded(60_000);
 async fn servers(cluster: &TestCluster, client: &Client, level: ReadLevel) -> Vec<u64> {
     cluster.counts();
     for _ in 0..40 {
-        client.stat(path("/d"), level).await.unwrap();
+        client.fs().stat(path("/d"), level).await.unwrap();
     }
     cluster.counts().reads.keys().map(|node| node.0).collect()
 }
@@ -54,11 +54,11 @@ async fn bounded_reads_are_monotonic() {
     cluster.fall_behind(3);
     mkdir(&client, "/d/a").await.unwrap();
     cluster.state().without_replica.insert(NodeId(3));
-    client.stat(path("/d/a"), BOUNDED).await.unwrap();
+    client.fs().stat(path("/d/a"), BOUNDED).await.unwrap();
     cluster.state().without_replica = [NodeId(2)].into();
     sleep(ms(5_000)).await;
     cluster.counts();
-    client.stat(path("/d/a"), BOUNDED).await.unwrap();
+    client.fs().stat(path("/d/a"), BOUNDED).await.unwrap();
     let asked: Vec<_> = cluster.counts().reads.into_keys().collect();
     assert_eq!(asked, [NodeId(1), NodeId(3)]);
 }

@@ -28,7 +28,11 @@ async fn pass(cluster: &TestCluster, time: Duration) {
 async fn a_guard_outlasts_its_ttl_and_a_short_outage_and_is_released_when_dropped() {
     let cluster = TestCluster::new(3);
     let (client, options) = (cluster.client(None).await, LockOptions::default());
-    let guard = client.lock(path("/d/f"), &options).await.unwrap();
+    let guard = client
+        .locks()
+        .acquire(path("/d/f"), &options)
+        .await
+        .unwrap();
     pass(&cluster, 2 * TTL).await;
     lose_majority(&cluster);
     pass(&cluster, TTL / 3).await;
@@ -38,11 +42,17 @@ async fn a_guard_outlasts_its_ttl_and_a_short_outage_and_is_released_when_droppe
     cluster.elect(Some(2));
     pass(&cluster, 2 * TTL).await;
     guard.remaining().unwrap();
-    let second = client.lock(path("/d/f"), &options).await;
+    let second = client.locks().acquire(path("/d/f"), &options).await;
     assert_eq!(second.unwrap_err().code, Code::Locked);
     drop(guard);
     pass(&cluster, Duration::from_secs(1)).await;
-    drop(client.lock(path("/d/f"), &options).await.unwrap());
+    drop(
+        client
+            .locks()
+            .acquire(path("/d/f"), &options)
+            .await
+            .unwrap(),
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -50,7 +60,11 @@ async fn a_holder_in_a_minority_stops_before_its_lease_ends() {
     let cluster = TestCluster::new(3);
     let (client, options) = (cluster.client(None).await, LockOptions::default());
     let asked = Instant::now();
-    let guard = client.lock(path("/d/f"), &options).await.unwrap();
+    let guard = client
+        .locks()
+        .acquire(path("/d/f"), &options)
+        .await
+        .unwrap();
     lose_majority(&cluster);
     let error = guard.lost().await;
     assert_eq!(asked.elapsed().as_secs(), TTL.as_secs() * 4 / 5);
@@ -62,8 +76,12 @@ async fn a_holder_in_a_minority_stops_before_its_lease_ends() {
 async fn a_guard_reports_a_rejected_renewal_and_fences_its_client() {
     let cluster = TestCluster::one();
     let (client, options) = (cluster.client(None).await, LockOptions::default());
-    let guard = client.lock(path("/d/f"), &options).await.unwrap();
-    client.unlock(&guard.token()).await.unwrap();
+    let guard = client
+        .locks()
+        .acquire(path("/d/f"), &options)
+        .await
+        .unwrap();
+    client.locks().release(&guard.token()).await.unwrap();
     let late = put(guard.client(), b"late", "/d/f", &PutOptions::default()).await;
     assert!(late.unwrap_err().is(Reason::LeaseLost));
     assert!(guard.lost().await.message.contains("was released"));
@@ -73,7 +91,7 @@ async fn a_guard_reports_a_rejected_renewal_and_fences_its_client() {
 async fn owners(cluster: &TestCluster) -> [RangeLocks; 2] {
     let file = cluster.state().shard.put("/d/f", "x", Absent).etag.id;
     let client = cluster.client(None).await;
-    [(); 2].map(|()| client.range_locks(path("/d/f"), file, 60 * TTL))
+    [(); 2].map(|()| client.locks().ranges(path("/d/f"), file, 60 * TTL))
 }
 
 #[tokio::test(start_paused = true)]

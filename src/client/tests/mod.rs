@@ -73,12 +73,13 @@ pub(crate) async fn put(
     options: &PutOptions,
 ) -> Result<PutReport> {
     let data = Bytes::copy_from_slice(data);
-    client.put_bytes(data, path(to), options).await
+    client.files().put_bytes(data, path(to), options).await
 }
 
 pub(crate) async fn cat(client: &Client, from: &str, options: &GetOptions) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     client
+        .files()
         .cat(path(from), &mut out, options, &NoProgress)
         .await?;
     Ok(out)
@@ -89,7 +90,10 @@ pub(crate) async fn get(client: &Client, from: &str, to: &Path) -> Result<GetRep
         window_bytes: 4 * CHUNK,
         ..GetOptions::default()
     };
-    client.get_file(path(from), to, &options, &NoProgress).await
+    client
+        .files()
+        .get_file(path(from), to, &options, &NoProgress)
+        .await
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,10 +105,12 @@ async fn lost_reply_is_retried_and_the_change_is_applied_once() {
         faults.busy = 1;
     });
     // A second execution would be rejected with `exists`.
-    let made = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
+    let made = client
+        .fs()
+        .mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
     let made = made.await.unwrap();
     assert_eq!(node.counts().requests, 4);
-    let state = client.op_status(&made.op_id).await.unwrap();
+    let state = client.ops().status(&made.op_id).await.unwrap();
     assert_eq!(state, OpState::Applied(vec![Ok(made.done)]));
 }
 
@@ -113,7 +119,9 @@ async fn unknown_outcome_is_reported_and_can_be_looked_up() {
     let node = TestCluster::one();
     let client = node.client(None).await;
     node.faults(|faults| faults.lost_replies = u32::MAX);
-    let error = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
+    let error = client
+        .fs()
+        .mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
     let error = error.await.unwrap_err();
     assert_eq!(
         (error.code, error.may_have_happened),
@@ -123,12 +131,14 @@ async fn unknown_outcome_is_reported_and_can_be_looked_up() {
     node.faults(|faults| faults.lost_replies = 0);
     let hint = error.hint.unwrap();
     let id = hint.split(['`', ' ']).rev().find(|word| word.contains('-'));
-    match client.op_status(id.unwrap()).await.unwrap() {
+    match client.ops().status(id.unwrap()).await.unwrap() {
         OpState::Applied(results) => assert!(results[0].is_ok()),
         other => panic!("expected an applied request: {other:?}"),
     }
     // The session slot is not reused, and the client keeps working.
-    let next = client.mkdir(path("/d/b"), 0o755, false, &OpIds::Automatic);
+    let next = client
+        .fs()
+        .mkdir(path("/d/b"), 0o755, false, &OpIds::Automatic);
     next.await.unwrap();
 }
 
@@ -137,22 +147,22 @@ async fn multi_request_command_is_found_by_its_id() {
     let node = TestCluster::one();
     let client = node.client(None).await;
     let ids = |id: &str| OpIds::Given(id.into());
-    assert_eq!(client.op_status("job").await.unwrap(), OpState::Unknown);
-    client.begin_steps(&ids("job")).await.unwrap();
-    assert_eq!(client.op_status("job").await.unwrap(), OpState::Started);
+    assert_eq!(client.ops().status("job").await.unwrap(), OpState::Unknown);
+    client.ops().begin(&ids("job")).await.unwrap();
+    assert_eq!(client.ops().status("job").await.unwrap(), OpState::Started);
     let first = ids("job.0");
-    let made = client.mkdir(path("/d/a"), 0o755, false, &first);
+    let made = client.fs().mkdir(path("/d/a"), 0o755, false, &first);
     let made = OpState::Applied(vec![Ok(made.await.unwrap().done)]);
-    assert_eq!(client.op_status("job.0").await.unwrap(), made);
-    assert_eq!(client.op_status("job").await.unwrap(), OpState::Started);
-    client.end_steps(&ids("job")).await.unwrap();
+    assert_eq!(client.ops().status("job.0").await.unwrap(), made);
+    assert_eq!(client.ops().status("job").await.unwrap(), OpState::Started);
+    client.ops().end(&ids("job")).await.unwrap();
     let all = OpState::Applied(Vec::new());
-    assert_eq!(client.op_status("job").await.unwrap(), all);
+    assert_eq!(client.ops().status("job").await.unwrap(), all);
     // Neither a repeated start marker nor that of another command changes the state.
-    client.begin_steps(&ids("job")).await.unwrap();
-    client.begin_steps(&ids("other")).await.unwrap();
-    client.begin_steps(&OpIds::Automatic).await.unwrap();
-    assert_eq!(client.op_status("job").await.unwrap(), all);
+    client.ops().begin(&ids("job")).await.unwrap();
+    client.ops().begin(&ids("other")).await.unwrap();
+    client.ops().begin(&OpIds::Automatic).await.unwrap();
+    assert_eq!(client.ops().status("job").await.unwrap(), all);
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,11 +170,19 @@ async fn supplied_id_is_applied_once_across_clients() {
     let node = TestCluster::one().with_uploads();
     let (one, two) = (node.client(None).await, node.client(None).await);
     let ids = OpIds::Given("backup-7".into());
-    let first = one.mkdir(path("/d/a"), 0o755, false, &ids).await.unwrap();
-    let again = two.mkdir(path("/d/a"), 0o755, false, &ids).await.unwrap();
+    let first = one
+        .fs()
+        .mkdir(path("/d/a"), 0o755, false, &ids)
+        .await
+        .unwrap();
+    let again = two
+        .fs()
+        .mkdir(path("/d/a"), 0o755, false, &ids)
+        .await
+        .unwrap();
     assert_eq!(first, again);
     assert_eq!(first.op_id, "backup-7");
-    let other = two.mkdir(path("/d/b"), 0o755, false, &ids).await;
+    let other = two.fs().mkdir(path("/d/b"), 0o755, false, &ids).await;
     assert_eq!(other.unwrap_err().code, Code::Usage);
 
     // The same holds for small and large puts, although `Current` would now see a newer version.
@@ -190,6 +208,7 @@ async fn expired_session_is_replaced() {
     let node = TestCluster::one();
     let client = node.client(None).await;
     client
+        .fs()
         .mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic)
         .await
         .unwrap();
@@ -206,6 +225,7 @@ async fn expired_session_is_replaced() {
     // A busy node has not processed the request, so it still counts as sent once.
     node.faults(|faults| faults.busy = 2);
     client
+        .fs()
         .mkdir(path("/d/b"), 0o755, false, &OpIds::Automatic)
         .await
         .unwrap();
@@ -239,11 +259,13 @@ async fn content_of_every_size_round_trips() {
         let progress = RecordedProgress::default();
         put(&client, &data, &paths[0], &options).await.unwrap();
         let report = client
+            .files()
             .put_file(&local, path(&paths[1]), &options, &progress)
             .await
             .unwrap();
         let mut pipe = &data[..];
         client
+            .files()
             .put_reader(&mut pipe, path(&paths[2]), &options, &NoProgress)
             .await
             .unwrap();
@@ -274,7 +296,9 @@ async fn files_with_an_unknown_size_are_stored_completely() {
     let client = node.client(None).await;
     let (local, options) = (Path::new("/proc/version"), PutOptions::default());
     let content = std::fs::read(local).unwrap();
-    let put = client.put_file(local, path("/d/f"), &options, &NoProgress);
+    let put = client
+        .files()
+        .put_file(local, path("/d/f"), &options, &NoProgress);
     assert_eq!(put.await.unwrap().size, content.len() as u64);
     let get_options = GetOptions::default();
     assert_eq!(cat(&client, "/d/f", &get_options).await.unwrap(), content);
@@ -291,7 +315,9 @@ async fn files_with_an_unknown_size_are_stored_completely() {
             op,
             ..PutOptions::default()
         };
-        let put = client.put_tree(local, path(to), &options, &progress);
+        let put = client
+            .files()
+            .put_tree(local, path(to), &options, &progress);
         assert_eq!(put.await.unwrap().files, progress.sums.lock().0);
         assert!(
             progress.failed.lock().is_empty(),
@@ -349,7 +375,9 @@ async fn requested_chunks_are_received_while_the_reader_pauses() {
     };
     let (mut to, mut reader) = tokio::io::duplex(9);
     let progress = RecordedProgress::default();
-    let reading = client.cat(path("/d/f"), &mut to, &options, &progress);
+    let reading = client
+        .files()
+        .cat(path("/d/f"), &mut to, &options, &progress);
     tokio::pin!(reading);
     let paused = tokio::time::timeout(Duration::from_secs(60), &mut reading).await;
     assert!(paused.is_err());
@@ -391,7 +419,9 @@ async fn a_fifo_ends_with_its_first_writer() {
         let (data, next) = (bytes(len, 1), bytes(len, 2));
         let mut fifo = Fifo([data.clone(), next].map(Bytes::from).into());
         let (to, options) = (format!("/d/{len}"), PutOptions::default());
-        let put = client.put_reader(&mut fifo, path(&to), &options, &NoProgress);
+        let put = client
+            .files()
+            .put_reader(&mut fifo, path(&to), &options, &NoProgress);
         assert_eq!(put.await.unwrap().size, len);
         let stored = cat(&client, &to, &GetOptions::default()).await;
         assert!(stored.unwrap() == data);
@@ -518,6 +548,7 @@ async fn an_interrupted_put_sends_only_what_is_missing() {
     node.faults(|faults| faults.chunks_until_down = Some(20));
     let client = node.client(None).await;
     let error = client
+        .files()
         .put_file(&local, path("/d/f"), &options, &NoProgress)
         .await;
     let error = error.unwrap_err();
@@ -525,6 +556,7 @@ async fn an_interrupted_put_sends_only_what_is_missing() {
     assert!(error.hint.unwrap().contains("same command again"));
     assert!(
         client
+            .fs()
             .stat(path("/d/f"), ReadLevel::Linearizable)
             .await
             .is_err()
@@ -534,6 +566,7 @@ async fn an_interrupted_put_sends_only_what_is_missing() {
     node.faults(|faults| faults.chunks_until_down = None);
     let client = node.client(None).await;
     let report = client
+        .files()
         .put_file(&local, path("/d/f"), &options, &NoProgress)
         .await
         .unwrap();
@@ -592,7 +625,9 @@ async fn tree_put_skips_the_part_file_of_an_interrupted_get() {
     let dir = tempfile::tempdir().unwrap();
     interrupt_get(&node, &client, &data, dir.path()).await;
     std::fs::write(dir.path().join(".mine.dfs-part"), "my own").unwrap();
-    let report = client.put_tree(dir.path(), path("/d/t"), &options, &progress);
+    let report = client
+        .files()
+        .put_tree(dir.path(), path("/d/t"), &options, &progress);
     assert_eq!(report.await.unwrap().files, 1);
     assert_eq!(progress.notes.lock().len(), 2);
     let mine = cat(&client, "/d/t/.mine.dfs-part", &GetOptions::default()).await;
@@ -628,7 +663,9 @@ async fn outdated_part_file_is_replaced_and_a_non_resumable_one_removed() {
         ..GetOptions::default()
     };
     let other = dir.path().join("g");
-    let failed = client.get_file(path("/d/f"), &other, &part, &NoProgress);
+    let failed = client
+        .files()
+        .get_file(path("/d/f"), &other, &part, &NoProgress);
     assert_eq!(failed.await.unwrap_err().code, Code::Corrupt);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
@@ -650,14 +687,18 @@ async fn tree_with_names_like_part_files_round_trips() {
     for (name, chunks) in names {
         std::fs::write(source.join(name), bytes(chunks * CHUNK, chunks)).unwrap();
     }
-    let put = client.put_tree(&source, path("/d/t"), &options, &NoProgress);
+    let put = client
+        .files()
+        .put_tree(&source, path("/d/t"), &options, &NoProgress);
     put.await.unwrap();
     let options = GetOptions {
         force: true,
         ..GetOptions::default()
     };
     for _ in 0..2 {
-        let got = client.get_tree(path("/d/t"), &back, &options, &NoProgress);
+        let got = client
+            .files()
+            .get_tree(path("/d/t"), &back, &options, &NoProgress);
         assert_eq!(got.await.unwrap().failed, 0);
         let same = std::process::Command::new("diff")
             .arg("-r")
@@ -713,6 +754,7 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
     }
     let (options, touch) = (PutOptions::default(), Touch(local.clone()));
     let error = client
+        .files()
         .put_file(&local, path("/d/f"), &options, &touch)
         .await;
     let error = error.unwrap_err();
@@ -720,6 +762,7 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
     assert_eq!(error.path, Some(local.display().to_string()));
     assert!(
         client
+            .fs()
             .stat(path("/d/f"), ReadLevel::Linearizable)
             .await
             .is_err()
@@ -737,12 +780,14 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
 async fn a_junction_does_not_get_the_attributes_of_what_has_replaced_it() {
     let node = TestCluster::one();
     let (client, level) = (node.client(None).await, ReadLevel::Linearizable);
-    let present = client.stat(path("/d"), level).await.unwrap();
+    let present = client.fs().stat(path("/d"), level).await.unwrap();
     let (name, kind) = (path("/d").name().unwrap(), present.kind());
     let former = dfs_core::types::FileId(present.id().0 + 1);
     let bare = |id| EntryInfo::Bare { id, kind };
     let mut entries = [(name.clone(), bare(present.id())), (name, bare(former))];
-    let filled = client.fill_child_shard_attrs(path("/"), &mut entries, level);
+    let filled = client
+        .fs()
+        .fill_child_shard_attrs(path("/"), &mut entries, level);
     filled.await.unwrap();
     assert_eq!(entries.map(|(_, info)| info), [present, bare(former)]);
 }
@@ -752,10 +797,15 @@ async fn listings_are_paged_and_limited() {
     let node = TestCluster::one();
     let client = node.client(None).await;
     let ops = (0..30).map(|i| dfs_shard::testing::mkdir(&format!("/d/n{i:02}")));
-    let made = client.change_many(ops.collect(), &OpIds::Automatic).await;
+    let made = client
+        .fs()
+        .change_many(ops.collect(), &OpIds::Automatic)
+        .await;
     assert!(made.unwrap().iter().all(Result::is_ok));
     let all = client
-        .list_all(path("/d"), ListOptions::default())
+        .fs()
+        .list(path("/d"), ListOptions::default())
+        .all()
         .await
         .unwrap();
     assert_eq!((all.entries.len(), all.next), (30, None));
@@ -764,13 +814,15 @@ async fn listings_are_paged_and_limited() {
         after: Some(Name::parse("n04").unwrap()),
         ..ListOptions::default()
     };
-    let some = client.list_all(path("/d"), options).await.unwrap();
+    let some = client.fs().list(path("/d"), options).all().await.unwrap();
     assert_eq!(some.entries[0].0.as_str(), "n05");
     assert_eq!(some.next.unwrap().as_str(), "n14");
     let plain = ListOptions::default();
-    let known = client.list_page(path("/d"), None, 0, Some(all.dir), &plain);
+    let known = client
+        .fs()
+        .list_page(path("/d"), None, 0, Some(all.dir), &plain);
     assert_eq!(known.await.unwrap(), None);
-    let removed = client.remove(
+    let removed = client.fs().remove(
         path("/d/n03"),
         Removal::Tree,
         Precondition::Any,
@@ -778,7 +830,9 @@ async fn listings_are_paged_and_limited() {
     );
     removed.await.unwrap();
     let missing = client
-        .list_all(path("/d/n03"), ListOptions::default())
+        .fs()
+        .list(path("/d/n03"), ListOptions::default())
+        .all()
         .await;
     assert_eq!(missing.unwrap_err().code, Code::NotFound);
 }
@@ -805,6 +859,7 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
     let progress = RecordedProgress::default();
     let options = PutOptions::default();
     let put = client
+        .files()
         .put_tree(&source, path("/d/t"), &options, &progress)
         .await
         .unwrap();
@@ -824,6 +879,7 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
     let progress = RecordedProgress::default();
     let options = GetOptions::default();
     let got = client
+        .files()
         .get_tree(path("/d/t"), &back, &options, &progress)
         .await
         .unwrap();
@@ -840,6 +896,7 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
     let progress = RecordedProgress::default();
     let options = PutOptions::default();
     let again = client
+        .files()
         .put_tree(&source, path("/d/t"), &options, &progress)
         .await
         .unwrap();
@@ -857,7 +914,7 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
 async fn names_of_other_users_cost_one_request_and_the_callers_none() {
     let node = TestCluster::one();
     let client = node.client(None).await;
-    let mut names = client.account_names();
+    let mut names = client.fs().account_names();
     for (id, requests) in [(1_000, None), (0, Some(1)), (77, None)] {
         names.learn(&client, Uid(id), Gid(id)).await.unwrap();
         assert_eq!(node.counts().calls.get("Accounts").copied(), requests);

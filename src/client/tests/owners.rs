@@ -160,7 +160,9 @@ async fn only_small_file_puts_wait_for_busy_nodes_beyond_the_timeout() {
     assert!(started.elapsed() > ms(20_000), "{:?}", started.elapsed());
     cluster.faults(|faults| faults.busy_before_read = u32::MAX);
     let started = Instant::now();
-    let made = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
+    let made = client
+        .fs()
+        .mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
     assert_eq!(made.await.unwrap_err().code, Code::Unavailable);
     assert!(started.elapsed() < ms(11_000), "{:?}", started.elapsed());
 }
@@ -289,7 +291,7 @@ async fn reads_avoid_a_far_node_even_if_the_client_starts_there() {
     let client = cluster.client_at(&[3], None).await;
     let started = Instant::now();
     let stale = dfs_core::types::ReadLevel::Stale;
-    client.stat(path("/d/f"), stale).await.unwrap();
+    client.fs().stat(path("/d/f"), stale).await.unwrap();
     assert!(started.elapsed() < ms(100), "{:?}", started.elapsed());
 }
 
@@ -442,7 +444,7 @@ async fn connections_stay_bounded_in_a_large_cluster() {
     };
     put(&client, &data, "/d/f", &options).await.unwrap();
     assert!(cluster.counts().dials.len() > 64);
-    let open = client.core.pool.open_connections();
+    let open = client.rpc.pool().open_connections();
     assert!(open <= 64, "{open} connections");
     let dir = tempfile::tempdir().unwrap();
     let options = GetOptions {
@@ -450,9 +452,11 @@ async fn connections_stay_bounded_in_a_large_cluster() {
         ..GetOptions::default()
     };
     let out = dir.path().join("f");
-    let got = client.get_file(path("/d/f"), &out, &options, &NoProgress);
+    let got = client
+        .files()
+        .get_file(path("/d/f"), &out, &options, &NoProgress);
     got.await.unwrap();
     assert!(std::fs::read(&out).unwrap() == data);
-    let open = client.core.pool.open_connections();
+    let open = client.rpc.pool().open_connections();
     assert!(open <= 64, "{open} connections");
 }

@@ -44,13 +44,19 @@ async fn a_new_client_fails_within_two_seconds_and_reads_stale_without_waiting()
     lose_majority(&cluster);
     let started = Instant::now();
     let client = cluster.client_at(&[3], None).await;
-    client.stat(path("/d"), ReadLevel::Stale).await.unwrap();
+    client
+        .fs()
+        .stat(path("/d"), ReadLevel::Stale)
+        .await
+        .unwrap();
     assert!(started.elapsed() < Duration::from_millis(100));
-    let made = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
+    let made = client
+        .fs()
+        .mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
     let error = made.await.unwrap_err();
     assert!(!error.may_have_happened);
     assert_no_quorum(&error, started);
-    let read = client.stat(path("/d"), ReadLevel::Linearizable).await;
+    let read = client.fs().stat(path("/d"), ReadLevel::Linearizable).await;
     assert_no_quorum(&read.unwrap_err(), started);
 }
 
@@ -60,7 +66,9 @@ async fn a_change_that_was_sent_to_a_lost_leader_has_an_unknown_outcome() {
     let client = cluster.client(None).await;
     lose_majority(&cluster);
     let started = Instant::now();
-    let made = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
+    let made = client
+        .fs()
+        .mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
     let error = made.await.unwrap_err();
     assert!(error.may_have_happened);
     assert_no_quorum(&error, started);
@@ -77,7 +85,9 @@ async fn a_client_that_reaches_the_majority_waits_for_its_election() {
         cluster.elect(Some(2));
         cut_off_node_3(&cluster);
     };
-    let made = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
+    let made = client
+        .fs()
+        .mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
     tokio::join!(made, election).0.unwrap();
 }
 
@@ -87,7 +97,7 @@ async fn a_client_may_wait_for_a_quorum_until_its_timeout() {
     cluster.state().waits_for_quorum = true;
     lose_majority(&cluster);
     let (client, started) = (cluster.client_at(&[3], None).await, Instant::now());
-    let read = client.stat(path("/d"), ReadLevel::Linearizable).await;
+    let read = client.fs().stat(path("/d"), ReadLevel::Linearizable).await;
     assert!(read.is_err() && started.elapsed() > Duration::from_secs(8));
     let recovery = async {
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -95,6 +105,8 @@ async fn a_client_may_wait_for_a_quorum_until_its_timeout() {
         cluster.resume(2);
         cluster.elect(Some(2));
     };
-    let made = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
+    let made = client
+        .fs()
+        .mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
     tokio::join!(made, recovery).0.unwrap();
 }

@@ -44,12 +44,14 @@ fn attrs(seed: u8) -> ObjectAttrs {
 
 async fn put_body(client: &Client, at: &str, body: Body, size: Option<u64>) -> Result<ETag> {
     let target = target(at);
-    let put = client.put_object(&target, body, size, || Ok(attrs(1)));
+    let put = client.objects().put(&target, body, size, || Ok(attrs(1)));
     put.await
 }
 
 async fn open(client: &Client, at: &str) -> Result<Object> {
-    let opened = client.open_object(path(at), None, ReadLevel::Linearizable);
+    let opened = client
+        .objects()
+        .open(path(at), None, ReadLevel::Linearizable);
     opened.await
 }
 
@@ -61,8 +63,8 @@ async fn read(object: &Object, range: Range<u64>) -> Result<Vec<u8>> {
 /// Returns a client with these budgets, of a cluster with chunks of 4 MiB.
 async fn with_budget(upload_bytes: u64, read_bytes: u64) -> (TestCluster, Client) {
     let cluster = TestCluster::with_chunk_bytes(1, 4 * MIB);
-    let mut client = cluster.client(None).await;
-    Arc::get_mut(&mut client.core).unwrap().memory = MemoryPool::new(read_bytes, upload_bytes);
+    let memory = MemoryPool::new(read_bytes, upload_bytes);
+    let client = cluster.client(None).await.with_memory(memory);
     (cluster, client)
 }
 
@@ -113,8 +115,13 @@ async fn memory_a_pipe_and_a_body_give_the_same_chunks_and_hash() {
         let stored = put(&client, &data, &first, &options).await.unwrap();
         assert_eq!(stored.hash, Some(ChunkHash::of(&data)));
         let mut pipe = &data[..];
-        let piped = client.put_reader(&mut pipe, path(&second), &options, &crate::NoProgress);
-        let streamed = client.put_stream(body(&data), None, path(&third), &options);
+        let piped =
+            client
+                .files()
+                .put_reader(&mut pipe, path(&second), &options, &crate::NoProgress);
+        let streamed = client
+            .files()
+            .put_stream(body(&data), None, path(&third), &options);
         for report in [piped.await.unwrap(), streamed.await.unwrap()] {
             assert_eq!(report.hash, stored.hash);
             assert_eq!((report.sent_bytes, report.reused_bytes), (0, size));
@@ -136,7 +143,7 @@ async fn a_body_is_verified_before_the_commit() {
         let put = put_body(&client, "/d/f", failing.boxed(), Some(size)).await;
         assert_eq!(put.unwrap_err().message, "cut off");
         let (to, reject) = (target("/d/f"), || Err(Error::usage("bad digest")));
-        let put = client.put_object(&to, body(&data), None, reject).await;
+        let put = client.objects().put(&to, body(&data), None, reject).await;
         assert_eq!(put.unwrap_err().message, "bad digest");
         let missing = open(&client, "/d/f").await.unwrap_err();
         assert_eq!((missing.code, uploads(&cluster)), (Code::NotFound, 0));
@@ -151,7 +158,9 @@ async fn a_large_body_that_would_be_rejected_is_not_read() {
         precondition: Precondition::Absent,
         ..target("/d/f")
     };
-    let put = client.put_object(&to, stream::pending(), Some(MIB), || Ok(attrs(2)));
+    let put = client
+        .objects()
+        .put(&to, stream::pending(), Some(MIB), || Ok(attrs(2)));
     let put = timeout(Duration::from_secs(60), put).await.unwrap();
     assert_eq!(put.unwrap_err().code, Code::Exists);
 }
@@ -227,7 +236,11 @@ async fn a_stream_under_a_repeated_id_is_written_once() {
             ..PutOptions::default()
         };
         let to = path(&format!("/d/f{size}"));
-        let put = |seed| client.put_stream(body(&bytes(size, seed)), None, to, &options);
+        let put = |seed| {
+            client
+                .files()
+                .put_stream(body(&bytes(size, seed)), None, to, &options)
+        };
         let first = put(1).await.unwrap();
         assert_eq!(first.hash, Some(ChunkHash::of(&bytes(size, 1))));
         assert_eq!(put(1).await.unwrap().etag, first.etag);
@@ -250,7 +263,7 @@ async fn a_stalled_read_keeps_its_version_and_blocks_no_other() {
     assert!(read(&object, 0..12 * MIB).await.unwrap() == data);
     let rest: Vec<Bytes> = stalled.try_collect().await.unwrap();
     assert!([first.to_vec(), rest.concat()].concat() == data);
-    assert_eq!(client.core.memory.read.stats().used_bytes, 0);
+    assert_eq!(client.memory().read.stats().used_bytes, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -302,7 +315,7 @@ async fn a_copy_has_the_opened_version_and_moves_no_chunk() {
         cluster.counts();
         let name = format!("/d/{size}/to");
         let mut to = target(&name);
-        let etag = client.copy_object(&source, &to, attrs(2)).await.unwrap();
+        let etag = client.objects().copy(&source, &to, attrs(2)).await.unwrap();
         let counts = cluster.counts();
         assert_eq!((counts.chunks_put, counts.chunks_got), (0, 0));
         let copy = open(&client, &name).await.unwrap();
@@ -312,7 +325,7 @@ async fn a_copy_has_the_opened_version_and_moves_no_chunk() {
         let tail = size.saturating_sub(2 * CHUNK);
         assert!(read(&copy, tail..size).await.unwrap() == data[tail as usize..]);
         to.precondition = Precondition::Absent;
-        let again = client.copy_object(&source, &to, attrs(3)).await;
+        let again = client.objects().copy(&source, &to, attrs(3)).await;
         assert_eq!(again.unwrap_err().code, Code::Exists);
     }
     assert_eq!(uploads(&cluster), 0);

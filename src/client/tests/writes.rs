@@ -109,6 +109,7 @@ async fn sparse_file_is_recognized_under_its_id_and_as_unchanged() {
     local.as_file().set_len(3 << 20).unwrap();
     let put = async |options| {
         client
+            .files()
             .put_file(local.path(), path("/d/f"), &options, &NoProgress)
             .await
     };
@@ -139,6 +140,7 @@ async fn append_happens_once_despite_lost_replies_and_repeated_ids() {
         let (client, data) = (node.client(None).await, bytes(len, 1));
         let append = async |options| {
             client
+                .files()
                 .append_bytes(data.clone().into(), path("/d/f"), &options)
                 .await
         };
@@ -169,9 +171,14 @@ async fn copy_of_many_pages_moves_no_chunk_and_is_replayed_without_its_source() 
     put(&client, &data, "/d/part", &plain).await.unwrap();
     node.counts();
     let parts = vec![path("/d/part").clone(); 15];
-    client.concat(&parts, path("/d/f"), &plain).await.unwrap();
+    client
+        .files()
+        .concat(&parts, path("/d/f"), &plain)
+        .await
+        .unwrap();
     let copy = async |from| {
         client
+            .files()
             .copy(path(from), None, path("/d/g"), &with_id("job"))
             .await
     };
@@ -182,7 +189,9 @@ async fn copy_of_many_pages_moves_no_chunk_and_is_replayed_without_its_source() 
         (0, 0, 4_500)
     );
     let ids = OpIds::Automatic;
-    let removed = client.remove(path("/d/f"), Removal::File, Precondition::Any, &ids);
+    let removed = client
+        .fs()
+        .remove(path("/d/f"), Removal::File, Precondition::Any, &ids);
     removed.await.unwrap();
     assert_eq!(copy("/d/f").await.unwrap().etag, first.etag);
     assert!(copy("/d/part").await.unwrap_err().is(Reason::OpIdReused));
@@ -196,12 +205,17 @@ async fn concat_packs_small_sources_and_a_missing_one_leaves_nothing() {
     let (data, plain) = (bytes(INLINE, 1), PutOptions::default());
     put(&client, &data, "/d/part", &plain).await.unwrap();
     let mut parts: Vec<DfsPath> = vec![path("/d/part").clone(); 10_000];
-    let joined = client.concat(&parts, path("/d/f"), &plain).await.unwrap();
+    let joined = client
+        .files()
+        .concat(&parts, path("/d/f"), &plain)
+        .await
+        .unwrap();
     assert_eq!(joined.chunks, 4);
     assert!(content(&client, "/d/f").await == data.repeat(10_000));
 
     parts[9_999] = path("/d/none").clone();
     let error = client
+        .files()
         .concat(&parts, path("/d/f"), &overwriting())
         .await
         .unwrap_err();
@@ -223,6 +237,7 @@ async fn restoring_the_current_version_changes_nothing() {
     }
     for (version, result) in [(1, 3), (3, 3), (1, 4)] {
         let restored = client
+            .files()
             .restore(path("/d/f"), FileVersion(version), &OpIds::Automatic)
             .await;
         assert_eq!(restored.unwrap().etag.version, FileVersion(result));
@@ -256,7 +271,7 @@ async fn batch_copies_the_version_that_is_current_at_its_commit() {
     };
     let options = PutOptions::default();
     let (applied, ()) = tokio::join!(
-        client.atomic_batch(&copy, &options, &NoProgress),
+        client.fs().atomic_batch(&copy, &options, &NoProgress),
         change_source
     );
     assert_eq!(applied.unwrap().1.len(), 1);

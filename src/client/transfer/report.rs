@@ -29,7 +29,7 @@ pub struct PutReport {
     pub reused_bytes: u64,
     /// What the source has and the file lacks.
     pub not_kept: NotKept,
-    /// The id for `Client::op_status`: the supplied or generated id, or `SESSION-SLOT-SEQ`. Files
+    /// The id for `Ops::status`: the supplied or generated id, or `SESSION-SLOT-SEQ`. Files
     /// of a tree always have the latter form.
     pub op_id: String,
 }

@@ -36,7 +36,7 @@ pub(crate) struct Fidelity {
 impl Fidelity {
     pub(crate) fn new(client: &Client, options: &PutOptions) -> Fidelity {
         let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
-        client.with_hello(|hello| Fidelity {
+        client.rpc.with_hello(|hello| Fidelity {
             archive: options.archive,
             is_admin: hello.admin,
             caller: (hello.user.0, hello.group.0),

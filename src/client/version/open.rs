@@ -1,6 +1,6 @@
 //! Opens file versions and lists their extents.
 
-use crate::client::Client;
+use crate::client::{Client, Files};
 use crate::version::pin::Pin;
 use crate::version::ticket::{RENEW_AFTER, Ticket};
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -46,13 +46,13 @@ struct Page {
     received: Instant,
 }
 
-impl Client {
+impl Files<'_> {
     /// Opens a version (`None`: the current one) of anything but a directory.
     ///
     /// # Errors
     /// `not_found`; `denied` without read permission; `conflict` for a directory.
     pub(crate) async fn open_version(
-        &self,
+        self,
         path: &DfsPath,
         version: Option<FileVersion>,
         level: ReadLevel,
@@ -67,13 +67,13 @@ impl Client {
     /// # Errors
     /// Only the failure of the entire request, such as `unavailable`.
     pub(crate) async fn open_some(
-        &self,
+        self,
         files: &[(DfsPath, Option<FileVersion>)],
         level: ReadLevel,
     ) -> Result<Vec<Result<OpenVersion>>> {
-        let results = self.resolve_some(files, level).await?;
+        let results = self.rpc.resolve_some(files, level).await?;
         let opened = results.into_iter().zip(files).map(|(result, (path, _))| {
-            let opened = result.and_then(|resolved| OpenVersion::new(self, path, resolved));
+            let opened = result.and_then(|resolved| OpenVersion::new(self.client, path, resolved));
             opened.map_err(|e| e.at(path))
         });
         Ok(opened.collect())
@@ -89,8 +89,8 @@ impl OpenVersion {
         let first = Page::new(client, resolved.first, resolved.file.size)?;
         let renewal = resolved.file.attrs.extensions.take();
         let hold = resolved.ticket.map(|ticket| {
-            let ticket = Arc::new(Ticket::new(client.clone(), ticket, renewal));
-            (ticket.clone(), Pin::start(&client.core.env, ticket))
+            let ticket = Arc::new(Ticket::new(client.rpc.clone(), ticket, renewal));
+            (ticket.clone(), Pin::start(client.env(), ticket))
         });
         Ok(OpenVersion {
             client: client.clone(),
@@ -197,7 +197,7 @@ impl OpenVersion {
 impl Page {
     /// Validates a page of a file of `size` bytes.
     fn new(client: &Client, page: ExtentPage, size: u64) -> Result<Page> {
-        client.core.pool.learn_nodes(&page.nodes);
+        client.rpc.pool().learn_nodes(&page.nodes);
         let mut offset = page.offset;
         let place = |extent: LocatedExtent| {
             let (start, stored) = (offset, extent.extent());

@@ -1,7 +1,7 @@
 //! Sends the requests that need a version's read ticket, and renews the ticket for them.
 
-use crate::client::Client;
 use crate::rpc::call::Destination;
+use crate::rpc::component::Rpc;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::TICKET_TTL_MS;
 use dfs_core::types::PinId;
@@ -17,7 +17,7 @@ pub(super) const RENEW_AFTER: Duration = Duration::from_millis(TICKET_TTL_MS / 3
 
 /// The read ticket of one version.
 pub(super) struct Ticket {
-    client: Client,
+    rpc: Rpc,
     /// Locked during a renewal.
     current: Mutex<Current>,
 }
@@ -30,17 +30,13 @@ struct Current {
 }
 
 impl Ticket {
-    pub(super) fn new(
-        client: Client,
-        ticket: ReadTicket,
-        renewal: Option<RenewalTicket>,
-    ) -> Ticket {
+    pub(super) fn new(rpc: Rpc, ticket: ReadTicket, renewal: Option<RenewalTicket>) -> Ticket {
         let current = Mutex::new(Current {
             ticket,
             renewal: renewal.map(Box::new),
             received: Instant::now(),
         });
-        Ticket { client, current }
+        Ticket { rpc, current }
     }
 
     /// Fetches the page that contains `offset`.
@@ -60,16 +56,16 @@ impl Ticket {
         }
         // A release needs no renewal, which may have been denied.
         let ticket = self.current.lock().await.ticket;
-        self.client.call(Destination::Any, request(ticket)).await
+        self.rpc.call(Destination::Any, request(ticket)).await
     }
 
     async fn call<C: ClientCall>(&self, request: impl Fn(ReadTicket) -> C) -> Result<C::Response> {
         let ticket = self.fresh(None).await?;
-        match self.client.call(Destination::Any, request(ticket)).await {
+        match self.rpc.call(Destination::Any, request(ticket)).await {
             // The local clock stands still while this machine is suspended.
             Err(error) if error.is(Reason::TicketExpired) => {
                 let ticket = self.fresh(Some(ticket)).await?;
-                self.client.call(Destination::Any, request(ticket)).await
+                self.rpc.call(Destination::Any, request(ticket)).await
             }
             response => response,
         }
@@ -81,12 +77,12 @@ impl Ticket {
         if current.received.elapsed() >= RENEW_AFTER || rejected == Some(current.ticket) {
             if let Some(renewal) = current.renewal.clone() {
                 let request = call::RenewRead(renewal);
-                let (ticket, renewal) = self.client.call(Destination::Any, request).await?;
+                let (ticket, renewal) = self.rpc.call(Destination::Any, request).await?;
                 current.ticket = ticket;
                 current.renewal = Some(renewal);
             } else {
                 let request = call::RenewTicket(current.ticket);
-                current.ticket = self.client.call(Destination::Any, request).await?;
+                current.ticket = self.rpc.call(Destination::Any, request).await?;
             }
             current.received = Instant::now();
         }

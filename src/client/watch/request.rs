@@ -1,9 +1,10 @@
 //! Brings a watcher's request to a replica of its shard. The cached routes are only a first guess:
 //! they lack the shards that are new, merged or removed, so the nodes name each other instead.
 
-use crate::client::{Client, RequestFrame};
+use crate::client::Fs;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{invalid_response, is_transient, user_error};
+use crate::rpc::component::RequestFrame;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::ClientRequest;
@@ -17,10 +18,10 @@ use std::time::Duration;
 /// in doubt.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Client {
+impl Fs<'_> {
     /// Returns a shard's place in a scope.
     pub(super) async fn position(
-        &self,
+        self,
         scope: &WatchScope,
         shard: GroupId,
         point: Point,
@@ -42,16 +43,16 @@ impl Client {
     /// # Errors
     /// `unavailable` if no replica serves it within the client's timeout.
     pub(super) async fn ask_shard(
-        &self,
+        self,
         request: WatchRequest,
         first: Option<NodeId>,
     ) -> Result<(Answer, NodeId)> {
-        let (pool, shard) = (&self.core.pool, request.shard);
+        let (pool, shard) = (self.rpc.pool(), request.shard);
         let limit = match request.query {
             WatchQuery::Poll { wait_ms, .. } => Duration::from_millis(wait_ms.into()),
             _ => Duration::ZERO,
         } + RESPONSE_TIMEOUT;
-        let frame = self.encode_request(&ClientRequest::Watch(request));
+        let frame = self.rpc.encode_request(&ClientRequest::Watch(request));
         let mut target = first.or_else(|| pool.reachable_leader(shard));
         let (mut tried, mut retry) = (Vec::new(), None);
         loop {
@@ -86,22 +87,22 @@ impl Client {
             tried.retain(|it| Some(*it) != node);
             tried.extend(node);
             let retry =
-                retry.get_or_insert_with(|| Retry::within(self.core.timeout).with_warning());
+                retry.get_or_insert_with(|| Retry::within(self.rpc.timeout()).with_warning());
             let backoff = target.map_or(Backoff::Quick, |_| Backoff::Immediate);
-            let paused = retry.pause(&*self.core.env.rng, cause, backoff).await;
+            let paused = retry.pause(&*self.client.env().rng, cause, backoff).await;
             paused.map_err(user_error)?;
         }
     }
 
     /// Makes one attempt at `target`, or else at any node but `except`, which it stores in `target`.
     async fn send_to(
-        &self,
+        self,
         target: &mut Option<NodeId>,
         except: Option<NodeId>,
         frame: &RequestFrame,
         limit: Duration,
     ) -> Result<WatchResponse> {
-        let pool = &self.core.pool;
+        let pool = self.rpc.pool();
         let dial_timeout = pool.dial_timeout(RESPONSE_TIMEOUT);
         let conn = match *target {
             Some(node) => pool.connect_to(node, dial_timeout).await?,

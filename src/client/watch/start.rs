@@ -4,7 +4,7 @@
 //! only if no shard was split, merged or moved in between: a second pass over the shards that have
 //! children checks that.
 
-use crate::client::Client;
+use crate::client::Fs;
 use crate::conn::retry::{Backoff, Retry};
 use crate::options::ListOptions;
 use crate::report::Page;
@@ -27,10 +27,13 @@ const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A listing has no cursor if a shard that it needs takes longer than this.
 const REQUIRED_TIMEOUT: Duration = Duration::from_secs(5);
 
-impl Client {
+impl Fs<'_> {
     /// Returns the cursor of the present. The watched path need not exist.
-    pub(super) async fn cursor_now(&self, scope: &WatchScope) -> Result<Cursor> {
-        let (mut retry, mut shard) = (Retry::within(self.core.timeout), self.shard_of(&scope.path));
+    pub(super) async fn cursor_now(self, scope: &WatchScope) -> Result<Cursor> {
+        let (mut retry, mut shard) = (
+            Retry::within(self.rpc.timeout()),
+            self.rpc.shard_of(&scope.path),
+        );
         loop {
             let position = match self.position(scope, shard, Point::Now).await {
                 Err(error) if error.code == Code::HistoryGone => None,
@@ -51,7 +54,7 @@ impl Client {
             }
             let cause = Error::unavailable("the shards of the directory keep changing");
             retry
-                .pause(&*self.core.env.rng, cause, Backoff::Quick)
+                .pause(&*self.client.env().rng, cause, Backoff::Quick)
                 .await?;
         }
     }
@@ -62,7 +65,7 @@ impl Client {
     /// # Errors
     /// `unavailable`, also if there are more than `shards_max`.
     async fn cursor_below(
-        &self,
+        self,
         scope: &WatchScope,
         shard: GroupId,
         owner: Position,
@@ -95,13 +98,13 @@ impl Client {
                 return Ok(None);
             }
         }
-        let cluster = self.with_hello(|hello| hello.cluster);
+        let cluster = self.rpc.with_hello(|hello| hello.cluster);
         Ok(Some(Cursor::new(cluster, revisions)))
     }
 
     /// Asks several shards for their positions.
     pub(super) async fn positions(
-        &self,
+        self,
         scope: &WatchScope,
         points: Vec<(GroupId, Point)>,
     ) -> BTreeMap<GroupId, Result<Position>> {
@@ -112,10 +115,10 @@ impl Client {
         responses.buffered(CONCURRENT_SHARDS_MAX).collect().await
     }
 
-    /// Like [`Client::list_page`], and also returns the page's validator and the cursor at which it
+    /// Like [`Fs::list_page`], and also returns the page's validator and the cursor at which it
     /// was read; see [`Pages::with_cursor`](crate::Pages::with_cursor).
     pub(crate) async fn list_page_with_cursor(
-        &self,
+        self,
         path: &DfsPath,
         (after, limit): (Option<&Name>, u32),
         options: &ListOptions,
@@ -150,7 +153,7 @@ impl Client {
     }
 
     async fn cursor_of_page(
-        &self,
+        self,
         path: &DfsPath,
         (shard, owner): (GroupId, Position),
         level: ReadLevel,
@@ -182,7 +185,7 @@ impl Client {
     }
 
     async fn list_with_position(
-        &self,
+        self,
         path: &DfsPath,
         after: Option<&Name>,
         limit: u32,

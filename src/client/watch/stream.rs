@@ -1,12 +1,12 @@
 //! [`Watch`]: asks the shards what the [`Sequencer`] needs, and returns its events.
 
-use crate::client::Client;
+use crate::client::{Client, Fs};
 use dfs_core::error::{Reason, Result, WatchEnd};
 use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
 use dfs_proto::watch::{
     Answer, Cursor, Point, Purpose, Question, Sequencer, WatchEvent, WatchRequest, WatchScope,
 };
-use futures::future::RemoteHandle;
+use futures::future::{BoxFuture, RemoteHandle};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// How long the other half of a rename may take before all shards are asked to catch up.
 const CATCH_UP_DELAY: Duration = Duration::from_millis(10);
 
-/// What [`Client::watch`] covers, and from when.
+/// What [`Fs::watch`] covers, and from when.
 #[derive(Clone, Debug, Default)]
 pub struct WatchOptions {
     /// Deliver the changes after this cursor, which comes from a listing or from an event. `None`:
@@ -34,7 +34,7 @@ pub struct WatchOptions {
     pub recursive: bool,
 }
 
-/// The changes of a file or directory, in order. Created by [`Client::watch`].
+/// The changes of a file or directory, in order. Created by [`Fs::watch`].
 ///
 /// It starts requests only while [`next`](Watch::next) is awaited, and holds at most two pages of
 /// about 64 KiB for each shard. Dropping it ends the watch.
@@ -59,7 +59,7 @@ struct PollState {
     is_busy: bool,
 }
 
-impl Client {
+impl<'a> Fs<'a> {
     /// Starts to watch a directory or a file.
     ///
     /// The watch delivers every change after its start once: in order within a shard, and for each
@@ -70,13 +70,13 @@ impl Client {
     /// # use dfs_client::{Client, ListOptions, WatchOptions, types::DfsPath};
     /// # async fn example(client: &Client) -> dfs_client::Result<()> {
     /// let jobs = DfsPath::parse("/jobs")?;
-    /// let pages = client.list(&jobs, ListOptions::default()).with_cursor(false);
+    /// let pages = client.fs().list(&jobs, ListOptions::default()).with_cursor(false);
     /// let listing = pages.all().await?;
     /// println!("{} jobs so far", listing.entries.len());
     ///
     /// // The cursor is absent only if a shard did not respond.
     /// let options = WatchOptions { from: listing.cursor, recursive: false };
-    /// let mut watch = client.watch(&jobs, options).await?;
+    /// let mut watch = client.fs().watch(&jobs, options).await?;
     /// loop {
     ///     let event = watch.next().await?;
     ///     println!("{:?} {}; to resume: {}", event.kind, event.path, event.cursor);
@@ -88,25 +88,27 @@ impl Client {
     /// `not_found` if the path does not exist and there is no cursor; `denied` unless the user may
     /// list the directory; `history_gone` if the cursor is too old, from before a recovery, in the
     /// future, or of another cluster or directory.
-    pub async fn watch(&self, path: &DfsPath, options: WatchOptions) -> Result<Watch> {
-        let scope = WatchScope {
-            path: path.clone(),
-            recursive: options.recursive,
-        };
-        let sequencer = Box::pin(self.start_sequencer(&scope, options.from)).await;
-        Ok(Watch {
-            client: self.clone(),
-            sequencer: sequencer.map_err(|error| error.at(path))?,
-            scope,
-            asked: BTreeSet::new(),
-            answers: FuturesUnordered::new(),
-            polls: BTreeMap::new(),
-            round: None,
+    pub fn watch(self, path: &'a DfsPath, options: WatchOptions) -> BoxFuture<'a, Result<Watch>> {
+        Box::pin(async move {
+            let scope = WatchScope {
+                path: path.clone(),
+                recursive: options.recursive,
+            };
+            let sequencer = Box::pin(self.start_sequencer(&scope, options.from)).await;
+            Ok(Watch {
+                client: self.client.clone(),
+                sequencer: sequencer.map_err(|error| error.at(path))?,
+                scope,
+                asked: BTreeSet::new(),
+                answers: FuturesUnordered::new(),
+                polls: BTreeMap::new(),
+                round: None,
+            })
         })
     }
 
-    async fn start_sequencer(&self, scope: &WatchScope, from: Option<Cursor>) -> Result<Sequencer> {
-        let cluster = self.with_hello(|hello| hello.cluster);
+    async fn start_sequencer(self, scope: &WatchScope, from: Option<Cursor>) -> Result<Sequencer> {
+        let cluster = self.rpc.with_hello(|hello| hello.cluster);
         let Some(cursor) = from else {
             self.stat(&scope.path, ReadLevel::Linearizable).await?;
             return Ok(Sequencer::new(cluster, &self.cursor_now(scope).await?));
@@ -196,12 +198,12 @@ impl Watch {
                     tokio::time::sleep(BUSY_PAUSE).await;
                 }
                 let first = state.map(|state| state.node);
-                (question, client.ask_shard(request, first).await)
+                (question, client.fs().ask_shard(request, first).await)
             };
             // A task of its own: a request that stood still in the middle of a dial would block all
             // others of the client. Dropping the handle cancels it.
             let (task, answer) = asking.remote_handle();
-            self.client.core.env.spawn.spawn("watch", Box::pin(task));
+            self.client.env().spawn.spawn("watch", Box::pin(task));
             self.answers.push(answer);
         }
         put_off

@@ -127,7 +127,7 @@ async fn change(
         let reset = value.is_none();
         let set = setting.with_value(if reset { policy } else { Policy::default() }, value);
         let (root, ids) = (DfsPath::root(), OpIds::from_flag(None));
-        client.set_policy(&root, set, reset, &ids).await?;
+        client.fs().set_policy(&root, set, reset, &ids).await?;
     } else {
         client.admin().call(request(false)).await?;
     }
@@ -140,6 +140,6 @@ async fn change(
 
 async fn root_policy(client: &Client) -> Outcome<Policy> {
     let root = DfsPath::root();
-    let policies = client.policies(&root, ReadLevel::Linearizable).await?;
+    let policies = client.fs().policies(&root, ReadLevel::Linearizable).await?;
     Ok(policies.first().map(|it| it.1).unwrap_or_default())
 }

@@ -29,7 +29,7 @@ dfs --json df";
 pub struct Args {}
 
 pub async fn run(_: Args, cx: &Context) -> Outcome {
-    let report = cx.connect().await?.space(Detail::Fresh).await?;
+    let report = cx.connect().await?.admin().space(Detail::Fresh).await?;
     let df = DfJson::new(&report);
     if cx.json() {
         cx.out.json(&df)?;

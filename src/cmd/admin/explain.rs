@@ -28,8 +28,8 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect().await?;
-    let info = client.stat(&path, ReadLevel::Linearizable).await?;
-    let groups = client.shards().await?;
+    let info = client.fs().stat(&path, ReadLevel::Linearizable).await?;
+    let groups = client.admin().shards().await?;
     let shard = shard_of(&groups, &path).ok_or_else(|| {
         Error::unavailable("the shard of this path is not known yet")
             .at(&path)

@@ -36,6 +36,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect().await?;
     let report = client
+        .admin()
         .fsck(&path, !args.quick)
         .await
         .map_err(|e| e.at(&path))?;

@@ -55,9 +55,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             return Ok(());
         }
     }
-    let left = client.gc(args.now).await?;
+    let left = client.admin().gc(args.now).await?;
     let freed = match args.now {
-        true => client.freed_by_gc().await.ok().flatten(),
+        true => client.admin().freed_by_gc().await.ok().flatten(),
         false => Some(0),
     };
     let report = count(&client).await;
@@ -85,7 +85,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 /// Counts the space. A failure only makes the sizes unknown, because a purge does not need them.
 async fn count(client: &Client) -> SpaceReport {
-    let counted = client.space(Detail::Fresh).await;
+    let counted = client.admin().space(Detail::Fresh).await;
     counted.unwrap_or_else(|error| SpaceReport {
         problems: vec![format!("the space cannot be counted: {error}")],
         ..SpaceReport::default()

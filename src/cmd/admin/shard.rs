@@ -101,7 +101,7 @@ enum Verb {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     let done = match args.verb {
-        Verb::Ls => return show(cx, &client.shards().await?),
+        Verb::Ls => return show(cx, &client.admin().shards().await?),
         Verb::Split { path } => {
             let path = DfsPath::parse(&path)?;
             let shard = client.admin().call(admin::SplitShard(path.clone())).await?;
@@ -113,7 +113,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         Verb::Merge { path, confirm } => {
             let path = DfsPath::parse(&path)?;
             if confirm.shows_action() {
-                let action = describe_merge(&client.shards().await?, &path)?;
+                let action = describe_merge(&client.admin().shards().await?, &path)?;
                 if !confirm.allow(cx, &action).await? {
                     return Ok(());
                 }
@@ -165,7 +165,7 @@ fn describe_merge(shards: &[GroupInfo], path: &DfsPath) -> Result<String> {
 
 /// Describes a move. The shard's leader checks the failure domains only when it starts.
 async fn describe_move(client: &Client, id: GroupId, to: &[NodeId]) -> Outcome<String> {
-    let shards = client.shards().await?;
+    let shards = client.admin().shards().await?;
     let Some(shard) = shards.iter().find(|shard| shard.group == id) else {
         let error = Error::not_found(format!("there is no shard {id}"));
         return Err(error.hint("`dfs shard ls` lists them").into());

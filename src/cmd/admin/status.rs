@@ -46,12 +46,12 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     if args.metrics {
-        let text = client.metrics().await?;
+        let text = client.admin().metrics().await?;
         return cx.out.write(|out| out.write_all(text.as_bytes()));
     }
-    let status = client.cluster_status().await?;
+    let status = client.admin().status().await?;
     let workers = match args.workers {
-        true => Some(workers::parse(&client.metrics().await?)),
+        true => Some(workers::parse(&client.admin().metrics().await?)),
         false => None,
     };
     let printed = if cx.json() {

@@ -107,8 +107,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         Verb::Abort(args) => return abort(args, cx).await,
     };
     let client = cx.connect().await?;
-    let uploads = client.unfinished_uploads(&path).await?;
-    let names = client.all_account_names().await?;
+    let uploads = client.admin().unfinished_uploads(&path).await?;
+    let names = client.fs().all_account_names().await?;
     match cx.json() {
         true => cx.out.json(&documents(&uploads, &names, cx)),
         false => cx
@@ -122,8 +122,8 @@ async fn abort(args: Abort, cx: &Context) -> Outcome {
     let targets = targets.collect::<Result<Vec<_>>>()?;
     let client = cx.connect().await?;
     let mut uploads = match &targets[..] {
-        [Target::Under(path)] => client.unfinished_uploads(path).await?,
-        _ => client.unfinished_uploads(&DfsPath::root()).await?,
+        [Target::Under(path)] => client.admin().unfinished_uploads(path).await?,
+        _ => client.admin().unfinished_uploads(&DfsPath::root()).await?,
     };
     let is_unknown = |target: &&Target| !uploads.iter().any(|it| target.matches(it));
     if let Some(target) = targets
@@ -138,7 +138,7 @@ async fn abort(args: Abort, cx: &Context) -> Outcome {
         let is_named = targets.is_empty() || targets.iter().any(|it| it.matches(upload));
         is_named && Duration::from_millis(upload.idle_ms) >= idle_min
     });
-    let (names, dry_run) = (client.all_account_names().await?, args.confirm.dry_run);
+    let (names, dry_run) = (client.fs().all_account_names().await?, args.confirm.dry_run);
     let mut items = Items::new(uploads.len(), cx);
     if !dry_run && !uploads.is_empty() {
         let action = format!("abort {}", summary(&uploads));
@@ -146,6 +146,7 @@ async fn abort(args: Abort, cx: &Context) -> Outcome {
         for upload in std::mem::take(&mut uploads) {
             // The question may have been open for long, so the node checks the idle time again.
             let aborted = client
+                .admin()
                 .abort_upload(&upload, idle_min)
                 .await
                 .map_err(Failure::from);

@@ -45,7 +45,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
     let client = cx.connect_to_change(&args.op.lock, &paths).await?;
-    let names = client.all_account_names().await?;
+    let names = client.fs().all_account_names().await?;
     let Owner { user, group } = args.owner;
     let attrs = AttrChanges {
         uid: user.map(|user| user_id(&names, &user)).transpose()?,

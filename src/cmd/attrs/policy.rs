@@ -129,18 +129,26 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             }
             let client = cx.connect_to_change(&op.lock, [&path]).await?;
             if confirm.shows_action() {
-                let policies = client.policies(&path, ReadLevel::Linearizable).await?;
+                let policies = client.fs().policies(&path, ReadLevel::Linearizable).await?;
                 let (action, keeps_less) = describe_change(&policies, &path, set, reset);
                 if (confirm.dry_run || keeps_less) && !confirm.allow(cx, &action).await? {
                     return Ok(());
                 }
             }
-            let changed = client.set_policy(&path, set, reset, &op.single()).await?;
+            let changed = client
+                .fs()
+                .set_policy(&path, set, reset, &op.single())
+                .await?;
             show_changed(cx, &path, None, &changed)
         }
         PolicyVerb::Get { read, path } => {
             let path = DfsPath::parse(&path)?;
-            let policies = cx.connect().await?.policies(&path, read.level()).await?;
+            let policies = cx
+                .connect()
+                .await?
+                .fs()
+                .policies(&path, read.level())
+                .await?;
             let settings = effective_settings(&policies);
             match cx.json() {
                 true => cx.out.json(&PolicyJson::new(&path, &settings)),

@@ -29,11 +29,17 @@ pub async fn set_each(
     };
     (sender.ignore_missing, sender.has_found_paths) = (true, true);
     sender.expect(paths.len());
-    let infos = client.stat_many(&paths, ReadLevel::Linearizable).await?;
+    let infos = client
+        .fs()
+        .stat_many(&paths, ReadLevel::Linearizable)
+        .await?;
     // A repeated run must not report a path as missing that the first one has changed.
     let is_missing = |info: &Result<_>| matches!(info, Err(error) if error.code == Code::NotFound);
     let missing = Vec::from_iter(infos.iter().map(is_missing));
-    client.bind_id(&sender.ids(), "missing", &missing).await?;
+    client
+        .ops()
+        .bind(&sender.ids(), "missing", &missing)
+        .await?;
     for (path, info) in paths.into_iter().zip(infos) {
         let info = match info {
             Ok(info) => info,
@@ -54,7 +60,7 @@ pub async fn set_each(
             on_demand: true,
             ..WalkOptions::default()
         };
-        let mut walk = client.walk(&path, options);
+        let mut walk = client.fs().walk(&path, options);
         let mut is_closed = is_unreadable_dir(&info);
         loop {
             // The change of a directory may be what lets the user list it.

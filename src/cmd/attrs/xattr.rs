@@ -119,7 +119,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 async fn list(cx: &Context, path: &DfsPath, read: ReadFlag) -> Outcome {
-    let all = cx.connect().await?.xattrs(path, read.level()).await?.0;
+    let all = cx.connect().await?.fs().xattrs(path, read.level()).await?.0;
     if cx.json() {
         let xattrs = all.iter().map(|(name, value)| XattrJson::new(name, value));
         let xattrs = xattrs.collect();
@@ -131,7 +131,13 @@ async fn list(cx: &Context, path: &DfsPath, read: ReadFlag) -> Outcome {
 
 async fn get(cx: &Context, Attribute { path, name }: &Attribute, read: ReadFlag) -> Outcome {
     let path = DfsPath::parse(path)?;
-    let all = cx.connect().await?.xattrs(&path, read.level()).await?.0;
+    let all = cx
+        .connect()
+        .await?
+        .fs()
+        .xattrs(&path, read.level())
+        .await?
+        .0;
     let value = all.get(name).ok_or_else(|| Reason::NoSuchXattr.at(&path))?;
     if cx.json() {
         cx.out.json(&XattrJson::new(name, value))
@@ -145,7 +151,10 @@ async fn get(cx: &Context, Attribute { path, name }: &Attribute, read: ReadFlag)
 
 async fn change(cx: &Context, path: &DfsPath, change: XattrChange, op: &OpFlag) -> Outcome {
     let client = cx.connect_to_change(&op.lock, [path]).await?;
-    let changed = client.change_xattrs(path, change, &op.single()).await?;
+    let changed = client
+        .fs()
+        .change_xattrs(path, change, &op.single())
+        .await?;
     show_changed(cx, path, None, &changed)
 }
 

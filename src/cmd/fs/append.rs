@@ -59,10 +59,16 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let file = match args.local == Path::new("-") {
         true => {
             client
+                .files()
                 .append_reader(&mut tokio::io::stdin(), &to, &options, &bar)
                 .await
         }
-        false => client.append_file(&args.local, &to, &options, &bar).await,
+        false => {
+            client
+                .files()
+                .append_file(&args.local, &to, &options, &bar)
+                .await
+        }
     };
     bar.finish()?;
     show_put(cx, &file?, !cx.quiet())

@@ -82,8 +82,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
     let client = cx.connect().await?;
     let names = match lines.iter().any(|line| matches!(line, Line::Chown { .. })) {
-        true => client.all_account_names().await?,
-        false => client.account_names(),
+        true => client.fs().all_account_names().await?,
+        false => client.fs().account_names(),
     };
     let resolve =
         |(line, number): (Line, &usize)| line.into_op(&names).map_err(|e| at_line(*number, e));
@@ -99,7 +99,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         ..PutOptions::default()
     };
     let bar = Bar::new(cx, false);
-    let applied = client.atomic_batch(&ops, &options, &bar).await;
+    let applied = client.fs().atomic_batch(&ops, &options, &bar).await;
     bar.finish()?;
     let (op_id, outputs) =
         applied.map_err(|rejection| rejection_error(rejection, &line_numbers))?;

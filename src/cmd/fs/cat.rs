@@ -80,7 +80,10 @@ pub async fn write_all_files(
     };
     let mut items = Items::new(paths.len(), cx);
     for path in paths {
-        let written = client.cat(path, &mut out, options, &NoProgress).await;
+        let written = client
+            .files()
+            .cat(path, &mut out, options, &NoProgress)
+            .await;
         let written = match written {
             Err(_) if out.closed => return Err(Failure::PipeClosed),
             written => written.map_err(|e| Failure::Error(e.at(path))),

@@ -44,6 +44,6 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let client = cx.connect_to_change(&args.op.lock, [&to]).await?;
     let sources = expand_all(cx, &client, &sources, ReadLevel::Linearizable).await?;
-    let file = client.concat(&sources, &to, &options).await?;
+    let file = client.files().concat(&sources, &to, &options).await?;
     show_put(cx, &file, !cx.quiet())
 }

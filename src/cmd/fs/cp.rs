@@ -92,7 +92,7 @@ async fn prepare(
     froms: &[DfsPath],
     (typed, to): (&str, &DfsPath),
 ) -> Result<(Vec<Source>, Plan<DfsPath>)> {
-    let stats = client.stat_many(froms, ReadLevel::Linearizable);
+    let stats = client.fs().stat_many(froms, ReadLevel::Linearizable);
     let (stats, found) = tokio::try_join!(stats, probe(client, to))?;
     let sources = froms.iter().zip(&stats).map(|(from, stat)| Source {
         name: from.name(),
@@ -118,7 +118,7 @@ async fn copy_file(
     // Use the resumable id, so that a second run finds that this file was copied.
     let mut options = options.clone();
     options.op = options.root_op.clone();
-    let file = client.copy(from, None, to, &options).await;
+    let file = client.files().copy(from, None, to, &options).await;
     let file = file.map_err(|error| hint(error, from))?;
     show_put(cx, &file, is_worth_a_line(cx, file.not_kept))
 }
@@ -131,7 +131,7 @@ async fn copy_tree(
     options: &PutOptions,
 ) -> Outcome {
     let bar = Bar::new(cx, true);
-    let tree = client.copy_tree(from, to, options, &bar).await;
+    let tree = client.files().copy_tree(from, to, options, &bar).await;
     bar.finish()?;
     let tree = tree.map_err(|error| cx.with_resume_hint(error))?;
     if cx.json() || is_worth_a_line(cx, tree.not_kept) {

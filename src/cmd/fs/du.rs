@@ -51,12 +51,17 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = expand_all(cx, &client, &paths, level).await?;
     let (mut items, mut denials) = (Items::new(paths.len(), cx), Denials::new(cx.json()));
     for part in paths.chunks(BATCH_ITEMS_MAX) {
-        for (path, info) in part.iter().zip(client.stat_many(part, level).await?) {
+        for (path, info) in part.iter().zip(client.fs().stat_many(part, level).await?) {
             let total = match info {
                 Ok(EntryInfo::Dir(dir)) if !dir.is_readable() => {
                     Err(Reason::NoReadPermission.into())
                 }
-                Ok(info) => client.with_readable_child_shards(path, info, level).await,
+                Ok(info) => {
+                    client
+                        .fs()
+                        .with_readable_child_shards(path, info, level)
+                        .await
+                }
                 Err(error) => Err(error),
             };
             let total = total.map_err(|error| Failure::Error(error.at(path)));

@@ -86,11 +86,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let now = cx.env.clock.wall();
     let client = cx.connect().await?;
     let owner = match &args.owner {
-        Some(owner) => Some(user_id(&client.all_account_names().await?, owner)?),
+        Some(owner) => Some(user_id(&client.fs().all_account_names().await?, owner)?),
         None => None,
     };
     let filter = filter(args, owner);
-    let root = client.stat(&path, level).await.map_err(|e| e.at(&path))?;
+    let root = client
+        .fs()
+        .stat(&path, level)
+        .await
+        .map_err(|e| e.at(&path))?;
     let mut listing = Listing::new(cx, &client, format);
     if let EntryInfo::File(_) = root {
         listing.open(&path)?;
@@ -105,7 +109,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         level,
         ..WalkOptions::default()
     };
-    let mut walk = client.walk(&path, options);
+    let mut walk = client.fs().walk(&path, options);
     let mut denials = Denials::new(cx.json());
     while let Some(step) = walk.try_next().await.map_err(|e| e.at(&path))? {
         listing.open(&path)?;

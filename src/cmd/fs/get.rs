@@ -129,8 +129,13 @@ async fn get_tree(
 ) -> Outcome {
     let bar = Bar::new(cx, true);
     let tree = match root {
-        Some(root) => client.get_found_tree(root, local, options, &bar).await,
-        None => client.get_tree(path, local, options, &bar).await,
+        Some(root) => {
+            client
+                .files()
+                .get_found_tree(root, local, options, &bar)
+                .await
+        }
+        None => client.files().get_tree(path, local, options, &bar).await,
     };
     bar.finish()?;
     let tree = tree?;
@@ -146,15 +151,15 @@ async fn get_file(
     options: &GetOptions,
 ) -> Outcome {
     let bar = Bar::new(cx, false);
-    let file = client.get_file(path, local, options, &bar).await;
+    let file = client.files().get_file(path, local, options, &bar).await;
     bar.finish()?;
     show_get(cx, &file.map_err(|e| hint(e).at(path))?, !cx.quiet())
 }
 
 async fn look_up(client: &Client, path: &DfsPath, options: &GetOptions) -> Result<Found> {
     match options.follow_links {
-        true => client.follow_links(path, options.level).await,
-        false => Ok((path.clone(), client.stat(path, options.level).await?)),
+        true => client.fs().follow_links(path, options.level).await,
+        false => Ok((path.clone(), client.fs().stat(path, options.level).await?)),
     }
 }
 

@@ -48,6 +48,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (path, target) = (DfsPath::parse(&args.path)?, args.target.into_vec());
     let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
     let created = client
+        .fs()
         .symlink(target.into(), &path, &args.op.single())
         .await;
     show_changed(cx, &path, None, &created.map_err(hint)?)

@@ -133,7 +133,7 @@ impl Ls<'_> {
     async fn one(&self, path: &DfsPath) -> Outcome {
         match self.directory(path).await {
             Err(Failure::Error(error)) if matches!(error.reason, Some(Reason::NotDir { .. })) => {
-                match self.client.stat(path, self.options.level).await? {
+                match self.client.fs().stat(path, self.options.level).await? {
                     file @ EntryInfo::File(_) => self.file(&mut self.listing(), path, &file).await,
                     _ => Err(error.into()),
                 }
@@ -145,7 +145,11 @@ impl Ls<'_> {
     async fn several(&self, paths: &[DfsPath]) -> Outcome {
         let (mut items, mut dirs) = (Items::new(paths.len(), self.cx), Vec::new());
         let (mut files, mut separator) = (self.listing(), "");
-        let infos = self.client.stat_many(paths, self.options.level).await?;
+        let infos = self
+            .client
+            .fs()
+            .stat_many(paths, self.options.level)
+            .await?;
         for (path, info) in paths.iter().zip(infos) {
             let listed = match info {
                 Ok(info) if info.kind() == Kind::Dir => {
@@ -173,7 +177,10 @@ impl Ls<'_> {
     async fn directory(&self, path: &DfsPath) -> Outcome {
         let (client, options, listing) = (self.client, self.options.clone(), self.listing());
         if let Some(known) = self.args.if_none_match
-            && client.is_listing_current(path, known, &options).await?
+            && client
+                .fs()
+                .is_listing_current(path, known, &options)
+                .await?
         {
             return not_modified(self.cx, path, known);
         }

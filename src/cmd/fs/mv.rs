@@ -97,11 +97,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 /// Returns whether the sources go into the destination, by the rules of coreutils.
 async fn goes_into(client: &Client, sources: &[DfsPath], typed: &str, op: &OpFlag) -> Result<bool> {
     let to = DfsPath::parse(typed)?;
-    let stat = async |path: &DfsPath| client.stat(path, ReadLevel::Linearizable).await;
+    let stat = async |path: &DfsPath| client.fs().stat(path, ReadLevel::Linearizable).await;
     let kind_of = async |path: &DfsPath| stat(path).await.map(|info| info.kind());
     let (is_single, has_slash) = (sources.len() == 1, typed.ends_with('/'));
     // An earlier run may have made DST what it is now. Its result tells what it took DST for.
-    if let OpState::Applied(results) = client.op_status_at(&op.single(), &sources[..1]).await? {
+    if let OpState::Applied(results) = client.ops().status_at(&op.single(), &sources[..1]).await? {
         let ([Ok(moved)], Ok(there)) = (&results[..], stat(&to).await) else {
             return Ok(!is_single || has_slash);
         };

@@ -45,7 +45,7 @@ enum OpVerb {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let OpVerb::Status { id } = args.verb;
-    let outcomes = match cx.connect().await?.op_status(&id).await? {
+    let outcomes = match cx.connect().await?.ops().status(&id).await? {
         OpState::Applied(outcomes) => outcomes,
         OpState::Started => return report_incomplete(&id, cx),
         OpState::Unknown => {

@@ -154,6 +154,7 @@ async fn put_by_guess(
     };
     let bar = Bar::new(cx, false);
     let file = client
+        .files()
         .put_file(local, &guessed.paths[0], options, &bar)
         .await;
     bar.finish()?;
@@ -180,10 +181,11 @@ async fn put_file(
     let file = match local == Path::new("-") {
         true => {
             client
+                .files()
                 .put_reader(&mut tokio::io::stdin(), to, &options, &bar)
                 .await
         }
-        false => client.put_file(local, to, &options, &bar).await,
+        false => client.files().put_file(local, to, &options, &bar).await,
     };
     bar.finish()?;
     show_put(cx, &file.map_err(hint)?, !cx.quiet())
@@ -197,7 +199,7 @@ async fn put_tree(
     options: &PutOptions,
 ) -> Outcome {
     let bar = Bar::new(cx, true);
-    let tree = client.put_tree(local, to, options, &bar).await;
+    let tree = client.files().put_tree(local, to, options, &bar).await;
     bar.finish()?;
     let tree = tree.map_err(|error| cx.with_resume_hint(hint(error)))?;
     show_tree(cx, to.as_str(), &tree)?;

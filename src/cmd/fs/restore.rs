@@ -32,6 +32,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
     let file = client
+        .files()
         .restore(&path, args.version, &args.op.single())
         .await?;
     show_put(cx, &file, false)?;

@@ -89,7 +89,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 /// Says what the command would remove. It does not check permissions or conditions.
 async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<String> {
     let (mut found, mut entries, mut bytes, mut shards) = (Vec::new(), 0, 0, 0);
-    let infos = client.stat_many(paths, ReadLevel::Linearizable).await?;
+    let infos = client
+        .fs()
+        .stat_many(paths, ReadLevel::Linearizable)
+        .await?;
     for (path, info) in paths.iter().zip(infos) {
         match info {
             Err(error) if args.force && error.code == Code::NotFound => continue,

@@ -56,10 +56,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             return not_modified(cx, path, known);
         }
     }
-    let (mut items, mut names) = (Items::new(paths.len(), cx), client.account_names());
+    let (mut items, mut names) = (Items::new(paths.len(), cx), client.fs().account_names());
     for part in paths.chunks(BATCH_ITEMS_MAX) {
         let locks = locks_on(&client, &mut names, part, level, cx.env.clock.wall());
-        let (infos, locks) = futures::future::join(client.stat_many(part, level), locks).await;
+        let (infos, locks) = futures::future::join(client.fs().stat_many(part, level), locks).await;
         let infos = infos?;
         let locks = match locks {
             // The name of a shard's root is locked in the parent shard, which can fail alone.
@@ -71,7 +71,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         };
         for ((path, info), lock) in part.iter().zip(infos).zip(locks) {
             let info = match info {
-                Ok(info) => client.with_child_shards(path, info, level).await,
+                Ok(info) => client.fs().with_child_shards(path, info, level).await,
                 Err(error) => Err(match &lock {
                     Some(lock) => replace_hint(error, &format!("the name is locked {lock}")),
                     None => error,
@@ -95,11 +95,11 @@ async fn is_current(
     known: StatTag,
     level: ReadLevel,
 ) -> Outcome<bool> {
-    let Some(info) = client.stat_unless(path, known, level).await? else {
+    let Some(info) = client.fs().stat_unless(path, known, level).await? else {
         return Ok(true);
     };
     // The tag covers the totals of child shards, which no single node knows.
-    let info = client.with_child_shards(path, info, level).await?;
+    let info = client.fs().with_child_shards(path, info, level).await?;
     Ok(StatTag::of(&info) == known)
 }
 

@@ -97,10 +97,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         jobs: args.jobs.map_or(SyncOptions::default().jobs, usize::from),
     };
     let client = cx.connect_to_change(&args.lock, [&remote]).await?;
-    let paths = (Path::new(local), &remote);
+    let local = Path::new(local);
     let shows_changes = cx.verbose() || args.dry_run && !cx.json() && !cx.quiet();
     let bar = Bar::new(cx, false).showing_changes(shows_changes);
-    let report = client.sync(paths, direction, &options, &bar).await;
+    let report = client
+        .files()
+        .sync(local, &remote, direction, &options, &bar)
+        .await;
     bar.finish()?;
     let report = report?;
     show_sync(cx, &args.target.to_string_lossy(), &report, args.dry_run)?;

@@ -39,12 +39,12 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         depth_max: args.levels.map(usize::from),
         ..WalkOptions::default()
     };
-    let mut walk = client.walk(&path, options);
-    let mut renderer = TreeRenderer::new(client.account_names(), cx.json(), cx.out.terminal);
+    let mut walk = client.fs().walk(&path, options);
+    let mut renderer = TreeRenderer::new(client.fs().account_names(), cx.json(), cx.out.terminal);
     let mut step = walk.try_next().await?;
-    let mut root = client.stat(&path, level).await?;
+    let mut root = client.fs().stat(&path, level).await?;
     if cx.json() {
-        root = client.with_child_shards(&path, root, level).await?;
+        root = client.fs().with_child_shards(&path, root, level).await?;
         learn_names(&mut renderer.names, &client, &root).await?;
     }
     cx.out.write(|out| renderer.begin(out, &path, &root))?;

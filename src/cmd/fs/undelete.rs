@@ -49,13 +49,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
     if args.list {
-        let deleted = client.deleted(&path, ReadLevel::Linearizable).await;
+        let deleted = client.fs().deleted(&path, ReadLevel::Linearizable).await;
         return list(cx, &path, &deleted.map_err(|e| e.at(&path))?);
     }
     if args.recursive {
         return undelete_tree(cx, &client, &path).await;
     }
     let changed = client
+        .fs()
         .undelete(&path, &args.op.single())
         .await
         .map_err(|e| hint(e.at(&path)))?;
@@ -82,7 +83,7 @@ async fn undelete_tree(cx: &Context, client: &Client, top: &DfsPath) -> Outcome 
             Ok(())
         }
     };
-    client.undelete_tree(top, record).await?;
+    client.fs().undelete_tree(top, record).await?;
     outcome
 }
 

@@ -30,8 +30,8 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect().await?;
-    let versions = client.versions(&path, args.read.level()).await?;
-    let mut names = client.account_names();
+    let versions = client.fs().versions(&path, args.read.level()).await?;
+    let mut names = client.fs().account_names();
     for file in &versions {
         for uid in [file.attrs.uid, file.author] {
             names.learn(&client, uid, file.attrs.gid).await?;

@@ -35,7 +35,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     match &args.token {
-        None => cx.connect().await?.force_unlock(&path).await?,
+        None => cx.connect().await?.locks().force_release(&path).await?,
         Some(text) => {
             let tokens = lock_token::of_path(lock_token::parse(text)?, &path, Code::NotFound)?;
             HeldLock::unlock(&cx.connect().await?, &tokens).await?;

@@ -43,7 +43,7 @@ pub struct Sender<'a> {
     /// Adds a hint to a rejection.
     pub hint: fn(Error) -> Error,
     /// What the user asked for, if the operations also depend on the state of the tree. See
-    /// [`Client::change_many_for`].
+    /// [`Fs::change_many_for`](dfs_client::Fs::change_many_for).
     pub command: Option<String>,
     /// The paths depend on the state of the tree, so the id is bound to those of each request.
     pub has_found_paths: bool,
@@ -100,7 +100,7 @@ impl<'a> Sender<'a> {
         if !self.pending.is_empty() {
             self.bind_pending(false).await?;
             if self.parts_sent == 0 {
-                self.client.begin_steps(&self.op.single()).await?;
+                self.client.ops().begin(&self.op.single()).await?;
             }
             if self.send_part().await? > 0 {
                 let error = Error::unavailable("a shard is unavailable");
@@ -149,7 +149,7 @@ impl<'a> Sender<'a> {
         }
         let paths = Vec::from_iter(self.pending.iter().map(|change| &change.path));
         let (ids, step) = (self.ids(), format!("part {}", self.parts_sent));
-        self.client.bind_id(&ids, &step, &(paths, is_last)).await
+        self.client.ops().bind(&ids, &step, &(paths, is_last)).await
     }
 
     async fn send_part(&mut self) -> Outcome<usize> {
@@ -163,8 +163,8 @@ impl<'a> Sender<'a> {
         let part = std::mem::take(&mut self.pending);
         let ops = part.iter().map(|change| change.op.clone()).collect();
         let results = match &self.command {
-            Some(command) => self.client.change_many_for(command, ops, ids).await?,
-            None => self.client.change_many(ops, ids).await?,
+            Some(command) => self.client.fs().change_many_for(command, ops, ids).await?,
+            None => self.client.fs().change_many(ops, ids).await?,
         };
         let unavailable = results.iter().filter(|one| is_unavailable(one)).count();
         for (change, result) in part.iter().zip(results) {
@@ -199,7 +199,10 @@ impl<'a> Sender<'a> {
             (Err(error), Op::Remove { path, purge, .. }) if error.is(Reason::NotOwnerOfTree) => {
                 let json = self.cx.json();
                 let on_failure = move |error: &Error| report(error, json);
-                Box::pin(self.client.remove_by_entry(path, *purge, ids, &on_failure)).await
+                self.client
+                    .fs()
+                    .remove_by_entry(path, *purge, ids, &on_failure)
+                    .await
             }
             (result, _) => result,
         }

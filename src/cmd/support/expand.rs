@@ -50,7 +50,7 @@ pub async fn expand_sources(
 ) -> Result<Vec<DfsPath>> {
     let all = expand_all(cx, client, paths, ReadLevel::Linearizable).await?;
     if !is_off(cx) && paths.iter().any(has_pattern) {
-        client.bind_id(ids, "matches", &all).await?;
+        client.ops().bind(ids, "matches", &all).await?;
     }
     Ok(all)
 }
@@ -72,8 +72,8 @@ pub async fn expand_targets(
     if let OpIds::Given(id) = ids
         && !is_off(cx)
         && dirs.any(|dir| has_pattern(&dir))
-        && client.op_status(id).await? != OpState::Unknown
-        && client.op_status_at(ids, first).await? == OpState::Unknown
+        && client.ops().status(id).await? != OpState::Unknown
+        && client.ops().status_at(ids, first).await? == OpState::Unknown
     {
         return Err(Reason::OpIdReused.into());
     }
@@ -116,7 +116,7 @@ async fn expand(client: &Client, path: &DfsPath, level: ReadLevel) -> Result<Vec
             found = literals;
             continue;
         }
-        let infos = client.stat_many(&literals, level).await?;
+        let infos = client.fs().stat_many(&literals, level).await?;
         for ((dir, literal), info) in dirs.iter().zip(literals).zip(infos) {
             match (info, &glob) {
                 (Ok(_), _) => found.push(literal),
@@ -147,7 +147,7 @@ async fn list_matching(
         level,
         ..ListOptions::default()
     };
-    let (mut pages, mut found) = (client.list(dir, options), Vec::new());
+    let (mut pages, mut found) = (client.fs().list(dir, options), Vec::new());
     loop {
         let page = match pages.next_page().await {
             Ok(Some(page)) => page,

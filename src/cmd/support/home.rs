@@ -12,7 +12,7 @@ fn path_of(user: &str) -> Result<DfsPath> {
 /// Returns the home of a user, if it is a directory of that user.
 pub async fn find(client: &Client, user: &str, uid: Uid) -> Result<Option<DfsPath>> {
     let path = path_of(user)?;
-    match client.stat(&path, ReadLevel::Linearizable).await {
+    match client.fs().stat(&path, ReadLevel::Linearizable).await {
         Ok(entry) => {
             let is_own = entry.attrs().is_some_and(|attrs| attrs.uid == uid);
             Ok((is_own && entry.kind() == Kind::Dir).then_some(path))
@@ -41,7 +41,7 @@ pub async fn create(client: &Client, user: &UserInfo) -> Result<DfsPath> {
             ..AttrChanges::default()
         },
     };
-    client.change(mkdir, &OpIds::Automatic).await?;
+    client.fs().change(mkdir, &OpIds::Automatic).await?;
     find(client, name, user.uid).await?.ok_or_else(|| {
         let why = format!("user {name} was added, but this directory belongs to another user");
         let hint = format!("move it away, or hand it over with `dfs chown -R {name} {path}`");

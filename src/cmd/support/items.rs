@@ -149,7 +149,7 @@ pub async fn with_op_markers(
 ) -> Outcome {
     // A tree records the start marker of a generated id together with its own.
     if !(is_one_tree && start_op.is_generated) {
-        client.begin_steps(&start_op.single()).await?;
+        client.ops().begin(&start_op.single()).await?;
     }
     steps.await?;
     record_end(cx, client, given).await;
@@ -159,7 +159,7 @@ pub async fn with_op_markers(
 /// Records the end marker of a multi-request command. A failure is only noted, because the command
 /// itself succeeded.
 pub async fn record_end(cx: &Context, client: &Client, op: &OpFlag) {
-    if let Err(error) = client.end_steps(&op.single()).await {
+    if let Err(error) = client.ops().end(&op.single()).await {
         cx.note(format_args!(
             "`dfs op status` will not show this command as complete: {error}"
         ));

@@ -38,7 +38,7 @@ impl<'a> Listing<'a> {
         Listing {
             cx,
             client,
-            names: client.account_names(),
+            names: client.fs().account_names(),
             format,
             is_open: false,
             entries: 0,
@@ -52,7 +52,7 @@ impl<'a> Listing<'a> {
 
     /// Starts to read a directory, with its revision if the output has a place for that.
     pub fn pages(&self, path: &DfsPath, options: ListOptions, recursive: bool) -> Pages {
-        let pages = self.client.list(path, options);
+        let pages = self.client.fs().list(path, options);
         match self.has_trailer() {
             true => pages.with_cursor(recursive),
             false => pages,

@@ -26,11 +26,11 @@ pub async fn name_lock_below(cx: &Context, client: &Client, error: Error) -> Err
 }
 
 async fn hint_for_lock_below(cx: &Context, client: &Client, dir: &DfsPath) -> Result<String> {
-    let Some((path, lock)) = client.lock_below(dir).await? else {
+    let Some((path, lock)) = client.locks().find_below(dir).await? else {
         let hint = "try again; if the lock is where you may not list, ask an administrator";
         return Ok(hint.to_owned());
     };
-    let (mut names, group) = (client.account_names(), client.who_am_i().group.0);
+    let (mut names, group) = (client.fs().account_names(), client.who_am_i().group.0);
     names.learn(client, lock.holder, group).await?;
     let scope = match lock.held {
         Held::Lock(scope) => scope,

@@ -113,7 +113,7 @@ pub async fn recursive(
         sort: sort.function(),
         ..WalkOptions::default()
     };
-    let mut walk = client.walk(path, options);
+    let mut walk = client.fs().walk(path, options);
     let mut denials = Denials::new(listing.is_json());
     let truncated = loop {
         let step = walk.try_next().await.map_err(|e| e.at(path))?;

@@ -13,7 +13,7 @@ use dfs_proto::EntryInfo;
 /// # Errors
 /// The errors of the stat request, except `not_found`.
 pub async fn probe(client: &Client, path: &DfsPath) -> Result<PathState> {
-    match client.stat(path, ReadLevel::Linearizable).await {
+    match client.fs().stat(path, ReadLevel::Linearizable).await {
         Ok(EntryInfo::File(_)) => Ok(PathState::File),
         Ok(EntryInfo::Dir(_) | EntryInfo::Bare { .. }) => Ok(PathState::Dir),
         Err(e) if e.code == Code::NotFound => Ok(PathState::Missing),
@@ -23,7 +23,7 @@ pub async fn probe(client: &Client, path: &DfsPath) -> Result<PathState> {
 
 /// Like [`probe`], but faster and possibly outdated. `None`: the node cannot tell.
 pub async fn guess(client: &Client, path: &DfsPath) -> Option<PathState> {
-    match client.guess_kind(path).await {
+    match client.fs().guess_kind(path).await {
         Ok(Kind::Dir) => Some(PathState::Dir),
         Ok(_) => Some(PathState::File),
         Err(e) => (e.code == Code::NotFound).then_some(PathState::Missing),
@@ -45,7 +45,11 @@ pub async fn plan_for(
 }
 
 async fn has_run(client: &Client, ids: &OpIds, at: &DfsPath) -> Result<bool> {
-    Ok(client.op_status_at(ids, std::slice::from_ref(at)).await? != OpState::Unknown)
+    Ok(client
+        .ops()
+        .status_at(ids, std::slice::from_ref(at))
+        .await?
+        != OpState::Unknown)
 }
 
 /// Creates the directory that a command copies into, unless another process just has, or an earlier
@@ -54,7 +58,11 @@ pub async fn make_dir(client: &Client, ids: &OpIds, path: &DfsPath, parents: boo
     if has_run(client, ids, path).await? {
         return Ok(());
     }
-    match client.mkdir(path, 0o755, parents, &OpIds::Automatic).await {
+    match client
+        .fs()
+        .mkdir(path, 0o755, parents, &OpIds::Automatic)
+        .await
+    {
         Err(error) if error.is(Reason::DirExists) => Ok(()),
         made => made.map(drop),
     }

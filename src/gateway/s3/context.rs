@@ -141,7 +141,7 @@ impl Context {
         version: Option<types::ETag>,
     ) -> S3Result<Object> {
         let number = version.map(|etag| etag.version);
-        let opened = self.client.open_object(&key.path, number, LEVEL).await;
+        let opened = self.client.objects().open(&key.path, number, LEVEL).await;
         let object = opened.map_err(|error| key.read_error(error))?;
         if object.file().kind() != Kind::File {
             return Err(key.not_found());
@@ -180,7 +180,7 @@ impl Context {
         let attrs = self.marker_attrs(key).await?.filter(|_| version.is_none());
         let attrs = attrs.ok_or_else(|| key.not_found())?;
         let xattrs = match attrs.xattrs {
-            Some(_) => self.client.xattrs(&key.path, LEVEL).await,
+            Some(_) => self.client.fs().xattrs(&key.path, LEVEL).await,
             None => Ok(types::Xattrs::default()),
         };
         let xattrs = xattrs.map_err(|error| key.read_error(error))?;
@@ -202,7 +202,8 @@ impl Context {
             xattrs.0.insert(public::XATTR.to_owned(), value);
         }
         self.client
-            .put_dir_marker_with(&key.bucket, &key.path, precondition, xattrs)
+            .objects()
+            .put_dir_marker(&key.bucket, &key.path, precondition, xattrs)
             .await
     }
 
@@ -215,7 +216,11 @@ impl Context {
     /// Returns the attributes of a key that ends in `/`, if it exists.
     async fn marker_attrs(&self, key: &Key) -> S3Result<Option<types::Attrs>> {
         let text = format!("{}/", key.relative_path());
-        let found = self.client.stat_marker(&key.bucket, &text).await;
+        let found = self
+            .client
+            .objects()
+            .stat_dir_marker(&key.bucket, &text)
+            .await;
         found.map_err(|error| key.error(error))
     }
 
@@ -251,7 +256,7 @@ impl Context {
                 ..AttrChanges::default()
             },
         };
-        match self.client.change(op, &OpIds::Automatic).await {
+        match self.client.fs().change(op, &OpIds::Automatic).await {
             Err(error) if error.is(Reason::NoSuchXattr) => Ok(()),
             result => result.map(drop),
         }
@@ -278,13 +283,13 @@ impl Context {
     pub(crate) async fn stat_bucket(&self, bucket: &DfsPath) -> S3Result<Option<DirInfo>> {
         let scope = &self.access_key.scope().prefix;
         if scope == bucket || !scope.is_at_or_below(bucket) {
-            return match self.client.stat(bucket, LEVEL).await {
+            return match self.client.fs().stat(bucket, LEVEL).await {
                 Ok(EntryInfo::Dir(dir)) => Ok(Some(dir)),
                 Ok(_) => Err(no_such_bucket(bucket)),
                 Err(error) => Err(to_s3(error, bucket)),
             };
         }
-        let Err(error) = self.client.stat(scope, LEVEL).await else {
+        let Err(error) = self.client.fs().stat(scope, LEVEL).await else {
             return Ok(None);
         };
         match error.reason {
@@ -303,7 +308,14 @@ impl Context {
         if let Some(dir) = self.stat_bucket(bucket).await? {
             return Ok(dir.attrs.uid);
         }
-        match self.shared.gateway.node_client().stat(bucket, LEVEL).await {
+        match self
+            .shared
+            .gateway
+            .node_client()
+            .fs()
+            .stat(bucket, LEVEL)
+            .await
+        {
             Ok(EntryInfo::Dir(dir)) => Ok(dir.attrs.uid),
             Ok(_) => Err(no_such_bucket(bucket)),
             Err(error) => Err(to_s3(error, bucket)),

@@ -54,7 +54,12 @@ async fn read_directory(worker: &mut Worker, directory: u32) {
             .run_op(directory, Operation::Get { name }, Bytes::new())
             .await;
         let path = path_in(directory, name);
-        let Ok(versions) = worker.client.versions(&path, ReadLevel::Linearizable).await else {
+        let Ok(versions) = worker
+            .client
+            .fs()
+            .versions(&path, ReadLevel::Linearizable)
+            .await
+        else {
             continue;
         };
         for info in versions {

@@ -29,7 +29,10 @@ async fn read(client: &Client, log: usize) -> Result<Vec<Option<u64>>> {
         _ => {}
     }
     let (mut bytes, options) = (Vec::new(), GetOptions::default());
-    (client.cat(&path(LOGS[log][0]), &mut bytes, &options, &NoProgress)).await?;
+    (client
+        .files()
+        .cat(&path(LOGS[log][0]), &mut bytes, &options, &NoProgress))
+    .await?;
     let text = String::from_utf8_lossy(&bytes);
     Ok(text.lines().map(|it| it.trim_end().parse().ok()).collect())
 }

@@ -42,11 +42,11 @@ pub fn check(run: &mut Run) {
 }
 
 async fn problems(client: &Client, up: &[NodeId]) -> Vec<String> {
-    let mut problems = match client.fsck(&DfsPath::root(), true).await {
+    let mut problems = match client.admin().fsck(&DfsPath::root(), true).await {
         Ok(report) => report.problems,
         Err(error) => vec![format!("fsck failed: {error}")],
     };
-    match client.cluster_status().await {
+    match client.admin().status().await {
         Ok(status) if status.health() == Health::Green => {
             problems.extend(untruths(&status, up, &[]))
         }

@@ -57,8 +57,8 @@ fn problems(run: &mut Run) -> Vec<String> {
 async fn compare(client: &Client, link: &ParentLink) -> Result<Option<String>> {
     let (mut dir, level) = (DfsPath::root(), ReadLevel::Linearizable);
     for step in &link.dirs {
-        let info = client.stat(&dir, level).await?;
-        let own = client.policies(&dir, level).await?.pop();
+        let info = client.fs().stat(&dir, level).await?;
+        let own = client.fs().policies(&dir, level).await?.pop();
         let own = own.filter(|(at, _)| *at == dir);
         let policy = own.map_or(Policy::default(), |(_, policy)| policy);
         let actual = info
@@ -70,5 +70,5 @@ async fn compare(client: &Client, link: &ParentLink) -> Result<Option<String>> {
         }
         dir = dir.join(&step.name)?;
     }
-    client.stat(&dir, level).await.map(|_| None)
+    client.fs().stat(&dir, level).await.map(|_| None)
 }

@@ -174,8 +174,17 @@ async fn send_requests(connector: Connector, has_succeeded: Arc<AtomicBool>) {
     let client = connector.connect().await;
     let path = DfsPath::parse("/probe").unwrap();
     loop {
-        let written = client.mkdir(&path, 0o755, true, &OpIds::Automatic).await;
-        if written.is_ok() && client.stat(&path, ReadLevel::Linearizable).await.is_ok() {
+        let written = client
+            .fs()
+            .mkdir(&path, 0o755, true, &OpIds::Automatic)
+            .await;
+        if written.is_ok()
+            && client
+                .fs()
+                .stat(&path, ReadLevel::Linearizable)
+                .await
+                .is_ok()
+        {
             has_succeeded.store(true, Ordering::Relaxed);
         }
         tokio::time::sleep(REQUEST_PAUSE).await;

@@ -23,7 +23,7 @@ pub async fn read_files(client: &Client) -> Result<Files> {
             attrs: true,
             ..ListOptions::default()
         };
-        for (name, info) in client.list_all(&dir, options).await?.entries {
+        for (name, info) in client.fs().list(&dir, options).all().await?.entries {
             match info {
                 EntryInfo::File(file) if file.kind() != Kind::File => {}
                 EntryInfo::File(file) => found.push((dir.join(&name)?, file.etag())),
@@ -33,7 +33,10 @@ pub async fn read_files(client: &Client) -> Result<Files> {
     }
     let read = |(file, etag): (DfsPath, ETag)| async move {
         let (mut bytes, options) = (Vec::new(), GetOptions::default());
-        let done = client.cat(&file, &mut bytes, &options, &NoProgress).await;
+        let done = client
+            .files()
+            .cat(&file, &mut bytes, &options, &NoProgress)
+            .await;
         (file, (etag, done.map(|_| ChunkHash::of(&bytes))))
     };
     Ok(join_all(found.into_iter().map(read))
@@ -52,7 +55,7 @@ pub async fn check_kept(
 ) -> Result<Vec<String>> {
     let (now, mut violations) = (read_files(client).await?, Vec::new());
     let problems = match may_be_lost {
-        true => client.fsck(&DfsPath::root(), false).await?.problems,
+        true => client.admin().fsck(&DfsPath::root(), false).await?.problems,
         false => Vec::new(),
     };
     // Other problems are of chunks too, as long as the survivors are still copying them.

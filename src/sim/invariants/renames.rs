@@ -100,7 +100,10 @@ async fn check_counters(client: &dfs_client::Client) -> Result<Option<String>> {
         let value = read_counter(client, &file).await?;
         let (mut read, options) = (Vec::new(), GetOptions::default());
         if value > 0 {
-            client.cat(&file, &mut read, &options, &NoProgress).await?;
+            client
+                .files()
+                .cat(&file, &mut read, &options, &NoProgress)
+                .await?;
         }
         values.push((value, String::from_utf8_lossy(&read).trim().to_owned()));
     }
@@ -119,7 +122,7 @@ async fn check_counters(client: &dfs_client::Client) -> Result<Option<String>> {
 async fn check_item(client: &dfs_client::Client, item: &ExpectedItem) -> Result<Option<String>> {
     let mut found_at = Vec::new();
     for at in &item.candidates {
-        match client.stat(at, ReadLevel::Linearizable).await {
+        match client.fs().stat(at, ReadLevel::Linearizable).await {
             Ok(_) => found_at.push(at),
             Err(error) if error.code == Code::NotFound => {}
             Err(error) => return Err(error),
@@ -133,7 +136,10 @@ async fn check_item(client: &dfs_client::Client, item: &ExpectedItem) -> Result<
     for (below, bytes) in item.files.iter().filter(|_| item.exists) {
         let file = path(&format!("{at}{below}"));
         let (mut read, options) = (Vec::new(), GetOptions::default());
-        client.cat(&file, &mut read, &options, &NoProgress).await?;
+        client
+            .files()
+            .cat(&file, &mut read, &options, &NoProgress)
+            .await?;
         if read != *bytes {
             return Ok(Some(format!("{file} differs from what was written")));
         }

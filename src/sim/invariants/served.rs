@@ -20,6 +20,7 @@ pub fn check(run: &mut Run) -> Duration {
             let client = connector.connect().await;
             let path = DfsPath::parse("/probe").unwrap();
             while client
+                .fs()
                 .mkdir(&path, 0o755, true, &Default::default())
                 .await
                 .is_err()

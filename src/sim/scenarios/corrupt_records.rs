@@ -181,7 +181,9 @@ fn a_corrupt_replica_accepts_no_entries_on_a_full_disk() {
         // Write until the node notices that it is full. The group then has no quorum.
         loop {
             let path = DfsPath::parse(&format!("/late{written}")).unwrap();
-            let late = client.put_bytes(Bytes::from_static(b"late"), &path, &options);
+            let late = client
+                .files()
+                .put_bytes(Bytes::from_static(b"late"), &path, &options);
             if late.await.is_err() {
                 return;
             }

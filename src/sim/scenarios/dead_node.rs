@@ -27,7 +27,7 @@ fn status_shows_a_dead_node_and_no_other_as_down() {
         cluster.start_client(0, CLIENT_TIMEOUT, |connector| async move {
             let client = connector.connect().await;
             loop {
-                let status = client.cluster_status().await;
+                let status = client.admin().status().await;
                 responses.lock().extend(status.ok());
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

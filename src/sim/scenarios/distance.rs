@@ -86,7 +86,9 @@ fn a_put_over_one_megabit_sends_its_payload_once() {
             ..Policy::default()
         };
         let root = DfsPath::root();
-        let set = client.set_policy(&root, policy, false, &OpIds::Automatic);
+        let set = client
+            .fs()
+            .set_policy(&root, policy, false, &OpIds::Automatic);
         set.await.unwrap();
         write_file(&client, "/file", noise(0, LEN)).await;
     });

@@ -72,7 +72,7 @@ fn assert_named(cluster: &mut SimCluster, code: &str, message: &str) {
     let seen = Arc::new(Mutex::new(Vec::<HealthCheck>::new()));
     let checks = seen.clone();
     run_client(cluster, |connector| async move {
-        let status = connector.connect().await.cluster_status().await.unwrap();
+        let status = connector.connect().await.admin().status().await.unwrap();
         if status.checks.iter().any(|check| check.code == "link_down") {
             assert_eq!(status.failures_tolerated, 0);
         }
@@ -149,7 +149,7 @@ fn a_node_whose_disk_hangs_counts_for_no_quorum_until_it_responds() {
     let why = cluster.why_not_ready(1).unwrap();
     assert!(why.contains("no quorum"), "{why}");
     run_client(&mut cluster, |connector| async move {
-        let status = connector.connect().await.cluster_status().await.unwrap();
+        let status = connector.connect().await.admin().status().await.unwrap();
         for code in ["disk_hung", "node_down", "no_quorum"] {
             assert!(status.checks.iter().any(|it| it.code == code), "{status:?}");
         }
@@ -191,6 +191,7 @@ fn a_short_stall_fails_no_put_even_if_that_needs_all_copies() {
                     ..PutOptions::default()
                 };
                 client
+                    .files()
                     .put_bytes(noise(node + len, len), &path, &options)
                     .await
                     .unwrap();

@@ -90,7 +90,11 @@ pub(crate) async fn put(connector: Connector, files: std::ops::Range<usize>) {
     for file in files {
         let (path, options) = (path(file), PutOptions::default());
         let content = Bytes::from(text(file));
-        client.put_bytes(content, &path, &options).await.unwrap();
+        client
+            .files()
+            .put_bytes(content, &path, &options)
+            .await
+            .unwrap();
     }
 }
 
@@ -99,7 +103,7 @@ pub(crate) async fn read(connector: Connector, files: std::ops::Range<usize>) {
     for file in files {
         let (path, mut bytes) = (path(file), Vec::new());
         let options = GetOptions::default();
-        let reading = client.cat(&path, &mut bytes, &options, &NoProgress);
+        let reading = client.files().cat(&path, &mut bytes, &options, &NoProgress);
         reading.await.unwrap();
         assert_eq!(String::from_utf8(bytes).unwrap(), text(file));
     }
@@ -109,7 +113,7 @@ pub(crate) async fn read(connector: Connector, files: std::ops::Range<usize>) {
 pub(crate) async fn read_and_check(connector: Connector, files: std::ops::Range<usize>) {
     read(connector.clone(), files).await;
     let client = connector.connect().await;
-    let report = client.fsck(&DfsPath::root(), true).await.unwrap();
+    let report = client.admin().fsck(&DfsPath::root(), true).await.unwrap();
     // Each node is down in turn.
     let is_unreachable = |problem: &String| problem.contains("checked (cannot reach");
     let found: Vec<String> = report
@@ -134,14 +138,21 @@ pub(crate) fn noise(seed: usize, len: usize) -> Bytes {
 /// Stores a file, and asserts that this succeeds.
 pub(crate) async fn write_file(client: &Client, path: &str, content: Bytes) -> PutReport {
     let (path, options) = (DfsPath::parse(path).unwrap(), PutOptions::default());
-    client.put_bytes(content, &path, &options).await.unwrap()
+    client
+        .files()
+        .put_bytes(content, &path, &options)
+        .await
+        .unwrap()
 }
 
 /// Returns the content of a file.
 pub(crate) async fn read_file(client: &Client, path: &str) -> Result<Bytes> {
     let (path, mut bytes) = (DfsPath::parse(path)?, Vec::new());
     let options = GetOptions::default();
-    client.cat(&path, &mut bytes, &options, &NoProgress).await?;
+    client
+        .files()
+        .cat(&path, &mut bytes, &options, &NoProgress)
+        .await?;
     Ok(bytes.into())
 }
 
@@ -162,7 +173,8 @@ pub(crate) fn form(cluster: &mut SimCluster) {
 pub(crate) async fn until_green(connector: Connector) {
     let client = connector.connect().await;
     while !client
-        .cluster_status()
+        .admin()
+        .status()
         .await
         .is_ok_and(|status| status.checks.is_empty())
     {

@@ -67,7 +67,7 @@ async fn put_all(connector: Connector) {
             ..PutOptions::default()
         };
         let path = path(file);
-        let put = client.put_bytes(content(file), &path, &options);
+        let put = client.files().put_bytes(content(file), &path, &options);
         put.await.unwrap();
         let located = client.admin().call(admin::Locate(path)).await;
         let Ok(chunks) = located else {
@@ -86,7 +86,7 @@ async fn read_all(connector: Connector) {
     for file in 0..FILES {
         let (path, mut bytes) = (path(file), Vec::new());
         let options = GetOptions::default();
-        let reading = client.cat(&path, &mut bytes, &options, &NoProgress);
+        let reading = client.files().cat(&path, &mut bytes, &options, &NoProgress);
         reading.await.unwrap();
         assert!(bytes == content(file), "file {file}");
     }
@@ -118,9 +118,17 @@ fn a_chunk_with_too_few_copies_is_not_acknowledged_by_reference() {
             ack,
             ..PutOptions::default()
         });
-        client.put_bytes(content(0), &from, &one).await.unwrap();
-        client.copy(&from, None, &to, &quorum).await.unwrap_err();
-        client.copy(&from, None, &to, &one).await.unwrap();
+        client
+            .files()
+            .put_bytes(content(0), &from, &one)
+            .await
+            .unwrap();
+        client
+            .files()
+            .copy(&from, None, &to, &quorum)
+            .await
+            .unwrap_err();
+        client.files().copy(&from, None, &to, &one).await.unwrap();
     });
 }
 
@@ -136,7 +144,7 @@ fn handoff_copies_satisfy_writes_while_owners_are_full() {
     cluster.start_client(0, BACKFILL_TIMEOUT, |connector| async move {
         let client = connector.connect().await;
         loop {
-            let report = client.fsck(&DfsPath::root(), true).await;
+            let report = client.admin().fsck(&DfsPath::root(), true).await;
             *complete_flag.lock() = report.is_ok_and(|report| report.problems.is_empty());
             tokio::time::sleep(Duration::from_secs(1)).await;
         }

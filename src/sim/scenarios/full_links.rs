@@ -57,7 +57,9 @@ fn formed(is_slow: bool) -> (SimCluster, usize) {
             ..Policy::default()
         };
         let root = DfsPath::root();
-        let set = client.set_policy(&root, policy, false, &OpIds::Automatic);
+        let set = client
+            .fs()
+            .set_policy(&root, policy, false, &OpIds::Automatic);
         set.await.unwrap();
     });
     pass(&mut cluster, 3 * SECOND);
@@ -75,9 +77,9 @@ fn assert_undisturbed(cluster: &mut SimCluster, load: impl FnOnce(&mut SimCluste
             ..LockOptions::default()
         };
         let path = DfsPath::parse("/lock").unwrap();
-        let lock = client.lock(&path, &options).await.unwrap();
+        let lock = client.locks().acquire(&path, &options).await.unwrap();
         loop {
-            let status = client.cluster_status().await.unwrap();
+            let status = client.admin().status().await.unwrap();
             assert!(
                 status.nodes.iter().all(|it| it.state == "healthy"),
                 "{status:?}"

@@ -32,7 +32,7 @@ async fn put_all(connector: Connector) {
     for file in 0..FILES {
         let path = DfsPath::parse(&format!("/file{file}")).unwrap();
         let options = PutOptions::default();
-        let put = client.put_bytes(content(file), &path, &options);
+        let put = client.files().put_bytes(content(file), &path, &options);
         put.await.unwrap();
     }
 }
@@ -81,7 +81,7 @@ async fn repair_status(connector: &Connector) -> Option<(Vec<RepairInfo>, Vec<u6
 /// Polls the status until it has this health and names just these files.
 async fn until_lost(client: &Client, health: Health, files: &[&str]) {
     loop {
-        if let Ok(status) = client.cluster_status().await {
+        if let Ok(status) = client.admin().status().await {
             let lost: Vec<String> = status.lost_files.iter().map(|it| it.to_string()).collect();
             if status.health() == health && lost == files {
                 return;

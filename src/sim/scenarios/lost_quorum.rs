@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 async fn write_files(connector: Connector) {
     let (client, shard) = (connector.connect().await, DfsPath::parse("/shard").unwrap());
-    let made = client.mkdir(&shard, 0o755, false, &OpIds::Automatic);
+    let made = client.fs().mkdir(&shard, 0o755, false, &OpIds::Automatic);
     made.await.unwrap();
     client.admin().call(admin::SplitShard(shard)).await.unwrap();
     for (path, len) in FILES {

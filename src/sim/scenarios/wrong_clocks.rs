@@ -88,7 +88,7 @@ fn the_saved_time_breaks_a_tie_after_a_restart_of_all_nodes() {
         pass(&mut cluster, SPREAD_WITHIN);
         assert_admission(&mut cluster, &[0, 1], Ok(()));
         run_client(&mut cluster, |connector| async move {
-            let status = connector.connect().await.cluster_status().await.unwrap();
+            let status = connector.connect().await.admin().status().await.unwrap();
             let check = status.checks.iter().find(|it| it.code == "clock_wrong");
             assert!(check.unwrap().message.contains("either may be wrong"));
         });

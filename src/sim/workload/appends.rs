@@ -47,7 +47,11 @@ impl Appends {
             };
             let len = [8, 8, INLINE_BYTES, CHUNK_BYTES + 1][rng.random_range(0..4)] as usize;
             let line = format!("{number:<len$}\n");
-            let outcome = match client.append_bytes(line.into(), &log, &options).await {
+            let outcome = match client
+                .files()
+                .append_bytes(line.into(), &log, &options)
+                .await
+            {
                 Ok(report) => Outcome::EndsAt(report.size),
                 Err(error) if error.may_have_happened => Outcome::Unknown,
                 Err(_) => Outcome::NotDone,
@@ -63,7 +67,11 @@ impl Appends {
     /// Compares the log with the outcomes.
     pub async fn check(&self, client: &Client, recorder: &Recorder) {
         let (mut bytes, options) = (Vec::new(), GetOptions::default());
-        match client.cat(&log(), &mut bytes, &options, &NoProgress).await {
+        match client
+            .files()
+            .cat(&log(), &mut bytes, &options, &NoProgress)
+            .await
+        {
             Err(error) if error.code != Code::NotFound => {
                 return recorder.violation(format!("cannot read the log: {error}"));
             }

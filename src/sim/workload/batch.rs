@@ -38,7 +38,7 @@ pub async fn read_counter(client: &Client, counter: &DfsPath) -> Result<u64> {
 }
 
 async fn read_etag(client: &Client, counter: &DfsPath) -> Result<Option<ETag>> {
-    match client.stat(counter, ReadLevel::Linearizable).await {
+    match client.fs().stat(counter, ReadLevel::Linearizable).await {
         Ok(EntryInfo::File(file)) => Ok(Some(file.etag())),
         Err(error) if error.code != Code::NotFound => Err(error),
         _ => Ok(None),
@@ -65,7 +65,10 @@ pub async fn work(client: Client, recorder: Recorder, seed: u64) {
 
 async fn write(client: &Client, recorder: &Recorder, rng: &mut StdRng) -> Result<()> {
     for dir in parent_dirs() {
-        client.mkdir(&dir, 0o755, true, &OpIds::Automatic).await?;
+        client
+            .fs()
+            .mkdir(&dir, 0o755, true, &OpIds::Automatic)
+            .await?;
     }
     let len = [1, INLINE_BYTES, 2 * CHUNK_BYTES][rng.random_range(0..3)] as usize;
     let (mut ops, mut values) = (Vec::new(), Vec::new());
@@ -95,7 +98,7 @@ async fn write(client: &Client, recorder: &Recorder, rng: &mut StdRng) -> Result
         ops.insert(rng.random_range(0..4), BatchOp::Plain(check));
     }
     let options = PutOptions::default();
-    let sent = client.atomic_batch(&ops, &options, &NoProgress).await;
+    let sent = client.fs().atomic_batch(&ops, &options, &NoProgress).await;
     if sent.is_ok() && (impossible || values.iter().any(|value| *value != values[0])) {
         recorder.violation(format!("a batch on {values:?} committed, but had to fail"));
     }

@@ -103,7 +103,7 @@ pub async fn work(client: Client, recorder: Recorder, all: RenameItems, seed: u6
     let mut rng = StdRng::seed_from_u64(seed);
     for dir in parent_dirs() {
         let ids = &OpIds::Automatic;
-        while client.mkdir(&dir, 0o755, true, ids).await.is_err() {
+        while client.fs().mkdir(&dir, 0o755, true, ids).await.is_err() {
             if recorder.is_stopping() {
                 return;
             }
@@ -126,9 +126,12 @@ async fn put(client: &Client, dir: &DfsPath, item: &RenameItem) -> Result<(), Er
     for (below, bytes) in &item.files {
         let to = path(&format!("{dir}/{}{below}", item.name));
         let parent = to.parent().expect("the path has a parent");
-        client.mkdir(&parent, 0o755, true, ids).await?;
+        client.fs().mkdir(&parent, 0o755, true, ids).await?;
         let options = PutOptions::default();
-        client.put_bytes(bytes.clone(), &to, &options).await?;
+        client
+            .files()
+            .put_bytes(bytes.clone(), &to, &options)
+            .await?;
     }
     Ok(())
 }
@@ -152,7 +155,7 @@ pub async fn check_atomic_rename<T>(
     moving: impl Future<Output = T>,
 ) -> T {
     let is_missing = async |at: &DfsPath| {
-        let found = client.stat(at, ReadLevel::Follower).await;
+        let found = client.fs().stat(at, ReadLevel::Follower).await;
         found.is_err_and(|error| error.code == Code::NotFound)
     };
     let watching = async {
@@ -190,7 +193,7 @@ async fn rename_loop(
         let next = (at + rng.random_range(1..PARENT_DIRS)) % PARENT_DIRS;
         let (from, to) = (path_in_dir(at), path_in_dir(next));
         let ids = &OpIds::Automatic;
-        let moving = client.rename(&from, &to, Replacement::Never, ids);
+        let moving = client.fs().rename(&from, &to, Replacement::Never, ids);
         let failure = match check_atomic_rename(client, recorder, (&from, &to), moving).await {
             Ok(_) => {
                 at = next;
@@ -206,6 +209,7 @@ async fn rename_loop(
         }
         for (dir, shown) in dirs.iter().enumerate() {
             let exists = match client
+                .fs()
                 .stat(&path_in_dir(dir), ReadLevel::Linearizable)
                 .await
             {

@@ -74,7 +74,10 @@ pub async fn work(client: Client, recorder: Recorder, is_sharded: bool, seed: u6
 pub async fn move_randomly(client: &Client, rng: &mut StdRng, from: &DfsPath) -> Result<DfsPath> {
     let name = from.name().expect("the path is not the root");
     let to = parent_dirs()[rng.random_range(0..3)].join(&name)?;
-    client.rename(from, &to, Replacement::Posix, IDS).await?;
+    client
+        .fs()
+        .rename(from, &to, Replacement::Posix, IDS)
+        .await?;
     Ok(to)
 }
 
@@ -144,16 +147,21 @@ impl Editor<'_> {
     async fn run(&mut self) -> Result<()> {
         let (client, options) = (self.client, PutOptions::default());
         for dir in parent_dirs().iter().chain(&self.dirs) {
-            client.mkdir(dir, 0o755, true, IDS).await?;
+            client.fs().mkdir(dir, 0o755, true, IDS).await?;
         }
         self.dir_id = client
+            .fs()
             .stat(&self.dirs[0], ReadLevel::Linearizable)
             .await?
             .id();
-        client.symlink(LINK_TARGET, &self.link(), IDS).await?;
+        client.fs().symlink(LINK_TARGET, &self.link(), IDS).await?;
         let first = self.some_bytes();
         self.bytes = first.to_vec();
-        self.etag = client.put_bytes(first, &self.file(), &options).await?.etag;
+        self.etag = client
+            .files()
+            .put_bytes(first, &self.file(), &options)
+            .await?
+            .etag;
         self.recorder.new_file(self.etag.id);
         while !self.recorder.is_stopping() {
             match self.rng.random_range(0..10) {
@@ -181,7 +189,7 @@ impl Editor<'_> {
             ),
             ..HandleOptions::default()
         };
-        let mut handle = self.client.open(&self.file(), &options).await?;
+        let mut handle = self.client.files().open(&self.file(), &options).await?;
         for _ in 0..self.rng.random_range(1..=3) {
             let data = self.some_bytes();
             let start = self
@@ -215,7 +223,7 @@ impl Editor<'_> {
         };
         let (size, mut writes) = (self.bytes.len(), Vec::new());
         for half in [Some(0..size / 2), Some(size / 2..size), None, None] {
-            let mut handle = self.client.open(&self.file(), &options).await?;
+            let mut handle = self.client.files().open(&self.file(), &options).await?;
             let mut data = self.some_bytes();
             match &half {
                 Some(half) => {
@@ -251,7 +259,13 @@ impl Editor<'_> {
             ..PutOptions::default()
         };
         let both = [self.file(), self.file()];
-        self.wrote(self.client.concat(&both, &both[0], &options).await?.etag);
+        self.wrote(
+            self.client
+                .files()
+                .concat(&both, &both[0], &options)
+                .await?
+                .etag,
+        );
         self.bytes.extend_from_within(..);
         Ok(())
     }
@@ -261,7 +275,10 @@ impl Editor<'_> {
         let (name, value) = ("user.note".to_owned(), random_bytes(self.rng, 40));
         self.xattr = Some(value.clone());
         let change = XattrChange::Set { name, value };
-        self.client.change_xattrs(&self.file(), change, IDS).await?;
+        self.client
+            .fs()
+            .change_xattrs(&self.file(), change, IDS)
+            .await?;
         let after = self.stat(&self.file()).await?;
         self.expect(
             after.attr_changes == before.attr_changes + 1,
@@ -277,6 +294,7 @@ impl Editor<'_> {
         let (client, file, options) = (self.client, self.file(), PutOptions::default());
         let append = async move {
             client
+                .files()
                 .append_reader(&mut reader, &file, &options, &NoProgress)
                 .await
         };
@@ -303,6 +321,7 @@ impl Editor<'_> {
             0 if self.is_sharded => reshard(self.client, self.rng, own).await,
             1 => {
                 self.client
+                    .fs()
                     .rename(own, other, Replacement::Exchange, IDS)
                     .await?;
                 self.dirs.reverse();
@@ -313,7 +332,7 @@ impl Editor<'_> {
     }
 
     async fn stat(&self, path: &DfsPath) -> Result<FileInfo> {
-        match self.client.stat(path, ReadLevel::Linearizable).await? {
+        match self.client.fs().stat(path, ReadLevel::Linearizable).await? {
             EntryInfo::File(file) => Ok(file),
             _ => Err(Error::usage("it has become a directory").at(path)),
         }
@@ -323,16 +342,19 @@ impl Editor<'_> {
     async fn verify(&self) -> Result<()> {
         let (client, file, level) = (self.client, self.file(), ReadLevel::Linearizable);
         let (mut bytes, options) = (Vec::new(), GetOptions::default());
-        let read = client.cat(&file, &mut bytes, &options, &NoProgress).await?;
+        let read = client
+            .files()
+            .cat(&file, &mut bytes, &options, &NoProgress)
+            .await?;
         self.expect(bytes == self.bytes, "content");
         self.expect(read.etag == self.etag, "ETag");
         self.expect(
             read.hash.is_none_or(|hash| hash == ChunkHash::of(&bytes)),
             "hash",
         );
-        let xattrs = client.xattrs(&file, level).await?;
+        let xattrs = client.fs().xattrs(&file, level).await?;
         self.expect(xattrs.0.values().eq(&self.xattr), "extended attributes");
-        let dir = client.stat(&self.dirs[0], level).await?;
+        let dir = client.fs().stat(&self.dirs[0], level).await?;
         self.expect(dir.id() == self.dir_id, "id of the directory");
         let link = self.stat(&self.link()).await?;
         self.expect(

@@ -80,7 +80,7 @@ impl Worker {
             }
             if self.rng.random_ratio(1, GC_ONE_IN) {
                 // Ignore the result. GC must have no visible effect either way.
-                let _ = self.client.gc(true).await;
+                let _ = self.client.admin().gc(true).await;
             }
             let longest = match self.recorder.is_slow() {
                 true => SLOW_PAUSE_MAX_MS,
@@ -101,7 +101,7 @@ impl Worker {
     async fn check_stale_read(&mut self, directory: u32) {
         let path = path_of(directory);
         let level = [ReadLevel::Stale, ReadLevel::Bounded(BOUND_MS)][self.number % 2];
-        let now = match self.client.stat(&path, level).await {
+        let now = match self.client.fs().stat(&path, level).await {
             Ok(EntryInfo::Dir(info)) => Some(info.version),
             Err(error) if error.code == Code::NotFound => None,
             _ => return,
@@ -121,7 +121,10 @@ impl Worker {
         }
         for half in 0..2 {
             let path = path_of_half(directory, half);
-            let made = self.client.mkdir(&path, 0o755, true, &OpIds::Automatic);
+            let made = self
+                .client
+                .fs()
+                .mkdir(&path, 0o755, true, &OpIds::Automatic);
             if made.await.is_err() {
                 return false;
             }
@@ -227,11 +230,15 @@ impl Worker {
             }
             Operation::Get { name } => self.get(&at(name), None).await.map(Response::Entry),
             Operation::Stat { name } => {
-                let info = client.stat(&at(name), self.linearizable_level()).await?;
+                let info = client
+                    .fs()
+                    .stat(&at(name), self.linearizable_level())
+                    .await?;
                 Ok(Response::Entry(self.observed_entry(&info)))
             }
             Operation::Versions { name } => {
                 let infos = client
+                    .fs()
                     .versions(&at(name), self.linearizable_level())
                     .await?;
                 let version = |file: &FileInfo| (file.version.0, self.content_of(file));
@@ -242,7 +249,7 @@ impl Worker {
                     .map(etag)
                     .map_or(Precondition::Any, Precondition::Matches);
                 let path = at(name);
-                let removing = client.remove(&path, Removal::File, precondition, ids);
+                let removing = client.fs().remove(&path, Removal::File, precondition, ids);
                 removing.await.map(|_| Response::Done)
             }
             Operation::Rename { from, to, replace } => {
@@ -253,22 +260,24 @@ impl Worker {
                     Replace::Exchange => Replacement::Exchange,
                 };
                 let (from, to) = (at(from), at(to));
-                let renaming = client.rename(&from, &to, replace, ids);
+                let renaming = client.fs().rename(&from, &to, replace, ids);
                 renaming.await.map(|_| Response::Done)
             }
             Operation::Restore { name, version } => {
                 let path = at(name);
-                let restoring = client.restore(&path, FileVersion(version), ids);
+                let restoring = client.files().restore(&path, FileVersion(version), ids);
                 restoring.await.map(|_| Response::Done)
             }
             Operation::Mkdir { name } => {
                 let path = at(name);
-                let making = client.mkdir(&path, 0o755, false, ids);
+                let making = client.fs().mkdir(&path, 0o755, false, ids);
                 making.await.map(|_| Response::Done)
             }
             Operation::Rmdir { name } => {
                 let path = at(name);
-                let removing = client.remove(&path, Removal::EmptyDir, Precondition::Any, ids);
+                let removing = client
+                    .fs()
+                    .remove(&path, Removal::EmptyDir, Precondition::Any, ids);
                 removing.await.map(|_| Response::Done)
             }
             Operation::List { half } => self.list(directory, half).await,
@@ -301,10 +310,11 @@ impl Worker {
             // commit.
             0..5 => {
                 client
+                    .files()
                     .put_reader(&mut &content[..], to, options, &NoProgress)
                     .await
             }
-            5..10 => client.put_bytes(content, to, options).await,
+            5..10 => client.files().put_bytes(content, to, options).await,
             parts => {
                 self.put_by_reference(to, number, content, parts == 11, options)
                     .await
@@ -327,17 +337,18 @@ impl Worker {
         for (dir, part) in [FAR, ""].into_iter().zip(content.chunks(part_bytes)) {
             let source = path(&format!("{dir}/part{number}"));
             let (part, options) = (content.slice_ref(part), PutOptions::default());
-            let stored = client.put_bytes(part, &source, &options).await;
+            let stored = client.files().put_bytes(part, &source, &options).await;
             stored.map_err(|error| Error::unavailable(format!("{source}: {:?}", error.code)))?;
             sources.push(source);
         }
         let written = match concat {
-            true => client.concat(&sources, to, options).await,
-            false => client.copy(&sources[0], None, to, options).await,
+            true => client.files().concat(&sources, to, options).await,
+            false => client.files().copy(&sources[0], None, to, options).await,
         };
         for source in &sources {
             // Ignore errors: the file may stay.
             let _ = client
+                .fs()
                 .purge(source, Removal::File, Precondition::Any, &OpIds::Automatic)
                 .await;
         }
@@ -352,7 +363,10 @@ impl Worker {
             ..GetOptions::default()
         };
         let mut bytes = Vec::new();
-        let report = self.client.cat(path, &mut bytes, &options, &NoProgress);
+        let report = self
+            .client
+            .files()
+            .cat(path, &mut bytes, &options, &NoProgress);
         let report = report.await?;
         let hash = ChunkHash::of(&bytes);
         if report.hash.is_some_and(|claimed| claimed != hash) {
@@ -377,7 +391,7 @@ impl Worker {
             ..ListOptions::default()
         };
         let path = path_of_half(directory, half);
-        let listing = self.client.list_all(&path, options).await?;
+        let listing = self.client.fs().list(&path, options).all().await?;
         let mut names = BTreeMap::new();
         for (name, info) in &listing.entries {
             match NAMES.iter().position(|known| *known == name.as_str()) {

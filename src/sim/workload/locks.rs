@@ -101,11 +101,14 @@ impl Guard {
 /// Creates the directories and the empty logs.
 pub async fn prepare(client: &Client) -> Result<()> {
     for dir in DIRS {
-        client.mkdir(&path(dir), 0o755, true, IDS).await?;
+        client.fs().mkdir(&path(dir), 0o755, true, IDS).await?;
     }
     for [home, _] in LOGS {
         let options = PutOptions::default();
-        (client.put_bytes(Bytes::new(), &path(home), &options)).await?;
+        (client
+            .files()
+            .put_bytes(Bytes::new(), &path(home), &options))
+        .await?;
     }
     Ok(())
 }
@@ -122,7 +125,7 @@ async fn find(client: &Client, log: usize) -> Result<(DfsPath, FileInfo)> {
 }
 
 async fn stat(client: &Client, at: &DfsPath) -> Result<FileInfo> {
-    match client.stat(at, ReadLevel::Linearizable).await? {
+    match client.fs().stat(at, ReadLevel::Linearizable).await? {
         EntryInfo::File(file) => Ok(file),
         _ => Err(Error::usage("it has become a directory").at(at)),
     }
@@ -134,7 +137,9 @@ pub async fn move_log(client: &Client, log: usize, from: usize) -> Result<()> {
         ADVISORY => file,
         _ => file.parent().expect("a log is in a directory"),
     });
-    let renamed = client.rename(&paths[from], &paths[1 - from], Replacement::Never, IDS);
+    let renamed = client
+        .fs()
+        .rename(&paths[from], &paths[1 - from], Replacement::Never, IDS);
     renamed.await.map(drop)
 }
 
@@ -147,7 +152,11 @@ async fn append(client: &Client, log: usize, token: Option<&LockToken>) -> Resul
         PutOptions::default(),
     );
     let to = path_of(log, token);
-    (client.append_bytes(line.into(), &to, &options).await).map(drop)
+    (client
+        .files()
+        .append_bytes(line.into(), &to, &options)
+        .await)
+        .map(drop)
 }
 
 /// Returns the path of a log that a token covers.
@@ -290,7 +299,7 @@ impl Locks {
         let earlier = self.logs.lock()[log].fence;
         let guard = if log == ADVISORY {
             let (at, file) = find(client, log).await?;
-            let locks = client.range_locks(&at, file.attrs.id, options.ttl);
+            let locks = client.locks().ranges(&at, file.attrs.id, options.ttl);
             let end = start + u64::from(u8::MAX) + 1;
             let (range, give_up) = (ByteRange { start, end }, sleep(options.wait));
             locks.lock(range, RangeMode::Exclusive, give_up).await?;
@@ -300,7 +309,7 @@ impl Locks {
                 LockScope::Name => LOGS[log][0],
                 LockScope::Entries => DIRS[log],
             };
-            Guard::Lock(client.lock(&path(subject), options).await?)
+            Guard::Lock(client.locks().acquire(&path(subject), options).await?)
         };
         let (fence, at) = (guard.token().fence, LOGS[log][0]);
         if fence <= earlier {

@@ -53,15 +53,24 @@ async fn create_and_open(
     dir: &DfsPath,
 ) -> Result<(FileHandle, Vec<u8>)> {
     for dir in parent_dirs().iter().chain([dir]) {
-        client.mkdir(dir, 0o755, true, &OpIds::Automatic).await?;
+        client
+            .fs()
+            .mkdir(dir, 0o755, true, &OpIds::Automatic)
+            .await?;
     }
     let (file, options, mut bytes) = (file_in(dir), PutOptions::default(), Vec::new());
     for chunks in APPENDED_CHUNKS {
         let data = random_bytes(rng, chunks * CHUNK_BYTES);
         bytes.extend_from_slice(&data);
-        client.append_bytes(data, &file, &options).await?;
+        client.files().append_bytes(data, &file, &options).await?;
     }
-    Ok((client.open(&file, &HandleOptions::default()).await?, bytes))
+    Ok((
+        client
+            .files()
+            .open(&file, &HandleOptions::default())
+            .await?,
+        bytes,
+    ))
 }
 
 /// Does a few things to the file and its directory, and then purges both.
@@ -79,6 +88,7 @@ async fn destroy(
         match rng.random_range(0..4) {
             0 => drop(
                 client
+                    .files()
                     .put_bytes(random_bytes(rng, 9), &file_in(&dir), &overwrite)
                     .await?,
             ),
@@ -86,6 +96,8 @@ async fn destroy(
             _ => dir = move_randomly(client, rng, &dir).await?,
         }
     }
-    let purge = client.purge(&dir, Removal::Tree, Precondition::Any, &OpIds::Automatic);
+    let purge = client
+        .fs()
+        .purge(&dir, Removal::Tree, Precondition::Any, &OpIds::Automatic);
     purge.await.map(drop)
 }

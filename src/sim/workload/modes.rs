@@ -52,7 +52,7 @@ async fn work_on_tree(
     let top = format!("/modes{}", rng.random::<u32>());
     let dirs = ["", "/a", "/a/b", "/a/b/c"].map(|below| path(&format!("{top}{below}")));
     for dir in &dirs[..3] {
-        admin.mkdir(dir, 0o777, false, IDS).await?;
+        admin.fs().mkdir(dir, 0o777, false, IDS).await?;
     }
     toggle_shard(admin, &dirs[2]).await;
     while !recorder.is_stopping() {
@@ -61,11 +61,22 @@ async fn work_on_tree(
         }
         let dir = &dirs[rng.random_range(0..2)];
         for (mode, is_open) in [(0o700, false), (0o777, true)] {
-            admin.set_attrs(dir, AttrChanges::mode(mode), IDS).await?;
+            admin
+                .fs()
+                .set_attrs(dir, AttrChanges::mode(mode), IDS)
+                .await?;
             let done = match rng.random_range(0..3) {
-                0 => user.mkdir(&dirs[3], 0o755, true, IDS).await.map(drop),
-                1 => user.stat(&dirs[2], ReadLevel::Follower).await.map(drop),
-                _ => user.stat(&dirs[2], ReadLevel::Linearizable).await.map(drop),
+                0 => user.fs().mkdir(&dirs[3], 0o755, true, IDS).await.map(drop),
+                1 => user
+                    .fs()
+                    .stat(&dirs[2], ReadLevel::Follower)
+                    .await
+                    .map(drop),
+                _ => user
+                    .fs()
+                    .stat(&dirs[2], ReadLevel::Linearizable)
+                    .await
+                    .map(drop),
             };
             let is_allowed = match done {
                 Err(e) if matches!(e.reason, Some(Reason::NoSearchPermission { .. })) => false,

@@ -102,12 +102,16 @@ async fn build(client: &Client, subtree: &Subtree) -> Result<(), Error> {
     let ids = &OpIds::Automatic;
     let [at, _] = subtree.names();
     client
+        .fs()
         .mkdir(&path(&format!("{at}{}", SHARD_DIRS[2])), 0o755, true, ids)
         .await?;
     for (below, bytes) in &subtree.files {
         let to = path(&format!("{at}{below}"));
         let options = PutOptions::default();
-        client.put_bytes(bytes.clone(), &to, &options).await?;
+        client
+            .files()
+            .put_bytes(bytes.clone(), &to, &options)
+            .await?;
     }
     Ok(())
 }
@@ -140,7 +144,7 @@ async fn rename_loop(
         }
         let (from, to) = (&names[current], &names[1 - current]);
         let ids = &OpIds::Automatic;
-        let renaming = client.rename(from, to, Replacement::Never, ids);
+        let renaming = client.fs().rename(from, to, Replacement::Never, ids);
         match check_atomic_rename(client, recorder, (from, to), renaming).await {
             Ok(_) => {
                 current = 1 - current;
@@ -157,7 +161,7 @@ async fn rename_loop(
         for (index, name) in names.iter().enumerate() {
             for (below, _) in &subtree.files {
                 let at = path(&format!("{name}{below}"));
-                let exists = match client.stat(&at, ReadLevel::Linearizable).await {
+                let exists = match client.fs().stat(&at, ReadLevel::Linearizable).await {
                     Ok(_) => true,
                     Err(error) if error.code == Code::NotFound => false,
                     Err(_) => continue,
@@ -187,7 +191,7 @@ async fn change_inherited(client: &Client, recorder: &Recorder, rng: &mut StdRng
     if rng.random() {
         // Ignore the result: the `links` invariant holds either way.
         let mode = AttrChanges::mode(0o700 | rng.random_range(0..0o100));
-        let _ = client.set_attrs(&dir, mode, ids).await;
+        let _ = client.fs().set_attrs(&dir, mode, ids).await;
         return;
     }
     let policy = Policy {
@@ -195,8 +199,15 @@ async fn change_inherited(client: &Client, recorder: &Recorder, rng: &mut StdRng
         ..Policy::default()
     };
     let deepest = path(&format!("{top}{}", SHARD_DIRS[2]));
-    if client.set_policy(&dir, policy, true, ids).await.is_ok()
-        && let Ok(seen) = client.policies(&deepest, ReadLevel::Linearizable).await
+    if client
+        .fs()
+        .set_policy(&dir, policy, true, ids)
+        .await
+        .is_ok()
+        && let Ok(seen) = client
+            .fs()
+            .policies(&deepest, ReadLevel::Linearizable)
+            .await
         && !seen.contains(&(dir.clone(), policy))
     {
         recorder.violation(format!(
@@ -213,19 +224,21 @@ async fn remove_and_restore(
     subtree: &Subtree,
 ) -> bool {
     let ids = &OpIds::Automatic;
-    let removed = client.remove(name, Removal::Tree, Precondition::Any, ids);
+    let removed = client
+        .fs()
+        .remove(name, Removal::Tree, Precondition::Any, ids);
     match removed.await {
         Ok(_) => {}
         Err(error) => return !error.may_have_happened,
     }
     for (below, _) in &subtree.files {
         let at = path(&format!("{name}{below}"));
-        if client.stat(&at, ReadLevel::Linearizable).await.is_ok() {
+        if client.fs().stat(&at, ReadLevel::Linearizable).await.is_ok() {
             recorder.violation(format!("{at} exists after {name} was removed"));
         }
     }
     while !recorder.is_stopping() {
-        match client.undelete(name, ids).await {
+        match client.fs().undelete(name, ids).await {
             Ok(_) => return true,
             // The grace period may have expired.
             Err(error) if error.may_have_happened || error.code == Code::NotFound => return false,

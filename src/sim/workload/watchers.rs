@@ -120,7 +120,7 @@ impl Watcher {
             from: Some(cursor),
             recursive: self.top.is_root(),
         };
-        let watch = client.watch(&self.top, options).await?;
+        let watch = client.fs().watch(&self.top, options).await?;
         self.recorder.checked("watches");
         Ok(watch)
     }
@@ -166,7 +166,7 @@ impl Watcher {
             ..ListOptions::default()
         };
         let (top, is_recursive) = (&self.top, self.top.is_root());
-        let pages = client.list(top, options()).with_cursor(is_recursive);
+        let pages = client.fs().list(top, options()).with_cursor(is_recursive);
         let first = pages.all().await?;
         let cursor = first.cursor.clone().filter(|_| first.one_point_in_time);
         let cursor = cursor.ok_or_else(|| Error::unavailable("the listing has no cursor"))?;
@@ -186,7 +186,10 @@ impl Watcher {
                     }
                 }
             }
-            let listings = try_join_all(dirs.iter().map(|dir| client.list_all(dir, options())));
+            let listings = try_join_all(
+                dirs.iter()
+                    .map(|dir| client.fs().list(dir, options()).all()),
+            );
             let listings = listings.await?;
             level = dirs.into_iter().zip(listings).collect();
         }

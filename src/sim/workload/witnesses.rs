@@ -49,6 +49,7 @@ fn item_in(item: usize, number: usize) -> DfsPath {
 pub async fn write(client: &Client, to: &DfsPath, len: usize) -> Result<ETag> {
     let parent = to.parent().expect("the path has a parent");
     client
+        .fs()
         .mkdir(&parent, 0o755, true, &OpIds::Automatic)
         .await?;
     let options = PutOptions {
@@ -56,7 +57,7 @@ pub async fn write(client: &Client, to: &DfsPath, len: usize) -> Result<ETag> {
         ..PutOptions::default()
     };
     let content = Bytes::from(format!("{:<len$}", to.as_str()));
-    Ok(client.put_bytes(content, to, &options).await?.etag)
+    Ok(client.files().put_bytes(content, to, &options).await?.etag)
 }
 
 /// Creates the directories and the items.
@@ -103,7 +104,9 @@ pub async fn work(client: Client, issued: Issued, item: usize, seed: u64) {
             _ => {
                 let next = at + rng.random_range(1..DIRS);
                 let (from, to) = (item_in(item, at), item_in(item, next));
-                let moving = client.rename(&from, &to, Replacement::Never, &OpIds::Automatic);
+                let moving = client
+                    .fs()
+                    .rename(&from, &to, Replacement::Never, &OpIds::Automatic);
                 match moving.await {
                     Ok(_) => at = next,
                     Err(error) if error.may_have_happened => return,

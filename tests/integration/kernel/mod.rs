@@ -84,7 +84,7 @@ async fn connect(cluster: &Cluster, identity: &Path) -> Client {
 
 async fn compare(cluster: &Cluster, seeds: Range<u64>) {
     let admin = connect(cluster, &cluster.members[0].data.join("admin.dfs")).await;
-    let names = admin.all_account_names().await.unwrap();
+    let names = admin.fs().all_account_names().await.unwrap();
     let (uid, gids) = (0, vec![0]);
     let mut users = vec![(User { uid, gids }, admin)];
     for (name, groups) in USERS {

@@ -35,24 +35,43 @@ async fn execute(client: &Client, path: &DfsPath, call: &Call) -> Result<String>
     };
     let mut read = Vec::new();
     match call {
-        Call::Stat => return Ok(format!("{:?}", entry(&client.stat(path, LEVEL).await?))),
+        Call::Stat => {
+            return Ok(format!(
+                "{:?}",
+                entry(&client.fs().stat(path, LEVEL).await?)
+            ));
+        }
         Call::List => {
-            let listing = client.list_all(path, ListOptions::default()).await?;
+            let listing = client.fs().list(path, ListOptions::default()).all().await?;
             let names = listing.entries.iter().map(|(name, _)| name.as_str());
             return Ok(names.collect::<Vec<_>>().join(" "));
         }
         Call::Read => {
             let options = GetOptions::default();
-            client.cat(path, &mut read, &options, &NoProgress).await?;
+            client
+                .files()
+                .cat(path, &mut read, &options, &NoProgress)
+                .await?;
         }
         Call::GetXattr(name) => {
-            let xattrs = client.xattrs(path, LEVEL).await?;
+            let xattrs = client.fs().xattrs(path, LEVEL).await?;
             read = xattrs.0.get(*name).ok_or(Reason::NoSuchXattr)?.to_vec();
         }
-        Call::Overwrite(text) => drop(client.put_bytes(text.clone().into(), path, &put).await?),
-        Call::Append(text) => drop(client.append_bytes(text.clone().into(), path, &put).await?),
+        Call::Overwrite(text) => drop(
+            client
+                .files()
+                .put_bytes(text.clone().into(), path, &put)
+                .await?,
+        ),
+        Call::Append(text) => drop(
+            client
+                .files()
+                .append_bytes(text.clone().into(), path, &put)
+                .await?,
+        ),
         _ => drop(
             client
+                .fs()
                 .change(op(path.clone(), call), &OpIds::Automatic)
                 .await?,
         ),
@@ -133,7 +152,7 @@ fn entry(info: &EntryInfo) -> Entry {
 }
 
 pub async fn lstat(admin: &Client, path: &str) -> Option<Entry> {
-    match admin.stat(&absolute(path), LEVEL).await {
+    match admin.fs().stat(&absolute(path), LEVEL).await {
         Ok(info) => Some(entry(&info)),
         Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => None,
         Err(error) => panic!("{error}"),
@@ -148,7 +167,12 @@ pub async fn tree(admin: &Client, top: &str) -> BTreeMap<String, Entry> {
             attrs: true,
             ..ListOptions::default()
         };
-        let listing = admin.list_all(&absolute(&dir), options).await.unwrap();
+        let listing = admin
+            .fs()
+            .list(&absolute(&dir), options)
+            .all()
+            .await
+            .unwrap();
         for (name, info) in listing.entries {
             let (path, entry) = (format!("{dir}/{}", name.as_str()), entry(&info));
             dirs.extend((entry.kind == Kind::Dir).then(|| path.clone()));

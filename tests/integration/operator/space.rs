@@ -75,8 +75,14 @@ async fn connect_as_bob(cluster: &Cluster) -> Client {
 #[tokio::main]
 async fn abort_if_idle(cluster: &Cluster) -> Result<(), Code> {
     let client = connect_as_bob(cluster).await;
-    let uploads = client.unfinished_uploads(&DfsPath::root()).await.unwrap();
-    let aborted = client.abort_upload(&uploads[0], Duration::from_secs(3_600));
+    let uploads = client
+        .admin()
+        .unfinished_uploads(&DfsPath::root())
+        .await
+        .unwrap();
+    let aborted = client
+        .admin()
+        .abort_upload(&uploads[0], Duration::from_secs(3_600));
     aborted.await.map_err(|error| error.code)
 }
 
@@ -86,13 +92,17 @@ async fn start_multipart(cluster: &Cluster, to: &str) {
     let client = connect_as_bob(cluster).await;
     let path = DfsPath::parse(to).unwrap();
     let bucket = path.parent().unwrap();
-    let created = client.create_multipart(&bucket, &path, Xattrs::default(), 0);
+    let created = client
+        .objects()
+        .create_multipart(&bucket, &path, Xattrs::default(), 0);
     let id = created.await.unwrap();
     let upload = MultipartRef { path, id };
     for number in [1, 2] {
         let part = bytes(200 + u64::from(number), PART_BYTES as usize / 2);
         let body = (futures::stream::iter([Ok(part.into())]), PART_BYTES / 2);
-        let stored = client.upload_part(&upload, number, body, || Ok(PartDigests::default()));
+        let stored = client
+            .objects()
+            .upload_part(&upload, number, body, || Ok(PartDigests::default()));
         stored.await.unwrap();
     }
 }

@@ -9,7 +9,7 @@ mod size;
 
 pub use op::{BatchContent, BatchError, BatchOp};
 
-use crate::client::Client;
+use crate::client::Fs;
 use crate::error::is_transient;
 use crate::fs::copy::{CopySource, SourceOpener};
 use crate::options::OpIds;
@@ -28,6 +28,7 @@ use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::ATOMIC_BATCH_OPS_MAX;
 use dfs_core::types::{DfsPath, Precondition, Special};
 use dfs_proto::{ModeChange, Op, OpOutput};
+use futures::future::BoxFuture;
 use op::Independent;
 use size::Size;
 use std::collections::BTreeMap;
@@ -58,7 +59,7 @@ struct Batch<'a> {
     guards: Vec<(usize, Op)>,
 }
 
-impl Client {
+impl<'a> Fs<'a> {
     /// Executes 1 to 10,000 operations atomically: all or none. Returns the operation id and one
     /// output per operation. `options` gives the id and the limits of uploads.
     ///
@@ -70,42 +71,45 @@ impl Client {
     /// # Errors
     /// The rejected operation and its error; `usage` for an empty or too large batch, or for
     /// conflicting operations. `unavailable` with `may_have_happened` if the outcome is unknown.
-    pub async fn atomic_batch(
-        &self,
-        ops: &[BatchOp],
-        options: &PutOptions,
-        progress: &dyn Progress,
-    ) -> Result<Applied, BatchError> {
-        if !(1..=ATOMIC_BATCH_OPS_MAX).contains(&ops.len()) {
-            let count = ops.len();
-            let why = format!("{count} operations in one batch (1 to {ATOMIC_BATCH_OPS_MAX} fit)");
-            return Err(Error::usage(why).into());
-        }
-        let traced = Independent::new(ops)?.trace_copies()?;
-        let writer = Writer::new(self, options, progress);
-        let mut batch = Batch {
-            writer: &writer,
-            ops: &traced,
-            digest: digest_of_batch(&writer, ops).await?,
-            writes: BTreeMap::new(),
-            guards: Vec::new(),
-        };
-        if let Some(earlier) = batch.earlier_result().await? {
-            return earlier;
-        }
-        let rejected = match batch.run().await {
-            // While the cluster is unavailable, each abort would wait for the timeout.
-            Err(rejected) if !is_transient(&rejected.error) => rejected,
-            done => return done,
-        };
-        for write in std::mem::take(&mut batch.writes).into_values() {
-            write.chunks.abort().await;
-        }
-        // An earlier run may have been executed since the lookup, and have caused the failure.
-        match batch.earlier_result().await? {
-            Some(Ok(applied)) => Ok(applied),
-            _ => Err(rejected),
-        }
+    pub fn atomic_batch(
+        self,
+        ops: &'a [BatchOp],
+        options: &'a PutOptions,
+        progress: &'a dyn Progress,
+    ) -> BoxFuture<'a, Result<Applied, BatchError>> {
+        Box::pin(async move {
+            if !(1..=ATOMIC_BATCH_OPS_MAX).contains(&ops.len()) {
+                let count = ops.len();
+                let why =
+                    format!("{count} operations in one batch (1 to {ATOMIC_BATCH_OPS_MAX} fit)");
+                return Err(Error::usage(why).into());
+            }
+            let traced = Independent::new(ops)?.trace_copies()?;
+            let writer = Writer::new(self.client, options, progress);
+            let mut batch = Batch {
+                writer: &writer,
+                ops: &traced,
+                digest: digest_of_batch(&writer, ops).await?,
+                writes: BTreeMap::new(),
+                guards: Vec::new(),
+            };
+            if let Some(earlier) = batch.earlier_result().await? {
+                return earlier;
+            }
+            let rejected = match batch.run().await {
+                // While the cluster is unavailable, each abort would wait for the timeout.
+                Err(rejected) if !is_transient(&rejected.error) => rejected,
+                done => return done,
+            };
+            for write in std::mem::take(&mut batch.writes).into_values() {
+                write.chunks.abort().await;
+            }
+            // An earlier run may have been executed since the lookup, and have caused the failure.
+            match batch.earlier_result().await? {
+                Some(Ok(applied)) => Ok(applied),
+                _ => Err(rejected),
+            }
+        })
     }
 }
 
@@ -118,7 +122,7 @@ async fn digest_of_batch(writer: &Writer<'_>, ops: &[BatchOp]) -> Result<u64, Ba
         {
             let hash = async {
                 let (mut source, _) = open_regular(writer, local.as_ref()).await?;
-                source.identity(&writer.client.core.env).await
+                source.identity(writer.client.env()).await
             };
             hashes.push(hash.await.map_err(|error| BatchError::at(index, error))?);
         }
@@ -161,7 +165,12 @@ impl<'a> Batch<'a> {
         loop {
             self.prepare_copies(&copies, size).await?;
             reads_left -= 1;
-            let sent = self.writer.client.send_references(&self.change()).await?;
+            let sent = self
+                .writer
+                .client
+                .files()
+                .send_references(&self.change())
+                .await?;
             let cause = sent.cause_of_abort().map(|(at, error)| (at, error.clone()));
             match cause.map(|(at, error)| (at.checked_sub(self.guards.len()), at, error)) {
                 None => {
@@ -197,7 +206,7 @@ impl<'a> Batch<'a> {
                 targets.push(target);
             }
         }
-        let preconditions = self.writer.client.preconditions(&targets).await?;
+        let preconditions = self.writer.client.files().preconditions(&targets).await?;
         let all = indices.into_iter().zip(targets).zip(preconditions);
         let mut writes = Vec::with_capacity(all.len());
         for ((index, target), precondition) in all {
@@ -341,7 +350,7 @@ impl<'a> Batch<'a> {
         // The request begins with the check of a source, if it has any.
         let sources = self.ops.iter().filter_map(source_of).map(|(path, _)| path);
         let paths = sources.chain([first.clone()]);
-        let Some(reply) = client.earlier_reply(ids, paths).await? else {
+        let Some(reply) = client.files().earlier_reply(ids, paths).await? else {
             return Ok(None);
         };
         let results = reply.results(self.digest)?;

@@ -81,6 +81,7 @@ mod tests {
         let link = BatchContent::Symlink(vec![b'x'; 4_000].into());
         let old = [put("/old", link.clone())];
         client
+            .fs()
             .atomic_batch(&old, &options, &NoProgress)
             .await
             .unwrap();
@@ -88,7 +89,7 @@ mod tests {
             let mut ops = vec![put("/new", link.clone())];
             ops.extend((0..2_200).map(|at| put(&format!("/{at}"), copy(source))));
             ops.push(put("/last", copy("/missing")));
-            let rejected = client.atomic_batch(&ops, &options, &NoProgress).await;
+            let rejected = client.fs().atomic_batch(&ops, &options, &NoProgress).await;
             let error = rejected.unwrap_err().error;
             assert!(error.message.contains("at most 8388608 bytes"), "{error}");
         }

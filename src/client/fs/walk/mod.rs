@@ -10,7 +10,7 @@ mod tests;
 
 pub use options::{SortEntries, WalkOptions};
 
-use crate::client::Client;
+use crate::client::Fs;
 use crate::error::lacks_permission;
 use crate::report::Page;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -19,7 +19,7 @@ use dfs_proto::EntryInfo;
 use prefetch::Prefetcher;
 use std::collections::VecDeque;
 
-/// A walk of the tree below a directory. Created by [`Client::walk`]. Dropping it cancels its
+/// A walk of the tree below a directory. Created by [`Fs::walk`]. Dropping it cancels its
 /// requests.
 pub struct TreeWalk {
     options: WalkOptions,
@@ -73,12 +73,12 @@ struct OpenDir {
     has_more: bool,
 }
 
-impl Client {
+impl Fs<'_> {
     /// Starts a walk of everything below the directory `root`. Follows no links, and sends no
     /// request before the first step.
-    pub fn walk(&self, root: &DfsPath, options: WalkOptions) -> TreeWalk {
+    pub fn walk(self, root: &DfsPath, options: WalkOptions) -> TreeWalk {
         TreeWalk {
-            prefetcher: Prefetcher::new(self, root, options.clone()),
+            prefetcher: Prefetcher::new(self.client, root, options.clone()),
             options,
             current: OpenDir::new(root.clone(), String::new()),
             ancestors: Vec::new(),

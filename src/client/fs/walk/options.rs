@@ -7,7 +7,7 @@ use dfs_proto::EntryInfo;
 /// Sorts the entries of one directory.
 pub type SortEntries = fn(&mut [(Name, EntryInfo)]);
 
-/// Options for [`Client::walk`](crate::Client::walk).
+/// Options for [`Fs::walk`](crate::Fs::walk).
 #[derive(Clone, Debug, Default)]
 pub struct WalkOptions {
     /// Includes the attributes of each entry; otherwise only its inode and kind.

@@ -101,7 +101,7 @@ impl Prefetcher {
         let mut slot = self.take_slot(dir, after);
         let called = Instant::now();
         let mut outcome = poll_fn(|cx| self.poll_slot(&mut slot, cx)).await;
-        let age_max = PAGE_AGE_MAX.min(self.reader.client.core.timeout / 2);
+        let age_max = PAGE_AGE_MAX.min(self.reader.client.rpc.timeout() / 2);
         if called.saturating_duration_since(outcome.as_of) > age_max {
             self.window_pages = self.window_pages.div_ceil(2);
             (self.levels.iter_mut().flatten()).for_each(|slot| slot.request = None);
@@ -214,7 +214,7 @@ impl Reader {
             }
         };
         let (task, response) = read.remote_handle();
-        self.client.core.env.spawn.spawn("list", task.boxed());
+        self.client.env().spawn.spawn("list", task.boxed());
         Request::Running(response)
     }
 
@@ -225,7 +225,7 @@ impl Reader {
             attrs: self.options.attrs,
             level: self.options.level,
         };
-        self.client.list(dir, options)
+        self.client.fs().list(dir, options)
     }
 
     /// Sorts a page if the options ask for that, and returns the pages to read ahead after it.

@@ -33,7 +33,7 @@ async fn cluster_with(fan_outs: &[usize]) -> (TestCluster, Client) {
 }
 
 fn start_walk(client: &Client) -> TreeWalk {
-    client.walk(path("/d/t"), WalkOptions::default())
+    client.fs().walk(path("/d/t"), WalkOptions::default())
 }
 
 fn round_trips(since: Instant) -> u128 {
@@ -90,7 +90,7 @@ async fn a_walk_is_depth_first_in_name_order_and_leaves_each_directory() {
         .put("/d/t/0000/f", "", Precondition::Any);
     let steps = render(start_walk(&client)).await.unwrap();
     assert_eq!(steps, "1/0 2/0/0 < 2/0/f. < 1/1. 2/1/0. < <");
-    let missing = client.walk(path("/d/none"), WalkOptions::default());
+    let missing = client.fs().walk(path("/d/none"), WalkOptions::default());
     assert_eq!(render(missing).await.unwrap_err().code, Code::NotFound);
 }
 
@@ -112,7 +112,7 @@ async fn a_walk_on_demand_sees_removed_and_replaced_directories_as_empty() {
         on_demand: true,
         ..WalkOptions::default()
     };
-    let mut walk = client.walk(path("/d/t"), options);
+    let mut walk = client.fs().walk(path("/d/t"), options);
     walk.next().await;
     tokio::time::sleep(2 * ROUND_TRIP).await;
     for dir in ["/d/t/0000", "/d/t/0001"] {
@@ -142,7 +142,9 @@ async fn only_a_denied_listing_below_the_root_is_skipped() {
 #[tokio::test(start_paused = true)]
 async fn a_walk_continues_after_a_file_that_no_path_reaches() {
     let (_cluster, client) = cluster_with(&[]).await;
-    let mut walk = client.walk(path(&"/d".repeat(DEPTH_MAX)), WalkOptions::default());
+    let mut walk = client
+        .fs()
+        .walk(path(&"/d".repeat(DEPTH_MAX)), WalkOptions::default());
     walk.current.has_more = false;
     for name in ["a", "b"] {
         let info = EntryInfo::Bare {
@@ -184,7 +186,7 @@ async fn a_sorted_directory_is_one_page_and_is_read_ahead_in_its_order() {
         ..WalkOptions::default()
     };
     let start = Instant::now();
-    let dirs = walk(client.walk(path("/d/t"), options), Duration::ZERO).await;
+    let dirs = walk(client.fs().walk(path("/d/t"), options), Duration::ZERO).await;
     assert!(dirs[1..].iter().rev().is_sorted());
     assert_eq!((dirs.len(), listings(&cluster)), (1_101, 1_102));
     assert!(round_trips(start) < 30);
@@ -198,7 +200,9 @@ async fn directories_that_the_walk_leaves_out_are_not_listed() {
         excludes: Excludes::parse(&["/0001".into(), "0000/0001".into()]).unwrap(),
         ..WalkOptions::default()
     };
-    let steps = render(client.walk(path("/d/t"), options)).await.unwrap();
+    let steps = render(client.fs().walk(path("/d/t"), options))
+        .await
+        .unwrap();
     assert_eq!(steps, "1/0. 2/0/0. < <");
     tokio::time::sleep(ROUND_TRIP).await;
     assert_eq!(listings(&cluster), 2);
@@ -246,10 +250,15 @@ async fn downloads_and_copies_of_a_tree_do_not_wait_for_each_directory() {
     file.await.unwrap();
     let (local, get) = (tempfile::tempdir().unwrap(), GetOptions::default());
     let start = Instant::now();
-    let got = client.get_tree(from, local.path(), &get, &NoProgress).await;
+    let got = client
+        .files()
+        .get_tree(from, local.path(), &get, &NoProgress)
+        .await;
     assert_eq!((got.unwrap().files, round_trips(start)), (1, 5));
     let start = Instant::now();
-    let copied = client.copy_tree(from, path("/d/u"), &options, &NoProgress);
+    let copied = client
+        .files()
+        .copy_tree(from, path("/d/u"), &options, &NoProgress);
     assert_eq!(copied.await.unwrap().files, 1);
     assert!(round_trips(start) <= 9, "{}", round_trips(start));
 }

@@ -42,7 +42,11 @@ fn options(posix: bool) -> HandleOptions {
 }
 
 async fn open(client: &Client) -> FileHandle {
-    client.open(path("/d/f"), &options(false)).await.unwrap()
+    client
+        .files()
+        .open(path("/d/f"), &options(false))
+        .await
+        .unwrap()
 }
 
 fn block_on(test: impl Future<Output = ()>) {
@@ -63,7 +67,7 @@ async fn stored(client: &Client, at: &str) -> Vec<u8> {
 }
 
 async fn uploads(client: &Client) -> u64 {
-    match client.stat(path("/d"), ReadLevel::Linearizable).await {
+    match client.fs().stat(path("/d"), ReadLevel::Linearizable).await {
         Ok(EntryInfo::Dir(dir)) => dir.stats.uploads,
         other => panic!("{other:?}"),
     }
@@ -106,7 +110,7 @@ async fn run_model(posix: bool, size: u64, steps: Vec<Step>) {
     let mut model = noise[..size as usize].to_vec();
     let (_cluster, client) = cluster_with(&model).await;
     let (options, mut committed) = (options(posix), model.clone());
-    let mut file = client.open(path("/d/f"), &options).await.unwrap();
+    let mut file = client.files().open(path("/d/f"), &options).await.unwrap();
     for (number, step) in steps.into_iter().chain([Step::Commit]).enumerate() {
         let data = |len: u64| &noise[1 + 7 * number..][..len as usize];
         let size = model.len();
@@ -176,7 +180,7 @@ async fn a_random_read_fetches_one_group_once_for_all_handles() {
     let (cluster, client) = cluster_with(&data).await;
     let (options, at) = (HandleOptions::default(), CHUNK + GROUP_BYTES + 5);
     for _ in 0..2 {
-        let file = client.open(path("/d/f"), &options).await.unwrap();
+        let file = client.files().open(path("/d/f"), &options).await.unwrap();
         let read = file.read_at(at, 9).await.unwrap();
         assert_eq!(read, data[at as usize..][..9]);
     }
@@ -196,7 +200,7 @@ async fn sequential_reads_find_their_data_fetched_ahead() {
         cache: ChunkCache::new(7 * CHUNK),
         ..HandleOptions::default()
     };
-    let file = client.open(path("/d/f"), &options).await.unwrap();
+    let file = client.files().open(path("/d/f"), &options).await.unwrap();
     for (expected, offset) in data.chunks(16 << 10).zip((0..).step_by(16 << 10)) {
         assert!(file.read_at(offset, 16 << 10).await.unwrap() == expected);
         tokio::task::yield_now().await;
@@ -266,13 +270,13 @@ async fn a_repeated_commit_is_not_applied_twice() {
 async fn a_new_file_appears_at_its_commit_and_may_be_sparse() {
     let (_cluster, client) = cluster_with(b"").await;
     let options = HandleOptions::default();
-    let taken = client.create(path("/d/f"), &options).commit().await;
+    let taken = client.files().create(path("/d/f"), &options).commit().await;
     assert_eq!(taken.unwrap_err().code, Code::Exists);
-    let mut file = client.create(path("/d/new"), &options);
+    let mut file = client.files().create(path("/d/new"), &options);
     file.write_at(100 * GIB, b"end").await.unwrap();
     let too_far = file.write_at(FILE_BYTES_MAX, b"x").await;
     assert_eq!(too_far.unwrap_err().code, Code::Usage);
-    assert!(client.open(path("/d/new"), &options).await.is_err());
+    assert!(client.files().open(path("/d/new"), &options).await.is_err());
     file.commit().await.unwrap();
     assert_eq!(file.info().unwrap().hole_bytes(), 100 * GIB);
     assert_eq!(file.read_at(100 * GIB - 1, 9).await.unwrap(), "\0end");
@@ -301,7 +305,9 @@ async fn idle_handles_give_their_memory_to_a_writer() {
     let (_cluster, client) = cluster_with(b"").await;
     let (options, mut files) = (options(false), Vec::new());
     for number in 0..20 {
-        let mut file = client.create(path(&format!("/d/{number}")), &options);
+        let mut file = client
+            .files()
+            .create(path(&format!("/d/{number}")), &options);
         let data = bytes(GROUP_BYTES + 1, number);
         file.append(&data).await.unwrap();
         files.push((file, data));
@@ -349,7 +355,7 @@ async fn a_sequential_write_sends_each_byte_once_and_reads_none() {
 async fn a_slice_keeps_its_bytes_and_a_rewritten_page_takes_no_more_memory() {
     let (_cluster, client) = cluster_with(b"").await;
     let options = options(false);
-    let mut file = client.open(path("/d/f"), &options).await.unwrap();
+    let mut file = client.files().open(path("/d/f"), &options).await.unwrap();
     for byte in 0..=255 {
         file.write_at(0, &[byte; 4_096]).await.unwrap();
     }
@@ -364,7 +370,7 @@ async fn a_copy_by_reference_moves_no_chunk() {
     let data = bytes(4 * CHUNK + 5, 1);
     let (cluster, client) = cluster_with(&data).await;
     let slice = open(&client).await.slice(0, u64::MAX);
-    let mut copy = client.create(path("/d/copy"), &options(false));
+    let mut copy = client.files().create(path("/d/copy"), &options(false));
     copy.copy_from(3, slice).await.unwrap();
     copy.commit().await.unwrap();
     let counts = cluster.counts();
@@ -392,7 +398,7 @@ async fn holes_are_found_before_and_after_a_commit() {
 async fn a_copy_of_inline_content_counts_against_the_budget() {
     let (_cluster, client) = cluster_with(b"text").await;
     let (slice, options) = (open(&client).await.slice(1, 9), options(false));
-    let mut copy = client.create(path("/d/copy"), &options);
+    let mut copy = client.files().create(path("/d/copy"), &options);
     copy.copy_from(0, slice).await.unwrap();
     assert!(options.dirty.used_bytes() > 0);
     assert_eq!(copy.read_at(0, 9).await.unwrap(), "ext");
@@ -414,7 +420,7 @@ async fn spilled_chunks_that_another_user_references_often_are_committed() {
     let data = vec![7; 3 * CHUNK as usize];
     let user = std::mem::replace(&mut cluster.state().shard.user, dfs_shard::testing::admin());
     let other = cluster.client(None).await;
-    let mut file = other.create(path("/original"), &options(false));
+    let mut file = other.files().create(path("/original"), &options(false));
     file.append(&data).await.unwrap();
     for number in 0..70 {
         file.commit_as(path(&format!("/{number}"))).await.unwrap();

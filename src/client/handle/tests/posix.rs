@@ -17,18 +17,25 @@ use std::time::Duration;
 const IDS: &OpIds = &OpIds::Automatic;
 
 async fn open(client: &Client) -> FileHandle {
-    client.open(path("/d/f"), &options(true)).await.unwrap()
+    client
+        .files()
+        .open(path("/d/f"), &options(true))
+        .await
+        .unwrap()
 }
 
 async fn stat(client: &Client, at: &str) -> FileInfo {
-    match client.stat(path(at), ReadLevel::Linearizable).await {
+    match client.fs().stat(path(at), ReadLevel::Linearizable).await {
         Ok(EntryInfo::File(file)) => file,
         other => panic!("{other:?}"),
     }
 }
 
 async fn versions(client: &Client, at: &str) -> Vec<u64> {
-    let versions = client.versions(path(at), ReadLevel::Linearizable).await;
+    let versions = client
+        .fs()
+        .versions(path(at), ReadLevel::Linearizable)
+        .await;
     versions
         .unwrap()
         .iter()
@@ -229,7 +236,7 @@ async fn a_commit_goes_on_when_its_future_is_dropped() {
 #[tokio::test(start_paused = true)]
 async fn a_new_file_costs_two_changes_and_its_attributes_are_exact() {
     let (cluster, client) = cluster_with(b"").await;
-    let mut file = client.create(path("/d/new"), &options(true));
+    let mut file = client.files().create(path("/d/new"), &options(true));
     file.set_attrs(AttrChanges::mode(0o444));
     file.commit().await.unwrap();
     file.write_at(0, b"text").await.unwrap();
@@ -288,7 +295,9 @@ async fn a_commit_never_goes_to_a_file_that_has_taken_the_name() {
     let (_cluster, client) = cluster_with(b"a").await;
     let mut file = open(&client).await;
     file.append(b"b").await.unwrap();
-    let moved = client.rename(path("/d/f"), path("/d/g"), Replacement::Never, IDS);
+    let moved = client
+        .fs()
+        .rename(path("/d/f"), path("/d/g"), Replacement::Never, IDS);
     moved.await.unwrap();
     overwrite(&client, b"other").await;
     assert!(file.commit().await.unwrap_err().is(Reason::StalePath));
@@ -302,15 +311,19 @@ async fn a_commit_never_goes_to_a_file_that_has_taken_the_name() {
 async fn a_file_stays_usable_after_it_is_removed_with_its_directory() {
     let (_cluster, client) = cluster_with(b"").await;
     let (mut model, dir, at) = (bytes(CHUNK, 1), path("/d/tmp"), "/d/tmp/f");
-    client.mkdir(dir, 0o755, false, IDS).await.unwrap();
+    client.fs().mkdir(dir, 0o755, false, IDS).await.unwrap();
     put(&client, &model, at, &PutOptions::default())
         .await
         .unwrap();
-    let mut file = client.open_known(path(at), stat(&client, at).await, &options(true));
+    let mut file = client
+        .files()
+        .open_known(path(at), stat(&client, at).await, &options(true));
     let more = bytes(3 * CHUNK, 2);
     file.append(&more).await.unwrap();
     file.pin().await.unwrap();
-    let removed = client.remove(dir, Removal::Tree, Precondition::Any, IDS);
+    let removed = client
+        .fs()
+        .remove(dir, Removal::Tree, Precondition::Any, IDS);
     removed.await.unwrap();
     file.append(&more).await.unwrap();
     model.extend(more.repeat(2));
@@ -323,8 +336,8 @@ async fn concurrent_commits_and_stats_share_requests() {
     let (client, options) = (&client, &options(true));
     let create = |number: u64| async move {
         let (own, dir) = (path(&format!("/d/{number}")), path("/d"));
-        let etag = client.create(own, options).commit().await.unwrap();
-        let found = client.stat_shared(vec![dir.clone(), own.clone()]).await;
+        let etag = client.files().create(own, options).commit().await.unwrap();
+        let found = client.rpc.stat_shared(vec![dir.clone(), own.clone()]).await;
         assert_eq!(found.unwrap()[1].as_ref().unwrap().id(), etag.id);
     };
     futures::future::join_all((0..20).map(create)).await;
@@ -338,7 +351,9 @@ async fn open_deleted_edit(client: &Client) -> [FileHandle; 2] {
     file.write_at(0, b"bad").await.unwrap();
     let edit = Some(file.commit().await.unwrap());
     let files = [file, open(client).await];
-    let deleted = client.delete_object(path("/d"), path("/d/f"), Precondition::Any, edit);
+    let deleted = client
+        .objects()
+        .delete(path("/d"), path("/d/f"), Precondition::Any, edit);
     assert_eq!(deleted.await.unwrap(), edit);
     files
 }

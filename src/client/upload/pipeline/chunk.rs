@@ -1,7 +1,7 @@
 //! Stores one chunk of an upload, unless the user has stored it before, and stores it again if it is
 //! lost before the shard refers to it.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{exactly, is_transient};
 use crate::rpc::call::Destination;
@@ -66,7 +66,8 @@ impl Upload {
             self.look_up(range).await
         };
         // Fetch the owners concurrently, before it is known whether they are needed.
-        let (known, _) = tokio::try_join!(look_up, self.uploader.client.owners_of(hash, false))?;
+        let (known, _) =
+            tokio::try_join!(look_up, self.uploader.client.rpc.owners_of(hash, false))?;
         let proof = match known {
             Some(proof) => proof,
             None => self.send_chunk(range, &bytes, &report).await?,
@@ -88,8 +89,8 @@ impl Upload {
         mut chunk: Option<&mut HeldChunk>,
         request: impl Fn(Option<Proof>) -> F,
     ) -> Result<T> {
-        let core = &self.uploader.client.core;
-        let mut retry = Retry::within(core.timeout);
+        let rpc = &self.uploader.client.rpc;
+        let mut retry = Retry::within(rpc.timeout());
         let mut resends = 0;
         loop {
             let proof = chunk.as_ref().map(|chunk| chunk.proof);
@@ -101,13 +102,13 @@ impl Upload {
             if resends == RESENDS_MAX {
                 return Err(as_unavailable(cause));
             }
-            let paused = retry.pause(&*core.env.rng, cause, Backoff::Normal);
+            let paused = retry.pause(&*rpc.env().rng, cause, Backoff::Normal);
             paused.await.map_err(as_unavailable)?;
             if let Some(chunk) = &mut chunk
                 && Box::pin(self.store_again(chunk)).await?
             {
                 resends += 1;
-                retry.reset(core.timeout);
+                retry.reset(rpc.timeout());
             }
         }
     }
@@ -126,7 +127,11 @@ impl Upload {
     /// Returns a proof if this user has stored the chunk in the shard and it has enough copies.
     async fn look_up(&self, range: ChunkRange) -> Result<Option<Proof>> {
         let client = &self.uploader.client;
-        match client.known_chunk(self.shard(), range.chunk).await? {
+        match client
+            .files()
+            .known_chunk(self.shard(), range.chunk)
+            .await?
+        {
             Some(proof) if proof.right == range => self.confirm(proof).await,
             _ => Ok(None),
         }
@@ -138,7 +143,13 @@ impl Upload {
             proofs: vec![proof],
             ack: self.uploader.ack,
         };
-        match self.uploader.client.call(Destination::Any, request).await {
+        match self
+            .uploader
+            .client
+            .rpc
+            .call(Destination::Any, request)
+            .await
+        {
             Err(error) if !is_transient(&error) => {
                 tracing::debug!(%error, "cannot confirm a chunk; sending it instead");
                 Ok(None)
@@ -177,15 +188,11 @@ impl Upload {
     }
 }
 
-impl Client {
+impl Files<'_> {
     /// Returns a proof if this user has stored the chunk in the shard.
-    pub(crate) async fn known_chunk(
-        &self,
-        shard: GroupId,
-        chunk: ChunkId,
-    ) -> Result<Option<Proof>> {
+    pub(crate) async fn known_chunk(self, shard: GroupId, chunk: ChunkId) -> Result<Option<Proof>> {
         let request = call::ForShard(shard, call::Known(vec![chunk]));
-        match self.call(Destination::Shard(shard), request).await {
+        match self.rpc.call(Destination::Shard(shard), request).await {
             // The shard is gone. The next request of the upload finds the new one.
             Err(error) if error.code == Code::Redirect => Ok(None),
             response => Ok(exactly(1, response?)?[0]),

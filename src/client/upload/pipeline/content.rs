@@ -1,6 +1,6 @@
 //! Content that is ready to be written, and the request that commits it.
 
-use crate::client::Client;
+use crate::client::{Client, Files};
 use crate::conn::retry::{Backoff, Retry};
 use crate::rpc::change::{Change, ChangeResponse};
 use crate::state::opid::OpId;
@@ -52,7 +52,7 @@ impl ChunkRefs {
     ) -> Result<(OpId, OpOutput)> {
         change.proofs = self.proofs;
         let Some(upload) = &self.upload else {
-            return client.send_references(&change).await?.into_single();
+            return client.files().send_references(&change).await?.into_single();
         };
         let send = |proof: Option<Proof>| {
             let mut change = change.clone();
@@ -60,7 +60,7 @@ impl ChunkRefs {
             async move {
                 match change.path {
                     Some(_) => upload.send(change).await,
-                    None => client.send(&change).await?.into_single(),
+                    None => client.rpc.send(&change).await?.into_single(),
                 }
             }
         };
@@ -82,15 +82,15 @@ impl ChunkRefs {
     }
 }
 
-impl Client {
+impl Files<'_> {
     /// Sends a change that may refer to the chunks of other files. Retries on `not_stored`: a chunk
     /// may briefly have too few copies while an owner is unresponsive or the ring changes.
-    pub(crate) async fn send_references(&self, change: &Change) -> Result<ChangeResponse> {
-        let mut retry = Retry::within(self.core.timeout);
+    pub(crate) async fn send_references(self, change: &Change) -> Result<ChangeResponse> {
+        let mut retry = Retry::within(self.rpc.timeout());
         loop {
-            match self.send(change).await {
+            match self.rpc.send(change).await {
                 Err(cause) if cause.code == Code::NotStored => {
-                    let paused = retry.pause(&*self.core.env.rng, cause, Backoff::Normal);
+                    let paused = retry.pause(&*self.client.env().rng, cause, Backoff::Normal);
                     paused.await.map_err(as_unavailable)?;
                 }
                 sent => return sent,

@@ -62,8 +62,8 @@ struct UploadPlace {
 impl Uploader {
     /// Starts an upload to `path`.
     pub(crate) async fn reserve(&self, path: &DfsPath, op: ReserveOp<'_>) -> Result<Arc<Upload>> {
-        let id = UploadId(self.client.core.env.rng.bytes16());
-        let mut sent = self.client.send(&Change::new(vec![op(id)])).await?;
+        let id = UploadId(self.client.env().rng.bytes16());
+        let mut sent = self.client.rpc.send(&Change::new(vec![op(id)])).await?;
         let ticket = sent.tickets.pop();
         let unexpected = || invalid_response("a reservation");
         let Effect::Reserved {
@@ -105,18 +105,18 @@ impl Upload {
     /// The `path` of a commit is the one that the user named, even if the upload has moved since.
     pub(super) async fn send(&self, mut change: Change) -> Result<(OpId, OpOutput)> {
         let client = &self.uploader.client;
-        let mut retry = Retry::within(client.core.timeout).with_warning();
+        let mut retry = Retry::within(client.rpc.timeout()).with_warning();
         let named = change.path.take();
         loop {
             change.path.clone_from(&named);
-            let sent = match client.earlier_response(&change).await? {
+            let sent = match client.rpc.earlier_response(&change).await? {
                 Some(earlier) => earlier,
                 None => {
                     change.path = Some(self.path());
                     if named.is_some() && named != change.path {
-                        Box::pin(client.record_moved(&change.ids)).await?;
+                        Box::pin(client.rpc.record_moved(&change.ids)).await?;
                     }
-                    client.send_to_shard(self.shard(), &change).await?
+                    client.rpc.send_to_shard(self.shard(), &change).await?
                 }
             };
             let outputs: Result<Vec<OpOutput>> = sent.results.into_iter().collect();
@@ -127,7 +127,7 @@ impl Upload {
                     } else {
                         Backoff::Quick
                     };
-                    let paused = retry.pause(&*client.core.env.rng, cause, backoff);
+                    let paused = retry.pause(&*client.env().rng, cause, backoff);
                     paused.await.map_err(user_error)?;
                 }
                 outputs => {
@@ -155,6 +155,7 @@ impl Upload {
         let origin = self.place.lock().origin;
         let dir = entry.dir;
         let (shard, path) = client
+            .rpc
             .call(Destination::Any, call::FindDir { origin, dir })
             .await?;
         let path = path.join(&entry.name)?;
@@ -162,7 +163,7 @@ impl Upload {
             self.place.lock().path = path;
             return Ok(false);
         }
-        client.refresh_routes(origin.shard).await;
+        client.rpc.refresh_routes(origin.shard).await;
         // Do not keep the old origin: that shard may be merged and destroyed.
         let revision = Revision(0);
         let origin = Origin { shard, revision };
@@ -187,7 +188,7 @@ impl Upload {
             let shard = self.shard();
             let request = call::ForShard(shard, call::UploadTicket(self.reference.clone()));
             let client = &self.uploader.client;
-            match client.call(Destination::Shard(shard), request).await {
+            match client.rpc.call(Destination::Shard(shard), request).await {
                 Ok(ticket) => return Ok(ticket),
                 Err(error) if is_transient(&error) && self.relocate().await? => {}
                 Err(error) => return Err(user_error(error)),

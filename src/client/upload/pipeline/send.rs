@@ -7,12 +7,12 @@
 //! exceed the timeout, which is meant to detect stalls, so it does not count as long as nodes
 //! occasionally accept a chunk from this client.
 
-use crate::client::RequestFrame;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::BulkStream;
 use crate::error::{is_transient, user_error};
 use crate::rpc::busy::BusyWait;
+use crate::rpc::component::RequestFrame;
 use crate::transfer::pacer::Pacer;
 use crate::upload::pipeline::uploader::Uploader;
 use bytes::Bytes;
@@ -51,14 +51,14 @@ impl Uploader {
         on_progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Proof> {
         let client = &self.client;
-        let timeout = client.core.timeout;
+        let timeout = client.rpc.timeout();
         let hash = request.chunk.hash;
         let mut retry = Retry::within(timeout);
-        let mut busy_wait = BusyWait::begin(&client.core);
+        let mut busy_wait = BusyWait::begin(&client.rpc);
         let mut rounds = 0;
         let mut chunk_send = ChunkSend {
             uploader: self,
-            frame: client.encode_request(&request.into_request()),
+            frame: client.rpc.encode_request(&request.into_request()),
             bytes,
             on_progress,
             high_water_bytes: 0,
@@ -66,7 +66,7 @@ impl Uploader {
             moving_time: Duration::ZERO,
             was_busy: false,
         };
-        let mut owners = client.owners_of(hash, false).await?;
+        let mut owners = client.rpc.owners_of(hash, false).await?;
         loop {
             let cause = match chunk_send.try_owners(&owners).await {
                 Ok(proof) => {
@@ -86,10 +86,10 @@ impl Uploader {
                 retry.reset(timeout);
             }
             let paused = retry
-                .pause(&*client.core.env.rng, cause, Backoff::Normal)
+                .pause(&*client.env().rng, cause, Backoff::Normal)
                 .await;
             paused.map_err(user_error)?;
-            owners = client.owners_of(hash, true).await?;
+            owners = client.rpc.owners_of(hash, true).await?;
         }
     }
 }
@@ -114,7 +114,7 @@ struct ChunkSend<'a> {
 impl ChunkSend<'_> {
     /// Tries each owner once, until one succeeds.
     async fn try_owners(&mut self, owners: &[NodeId]) -> Result<Proof> {
-        let pool = &self.uploader.client.core.pool;
+        let pool = self.uploader.client.rpc.pool();
         let mut order = pool.rank_by_liveness(owners);
         pool.put_nearest_first(&mut order).await;
         let mut cause = Error::unavailable("no owner of the chunk can be reached");
@@ -141,16 +141,16 @@ impl ChunkSend<'_> {
     }
 
     async fn send_to(&mut self, node: NodeId, is_sole_owner: bool) -> Result<Proof> {
-        let core = &self.uploader.client.core;
-        let mut connect_timeout = core.timeout;
-        let mut stall_timeout = core.timeout;
+        let rpc = &self.uploader.client.rpc;
+        let mut connect_timeout = rpc.timeout();
+        let mut stall_timeout = rpc.timeout();
         if !is_sole_owner {
-            connect_timeout = core
-                .pool
-                .dial_timeout(UNRESPONSIVE_TIMEOUT.min(core.timeout));
-            stall_timeout = STALL_TIMEOUT.min(core.timeout);
+            connect_timeout = rpc
+                .pool()
+                .dial_timeout(UNRESPONSIVE_TIMEOUT.min(rpc.timeout()));
+            stall_timeout = STALL_TIMEOUT.min(rpc.timeout());
         }
-        let conn = core.pool.connect_to(node, connect_timeout).await?;
+        let conn = rpc.pool().connect_to(node, connect_timeout).await?;
         let data_delay = if self.was_busy {
             DATA_DELAY_AFTER_BUSY + conn.round_trip()
         } else {
@@ -176,7 +176,7 @@ impl ChunkSend<'_> {
             tokio::select! {
                 biased;
                 done = sending => done,
-                () = core.pool.wait_until_unresponsive(&conn, UNRESPONSIVE_TIMEOUT) => Err(conn.no_response_error()),
+                () = rpc.pool().wait_until_unresponsive(&conn, UNRESPONSIVE_TIMEOUT) => Err(conn.no_response_error()),
             }
         };
         self.moving_time += started.elapsed().saturating_sub(stall_timeout);

@@ -81,7 +81,7 @@ impl Spool {
         let upload = options.uploader.reserve(path, &reserve).await?;
         let (stop, stopped) = watch::channel(());
         let task = keep_reserved(upload.clone(), stopped, options.open.subscribe());
-        options.uploader.client.core.env.spawn.spawn("spool", task);
+        options.uploader.client.env().spawn.spawn("spool", task);
         Ok(Spool {
             upload,
             end: AtomicU64::new(0),
@@ -149,12 +149,12 @@ impl Spool {
                 upload: self.upload.reference.clone(),
                 chunks: chunks.to_vec(),
             };
-            let mut response = client.call(Destination::Shard(shard), request).await;
+            let mut response = client.rpc.call(Destination::Shard(shard), request).await;
             if matches!(&response, Err(error) if error.is_unknown_request()) {
                 // A leader of version 0.21 misses no chunk in its deduplication lookup.
                 let known = call::Known(chunks.iter().map(|(_, chunk)| *chunk).collect());
                 let known = call::ForShard(shard, known);
-                response = client.call(Destination::Shard(shard), known).await;
+                response = client.rpc.call(Destination::Shard(shard), known).await;
             }
             let proofs: Option<Vec<Proof>> = match response {
                 Err(error) if error.code == Code::Redirect => None,

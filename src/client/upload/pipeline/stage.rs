@@ -17,7 +17,7 @@ impl Upload {
         offset: u64,
         chunk: &mut HeldChunk,
     ) -> Result<()> {
-        let env = &self.uploader.client.core.env;
+        let env = self.uploader.client.env();
         let stage = |proof: Option<Proof>| {
             let call = (offset, proof.expect("a chunk is held"));
             let upload = self.clone();

@@ -144,7 +144,7 @@ impl<'a> Pipeline<'a> {
         extents.retain(|extent| extent.bytes() > 0);
         summary.size += hole_bytes;
         summary.hash = hasher.map(FileHasher::finish).or(source.running_hash());
-        let env = &self.upload.uploader.client.core.env;
+        let env = self.upload.uploader.client.env();
         source.check_unchanged(env).await?;
         let staged = Some(self.upload.staged());
         Ok(StoredContent {
@@ -202,16 +202,16 @@ impl<'a> Pipeline<'a> {
         let store = async move {
             let upload = self.upload;
             let options = &self.options;
-            let core = &upload.uploader.client.core;
+            let client = &upload.uploader.client;
             let (bytes, hasher) = bytes
-                .load(hasher, &upload.uploader.memory, &core.env)
+                .load(hasher, &upload.uploader.memory, client.env())
                 .await?;
             let hash = hasher.hash();
             let is_small_file = is_last && span.start == 0 && span.end < LOOKUP_BYTES_MIN;
             let is_new =
                 (is_small_file && options.is_new_file) || options.unknown_chunk == Some(hash);
             let sending = match self.member {
-                Some(_) => Some(core.memory.admit_send().await),
+                Some(_) => Some(client.memory().admit_send().await),
                 None => None,
             };
             let stored = upload.store_chunk(hash, bytes, memory, is_new, options.progress);

@@ -25,7 +25,7 @@ impl Uploader {
             client: client.clone(),
             ack: options.ack,
             pacer: Arc::new(Pacer::new(options.window_bytes, options.bytes_per_second)),
-            memory: client.core.memory.upload.limited_to(options.window_bytes),
+            memory: client.memory().upload.limited_to(options.window_bytes),
         }
     }
 }

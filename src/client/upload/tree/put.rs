@@ -1,7 +1,7 @@
 //! Uploads a local tree. The walk proceeds in batches: the directories of a batch are created, and
 //! its files then join those that are being uploaded concurrently.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::local::{LocalEntry, LocalWalk, Walked};
 use crate::transfer::local::LocalSource;
 use crate::transfer::progress::Progress;
@@ -41,7 +41,7 @@ struct TreePut<'a> {
     hard_links: Mutex<Vec<Unit>>,
 }
 
-impl Client {
+impl<'a> Files<'a> {
     /// Uploads the local directory `local` as the remote directory `to`, which is created if it is
     /// missing and merged into otherwise. `local` may also be a single link or file. The upload is
     /// not atomic. An entry that cannot be read or stored is passed to `progress` and counted in the
@@ -53,42 +53,44 @@ impl Client {
     /// # Errors
     /// Only failures of the whole tree, for example: the cluster is unavailable, or the root cannot
     /// be read or created. `usage` for `Overwrite::IfMatch`.
-    pub async fn put_tree(
-        &self,
-        local: &Path,
-        to: &DfsPath,
-        options: &PutOptions,
-        progress: &dyn Progress,
-    ) -> Result<TreeReport> {
-        let env = &self.core.env;
-        let walk = || LocalWalk::new(local, to, &options.excludes, options.follow_links);
-        let mut batches = walk_in_batches(env, walk());
-        let first = batches.next().await.unwrap_or_default();
-        // An unreadable tree creates nothing.
-        for walked in &first {
-            if let Walked::Failed { is_root, error } = walked
-                && *is_root
-            {
-                return Err(error.clone());
+    pub fn put_tree(
+        self,
+        local: &'a Path,
+        to: &'a DfsPath,
+        options: &'a PutOptions,
+        progress: &'a dyn Progress,
+    ) -> BoxFuture<'a, Result<TreeReport>> {
+        Box::pin(async move {
+            let env = self.client.env();
+            let walk = || LocalWalk::new(local, to, &options.excludes, options.follow_links);
+            let mut batches = walk_in_batches(env, walk());
+            let first = batches.next().await.unwrap_or_default();
+            // An unreadable tree creates nothing.
+            for walked in &first {
+                if let Walked::Failed { is_root, error } = walked
+                    && *is_root
+                {
+                    return Err(error.clone());
+                }
             }
-        }
-        let writer = Writer::new(self, options, progress);
-        let put = TreePut::new(TreeWriter::begin(&writer, to).await?);
-        let batches = stream::iter([first]).chain(batches);
-        let items = batches.map(|batch| put.entries_of(batch));
-        let announce = async {
-            if progress.shows_total() {
-                announce(walk_in_batches(env, walk()), &writer).await;
-            }
-            Ok(())
-        };
-        let (report, ()) = tokio::try_join!(put.run(items.boxed()), announce)?;
-        Ok(report)
+            let writer = Writer::new(self.client, options, progress);
+            let put = TreePut::new(TreeWriter::begin(&writer, to).await?);
+            let batches = stream::iter([first]).chain(batches);
+            let items = batches.map(|batch| put.entries_of(batch));
+            let announce = async {
+                if progress.shows_total() {
+                    announce(walk_in_batches(env, walk()), &writer).await;
+                }
+                Ok(())
+            };
+            let (report, ()) = tokio::try_join!(put.run(items.boxed()), announce)?;
+            Ok(report)
+        })
     }
 }
 
 impl Writer<'_> {
-    /// Uploads local entries, each under its own condition. Otherwise like [`Client::put_tree`]. A
+    /// Uploads local entries, each under its own condition. Otherwise like [`Files::put_tree`]. A
     /// directory that may be missing must precede its entries.
     pub(crate) async fn put_entries(&self, entries: Vec<Item>) -> Result<TreeReport> {
         let put = TreePut::new(TreeWriter::new(self));
@@ -152,7 +154,7 @@ impl<'a> TreePut<'a> {
             if !self.tree.admits(&entry.remote, entry.stat.kind)? {
                 continue;
             }
-            let is_large = entry.stat.size > self.tree.writer.client.core.embedded_bytes_max;
+            let is_large = entry.stat.size > self.tree.writer.client.embedded_bytes_max();
             match (is_large, entry.is_hard_link) {
                 (false, _) => small.push(item),
                 (true, false) => units.push(Unit::Large(item.into())),
@@ -195,7 +197,7 @@ impl<'a> TreePut<'a> {
         let bytes = items.iter().map(|(entry, _)| entry.stat.size).sum();
         let memory = writer.uploader.memory.acquire(bytes).await;
         let targets: Vec<WriteTarget> = items.iter().map(|item| self.target_of(item)).collect();
-        let preconditions = writer.client.preconditions(&targets).await?;
+        let preconditions = writer.client.files().preconditions(&targets).await?;
         let (fidelity, follow) = (writer.fidelity, writer.options.follow_links);
         let read = move || {
             let all = items.into_iter().zip(targets).zip(preconditions);
@@ -287,7 +289,7 @@ impl<'a> TreePut<'a> {
     }
 
     fn env(&self) -> &Env {
-        &self.tree.writer.client.core.env
+        self.tree.writer.client.env()
     }
 }
 

@@ -105,9 +105,9 @@ impl<'a> TreeWriter<'a> {
         };
         let step = format!("begin {root}");
         let marker = [(step.as_str(), &DfsPath::root())];
-        tree.is_resuming = client.earlier_replies(ids, &marker).await?[0].is_some();
+        tree.is_resuming = client.files().earlier_replies(ids, &marker).await?[0].is_some();
         if !tree.is_resuming {
-            client.begin_tree(ids, &step).await?;
+            client.ops().begin_tree(ids, &step).await?;
         }
         Ok(tree)
     }
@@ -157,7 +157,10 @@ impl<'a> TreeWriter<'a> {
             return Ok(());
         }
         let client = self.writer.client;
-        let stats = client.stat_many(&paths, ReadLevel::Linearizable).await?;
+        let stats = client
+            .rpc
+            .stat_many(&paths, ReadLevel::Linearizable)
+            .await?;
         let (clear, set) = (0, OWNER_RIGHTS);
         let grant = |(path, stat): (DfsPath, Result<EntryInfo>)| match stat {
             Ok(EntryInfo::Dir(dir)) if dir.attrs.mode & set != set => {
@@ -244,7 +247,7 @@ impl<'a> TreeWriter<'a> {
         } = self.writer;
         match self.is_first_run() {
             true => Ok(steps.iter().map(|_| None).collect()),
-            false => client.earlier_replies(&options.op, steps).await,
+            false => client.files().earlier_replies(&options.op, steps).await,
         }
     }
 
@@ -319,7 +322,7 @@ impl<'a> TreeWriter<'a> {
             ack: self.writer.options.ack,
             ..Change::new(ops.collect())
         };
-        let sent = self.writer.client.send_references(&change).await;
+        let sent = self.writer.client.files().send_references(&change).await;
         let sent = sent.map_err(|error| error.at_first_of(&writes[0].target.path, writes.len()))?;
         for (write, (id, result)) in writes.iter().zip(sent.ids.into_iter().zip(sent.results)) {
             let report = |done| self.writer.report(&write.target, id, done, write.summary);
@@ -334,12 +337,12 @@ impl<'a> TreeWriter<'a> {
             return Ok(vec![None; paths.len()]);
         }
         let client = self.writer.client;
-        let user = client.with_hello(|hello| hello.user.0);
+        let user = client.rpc.with_hello(|hello| hello.user.0);
         let own = |stat| match stat {
             Ok(EntryInfo::File(file)) if file.author == user => Some(file),
             _ => None,
         };
-        let stats = client.stat_many(paths, ReadLevel::Linearizable).await?;
+        let stats = client.rpc.stat_many(paths, ReadLevel::Linearizable).await?;
         Ok(stats.into_iter().map(own).collect())
     }
 
@@ -455,7 +458,8 @@ impl<'a> TreeWriter<'a> {
                 digest: Some(digest),
                 ..Change::new(vec![op.clone()]).under(ids, &names[index])
             };
-            let send = async move { Ok((index, client.send(&change).await?.results.remove(0))) };
+            let send =
+                async move { Ok((index, client.rpc.send(&change).await?.results.remove(0))) };
             let level = by_depth.entry(paths[index].depth()).or_default();
             level.push(send.boxed());
         }
@@ -475,7 +479,11 @@ impl Writer<'_> {
         let cost = |op: &Op| dfs_core::codec::with_encoded(op, |bytes| bytes.len() as u64);
         let mut results = Vec::with_capacity(ops.len());
         for batch in in_batches(ops, cost) {
-            let reports = self.client.change_many(batch, &OpIds::Automatic).await?;
+            let reports = self
+                .client
+                .fs()
+                .change_many(batch, &OpIds::Automatic)
+                .await?;
             results.extend(reports.into_iter().map(|report| Ok(report?.done)));
         }
         Ok(results)

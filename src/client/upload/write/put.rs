@@ -1,6 +1,6 @@
 //! Uploads or appends to one file, from memory, a local file, a pipe or the body of a request.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::error::is_transient;
 use crate::options::OpIds;
 use crate::transfer::local::LocalFile;
@@ -28,7 +28,7 @@ use tokio::io::AsyncRead;
 /// and again from the page cache to be sent.
 const PREFETCH_BYTES_MAX: u64 = MIB;
 
-impl Client {
+impl Files<'_> {
     /// Stores `data` as a new version of the file `to`. The version appears atomically.
     ///
     /// # Errors
@@ -36,12 +36,12 @@ impl Client {
     /// used for other content; `no_space` if the cluster is full; `unavailable`, with
     /// `may_have_happened` set if the outcome is unknown.
     pub async fn put_bytes(
-        &self,
+        self,
         data: Bytes,
         to: &DfsPath,
         options: &PutOptions,
     ) -> Result<PutReport> {
-        let writer = Writer::new(self, options, &NoProgress);
+        let writer = Writer::new(self.client, options, &NoProgress);
         let target = writer.replacing(to, writer.fidelity.of_stream());
         writer.put_single(target, UploadSource::Memory(data)).await
     }
@@ -54,13 +54,13 @@ impl Client {
     /// As for [`put_bytes`](Self::put_bytes). `conflict`, naming the local file, if it changed
     /// during the upload; nothing is committed then. `usage` if `local` is a directory.
     pub async fn put_file(
-        &self,
+        self,
         local: &Path,
         to: &DfsPath,
         options: &PutOptions,
         progress: &dyn Progress,
     ) -> Result<PutReport> {
-        let writer = Writer::new(self, options, progress);
+        let writer = Writer::new(self.client, options, progress);
         let (source, attrs) = writer.open(local).await?;
         writer.put_single(writer.replacing(to, attrs), source).await
     }
@@ -71,13 +71,13 @@ impl Client {
     /// # Errors
     /// As for [`put_bytes`](Self::put_bytes). `failed` if the stream cannot be read.
     pub async fn put_reader(
-        &self,
+        self,
         from: &mut (dyn AsyncRead + Send + Unpin),
         to: &DfsPath,
         options: &PutOptions,
         progress: &dyn Progress,
     ) -> Result<PutReport> {
-        let writer = Writer::new(self, options, progress);
+        let writer = Writer::new(self.client, options, progress);
         let target = writer.replacing(to, writer.fidelity.of_stream());
         let source = UploadSource::pipe(from, writer.may_replay());
         writer.put_single(target, source).await
@@ -91,13 +91,13 @@ impl Client {
     /// As for [`put_bytes`](Self::put_bytes). The error of `body`, or `usage` if its length differs
     /// from `size`; nothing is committed then.
     pub async fn put_stream(
-        &self,
+        self,
         body: impl Stream<Item = Result<Bytes>> + Send + Unpin,
         size: Option<u64>,
         to: &DfsPath,
         options: &PutOptions,
     ) -> Result<PutReport> {
-        let writer = Writer::new(self, options, &NoProgress);
+        let writer = Writer::new(self.client, options, &NoProgress);
         let target = writer.replacing(to, writer.fidelity.of_stream());
         let source = UploadSource::body(body.boxed(), size, writer.may_replay());
         writer.put_single(target, source).await
@@ -110,12 +110,12 @@ impl Client {
     /// # Errors
     /// `conflict` if `to` is not a regular file; otherwise as for [`put_bytes`](Self::put_bytes).
     pub async fn append_bytes(
-        &self,
+        self,
         data: Bytes,
         to: &DfsPath,
         options: &PutOptions,
     ) -> Result<PutReport> {
-        let writer = Writer::new(self, options, &NoProgress);
+        let writer = Writer::new(self.client, options, &NoProgress);
         let target = WriteTarget::new(to, Placement::Append);
         writer.put_single(target, UploadSource::Memory(data)).await
     }
@@ -123,13 +123,13 @@ impl Client {
     /// Like [`append_bytes`](Self::append_bytes), for a local file. Reads it like
     /// [`put_file`](Self::put_file).
     pub async fn append_file(
-        &self,
+        self,
         local: &Path,
         to: &DfsPath,
         options: &PutOptions,
         progress: &dyn Progress,
     ) -> Result<PutReport> {
-        let writer = Writer::new(self, options, progress);
+        let writer = Writer::new(self.client, options, progress);
         let (source, _) = writer.open(local).await?;
         writer
             .put_single(WriteTarget::new(to, Placement::Append), source)
@@ -138,13 +138,13 @@ impl Client {
 
     /// Like [`append_bytes`](Self::append_bytes), for a stream. Nothing appears before its end.
     pub async fn append_reader(
-        &self,
+        self,
         from: &mut (dyn AsyncRead + Send + Unpin),
         to: &DfsPath,
         options: &PutOptions,
         progress: &dyn Progress,
     ) -> Result<PutReport> {
-        let writer = Writer::new(self, options, progress);
+        let writer = Writer::new(self.client, options, progress);
         let source = UploadSource::pipe(from, writer.may_replay());
         writer
             .put_single(WriteTarget::new(to, Placement::Append), source)
@@ -167,7 +167,7 @@ impl Writer<'_> {
         let local = local.to_owned();
         let fidelity = self.fidelity;
         let open = move || UploadSource::local(LocalFile::open(&local)?, &local, &fidelity);
-        self.client.core.env.run_blocking(open).await
+        self.client.env().run_blocking(open).await
     }
 
     /// Returns whether the command may have run before, so that its content must be identified.
@@ -187,9 +187,9 @@ impl Writer<'_> {
             }
             // Read a small body before the target's version, so that a slow sender causes no conflict.
             if source.is_body() {
-                let core = &self.client.core;
+                let client = self.client;
                 let small = source
-                    .read_if_small(&core.env, core.embedded_bytes_max)
+                    .read_if_small(client.env(), client.embedded_bytes_max())
                     .await;
                 if let Some(bytes) = small.map_err(|error| error.at(&target.path))? {
                     source = UploadSource::Memory(bytes);
@@ -210,7 +210,7 @@ impl Writer<'_> {
         // Pinned here, or `attempt` would hold two more copies of this large future.
         let attempt = {
             let write = pin!(async {
-                let precondition = self.client.precondition(target).await?;
+                let precondition = self.client.files().precondition(target).await?;
                 let prepared =
                     self.prepare_put(target, precondition, &mut source, LastChunk::InCommit);
                 self.commit(prepared.await?).await
@@ -220,7 +220,7 @@ impl Writer<'_> {
         let done = match attempt.map_err(|error| error.at(&target.path))? {
             Attempt::Done(report) => return Ok(report),
             Attempt::Repeated(reply) => {
-                let identity = source.identity(&self.client.core.env).await?;
+                let identity = source.identity(self.client.env()).await?;
                 let hash = (!source.has_holes()).then_some(identity);
                 self.replay(target, reply, target.digest(&identity), hash)
             }
@@ -236,9 +236,9 @@ impl Writer<'_> {
         source: &mut UploadSource<'_>,
         last_chunk: LastChunk,
     ) -> Result<PendingWrite> {
-        let core = &self.client.core;
+        let client = self.client;
         if let Some(bytes) = source
-            .read_if_small(&core.env, core.embedded_bytes_max)
+            .read_if_small(client.env(), client.embedded_bytes_max())
             .await?
         {
             self.uploader.pacer.throttle(bytes.len() as u64).await;
@@ -260,10 +260,11 @@ impl Writer<'_> {
         source: &mut UploadSource<'_>,
         last_chunk: LastChunk,
     ) -> Result<PendingWrite> {
-        let core = &self.client.core;
+        let client = self.client;
         let op = |upload| target.reserve(upload, precondition);
-        let reserve = core
-            .pool
+        let reserve = client
+            .rpc
+            .pool()
             .racing_during(self.uploader.reserve(&target.path, &op));
         let prefetch = self.prefetch(&target.path, precondition, source);
         let (upload, unknown_chunk) = tokio::join!(reserve, prefetch);
@@ -280,8 +281,8 @@ impl Writer<'_> {
         // A sparse file has no hash. It is read again only if a repetition may need its digest.
         if source.has_holes() && self.options.op != OpIds::Automatic {
             let identify = async {
-                let identity = source.identity(&core.env).await?;
-                source.check_unchanged(&core.env).await?;
+                let identity = source.identity(client.env()).await?;
+                source.check_unchanged(client.env()).await?;
                 Ok(identity)
             };
             write.digest = target.digest(&upload.run(identify).await?);
@@ -298,16 +299,19 @@ impl Writer<'_> {
         source: &mut UploadSource<'_>,
     ) -> Option<ChunkHash> {
         let client = self.client;
-        let pool = &client.core.pool;
+        let pool = client.rpc.pool();
         let is_worth_it = |size: &u64| *size <= PREFETCH_BYTES_MAX && pool.only_node().is_none();
         let size = source.size().filter(is_worth_it)?;
-        let hash = source.identity(&client.core.env).await.ok()?;
+        let hash = source.identity(client.env()).await.ok()?;
         let is_unknown = async {
             let shard = pool.routes(|routes| routes.shard_of_entry(path));
             (precondition != Precondition::Absent || size >= LOOKUP_BYTES_MIN)
-                && matches!(client.known_chunk(shard, hash.into()).await, Ok(None))
+                && matches!(
+                    client.files().known_chunk(shard, hash.into()).await,
+                    Ok(None)
+                )
         };
-        let (is_unknown, _) = tokio::join!(is_unknown, client.owners_of(hash, false));
+        let (is_unknown, _) = tokio::join!(is_unknown, client.rpc.owners_of(hash, false));
         is_unknown.then_some(hash)
     }
 }

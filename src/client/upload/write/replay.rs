@@ -4,7 +4,7 @@
 //! useless work: the target exists by now, and the source of a copy may be gone. So the reply is
 //! looked up first.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::error::is_transient;
 use crate::options::OpIds;
 use crate::state::opid::OpId;
@@ -56,11 +56,11 @@ pub(crate) enum Attempt {
     Repeated(EarlierReply),
 }
 
-impl Client {
+impl Files<'_> {
     /// Returns the reply to an earlier run of a command's only request, which was routed by one of
     /// these paths. Only a caller-supplied id can have one.
     pub(crate) async fn earlier_reply(
-        &self,
+        self,
         ids: &OpIds,
         paths: impl Iterator<Item = DfsPath>,
     ) -> Result<Option<EarlierReply>> {
@@ -69,14 +69,15 @@ impl Client {
         };
         let id = OpId::for_step(text, "")?;
         let known = self
+            .rpc
             .look_up_one(text, id, Scope::Paths(paths.collect()))
             .await?;
         EarlierReply::new(id, known)
     }
 
-    /// Like [`earlier_reply`](Client::earlier_reply), for steps that each have one path.
+    /// Like [`earlier_reply`](Files::earlier_reply), for steps that each have one path.
     pub(crate) async fn earlier_replies(
-        &self,
+        self,
         ids: &OpIds,
         steps: &[(&str, &DfsPath)],
     ) -> Result<Vec<Option<EarlierReply>>> {
@@ -88,7 +89,7 @@ impl Client {
             let ids = steps.iter().map(|(step, _)| OpId::for_step(text, step));
             let ids: Vec<OpId> = ids.collect::<Result<_>>()?;
             let paths = steps.iter().map(|(_, path)| (*path).clone()).collect();
-            let known = self.look_up(text, &ids, Scope::Paths(paths)).await?;
+            let known = self.rpc.look_up(text, &ids, Scope::Paths(paths)).await?;
             for (id, known) in ids.into_iter().zip(known) {
                 replies.push(EarlierReply::new(id, known)?);
             }
@@ -106,7 +107,7 @@ impl Writer<'_> {
     ) -> Result<Attempt> {
         let stored_reply = || async {
             let step = [(target.step(), &target.path)];
-            let replies = self.client.earlier_replies(&self.options.op, &step);
+            let replies = self.client.files().earlier_replies(&self.options.op, &step);
             Box::pin(replies).await.map(|mut replies| replies.remove(0))
         };
         if !target.is_first_run

@@ -1,6 +1,6 @@
 //! The target of a write: its path, its condition and its attributes.
 
-use crate::client::Client;
+use crate::client::Files;
 use crate::rpc::change::digest_of;
 use crate::upload::attrs::CopiedAttrs;
 use crate::upload::options::Overwrite;
@@ -101,13 +101,13 @@ impl Placement {
     }
 }
 
-impl Client {
+impl Files<'_> {
     /// Returns the precondition of a write. For `Overwrite::Current`, that takes a linearizable
     /// read, which must precede reading the source.
     ///
     /// # Errors
     /// Only for `Overwrite::Current`: `conflict` for a directory, or the error of the read.
-    pub(crate) async fn precondition(&self, target: &WriteTarget) -> Result<Precondition> {
+    pub(crate) async fn precondition(self, target: &WriteTarget) -> Result<Precondition> {
         if let Some(precondition) = target.placement.precondition() {
             return Ok(precondition);
         }
@@ -115,9 +115,9 @@ impl Client {
         preconditions.pop().expect("there is one result per target")
     }
 
-    /// Like [`precondition`](Client::precondition) for many targets, with one read for all.
+    /// Like [`precondition`](Files::precondition) for many targets, with one read for all.
     pub(crate) async fn preconditions(
-        &self,
+        self,
         targets: &[WriteTarget],
     ) -> Result<Vec<Result<Precondition>>> {
         let unknown = targets
@@ -127,6 +127,7 @@ impl Client {
         let mut stats = match paths.is_empty() {
             true => Vec::new().into_iter(),
             false => self
+                .rpc
                 .stat_many(&paths, ReadLevel::Linearizable)
                 .await?
                 .into_iter(),

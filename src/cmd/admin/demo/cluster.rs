@@ -75,7 +75,8 @@ pub async fn start(env: &Env, directory: &Directory, nodes: &mut [Node]) -> Outc
     };
     tokio::try_join!(try_join_all(joins), samples)?;
     while !client
-        .cluster_status()
+        .admin()
+        .status()
         .await
         .is_ok_and(|it| is_redundant(&it, count))
     {
@@ -122,11 +123,17 @@ async fn store_samples(client: &Client) -> Outcome {
     };
     for dir in ["/docs", "/s3/demo"] {
         let dir = DfsPath::parse(dir)?;
-        client.mkdir(&dir, 0o755, true, &OpIds::Automatic).await?;
+        client
+            .fs()
+            .mkdir(&dir, 0o755, true, &OpIds::Automatic)
+            .await?;
     }
     for (path, text) in SAMPLES {
         let path = DfsPath::parse(path)?;
-        client.put_bytes(text.into(), &path, &options).await?;
+        client
+            .files()
+            .put_bytes(text.into(), &path, &options)
+            .await?;
     }
     Ok(())
 }

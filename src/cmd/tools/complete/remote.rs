@@ -51,7 +51,7 @@ async fn list(cx: &Context, typed: &str) -> Option<Vec<String>> {
         attrs: false,
         level: ReadLevel::Linearizable,
     };
-    let listing = client.list_all(&path, options).await.ok()?;
+    let listing = client.fs().list(&path, options).all().await.ok()?;
     let mut paths = Vec::new();
     for (name, entry) in &listing.entries {
         let name = name.as_str();

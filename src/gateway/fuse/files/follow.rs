@@ -37,16 +37,16 @@ impl Files {
     /// Opens the newest version at a path, also of a file that the identity may only write.
     pub(super) async fn open_at(&self, path: &DfsPath) -> dfs_client::Result<FileHandle> {
         let (client, options) = (&self.nodes.client, &self.handle_options);
-        let denied = match client.open(path, options).await {
+        let denied = match client.files().open(path, options).await {
             Err(error) if error.is(Reason::NoReadPermission) => error,
             opened => return opened,
         };
-        match Box::pin(client.stat(path, ReadLevel::Linearizable)).await? {
+        match Box::pin(client.fs().stat(path, ReadLevel::Linearizable)).await? {
             EntryInfo::File(file)
                 if file.kind() == Kind::File
                     && self.nodes.ids.may(&Stat::of_file(&file), libc::W_OK) =>
             {
-                Ok(client.open_known(path, file, options))
+                Ok(client.files().open_known(path, file, options))
             }
             _ => Err(denied),
         }

@@ -278,7 +278,7 @@ impl Files {
     fn new_lease(&self, file: &OpenFile) -> RangeLocks {
         // `at_path` sets the path.
         let root = &self.nodes.options.root;
-        self.nodes.client.range_locks(root, file.id, LEASE_TTL)
+        self.nodes.client.locks().ranges(root, file.id, LEASE_TTL)
     }
 
     /// Sends a request of a lease to the file's current path.

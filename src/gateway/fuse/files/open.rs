@@ -281,7 +281,11 @@ impl Files {
         let attrs = self.nodes.for_new(caller, parent, Some(mode)).await;
         let attrs = attrs.map_err(|error| errno::report("create", &error))?;
         let create = |path: DfsPath| {
-            let mut handle = self.nodes.client.create(&path, &self.handle_options);
+            let mut handle = self
+                .nodes
+                .client
+                .files()
+                .create(&path, &self.handle_options);
             handle.set_parent(parent);
             handle.set_attrs(attrs.clone());
             async move { handle.commit().await.map(|_| handle) }

@@ -168,7 +168,11 @@ impl Namespace {
             ..PosixOptions::default()
         };
         let client = &self.nodes.client;
-        let request = |path| client.change_shared(new.op(path, attrs.clone()).posix(options));
+        let request = |path| {
+            client
+                .fs()
+                .change_shared(new.op(path, attrs.clone()).posix(options))
+        };
         let output = self.nodes.in_dir(dir, name, request).await?;
         let mut stat = new.stat(output.etag.id);
         if !stat.set(&output) {
@@ -221,7 +225,7 @@ impl Namespace {
     ) -> dfs_client::Result<Stat> {
         let (client, options) = (&self.nodes.client, &HandleOptions::default());
         let open = |path: DfsPath| async move {
-            let source = client.open(&path, options).await?;
+            let source = client.files().open(&path, options).await?;
             match source.etag().is_some_and(|etag| etag.id == id) {
                 true => Ok(source),
                 false => Err(Reason::StalePath.at(&path)),
@@ -230,7 +234,7 @@ impl Namespace {
         let source: &FileHandle = &self.nodes.with_entry(id, open).await?;
         let attrs = &attrs;
         let write = |path: DfsPath| async move {
-            let mut copy = client.create(&path, options);
+            let mut copy = client.files().create(&path, options);
             copy.set_parent(dir);
             copy.copy_from(0, source.slice(0, source.size())).await?;
             copy.set_attrs(attrs.clone());

@@ -70,7 +70,7 @@ impl Namespace {
                     entry: entry.id,
                     ..PosixOptions::default()
                 });
-                let output = self.nodes.client.change_shared(op).await?;
+                let output = self.nodes.client.fs().change_shared(op).await?;
                 (self.nodes).removed(entry.place(), output.etag.id, changed_at(&output));
                 Ok(())
             };
@@ -169,7 +169,7 @@ impl Namespace {
             to_entry: other,
             ..PosixOptions::default()
         });
-        let output = nodes.client.change_shared(op).await?;
+        let output = nodes.client.fs().change_shared(op).await?;
         nodes.renamed(
             (from.place(), output.etag.id),
             (to.place(), other),

@@ -65,7 +65,12 @@ impl Namespace {
                 touch,
                 ..PosixOptions::default()
             };
-            let output = self.nodes.client.change_shared(op.posix(options)).await;
+            let output = self
+                .nodes
+                .client
+                .fs()
+                .change_shared(op.posix(options))
+                .await;
             output.map(Ok)
         };
         let output = self.nodes.with_entry(id, request).await.flatten();

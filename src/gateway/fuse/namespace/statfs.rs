@@ -36,7 +36,7 @@ impl Namespace {
         };
         let (nodes, latest) = (self.nodes.clone(), self.capacity.clone());
         let task = async move {
-            match nodes.client.capacity().await {
+            match nodes.client.fs().capacity().await {
                 Ok(capacity) => *latest.lock() = Some((capacity, nodes.start())),
                 Err(error) => _ = errno::report("statfs", &error),
             }

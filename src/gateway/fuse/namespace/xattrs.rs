@@ -99,9 +99,19 @@ impl Namespace {
             return Ok(cached);
         }
         let request = |path: DfsPath| async move {
-            let xattrs = Arc::new(nodes.client.xattrs(&path, ReadLevel::Linearizable).await?);
+            let xattrs = Arc::new(
+                nodes
+                    .client
+                    .fs()
+                    .xattrs(&path, ReadLevel::Linearizable)
+                    .await?,
+            );
             // That response does not say whose attributes it has.
-            let info = nodes.client.stat(&path, ReadLevel::Linearizable).await?;
+            let info = nodes
+                .client
+                .fs()
+                .stat(&path, ReadLevel::Linearizable)
+                .await?;
             if info.id() != stat.id {
                 return Err(Reason::StalePath.at(&path));
             }

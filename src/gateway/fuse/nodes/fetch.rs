@@ -33,7 +33,12 @@ impl Nodes {
         options: Arc<MountOptions>,
         notifier: Notifier,
     ) -> Result<Arc<Nodes>> {
-        let root = stat_of(&client.stat(&options.root, ReadLevel::Linearizable).await?)?;
+        let root = stat_of(
+            &client
+                .fs()
+                .stat(&options.root, ReadLevel::Linearizable)
+                .await?,
+        )?;
         if root.kind != Kind::Dir {
             return Err(Reason::NotDir { kind: root.kind }.at(&options.root));
         }
@@ -82,7 +87,7 @@ impl Nodes {
     pub async fn fetch(&self, id: FileId) -> Result<Known> {
         let request = |path: DfsPath| async move {
             let started = self.start();
-            let mut infos = self.client.stat_shared(vec![path.clone()]).await?;
+            let mut infos = self.client.fs().stat_shared(vec![path.clone()]).await?;
             Ok(self.learn(started, expect_file(infos.pop(), id, &path)?))
         };
         self.with_entry(id, request).await
@@ -147,7 +152,7 @@ impl Nodes {
             Err(error) => return Err(error),
         };
         if let Some(path) = former.and_then(|former| former.join(name).ok()) {
-            let info = Box::pin(self.client.stat(&path, ReadLevel::Linearizable)).await;
+            let info = Box::pin(self.client.fs().stat(&path, ReadLevel::Linearizable)).await;
             if !info.is_err_and(|error| is_stale(&error)) {
                 self.locked(|state, now| state.table.take_displaced(dir, now));
                 return Err(Reason::StalePath.at(&path));
@@ -176,7 +181,11 @@ impl Nodes {
         let request = |path: DfsPath| async move {
             let child = path.join(name).map_err(|_| Reason::PathTooLong.at(&path))?;
             let started = self.start();
-            let mut infos = self.client.stat_shared(vec![path.clone(), child]).await?;
+            let mut infos = self
+                .client
+                .fs()
+                .stat_shared(vec![path.clone(), child])
+                .await?;
             let child = infos.pop();
             self.learn(started, expect_file(infos.pop(), dir, &path)?);
             let stat = match child.ok_or_else(no_attrs)? {
@@ -253,7 +262,9 @@ impl Nodes {
             attrs,
             ..ListOptions::default()
         };
-        let page = (self.client).list_page(path, after, limit as u32, None, &options);
+        let page = (self.client)
+            .fs()
+            .list_page(path, after, limit as u32, None, &options);
         Box::pin(page).await?.ok_or_else(no_attrs)
     }
 
@@ -309,7 +320,7 @@ async fn rights(client: &Client) -> Result<Rights> {
     let me = client.admin().call(admin::WhoAmI).await?;
     let (admin, mut groups) = (me.admin, vec![me.gid]);
     if !me.groups.is_empty() {
-        let names = client.all_account_names().await?;
+        let names = client.fs().all_account_names().await?;
         groups.extend(me.groups.iter().filter_map(|group| names.gid(group)));
     }
     Ok(Rights { admin, groups })

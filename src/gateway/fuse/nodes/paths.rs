@@ -47,7 +47,7 @@ impl Follow<'_> {
         let (nodes, id) = (self.nodes, self.id);
         let _renames = nodes.pause_renames().await;
         if nodes.path(id)? == self.path {
-            match Box::pin(nodes.client.locate(id, &self.path)).await? {
+            match Box::pin(nodes.client.fs().locate(id, &self.path)).await? {
                 Located::At(path) if path != self.path => self.attach(&path).await?,
                 Located::At(_) | Located::Unknown if is_ambiguous => return Err(error),
                 // It has been renamed, and is back.
@@ -65,7 +65,11 @@ impl Follow<'_> {
         let ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
         let mut paths = Vec::from_iter(ancestors.filter(|above| !above.is_root()));
         paths.reverse();
-        let infos = self.nodes.client.stat_many(&paths, ReadLevel::Linearizable);
+        let infos = self
+            .nodes
+            .client
+            .fs()
+            .stat_many(&paths, ReadLevel::Linearizable);
         let infos = Box::pin(infos).await?.into_iter();
         let ids: Result<Vec<FileId>> = infos.map(|info| Ok(info?.id())).collect();
         match ids {
@@ -131,7 +135,7 @@ impl Nodes {
             result => return result,
         }
         let path = self.path(id).map_err(|_| Reason::StalePath)?;
-        match Box::pin(self.client.stat(&path, ReadLevel::Linearizable)).await {
+        match Box::pin(self.client.fs().stat(&path, ReadLevel::Linearizable)).await {
             _ if id == self.root => Err(Error::not_found("the mounted directory was removed")
                 .at(&path)
                 .because(Reason::DirRemoved)

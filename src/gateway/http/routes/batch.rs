@@ -45,8 +45,8 @@ pub(super) async fn run_batch(
     let operations = body.value.operations;
     let needs_names = (operations.iter()).any(|op| matches!(op, Operation::Chown { .. }));
     let names = match needs_names {
-        true => caller.client().all_account_names().await?,
-        false => caller.client().account_names(),
+        true => caller.client().fs().all_account_names().await?,
+        false => caller.client().fs().account_names(),
     };
     let ops = validate(operations, &names)?;
     let paths = (ops.iter()).flat_map(|op| op.path().into_iter().chain(op.from()));
@@ -55,7 +55,10 @@ pub(super) async fn run_batch(
         op: change.ids,
         ..PutOptions::default()
     };
-    let (op_id, outputs) = client.atomic_batch(&ops, &options, &NoProgress).await?;
+    let (op_id, outputs) = client
+        .fs()
+        .atomic_batch(&ops, &options, &NoProgress)
+        .await?;
     let results = ops
         .iter()
         .zip(&outputs)

@@ -82,13 +82,16 @@ pub(super) async fn list_dir(
     let known = headers::text(&headers, "If-None-Match")?;
     let known = known.and_then(|list| weak_tags(&list).find_map(DirTag::parse));
     if let Some(known) = known
-        && client.is_listing_current(&path, known, &options).await?
+        && client
+            .fs()
+            .is_listing_current(&path, known, &options)
+            .await?
     {
         return Ok((StatusCode::NOT_MODIFIED, [(ETAG, quoted(known))]).into_response());
     }
-    let pages = client.list(&path, options);
+    let pages = client.fs().list(&path, options);
     let listing = pages.with_cursor(query.recursive_revision).all().await?;
-    let (mut names, mut paths) = (client.account_names(), Vec::<DfsPath>::new());
+    let (mut names, mut paths) = (client.fs().account_names(), Vec::<DfsPath>::new());
     for (name, info) in &listing.entries {
         learn_names(&mut names, client, info).await?;
         paths.push(path.join(name)?);
@@ -142,6 +145,7 @@ pub(super) async fn make_dir(
     let mode = query.mode.as_deref().map_or(Ok(0o755), parse_mode)?;
     let client = caller.changing(&mut change, [&path])?;
     let made = client
+        .fs()
         .mkdir(&path, mode, query.parents, &change.ids)
         .await?;
     let status = match made.done.effect {
@@ -191,7 +195,7 @@ pub(super) async fn delete_dir(
         let on_failure = |error: &Error| {
             first_failure.get_or_init(|| error.to_string());
         };
-        let removing = client.remove_tree(&path, purge, ids, &on_failure);
+        let removing = client.fs().remove_tree(&path, purge, ids, &on_failure);
         peer.while_connected(removing).await?
     } else {
         let op = Op::Remove {
@@ -200,7 +204,7 @@ pub(super) async fn delete_dir(
             precondition: Precondition::Any,
             purge,
         };
-        client.change(op, ids).await
+        client.fs().change(op, ids).await
     };
     let removed = removed.map_err(|mut error| {
         if let Some(first) = first_failure.get() {

@@ -31,10 +31,10 @@ pub(super) async fn stat(
     Params(query): Params<ReadQuery>,
 ) -> Reply {
     let (client, level) = (caller.client(), read_level(query.read.as_deref())?);
-    let (mut names, now) = (client.account_names(), api.gateway.env().clock.wall());
+    let (mut names, now) = (client.fs().account_names(), api.gateway.env().clock.wall());
     let locks = locks_on(client, &mut names, std::slice::from_ref(&path), level, now);
-    let (info, locks) = futures::future::join(client.stat(&path, level), locks).await;
-    let info = client.with_child_shards(&path, info?, level).await?;
+    let (info, locks) = futures::future::join(client.fs().stat(&path, level), locks).await;
+    let info = client.fs().with_child_shards(&path, info?, level).await?;
     let lock = match locks {
         // The name of a shard's root is locked in the parent shard, which can fail alone.
         Err(error) if error.code == Code::Unavailable => None,
@@ -92,7 +92,7 @@ pub(super) async fn rename(
         }
     };
     let client = caller.changing(&mut change, [&from, &to])?;
-    let renamed = client.rename(&from, &to, replace, &change.ids).await?;
+    let renamed = client.fs().rename(&from, &to, replace, &change.ids).await?;
     let document = ChangedJson::new(&to, &renamed.done, &renamed.op_id).from(Some(&from));
     Ok(Json(document).into_response())
 }

@@ -152,7 +152,7 @@ pub(super) async fn open_version(
     version: Option<FileVersion>,
     level: ReadLevel,
 ) -> Reply<Object> {
-    let object = caller.client().open_object(path, version, level).await?;
+    let object = caller.client().objects().open(path, version, level).await?;
     match object.file().kind() {
         Kind::File => Ok(object),
         kind => {
@@ -250,7 +250,10 @@ pub(super) async fn put_file(
         ..PutOptions::default()
     };
     let size = content.size;
-    let written = client.put_stream(&mut content, size, &path, &options).await;
+    let written = client
+        .files()
+        .put_stream(&mut content, size, &path, &options)
+        .await;
     let file = written.map_err(|error| content.explain(conditions.write_problem(error)))?;
     let status = match options.overwrite {
         Overwrite::IfAbsent => StatusCode::CREATED,
@@ -294,6 +297,6 @@ pub(super) async fn delete_file(
         purge: query.purge,
     };
     let client = caller.changing(&mut change, [&path])?;
-    let removed = client.change(op, &change.ids).await?;
+    let removed = client.fs().change(op, &change.ids).await?;
     Ok(Json(ChangedJson::new(&path, &removed.done, &removed.op_id)).into_response())
 }

@@ -27,8 +27,8 @@ pub(super) async fn list_versions(
     Params(query): Params<ReadQuery>,
 ) -> Reply {
     let (client, level) = (caller.client(), read_level(query.read.as_deref())?);
-    let versions = client.versions(&path, level).await?;
-    let mut names = client.account_names();
+    let versions = client.fs().versions(&path, level).await?;
+    let mut names = client.fs().account_names();
     for file in &versions {
         for uid in [file.attrs.uid, file.author] {
             names.learn(client, uid, file.attrs.gid).await?;
@@ -67,7 +67,7 @@ pub(super) async fn restore(
 ) -> Reply {
     let version = parse_version(&query.version)?;
     let client = caller.changing(&mut change, [&path])?;
-    let file = client.restore(&path, version, &change.ids).await?;
+    let file = client.files().restore(&path, version, &change.ids).await?;
     Ok(([(ETAG, quoted(file.etag))], Json(PutJson::new(&file))).into_response())
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn list_trash(
     Params(query): Params<ReadQuery>,
 ) -> Reply {
     let level = read_level(query.read.as_deref())?;
-    let deleted = caller.client().deleted(&path, level).await?;
+    let deleted = caller.client().fs().deleted(&path, level).await?;
     Ok(Json(TrashJson::new(&path, &deleted)).into_response())
 }
 
@@ -104,7 +104,7 @@ pub(super) async fn undelete(
     _: NoBody,
 ) -> Reply {
     let client = caller.changing(&mut change, [&path])?;
-    let back = client.undelete(&path, &change.ids).await;
+    let back = client.fs().undelete(&path, &change.ids).await;
     let back = back.map_err(undelete_problem)?;
     Ok(Json(ChangedJson::new(&path, &back.done, &back.op_id)).into_response())
 }

@@ -131,7 +131,7 @@ pub(super) async fn unlock(
     // No result is stored, and a repeated `force` would end the next holder's lock.
     headers::reject(&headers, &["Idempotency-Key"])?;
     if query.force {
-        caller.client().force_unlock(&path).await?;
+        caller.client().locks().force_release(&path).await?;
     } else {
         let tokens = tokens_of(&headers, &path, Code::NotFound)?;
         HeldLock::unlock(caller.client(), &tokens).await?;

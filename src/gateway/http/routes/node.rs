@@ -21,7 +21,7 @@ const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
     responses((status = 200, description = "The status, whatever the health.", body = StatusJson)),
 )]
 pub(super) async fn status(caller: Caller, _: Params<NoQuery>) -> Reply {
-    let status = caller.client().cluster_status().await?;
+    let status = caller.client().admin().status().await?;
     Ok(Json(StatusJson::new(&status)).into_response())
 }
 

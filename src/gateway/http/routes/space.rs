@@ -17,6 +17,6 @@ use dfs_json::DfJson;
     responses((status = 200, description = "The figures, as far as they are known.", body = DfJson)),
 )]
 pub(super) async fn df(caller: Caller, _: Params<NoQuery>) -> Reply {
-    let report = caller.client().space(Detail::Cached).await?;
+    let report = caller.client().admin().space(Detail::Cached).await?;
     Ok(Json(DfJson::new(&report)).into_response())
 }

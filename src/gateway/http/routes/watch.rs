@@ -64,7 +64,7 @@ pub(super) async fn watch(
         from: from.as_deref().map(Cursor::parse).transpose()?,
         recursive: query.recursive,
     };
-    let watch = caller.client().watch(&path, options).await?;
+    let watch = caller.client().fs().watch(&path, options).await?;
     let first = progress(&watch.cursor());
     let limit = query.limit.map_or(u64::MAX, NonZeroU64::get);
     let events = stream::iter([first]).chain(stream::unfold((watch, limit), next_event));

@@ -64,11 +64,18 @@ async fn require_own(cx: &Context, bucket: &DfsPath, rejection: &Error) -> S3Res
 }
 
 async fn create(cx: &Context, bucket: &DfsPath, xattrs: Xattrs) -> dfs_client::Result<()> {
-    match cx.client.create_bucket(bucket, xattrs.clone()).await {
+    match cx
+        .client
+        .objects()
+        .create_bucket(bucket, xattrs.clone())
+        .await
+    {
         Err(error) if matches!(error.reason, Some(Reason::NoSuchAncestor { .. })) => {
             let node = cx.shared.gateway.node_client();
-            node.create_bucket_dir(&cx.shared.directory).await?;
-            cx.client.create_bucket(bucket, xattrs).await
+            node.objects()
+                .create_bucket_dir(&cx.shared.directory)
+                .await?;
+            cx.client.objects().create_bucket(bucket, xattrs).await
         }
         result => result,
     }
@@ -87,7 +94,7 @@ pub(crate) async fn delete_bucket(
     req: S3Request<dto::DeleteBucketInput>,
 ) -> S3Result<dto::DeleteBucketOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
-    let deleted = cx.client.delete_bucket(&bucket).await;
+    let deleted = cx.client.objects().delete_bucket(&bucket).await;
     deleted.map_err(|error| to_s3(error, &bucket))?;
     Ok(dto::DeleteBucketOutput::default())
 }

@@ -45,13 +45,13 @@ pub(super) async fn publisher(
 
 async fn of_bucket(shared: &Shared, bucket: &DfsPath) -> S3Result<Option<Arc<AccessKey>>> {
     let node = shared.gateway.node_client();
-    let Some(EntryInfo::Dir(dir)) = found(node.stat(bucket, LEVEL).await)? else {
+    let Some(EntryInfo::Dir(dir)) = found(node.fs().stat(bucket, LEVEL).await)? else {
         return Ok(None);
     };
     if dir.attrs.xattrs.is_none() {
         return Ok(None);
     }
-    let xattrs = found(node.xattrs(bucket, LEVEL).await)?.unwrap_or_default();
+    let xattrs = found(node.fs().xattrs(bucket, LEVEL).await)?.unwrap_or_default();
     acl::publisher(shared, &Subject::bucket(dir.attrs.id), &xattrs).await
 }
 
@@ -59,11 +59,11 @@ async fn of_object(shared: &Shared, key: &Key) -> S3Result<Option<Arc<AccessKey>
     let node = shared.gateway.node_client();
     if key.is_marker {
         let text = format!("{}/", key.relative_path());
-        if let Some(Some(_)) = found(node.stat_marker(&key.bucket, &text).await)? {
-            let xattrs = found(node.xattrs(&key.path, LEVEL).await)?.unwrap_or_default();
+        if let Some(Some(_)) = found(node.objects().stat_dir_marker(&key.bucket, &text).await)? {
+            let xattrs = found(node.fs().xattrs(&key.path, LEVEL).await)?.unwrap_or_default();
             return acl::publisher(shared, &Subject::object(&etag::of_marker()), &xattrs).await;
         }
-    } else if let Some(object) = found(node.open_object(&key.path, None, LEVEL).await)? {
+    } else if let Some(object) = found(node.objects().open(&key.path, None, LEVEL).await)? {
         let subject = Subject::object(&etag::of(object.file()));
         return acl::publisher(shared, &subject, object.xattrs()).await;
     }

@@ -157,7 +157,8 @@ async fn delete(
     }
     let deleted = cx
         .client
-        .delete_object(&key.bucket, &key.path, precondition, version);
+        .objects()
+        .delete(&key.bucket, &key.path, precondition, version);
     deleted.await.map(drop).map_err(|error| key.error(error))
 }
 
@@ -181,7 +182,11 @@ async fn delete_marker(
             return Err(unexpected());
         }
     }
-    let deleted = cx.client.delete_dir_marker(&key.bucket, &key.path).await;
+    let deleted = cx
+        .client
+        .objects()
+        .delete_dir_marker(&key.bucket, &key.path)
+        .await;
     deleted.map_err(|error| key.error(error))
 }
 

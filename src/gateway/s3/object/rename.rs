@@ -39,7 +39,8 @@ pub(crate) async fn rename_object(
         Err(unmet) => {
             let state = cx
                 .client
-                .op_status_at(&ids, std::slice::from_ref(&from.path));
+                .ops()
+                .status_at(&ids, std::slice::from_ref(&from.path));
             match state.await.map_err(|error| from.error(error))? {
                 OpState::Applied(_) => conditions::NEVER,
                 OpState::Started | OpState::Unknown => return Err(unmet),
@@ -49,7 +50,8 @@ pub(crate) async fn rename_object(
     let renamed = if ids == OpIds::Automatic {
         let renamed = cx
             .client
-            .rename_object(&to.bucket, &from.path, &to.path, source, target);
+            .objects()
+            .rename(&to.bucket, &from.path, &to.path, source, target);
         renamed.await.map(drop)
     } else {
         let bucket_depth = u16::try_from(to.bucket.depth());
@@ -65,6 +67,7 @@ pub(crate) async fn rename_object(
         let command = (&from.path, &to.path, conditions_in(headers));
         let results = cx
             .client
+            .fs()
             .change_many_for(&command, vec![rename], &ids)
             .await;
         results.and_then(|results| results.into_iter().try_for_each(|result| result.map(drop)))

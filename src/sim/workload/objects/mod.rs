@@ -46,12 +46,15 @@ pub fn is_enabled(seed: u64, is_sharded: bool) -> bool {
 /// Creates the directory of the buckets, and an access key that is limited to it.
 pub async fn prepare(admin: &Client, objects: &Objects) -> Result<()> {
     let dir = path(BUCKET_DIR);
-    admin.create_bucket_dir(&dir).await?;
+    admin.objects().create_bucket_dir(&dir).await?;
     let policy = Policy {
         trash_ms: Some(TRASH_MS),
         ..Policy::default()
     };
-    (admin.set_policy(&dir, policy, false, &OpIds::Automatic)).await?;
+    (admin
+        .fs()
+        .set_policy(&dir, policy, false, &OpIds::Automatic))
+    .await?;
     let create = admin::CreateKey(NewKey {
         nonce: [1; 16],
         user: None,
@@ -188,7 +191,12 @@ fn condition_for(session: &Session, rng: &mut StdRng, key: Key) -> Condition {
 async fn step(session: &Session, rng: &mut StdRng) -> Result<()> {
     if !session.objects.lock().buckets[session.bucket].is_created {
         let dir = session.dir();
-        match session.client.create_bucket(&dir, Xattrs::default()).await {
+        match session
+            .client
+            .objects()
+            .create_bucket(&dir, Xattrs::default())
+            .await
+        {
             Err(error) if error.code == Code::Exists => {}
             created => created?,
         }

@@ -20,7 +20,9 @@ const PARTS: u16 = 3;
 pub async fn start(session: &Session, rng: &mut StdRng, key: Key) -> Result<()> {
     let (dir, path) = (session.dir(), session.path(key));
     let index = session.objects.lock().start_upload(session.bucket, key);
-    let created = (session.client).create_multipart(&dir, &path, Xattrs::default(), 0);
+    let created = (session.client)
+        .objects()
+        .create_multipart(&dir, &path, Xattrs::default(), 0);
     let id = match created.await {
         Err(error) if rejection(&error) == Some(Reply::Conflict) => {
             session.objects.lock().end_upload(session.bucket, index);
@@ -66,7 +68,12 @@ pub async fn resume(
         return Err(error);
     }
     let ended = match rng.random_ratio(1, 6) {
-        true => (session.client.abort_multipart(&upload.reference).await).map(|()| true),
+        true => (session
+            .client
+            .objects()
+            .abort_multipart(&upload.reference)
+            .await)
+            .map(|()| true),
         false => complete(session, rng, &upload, condition).await,
     };
     match &ended {
@@ -96,7 +103,9 @@ async fn put_part(session: &Session, rng: &mut StdRng, upload: &mut Multipart) -
     };
     let size = content.bytes.len() as u64;
     let body = (stream::iter([Ok(content.bytes)]), size);
-    let sent = (session.client).upload_part(&upload.reference, number, body, || Ok(digests));
+    let sent = (session.client)
+        .objects()
+        .upload_part(&upload.reference, number, body, || Ok(digests));
     let sent = Box::pin(sent).await;
     let part = upload.parts.entry(number).or_default();
     match &sent {
@@ -109,7 +118,11 @@ async fn put_part(session: &Session, rng: &mut StdRng, upload: &mut Multipart) -
 
 /// Compares the parts that the cluster lists with those that were sent.
 pub async fn check_parts(session: &Session, upload: &Multipart) -> Result<()> {
-    let page = (session.client.list_parts(&upload.reference, 0, PARTS)).await?;
+    let page = (session
+        .client
+        .objects()
+        .list_parts(&upload.reference, 0, PARTS))
+    .await?;
     for number in 1..=PARTS {
         let listed = page.parts.iter().find(|part| part.number == number);
         let listed = listed.map(|part| (part.digests.md5, part.size));
@@ -164,7 +177,9 @@ async fn complete(
         xattrs: xattrs_of(id),
     };
     let work = async {
-        let completed = (session.client).complete_multipart(&upload.reference, completion);
+        let completed = (session.client)
+            .objects()
+            .complete_multipart(&upload.reference, completion);
         let etag = completed.await?;
         session.note_etag(id, etag);
         Ok(Reply::Done)

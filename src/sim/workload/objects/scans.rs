@@ -20,7 +20,7 @@ pub async fn scan(session: &Session, prefix: Key, delimiter: Key, limit: usize) 
     };
     let (invoked, dir, mut items) = (session.now(), session.dir(), Vec::<ScanItem>::new());
     while items.len() <= KEYS.len() {
-        let page = session.client.scan(&dir, &options).await?;
+        let page = session.client.objects().scan(&dir, &options).await?;
         items.extend(page.items);
         match items.last() {
             Some(last) if page.is_truncated => options.after.clone_from(&last.key),

@@ -187,11 +187,14 @@ impl Session {
         let upload = (size > INLINE_BYTES).then(start);
         let work = async {
             let etag = match source {
-                Some(source) => client.copy_object(source, &target, attrs).await?,
+                Some(source) => client.objects().copy(source, &target, attrs).await?,
                 None => {
                     let size = id.is_multiple_of(2).then_some(size);
                     let body = stream::iter([Ok(bytes)]);
-                    client.put_object(&target, body, size, || Ok(attrs)).await?
+                    client
+                        .objects()
+                        .put(&target, body, size, || Ok(attrs))
+                        .await?
                 }
             };
             self.note_etag(id, etag);
@@ -217,7 +220,10 @@ impl Session {
         let wanted = self.precondition(condition, Precondition::Supersede);
         let (dir, at) = (self.dir(), self.path(key));
         let work = async {
-            self.client.put_dir_marker(&dir, &at, wanted).await?;
+            self.client
+                .objects()
+                .put_dir_marker(&dir, &at, wanted, Default::default())
+                .await?;
             Ok(Reply::Done)
         };
         self.change(KeyOp::Put(key, MARKER, condition), work).await
@@ -226,7 +232,7 @@ impl Session {
     pub async fn delete_marker(&self, key: Key) -> Result<Reply> {
         let (dir, at) = (self.dir(), self.path(key));
         let work = async {
-            self.client.delete_dir_marker(&dir, &at).await?;
+            self.client.objects().delete_dir_marker(&dir, &at).await?;
             Ok(Reply::Done)
         };
         self.change(KeyOp::DeleteMarker(key), work).await
@@ -247,7 +253,7 @@ impl Session {
 
     async fn remove(&self, key: Key, wanted: Precondition, version: Option<ETag>) -> Result<Reply> {
         let (dir, at) = (self.dir(), self.path(key));
-        let removed = self.client.delete_object(&dir, &at, wanted, version);
+        let removed = self.client.objects().delete(&dir, &at, wanted, version);
         Ok(removed.await?.map_or(Reply::Missing, |_| Reply::Done))
     }
 
@@ -256,7 +262,10 @@ impl Session {
         let source = self.precondition(from.1, Precondition::Any);
         let target = self.precondition(to.1, Precondition::Supersede);
         let work = async {
-            let renamed = self.client.rename_object(&dir, &old, &new, source, target);
+            let renamed = self
+                .client
+                .objects()
+                .rename(&dir, &old, &new, source, target);
             match renamed.await {
                 Err(e) if is_missing(&e) && e.path.as_deref() == Some(old.as_str()) => {
                     Ok(Reply::Missing)
@@ -270,7 +279,7 @@ impl Session {
     /// Reads the current version of a key, if there is one.
     pub async fn get(&self, key: Key) -> Result<Option<(Object, ContentId)>> {
         let (invoked, at) = (self.now(), self.path(key));
-        let object = match self.client.open_object(&at, None, LEVEL).await {
+        let object = match self.client.objects().open(&at, None, LEVEL).await {
             Err(error) if is_missing(&error) => {
                 self.observed(invoked, KeyOp::Get(key), Reply::Missing);
                 return Ok(None);
@@ -286,7 +295,7 @@ impl Session {
     /// Lists the versions of a key. With `read`, reads them too; no client may delete one then.
     pub async fn versions(&self, key: Key, read: bool) -> Result<()> {
         let (invoked, at) = (self.now(), self.path(key));
-        let files = match self.client.versions(&at, LEVEL).await {
+        let files = match self.client.fs().versions(&at, LEVEL).await {
             Err(error) if is_missing(&error) => {
                 self.observed(invoked, KeyOp::Versions(key), Reply::Missing);
                 return Ok(());
@@ -298,7 +307,7 @@ impl Session {
             let id = self.identify(file)?;
             ids.push(id);
             if read {
-                let opened = self.client.open_object(&at, Some(file.version), LEVEL);
+                let opened = self.client.objects().open(&at, Some(file.version), LEVEL);
                 let object = opened.await?;
                 self.verify(&object, id).await?;
             }

@@ -8,6 +8,7 @@ use dfs_identity::{Identity, IdentityRenewal};
 use dfs_net::ClientTls;
 use dfs_proto::ClientRequest;
 use dfs_proto::call::{ClientCall, client as call};
+use futures::future::BoxFuture;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -36,7 +37,7 @@ impl Client {
 
     /// Uses the certificate in the file if another process has renewed it, and else renews it if due.
     async fn adopt_or_renew(&self, identity: &mut Identity, path: &Path) -> Result<()> {
-        let env = &self.core.env;
+        let env = self.env();
         if !identity.expires_soon(env.clock.wall())? {
             return Ok(());
         }
@@ -58,24 +59,30 @@ impl Client {
     ///
     /// # Errors
     /// The reason why the renewal failed; the old certificate stays in use.
-    pub async fn renew(&self, identity: &Identity, path: &Path) -> Result<Option<Identity>> {
-        let env = &self.core.env;
-        let (old, path, now) = (identity.clone(), path.to_owned(), env.clock.wall());
-        let prepare = move || IdentityRenewal::prepare(old, &path, now);
-        let Some(renewal) = env.run_blocking(prepare).await? else {
-            return Ok(None);
-        };
-        let request = ClientRequest::Renew {
-            request: Bytes::copy_from_slice(renewal.request_der()),
-        };
-        let response = self.call_once(request, RENEWAL_TIMEOUT).await?;
-        let certificate = call::Renew::response(response)?;
-        let renewed = env
-            .run_blocking(move || renewal.commit(&certificate))
-            .await?;
-        let tls = ClientTls::new(&renewed.credentials)?;
-        self.set_tls(tls);
-        Ok(Some(renewed))
+    pub fn renew<'a>(
+        &'a self,
+        identity: &'a Identity,
+        path: &'a Path,
+    ) -> BoxFuture<'a, Result<Option<Identity>>> {
+        Box::pin(async move {
+            let env = self.env();
+            let (old, path, now) = (identity.clone(), path.to_owned(), env.clock.wall());
+            let prepare = move || IdentityRenewal::prepare(old, &path, now);
+            let Some(renewal) = env.run_blocking(prepare).await? else {
+                return Ok(None);
+            };
+            let request = ClientRequest::Renew {
+                request: Bytes::copy_from_slice(renewal.request_der()),
+            };
+            let response = self.rpc.call_once(request, RENEWAL_TIMEOUT).await?;
+            let certificate = call::Renew::response(response)?;
+            let renewed = env
+                .run_blocking(move || renewal.commit(&certificate))
+                .await?;
+            let tls = ClientTls::new(&renewed.credentials)?;
+            self.set_tls(tls);
+            Ok(Some(renewed))
+        })
     }
 }
 
@@ -93,7 +100,7 @@ mod tests {
         let path = dir.path().join("me.dfs");
         let cluster = TestCluster::one();
         let client = cluster.client(None).await;
-        let now = client.core.env.clock.wall();
+        let now = client.env().clock.wall();
         let validity = Validity::days(now, 3_650);
         let authority = Authority::create(&SeededRng::new(3), CLUSTER, validity).unwrap();
         let ann = Subject::user("ann", "staff", false).unwrap();

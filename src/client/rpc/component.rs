@@ -1,0 +1,200 @@
+//! `Rpc`, the component that sends a client's requests, and its state.
+
+use crate::conn::pool::ConnectionPool;
+use crate::conn::retry::{Backoff, Retry};
+use crate::in_flight::InFlightChanges;
+use crate::state::batcher::Batcher;
+use crate::state::locations::ChunkLocations;
+use crate::state::sessions::Sessions;
+use crate::state::watermarks::ReadWatermarks;
+use bytes::Bytes;
+use dfs_core::codec;
+use dfs_core::error::{Code, Result};
+use dfs_core::types::{DfsPath, FileVersion};
+use dfs_env::Env;
+use dfs_proto::{
+    CallerInfo, ClientRequest, EntryInfo, HelloResponse, LockToken, Op, OpOutput, Resolved,
+};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Sends the requests of one user or access key. Cloning is cheap.
+#[derive(Clone)]
+pub(crate) struct Rpc {
+    pub(super) state: Arc<RpcState>,
+    /// The tokens that its changes carry; `None` for none.
+    lock_tokens: Option<Arc<[LockToken]>>,
+    /// Opens the user's own files whatever their mode.
+    pub(super) overrides_as_owner: bool,
+}
+
+/// The state that all clones of an [`Rpc`] share.
+pub(super) struct RpcState {
+    env: Env,
+    pool: Arc<ConnectionPool>,
+    timeout: Duration,
+    /// The access key for which all requests are sent; `None`: the certificate's own user.
+    key: Option<ActingKey>,
+    pub(super) sessions: Sessions,
+    pub(super) in_flight: InFlightChanges,
+    pub(super) owners: ChunkLocations,
+    pub(super) watermarks: ReadWatermarks,
+    /// Small changes, commits of file handles, stats and opens that wait for a shared request.
+    pub(super) changes: Batcher<Op, OpOutput>,
+    pub(super) commits: Batcher<Op, OpOutput>,
+    pub(super) stats: Batcher<Vec<DfsPath>, Vec<Result<EntryInfo>>>,
+    pub(super) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
+    /// When a chunk, or a request with small files, was last transferred successfully; `None`:
+    /// never.
+    pub(super) last_transfer: Mutex<Option<Instant>>,
+}
+
+/// The access key that a client acts for.
+struct ActingKey {
+    id: String,
+    prefix: Option<DfsPath>,
+    /// Describes the key's user. The pool's hello response describes the node.
+    hello: HelloResponse,
+}
+
+/// An encoded request that names the client's access key, if it has one. Only
+/// [`Rpc::encode_request`] makes one: without the key, a gateway's request would be executed with
+/// the rights of the node's certificate.
+pub(crate) struct RequestFrame(Bytes);
+
+impl RequestFrame {
+    pub(crate) fn bytes(&self) -> &Bytes {
+        &self.0
+    }
+}
+
+impl Rpc {
+    /// Connects to any node, retrying until the timeout.
+    pub(crate) async fn connect(
+        env: Env,
+        pool: ConnectionPool,
+        timeout: Duration,
+        in_flight: InFlightChanges,
+    ) -> Result<Rpc> {
+        let pool = Arc::new(pool);
+        pool.load_address_cache().await;
+        let mut retry = Retry::within(timeout).with_warning();
+        loop {
+            let limit = retry.attempt_timeout(Duration::MAX);
+            match pool.connect_any(None, limit).await {
+                Ok(_) => break,
+                Err(error) if error.code == Code::Unavailable => {
+                    retry.pause(&*env.rng, error, Backoff::Normal).await?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Rpc::new(env, pool, timeout, in_flight, None))
+    }
+
+    fn new(
+        env: Env,
+        pool: Arc<ConnectionPool>,
+        timeout: Duration,
+        in_flight: InFlightChanges,
+        key: Option<ActingKey>,
+    ) -> Rpc {
+        let state = RpcState {
+            env,
+            pool,
+            timeout,
+            key,
+            sessions: Sessions::default(),
+            in_flight,
+            owners: ChunkLocations::default(),
+            watermarks: ReadWatermarks::default(),
+            changes: Batcher::default(),
+            commits: Batcher::default(),
+            stats: Batcher::default(),
+            opens: Batcher::default(),
+            last_transfer: Mutex::default(),
+        };
+        Rpc {
+            state: Arc::new(state),
+            lock_tokens: None,
+            overrides_as_owner: false,
+        }
+    }
+
+    /// Returns the `Rpc` of an access key. Keys share only the connections, which hold no user's
+    /// requests, responses or errors.
+    pub(crate) fn for_key(&self, id: &str, caller: &CallerInfo) -> Rpc {
+        let hello = self.with_hello(|own| HelloResponse {
+            user: (caller.uid, caller.user.clone()),
+            group: (caller.gid, caller.group.clone()),
+            admin: caller.admin,
+            version: own.version.clone(),
+            routes: Vec::new(),
+            nodes: Vec::new(),
+            down: Vec::new(),
+            ..*own
+        });
+        let id = id.to_owned();
+        let prefix = caller.key.as_ref().map(|key| key.scope.prefix.clone());
+        let key = Some(ActingKey { id, prefix, hello });
+        let env = self.env().clone();
+        let pool = self.pool().clone();
+        Rpc::new(env, pool, self.timeout(), InFlightChanges::default(), key)
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        &self.state.env
+    }
+
+    pub(crate) fn pool(&self) -> &Arc<ConnectionPool> {
+        &self.state.pool
+    }
+
+    /// Returns for how long a request is retried.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.state.timeout
+    }
+
+    #[cfg(test)]
+    pub(crate) fn in_flight(&self) -> &InFlightChanges {
+        &self.state.in_flight
+    }
+
+    pub(crate) fn lock_tokens(&self) -> &[LockToken] {
+        self.lock_tokens.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn set_lock_tokens(&mut self, tokens: Vec<LockToken>) {
+        self.lock_tokens = (!tokens.is_empty()).then(|| tokens.into());
+    }
+
+    pub(crate) fn override_as_owner(&mut self) {
+        self.overrides_as_owner = true;
+    }
+
+    /// Returns false for a path outside the prefix of the client's access key. A node denies the
+    /// entire request that names one, so it must not share a request with other paths.
+    pub(crate) fn is_in_scope(&self, path: &DfsPath) -> bool {
+        let prefix = self.state.key.as_ref().and_then(|key| key.prefix.as_ref());
+        prefix.is_none_or(|prefix| path.is_at_or_below(prefix))
+    }
+
+    /// Encodes a request for a connection or a bulk stream.
+    pub(crate) fn encode_request(&self, request: &ClientRequest) -> RequestFrame {
+        RequestFrame(match &self.state.key {
+            Some(key) => request.encode_for_key(&key.id),
+            None => codec::encode_exact(request),
+        })
+    }
+
+    /// Reads from the cached hello response without cloning it.
+    pub(crate) fn with_hello<T>(&self, read: impl FnOnce(&HelloResponse) -> T) -> T {
+        if let Some(key) = &self.state.key {
+            return read(&key.hello);
+        }
+        let cached = self.pool().hello(read);
+        cached.expect("a client exists only after its first hello succeeded")
+    }
+}

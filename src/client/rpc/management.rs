@@ -1,0 +1,57 @@
+//! Sends administrative requests, which have no operation id and may run for a long time.
+
+use crate::error::is_transient;
+use crate::in_flight::PendingChange;
+use crate::rpc::call::Destination;
+use crate::rpc::component::Rpc;
+use dfs_core::error::{Error, Result};
+use dfs_proto::{ClientRequest, ClientResponse};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often a long-running request is started, each time on a new leader of its shard.
+const STARTS_MAX: u32 = 5;
+/// A request that finds no leader fails at most this long after the client's timeout.
+const NO_LEADER_MARGIN: Duration = Duration::from_secs(10);
+
+impl Rpc {
+    /// Sends a request that has no operation id and is executed again if its response is lost.
+    /// `changes` is true if the request is not read-only. If the leader changes during a
+    /// long-running request, the next leader starts it over.
+    pub(crate) async fn call_management(
+        &self,
+        to: Destination<'_>,
+        request: &ClientRequest,
+        changes: bool,
+        attempt_timeout: Duration,
+    ) -> Result<ClientResponse> {
+        let change = changes.then(|| self.state.in_flight.register(PendingChange::default()));
+        let (mut starts, mut maybe_executed) = (0, false);
+        let result = loop {
+            let started = Instant::now();
+            let error = match self.call_idempotent(to, request, attempt_timeout).await {
+                Err(error) => error,
+                response => break response,
+            };
+            starts += 1;
+            maybe_executed |= error.may_have_happened;
+            let was_running = started.elapsed() > self.timeout().saturating_add(NO_LEADER_MARGIN);
+            if starts == STARTS_MAX || !was_running || !is_transient(&error) {
+                break Err(Error {
+                    may_have_happened: changes && maybe_executed,
+                    ..error
+                });
+            }
+        };
+        if let Some(change) = change {
+            self.state.in_flight.unregister(change);
+        }
+        result.map_err(|error| {
+            if !error.is_unknown_request() {
+                return error;
+            }
+            let level = self.with_hello(dfs_proto::HelloResponse::feature_level);
+            error.hint(format!("a node runs dfs {level}, and may need an upgrade"))
+        })
+    }
+}
