@@ -7,7 +7,7 @@
 #
 #   DIRECTORY   the tree to store (default: the libraries of the Rust toolchain)
 #
-# DFS names a dfs binary to use instead of a release build. $TMPDIR needs 3 GB of free space, plus
+# DFS names a dfs binary to use instead of building one. $TMPDIR needs 3 GB of free space, plus
 # four times the size of the tree.
 
 . "$(dirname "$0")/lib.sh"
@@ -24,7 +24,7 @@ fi
 tree=$(cd "$tree" && pwd)
 # /tmp is often in memory.
 export TMPDIR=${TMPDIR:-/var/tmp}
-set_up release
+set_up demo
 
 step() { printf '\n== %s\n' "$*"; }
 

@@ -68,11 +68,13 @@ report_skips() {
 # The binary is BINARY, else $DFS, else a new build with the Cargo profile PROFILE. The profile
 # `none` builds nothing and may leave $dfs empty.
 set_up() {
-    local profile=$1
+    local profile=$1 features=()
+    # jemalloc takes over a minute to compile, and matters only in a process that runs for long.
+    [ "$profile" != demo ] || features=(--no-default-features)
     dfs=${2:-${DFS:-}}
     if [ -z "$dfs" ] && [ "$profile" != none ]; then
         . scripts/setup.sh
-        cargo build --locked --profile "$profile" --bin dfs
+        cargo build --locked --profile "$profile" --bin dfs "${features[@]}"
         dfs=${CARGO_TARGET_DIR:-target}/${profile/#dev/debug}/dfs
     fi
     if [ -n "$dfs" ]; then
