@@ -17,7 +17,7 @@
 #     symlink, ESTALE from LOOKUP: not repeated
 #
 # dfs answers the lookup of a free name in a directory that has moved with ENOENT, and the request that
-# follows with ESTALE (src/gateway/fuse/nodes/fetch.rs). Needs python3 and root. Fails if the behaviour
+# follows with ESTALE (src/gateway/fuse/inodes/fetch.rs). Needs python3 and root. Fails if the behaviour
 # changes.
 set -euo pipefail
 work=$(mktemp -d)

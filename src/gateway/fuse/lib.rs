@@ -9,7 +9,7 @@
 //! | `filesystem/` | passes each request of the kernel to its handler; interrupts |
 //! | `namespace/` | the handlers for names, directories and attributes |
 //! | `files/` | the handlers for open files: commits, conflict copies, locks |
-//! | `nodes/` | the path of each node that the kernel knows; the caches of attributes and listings |
+//! | `inodes/` | the path of each inode that the kernel knows; the caches of attributes and listings |
 //! | `attr` | ids, modes and access checks |
 //! | `kernel/` | a request's caller, arguments and results; invalidation of the kernel's caches |
 //! | `errno`, `options` | the errno of each error; [`MountOptions`] |
@@ -21,9 +21,9 @@ mod attr;
 mod errno;
 mod files;
 mod filesystem;
+mod inodes;
 mod kernel;
 mod namespace;
-mod nodes;
 mod options;
 mod session;
 

@@ -12,8 +12,8 @@ use super::io::Change;
 use super::table::Files;
 use crate::attr::Stat;
 use crate::errno::Result;
+use crate::inodes::Known;
 use crate::kernel::{Caller, SetAttr};
-use crate::nodes::Known;
 
 /// The set-user-id and set-group-id bits.
 const SET_ID: u16 = 0o6000;
@@ -41,8 +41,8 @@ impl Files {
     pub async fn saw(&self, stat: &Stat) {
         for file in self.files_of(stat.id) {
             if stat.kind != Kind::File {
-                // The kernel would fail all descriptors of a node that changes its type.
-                self.nodes.retire(file.node);
+                // The kernel would fail all descriptors of an inode that changes its type.
+                self.inodes.retire(file.inode);
                 continue;
             }
             let own = {
@@ -58,8 +58,8 @@ impl Files {
                 continue;
             }
             if stat.version > own.version {
-                self.nodes.retire(file.node);
-            } else if self.nodes.node_of(stat.id) == file.node {
+                self.inodes.retire(file.inode);
+            } else if self.inodes.inode_of(stat.id) == file.inode {
                 // Either the lookup is outdated, or the open version was deleted. A failure is
                 // logged, and the view stays expired.
                 let _ = Box::pin(self.follow_if_due(&file)).await;
@@ -67,18 +67,18 @@ impl Files {
         }
     }
 
-    /// Replaces the attributes of a node with those of its open file, if it has one.
-    pub async fn amend(&self, node: u64, known: &mut Known) {
-        if let Some(file) = self.file(known.stat.id, node) {
+    /// Replaces the attributes of an inode with those of its open file, if it has one.
+    pub async fn amend(&self, inode: u64, known: &mut Known) {
+        if let Some(file) = self.file(known.stat.id, inode) {
             let open = self.known_for_reply(&file).await;
             let ttl = open.ttl.min(known.ttl);
             *known = Known { ttl, ..open };
         }
     }
 
-    /// Returns the attributes of a node if it is open. `fh` is given before a read from the cache.
-    pub async fn getattr(&self, node: u64, fh: Option<u64>) -> Option<Result<Known>> {
-        let file = self.file(self.nodes.file_id(node), node)?;
+    /// Returns the attributes of an inode if it is open. `fh` is given before a read from the cache.
+    pub async fn getattr(&self, inode: u64, fh: Option<u64>) -> Option<Result<Known>> {
+        let file = self.file(self.inodes.file_id(inode), inode)?;
         let known = async {
             self.follow_if_due(&file).await?;
             if let Some(fh) = fh {
@@ -128,7 +128,7 @@ impl Files {
     pub async fn setattr(
         &self,
         caller: &Caller,
-        node: u64,
+        inode: u64,
         request: &SetAttr,
         changes: &AttrChanges,
     ) -> Option<Result<Known>> {
@@ -141,10 +141,10 @@ impl Files {
                     };
                     followed.await
                 }
-                None => Box::pin(self.truncate(caller, node, size)).await,
+                None => Box::pin(self.truncate(caller, inode, size)).await,
             });
         }
-        let file = self.file(self.nodes.file_id(node), node)?;
+        let file = self.file(self.inodes.file_id(inode), inode)?;
         let mut content = file.content.lock().await;
         if let Err(errno) = caller.ensure_waiting() {
             return Some(Err(errno));
@@ -181,7 +181,7 @@ impl Files {
         if view.home != Home::File {
             return Route::Deferred;
         }
-        let ids = &self.nodes.ids;
+        let ids = &self.inodes.ids;
         let stat = &view.stat;
         // A commit clears these bits.
         if (stat.mode | changes.mode.set) & SET_ID != 0 {
@@ -239,8 +239,8 @@ impl Files {
     }
 
     /// Truncates by name, through a descriptor of its own. The kernel retries it like an open.
-    async fn truncate(&self, caller: &Caller, node: u64, size: u64) -> Result<Known> {
-        let opened = self.open(caller, node, OpenFlags(libc::O_WRONLY)).await?;
+    async fn truncate(&self, caller: &Caller, inode: u64, size: u64) -> Result<Known> {
+        let opened = self.open(caller, inode, OpenFlags(libc::O_WRONLY)).await?;
         let fh = opened.handle;
         let truncated = async {
             self.truncate_open(caller, fh, size).await?;

@@ -14,8 +14,8 @@ use super::process;
 use super::ranges::Owner;
 use super::table::{Descriptor, Files};
 use crate::errno::Result;
+use crate::inodes::Inodes;
 use crate::kernel::Caller;
-use crate::nodes::Nodes;
 
 /// How long changes stay uncommitted while their file is open, as Linux's `dirty_expire_centisecs`.
 const DIRTY_MAX: Duration = Duration::from_secs(30);
@@ -32,10 +32,10 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(45);
 
 impl Files {
     /// Returns an empty table, and starts its commit timer.
-    pub fn new(nodes: Arc<Nodes>) -> Arc<Files> {
-        let files = Arc::new(Files::empty(nodes));
+    pub fn new(inodes: Arc<Inodes>) -> Arc<Files> {
+        let files = Arc::new(Files::empty(inodes));
         let timer = Box::pin(run_timer(Arc::downgrade(&files)));
-        files.nodes.env.spawn.spawn("commit timer", timer);
+        files.inodes.env.spawn.spawn("commit timer", timer);
         files
     }
 
@@ -71,9 +71,9 @@ impl Files {
         ) else {
             return false;
         };
-        let (pids, inodes) = ([of.opener, caller.pid], [of.file.id.0, of.file.node]);
+        let (pids, inodes) = ([of.opener, caller.pid], [of.file.id.0, of.file.inode]);
         let is_writing = move |pid| process::is_writing(pid, inodes, name.as_str());
-        let asked = (self.nodes.env).run_blocking(move || pids.into_iter().any(is_writing));
+        let asked = (self.inodes.env).run_blocking(move || pids.into_iter().any(is_writing));
         timeout(PROC_TIMEOUT, asked).await.unwrap_or(false)
     }
 
@@ -96,7 +96,7 @@ impl Files {
             Box::pin(self.refresh_pages(file)).await?;
         }
         if std::mem::take(&mut file.view.lock().is_kernel_behind) {
-            self.nodes.notifier.invalidate_attrs(file.node);
+            self.inodes.notifier.invalidate_attrs(file.inode);
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Files {
             && (view.home, view.dirty_since) == (Home::File, None)
             && view.stat.version == etag.version.0
         {
-            self.cached_pages.insert(descriptor.file.node, etag);
+            self.cached_pages.insert(descriptor.file.inode, etag);
         }
     }
 
@@ -181,7 +181,7 @@ impl Files {
         let files = self.all_files();
         let closing = join_all(files.iter().map(|file| self.close_at_unmount(file)));
         let giving_up = async {
-            sleep(self.nodes.options.timeout.min(UNMOUNT_TIMEOUT)).await;
+            sleep(self.inodes.options.timeout.min(UNMOUNT_TIMEOUT)).await;
             self.given_up.cancel();
             std::future::pending().await
         };
@@ -243,7 +243,7 @@ async fn run_timer(files: Weak<Files>) {
                     }
                     file.is_timed.store(false, Ordering::Relaxed);
                 };
-                files.nodes.env.spawn.spawn("commit", Box::pin(commit));
+                files.inodes.env.spawn.spawn("commit", Box::pin(commit));
             }
         }
     }

@@ -63,12 +63,12 @@ impl Files {
                 return Err(Errno::EIO);
             }
         };
-        if self.nodes.is_removed(file.id) {
+        if self.inodes.is_removed(file.id) {
             // The unlink ran at the same time as the open.
             self.mark_unlinked(file);
             return Ok(());
         }
-        self.nodes.changed(file.id, None);
+        self.inodes.changed(file.id, None);
         if is_transient(&error) || error.code == Code::NoSpace {
             file.view.lock().dirty_since = Some(self.clock());
             return Err(errno::report("commit", &error));
@@ -92,7 +92,7 @@ impl Files {
     /// Ends the commits of a file that this mount has removed.
     pub(super) fn mark_unlinked(&self, file: &OpenFile) {
         // If the file is undeleted, new opens must not join this one: their writes would be dropped.
-        self.nodes.retire(file.node);
+        self.inodes.retire(file.inode);
         let mut view = file.view.lock();
         if view.home == Home::File {
             (view.home, view.dirty_since) = (Home::Unlinked, None);
@@ -125,7 +125,7 @@ impl Files {
             let mut view = file.view.lock();
             let generation = view.stat.generation;
             view.dirty_since = None;
-            view.load(&content.handle, self.nodes.now());
+            view.load(&content.handle, self.inodes.now());
             // An append lands in whatever generation the file has.
             if view.stat.generation != generation && !content.is_replacing {
                 view.leave_generation();
@@ -138,8 +138,8 @@ impl Files {
             })
         };
         content.mark_committed();
-        self.nodes.changed(file.id, exact);
-        self.nodes.notifier.invalidate_attrs(file.node);
+        self.inodes.changed(file.id, exact);
+        self.inodes.notifier.invalidate_attrs(file.inode);
         if content.handle.take_foreign_changes() {
             self.note_foreign_bytes(file);
         }
@@ -148,7 +148,7 @@ impl Files {
 
     /// Commits at the file's current path.
     async fn send_once(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
-        let mut at = self.nodes.follow(file.id)?;
+        let mut at = self.inodes.follow(file.id)?;
         loop {
             content.handle.set_path(at.path().clone());
             match content.handle.commit_with(content.tokens.clone()).await {

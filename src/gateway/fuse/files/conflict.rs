@@ -56,13 +56,13 @@ impl Files {
     /// Separates an open file from its file for good, because of `cause`, and saves its content.
     pub(super) async fn divert(&self, file: &OpenFile, content: &mut Content, cause: &Error) {
         tracing::error!(error = %cause, "cannot commit the changes of an open file");
-        if let Ok(path) = self.nodes.path(file.id) {
+        if let Ok(path) = self.inodes.path(file.id) {
             content.handle.set_path(path);
         }
         file.view.lock().home = Home::Copy;
         content.tokens.clear();
-        self.nodes.retire(file.node);
-        self.nodes.changed(file.id, None);
+        self.inodes.retire(file.inode);
+        self.inodes.changed(file.id, None);
         self.expire_name(file.id);
         self.save(file, content).await;
     }
@@ -106,7 +106,7 @@ impl Files {
             mtime: staged.mtime,
             ..self.attrs_of_copy(file)
         });
-        if let Some((parent, _)) = self.nodes.place(file.id) {
+        if let Some((parent, _)) = self.inodes.place(file.id) {
             content.handle.set_parent(parent);
         }
         let mut number = 1;
@@ -128,7 +128,7 @@ impl Files {
     /// administrator can always give it the file's owner and group.
     fn attrs_of_copy(&self, file: &OpenFile) -> AttrChanges {
         let stat = file.view.lock().stat.clone();
-        match self.nodes.ids.is_admin() {
+        match self.inodes.ids.is_admin() {
             true => AttrChanges {
                 uid: Some(stat.uid),
                 gid: Some(stat.gid),
@@ -142,19 +142,19 @@ impl Files {
         let system = rustix::system::uname();
         let (host, name) = (system.nodename().to_string_lossy(), path.name());
         let name = name.as_ref().map_or("", Name::as_str);
-        copy_name(name, &host, self.nodes.now().seconds(), number, bytes_max)
+        copy_name(name, &host, self.inodes.now().seconds(), number, bytes_max)
     }
 
     async fn save_locally(&self, file: &OpenFile, content: &mut Content) -> Result<()> {
         let path = content.handle.path().clone();
-        let Some(dir) = &self.nodes.options.state_dir else {
+        let Some(dir) = &self.inodes.options.state_dir else {
             let error = Error::failed("there is no local state directory");
             return Err(error.hint("set HOME or XDG_STATE_HOME for the mount"));
         };
         let copy = content.local_copy.get_or_insert_with(|| {
             // Files of the same name in other directories have other node ids.
             let name = self.name_of_copy(&path, 1, NAME_BYTES_MAX - 32);
-            dir.join("conflicts").join(format!("{name}-{}", file.node))
+            dir.join("conflicts").join(format!("{name}-{}", file.inode))
         });
         let (copy, handle) = (copy.clone(), &content.handle);
         let mut partial = copy.clone().into_os_string();
@@ -261,7 +261,7 @@ impl Files {
         work: impl FnOnce(&Path) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T> {
         let owned = path.to_owned();
-        let done = self.nodes.env.run_blocking(move || work(&owned)).await;
+        let done = self.inodes.env.run_blocking(move || work(&owned)).await;
         done.map_err(|error| Error::io("write", path, &error))
     }
 }

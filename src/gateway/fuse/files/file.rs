@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::owners::Owners;
 use crate::attr::Stat;
-use crate::nodes::Held;
+use crate::inodes::Held;
 
 /// An open file under one node id, and so with one page cache in the kernel.
 pub(super) struct OpenFile {
-    pub node: u64,
+    pub inode: u64,
     pub id: FileId,
     pub owners: Arc<Owners>,
     /// Locked across requests to the cluster, but never while waiting for the kernel: an
@@ -28,7 +28,7 @@ pub(super) struct OpenFile {
     pub refreshing: tokio::sync::Mutex<()>,
     /// Whether the timer has a commit of this file in flight.
     pub is_timed: AtomicBool,
-    /// A commit needs the path, and may outlast the kernel's memory of the node.
+    /// A commit needs the path, and may outlast the kernel's memory of the inode.
     pub _held: Held,
 }
 

@@ -9,7 +9,7 @@ use super::file::{Content, OpenFile, View, modified_at};
 use super::table::{Descriptor, Files};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
-use crate::nodes::MAX_AGE;
+use crate::inodes::MAX_AGE;
 
 /// Returns whether the same request may succeed later, and nothing is lost by waiting for that.
 pub(super) fn is_transient(error: &Error) -> bool {
@@ -28,7 +28,7 @@ impl Files {
     /// Returns for how long the kernel may use what the view shows.
     pub(super) fn ttl(&self, view: &View) -> Duration {
         match view.checked {
-            _ if self.nodes.options.strict => Duration::ZERO,
+            _ if self.inodes.options.strict => Duration::ZERO,
             Some(checked) => (checked + MAX_AGE).saturating_sub(self.clock()),
             None => Duration::ZERO,
         }
@@ -36,7 +36,7 @@ impl Files {
 
     /// Opens the newest version at a path, also of a file that the identity may only write.
     pub(super) async fn open_at(&self, path: &DfsPath) -> dfs_client::Result<FileHandle> {
-        let (client, options) = (&self.nodes.client, &self.handle_options);
+        let (client, options) = (&self.inodes.client, &self.handle_options);
         let denied = match client.files().open(path, options).await {
             Err(error) if error.is(Reason::NoReadPermission) => error,
             opened => return opened,
@@ -44,7 +44,7 @@ impl Files {
         match Box::pin(client.fs().stat(path, ReadLevel::Linearizable)).await? {
             EntryInfo::File(file)
                 if file.kind() == Kind::File
-                    && self.nodes.ids.may(&Stat::of_file(&file), libc::W_OK) =>
+                    && self.inodes.ids.may(&Stat::of_file(&file), libc::W_OK) =>
             {
                 Ok(client.files().open_known(path, file, options))
             }
@@ -61,7 +61,7 @@ impl Files {
                 false => Err(Reason::StalePath.at(&path)),
             }
         };
-        self.bounded(self.nodes.with_path(id, open)).await
+        self.bounded(self.inodes.with_path(id, open)).await
     }
 
     /// Makes sure that the stored content can be read. The handle resolves a version that it has
@@ -199,9 +199,9 @@ impl Files {
         if newest.etag() != content.handle.etag() {
             newest.replace().await?;
             newest.set_attrs(content.handle.staged_attrs().clone());
-            newest.set_attrs(modified_at(self.nodes.now()));
+            newest.set_attrs(modified_at(self.inodes.now()));
             (content.handle, content.is_replacing) = (newest, true);
-            file.view.lock().load(&content.handle, self.nodes.now());
+            file.view.lock().load(&content.handle, self.inodes.now());
         }
         Ok(())
     }
@@ -218,7 +218,7 @@ impl Files {
         content: &mut Content,
         how: Follow,
     ) -> dfs_client::Result<Refreshed> {
-        let (started, cache_started) = (self.clock(), self.nodes.start());
+        let (started, cache_started) = (self.clock(), self.inodes.start());
         let newest = match self.open_by_id(file.id).await {
             Err(error) if error.code == Code::NotFound => {
                 file.view.lock().is_gone = true;
@@ -227,7 +227,7 @@ impl Files {
             }
             opened => opened?,
         };
-        self.nodes.learn(cache_started, stat_of(&newest)?);
+        self.inodes.learn(cache_started, stat_of(&newest)?);
         self.adopt(file, content, newest, how, started).await
     }
 
@@ -248,14 +248,14 @@ impl Files {
         let refreshed = self.bounded(followed).await?;
         let has_moved = content.handle.take_foreign_changes() || refreshed == Refreshed::Moved;
         if has_moved {
-            self.cached_pages.remove(&file.node);
+            self.cached_pages.remove(&file.inode);
         }
         {
             let mut view = file.view.lock();
             let before = view.stat.clone();
             view.is_gone = false;
             view.confirm(started);
-            view.load(&content.handle, self.nodes.now());
+            view.load(&content.handle, self.inodes.now());
             // The change time of a dirty file is only an estimate.
             if content.handle.is_dirty() && !has_moved {
                 let stored = content.handle.info().map(|info| info.attrs.ctime);
@@ -265,11 +265,11 @@ impl Files {
             view.moves += u64::from(has_moved);
             // Another size drops the pages once a reply shows it.
             if has_moved && how == Follow::SameGeneration && view.stat.size == before.size {
-                self.invalidate_later(file.node, &mut view);
+                self.invalidate_later(file.inode, &mut view);
             }
         }
         if refreshed == Refreshed::Kept {
-            self.nodes.retire(file.node);
+            self.inodes.retire(file.inode);
         }
         Ok(refreshed)
     }

@@ -229,9 +229,9 @@ impl Files {
             self.hide_set_id(file);
         }
         // Without a change of the content, only the owner may set the time.
-        let stamps = !is_void || self.nodes.ids.is_owner(&file.view.lock().stat);
+        let stamps = !is_void || self.inodes.ids.is_owner(&file.view.lock().stat);
         if stamps {
-            self.stage(file, content, modified_at(self.nodes.now()));
+            self.stage(file, content, modified_at(self.inodes.now()));
         }
         Ok(())
     }
@@ -241,7 +241,7 @@ impl Files {
         let mut view = file.view.lock();
         if view.stat.mode & 0o6000 != 0 {
             view.stat.mode &= !0o6000;
-            self.nodes.notifier.invalidate_attrs(file.node);
+            self.inodes.notifier.invalidate_attrs(file.inode);
         }
     }
 }

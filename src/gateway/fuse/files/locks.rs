@@ -244,7 +244,7 @@ impl Files {
     fn drop_lease(&self, file: &OpenFile, owner: Owner) {
         if let Some(lease) = file.owners.remove(owner) {
             let released = Box::pin(async move { release(&lease).await });
-            self.nodes.env.spawn.spawn("unlock", released);
+            self.inodes.env.spawn.spawn("unlock", released);
         }
     }
 
@@ -267,7 +267,7 @@ impl Files {
             let mut content = each.content.lock().await;
             // The failure of another node id is logged, and reaches its own descriptors.
             let committed = self.commit_content(each, &mut content).await;
-            if each.node == file.node {
+            if each.inode == file.inode {
                 own = committed;
             }
             contents.push(content);
@@ -277,8 +277,8 @@ impl Files {
 
     fn new_lease(&self, file: &OpenFile) -> RangeLocks {
         // `at_path` sets the path.
-        let root = &self.nodes.options.root;
-        self.nodes.client.locks().ranges(root, file.id, LEASE_TTL)
+        let root = &self.inodes.options.root;
+        self.inodes.client.locks().ranges(root, file.id, LEASE_TTL)
     }
 
     /// Sends a request of a lease to the file's current path.
@@ -288,7 +288,7 @@ impl Files {
         lease: &RangeLocks,
         request: impl Fn() -> F,
     ) -> dfs_client::Result<T> {
-        let mut at = self.nodes.follow(file.id)?;
+        let mut at = self.inodes.follow(file.id)?;
         // A lease that has ranges may know a newer path.
         if lease.token().is_none() {
             lease.set_path(at.path().clone());

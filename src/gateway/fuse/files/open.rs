@@ -15,8 +15,8 @@ use super::retries::{Attempt, Found, Newest};
 use super::table::{Descriptor, Files, Use};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
+use crate::inodes::Known;
 use crate::kernel::{Caller, Entry, Opened};
-use crate::nodes::Known;
 
 /// The kernel's `__FMODE_EXEC`: the open is for `execve`.
 const O_EXEC: i32 = 0x20;
@@ -29,11 +29,11 @@ impl Files {
     ///
     /// # Errors
     /// ESTALE if the kernel must look the name up again, which it does unseen by the program.
-    pub async fn open(&self, caller: &Caller, node: u64, flags: OpenFlags) -> Result<Opened> {
-        let id = self.nodes.file_id(node);
-        let reserved = self.reserve(id, node);
-        let open = self.file(id, node);
-        let attempt = self.retries.take(caller.pid, self.clock(), node, id);
+    pub async fn open(&self, caller: &Caller, inode: u64, flags: OpenFlags) -> Result<Opened> {
+        let id = self.inodes.file_id(inode);
+        let reserved = self.reserve(id, inode);
+        let open = self.file(id, inode);
+        let attempt = self.retries.take(caller.pid, self.clock(), inode, id);
         if let Some(file) = &open {
             let view = file.view.lock().clone();
             // Only `/proc/PID/fd` leads to a file without a name.
@@ -49,7 +49,7 @@ impl Files {
             Attempt::First | Attempt::Late => {
                 let may_retry = matches!(attempt, Attempt::First) && caller.pid != 0;
                 let file = self
-                    .join_by_name(caller, node, &reserved, flags, may_retry)
+                    .join_by_name(caller, inode, &reserved, flags, may_retry)
                     .await?;
                 return self.describe(caller, file, reserved, flags).await;
             }
@@ -69,15 +69,15 @@ impl Files {
     async fn join_by_name(
         &self,
         caller: &Caller,
-        node: u64,
+        inode: u64,
         reserved: &Use,
         flags: OpenFlags,
         may_retry: bool,
     ) -> Result<Arc<OpenFile>> {
-        let id = self.nodes.file_id(node);
-        let open_size = self.file(id, node).map(|file| file.view.lock().stat.size);
-        let known_size = open_size.or_else(|| Some(self.nodes.cached(id)?.stat.size));
-        let newest = self.open_by_name(caller, node).await?;
+        let id = self.inodes.file_id(inode);
+        let open_size = self.file(id, inode).map(|file| file.view.lock().stat.size);
+        let known_size = open_size.or_else(|| Some(self.inodes.cached(id)?.stat.size));
+        let newest = self.open_by_name(caller, inode).await?;
         let stat = newest.stat.clone();
         self.check_access(&stat, flags)?;
         // The kernel has checked the caller against attributes that may be a second old. And
@@ -87,45 +87,48 @@ impl Files {
         let needs_lookup =
             |size| may_retry && (!is_checked || known_size.is_some_and(|it| it < size));
         if open_size.is_none() && needs_lookup(stat.size) {
-            let place = self.nodes.place(id);
-            return Err(self.retry(caller, node, place, Some((stat, Some(newest)))));
+            let place = self.inodes.place(id);
+            return Err(self.retry(caller, inode, place, Some((stat, Some(newest)))));
         }
         let (file, is_newest) = self.join(reserved, newest).await?;
         if !is_newest {
             // The node id is retired now, so this finds the version for the second attempt.
-            self.open_by_name(caller, node).await?;
+            self.open_by_name(caller, inode).await?;
             return Err(Errno::ESTALE);
         }
         let size = file.view.lock().stat.size;
         match needs_lookup(size.min(stat.size)) {
-            true => Err(self.retry(caller, node, self.nodes.place(id), Some((stat, None)))),
+            true => Err(self.retry(caller, inode, self.inodes.place(id), Some((stat, None)))),
             false => Ok(file),
         }
     }
 
-    /// Opens what the node's name leads to. Fails with ESTALE unless the node can show that.
-    async fn open_by_name(&self, caller: &Caller, node: u64) -> Result<Newest> {
-        let id = self.nodes.file_id(node);
-        let (place, path) = (self.nodes.place(id), self.nodes.path_by_name(id));
+    /// Opens what the inode's name leads to. Fails with ESTALE unless the inode can show that.
+    async fn open_by_name(&self, caller: &Caller, inode: u64) -> Result<Newest> {
+        let id = self.inodes.file_id(inode);
+        let (place, path) = (self.inodes.place(id), self.inodes.path_by_name(id));
         let opened = self.newest(async { self.open_at(&path?).await });
         let (errno, newest) = match opened.await {
-            Ok(newest) if newest.stat.id == id => match self.nodes.node_of(id) == node {
+            Ok(newest) if newest.stat.id == id => match self.inodes.inode_of(id) == inode {
                 true => return Ok(newest),
                 false => (Errno::ESTALE, Some(newest)),
             },
             Ok(other) => {
                 let path = other.handle.path().clone();
-                let errno = self.nodes.stale_open(id, Reason::StalePath.at(&path)).await;
+                let errno = self
+                    .inodes
+                    .stale_open(id, Reason::StalePath.at(&path))
+                    .await;
                 // The other file counts only if it is in the same directory.
-                let parent = place.as_ref().map(|(parent, _)| self.nodes.path(*parent));
+                let parent = place.as_ref().map(|(parent, _)| self.inodes.path(*parent));
                 let is_beside = parent.is_some_and(|parent| parent.ok() == path.parent());
                 (errno, is_beside.then_some(other))
             }
-            Err(error) => (self.nodes.stale_open(id, error).await, None),
+            Err(error) => (self.inodes.stale_open(id, error).await, None),
         };
         if errno == Errno::ESTALE {
             let found = newest.map(|newest| (newest.stat.clone(), Some(newest)));
-            self.retry(caller, node, place, found);
+            self.retry(caller, inode, place, found);
         }
         Err(errno)
     }
@@ -134,7 +137,7 @@ impl Files {
     fn retry(
         &self,
         caller: &Caller,
-        node: u64,
+        inode: u64,
         place: Option<(FileId, Name)>,
         found: Option<(Stat, Option<Newest>)>,
     ) -> Errno {
@@ -143,16 +146,16 @@ impl Files {
             stat,
             newest: newest.map(Box::new),
         });
-        self.retries.expect(caller.pid, self.clock(), node, found);
+        self.retries.expect(caller.pid, self.clock(), inode, found);
         Errno::ESTALE
     }
 
     /// Returns whether the kernel would let the caller open the file, whatever its other groups are.
     fn is_surely_allowed(&self, caller: &Caller, stat: &Stat, flags: OpenFlags) -> bool {
-        if !self.nodes.ids.kernel_checks || caller.uid == 0 {
+        if !self.inodes.ids.kernel_checks || caller.uid == 0 {
             return true;
         }
-        let (attr, wanted) = (self.nodes.ids.file_attr(stat), access_mask(flags) as u16);
+        let (attr, wanted) = (self.inodes.ids.file_attr(stat), access_mask(flags) as u16);
         let granted = match (attr.uid == caller.uid, attr.gid == caller.gid) {
             (true, _) => attr.perm >> 6,
             (false, true) => attr.perm >> 3,
@@ -166,10 +169,10 @@ impl Files {
         &self,
         open: impl Future<Output = dfs_client::Result<FileHandle>>,
     ) -> dfs_client::Result<Newest> {
-        let (asked, started) = (self.clock(), self.nodes.start());
+        let (asked, started) = (self.clock(), self.inodes.start());
         let handle = open.await?;
         let stat = stat_of(&handle)?;
-        self.nodes.learn(started, stat.clone());
+        self.inodes.learn(started, stat.clone());
         Ok(Newest {
             handle,
             stat,
@@ -180,13 +183,13 @@ impl Files {
     /// Checks the identity's rights. The cluster lets an owner read and write whatever the mode, and
     /// would reject another writer only at its commit.
     fn check_access(&self, stat: &Stat, flags: OpenFlags) -> Result<()> {
-        match self.nodes.ids.may(stat, access_mask(flags)) {
+        match self.inodes.ids.may(stat, access_mask(flags)) {
             true => Ok(()),
             false => Err(Errno::EACCES),
         }
     }
 
-    /// Returns the open file of the reserved node, and whether it is at this version or a later one.
+    /// Returns the open file of the reserved inode, and whether it is at this version or a later one.
     async fn join(&self, reserved: &Use, newest: Newest) -> Result<(Arc<OpenFile>, bool)> {
         let (file, unused) = self.install(reserved, newest.handle, &newest.stat, newest.asked);
         let Some(handle) = unused else {
@@ -235,7 +238,7 @@ impl Files {
             }
             // An open drops the kernel's pages, but not the size that it has cached.
             if std::mem::take(&mut view.is_kernel_behind) && !is_fresh {
-                self.nodes.notifier.invalidate_attrs(file.node);
+                self.inodes.notifier.invalidate_attrs(file.inode);
             }
             view.descriptors += 1;
             view.cached_descriptors += usize::from(!is_uncached);
@@ -245,10 +248,10 @@ impl Files {
 
         let mut reply = FopenFlags::empty();
         reply.set(FopenFlags::FOPEN_DIRECT_IO, is_uncached);
-        let has_pages = opened_at.is_some() && self.cached_pages.get(&file.node) == opened_at;
+        let has_pages = opened_at.is_some() && self.cached_pages.get(&file.inode) == opened_at;
         if !has_pages {
             // The pages will be of another version, and the recorded one can become current again.
-            self.cached_pages.remove(&file.node);
+            self.cached_pages.remove(&file.inode);
         }
         reply.set(FopenFlags::FOPEN_KEEP_CACHE, has_pages);
         let handle = self.add_descriptor(Descriptor {
@@ -277,12 +280,12 @@ impl Files {
         mode: u32,
         flags: OpenFlags,
     ) -> Result<(Entry, Opened)> {
-        let (parent, name) = (self.nodes.file_id(parent), errno::name(name)?);
-        let attrs = self.nodes.for_new(caller, parent, Some(mode)).await;
+        let (parent, name) = (self.inodes.file_id(parent), errno::name(name)?);
+        let attrs = self.inodes.for_new(caller, parent, Some(mode)).await;
         let attrs = attrs.map_err(|error| errno::report("create", &error))?;
         let create = |path: DfsPath| {
             let mut handle = self
-                .nodes
+                .inodes
                 .client
                 .files()
                 .create(&path, &self.handle_options);
@@ -293,10 +296,10 @@ impl Files {
         for _ in 0..CREATES_MAX {
             caller.ensure_waiting()?;
             let asked = self.clock();
-            let error = match self.nodes.in_dir(parent, &name, create).await {
+            let error = match self.inodes.in_dir(parent, &name, create).await {
                 Ok(handle) => {
                     let stat = stat_of(&handle).map_err(|e| errno::report("create", &e))?;
-                    self.nodes.created(parent, &name, stat.clone(), true);
+                    self.inodes.created(parent, &name, stat.clone(), true);
                     let newest = Newest {
                         handle,
                         stat,
@@ -308,7 +311,7 @@ impl Files {
                 }
                 Err(error) => error,
             };
-            self.nodes.expire_name(parent, &name);
+            self.inodes.expire_name(parent, &name);
             let is_taken = error.code == Code::Exists || error.is(Reason::IsDir);
             match (is_taken, flags.0 & libc::O_EXCL != 0) {
                 (false, _) => return Err(errno::report("create", &error)),
@@ -331,7 +334,7 @@ impl Files {
         name: &Name,
         flags: OpenFlags,
     ) -> Result<Option<Newest>> {
-        let open = async { self.open_at(&self.nodes.child_path(parent, name)?).await };
+        let open = async { self.open_at(&self.inodes.child_path(parent, name)?).await };
         let newest = match self.newest(open).await {
             Ok(newest) => newest,
             Err(error) if error.is(Reason::NoSuchEntry) => return Ok(None),
@@ -361,10 +364,10 @@ impl Files {
             flags.0 &= !libc::O_TRUNC;
         }
         let (stat, ttl) = (newest.stat.clone(), Duration::ZERO);
-        let mut entry = self.nodes.entry(parent, name, &Known { stat, ttl });
-        let node = entry.attr.ino.0;
+        let mut entry = self.inodes.entry(parent, name, &Known { stat, ttl });
+        let inode = entry.attr.ino.0;
         let opened = async {
-            let reserved = self.reserve(newest.stat.id, node);
+            let reserved = self.reserve(newest.stat.id, inode);
             let (file, true) = self.join(&reserved, newest).await? else {
                 return Err(Errno::ESTALE);
             };
@@ -372,15 +375,15 @@ impl Files {
             file.view.lock().creator = is_creator.then_some(caller.pid);
             let opened = self.describe(caller, file.clone(), reserved, flags).await?;
             let view = file.view.lock();
-            entry.attr = self.nodes.ids.file_attr(&view.stat);
+            entry.attr = self.inodes.ids.file_attr(&view.stat);
             entry.entry_ttl = self.ttl(&view);
-            if entry.attr.ino.0 == node {
+            if entry.attr.ino.0 == inode {
                 entry.attr_ttl = entry.entry_ttl;
             }
-            entry.attr.ino.0 = node;
+            entry.attr.ino.0 = inode;
             Ok(opened)
         };
-        let opened = opened.await.inspect_err(|_| self.nodes.forget(node, 1))?;
+        let opened = opened.await.inspect_err(|_| self.inodes.forget(inode, 1))?;
         Ok((entry, opened))
     }
 }

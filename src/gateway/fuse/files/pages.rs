@@ -37,8 +37,8 @@ impl Files {
         let last = (last.read().await)
             .inspect_err(|error| tracing::debug!(%error, "cannot read the end of an open file"));
         match last.as_deref() {
-            Ok([last]) => self.nodes.notifier.grow(file.node, end, *last).await?,
-            _ => self.nodes.notifier.invalidate_pages(file.node).await?,
+            Ok([last]) => self.inodes.notifier.grow(file.inode, end, *last).await?,
+            _ => self.inodes.notifier.invalidate_pages(file.inode).await?,
         }
         let mut view = file.view.lock();
         view.invalidated_moves = moves;
@@ -49,12 +49,12 @@ impl Files {
 
     /// Invalidates the file's pages in the background, because they lack another writer's bytes.
     pub(super) fn note_foreign_bytes(&self, file: &OpenFile) {
-        self.invalidate_later(file.node, &mut file.view.lock());
+        self.invalidate_later(file.inode, &mut file.view.lock());
     }
 
     /// Like [`Files::note_foreign_bytes`], for a caller that has locked the view.
-    pub(super) fn invalidate_later(&self, node: u64, view: &mut View) {
+    pub(super) fn invalidate_later(&self, inode: u64, view: &mut View) {
         view.outdate_pages(false);
-        view.invalidation = Some(self.nodes.notifier.invalidate_pages_later(node));
+        view.invalidation = Some(self.inodes.notifier.invalidate_pages_later(inode));
     }
 }

@@ -39,8 +39,8 @@ pub(super) enum Attempt {
     First,
     /// The second, of the file that the first has found. See [`Found::newest`].
     Found(Option<Box<Newest>>),
-    /// The second, of the same node, whose name is gone. So it came through `/proc/PID/fd`, or by the
-    /// file's new name.
+    /// The second, of the same inode, whose name is gone. So it came through `/proc/PID/fd`, or by
+    /// the file's new name.
     ById,
     /// Possibly the second, but too late to rely on the first.
     Late,
@@ -48,7 +48,7 @@ pub(super) enum Attempt {
 
 struct Retry {
     at: Duration,
-    node: u64,
+    inode: u64,
     found: Option<Found>,
 }
 
@@ -57,10 +57,10 @@ struct Retry {
 pub(super) struct Retries(Mutex<HashMap<u32, Retry>>);
 
 impl Retries {
-    pub(super) fn expect(&self, thread: u32, at: Duration, node: u64, found: Option<Found>) {
+    pub(super) fn expect(&self, thread: u32, at: Duration, inode: u64, found: Option<Found>) {
         // The kernel gives 0 for all threads outside the mount's pid namespace.
         if thread != 0 {
-            self.0.lock().insert(thread, Retry { at, node, found });
+            self.0.lock().insert(thread, Retry { at, inode, found });
         }
     }
 
@@ -72,12 +72,12 @@ impl Retries {
         ((found.place.0, &found.place.1) == place).then(|| found.stat.clone())
     }
 
-    pub(super) fn take(&self, thread: u32, now: Duration, node: u64, id: FileId) -> Attempt {
+    pub(super) fn take(&self, thread: u32, now: Duration, inode: u64, id: FileId) -> Attempt {
         let Some(retry) = self.0.lock().remove(&thread) else {
             return Attempt::First;
         };
         match retry.found.filter(|found| found.stat.id == id) {
-            None if retry.node != node => Attempt::First,
+            None if retry.inode != inode => Attempt::First,
             _ if now >= retry.at + FOUND_FOR => Attempt::Late,
             Some(found) => Attempt::Found(found.newest),
             None => Attempt::ById,

@@ -15,14 +15,14 @@ use super::file::{Content, OpenFile, View};
 use super::retries::Retries;
 use crate::attr::Stat;
 use crate::errno::Result;
-use crate::nodes::Nodes;
+use crate::inodes::Inodes;
 
 /// Closed files whose cached pages can be used again, at about 60 bytes each.
 const CACHED_FILES_MAX: usize = 100_000;
 
 /// The open files of a mount.
 pub struct Files {
-    pub(super) nodes: Arc<Nodes>,
+    pub(super) inodes: Arc<Inodes>,
     pub(super) handle_options: HandleOptions,
     pub(super) retries: Retries,
     /// For a node id, the version that all its pages in the kernel belong to.
@@ -44,7 +44,7 @@ struct Slot {
     file: Option<Arc<OpenFile>>,
 }
 
-/// Keeps the open file of a node in the table. An open takes it before its request, or it could
+/// Keeps the open file of an inode in the table. An open takes it before its request, or it could
 /// miss a commit that another descriptor makes just before it is released, and conflict with that.
 pub(super) struct Use {
     slots: Slots,
@@ -69,15 +69,15 @@ pub(super) struct Descriptor {
 }
 
 impl Files {
-    pub(super) fn empty(nodes: Arc<Nodes>) -> Files {
+    pub(super) fn empty(inodes: Arc<Inodes>) -> Files {
         let handle_options = HandleOptions {
-            cache: ChunkCache::new(nodes.options.cache_bytes),
-            dirty: DirtyBuffers::new(nodes.client.memory(), nodes.options.dirty_bytes),
+            cache: ChunkCache::new(inodes.options.cache_bytes),
+            dirty: DirtyBuffers::new(inodes.client.memory(), inodes.options.dirty_bytes),
             posix: true,
             ..HandleOptions::default()
         };
         Files {
-            nodes,
+            inodes,
             handle_options,
             retries: Retries::default(),
             cached_pages: quick_cache::sync::Cache::new(CACHED_FILES_MAX),
@@ -93,7 +93,7 @@ impl Files {
     pub fn metrics(&self) -> String {
         let mut lines = Vec::new();
         let mut add = |name: &str, value: u64| lines.push(format!("dfs_{name} {value:20}\n"));
-        for (share, stats) in self.nodes.client.memory().stats() {
+        for (share, stats) in self.inodes.client.memory().stats() {
             let name = |gauge: &str| format!("transfer_memory_{gauge}{{share=\"{share}\"}}");
             add(&name("limit_bytes"), stats.limit_bytes);
             add(&name("used_bytes"), stats.used_bytes);
@@ -110,7 +110,7 @@ impl Files {
 
     /// Returns the monotonic time.
     pub(super) fn clock(&self) -> Duration {
-        self.nodes.env.clock.now()
+        self.inodes.env.clock.now()
     }
 
     /// Runs a request until the unmount gives up. Use it for all that hold a file's content, which
@@ -132,13 +132,13 @@ impl Files {
         }
     }
 
-    pub(super) fn reserve(&self, id: FileId, node: u64) -> Use {
-        let (slots, key) = (self.slots.clone(), (id, node));
+    pub(super) fn reserve(&self, id: FileId, inode: u64) -> Use {
+        let (slots, key) = (self.slots.clone(), (id, inode));
         slots.lock().entry(key).or_default().uses += 1;
         Use { slots, key }
     }
 
-    /// Makes the handle the open file of the reserved node. If that has one already, returns it
+    /// Makes the handle the open file of the reserved inode. If that has one already, returns it
     /// together with the handle.
     pub(super) fn install(
         &self,
@@ -147,8 +147,8 @@ impl Files {
         stat: &Stat,
         checked: Duration,
     ) -> (Arc<OpenFile>, Option<FileHandle>) {
-        let (id, node) = reserved.key;
-        let held = self.nodes.hold(id);
+        let (id, inode) = reserved.key;
+        let held = self.inodes.hold(id);
         let mut slots = self.slots.lock();
         let mut others = slots.range((id, 0)..=(id, u64::MAX));
         let owners = others.find_map(|(_, slot)| Some(slot.file.as_ref()?.owners.clone()));
@@ -157,7 +157,7 @@ impl Files {
             return (file.clone(), Some(handle));
         }
         let file = Arc::new(OpenFile {
-            node,
+            inode,
             id,
             owners: owners.unwrap_or_default(),
             content: Content::new(handle).into(),
@@ -170,8 +170,8 @@ impl Files {
         (file, None)
     }
 
-    pub(super) fn file(&self, id: FileId, node: u64) -> Option<Arc<OpenFile>> {
-        self.slots.lock().get(&(id, node))?.file.clone()
+    pub(super) fn file(&self, id: FileId, inode: u64) -> Option<Arc<OpenFile>> {
+        self.slots.lock().get(&(id, inode))?.file.clone()
     }
 
     /// Returns the open files of all node ids of a file, ordered by node id.
@@ -209,22 +209,22 @@ impl Files {
 
     /// Makes the kernel look the file's name up again before its next use.
     pub(super) fn expire_name(&self, id: FileId) {
-        if let Some((parent, name)) = self.nodes.place(id) {
-            self.nodes.expire_name(parent, &name);
-            let parent = self.nodes.node_of(parent);
-            (self.nodes.notifier).expire_entry(parent, name.as_str().as_ref());
+        if let Some((parent, name)) = self.inodes.place(id) {
+            self.inodes.expire_name(parent, &name);
+            let parent = self.inodes.inode_of(parent);
+            (self.inodes.notifier).expire_entry(parent, name.as_str().as_ref());
         }
     }
 
     /// Adds attribute changes to the next commit, and shows them and the handle's size from now on.
     pub(super) fn stage(&self, file: &OpenFile, content: &mut Content, changes: AttrChanges) {
         let mut view = file.view.lock();
-        view.stat.apply(&changes, self.nodes.now());
+        view.stat.apply(&changes, self.inodes.now());
         view.stat.size = content.handle.size();
         content.handle.set_attrs(changes);
         if view.dirty_since.is_none() {
             view.dirty_since = Some(self.clock());
-            self.cached_pages.remove(&file.node);
+            self.cached_pages.remove(&file.inode);
         }
     }
 }

@@ -56,14 +56,14 @@ const PERMISSIONS: u32 = 0o7777;
 pub struct Filesystem(pub Arc<Requests>);
 
 impl Filesystem {
-    fn list(&self, req: &Request, node: INodeNo, fh: FileHandle, offset: u64, entries: Entries) {
+    fn list(&self, req: &Request, inode: INodeNo, fh: FileHandle, offset: u64, entries: Entries) {
         let plus = matches!(entries, Entries::Plus(_));
         let reply = ReplyEntries::new(entries);
         let buffer = reply.clone();
         self.0.serve(req, OnStop, reply, |fs, c| async move {
             let add = &mut |offset: u64, name: &OsStr, entry: &_| buffer.add(offset, name, entry);
             fs.namespace
-                .readdir(&c, node.0, fh.0, offset, plus, add)
+                .readdir(&c, inode.0, fh.0, offset, plus, add)
                 .await
         });
     }
@@ -93,27 +93,27 @@ impl fuser::Filesystem for Filesystem {
         });
     }
 
-    fn forget(&self, _: &Request, node: INodeNo, count: u64) {
-        self.0.handlers().namespace.forget(node.0, count);
+    fn forget(&self, _: &Request, inode: INodeNo, count: u64) {
+        self.0.handlers().namespace.forget(inode.0, count);
     }
 
-    fn getattr(&self, req: &Request, node: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, req: &Request, inode: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.getattr(&c, node.0, fh.map(|fh| fh.0)).await
+            fs.namespace.getattr(&c, inode.0, fh.map(|fh| fh.0)).await
         });
     }
 
     fn statx(
-        &self, req: &Request, node: INodeNo, fh: Option<FileHandle>, _flags: u32, _: StatxMask,
+        &self, req: &Request, inode: INodeNo, fh: Option<FileHandle>, _flags: u32, _: StatxMask,
         reply: ReplyStatx,
     ) {
         self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.getattr(&c, node.0, fh.map(|fh| fh.0)).await
+            fs.namespace.getattr(&c, inode.0, fh.map(|fh| fh.0)).await
         });
     }
 
     fn setattr(
-        &self, req: &Request, node: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>,
+        &self, req: &Request, inode: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>,
         size: Option<u64>, atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>, fh: Option<FileHandle>, _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>, _: Option<BsdFileFlags>,
@@ -123,13 +123,13 @@ impl fuser::Filesystem for Filesystem {
         let changes = SetAttr { mode, uid, gid, size, atime, mtime, handle };
         let abandon = if size.is_some() { OnExit } else { OnStop };
         self.0.serve(req, abandon, reply, |fs, c| async move {
-            fs.namespace.setattr(&c, node.0, changes).await
+            fs.namespace.setattr(&c, inode.0, changes).await
         });
     }
 
-    fn access(&self, req: &Request, node: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+    fn access(&self, req: &Request, inode: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.access(&c, node.0, mask.bits()).await
+            fs.namespace.access(&c, inode.0, mask.bits()).await
         });
     }
 
@@ -137,9 +137,9 @@ impl fuser::Filesystem for Filesystem {
         self.0.serve(req, OnStop, reply, |fs, _| async move { fs.namespace.statfs().await });
     }
 
-    fn readlink(&self, req: &Request, node: INodeNo, reply: ReplyData) {
+    fn readlink(&self, req: &Request, inode: INodeNo, reply: ReplyData) {
         self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.readlink(&c, node.0).await.map(Bytes::from)
+            fs.namespace.readlink(&c, inode.0).await.map(Bytes::from)
         });
     }
 
@@ -173,10 +173,10 @@ impl fuser::Filesystem for Filesystem {
         });
     }
 
-    fn link(&self, req: &Request, node: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+    fn link(&self, req: &Request, inode: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = name.to_owned();
         self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.link(&c, node.0, parent.0, &name).await
+            fs.namespace.link(&c, inode.0, parent.0, &name).await
         });
     }
 
@@ -204,22 +204,22 @@ impl fuser::Filesystem for Filesystem {
         });
     }
 
-    fn opendir(&self, req: &Request, node: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+    fn opendir(&self, req: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         self.0.serve(req, OnStop, ReplyOpenDir(reply), |fs, c| async move {
-            fs.namespace.opendir(&c, node.0).await
+            fs.namespace.opendir(&c, inode.0).await
         });
     }
 
     fn readdir(
-        &self, req: &Request, node: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory,
+        &self, req: &Request, inode: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory,
     ) {
-        self.list(req, node, fh, offset, Entries::Plain(reply));
+        self.list(req, inode, fh, offset, Entries::Plain(reply));
     }
 
     fn readdirplus(
-        &self, req: &Request, node: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus,
+        &self, req: &Request, inode: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus,
     ) {
-        self.list(req, node, fh, offset, Entries::Plus(reply));
+        self.list(req, inode, fh, offset, Entries::Plus(reply));
     }
 
     fn releasedir(&self, _: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
@@ -227,33 +227,33 @@ impl fuser::Filesystem for Filesystem {
         reply.ok();
     }
 
-    fn getxattr(&self, req: &Request, node: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+    fn getxattr(&self, req: &Request, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let name = name.to_owned();
         self.0.serve(req, OnStop, ReplySized(reply, size), |fs, c| async move {
-            fs.namespace.getxattr(&c, node.0, &name).await
+            fs.namespace.getxattr(&c, inode.0, &name).await
         });
     }
 
-    fn listxattr(&self, req: &Request, node: INodeNo, size: u32, reply: ReplyXattr) {
+    fn listxattr(&self, req: &Request, inode: INodeNo, size: u32, reply: ReplyXattr) {
         self.0.serve(req, OnStop, ReplySized(reply, size), |fs, c| async move {
-            fs.namespace.listxattr(&c, node.0).await
+            fs.namespace.listxattr(&c, inode.0).await
         });
     }
 
     fn setxattr(
-        &self, req: &Request, node: INodeNo, name: &OsStr, value: &[u8], flags: i32, _position: u32,
+        &self, req: &Request, inode: INodeNo, name: &OsStr, value: &[u8], flags: i32, _position: u32,
         reply: ReplyEmpty,
     ) {
         let (name, value) = (name.to_owned(), value.to_vec());
         self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.setxattr(&c, node.0, &name, &value, flags).await
+            fs.namespace.setxattr(&c, inode.0, &name, &value, flags).await
         });
     }
 
-    fn removexattr(&self, req: &Request, node: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn removexattr(&self, req: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.to_owned();
         self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.removexattr(&c, node.0, &name).await
+            fs.namespace.removexattr(&c, inode.0, &name).await
         });
     }
 
@@ -268,10 +268,10 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn open(
-        &self, req: &Request, node: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen,
+        &self, req: &Request, inode: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen,
     ) {
         self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.files.open(&c, node.0, flags).await
+            fs.files.open(&c, inode.0, flags).await
         });
     }
 

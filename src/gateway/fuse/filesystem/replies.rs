@@ -25,7 +25,7 @@ pub struct Handlers {
 /// What a result keeps alive until the kernel forgets or releases it.
 #[derive(Default)]
 pub struct References {
-    node: Option<u64>,
+    inode: Option<u64>,
     file: Option<u64>,
     directory: Option<u64>,
 }
@@ -40,8 +40,8 @@ impl References {
         if let Some(handle) = self.directory {
             handlers.namespace.releasedir(handle);
         }
-        if let Some(node) = self.node {
-            handlers.namespace.forget(node, 1);
+        if let Some(inode) = self.inode {
+            handlers.namespace.forget(inode, 1);
         }
     }
 }
@@ -116,7 +116,7 @@ reply!(
         reply.entry_with_ttls(&it.attr_ttl, &it.entry_ttl, &it.attr, generation);
     },
     References {
-        node: Some(it.attr.ino.0),
+        inode: Some(it.attr.ino.0),
         ..References::default()
     }
 );
@@ -147,7 +147,7 @@ reply!(
         );
     },
     References {
-        node: Some(it.attr.ino.0),
+        inode: Some(it.attr.ino.0),
         file: Some(opened.handle),
         directory: None,
     }

@@ -3,7 +3,7 @@
 use fuser::{FileAttr, FopenFlags, TimeOrNow};
 use std::time::Duration;
 
-/// The attributes of a node.
+/// The attributes of an inode.
 #[derive(Clone, Copy, Debug)]
 pub struct Attr {
     /// `ino` is what `stat` reports, and `crtime` the creation time of `statx`.
@@ -12,12 +12,12 @@ pub struct Attr {
     pub ttl: Duration,
 }
 
-/// A name and the node that it leads to. The kernel counts each as one lookup of the node.
+/// A name and the inode that it leads to. The kernel counts each as one lookup of the inode.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry {
     /// `ino` is the node id.
     pub attr: FileAttr,
-    /// If it differs from that of a cached node, the kernel drops the node and makes a new one.
+    /// If it differs from that of a cached inode, the kernel drops the inode and makes a new one.
     pub generation: u64,
     /// How long the kernel may cache the attributes.
     pub attr_ttl: Duration,

@@ -1,6 +1,6 @@
 //! Tells the kernel to drop what it has cached.
 //!
-//! Dropping pages waits for the READs and WRITEs in flight on that node, which this process must
+//! Dropping pages waits for the READs and WRITEs in flight on that inode, which this process must
 //! answer. So it runs on threads of its own, which no other reply needs.
 
 use dfs_client::{Env, real_env};
@@ -46,54 +46,56 @@ impl Notifier {
         }
     }
 
-    /// Drops the attributes of a node, including its size. Never waits.
-    pub fn invalidate_attrs(&self, node: u64) {
+    /// Drops the attributes of an inode, including its size. Never waits.
+    pub fn invalidate_attrs(&self, inode: u64) {
         // The failure is logged, and the attributes expire within a second.
-        let _ = self.send(node, |kernel| {
-            kernel.inval_inode(INodeNo(node), NO_PAGES, 0)
+        let _ = self.send(inode, |kernel| {
+            kernel.inval_inode(INodeNo(inode), NO_PAGES, 0)
         });
     }
 
-    /// Drops the attributes and all pages of a node. The caller must hold no lock that a READ or WRITE
-    /// of the node needs.
+    /// Drops the attributes and all pages of an inode. The caller must hold no lock that a READ or
+    /// WRITE of the inode needs.
     ///
     /// # Errors
     /// EIO if the kernel rejects it.
-    pub async fn invalidate_pages(&self, node: u64) -> Result<(), Errno> {
+    pub async fn invalidate_pages(&self, inode: u64) -> Result<(), Errno> {
         let Some(attached) = self.0.get() else {
             return Ok(());
         };
         let notifier = self.clone();
-        let send = move || notifier.send_pages(node);
+        let send = move || notifier.send_pages(inode);
         attached.for_pages.run_blocking(send).await
     }
 
-    /// Like [`Notifier::invalidate_pages`], and raises the node's size so that it ends with `last`, at
-    /// `offset`. Mappings and `sendfile` use that size without asking for a newer one.
-    pub async fn grow(&self, node: u64, offset: u64, last: u8) -> Result<(), Errno> {
+    /// Like [`Notifier::invalidate_pages`], and raises the inode's size so that it ends with
+    /// `last`, at `offset`. Mappings and `sendfile` use that size without asking for a newer one.
+    pub async fn grow(&self, inode: u64, offset: u64, last: u8) -> Result<(), Errno> {
         let Some(attached) = self.0.get() else {
             return Ok(());
         };
         let notifier = self.clone();
         let send = move || {
             // Dirty pages must be written back at the old size, and the stored byte must not stay.
-            notifier.send_pages(node)?;
-            notifier.send(node, |kernel| kernel.store(INodeNo(node), offset, &[last]))?;
-            notifier.send_pages(node)
+            notifier.send_pages(inode)?;
+            notifier.send(inode, |kernel| {
+                kernel.store(INodeNo(inode), offset, &[last])
+            })?;
+            notifier.send_pages(inode)
         };
         attached.for_pages.run_blocking(send).await
     }
 
     /// Like [`Notifier::invalidate_pages`], without waiting. The token is cancelled when the pages are
     /// gone.
-    pub fn invalidate_pages_later(&self, node: u64) -> CancellationToken {
+    pub fn invalidate_pages_later(&self, inode: u64) -> CancellationToken {
         let done = CancellationToken::new();
         let guard = done.clone().drop_guard();
         if let Some(attached) = self.0.get() {
             let notifier = self.clone();
             let send = move || {
                 // The failure is logged.
-                let _ = notifier.send_pages(node);
+                let _ = notifier.send_pages(inode);
                 drop(guard);
             };
             attached.for_pages.spawn.blocking(Box::new(send));
@@ -113,13 +115,13 @@ impl Notifier {
         }
     }
 
-    fn send_pages(&self, node: u64) -> Result<(), Errno> {
-        self.send(node, |kernel| kernel.inval_inode(INodeNo(node), 0, 0))
+    fn send_pages(&self, inode: u64) -> Result<(), Errno> {
+        self.send(inode, |kernel| kernel.inval_inode(INodeNo(inode), 0, 0))
     }
 
     fn send(
         &self,
-        node: u64,
+        inode: u64,
         notify: impl FnOnce(&fuser::Notifier) -> io::Result<()>,
     ) -> Result<(), Errno> {
         // Only `close` writes. Waiting for it could hold up the reply that it waits for.
@@ -129,7 +131,7 @@ impl Notifier {
             Some(Err(error))
                 if !matches!(error.raw_os_error(), Some(libc::ENODEV | libc::ENOTSUP)) =>
             {
-                tracing::warn!(node, %error, "cannot invalidate the kernel's cache of a file");
+                tracing::warn!(inode, %error, "cannot invalidate the kernel's cache of a file");
                 Err(Errno::EIO)
             }
             _ => Ok(()),

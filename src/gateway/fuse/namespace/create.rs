@@ -111,14 +111,14 @@ impl Namespace {
 
     /// Fails with `EPERM`, as link(2) does on every file system without hard links. With
     /// `--copy-links`, makes a copy that shares the chunks of the original.
-    pub async fn link(&self, _: &Caller, node: u64, parent: u64, name: &OsStr) -> Result<Entry> {
-        if !self.nodes.options.copy_links {
+    pub async fn link(&self, _: &Caller, inode: u64, parent: u64, name: &OsStr) -> Result<Entry> {
+        if !self.inodes.options.copy_links {
             return Err(Errno::EPERM);
         }
-        let (id, dir) = (self.nodes.file_id(node), self.nodes.file_id(parent));
+        let (id, dir) = (self.inodes.file_id(inode), self.inodes.file_id(parent));
         let name = errno::name(name)?;
         self.files.commit(id).await?;
-        let stat = self.known("link", node, None).await?.stat;
+        let stat = self.known("link", inode, None).await?.stat;
         if stat.nlink == 0 {
             return Err(Errno::ENOENT);
         }
@@ -149,8 +149,8 @@ impl Namespace {
         mode: Option<u32>,
         new: New,
     ) -> Result<Entry> {
-        let (dir, name) = (self.nodes.file_id(parent), errno::name(name)?);
-        let attrs = self.nodes.for_new(caller, dir, mode).await;
+        let (dir, name) = (self.inodes.file_id(parent), errno::name(name)?);
+        let attrs = self.inodes.for_new(caller, dir, mode).await;
         let attrs = attrs.map_err(|error| errno::report(call, &error))?;
         let created = self.send(dir, &name, attrs, new).await;
         self.finish(call, dir, &name, created, true)
@@ -167,13 +167,13 @@ impl Namespace {
             dir: Some(dir),
             ..PosixOptions::default()
         };
-        let client = &self.nodes.client;
+        let client = &self.inodes.client;
         let request = |path| {
             client
                 .fs()
                 .change_shared(new.op(path, attrs.clone()).posix(options))
         };
-        let output = self.nodes.in_dir(dir, name, request).await?;
+        let output = self.inodes.in_dir(dir, name, request).await?;
         let mut stat = new.stat(output.etag.id);
         if !stat.set(&output) {
             return Err(no_attrs());
@@ -192,16 +192,16 @@ impl Namespace {
         is_exact: bool,
     ) -> Result<Entry> {
         let stat = created.map_err(|error| {
-            self.nodes.expire_name(dir, name);
+            self.inodes.expire_name(dir, name);
             errno::report(call, &error)
         })?;
-        let known = self.nodes.created(dir, name, stat, is_exact);
-        Ok(self.nodes.entry(dir, name, &known))
+        let known = self.inodes.created(dir, name, stat, is_exact);
+        Ok(self.inodes.entry(dir, name, &known))
     }
 
     /// Returns as many attributes of a file as the identity may give to its copy.
     async fn copied_attrs(&self, stat: &Stat) -> Result<AttrChanges> {
-        let is_admin = self.nodes.ids.is_admin();
+        let is_admin = self.inodes.ids.is_admin();
         let mut xattrs = (*self.xattrs_of("link", stat).await?).clone();
         (xattrs.0).retain(|name, _| is_admin || name.starts_with("user."));
         let dropped_bits = if is_admin { 0 } else { SET_ID_BITS };
@@ -223,7 +223,7 @@ impl Namespace {
         name: &Name,
         attrs: AttrChanges,
     ) -> dfs_client::Result<Stat> {
-        let (client, options) = (&self.nodes.client, &HandleOptions::default());
+        let (client, options) = (&self.inodes.client, &HandleOptions::default());
         let open = |path: DfsPath| async move {
             let source = client.files().open(&path, options).await?;
             match source.etag().is_some_and(|etag| etag.id == id) {
@@ -231,7 +231,7 @@ impl Namespace {
                 false => Err(Reason::StalePath.at(&path)),
             }
         };
-        let source: &FileHandle = &self.nodes.with_entry(id, open).await?;
+        let source: &FileHandle = &self.inodes.with_entry(id, open).await?;
         let attrs = &attrs;
         let write = |path: DfsPath| async move {
             let mut copy = client.files().create(&path, options);
@@ -241,7 +241,7 @@ impl Namespace {
             copy.commit().await?;
             copy.info().map(Stat::of_file).ok_or_else(no_attrs)
         };
-        self.nodes.in_dir(dir, name, write).await
+        self.inodes.in_dir(dir, name, write).await
     }
 }
 

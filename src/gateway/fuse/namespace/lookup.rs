@@ -2,8 +2,8 @@
 
 use super::state::Namespace;
 use crate::errno::{self, Result};
+use crate::inodes::{Found, Known};
 use crate::kernel::{Attr, Caller, Entry};
-use crate::nodes::{Found, Known};
 use dfs_client::types::{FileId, Kind, Name};
 use fuser::Errno;
 use std::ffi::OsStr;
@@ -17,14 +17,14 @@ impl Namespace {
             Err(Errno::EILSEQ) => return Err(Errno::ENOENT),
             name => name?,
         };
-        let dir = self.nodes.file_id(parent);
+        let dir = self.inodes.file_id(parent);
         let found = match self.files.retried(caller, dir, &name) {
             Some(stat) => {
                 let (ttl, entry_ttl) = (Duration::ZERO, Duration::ZERO);
                 let known = Known { stat, ttl };
                 Found { known, entry_ttl }
             }
-            None => (self.nodes.lookup(dir, &name).await)
+            None => (self.inodes.lookup(dir, &name).await)
                 .map_err(|error| errno::report("lookup", &error))?
                 .ok_or(Errno::ENOENT)?,
         };
@@ -35,47 +35,47 @@ impl Namespace {
     pub(super) async fn entry(&self, dir: FileId, name: &Name, mut found: Found) -> Entry {
         if found.known.stat.kind != Kind::Dir {
             self.files.saw(&found.known.stat).await;
-            let node = self.nodes.node_of(found.known.stat.id);
-            self.files.amend(node, &mut found.known).await;
+            let inode = self.inodes.inode_of(found.known.stat.id);
+            self.files.amend(inode, &mut found.known).await;
         }
-        self.nodes.found_entry(dir, name, &found)
+        self.inodes.found_entry(dir, name, &found)
     }
 
-    /// Takes back lookups of a node.
-    pub fn forget(&self, node: u64, lookups: u64) {
-        self.nodes.forget(node, lookups);
+    /// Takes back lookups of an inode.
+    pub fn forget(&self, inode: u64, lookups: u64) {
+        self.inodes.forget(inode, lookups);
     }
 
-    /// Returns the attributes of a node. `handle` is the open file on whose behalf the kernel asks.
-    pub async fn getattr(&self, _: &Caller, node: u64, handle: Option<u64>) -> Result<Attr> {
-        Ok(self.nodes.attr(&self.known("stat", node, handle).await?))
+    /// Returns the attributes of an inode. `handle` is the open file on whose behalf the kernel asks.
+    pub async fn getattr(&self, _: &Caller, inode: u64, handle: Option<u64>) -> Result<Attr> {
+        Ok(self.inodes.attr(&self.known("stat", inode, handle).await?))
     }
 
     /// Checks the identity's rights, for access(2) and chdir(2). With `--allow-other` the kernel does.
-    pub async fn access(&self, _: &Caller, node: u64, mask: i32) -> Result<()> {
-        let stat = self.known("access", node, None).await?.stat;
-        match self.nodes.ids.may(&stat, mask) {
+    pub async fn access(&self, _: &Caller, inode: u64, mask: i32) -> Result<()> {
+        let stat = self.known("access", inode, None).await?.stat;
+        match self.inodes.ids.may(&stat, mask) {
             true => Ok(()),
             false => Err(Errno::EACCES),
         }
     }
 
     /// Returns the target of a symbolic link.
-    pub async fn readlink(&self, _: &Caller, node: u64) -> Result<Vec<u8>> {
+    pub async fn readlink(&self, _: &Caller, inode: u64) -> Result<Vec<u8>> {
         // The kernel takes it for a link, so anything else has replaced one.
-        let target = self.known("readlink", node, None).await?.stat.target;
+        let target = self.known("readlink", inode, None).await?.stat.target;
         Ok(target.ok_or(Errno::ESTALE)?.to_vec())
     }
 
-    /// Returns the attributes of a node, for the system call `call`.
-    pub(super) async fn known(&self, call: &str, node: u64, handle: Option<u64>) -> Result<Known> {
-        if let Some(open) = self.files.getattr(node, handle).await {
+    /// Returns the attributes of an inode, for the system call `call`.
+    pub(super) async fn known(&self, call: &str, inode: u64, handle: Option<u64>) -> Result<Known> {
+        if let Some(open) = self.files.getattr(inode, handle).await {
             return open;
         }
-        let known = self.nodes.stat(self.nodes.file_id(node)).await;
+        let known = self.inodes.stat(self.inodes.file_id(inode)).await;
         let mut known = known.map_err(|error| errno::report(call, &error))?;
         // The file may have been opened and written meanwhile.
-        self.files.amend(node, &mut known).await;
+        self.files.amend(inode, &mut known).await;
         Ok(known)
     }
 }

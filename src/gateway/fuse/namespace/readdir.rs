@@ -6,8 +6,8 @@ use super::offsets::FIRST_ENTRY;
 use super::state::{Namespace, OpenDir};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
+use crate::inodes::{Found, Known, MAX_AGE, Page};
 use crate::kernel::{Caller, Entry, Opened};
-use crate::nodes::{Found, Known, MAX_AGE, Page};
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::types::{FileId, Kind, Name};
 use fuser::{Errno, FopenFlags};
@@ -34,17 +34,17 @@ struct Current {
 
 impl Namespace {
     /// Opens a directory. Always asks the cluster, which also validates a cached listing.
-    pub async fn opendir(&self, _: &Caller, node: u64) -> Result<Opened> {
-        let (nodes, opened) = (&self.nodes, self.nodes.start());
-        let id = nodes.file_id(node);
+    pub async fn opendir(&self, _: &Caller, inode: u64) -> Result<Opened> {
+        let (inodes, opened) = (&self.inodes, self.inodes.start());
+        let id = inodes.file_id(inode);
         // The kernel lists a directory as empty once it has removed it.
-        if !nodes.is_removed(id) {
+        if !inodes.is_removed(id) {
             let fetch = async {
-                let known = nodes.fetch(id).await?;
-                nodes.path_by_name(id).map(|_| known)
+                let known = inodes.fetch(id).await?;
+                inodes.path_by_name(id).map(|_| known)
             };
             let known = (fetch.await).map_err(|error| errno::report("opendir", &error))?;
-            if !nodes.ids.may(&known.stat, libc::R_OK) {
+            if !inodes.ids.may(&known.stat, libc::R_OK) {
                 return Err(Errno::EACCES);
             }
         }
@@ -68,7 +68,7 @@ impl Namespace {
     pub async fn readdir(
         &self,
         _: &Caller,
-        node: u64,
+        inode: u64,
         handle: u64,
         offset: u64,
         plus: bool,
@@ -76,10 +76,10 @@ impl Namespace {
     ) -> Result<()> {
         let dir = self.dirs.lock().get(&handle).cloned();
         let (_, dir) = dir.ok_or(Errno::EBADF)?;
-        let (id, mut dir) = (self.nodes.file_id(node), dir.lock().await);
+        let (id, mut dir) = (self.inodes.file_id(inode), dir.lock().await);
         if offset == 0 && dir.was_read {
             *dir = OpenDir::default();
-            dir.opened = self.nodes.start();
+            dir.opened = self.inodes.start();
         }
         dir.was_read = true;
         let (mut position, mut after) = dir.offsets.seek(offset);
@@ -103,17 +103,17 @@ impl Namespace {
         }
         for (index, listed) in page.after(after.as_ref()).iter().enumerate() {
             // The next request reads it again. An empty reply would end the listing.
-            if index > 0 && !is_new && self.nodes.is_outdated(id, listed, validated) {
+            if index > 0 && !is_new && self.inodes.is_outdated(id, listed, validated) {
                 break;
             }
-            let found = self.nodes.listed(id, (&page, validated), listed);
+            let found = self.inodes.listed(id, (&page, validated), listed);
             let entry = match plus {
                 true => self.entry(id, &listed.name, found).await,
-                false => self.nodes.uncounted_entry(&found),
+                false => self.inodes.uncounted_entry(&found),
             };
             position += 1;
             if !add(position, OsStr::new(listed.name.as_str()), &entry) {
-                self.nodes.forget(entry.attr.ino.0, plus.into());
+                self.inodes.forget(entry.attr.ino.0, plus.into());
                 break;
             }
             dir.offsets.record(position, &listed.name);
@@ -123,25 +123,26 @@ impl Namespace {
 
     /// Adds those of `.` and `..` that are at or after `offset`. Returns false if the reply is full.
     fn add_dots(&self, id: FileId, offset: u64, add: Add<'_>) -> bool {
-        let parent = self.nodes.place(id).map_or(id, |(parent, _)| parent);
+        let parent = self.inodes.place(id).map_or(id, |(parent, _)| parent);
         let dots = [(1, ".", id), (FIRST_ENTRY, "..", parent)].into_iter();
         (dots.filter(|(next, ..)| offset < *next)).all(|(next, name, id)| {
             // The kernel uses only their numbers and types, and counts no lookup.
             let (stat, ttl) = (Stat::bare(id, Kind::Dir), Duration::ZERO);
             let (known, entry_ttl) = (Known { stat, ttl }, ttl);
-            let entry = self.nodes.uncounted_entry(&Found { known, entry_ttl });
+            let entry = self.inodes.uncounted_entry(&Found { known, entry_ttl });
             add(next, OsStr::new(name), &entry)
         })
     }
 
     /// Returns a page whose first entry after a name is current, or which ends the directory there.
     async fn page(&self, id: FileId, dir: &mut OpenDir, after: Option<&Name>) -> Result<Current> {
-        let nodes = &self.nodes;
+        let inodes = &self.inodes;
         let held = dir.page.take().filter(|(page, _)| page.continues(after));
         let mut limit = PAGE_ENTRIES_MAX;
-        if let Some((page, validated)) = held.or_else(|| nodes.cached_page(id, after, dir.opened)) {
+        if let Some((page, validated)) = held.or_else(|| inodes.cached_page(id, after, dir.opened))
+        {
             let is_current = page.after(after).first().is_none_or(|next| {
-                nodes.start() < validated + MAX_AGE && !nodes.is_outdated(id, next, validated)
+                inodes.start() < validated + MAX_AGE && !inodes.is_outdated(id, next, validated)
             });
             if is_current {
                 dir.page = Some((page.clone(), validated));
@@ -154,7 +155,7 @@ impl Namespace {
             }
             limit = REREAD_ENTRIES;
         }
-        let page = Box::pin(nodes.fetch_page(id, after, limit)).await;
+        let page = Box::pin(inodes.fetch_page(id, after, limit)).await;
         let page = page.map_err(|error| errno::report("readdir", &error))?;
         let validated = page.read_at;
         dir.page = Some((page.clone(), validated));

@@ -51,13 +51,13 @@ impl Namespace {
         let mut entry = self.expected(call, parent, name).await?;
         for attempt in 0..ATTEMPTS_MAX {
             caller.ensure_waiting()?;
-            let dir = self.nodes.path_by_name(entry.dir);
+            let dir = self.inodes.path_by_name(entry.dir);
             dir.map_err(|error| errno::report(call, &error))?;
             let request = async {
                 // A thread that keeps renaming an ancestor could otherwise be first every time.
                 let _paused = match attempt {
                     0 => None,
-                    _ => self.nodes.pause_renames().await,
+                    _ => self.inodes.pause_renames().await,
                 };
                 let op = Op::Remove {
                     path: self.path(&entry)?,
@@ -70,14 +70,14 @@ impl Namespace {
                     entry: entry.id,
                     ..PosixOptions::default()
                 });
-                let output = self.nodes.client.fs().change_shared(op).await?;
-                (self.nodes).removed(entry.place(), output.etag.id, changed_at(&output));
+                let output = self.inodes.client.fs().change_shared(op).await?;
+                (self.inodes).removed(entry.place(), output.etag.id, changed_at(&output));
                 Ok(())
             };
             let Err(error) = self.removing(entry.id, request).await else {
                 return Ok(());
             };
-            self.nodes.expire_name(entry.dir, &entry.name);
+            self.inodes.expire_name(entry.dir, &entry.name);
             if !error.is(Reason::StalePath) {
                 return Err(errno::report(call, &error));
             }
@@ -112,7 +112,7 @@ impl Namespace {
             false => replace,
         };
         for attempt in 0..ATTEMPTS_MAX {
-            let dirs = [from.dir, to.dir].map(|dir| self.nodes.path_by_name(dir));
+            let dirs = [from.dir, to.dir].map(|dir| self.inodes.path_by_name(dir));
             if let Some(error) = dirs.into_iter().find_map(|path| path.err()) {
                 return Err(errno::report("rename", &error));
             }
@@ -127,8 +127,8 @@ impl Namespace {
             let Err(error) = self.removing(replaced, request).await else {
                 return Ok(());
             };
-            self.nodes.expire_name(from.dir, &from.name);
-            self.nodes.expire_name(to.dir, &to.name);
+            self.inodes.expire_name(from.dir, &from.name);
+            self.inodes.expire_name(to.dir, &to.name);
             if must_stay_free && error.code == Code::Exists {
                 return Err(Errno::ESTALE);
             } else if !error.is(Reason::StalePath) {
@@ -147,14 +147,14 @@ impl Namespace {
         replace: Replacement,
         attempt: usize,
     ) -> dfs_client::Result<()> {
-        let nodes = &self.nodes;
+        let inodes = &self.inodes;
         let paused = match attempt {
             0 => None,
-            _ => nodes.pause_renames().await,
+            _ => inodes.pause_renames().await,
         };
         let _renaming = match paused {
             Some(_) => None,
-            None => Some(nodes.renaming().await),
+            None => Some(inodes.renaming().await),
         };
         let op = Op::Rename {
             from: self.path(from)?,
@@ -169,8 +169,8 @@ impl Namespace {
             to_entry: other,
             ..PosixOptions::default()
         });
-        let output = nodes.client.fs().change_shared(op).await?;
-        nodes.renamed(
+        let output = inodes.client.fs().change_shared(op).await?;
+        inodes.renamed(
             (from.place(), output.etag.id),
             (to.place(), other),
             replace == Replacement::Exchange,
@@ -183,7 +183,7 @@ impl Namespace {
     }
 
     fn path(&self, entry: &Expected) -> dfs_client::Result<DfsPath> {
-        let dir = self.nodes.path(entry.dir)?;
+        let dir = self.inodes.path(entry.dir)?;
         (dir.join(&entry.name)).map_err(|_| Reason::PathTooLong.at(&dir))
     }
 
@@ -201,15 +201,15 @@ impl Namespace {
 
     /// Returns a name with the file that the kernel has seen there.
     async fn expected(&self, call: &str, parent: u64, name: &OsStr) -> Result<Expected> {
-        let (dir, name) = (self.nodes.file_id(parent), errno::name(name)?);
-        let id = self.nodes.child(dir, &name).await;
+        let (dir, name) = (self.inodes.file_id(parent), errno::name(name)?);
+        let id = self.inodes.child(dir, &name).await;
         let id = id.map_err(|error| errno::report(call, &error))?;
         Ok(Expected { dir, name, id })
     }
 
     /// Reads a name again after a mismatch, which also finds its directory if that has moved.
     async fn expect_again(&self, call: &str, entry: &mut Expected) -> Result<()> {
-        let found = self.nodes.fetch_entry(entry.dir, &entry.name).await;
+        let found = self.inodes.fetch_entry(entry.dir, &entry.name).await;
         let found = found.map_err(|error| errno::report(call, &error))?;
         let id = found.map(|found| found.known.stat.id);
         if id != entry.id {
@@ -223,8 +223,8 @@ impl Namespace {
     }
 
     fn checks_each_entry(&self, dir: FileId) -> bool {
-        let dir = self.nodes.cached(dir).map(|known| known.stat);
-        self.nodes.ids.checks_each_entry(dir.as_ref())
+        let dir = self.inodes.cached(dir).map(|known| known.stat);
+        self.inodes.ids.checks_each_entry(dir.as_ref())
     }
 }
 

@@ -8,18 +8,19 @@ use dfs_client::{AttrChanges, Op, OpOutput, PosixOptions};
 use fuser::TimeOrNow;
 
 impl Namespace {
-    /// Changes the attributes of a node. `files` handles sizes, and what can join a file's next commit.
-    pub async fn setattr(&self, caller: &Caller, node: u64, set: SetAttr) -> Result<Attr> {
-        let nodes = &self.nodes;
-        let changes = nodes.ids.changes(&set, nodes.now());
-        if let Some(known) = self.files.setattr(caller, node, &set, &changes).await {
-            return Ok(nodes.attr(&known?));
+    /// Changes the attributes of an inode. `files` handles sizes, and what can join a file's next
+    /// commit.
+    pub async fn setattr(&self, caller: &Caller, inode: u64, set: SetAttr) -> Result<Attr> {
+        let inodes = &self.inodes;
+        let changes = inodes.ids.changes(&set, inodes.now());
+        if let Some(known) = self.files.setattr(caller, inode, &set, &changes).await {
+            return Ok(inodes.attr(&known?));
         }
-        let id = nodes.file_id(node);
+        let id = inodes.file_id(inode);
         let touch = (set.atime, set.mtime) == (Some(TimeOrNow::Now), Some(TimeOrNow::Now));
         let output = self.set_attrs("setattr", id, &changes, touch).await?;
         let mut is_exact = false;
-        let amended = nodes.amend(id, |stat| {
+        let amended = inodes.amend(id, |stat| {
             let is_same_version = stat.kind == Kind::Dir || stat.version == output.etag.version.0;
             is_exact = is_same_version && stat.set(&output);
             stat.atime = match touch {
@@ -31,15 +32,15 @@ impl Namespace {
         let known = match amended.filter(|_| is_exact) {
             Some(known) => known,
             None => {
-                nodes.changed(id, None);
-                let known = nodes.fetch(id).await;
+                inodes.changed(id, None);
+                let known = inodes.fetch(id).await;
                 known.map_err(|error| errno::report("setattr", &error))?
             }
         };
         self.files.attrs_changed(id);
         // An open file may show another version, and have changes of its own.
-        let known = self.files.getattr(node, None).await.unwrap_or(Ok(known))?;
-        Ok(nodes.attr(&known))
+        let known = self.files.getattr(inode, None).await.unwrap_or(Ok(known))?;
+        Ok(inodes.attr(&known))
     }
 
     /// Sends a change of attributes for the system call `call`. The caller records a success in the
@@ -53,7 +54,7 @@ impl Namespace {
     ) -> Result<OpOutput> {
         let is_by_name = !self.may_be_open(id);
         let request = |path| async move {
-            if is_by_name && let Err(error) = self.nodes.path_by_name(id) {
+            if is_by_name && let Err(error) = self.inodes.path_by_name(id) {
                 return Ok(Err(error));
             }
             let op = Op::SetAttrs {
@@ -66,16 +67,16 @@ impl Namespace {
                 ..PosixOptions::default()
             };
             let output = self
-                .nodes
+                .inodes
                 .client
                 .fs()
                 .change_shared(op.posix(options))
                 .await;
             output.map(Ok)
         };
-        let output = self.nodes.with_entry(id, request).await.flatten();
+        let output = self.inodes.with_entry(id, request).await.flatten();
         output.map_err(|error| {
-            self.nodes.changed(id, None);
+            self.inodes.changed(id, None);
             errno::report(call, &error)
         })
     }
@@ -88,6 +89,6 @@ impl Namespace {
         let is_open_dir = self.dirs.lock().values().any(|(dir, _)| *dir == id);
         is_open_dir
             || self.files.is_open(id)
-            || (self.nodes.cached(id)).is_some_and(|known| is_special(known.stat.kind))
+            || (self.inodes.cached(id)).is_some_and(|known| is_special(known.stat.kind))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::offsets::Offsets;
 use crate::files::Files;
-use crate::nodes::{Nodes, Page};
+use crate::inodes::{Inodes, Page};
 use dfs_client::Capacity;
 use dfs_client::types::{BlobId, FileId, Xattrs};
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ const XATTR_SETS_MAX: usize = 64;
 
 /// Serves the requests on names and attributes.
 pub struct Namespace {
-    pub(super) nodes: Arc<Nodes>,
+    pub(super) inodes: Arc<Inodes>,
     pub(super) files: Arc<Files>,
     /// Open directories by handle.
     pub(super) dirs: Mutex<HashMap<u64, (FileId, SharedDir)>>,
@@ -46,9 +46,9 @@ pub(super) struct OpenDir {
 
 impl Namespace {
     /// Creates the namespace of a mount. Sends no request.
-    pub fn new(nodes: Arc<Nodes>, files: Arc<Files>) -> Namespace {
+    pub fn new(inodes: Arc<Inodes>, files: Arc<Files>) -> Namespace {
         Namespace {
-            nodes,
+            inodes,
             files,
             dirs: Mutex::default(),
             next_dir_handle: AtomicU64::new(1),

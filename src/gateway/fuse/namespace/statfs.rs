@@ -14,7 +14,7 @@ impl Namespace {
     /// Returns the latest capacity that is known soon; zero if none is. The number of files has no
     /// limit, which is reported as zero too.
     pub async fn statfs(&self) -> Result<Statfs> {
-        let now = self.nodes.start();
+        let now = self.inodes.start();
         let is_young = (self.capacity.lock()).is_some_and(|(_, at)| now < at + CAPACITY_MAX_AGE);
         if !is_young {
             self.refresh_capacity();
@@ -34,14 +34,14 @@ impl Namespace {
         let Ok(in_flight) = self.capacity_request.clone().try_lock_owned() else {
             return;
         };
-        let (nodes, latest) = (self.nodes.clone(), self.capacity.clone());
+        let (inodes, latest) = (self.inodes.clone(), self.capacity.clone());
         let task = async move {
-            match nodes.client.fs().capacity().await {
-                Ok(capacity) => *latest.lock() = Some((capacity, nodes.start())),
+            match inodes.client.fs().capacity().await {
+                Ok(capacity) => *latest.lock() = Some((capacity, inodes.start())),
                 Err(error) => _ = errno::report("statfs", &error),
             }
             drop(in_flight);
         };
-        self.nodes.env.spawn.spawn("mount-statfs", Box::pin(task));
+        self.inodes.env.spawn.spawn("mount-statfs", Box::pin(task));
     }
 }

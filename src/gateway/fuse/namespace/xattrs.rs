@@ -17,18 +17,18 @@ const METRICS_NAME: &str = "dfs.metrics";
 
 impl Namespace {
     /// Returns the value of an extended attribute.
-    pub async fn getxattr(&self, _: &Caller, node: u64, name: &OsStr) -> Result<Vec<u8>> {
+    pub async fn getxattr(&self, _: &Caller, inode: u64, name: &OsStr) -> Result<Vec<u8>> {
         let name = supported(name.to_str().ok_or(Errno::ENODATA)?)?;
-        if node == INodeNo::ROOT.0 && name == METRICS_NAME {
+        if inode == INodeNo::ROOT.0 && name == METRICS_NAME {
             return Ok(self.files.metrics().into_bytes());
         }
-        let xattrs = self.xattrs_of_node("getxattr", node).await?;
+        let xattrs = self.xattrs_of_inode("getxattr", inode).await?;
         Ok(xattrs.0.get(name).ok_or(Errno::ENODATA)?.to_vec())
     }
 
     /// Returns the names of the extended attributes that the caller may see, each followed by NUL.
-    pub async fn listxattr(&self, caller: &Caller, node: u64) -> Result<Vec<u8>> {
-        let xattrs = self.xattrs_of_node("listxattr", node).await?;
+    pub async fn listxattr(&self, caller: &Caller, inode: u64) -> Result<Vec<u8>> {
+        let xattrs = self.xattrs_of_inode("listxattr", inode).await?;
         let is_visible = |name: &&String| {
             supported(name).is_ok() && (caller.uid == 0 || !name.starts_with("trusted."))
         };
@@ -41,14 +41,14 @@ impl Namespace {
     pub async fn setxattr(
         &self,
         _: &Caller,
-        node: u64,
+        inode: u64,
         name: &OsStr,
         value: &[u8],
         flags: i32,
     ) -> Result<()> {
         let name = supported(name.to_str().ok_or(Errno::EILSEQ)?)?.to_owned();
         if flags & (libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
-            let known = self.nodes.fetch(self.nodes.file_id(node)).await;
+            let known = self.inodes.fetch(self.inodes.file_id(inode)).await;
             let known = known.map_err(|error| errno::report("setxattr", &error))?;
             let xattrs = self.xattrs_of("setxattr", &known.stat).await?;
             match xattrs.0.contains_key(&name) {
@@ -58,17 +58,17 @@ impl Namespace {
             }
         }
         let value = Bytes::copy_from_slice(value);
-        (self.change_xattrs("setxattr", node, XattrChange::Set { name, value })).await
+        (self.change_xattrs("setxattr", inode, XattrChange::Set { name, value })).await
     }
 
     /// Removes an extended attribute.
-    pub async fn removexattr(&self, _: &Caller, node: u64, name: &OsStr) -> Result<()> {
+    pub async fn removexattr(&self, _: &Caller, inode: u64, name: &OsStr) -> Result<()> {
         let name = supported(name.to_str().ok_or(Errno::ENODATA)?)?.to_owned();
-        (self.change_xattrs("removexattr", node, XattrChange::Remove(name))).await
+        (self.change_xattrs("removexattr", inode, XattrChange::Remove(name))).await
     }
 
-    async fn change_xattrs(&self, call: &str, node: u64, change: XattrChange) -> Result<()> {
-        let id = self.nodes.file_id(node);
+    async fn change_xattrs(&self, call: &str, inode: u64, change: XattrChange) -> Result<()> {
+        let id = self.inodes.file_id(inode);
         // The commit of earlier writes would drop `security.capability`.
         self.files.commit(id).await?;
         let changes = AttrChanges {
@@ -76,13 +76,13 @@ impl Namespace {
             ..AttrChanges::default()
         };
         self.set_attrs(call, id, &changes, false).await?;
-        self.nodes.changed(id, None);
+        self.inodes.changed(id, None);
         self.files.attrs_changed(id);
         Ok(())
     }
 
-    async fn xattrs_of_node(&self, call: &str, node: u64) -> Result<Arc<Xattrs>> {
-        let stat = self.known(call, node, None).await?.stat;
+    async fn xattrs_of_inode(&self, call: &str, inode: u64) -> Result<Arc<Xattrs>> {
+        let stat = self.known(call, inode, None).await?.stat;
         self.xattrs_of(call, &stat).await
     }
 
@@ -92,22 +92,22 @@ impl Namespace {
         let Some(blob) = stat.xattrs.filter(|_| stat.nlink > 0) else {
             return Ok(Arc::default());
         };
-        let nodes = &self.nodes;
+        let inodes = &self.inodes;
         if let Some(cached) = self.xattrs.get(&blob)
-            && nodes.ids.may(stat, libc::R_OK)
+            && inodes.ids.may(stat, libc::R_OK)
         {
             return Ok(cached);
         }
         let request = |path: DfsPath| async move {
             let xattrs = Arc::new(
-                nodes
+                inodes
                     .client
                     .fs()
                     .xattrs(&path, ReadLevel::Linearizable)
                     .await?,
             );
             // That response does not say whose attributes it has.
-            let info = nodes
+            let info = inodes
                 .client
                 .fs()
                 .stat(&path, ReadLevel::Linearizable)
@@ -120,7 +120,7 @@ impl Namespace {
             }
             Ok(xattrs)
         };
-        let xattrs = Box::pin(nodes.with_entry(stat.id, request)).await;
+        let xattrs = Box::pin(inodes.with_entry(stat.id, request)).await;
         xattrs.map_err(|error| errno::report(call, &error))
     }
 }

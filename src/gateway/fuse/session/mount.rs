@@ -6,9 +6,9 @@ use super::mount_point::MountPoint;
 use super::mount_table::Mounted;
 use crate::files::Files;
 use crate::filesystem::{Filesystem, Handlers, Requests};
+use crate::inodes::Inodes;
 use crate::kernel::Notifier;
 use crate::namespace::Namespace;
-use crate::nodes::Nodes;
 use crate::options::MountOptions;
 use dfs_client::{Client, Code, Env, Error, Result};
 use fuser::{Config, MountOption, Session, SessionACL};
@@ -44,9 +44,9 @@ impl Mount {
     pub async fn new(client: Client, env: Env, options: MountOptions) -> Result<Mount> {
         let (options, notifier) = (Arc::new(options), Notifier::default());
         let client = client.with_owner_override();
-        let nodes = Nodes::new(client, env.clone(), options.clone(), notifier.clone()).await?;
-        let files = Files::new(nodes.clone());
-        let namespace = Namespace::new(nodes, files.clone());
+        let inodes = Inodes::new(client, env.clone(), options.clone(), notifier.clone()).await?;
+        let files = Files::new(inodes.clone());
+        let namespace = Namespace::new(inodes, files.clone());
         let requests = Requests::new(Arc::new(Handlers { namespace, files }), env.clone());
         Ok(Mount {
             env,

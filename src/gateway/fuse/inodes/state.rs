@@ -1,4 +1,4 @@
-//! [`Nodes`]: the node table and the caches behind one lock, and everything that needs no request.
+//! [`Inodes`]: the inode table and the caches behind one lock, and everything that needs no request.
 
 use super::cache::{Cache, Found, Known, MAX_AGE};
 use super::listings::{Listed, Page};
@@ -19,7 +19,7 @@ use tokio::sync::{RwLock, Semaphore};
 const PREFETCHES_MAX: usize = 4;
 
 /// The files that the kernel remembers, and what all parts of a mount share.
-pub struct Nodes {
+pub struct Inodes {
     pub client: Client,
     pub env: Env,
     pub options: Arc<MountOptions>,
@@ -44,24 +44,24 @@ pub(super) struct State {
 }
 
 /// Keeps the path of a file known after the kernel has forgotten it.
-pub struct Held(Option<(Arc<Nodes>, FileId)>);
+pub struct Held(Option<(Arc<Inodes>, FileId)>);
 
 impl Drop for Held {
     fn drop(&mut self) {
-        if let Some((nodes, id)) = &self.0 {
-            nodes.state.lock().table.release(*id, 1);
+        if let Some((inodes, id)) = &self.0 {
+            inodes.state.lock().table.release(*id, 1);
         }
     }
 }
 
-impl Nodes {
+impl Inodes {
     pub(super) fn with_root(
         (client, env): (Client, Env),
         options: Arc<MountOptions>,
         notifier: Notifier,
         ids: Ids,
         root_stat: Stat,
-    ) -> Nodes {
+    ) -> Inodes {
         let (root, now) = (root_stat.id, env.clock.now());
         let max_age = match options.strict {
             true => Duration::ZERO,
@@ -73,7 +73,7 @@ impl Nodes {
             root_stat,
             rights_read_at: now,
         };
-        Nodes {
+        Inodes {
             client,
             env,
             options,
@@ -105,18 +105,18 @@ impl Nodes {
     // --- the table ---
 
     /// Returns the file of a node id, which may be the root or an alias.
-    pub fn file_id(&self, node: u64) -> FileId {
-        self.state.lock().table.file_id(node)
+    pub fn file_id(&self, inode: u64) -> FileId {
+        self.state.lock().table.file_id(inode)
     }
 
     /// Returns the node id that a lookup of the file gives now.
-    pub fn node_of(&self, id: FileId) -> u64 {
-        self.state.lock().table.node_of(id)
+    pub fn inode_of(&self, id: FileId) -> u64 {
+        self.state.lock().table.inode_of(id)
     }
 
-    /// Makes later lookups of this node's file return a new node id, which has its own page cache.
-    pub fn retire(&self, node: u64) {
-        self.state.lock().table.retire(node);
+    /// Makes later lookups of this inode's file return a new node id, which has its own page cache.
+    pub fn retire(&self, inode: u64) {
+        self.state.lock().table.retire(inode);
     }
 
     /// Returns the path at which a file was last seen.
@@ -147,8 +147,8 @@ impl Nodes {
     }
 
     /// Takes back lookups that [`entry`](Self::entry) has counted.
-    pub fn forget(&self, node: u64, lookups: u64) {
-        self.state.lock().table.forget(node, lookups);
+    pub fn forget(&self, inode: u64, lookups: u64) {
+        self.state.lock().table.forget(inode, lookups);
     }
 
     // --- replies ---
@@ -170,9 +170,9 @@ impl Nodes {
     pub fn found_entry(&self, dir: FileId, name: &Name, found: &Found) -> Entry {
         let id = found.known.stat.id;
         let mut entry = self.uncounted_entry(found);
-        let (node, previous) = self.locked(|State { table, cache, .. }, now| {
+        let (inode, previous) = self.locked(|State { table, cache, .. }, now| {
             cache.told(dir, name, Some(id), now + entry.entry_ttl);
-            let (node, previous) = table.enter(id, dir, name);
+            let (inode, previous) = table.enter(id, dir, name);
             // The kernel gives a directory only one name, but a file keeps its former one too.
             if let Some(former) = &previous
                 && found.known.stat.kind != Kind::Dir
@@ -180,12 +180,12 @@ impl Nodes {
                 let until = cache.name(former.0, &former.1).map(|(_, until)| until);
                 table.displace(id, former, until.unwrap_or(now + MAX_AGE));
             }
-            (node, previous)
+            (inode, previous)
         });
         self.expire_in_kernel(previous);
-        if node != id.0 {
+        if inode != id.0 {
             // fuser sends one number as both node id and `st_ino`. The next GETATTR corrects that.
-            (entry.attr.ino, entry.attr_ttl) = (INodeNo(node), Duration::ZERO);
+            (entry.attr.ino, entry.attr_ttl) = (INodeNo(inode), Duration::ZERO);
         }
         entry
     }
@@ -212,7 +212,7 @@ impl Nodes {
     /// Makes the kernel look these names up again.
     pub(super) fn expire_in_kernel(&self, places: impl IntoIterator<Item = Place>) {
         for (dir, name) in places {
-            (self.notifier).expire_entry(self.node_of(dir), OsStr::new(name.as_str()));
+            (self.notifier).expire_entry(self.inode_of(dir), OsStr::new(name.as_str()));
         }
     }
 

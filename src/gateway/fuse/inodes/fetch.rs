@@ -3,7 +3,7 @@
 use super::cache::{Found, Known};
 use super::listings::{Listed, Page};
 use super::paths::is_stale;
-use super::state::Nodes;
+use super::state::Inodes;
 use crate::attr::{Ids, Rights, Stat};
 use crate::errno;
 use crate::kernel::{Caller, Notifier};
@@ -22,7 +22,7 @@ const ROOT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often a mount that is in use reads the groups of its identity.
 const RIGHTS_MAX_AGE: Duration = Duration::from_secs(5);
 
-impl Nodes {
+impl Inodes {
     /// Reads the directory to mount and the rights of the client's identity.
     ///
     /// # Errors
@@ -32,7 +32,7 @@ impl Nodes {
         env: Env,
         options: Arc<MountOptions>,
         notifier: Notifier,
-    ) -> Result<Arc<Nodes>> {
+    ) -> Result<Arc<Inodes>> {
         let root = stat_of(
             &client
                 .fs()
@@ -46,8 +46,8 @@ impl Nodes {
         let own = (hello.user.0, hello.group.0);
         let local = (geteuid().as_raw(), getegid().as_raw());
         let ids = Ids::new(own, local, rights(&client).await?, options.allow_other);
-        let nodes = Nodes::with_root((client, env), options, notifier, ids, root);
-        Ok(Arc::new(nodes))
+        let inodes = Inodes::with_root((client, env), options, notifier, ids, root);
+        Ok(Arc::new(inodes))
     }
 
     // --- attributes ---
@@ -279,9 +279,9 @@ impl Nodes {
         if let Some(after) = after
             && let Ok(permit) = self.prefetches.clone().try_acquire_owned()
         {
-            let nodes = self.clone();
+            let inodes = self.clone();
             let task = async move {
-                let page = nodes.fetch_page(dir, after.as_ref(), PAGE_ENTRIES_MAX);
+                let page = inodes.fetch_page(dir, after.as_ref(), PAGE_ENTRIES_MAX);
                 if let Err(error) = page.await {
                     tracing::debug!("cannot list a directory in advance: {error}");
                 }
@@ -303,10 +303,10 @@ impl Nodes {
             is_due
         });
         if is_due {
-            let nodes = self.clone();
+            let inodes = self.clone();
             let task = async move {
-                match rights(&nodes.client).await {
-                    Ok(rights) => nodes.ids.set_rights(rights),
+                match rights(&inodes.client).await {
+                    Ok(rights) => inodes.ids.set_rights(rights),
                     // The lookup has the same fault, and reports it.
                     Err(error) => tracing::debug!("cannot read the identity's groups: {error}"),
                 }

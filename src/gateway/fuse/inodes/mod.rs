@@ -1,12 +1,13 @@
 //! What the mount knows about the files that the kernel remembers: where they are, and for a second
-//! also their attributes. [`Nodes`] is the only way in. docs/design/interfaces/mount.md gives the reasons.
+//! also their attributes. [`Inodes`] is the only way in. docs/design/interfaces/mount.md gives the
+//! reasons.
 //!
 //! | file | contents |
 //! |---|---|
 //! | `fetch` | reads from the cluster, unless a cache has the answer |
 //! | `paths` | runs a request at a file's path, and finds the file again if it has moved |
-//! | `state` | [`Nodes`]; replies for the kernel; records the mount's own changes |
-//! | `table` | the parent and name of each node, lookup counts, aliases |
+//! | `state` | [`Inodes`]; replies for the kernel; records the mount's own changes |
+//! | `table` | the parent and name of each inode, lookup counts, aliases |
 //! | `cache`, `listings` | attributes and listings, with the times at which they were true |
 //! | `recent` | a map that keeps its latest insertions |
 
@@ -20,4 +21,4 @@ mod table;
 
 pub use cache::{Found, Known, MAX_AGE};
 pub use listings::Page;
-pub use state::{Held, Nodes};
+pub use state::{Held, Inodes};

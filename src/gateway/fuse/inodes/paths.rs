@@ -4,7 +4,7 @@
 //! that it expects on its path, or its reply is checked for them. [`Follow::retry`] handles a mismatch.
 
 use super::cache::MAX_AGE;
-use super::state::Nodes;
+use super::state::Inodes;
 use dfs_client::types::{DfsPath, FileId, Name, ReadLevel};
 use dfs_client::{Code, Error, Located, Reason, Result, lacks_permission};
 use std::time::Duration;
@@ -17,7 +17,7 @@ const RENAMES_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The path of a file during the attempts of one request.
 pub struct Follow<'a> {
-    nodes: &'a Nodes,
+    inodes: &'a Inodes,
     id: FileId,
     path: DfsPath,
     attempts: u32,
@@ -44,10 +44,10 @@ impl Follow<'_> {
         if self.attempts >= ATTEMPTS_MAX {
             return Err(self.lost("it keeps being renamed"));
         }
-        let (nodes, id) = (self.nodes, self.id);
-        let _renames = nodes.pause_renames().await;
-        if nodes.path(id)? == self.path {
-            match Box::pin(nodes.client.fs().locate(id, &self.path)).await? {
+        let (inodes, id) = (self.inodes, self.id);
+        let _renames = inodes.pause_renames().await;
+        if inodes.path(id)? == self.path {
+            match Box::pin(inodes.client.fs().locate(id, &self.path)).await? {
                 Located::At(path) if path != self.path => self.attach(&path).await?,
                 Located::At(_) | Located::Unknown if is_ambiguous => return Err(error),
                 // It has been renamed, and is back.
@@ -56,17 +56,17 @@ impl Follow<'_> {
                 Located::Removed => return Err(Reason::NoSuchEntry.at(&self.path)),
             }
         }
-        self.path = nodes.path(id)?;
+        self.path = inodes.path(id)?;
         Ok(())
     }
 
-    /// Moves the file's node and its ancestors to `path`, unless the file has moved on.
+    /// Moves the file's inode and its ancestors to `path`, unless the file has moved on.
     async fn attach(&self, path: &DfsPath) -> Result<()> {
         let ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
         let mut paths = Vec::from_iter(ancestors.filter(|above| !above.is_root()));
         paths.reverse();
         let infos = self
-            .nodes
+            .inodes
             .client
             .fs()
             .stat_many(&paths, ReadLevel::Linearizable);
@@ -74,10 +74,10 @@ impl Follow<'_> {
         let ids: Result<Vec<FileId>> = infos.map(|info| Ok(info?.id())).collect();
         match ids {
             Ok(ids) if ids.last() == Some(&self.id) => {
-                let until = self.nodes.start() + MAX_AGE;
-                let left = self.nodes.state.lock().table.attach(path, &ids, until);
+                let until = self.inodes.start() + MAX_AGE;
+                let left = self.inodes.state.lock().table.attach(path, &ids, until);
                 let left = left.ok_or_else(|| self.lost("it has left the mounted directory"))?;
-                self.nodes.expire_in_kernel(left);
+                self.inodes.expire_in_kernel(left);
                 Ok(())
             }
             Err(error) if !is_stale(&error) => Err(error),
@@ -94,11 +94,11 @@ impl Follow<'_> {
     }
 }
 
-impl Nodes {
+impl Inodes {
     /// Starts a request on a file. Fails like [`path`](Self::path).
     pub fn follow(&self, id: FileId) -> Result<Follow<'_>> {
         Ok(Follow {
-            nodes: self,
+            inodes: self,
             id,
             path: self.path(id)?,
             attempts: 0,
@@ -176,7 +176,7 @@ impl Nodes {
     /// # Errors
     /// Also `StalePath`, once after the file or an ancestor was found to have moved. The kernel then
     /// resolves the path again. If it starts at a descriptor or at the working directory, it arrives at
-    /// the same node, and the second call succeeds.
+    /// the same inode, and the second call succeeds.
     pub fn path_by_name(&self, id: FileId) -> Result<DfsPath> {
         self.locked(|state, now| {
             let path = state.table.path(id)?;

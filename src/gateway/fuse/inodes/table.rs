@@ -1,7 +1,7 @@
 //! Pure: the parent and name of each file that the kernel remembers, and the node ids of files.
 //!
-//! A file's node id is its file id, except that the mounted directory is node 1, and that a file
-//! whose node was retired has an alias.
+//! A file's node id is its file id, except that the mounted directory is inode 1, and that a file
+//! whose inode was retired has an alias.
 
 use crate::attr::Stat;
 use dfs_client::types::{DfsPath, FileId, Name};
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 /// The node id of the mounted directory, fixed by FUSE.
-const ROOT_NODE: u64 = 1;
+const ROOT_INODE: u64 = 1;
 /// The first alias. File ids are counted up from 1, and never get this far.
 const FIRST_ALIAS: u64 = 1 << 63;
 /// No file has this id. It is the parent of those that have lost their names.
@@ -20,25 +20,25 @@ const NO_FILE: FileId = FileId(0);
 pub(super) type Place = (FileId, Name);
 
 /// Invariants:
-/// 1. Following the parents of a node ends at the root or at a node without a name.
-/// 2. A node exists exactly while it has references. The root has no node.
+/// 1. Following the parents of an inode ends at the root or at an inode without a name.
+/// 2. An inode exists exactly while it has references. The root has no inode.
 pub(super) struct Table {
     root: FileId,
     root_path: DfsPath,
     /// Not a hash map, which would need three times its size while it doubles, and never shrinks.
-    nodes: BTreeMap<FileId, Node>,
+    inodes: BTreeMap<FileId, Inode>,
     aliases: HashMap<u64, Alias>,
     /// The alias that lookups of a file return.
     current: HashMap<FileId, u64>,
     next_alias: u64,
     /// The last attributes of removed entries, for `fstat` of a directory or FIFO that is still open.
     removed: HashMap<FileId, Stat>,
-    /// Nodes that another client has moved, each with its former path, and the time until which the
+    /// Inodes that another client has moved, each with its former path, and the time until which the
     /// kernel may still reach it there.
     displaced: HashMap<FileId, (DfsPath, Duration)>,
 }
 
-struct Node {
+struct Inode {
     parent: FileId,
     name: Name,
     /// The kernel's lookups of all its node ids, its children in this table, and holds.
@@ -55,7 +55,7 @@ impl Table {
         Table {
             root,
             root_path,
-            nodes: BTreeMap::new(),
+            inodes: BTreeMap::new(),
             aliases: HashMap::new(),
             current: HashMap::new(),
             next_alias: FIRST_ALIAS,
@@ -66,31 +66,31 @@ impl Table {
 
     // --- node ids ---
 
-    pub fn file_id(&self, node: u64) -> FileId {
-        match node {
-            ROOT_NODE => self.root,
-            FIRST_ALIAS.. => self.aliases.get(&node).map_or(NO_FILE, |alias| alias.file),
-            _ => FileId(node),
+    pub fn file_id(&self, inode: u64) -> FileId {
+        match inode {
+            ROOT_INODE => self.root,
+            FIRST_ALIAS.. => self.aliases.get(&inode).map_or(NO_FILE, |alias| alias.file),
+            _ => FileId(inode),
         }
     }
 
-    pub fn node_of(&self, id: FileId) -> u64 {
+    pub fn inode_of(&self, id: FileId) -> u64 {
         match id == self.root {
-            true => ROOT_NODE,
+            true => ROOT_INODE,
             false => self.current.get(&id).copied().unwrap_or(id.0),
         }
     }
 
-    /// Gives a file a new alias, unless lookups already return another node id than `node`.
-    pub fn retire(&mut self, node: u64) {
-        let file = self.file_id(node);
-        if self.node_of(file) == node && self.nodes.contains_key(&file) {
+    /// Gives a file a new alias, unless lookups already return another node id than `inode`.
+    pub fn retire(&mut self, inode: u64) {
+        let file = self.file_id(inode);
+        if self.inode_of(file) == inode && self.inodes.contains_key(&file) {
             let lookups = 0;
             self.aliases
                 .insert(self.next_alias, Alias { file, lookups });
             self.current.insert(file, self.next_alias);
             self.next_alias += 1;
-            self.drop_unused_alias(node);
+            self.drop_unused_alias(inode);
         }
     }
 
@@ -100,51 +100,51 @@ impl Table {
         let was_removed = self.is_removed(id);
         let previous = self.acquire(id, parent, name);
         if was_removed && !self.is_removed(id) {
-            // It was undeleted. The kernel takes the old node for dead, and so do its open files.
-            self.retire(self.node_of(id));
+            // It was undeleted. The kernel takes the old inode for dead, and so do its open files.
+            self.retire(self.inode_of(id));
         }
-        let node = self.node_of(id);
-        if let Some(alias) = self.aliases.get_mut(&node) {
+        let inode = self.inode_of(id);
+        if let Some(alias) = self.aliases.get_mut(&inode) {
             alias.lookups += 1;
         }
-        (node, previous)
+        (inode, previous)
     }
 
-    pub fn forget(&mut self, node: u64, lookups: u64) {
-        let id = self.file_id(node);
-        if let Some(alias) = self.aliases.get_mut(&node) {
+    pub fn forget(&mut self, inode: u64, lookups: u64) {
+        let id = self.file_id(inode);
+        if let Some(alias) = self.aliases.get_mut(&inode) {
             alias.lookups = alias.lookups.saturating_sub(lookups);
-            self.drop_unused_alias(node);
+            self.drop_unused_alias(inode);
         }
         self.release(id, lookups);
     }
 
-    fn drop_unused_alias(&mut self, node: u64) {
-        if let Some(alias) = self.aliases.get(&node)
+    fn drop_unused_alias(&mut self, inode: u64) {
+        if let Some(alias) = self.aliases.get(&inode)
             && alias.lookups == 0
-            && self.node_of(alias.file) != node
+            && self.inode_of(alias.file) != inode
         {
-            self.aliases.remove(&node);
+            self.aliases.remove(&inode);
         }
     }
 
     // --- references ---
 
-    /// Adds a reference to a node. Returns false if there is no such node.
+    /// Adds a reference to an inode. Returns false if there is no such inode.
     pub fn hold(&mut self, id: FileId) -> bool {
-        let node = self.nodes.get_mut(&id);
-        node.map(|node| node.references += 1).is_some()
+        let inode = self.inodes.get_mut(&id);
+        inode.map(|inode| inode.references += 1).is_some()
     }
 
-    /// Drops references to a node, and with the last one the node and its reference to its parent.
+    /// Drops references to an inode, and with the last one the inode and its reference to its parent.
     pub fn release(&mut self, mut id: FileId, mut references: u64) {
-        while let Some(node) = self.nodes.get_mut(&id) {
-            node.references = node.references.saturating_sub(references);
-            if node.references > 0 {
+        while let Some(inode) = self.inodes.get_mut(&id) {
+            inode.references = inode.references.saturating_sub(references);
+            if inode.references > 0 {
                 return;
             }
-            let parent = node.parent;
-            self.nodes.remove(&id);
+            let parent = inode.parent;
+            self.inodes.remove(&id);
             self.removed.remove(&id);
             self.displaced.remove(&id);
             if let Some(alias) = self.current.remove(&id) {
@@ -154,30 +154,30 @@ impl Table {
         }
     }
 
-    /// Adds a reference to a node at this place. Returns its previous place if that was another.
+    /// Adds a reference to an inode at this place. Returns its previous place if that was another.
     fn acquire(&mut self, id: FileId, parent: FileId, name: &Name) -> Option<Place> {
         if id == self.root || self.hold(id) {
             return self.relink(id, parent, name);
         }
         let is_known = parent == self.root || self.hold(parent);
-        let node = Node {
+        let inode = Inode {
             parent: if is_known { parent } else { NO_FILE },
             name: name.clone(),
             references: 1,
         };
-        self.nodes.insert(id, node);
+        self.inodes.insert(id, inode);
         None
     }
 
     // --- places ---
 
-    /// Moves a node, if there is one. Returns its previous place if that was another.
+    /// Moves an inode, if there is one. Returns its previous place if that was another.
     pub fn relink(&mut self, id: FileId, parent: FileId, name: &Name) -> Option<Place> {
-        let node = self.nodes.get(&id)?;
-        if (node.parent, &node.name) == (parent, name) {
+        let inode = self.inodes.get(&id)?;
+        if (inode.parent, &inode.name) == (parent, name) {
             return None;
         }
-        // The parent's own place may be outdated, and below this node (invariant 1).
+        // The parent's own place may be outdated, and below this inode (invariant 1).
         if self.ancestors(parent).any(|above| above == id) {
             return None;
         }
@@ -185,26 +185,26 @@ impl Table {
             return None;
         }
         self.removed.remove(&id);
-        let node = self.nodes.get_mut(&id)?;
-        let old_parent = std::mem::replace(&mut node.parent, parent);
-        let old_name = std::mem::replace(&mut node.name, name.clone());
+        let inode = self.inodes.get_mut(&id)?;
+        let old_parent = std::mem::replace(&mut inode.parent, parent);
+        let old_name = std::mem::replace(&mut inode.name, name.clone());
         self.release(old_parent, 1);
         (old_parent != NO_FILE).then_some((old_parent, old_name))
     }
 
-    /// Takes a node's name away. `last` has its attributes, if they are known.
+    /// Takes an inode's name away. `last` has its attributes, if they are known.
     pub fn unlink(&mut self, id: FileId, last: Option<Stat>) {
-        if let Some(node) = self.nodes.get_mut(&id) {
-            let parent = std::mem::replace(&mut node.parent, NO_FILE);
+        if let Some(inode) = self.inodes.get_mut(&id) {
+            let parent = std::mem::replace(&mut inode.parent, NO_FILE);
             self.removed
                 .extend(last.map(|last| (id, Stat { nlink: 0, ..last })));
             self.release(parent, 1);
         }
     }
 
-    /// Moves the nodes on `path`, whose names have these `ids` now, and notes them as displaced `until`
-    /// then. Returns the places that nodes have left, or `None` if the path does not lead through the
-    /// mounted directory.
+    /// Moves the inodes on `path`, whose names have these `ids` now, and notes them as displaced
+    /// `until` then. Returns the places that inodes have left, or `None` if the path does not lead
+    /// through the mounted directory.
     pub fn attach(
         &mut self,
         path: &DfsPath,
@@ -269,14 +269,17 @@ impl Table {
         is_displaced
     }
 
-    /// Returns `None` for the root, and for a file without a node or a name.
+    /// Returns `None` for the root, and for a file without an inode or a name.
     pub fn place(&self, id: FileId) -> Option<(FileId, &Name)> {
-        let node = self.nodes.get(&id).filter(|node| node.parent != NO_FILE)?;
-        Some((node.parent, &node.name))
+        let inode = self
+            .inodes
+            .get(&id)
+            .filter(|inode| inode.parent != NO_FILE)?;
+        Some((inode.parent, &inode.name))
     }
 
     pub fn is_removed(&self, id: FileId) -> bool {
-        (self.nodes.get(&id)).is_some_and(|node| node.parent == NO_FILE)
+        (self.inodes.get(&id)).is_some_and(|inode| inode.parent == NO_FILE)
     }
 
     pub fn last_attrs(&self, id: FileId) -> Option<&Stat> {
@@ -339,18 +342,21 @@ mod tests {
         table.forget(11, 1);
         assert_eq!(table.path(FileId(12)).unwrap(), path("/m/a/b"));
         table.forget(12, 1);
-        assert!(table.nodes.is_empty());
+        assert!(table.inodes.is_empty());
     }
 
     #[test]
-    fn a_retired_node_keeps_its_file_while_lookups_get_one_alias() {
+    fn a_retired_inode_keeps_its_file_while_lookups_get_one_alias() {
         let mut table = table();
         table.retire(12);
         let (alias, _) = table.enter(FileId(12), FileId(11), &name("b"));
         table.retire(12);
         assert!(alias >= FIRST_ALIAS);
-        assert_eq!(table.node_of(FileId(12)), alias);
-        assert_eq!([12, alias].map(|node| table.file_id(node)), [FileId(12); 2]);
+        assert_eq!(table.inode_of(FileId(12)), alias);
+        assert_eq!(
+            [12, alias].map(|inode| table.file_id(inode)),
+            [FileId(12); 2]
+        );
         table.forget(12, 1);
         assert_eq!(table.path(FileId(12)).unwrap(), path("/m/a/b"));
     }
@@ -378,7 +384,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_sequence_of_replies_makes_a_cycle_or_leaks_a_node(
+        fn no_sequence_of_replies_makes_a_cycle_or_leaks_an_inode(
             steps in prop::collection::vec((0..7_u8, 11..16_u64, 10..16_u64), 0..60),
         ) {
             let mut table = Table::new(ROOT, path("/m"));
@@ -389,7 +395,7 @@ mod tests {
                     0 | 1 if id != other => lookups.push(table.enter(id, other, &new_name).0),
                     2 => drop(table.relink(id, other, &new_name)),
                     3 => table.unlink(id, None),
-                    4 => table.retire(table.node_of(id)),
+                    4 => table.retire(table.inode_of(id)),
                     5 if id != other && other != ROOT => {
                         table.attach(&path("/m/x/y"), &[ROOT, other, id], LATER);
                     }
@@ -398,16 +404,16 @@ mod tests {
                     }
                     _ => {}
                 }
-                for node in &lookups {
-                    let id = table.file_id(*node);
-                    prop_assert!(table.nodes.contains_key(&id));
+                for inode in &lookups {
+                    let id = table.file_id(*inode);
+                    prop_assert!(table.inodes.contains_key(&id));
                     prop_assert!(table.ancestors(id).take(10).count() < 10);
                 }
             }
-            for node in lookups {
-                table.forget(node, 1);
+            for inode in lookups {
+                table.forget(inode, 1);
             }
-            prop_assert!(table.nodes.is_empty() && table.displaced.is_empty());
+            prop_assert!(table.inodes.is_empty() && table.displaced.is_empty());
             prop_assert!(table.aliases.is_empty() && table.current.is_empty());
         }
     }
