@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_store::{Change, KeyspaceRead, VisitRecord};
+use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -11,7 +11,7 @@ use std::ops::Bound;
 pub(crate) struct MemoryKeyspace(pub BTreeMap<Bytes, Bytes>);
 
 impl MemoryKeyspace {
-    pub(crate) fn write(&mut self, changes: Vec<Change>) {
+    pub(crate) fn write(&mut self, changes: Vec<RecordChange>) {
         for (key, value) in changes {
             match value {
                 Some(value) => self.0.insert(key, value),

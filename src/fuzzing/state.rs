@@ -28,7 +28,7 @@ use dfs_shard::schema::command::{Command, MaintenanceTask, Principal, Proposal, 
 use dfs_shard::schema::history::{ChangeDetails, ChildJunction, OwnJunction};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::leases::{Lease, LeaseTotals, LockedFile};
-use dfs_shard::schema::payload::{ExportedVersion, Link, Piece, Record};
+use dfs_shard::schema::payload::{ExportedVersion, Piece, Record, TreePosition};
 use dfs_shard::schema::records::{
     ChangeRow, ChildShard, Deleted, DirRecord, Entry, Header, OldVersion, Page, PageIndex,
     ParentLink, Pin, Reference, Released, SessionSlotRow, Upload,
@@ -206,7 +206,7 @@ fn import_step() -> TxnStep {
         extents: vec![(Extent::Chunk(chunk(5)), USER)],
     };
     let version = ExportedVersion {
-        link: Link {
+        link: TreePosition {
             dir: None,
             name: name("moved"),
             deletion: None,

@@ -81,7 +81,7 @@ impl Ring {
         copies: usize,
         down: &dyn Fn(NodeId) -> bool,
     ) -> Owners {
-        let walk = Walk {
+        let walk = TokenWalk {
             ring: self,
             from: position(hash),
             wanted: min(copies, COPIES_MAX),
@@ -130,17 +130,17 @@ fn tokens_of(topology: &Topology, member: u16) -> impl Iterator<Item = u64> {
 /// One owner lookup.
 ///
 /// The walk makes one round per level: zones, then racks once all zones are used, hosts and nodes.
-/// It never has to traverse the entire ring: after many tokens without a pick, [`Walk::search`]
+/// It never has to traverse the entire ring: after many tokens without a pick, [`TokenWalk::search`]
 /// determines the eligible members and skips to their next token. The result equals that of an
 /// unbounded walk.
-struct Walk<'a> {
+struct TokenWalk<'a> {
     ring: &'a Ring,
     from: u64,
     wanted: usize,
     down: &'a dyn Fn(NodeId) -> bool,
 }
 
-impl Walk<'_> {
+impl TokenWalk<'_> {
     fn run(&self) -> Picks {
         let start = self.ring.at_or_after(self.from);
         let mut picks = Picks::default();

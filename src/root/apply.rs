@@ -7,14 +7,14 @@ use crate::read::{self, cluster};
 use crate::records::{CLUSTER, ClusterRecord, encoded, singleton_key};
 use dfs_core::codec;
 use dfs_core::error::Result;
-use dfs_store::{Change, KeyspaceRead};
+use dfs_store::{KeyspaceRead, RecordChange};
 
 /// Applies one log entry and returns the record changes and the reply.
 ///
 /// # Errors
 /// The entry or a record cannot be decoded; the replica must stop. A rejection is not an error
 /// here: it is returned to the proposer in the inner result.
-pub fn apply(view: &dyn KeyspaceRead, entry: &[u8]) -> Result<(Vec<Change>, RootReply)> {
+pub fn apply(view: &dyn KeyspaceRead, entry: &[u8]) -> Result<(Vec<RecordChange>, RootReply)> {
     let RootEntry { time, command } = codec::decode(entry)?;
     let mut root = RootBatch {
         view,

@@ -4,13 +4,13 @@ use crate::command::RootReply;
 use crate::records::ClusterRecord;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
-use dfs_store::{Change, KeyspaceRead};
+use dfs_store::{KeyspaceRead, RecordChange};
 
 /// The root group's state and pending changes while one entry is applied.
 pub(crate) struct RootBatch<'a> {
     pub view: &'a dyn KeyspaceRead,
     pub cluster: ClusterRecord,
-    pub changes: Vec<Change>,
+    pub changes: Vec<RecordChange>,
 }
 
 /// An outer error stops the replica; an inner error rejects the command.

@@ -13,10 +13,10 @@ use dfs_core::types::{
 use dfs_proto::{
     ClusterView, GroupAccount, NodeInfo, RecoveryInfo, RingEpoch, RingMember, UserAccount,
 };
-use dfs_store::Change;
+use dfs_store::RecordChange;
 
 /// Returns the bootstrap state of a new root group.
-pub fn bootstrap(params: BootstrapParams) -> Vec<Change> {
+pub fn bootstrap(params: BootstrapParams) -> Vec<RecordChange> {
     let record = ClusterRecord {
         view: 1,
         next_node: params.node.node.next(),
@@ -48,7 +48,7 @@ pub fn bootstrap(params: BootstrapParams) -> Vec<Change> {
 
 /// Returns the bootstrap state of a root group of which no replica has survived. Its first command
 /// must be `RootCommand::Recover`, which adds everything else that the view has.
-pub fn bootstrap_for_recovery(view: &ClusterView, now: WallTime) -> Vec<Change> {
+pub fn bootstrap_for_recovery(view: &ClusterView, now: WallTime) -> Vec<RecordChange> {
     let record = empty_cluster(view.cluster, now);
     let ca = CaRecord {
         certificate: view.ca.clone(),

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_store::{Change, KeyspaceRead, VisitRecord};
+use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
 
 /// A read view with staged changes on top.
@@ -21,12 +21,12 @@ impl<'a> StagedRecords<'a> {
     }
 
     /// Stages the changes of one command.
-    pub fn write(&mut self, changes: Vec<Change>) {
+    pub fn write(&mut self, changes: Vec<RecordChange>) {
         self.changes.extend(changes);
     }
 
     /// Returns all changes in key order.
-    pub fn finish(self) -> Vec<Change> {
+    pub fn finish(self) -> Vec<RecordChange> {
         self.changes.into_iter().collect()
     }
 }

@@ -16,7 +16,7 @@ use dfs_core::types::{
     WallTime,
 };
 use dfs_proto::{Incarnation, NewUser, NodeInfo, NodeState, UserInfo};
-use dfs_store::{Change, KeyspaceRead, VisitRecord};
+use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Records {
         records
     }
 
-    fn write(&mut self, changes: Vec<Change>) {
+    fn write(&mut self, changes: Vec<RecordChange>) {
         for (key, value) in changes {
             match value {
                 Some(value) => self.0.insert(key, value),

@@ -9,12 +9,12 @@ use crate::state::entries::new_dir;
 use dfs_core::types::{
     ClusterIncarnation, Extensions, FileId, GroupId, Inode, Policy, Revision, ShardTime, Timestamp,
 };
-use dfs_store::Change;
+use dfs_store::RecordChange;
 
 /// Returns the first shard's records in key order: the header and an empty `/`.
 ///
 /// `/` belongs to uid 0 and is created at `wall`. Its `policy` holds the cluster's defaults.
-pub fn bootstrap(group: GroupId, policy: Policy, wall: Timestamp) -> Vec<Change> {
+pub fn bootstrap(group: GroupId, policy: Policy, wall: Timestamp) -> Vec<RecordChange> {
     let (header, root) = first_records(group, (Inode::ROOT, FileId::ROOT), policy, wall);
     vec![
         (keys::header(), Some(encode(&header))),

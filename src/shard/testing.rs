@@ -23,7 +23,7 @@ use dfs_proto::{
     AttrChanges, Body, DirInfo, EntryInfo, LockToken, LockTokens, Mutation, Op, OpOutput, OpResult,
     Removal, Target, Write,
 };
-use dfs_store::{Change, KeyspaceRead, VisitRecord};
+use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -49,7 +49,7 @@ impl KeyspaceRead for MemKeyspace {
 
 impl MemKeyspace {
     /// Applies the changes of a finished write batch.
-    pub fn write(&mut self, changes: Vec<Change>) {
+    pub fn write(&mut self, changes: Vec<RecordChange>) {
         for (key, value) in changes {
             match value {
                 Some(value) => self.0.insert(key, value),

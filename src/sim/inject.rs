@@ -2,7 +2,7 @@
 
 use crate::harness::config::DIR;
 use crate::harness::host::CrashKind;
-use crate::harness::network::{HostId, Link, LinkLimit};
+use crate::harness::network::{HostId, HostLink, LinkLimit};
 use crate::nemesis::fault::FaultAction;
 use crate::nemesis::garbage;
 use crate::nemesis::operator::Job;
@@ -73,7 +73,7 @@ impl Run {
                 bits_per_second,
             } => network.update_faults(|faults| {
                 let limit = LinkLimit::router(*bits_per_second);
-                faults.limits.insert(Link::Up(*host), limit);
+                faults.limits.insert(HostLink::Up(*host), limit);
             }),
             FaultAction::PullChunkDisk { node, dir } => {
                 self.pulled_disks.insert((*node, dir));

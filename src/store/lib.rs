@@ -77,7 +77,7 @@ pub trait KeyspaceRead {
 }
 
 /// A change to one record: its key and new value. `None` deletes the record.
-pub type Change = (Bytes, Option<Bytes>);
+pub type RecordChange = (Bytes, Option<Bytes>);
 
 /// Called once, with the failed operation, when the disk can no longer be trusted. The default,
 /// [`fail_stop`], does not return. If a hook returns, the store rejects all further requests.

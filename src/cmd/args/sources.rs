@@ -1,6 +1,6 @@
 //! Checks the local sources of `dfs put` before anything is sent.
 
-use crate::args::targets::{self, Plan, Source, Target};
+use crate::args::targets::{self, Plan, SourceOperand, Target};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::DfsPath;
 use std::path::{Path, PathBuf};
@@ -48,11 +48,11 @@ pub fn plan(
     target: Target<'_>,
     to: &DfsPath,
 ) -> Result<Plan<DfsPath>> {
-    let unnamed = |(_, kind): &(_, Result<LocalKind>)| Source {
+    let unnamed = |(_, kind): &(_, Result<LocalKind>)| SourceOperand {
         name: None,
         is_dir: *kind == Ok(LocalKind::Dir),
     };
-    let mut sources: Vec<Source> = locals.iter().map(unnamed).collect();
+    let mut sources: Vec<SourceOperand> = locals.iter().map(unnamed).collect();
     if targets::goes_into(target, &sources)? {
         for (source, (local, _)) in sources.iter_mut().zip(locals) {
             source.name = targets::local_name(&resolve_dots(local))?;

@@ -33,7 +33,7 @@ pub struct Target<'a> {
 
 /// One source of a command.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct SourceOperand {
     /// `None` for standard input and `/`.
     pub name: Option<Name>,
     pub is_dir: bool,
@@ -53,7 +53,7 @@ pub struct Plan<P> {
 ///
 /// # Errors
 /// If a directory is required: `not_found` if the target is missing, `conflict` if it is a file.
-pub fn goes_into(target: Target<'_>, sources: &[Source]) -> Result<bool> {
+pub fn goes_into(target: Target<'_>, sources: &[SourceOperand]) -> Result<bool> {
     let names_dir = matches!(target.typed.rsplit('/').next(), Some("" | "." | ".."));
     match (sources, target.found) {
         ([only], found) if !names_dir => Ok(found == PathState::Dir && !only.is_dir),
@@ -73,12 +73,16 @@ pub fn goes_into(target: Target<'_>, sources: &[Source]) -> Result<bool> {
 ///
 /// # Errors
 /// The errors of [`goes_into`]; `usage` if a source has no name or two sources have the same name.
-pub fn remote(target: Target<'_>, path: &DfsPath, sources: &[Source]) -> Result<Plan<DfsPath>> {
+pub fn remote(
+    target: Target<'_>,
+    path: &DfsPath,
+    sources: &[SourceOperand],
+) -> Result<Plan<DfsPath>> {
     plan(target, path.clone(), sources, |name| path.join(name))
 }
 
 /// Like [`remote`], for a local target.
-pub fn local(target: Target<'_>, path: &Path, sources: &[Source]) -> Result<Plan<PathBuf>> {
+pub fn local(target: Target<'_>, path: &Path, sources: &[SourceOperand]) -> Result<Plan<PathBuf>> {
     plan(target, path.to_owned(), sources, |name| {
         Ok(path.join(name.as_str()))
     })
@@ -87,7 +91,7 @@ pub fn local(target: Target<'_>, path: &Path, sources: &[Source]) -> Result<Plan
 fn plan<P>(
     target: Target<'_>,
     path: P,
-    sources: &[Source],
+    sources: &[SourceOperand],
     join: impl Fn(&Name) -> Result<P>,
 ) -> Result<Plan<P>> {
     if !goes_into(target, sources)? {
@@ -95,7 +99,7 @@ fn plan<P>(
         return Ok(Plan { paths, make_dir });
     }
     ensure_distinct(target.typed, sources)?;
-    let inside = |source: &Source| match &source.name {
+    let inside = |source: &SourceOperand| match &source.name {
         Some(name) => join(name),
         None => Err(no_source_name(target.typed)),
     };
@@ -125,7 +129,7 @@ pub fn local_name(source: &Path) -> Result<Option<Name>> {
 }
 
 /// Rejects two sources with the same name, because they would overwrite each other.
-fn ensure_distinct(typed: &str, sources: &[Source]) -> Result<()> {
+fn ensure_distinct(typed: &str, sources: &[SourceOperand]) -> Result<()> {
     let mut seen = BTreeSet::new();
     let mut names = sources.iter().filter_map(|source| source.name.as_ref());
     match names.find(|name| !seen.insert(*name)) {
@@ -150,8 +154,8 @@ mod tests {
     use PathState::{Dir, File, Missing};
 
     /// Sources are names, of which those of directories end in `/`. An empty one has no name.
-    fn sources(names: &[&str]) -> Vec<Source> {
-        let source = |text: &&str| Source {
+    fn sources(names: &[&str]) -> Vec<SourceOperand> {
+        let source = |text: &&str| SourceOperand {
             name: Name::parse(text.trim_end_matches('/')).ok(),
             is_dir: text.ends_with('/'),
         };

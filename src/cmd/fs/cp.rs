@@ -2,7 +2,7 @@
 
 use crate::args::globals::OpFlag;
 use crate::args::operands;
-use crate::args::targets::{self, Plan, Source, Target};
+use crate::args::targets::{self, Plan, SourceOperand, Target};
 use crate::args::transfer::ConditionFlags;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
@@ -91,14 +91,14 @@ async fn prepare(
     args: &Args,
     froms: &[DfsPath],
     (typed, to): (&str, &DfsPath),
-) -> Result<(Vec<Source>, Plan<DfsPath>)> {
+) -> Result<(Vec<SourceOperand>, Plan<DfsPath>)> {
     let stats = client.fs().stat_many(froms, ReadLevel::Linearizable);
     let (stats, found) = tokio::try_join!(stats, probe(client, to))?;
-    let sources = froms.iter().zip(&stats).map(|(from, stat)| Source {
+    let sources = froms.iter().zip(&stats).map(|(from, stat)| SourceOperand {
         name: from.name(),
         is_dir: args.recursive && stat.as_ref().is_ok_and(|info| info.kind() == Kind::Dir),
     });
-    let sources: Vec<Source> = sources.collect();
+    let sources: Vec<SourceOperand> = sources.collect();
     let plan = |found| targets::remote(Target { typed, found }, to, &sources);
     let ids = args.op.single();
     let plan = plan_for(client, &ids, (to, found), plan).await?;

@@ -2,7 +2,7 @@
 
 use crate::args::globals::{ContentFlags, ReadFlag};
 use crate::args::operands;
-use crate::args::targets::{self, PathState, Source, Target};
+use crate::args::targets::{self, PathState, SourceOperand, Target};
 use crate::args::transfer::{RateFlag, TreeFlags};
 use crate::fs::cat;
 use crate::output::error::{Outcome, replace_hint};
@@ -66,7 +66,7 @@ pub struct Args {
 }
 
 /// The path and the attributes of a source, after following links if that was asked for.
-type Found = (DfsPath, EntryInfo);
+type ResolvedSource = (DfsPath, EntryInfo);
 
 pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     if args.paths.len() == 1 {
@@ -100,7 +100,7 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
                 _ => false,
             };
         let name = path.name();
-        sources.push(Source { name, is_dir });
+        sources.push(SourceOperand { name, is_dir });
     }
     let (typed, found) = (&local.to_string_lossy(), probe(&local)?);
     let plan = targets::local(Target { typed, found }, &local, &sources)?;
@@ -123,7 +123,7 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
 async fn get_tree(
     cx: &Context,
     client: &Client,
-    (path, root): (&DfsPath, Option<Found>),
+    (path, root): (&DfsPath, Option<ResolvedSource>),
     local: &Path,
     options: &GetOptions,
 ) -> Outcome {
@@ -156,7 +156,7 @@ async fn get_file(
     show_get(cx, &file.map_err(|e| hint(e).at(path))?, !cx.quiet())
 }
 
-async fn look_up(client: &Client, path: &DfsPath, options: &GetOptions) -> Result<Found> {
+async fn look_up(client: &Client, path: &DfsPath, options: &GetOptions) -> Result<ResolvedSource> {
     match options.follow_links {
         true => client.fs().follow_links(path, options.level).await,
         false => Ok((path.clone(), client.fs().stat(path, options.level).await?)),

@@ -2,7 +2,7 @@
 
 use crate::args::globals::OpFlag;
 use crate::output::error::{Outcome, replace_hint};
-use crate::support::changes::{Change, Sender};
+use crate::support::changes::{PathChange, Sender};
 use crate::support::context::Context;
 use crate::support::items::parse_paths;
 use dfs_core::config::units::parse_mode;
@@ -37,7 +37,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
     let client = cx.connect_to_change(&args.op.lock, &paths).await?;
     let changes = paths.into_iter().map(|path| {
-        Change::at(path, |path| Op::Mkdir {
+        PathChange::at(path, |path| Op::Mkdir {
             path,
             parents: args.parents,
             attrs: AttrChanges::mode(args.mode),

@@ -4,7 +4,7 @@ use crate::args::etag::IfMatch;
 use crate::args::globals::OpFlag;
 use crate::args::operands;
 use crate::output::error::{Outcome, replace_hint};
-use crate::support::changes::{Change, Sender};
+use crate::support::changes::{PathChange, Sender};
 use crate::support::context::Context;
 use crate::support::expand::expand_targets;
 use crate::support::items::parse_paths;
@@ -86,11 +86,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     sender.hint = hint;
     // The targets depend on what DST is, which may differ when the command is repeated.
     sender.command = Some(format!("mv {sources:?} {to:?} {replace:?} {is_exact}"));
-    let changes = sources.into_iter().zip(targets).map(|(from, to)| Change {
-        path: to.clone(),
-        from: Some(from.clone()),
-        op: Op::Rename { from, to, replace },
-    });
+    let changes = sources
+        .into_iter()
+        .zip(targets)
+        .map(|(from, to)| PathChange {
+            path: to.clone(),
+            from: Some(from.clone()),
+            op: Op::Rename { from, to, replace },
+        });
     sender.send_all(changes).await
 }
 

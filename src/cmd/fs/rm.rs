@@ -4,7 +4,7 @@ use crate::args::etag::IfMatch;
 use crate::args::globals::OpFlag;
 use crate::output::error::Outcome;
 use crate::output::text::Count;
-use crate::support::changes::{Change, Sender};
+use crate::support::changes::{PathChange, Sender};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::expand::{expand_all, expand_targets};
@@ -73,7 +73,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
     let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
     let changes = paths.into_iter().map(|path| {
-        Change::at(path, |path| Op::Remove {
+        PathChange::at(path, |path| Op::Remove {
             path,
             what: removal(args.recursive, etag),
             precondition: etag.map_or(Precondition::Any, Precondition::Matches),

@@ -2,7 +2,7 @@
 
 use crate::args::globals::OpFlag;
 use crate::output::error::Outcome;
-use crate::support::changes::{Change, Sender};
+use crate::support::changes::{PathChange, Sender};
 use crate::support::context::Context;
 use crate::support::items::parse_paths;
 use dfs_core::types::Precondition;
@@ -27,7 +27,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
     let client = cx.connect_to_change(&args.op.lock, &paths).await?;
     let changes = paths.into_iter().map(|path| {
-        Change::at(path, |path| Op::Remove {
+        PathChange::at(path, |path| Op::Remove {
             path,
             what: Removal::EmptyDir,
             precondition: Precondition::Any,

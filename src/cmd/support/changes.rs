@@ -13,7 +13,7 @@ use dfs_core::types::DfsPath;
 use dfs_proto::Op;
 
 /// One mutation of a command that takes several paths.
-pub struct Change {
+pub struct PathChange {
     /// The target path, under which the result is printed.
     pub path: DfsPath,
     /// Source path of a rename.
@@ -21,10 +21,10 @@ pub struct Change {
     pub op: Op,
 }
 
-impl Change {
+impl PathChange {
     /// Returns the change that `op` builds for a single path.
-    pub fn at(path: DfsPath, op: impl FnOnce(DfsPath) -> Op) -> Change {
-        Change {
+    pub fn at(path: DfsPath, op: impl FnOnce(DfsPath) -> Op) -> PathChange {
+        PathChange {
             op: op(path.clone()),
             from: None,
             path,
@@ -48,7 +48,7 @@ pub struct Sender<'a> {
     /// The paths depend on the state of the tree, so the id is bound to those of each request.
     pub has_found_paths: bool,
     items: Items,
-    pending: Vec<Change>,
+    pending: Vec<PathChange>,
     parts_sent: u64,
 }
 
@@ -73,7 +73,7 @@ impl<'a> Sender<'a> {
     /// # Errors
     /// See [`Items`]. A request that fails entirely ends the command, because the next one would
     /// fail too.
-    pub async fn send_all(mut self, changes: impl ExactSizeIterator<Item = Change>) -> Outcome {
+    pub async fn send_all(mut self, changes: impl ExactSizeIterator<Item = PathChange>) -> Outcome {
         self.expect(changes.len());
         for change in changes {
             self.push(change).await?;
@@ -87,7 +87,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Queues a change, after sending those before it if they fill a request.
-    pub async fn push(&mut self, change: Change) -> Outcome {
+    pub async fn push(&mut self, change: PathChange) -> Outcome {
         if self.pending.len() == BATCH_ITEMS_MAX {
             self.flush().await?;
         }
@@ -191,7 +191,7 @@ impl<'a> Sender<'a> {
     /// Removes a tree entry by entry if its shard would not remove it in one step.
     async fn walk_if_needed(
         &self,
-        change: &Change,
+        change: &PathChange,
         result: Result<ChangeReport>,
         ids: &OpIds,
     ) -> Result<ChangeReport> {

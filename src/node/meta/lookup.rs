@@ -9,7 +9,7 @@ use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::GroupId;
 use dfs_proto::{ClientResponse, Recollection, RequestId, Scope};
-use dfs_shard::txn::lookup::{Found, Lookup};
+use dfs_shard::txn::lookup::{Lookup, ShardLookup};
 use dfs_shard::txn::query::{Query, Response};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
@@ -62,7 +62,7 @@ impl Meta {
     }
 
     /// `None`: the shard is destroyed.
-    async fn look_up_in(&self, shard: GroupId, lookup: &Lookup) -> Result<Option<Found>> {
+    async fn look_up_in(&self, shard: GroupId, lookup: &Lookup) -> Result<Option<ShardLookup>> {
         let query = Query::Lookup(lookup.clone());
         let sent = self.coordinator.send_query(shard, query);
         match tokio::time::timeout(SHARD_TIMEOUT, sent).await {

@@ -7,7 +7,7 @@
 //!
 //! The rate follows from how much longer a padded request takes than a plain one, as in pathchar.
 
-use crate::peers::link_state::Link;
+use crate::peers::link_state::PeerLink;
 use crate::peers::{DIAL_TIMEOUT, Peers, TrafficClass};
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -63,14 +63,14 @@ impl Peers {
         let links = self.links.lock();
         links
             .get(&node)
-            .map_or(Duration::ZERO, Link::queue_allowance)
+            .map_or(Duration::ZERO, PeerLink::queue_allowance)
     }
 
     /// Starts to measure the link to one of this many `peers`, unless that was done recently.
     pub(super) fn measure_rate_if_due(
         self: &Arc<Self>,
         node: NodeId,
-        link: &mut Link,
+        link: &mut PeerLink,
         peers: usize,
     ) {
         let now = Instant::now();

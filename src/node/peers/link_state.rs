@@ -15,7 +15,7 @@ const SLOW_RATE_TTL: Duration = Duration::from_secs(600);
 
 /// The measurements for one peer.
 #[derive(Default)]
-pub(super) struct Link {
+pub(super) struct PeerLink {
     /// QUIC's smoothed estimate after the latest call. Cached, because reading it locks the
     /// connection, which the Raft thread must not wait for.
     pub(super) round_trip: Duration,
@@ -31,7 +31,7 @@ pub(super) struct Link {
     pub(super) slow_response: Option<(Duration, Instant)>,
 }
 
-impl Link {
+impl PeerLink {
     pub(super) fn add_connection(&mut self, meter: ActivityMeter) {
         if !self.connections.contains(&meter) {
             self.connections.retain(|it| !it.is_gone());

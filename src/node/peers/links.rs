@@ -2,7 +2,7 @@
 //! has gone silent. Timeouts and Raft's failure detection follow from both.
 
 use crate::peers::Peers;
-use crate::peers::link_state::Link;
+use crate::peers::link_state::PeerLink;
 use dfs_core::limits::{ROUND_TRIP_MAX, with_round_trips};
 use dfs_core::types::NodeId;
 use dfs_net::{Activity, ActivityMeter, Connection, Stream};
@@ -39,13 +39,13 @@ impl Peers {
         self.links
             .lock()
             .get(&node)
-            .map_or(Duration::ZERO, Link::delay)
+            .map_or(Duration::ZERO, PeerLink::delay)
     }
 
     /// Extends a time that suits a rack by the delay of the slowest peer. For waits that
     /// depend on several nodes; [`Peers::call`] extends its timeout by itself.
     pub fn with_round_trips(&self, time: Duration) -> Duration {
-        let farthest = self.links.lock().values().map(Link::delay).max();
+        let farthest = self.links.lock().values().map(PeerLink::delay).max();
         with_round_trips(time, farthest.unwrap_or_default())
     }
 

@@ -27,7 +27,7 @@ pub(crate) mod unanswered;
 pub(crate) mod wall_clock;
 
 use crate::peers::clock::ClusterClock;
-use crate::peers::link_state::Link;
+use crate::peers::link_state::PeerLink;
 use crate::peers::unanswered::Unanswered;
 use crate::peers::wall_clock::WallClock;
 use bytes::Bytes;
@@ -79,7 +79,7 @@ pub struct Peers {
     /// The newest registered incarnation of each node.
     incarnations: Mutex<BTreeMap<NodeId, Incarnation>>,
     unanswered: Mutex<Unanswered>,
-    links: Mutex<BTreeMap<NodeId, Link>>,
+    links: Mutex<BTreeMap<NodeId, PeerLink>>,
     on_superseded: OnSuperseded,
 }
 

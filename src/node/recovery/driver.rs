@@ -3,7 +3,7 @@
 
 use crate::recovery::component::Recovery;
 use crate::recovery::messages::{Action, NodeSurvey, Questions, Request};
-use crate::recovery::plan::{NewVoter, Source, Step, next_step};
+use crate::recovery::plan::{NewVoter, RecoverySource, Step, next_step};
 use crate::recovery::survey::Survey;
 use crate::recovery::warnings;
 use crate::replica::lifecycle::recovery::{ForceVoter, SET_ASIDE_DIR};
@@ -305,11 +305,11 @@ impl Recovery {
     fn root_voter(&self, survey: &Survey, ban: &Ban, voter: &NewVoter) -> Result<ForceVoter> {
         let view = self.cluster.view().cluster.clone();
         let bootstrap = match voter.source {
-            Source::Replica => None,
-            Source::Empty(_) if view.version == 0 => {
+            RecoverySource::Replica => None,
+            RecoverySource::Empty(_) if view.version == 0 => {
                 return Err(Error::failed("no survivor has a cluster view"));
             }
-            Source::Empty(_) => {
+            RecoverySource::Empty(_) => {
                 let now = self.env.clock.wall();
                 Some(dfs_root::bootstrap_for_recovery(&view, now))
             }
@@ -359,8 +359,8 @@ impl Recovery {
             term: voter.term,
             command: codec::encode(&command).into(),
             bootstrap: match voter.source {
-                Source::Replica => None,
-                Source::Empty(junction) => Some(empty_shard(voter.group, junction, wall)),
+                RecoverySource::Replica => None,
+                RecoverySource::Empty(junction) => Some(empty_shard(voter.group, junction, wall)),
             },
         })
     }

@@ -42,12 +42,12 @@ pub(super) struct NewVoter {
     /// The replica that the node has of the group.
     pub replaces: Option<ReplicaId>,
     pub term: u64,
-    pub source: Source,
+    pub source: RecoverySource,
 }
 
 /// What a recovered group continues from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum RecoverySource {
     /// The state and log of the replica on that node.
     Replica,
     /// Nothing. A child shard keeps its parent and the identity of its root directory.
@@ -72,8 +72,8 @@ pub(super) fn next_step(survey: &Survey, ban: &Ban) -> Step {
 fn recover_root(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step> {
     let group = GroupId::ROOT;
     if !survey.has_quorum(group) {
-        let source = survey.best(group).map(|_| Source::Replica);
-        let groups = vec![(group, source.unwrap_or(Source::Empty(None)))];
+        let source = survey.best(group).map(|_| RecoverySource::Replica);
+        let groups = vec![(group, source.unwrap_or(RecoverySource::Empty(None)))];
         return force(survey, incarnation, groups);
     }
     match survey.leader(group).and(survey.root()) {
@@ -85,7 +85,7 @@ fn recover_root(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step
 fn recover_shards(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step> {
     let (groups, shards) = (survey.surviving_shards(), survey.shards());
     let without_quorum = groups.iter().filter(|group| !survey.has_quorum(**group));
-    let without_quorum = without_quorum.map(|group| (*group, Source::Replica));
+    let without_quorum = without_quorum.map(|group| (*group, RecoverySource::Replica));
     if let Some(step) = force(survey, incarnation, without_quorum.collect()) {
         return Some(step);
     }
@@ -105,7 +105,7 @@ fn restart_missing_shards(survey: &Survey, incarnation: ClusterIncarnation) -> O
     for (group, junction) in survey.missing_shards() {
         match junction.and_then(|(parent, junction)| Some((parent, junction.root, junction.id?))) {
             None if group != GroupId::FIRST => destroy.push(group),
-            junction => restart.push((group, Source::Empty(junction))),
+            junction => restart.push((group, RecoverySource::Empty(junction))),
         }
     }
     force(survey, incarnation, restart).or((!destroy.is_empty()).then_some(Step::Destroy(destroy)))
@@ -151,7 +151,7 @@ fn salvage_exports(shards: &BTreeMap<GroupId, &ShardSurvey>) -> Vec<(GroupId, Re
 fn force(
     survey: &Survey,
     incarnation: ClusterIncarnation,
-    groups: Vec<(GroupId, Source)>,
+    groups: Vec<(GroupId, RecoverySource)>,
 ) -> Option<Step> {
     let mut running: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
     for (group, _) in &groups {

@@ -1,7 +1,7 @@
 //! Tests the planner on made-up reports.
 
 use crate::recovery::messages::{Contents, NodeSurvey, ReplicaState, ReplicaSurvey, RootSurvey};
-use crate::recovery::plan::{NewVoter, Source, Step, next_step};
+use crate::recovery::plan::{NewVoter, RecoverySource, Step, next_step};
 use crate::recovery::survey::Survey;
 use crate::recovery::survivor::ensure_corruption;
 use crate::recovery::{junctions, warnings};
@@ -188,7 +188,7 @@ fn a_shard_restarts_empty_only_after_its_parent_has_applied_its_log() {
     assert_eq!(survey.without_quorum()[0].survivor, None);
     replica(&mut survey, 1, FIRST).state = ReplicaState::Leader;
     let root = Some((FIRST, Inode(2), FileId(2)));
-    assert_eq!(only_voter(&survey).source, Source::Empty(root));
+    assert_eq!(only_voter(&survey).source, RecoverySource::Empty(root));
     first_shard(&mut survey).junctions[0].id = None;
     assert_eq!(next_step(&survey, &ban()), Step::Destroy(vec![CHILD]));
 }

@@ -97,7 +97,7 @@ pub(crate) struct TrafficTotals {
 }
 
 /// Registers metrics that belong to the process rather than to a component.
-pub(crate) type Source = Box<dyn Fn(&mut Registry) + Send + Sync>;
+pub(crate) type MetricsSource = Box<dyn Fn(&mut Registry) + Send + Sync>;
 
 /// Statistics of the requests served since startup.
 pub struct Metrics {
@@ -108,7 +108,7 @@ pub struct Metrics {
     faults: Counter,
     read_bytes: Counter,
     written_bytes: Counter,
-    sources: Mutex<Vec<Source>>,
+    sources: Mutex<Vec<MetricsSource>>,
 }
 
 impl Default for Metrics {
@@ -172,7 +172,7 @@ impl Metrics {
     }
 
     /// Adds a source to every later scrape.
-    pub(crate) fn add_source(&self, source: Source) {
+    pub(crate) fn add_source(&self, source: MetricsSource) {
         self.sources.lock().push(source);
     }
 

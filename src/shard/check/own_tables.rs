@@ -3,7 +3,9 @@
 use crate::check::Check;
 use crate::schema::history::{ChildJunction, OwnJunction};
 use crate::schema::keys;
-use crate::schema::records::{Change, ChangeRow, FormerChild, Header, Pin, SessionSlotRow, encode};
+use crate::schema::records::{
+    ChangeRow, FormerChild, Header, LoggedChange, Pin, SessionSlotRow, encode,
+};
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Revision, Uid};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +45,8 @@ impl Check<'_> {
             bytes += value.len() as u64;
             let row = ChangeRow::decode_with_details(value);
             let row = row.map_err(|error| this.problem(format!("change row: {}", error.message)));
-            let skips = row.is_ok_and(|(row, _)| row.change == Change::Recovered { after: last });
+            let skips =
+                row.is_ok_and(|(row, _)| row.change == LoggedChange::Recovered { after: last });
             let revision = keys::number_at(key, 1).map(Revision);
             match revision {
                 Some(revision) if revision == last.next() || skips => {}

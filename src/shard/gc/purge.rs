@@ -67,7 +67,7 @@ fn take_due(batch: &mut WriteBatch<'_>, key: &Bytes, now: bool) -> Result<Option
 
 /// The row that links a file or directory to its parent.
 #[derive(Debug)]
-enum Link {
+enum ParentRow {
     Entry {
         key: Bytes,
         raw: Bytes,
@@ -78,19 +78,19 @@ enum Link {
     Deleted(StoredDeletion),
 }
 
-impl Link {
+impl ParentRow {
     fn entry(&self) -> &Entry {
         match self {
-            Link::Entry { entry, .. } => entry,
-            Link::Deleted(deletion) => &deletion.row.entry,
+            ParentRow::Entry { entry, .. } => entry,
+            ParentRow::Deleted(deletion) => &deletion.row.entry,
         }
     }
 
     /// Returns the highest directory whose recursive stats include the rows of the linked one.
     fn stats_until(&self) -> Inode {
         match self {
-            Link::Entry { stats_until, .. } => *stats_until,
-            Link::Deleted(deletion) => deletion.row.entry.inode(),
+            ParentRow::Entry { stats_until, .. } => *stats_until,
+            ParentRow::Deleted(deletion) => deletion.row.entry.inode(),
         }
     }
 }
@@ -98,14 +98,14 @@ impl Link {
 /// An entry on the stack of the descent.
 #[derive(Debug)]
 struct Frame {
-    link: Link,
+    link: ParentRow,
     /// The key ranges of a directory's rows that are not read yet: prefix and start.
     ranges: VecDeque<(Bytes, Bytes)>,
     read_ahead: VecDeque<(Bytes, Bytes)>,
 }
 
 impl Frame {
-    fn new(link: Link) -> Frame {
+    fn new(link: ParentRow) -> Frame {
         let ranges = match link.entry() {
             Entry::Dir { inode, .. } => {
                 let prefixes = DIR_ROWS.map(|table| keys::rows_of(table, *inode));
@@ -143,7 +143,7 @@ fn purge_tree(
     budget: &mut Budget,
 ) -> Result<bool> {
     let removed = deletion.row.at;
-    let mut frames = vec![Frame::new(Link::Deleted(deletion))];
+    let mut frames = vec![Frame::new(ParentRow::Deleted(deletion))];
     while let Some(mut frame) = frames.pop() {
         if budget.is_empty(batch) {
             return Ok(false);
@@ -158,14 +158,18 @@ fn purge_tree(
         let stats_until = frame.link.stats_until();
         frames.push(frame);
         match DirRow::decode(&key, &raw)? {
-            DirRow::Entry(entry) => frames.push(Frame::new(Link::Entry {
+            DirRow::Entry(entry) => frames.push(Frame::new(ParentRow::Entry {
                 key,
                 raw,
                 entry,
                 stats_until,
             })),
             DirRow::Deleted(row) => {
-                frames.push(Frame::new(Link::Deleted(StoredDeletion { key, raw, row })));
+                frames.push(Frame::new(ParentRow::Deleted(StoredDeletion {
+                    key,
+                    raw,
+                    row,
+                })));
             }
             DirRow::Upload(row) => {
                 uploads::release(batch, StoredUpload { key, raw, row }, Some(stats_until))?;
@@ -180,12 +184,12 @@ fn purge_tree(
 /// is then stored in the link's row.
 fn drop_old_versions(
     batch: &mut WriteBatch<'_>,
-    link: &mut Link,
+    link: &mut ParentRow,
     budget: &mut Budget,
 ) -> Result<bool> {
     let entry = match link {
-        Link::Entry { entry, .. } => entry,
-        Link::Deleted(deletion) => &mut deletion.row.entry,
+        ParentRow::Entry { entry, .. } => entry,
+        ParentRow::Deleted(deletion) => &mut deletion.row.entry,
     };
     let Entry::File {
         inode,
@@ -202,10 +206,10 @@ fn drop_old_versions(
         return Ok(true);
     }
     let (key, old, new) = match &*link {
-        Link::Entry {
+        ParentRow::Entry {
             key, raw, entry, ..
         } => (key, raw, encode(entry)),
-        Link::Deleted(StoredDeletion { key, raw, row }) => (key, raw, encode(row)),
+        ParentRow::Deleted(StoredDeletion { key, raw, row }) => (key, raw, encode(row)),
     };
     let hash = checksum::replace(batch, key.clone(), Some(old), Some(new));
     checksum::propagate(batch, keys::inode_of(key)?, DirDelta::checksum(hash))?;
@@ -214,11 +218,11 @@ fn drop_old_versions(
 
 /// Drops a file, a junction or an empty directory with its link. `removed` is the time at which
 /// its tree was removed. Returns about the number of records changed.
-fn drop_leaf(batch: &mut WriteBatch<'_>, link: &Link, removed: ShardTime) -> Result<u64> {
+fn drop_leaf(batch: &mut WriteBatch<'_>, link: &ParentRow, removed: ShardTime) -> Result<u64> {
     leases::purge(batch, link.entry(), link.stats_until())?;
     match link {
-        Link::Deleted(deletion) => trash::take(batch, deletion)?,
-        Link::Entry {
+        ParentRow::Deleted(deletion) => trash::take(batch, deletion)?,
+        ParentRow::Entry {
             key,
             raw,
             entry,

@@ -2,7 +2,7 @@
 //! that leaves everything as it is takes no revision.
 
 use crate::ops::access;
-use crate::schema::records::{Change, DirRecord, Entry};
+use crate::schema::records::{DirRecord, Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
@@ -84,7 +84,7 @@ pub(crate) fn change_file(
     file.attr_changes += 1;
     versions::drop_replaced_xattrs(batch, *inode, before, &file.attrs)?;
     let id = file.attrs.id;
-    let stamp = changelog::record(batch, caller, id, location, Change::Attributes);
+    let stamp = changelog::record(batch, caller, id, location, LoggedChange::Attributes);
     entries::set(batch, stamp, location, Some(found), Some(&entry))?;
     Ok(true)
 }
@@ -115,8 +115,8 @@ pub(crate) fn change_dir(
     record.attrs.ctime = caller.wall;
     let id = record.attrs.id;
     let stamp = match &location {
-        Some(location) => changelog::record(batch, caller, id, location, Change::Attributes),
-        None => changelog::record_root(batch, caller, id, Change::Attributes)?,
+        Some(location) => changelog::record(batch, caller, id, location, LoggedChange::Attributes),
+        None => changelog::record_root(batch, caller, id, LoggedChange::Attributes)?,
     };
     entries::update_dir(batch, stamp, inode, record)?;
     Ok(true)

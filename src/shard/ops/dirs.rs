@@ -2,7 +2,7 @@
 
 use crate::ops::access;
 use crate::ops::attrs::change_dir;
-use crate::schema::records::{Change, DirRecord, Entry};
+use crate::schema::records::{DirRecord, Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_no_intent;
@@ -102,7 +102,7 @@ pub(crate) fn create(
         record.attrs.mode |= SET_GID;
     }
     let id = record.attrs.id;
-    let created = Change::Created(Kind::Dir);
+    let created = LoggedChange::Created(Kind::Dir);
     let stamp = changelog::record(batch, caller, id, location, created);
     entries::create_dir(batch, stamp, inode, record)?;
     let entry = Entry::Dir { inode, id };

@@ -9,7 +9,7 @@ use crate::schema::command::Request;
 use crate::schema::cross_shard::{Incoming, Move, Reattachment, Role};
 use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::keys;
-use crate::schema::records::{Change, ChildShard, Deleted, Entry, encode};
+use crate::schema::records::{ChildShard, Deleted, Entry, LoggedChange, encode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::schema::txn_record::{EXPORT_RETENTION_MS, Transaction};
 use crate::state::caller::Caller;
@@ -178,13 +178,13 @@ fn apply_half(
         (Some(arrived), Some(left), true) => {
             let with = if half.is_target { from } else { to }.to_string();
             let other = left.id();
-            (arrived, Change::Exchanged { with, other })
+            (arrived, LoggedChange::Exchanged { with, other })
         }
         (Some(arrived), None, false) if half.is_target => {
-            (arrived, Change::Created(arrived.kind()))
+            (arrived, LoggedChange::Created(arrived.kind()))
         }
         (None, Some(left), false) if !half.is_target => {
-            (left, Change::MovedOut { to: to.to_string() })
+            (left, LoggedChange::MovedOut { to: to.to_string() })
         }
         _ => return reject(OUTDATED),
     };

@@ -31,7 +31,7 @@ const EXTENTS_PER_PART: usize = 16;
 const PACKED_CHUNKS_MAX: u64 = 2_048;
 
 /// An upload that the caller may use.
-struct Found {
+struct UsableUpload {
     location: EntryLocation,
     keys: MultipartKeys,
     stored: StoredUpload,
@@ -128,7 +128,7 @@ fn create(
 fn put_part(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    found: &Found,
+    found: &UsableUpload,
     (number, data, digests): (u16, &Data, &PartDigests),
 ) -> StepResult<()> {
     if !(1..=PARTS_MAX).contains(&number.into()) || digests.checksum.len() > PART_CHECKSUM_BYTES_MAX
@@ -157,7 +157,7 @@ fn put_part(
 fn complete(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    found: Found,
+    found: UsableUpload,
     id: UploadId,
     completion: &Completion,
 ) -> StepResult<OpOutput> {
@@ -222,7 +222,11 @@ fn join_parts(
 }
 
 /// Looks up the upload of an operation, and rejects it unless the caller may take this step.
-fn find(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &MultipartOp) -> StepResult<Found> {
+fn find(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &MultipartOp,
+) -> StepResult<UsableUpload> {
     let location = match access::locate(batch, caller, &op.path) {
         Err(OpError::Rejected(why))
             if matches!(
@@ -241,7 +245,7 @@ fn find(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &MultipartOp) -> St
     if stored.row.user != caller.user.uid && !may_abort {
         return reject(Reason::OtherUsersUpload);
     }
-    Ok(Found {
+    Ok(UsableUpload {
         location,
         keys,
         stored,

@@ -21,7 +21,7 @@ enum Address<'a> {
 }
 
 /// What an address leads to.
-struct Found {
+struct AddressedEntry {
     /// The directory that holds the name; `None` for the shard's root.
     dir: Option<FileId>,
     entry: Option<Entry>,
@@ -139,17 +139,17 @@ fn look_up(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     address: Address<'_>,
-) -> StepResult<Found> {
+) -> StepResult<AddressedEntry> {
     let location = match address {
         Address::Path(path) if resolve::is_own_root(batch, path)? => {
             access::search_above(batch, caller)?;
             let entry = Some(resolve::root_entry(batch)?);
-            return Ok(Found { dir: None, entry });
+            return Ok(AddressedEntry { dir: None, entry });
         }
         Address::Path(path) => access::locate(batch, caller, path)?.ok_or(Reason::WrongShard)?,
         Address::Entry(entry) => access::target_entry(batch, caller, entry)?,
     };
-    Ok(Found {
+    Ok(AddressedEntry {
         dir: Some(batch.dir(location.parent)?.attrs.id),
         entry: resolve::find(batch, location.parent, &location.name)?.map(|found| found.entry),
     })

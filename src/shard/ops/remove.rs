@@ -3,7 +3,7 @@
 
 use crate::ops::access;
 use crate::schema::history::{Moved, OtherEnd};
-use crate::schema::records::{Change, Entry};
+use crate::schema::records::{Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{EntryLocation, StoredEntry};
@@ -57,7 +57,7 @@ pub(crate) fn discard(
     trash_ms: u64,
 ) -> StepResult<OpOutput> {
     let id = found.entry.id();
-    let stamp = changelog::record(batch, caller, id, location, Change::Removed);
+    let stamp = changelog::record(batch, caller, id, location, LoggedChange::Removed);
     entries::set(batch, stamp, location, Some(&found), None)?;
     let output = access::output(caller, &found.entry, Effect::Removed { trash_ms });
     trash::discard(batch, location, found.entry, caller.user.uid, trash_ms)?;
@@ -91,7 +91,7 @@ pub(crate) fn undelete(
     let found = access::deletion_to_restore(batch, caller, &location)?;
     let entry = &found.row.entry;
     junctions::before_change(batch, entry)?;
-    let created = Change::Created(entry.kind());
+    let created = LoggedChange::Created(entry.kind());
     let moved = Moved {
         kind: entry.kind(),
         other_kind: None,

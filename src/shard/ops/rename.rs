@@ -4,7 +4,7 @@
 use crate::ops::remove::before_rmdir;
 use crate::ops::{access, objects, path_limits};
 use crate::schema::history::{Moved, OtherEnd};
-use crate::schema::records::{Change, Entry};
+use crate::schema::records::{Entry, LoggedChange};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::changelog::{self, Stamp};
@@ -63,11 +63,11 @@ pub(crate) fn rename(
     }
     let other = existing.as_ref().map(|found| found.entry.id());
     let change = match (replace, other) {
-        (Replacement::Exchange, Some(other)) => Change::Exchanged {
+        (Replacement::Exchange, Some(other)) => LoggedChange::Exchanged {
             with: source.path(),
             other,
         },
-        (_, replaced) => Change::Renamed {
+        (_, replaced) => LoggedChange::Renamed {
             from: source.path(),
             replaced,
         },

@@ -2,7 +2,7 @@
 
 use crate::ops::attrs::change_file;
 use crate::ops::{access, uploads};
-use crate::schema::records::{Change, Entry, OldVersion};
+use crate::schema::records::{Entry, LoggedChange, OldVersion};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::draft::{self, ContentWriter, Draft, Packing};
@@ -280,8 +280,8 @@ impl Writer<'_> {
         let mut file = self.next_version(batch, inode, records, new)?;
         let old_versions = self.archive(batch, &mut file)?;
         let change = match self.found {
-            Some(_) => Change::Wrote(file.version),
-            None => Change::Created(file.kind()),
+            Some(_) => LoggedChange::Wrote(file.version),
+            None => LoggedChange::Created(file.kind()),
         };
         let stamp = changelog::record(batch, self.caller, file.attrs.id, &self.location, change);
         let output = output(&file, true);

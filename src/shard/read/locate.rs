@@ -12,7 +12,7 @@ use crate::read::paths::{LookupResult, UserView};
 use crate::read::records::{dir_record, header, parent_link};
 use crate::read::trace::{STEP_ROWS_MAX, rows_after};
 use crate::read::unchecked::lookup;
-use crate::schema::records::{Change, ChangeRow, Header, ParentLink};
+use crate::schema::records::{ChangeRow, Header, LoggedChange, ParentLink};
 use crate::schema::steps::Principal;
 use crate::state::permission::READ;
 use crate::state::resolve::strip_shard_prefix;
@@ -264,9 +264,9 @@ impl Prober<'_> {
             let is_ancestor =
                 |relative: &str| self.below(path, relative).is_some_and(|it| !it.is_empty());
             let moves_ancestor = match &row.change {
-                Change::Removed | Change::MovedOut { .. } => is_ancestor(&row.path),
-                Change::Renamed { from, .. } => is_ancestor(from),
-                Change::Exchanged { with, .. } => is_ancestor(with) || is_ancestor(&row.path),
+                LoggedChange::Removed | LoggedChange::MovedOut { .. } => is_ancestor(&row.path),
+                LoggedChange::Renamed { from, .. } => is_ancestor(from),
+                LoggedChange::Exchanged { with, .. } => is_ancestor(with) || is_ancestor(&row.path),
                 _ => false,
             };
             if moves_ancestor && let Some(fate) = self.fate(path, &row) {
@@ -325,11 +325,11 @@ impl Prober<'_> {
     fn own_fate(&self, row: &ChangeRow) -> Option<(DfsPath, Fate)> {
         let id = self.probe.id;
         let fate = match &row.change {
-            Change::Renamed { replaced, .. } if *replaced == Some(id) => Fate::Removed,
-            Change::Exchanged { with, other } if *other == id => self.moved_to(with, "")?,
+            LoggedChange::Renamed { replaced, .. } if *replaced == Some(id) => Fate::Removed,
+            LoggedChange::Exchanged { with, other } if *other == id => self.moved_to(with, "")?,
             _ if row.id != id => return None,
-            Change::Removed => Fate::Removed,
-            Change::MovedOut { to } => self.moved_to(to, "")?,
+            LoggedChange::Removed => Fate::Removed,
+            LoggedChange::MovedOut { to } => self.moved_to(to, "")?,
             _ => self.moved_to(&row.path, "")?,
         };
         Some((self.absolute(&row.path, "")?, fate))
@@ -339,15 +339,18 @@ impl Prober<'_> {
     fn fate(&self, path: &DfsPath, row: &ChangeRow) -> Option<Fate> {
         match (&row.change, self.below(path, &row.path)) {
             // Another entry has taken the name, or none has it.
-            (Change::Removed | Change::Created(_) | Change::Renamed { .. }, Some(_)) => {
-                Some(Fate::Removed)
-            }
-            (Change::MovedOut { to } | Change::Exchanged { with: to, .. }, Some(rest)) => {
-                self.moved_to(to, rest)
-            }
-            (Change::Renamed { from, .. } | Change::Exchanged { with: from, .. }, None) => {
-                self.moved_to(&row.path, self.below(path, from)?)
-            }
+            (
+                LoggedChange::Removed | LoggedChange::Created(_) | LoggedChange::Renamed { .. },
+                Some(_),
+            ) => Some(Fate::Removed),
+            (
+                LoggedChange::MovedOut { to } | LoggedChange::Exchanged { with: to, .. },
+                Some(rest),
+            ) => self.moved_to(to, rest),
+            (
+                LoggedChange::Renamed { from, .. } | LoggedChange::Exchanged { with: from, .. },
+                None,
+            ) => self.moved_to(&row.path, self.below(path, from)?),
             _ => None,
         }
     }

@@ -26,7 +26,7 @@ pub fn walk_space(
     sampling: Sampling,
     budget: usize,
 ) -> Result<WalkPage> {
-    let mut walk = Walk {
+    let mut walk = SpaceWalkStep {
         view,
         sampling,
         left: budget.max(1),
@@ -51,7 +51,7 @@ fn open(dir: Inode, is_trash: bool) -> OpenDir {
 }
 
 /// One step of a walk.
-struct Walk<'a> {
+struct SpaceWalkStep<'a> {
     view: &'a dyn KeyspaceRead,
     sampling: Sampling,
     /// What is left of the budget.
@@ -70,7 +70,7 @@ struct Held {
     shared: u64,
 }
 
-impl Walk<'_> {
+impl SpaceWalkStep<'_> {
     /// Leaves an open directory that has become a shard since the last step. Its records may be gone
     /// from here, so it is counted again as a child shard.
     fn leave_split_dir(&mut self, dirs: &mut Vec<OpenDir>) -> Result<()> {

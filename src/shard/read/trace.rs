@@ -15,7 +15,7 @@ use crate::read::paths::{LookupResult, UserView, dir_path};
 use crate::read::records::{dir_record, header, parent_link};
 use crate::read::unchecked::lookup;
 use crate::schema::keys;
-use crate::schema::records::{Change, ChangeRow, Header, ParentLink, Upload, decode};
+use crate::schema::records::{ChangeRow, Header, LoggedChange, ParentLink, Upload, decode};
 use crate::schema::reject::corrupt_record;
 use crate::schema::steps::Principal;
 use crate::state::intents::has_path;
@@ -244,28 +244,34 @@ fn follow(
             strip_shard_prefix(rest, path).filter(|_| !path.is_empty())
         };
         match (&row.change, below(&row.path)) {
-            (Change::Attributes, _) => trace.has_changed |= row.id == trace.file.id,
+            (LoggedChange::Attributes, _) => trace.has_changed |= row.id == trace.file.id,
             // Another entry has taken the name.
-            (Change::Removed | Change::Created(_) | Change::Renamed { .. }, Some(_)) => {
+            (
+                LoggedChange::Removed | LoggedChange::Created(_) | LoggedChange::Renamed { .. },
+                Some(_),
+            ) => {
                 return trace.removed();
             }
-            (Change::MovedOut { to }, Some(rest)) => {
+            (LoggedChange::MovedOut { to }, Some(rest)) => {
                 let of = Arrived::Entry(row.id, row.txn);
                 return trace.departed(of, to, rest, row.wall).map(Traced::Next);
             }
-            (Change::Exchanged { with, other }, Some(rest)) if with.starts_with('/') => {
+            (LoggedChange::Exchanged { with, other }, Some(rest)) if with.starts_with('/') => {
                 let of = Arrived::Entry(*other, row.txn);
                 return trace.departed(of, with, rest, row.wall).map(Traced::Next);
             }
-            (Change::Exchanged { with, .. }, Some(rest)) => {
+            (LoggedChange::Exchanged { with, .. }, Some(rest)) => {
                 trace.file.path = joined(&absolute(with), rest)?;
             }
-            (Change::Renamed { from, .. } | Change::Exchanged { with: from, .. }, None) => {
+            (
+                LoggedChange::Renamed { from, .. } | LoggedChange::Exchanged { with: from, .. },
+                None,
+            ) => {
                 if let Some(rest) = below(from) {
                     trace.file.path = joined(&absolute(&row.path), rest)?;
                 }
             }
-            (Change::Split(shard), Some(_)) => {
+            (LoggedChange::Split(shard), Some(_)) => {
                 seen.origin.shard = *shard;
                 seen.root_depth += row.path.split('/').count() as u16;
                 break;
@@ -291,10 +297,11 @@ fn find_arrival(
     let mut has_ended = after == header.changes_trimmed;
     for (revision, row) in rows_after(view, after, upto)?.into_iter().rev() {
         let has_arrived = match (&row.change, arrival.of) {
-            (Change::Created(_) | Change::Exchanged { .. }, Arrived::Entry(id, txn)) => {
-                row.id == id && txn.is_some() && row.txn == txn
-            }
-            (Change::Merged { shard, .. }, Arrived::Shard(left)) => *shard == left,
+            (
+                LoggedChange::Created(_) | LoggedChange::Exchanged { .. },
+                Arrived::Entry(id, txn),
+            ) => row.id == id && txn.is_some() && row.txn == txn,
+            (LoggedChange::Merged { shard, .. }, Arrived::Shard(left)) => *shard == left,
             _ => false,
         };
         if has_arrived {

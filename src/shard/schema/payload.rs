@@ -7,7 +7,7 @@ use dfs_core::types::{
     BlobId, Content, FileInfo, GroupId, Inode, Name, NodeId, PageId, Pages, ReplicaId, SessionId,
     SessionSlot, ShardTime, Uid,
 };
-use dfs_store::Change as RecordChange;
+use dfs_store::RecordChange;
 use serde::{Deserialize, Serialize};
 
 /// Consecutive records of a tree that is copied to another shard. A tree is one file, or a
@@ -70,7 +70,7 @@ pub enum Record {
 
 /// Where an exported entry is in its tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Link {
+pub struct TreePosition {
     /// Its directory; `None` for the top of the tree.
     pub dir: Option<Inode>,
     pub name: Name,
@@ -91,7 +91,7 @@ pub struct Deletion {
 /// A directory, without its entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportedDir {
-    pub link: Link,
+    pub link: TreePosition,
     pub inode: Inode,
     pub record: DirRecord,
     /// The value of its blob of extended attributes.
@@ -101,7 +101,7 @@ pub struct ExportedDir {
 /// One version of a file, without its pages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportedVersion {
-    pub link: Link,
+    pub link: TreePosition,
     pub inode: Inode,
     pub file: FileInfo,
     /// For an old version, its `superseded` and `unseen` fields.
@@ -127,7 +127,7 @@ impl ExportedVersion {
 /// The advisory locks of one file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportedRanges {
-    pub link: Link,
+    pub link: TreePosition,
     pub holders: Vec<RangeHolder>,
 }
 

@@ -435,14 +435,14 @@ pub struct ChangeRow {
     pub id: FileId,
     /// The entry's path below the shard's root, without a leading `/`; empty for that root.
     pub path: String,
-    pub change: Change,
+    pub change: LoggedChange,
     /// The cross-shard transaction, which pairs the two halves of a rename.
     pub txn: Option<TxnId>,
 }
 
 /// What one revision did to an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum LoggedChange {
     /// The name was created, undeleted, or arrived from another shard. A directory may arrive with
     /// entries, for which there are no rows.
     Created(Kind),

@@ -5,7 +5,7 @@ pub(crate) mod junction_log;
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::history::{ChangeDetails, Guard, Moved};
 use crate::schema::keys;
-use crate::schema::records::{Change, ChangeRow, encode};
+use crate::schema::records::{ChangeRow, LoggedChange, encode};
 use crate::schema::reject::corrupt_record;
 use crate::state::caller::Caller;
 use crate::state::permission::Permissions;
@@ -30,7 +30,7 @@ pub(crate) fn record(
     caller: &Caller<'_>,
     id: FileId,
     location: &EntryLocation,
-    change: Change,
+    change: LoggedChange,
 ) -> Stamp {
     let (guards, moved) = (guards(location.restricted_dirs()), None);
     let details = ChangeDetails { guards, moved };
@@ -43,7 +43,7 @@ pub(crate) fn record_move(
     caller: &Caller<'_>,
     id: FileId,
     location: &EntryLocation,
-    (change, moved): (Change, Moved),
+    (change, moved): (LoggedChange, Moved),
 ) -> Stamp {
     let (guards, moved) = (guards(location.restricted_dirs()), Some(moved));
     let details = ChangeDetails { guards, moved };
@@ -55,7 +55,7 @@ pub(crate) fn record_root(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     id: FileId,
-    change: Change,
+    change: LoggedChange,
 ) -> Result<Stamp> {
     let root = resolve::root_dir(batch)?;
     let mut guards = guards(&root.restricted);
@@ -80,7 +80,7 @@ fn write(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     (id, path): (FileId, String),
-    change: Change,
+    change: LoggedChange,
     details: ChangeDetails,
 ) -> Stamp {
     let wall = caller.wall;
@@ -134,7 +134,7 @@ fn oldest_row(batch: &WriteBatch<'_>) -> Result<(Revision, Bytes)> {
         return Ok((trimmed.next(), row));
     }
     if let Some((key, row)) = batch.collect(&table, &from, 1)?.pop()
-        && ChangeRow::decode(&row)?.change == (Change::Recovered { after: trimmed })
+        && ChangeRow::decode(&row)?.change == (LoggedChange::Recovered { after: trimmed })
         && let Some(revision) = keys::number_at(&key, 1)
     {
         return Ok((Revision(revision), row));

@@ -3,7 +3,7 @@
 use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
-use crate::schema::records::{Change, ChangeRow, IdRange};
+use crate::schema::records::{ChangeRow, IdRange, LoggedChange};
 use crate::testing::{TestShard, mkdir, mkdir_all, path, put, remove, rename, undelete};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{
@@ -227,7 +227,7 @@ fn rename_moves_trees_and_rejects_cycles() {
     let (from, replaced) = ("a/b".into(), None);
     assert_eq!(
         (&*row.path, row.change),
-        ("c/d", Change::Renamed { from, replaced })
+        ("c/d", LoggedChange::Renamed { from, replaced })
     );
     shard.rejected_with(mkdir("/a/b/x"), Reason::NoSuchAncestor { depth: 2 });
     assert_eq!(shard.op(never("/c", "/c")).effect, Effect::Unchanged);
@@ -287,7 +287,7 @@ fn exchange_swaps_entries_of_any_kinds() {
     let (with, other) = ("a/tree".into(), file.attrs.id);
     assert_eq!(
         last_change(&shard).change,
-        Change::Exchanged { with, other }
+        LoggedChange::Exchanged { with, other }
     );
     assert_eq!(
         (shard.dir("/b/c/file"), shard.file("/a/tree")),

@@ -7,7 +7,7 @@ use crate::read;
 use crate::schema::keys;
 use crate::schema::leases::Lease;
 use crate::schema::payload::{
-    Deletion, ExportedDir, ExportedRanges, ExportedVersion, Link, Piece, Record,
+    Deletion, ExportedDir, ExportedRanges, ExportedVersion, Piece, Record, TreePosition,
 };
 use crate::schema::records::{Deleted, Entry, PageIndex, decode};
 use crate::schema::reject::{StepResult, corrupt_record, reject};
@@ -79,7 +79,7 @@ pub(crate) fn piece(
         extents: 0,
         locks: 0,
     };
-    let top = Link {
+    let top = TreePosition {
         dir: None,
         name,
         deletion: None,
@@ -154,7 +154,7 @@ impl Exporter<'_> {
     }
 
     /// Exports the advisory locks of a file, unless they have expired.
-    fn range_locks(&mut self, link: Link, entry: &Entry) -> Result<()> {
+    fn range_locks(&mut self, link: TreePosition, entry: &Entry) -> Result<()> {
         let mut holders = ranges::find(self.view, entry)?.map_or(Vec::new(), |file| file.holders);
         holders.retain(|holder| holder.lease.is_live(self.piece.time));
         if !holders.is_empty() {
@@ -168,8 +168,13 @@ impl Exporter<'_> {
 
     /// Decodes an entry or a deletion. Skips a deletion that is hidden, or due and so perhaps partly
     /// purged.
-    fn decode_row(&self, dir: Inode, key: &[u8], value: &[u8]) -> Result<Option<(Link, Entry)>> {
-        let mut link = Link {
+    fn decode_row(
+        &self,
+        dir: Inode,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<Option<(TreePosition, Entry)>> {
+        let mut link = TreePosition {
             dir: Some(dir),
             name: keys::name_of(key)?,
             deletion: None,
@@ -192,7 +197,7 @@ impl Exporter<'_> {
     }
 
     /// Exports a file, or the record of a directory, which it then opens.
-    fn entry(&mut self, link: Link, entry: &Entry) -> StepResult<bool> {
+    fn entry(&mut self, link: TreePosition, entry: &Entry) -> StepResult<bool> {
         let max = self.limits.names;
         if self.cursor.names >= max {
             return reject(Reason::TooLargeToMerge { max });
@@ -219,7 +224,7 @@ impl Exporter<'_> {
         Ok(true)
     }
 
-    fn dir(&mut self, link: Link, inode: Inode) -> Result<()> {
+    fn dir(&mut self, link: TreePosition, inode: Inode) -> Result<()> {
         let record = read::dir_record(self.view, inode)?;
         let xattrs = record.attrs.xattrs.map(|id| blobs::get(self.view, id));
         self.push(Record::Dir(Box::new(ExportedDir {
@@ -235,7 +240,12 @@ impl Exporter<'_> {
 
     /// Exports the version that the cursor is at, with the records that it does not share with the
     /// next newer one.
-    fn next_version(&mut self, link: &Link, inode: Inode, current: &FileInfo) -> Result<bool> {
+    fn next_version(
+        &mut self,
+        link: &TreePosition,
+        inode: Inode,
+        current: &FileInfo,
+    ) -> Result<bool> {
         let view = self.view;
         let old = |back: u32| {
             let number = versions::numbers(back, current).next();

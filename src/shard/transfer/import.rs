@@ -6,7 +6,7 @@
 
 use crate::schema::keys;
 use crate::schema::leases::{Lease, LockedFile, Place};
-use crate::schema::payload::{ExportedDir, ExportedRanges, ExportedVersion, Link, Record};
+use crate::schema::payload::{ExportedDir, ExportedRanges, ExportedVersion, Record, TreePosition};
 use crate::schema::records::{Deleted, Entry, OldVersion, Page, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Stage, TxnOutput};
@@ -217,7 +217,7 @@ impl Importer<'_> {
         Ok(leases::set(batch, ranges::key_of(&entry), Some(row), None)?)
     }
 
-    fn slot(&self, batch: &mut WriteBatch<'_>, link: &Link) -> StepResult<Slot> {
+    fn slot(&self, batch: &mut WriteBatch<'_>, link: &TreePosition) -> StepResult<Slot> {
         let (dir, name) = match link.dir {
             None => (self.top, staging::name()),
             Some(dir) => (Inode(self.lookup(dir.0)?), link.name.clone()),
@@ -236,7 +236,7 @@ impl Importer<'_> {
         &self,
         batch: &mut WriteBatch<'_>,
         slot: Slot,
-        link: &Link,
+        link: &TreePosition,
         entry: Entry,
     ) -> StepResult<()> {
         if batch.get(&slot.key)?.is_some() {

@@ -22,7 +22,7 @@ use crate::ops::path_limits::ensure_dir_fits;
 use crate::schema::cross_shard::{Participant, Reattachment};
 use crate::schema::history::OwnJunction;
 use crate::schema::keys;
-use crate::schema::records::{Change, DirRecord, ParentLink, encode};
+use crate::schema::records::{DirRecord, LoggedChange, ParentLink, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Freeze, Principal, TxnOutput};
 use crate::schema::txn_record::{Frozen, Transaction};
@@ -122,7 +122,7 @@ pub(super) fn finish(
         ..Principal::default()
     };
     let caller = Caller::new(&user, wall).in_txn(txn);
-    changelog::record_root(batch, &caller, record.attrs.id, Change::Reattached)?;
+    changelog::record_root(batch, &caller, record.attrs.id, LoggedChange::Reattached)?;
     let from = batch.parent_link()?.filter(|_| !frozen.was_removed);
     if from.as_ref().map(ParentLink::prefix) != frozen.to.as_ref().map(ParentLink::prefix) {
         let from = from.as_ref().map(place);

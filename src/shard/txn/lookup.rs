@@ -39,7 +39,7 @@ pub struct Lookup {
 
 /// One shard's part of a [`Lookup`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Found {
+pub struct ShardLookup {
     /// One item per request.
     pub recollections: Vec<Recollection>,
     /// The shards that must be asked too.
@@ -51,7 +51,7 @@ pub(super) fn look_up(
     batch: &mut WriteBatch<'_>,
     lookup: &Lookup,
     now: ShardTime,
-) -> Result<Found> {
+) -> Result<ShardLookup> {
     let mut recollections = Vec::with_capacity(lookup.requests.len());
     let mut results = 0;
     for request in &lookup.requests {
@@ -77,7 +77,7 @@ pub(super) fn look_up(
         matches!(lookup.scope, Scope::Trees(_)) && ancestry(prefix).any(|at| paths.contains(at))
     };
     children.retain(|child| has_at_or_below(&paths, &child.prefix) || is_in_tree(&child.prefix));
-    Ok(Found {
+    Ok(ShardLookup {
         recollections,
         next: children.iter().map(|child| child.shard).collect(),
     })

@@ -26,7 +26,7 @@ use crate::schema::cross_shard::Reattachment;
 use crate::schema::history::JunctionChange;
 use crate::schema::keys;
 use crate::schema::payload::{Piece, SessionSlots};
-use crate::schema::records::{Change, Entry, SessionSlotRow, decode, encode};
+use crate::schema::records::{Entry, LoggedChange, SessionSlotRow, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Merge, Principal};
 use crate::sessions::merge_replies;
@@ -155,7 +155,7 @@ pub(crate) fn merge(batch: &mut WriteBatch<'_>, request: &Merge) -> StepResult<O
     };
     let caller = Caller::new(&user, request.wall).in_txn(request.child.txn);
     let last = request.last;
-    let change = Change::Merged { shard, last };
+    let change = LoggedChange::Merged { shard, last };
     let stamp = changelog::record(batch, &caller, merged.id(), &location, change);
     let path = request.path.as_str();
     junction_log::record_child(batch, stamp.revision, shard, path, JunctionChange::Merged)?;

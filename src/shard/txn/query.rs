@@ -16,7 +16,7 @@ use crate::state::junctions::is_child_reconciled;
 use crate::state::leases::{locks, ranges};
 use crate::state::write_batch::WriteBatch;
 use crate::transfer::export::{self, Cursor, TreeLimits};
-use crate::txn::lookup::{self, Found, Lookup};
+use crate::txn::lookup::{self, Lookup, ShardLookup};
 use crate::txn::merge;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
@@ -115,7 +115,7 @@ pub enum Response {
         slots: SessionSlots,
         next: Option<Bytes>,
     },
-    Lookup(Found),
+    Lookup(ShardLookup),
     Trace(Traced),
     MayFindDir(bool),
     Root(DirOrigin, RecursiveStats),

@@ -10,7 +10,8 @@ use crate::bootstrap::first_records;
 use crate::schema::history::OwnJunction;
 use crate::schema::keys;
 use crate::schema::records::{
-    Change, ChildShard, Deleted, DirRecord, Entry, Header, IdRange, ParentLink, decode, encode,
+    ChildShard, Deleted, DirRecord, Entry, Header, IdRange, LoggedChange, ParentLink, decode,
+    encode,
 };
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Principal, RecoveryStep};
@@ -35,7 +36,7 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     ClusterIncarnation, FileId, GroupId, Inode, Kind, Name, Policy, Timestamp, TxnId,
 };
-use dfs_store::Change as RecordChange;
+use dfs_store::RecordChange;
 use std::sync::Arc;
 
 /// The directory for what has lost its place.
@@ -138,7 +139,7 @@ fn skip_lost_entries(
     header.revision.0 += gap;
     batch.add_ids(ids);
     let id = batch.dir(root)?.attrs.id;
-    changelog::record_root(batch, caller, id, Change::Recovered { after })?;
+    changelog::record_root(batch, caller, id, LoggedChange::Recovered { after })?;
     Ok(())
 }
 
@@ -212,7 +213,7 @@ fn detach(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, shard: GroupId) -> St
     }
     let location = EntryLocation::new(resolve::live_dir(batch, dir)?.ok_or(OUTDATED)?, name);
     let id = found.entry.id();
-    let stamp = changelog::record(batch, caller, id, &location, Change::Removed);
+    let stamp = changelog::record(batch, caller, id, &location, LoggedChange::Removed);
     Ok(entries::set(batch, stamp, &location, Some(&found), None)?)
 }
 
@@ -279,7 +280,7 @@ fn place(
         ensure_no_intent(batch, dir.inode, &name)?;
         if resolve::find(batch, dir.inode, &name)?.is_none() {
             let location = EntryLocation::new(dir, name);
-            let created = Change::Created(entry.kind());
+            let created = LoggedChange::Created(entry.kind());
             let stamp = changelog::record(batch, caller, entry.id(), &location, created);
             entries::set(batch, stamp, &location, None, Some(entry))?;
             return Ok(location);
@@ -315,7 +316,7 @@ fn create_private_dir(
     let mut record = entries::new_dir(caller, inode);
     (record.parent, record.name) = (location.parent, Some(location.name.clone()));
     record.attrs.mode = 0o700;
-    let (id, created) = (record.attrs.id, Change::Created(Kind::Dir));
+    let (id, created) = (record.attrs.id, LoggedChange::Created(Kind::Dir));
     let stamp = changelog::record(batch, caller, id, location, created);
     entries::create_dir(batch, stamp, inode, record)?;
     entries::set(

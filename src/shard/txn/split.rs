@@ -22,7 +22,9 @@ use crate::schema::cross_shard::Reattachment;
 use crate::schema::history::JunctionChange;
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
-use crate::schema::records::{Change, ChildShard, DirRecord, Entry, Header, ParentLink, encode};
+use crate::schema::records::{
+    ChildShard, DirRecord, Entry, Header, LoggedChange, ParentLink, encode,
+};
 use crate::schema::reject::{StepResult, corrupt_record, reject};
 use crate::schema::steps::{NewShard, Principal, Split};
 use crate::state::caller::Caller;
@@ -38,7 +40,7 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Inode};
 use dfs_proto::{Effect, OpOutput};
 use dfs_store::record::record_hash;
-use dfs_store::{Change as RecordChange, KeyspaceRead};
+use dfs_store::{KeyspaceRead, RecordChange};
 
 /// The tables of which a new shard gets a copy.
 const COPIED_TABLES: [u8; 4] = [
@@ -143,7 +145,7 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     };
     let mut caller = Caller::new(&user, request.wall);
     caller.txn = request.frozen.first().map(|first| first.txn);
-    let stamp = changelog::record(batch, &caller, id, &location, Change::Split(shard));
+    let stamp = changelog::record(batch, &caller, id, &location, LoggedChange::Split(shard));
     batch.put(keys::split(stamp.revision), encode(&shard));
     let (revision, path) = (stamp.revision, request.path.as_str());
     junction_log::record_child(batch, revision, shard, path, JunctionChange::Attached)?;

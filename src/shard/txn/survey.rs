@@ -3,7 +3,7 @@
 
 use crate::read;
 use crate::schema::keys;
-use crate::schema::records::{Change, ChangeRow, Deleted, Entry, Header, ParentLink, decode};
+use crate::schema::records::{ChangeRow, Deleted, Entry, Header, LoggedChange, ParentLink, decode};
 use crate::schema::txn_record::EXPORT_RETENTION_MS;
 use crate::state::transactions::transactions;
 use crate::state::write_batch::WriteBatch;
@@ -133,8 +133,8 @@ fn exports(view: &dyn KeyspaceRead, header: &Header) -> Result<Vec<(MoveId, Byte
     })?;
     visit_changes(view, header, |row| {
         let left = match row.change {
-            Change::Removed | Change::MovedOut { .. } => Some(row.id),
-            Change::Exchanged { other, .. } => Some(other),
+            LoggedChange::Removed | LoggedChange::MovedOut { .. } => Some(row.id),
+            LoggedChange::Exchanged { other, .. } => Some(other),
             _ => None,
         };
         if let Some((txn, id)) = row.txn.zip(left)
@@ -154,7 +154,10 @@ fn imports(
 ) -> Result<Vec<MoveId>> {
     let mut found = Vec::new();
     visit_changes(view, header, |row| {
-        let arrived = matches!(row.change, Change::Created(_) | Change::Exchanged { .. });
+        let arrived = matches!(
+            row.change,
+            LoggedChange::Created(_) | LoggedChange::Exchanged { .. }
+        );
         let id = row.txn.map(|txn| MoveId::new(txn, row.id));
         found.extend(id.filter(|id| arrived && moved.contains(id)));
         found.len() < moved.len()
@@ -178,7 +181,7 @@ fn visit_changes(
             break;
         }
         revision = match row.change {
-            Change::Recovered { after } => after,
+            LoggedChange::Recovered { after } => after,
             _ => Revision(revision.0.saturating_sub(1)),
         };
     }

@@ -5,7 +5,7 @@
 
 use crate::schema::command::Principal;
 use crate::schema::history::{ChangeDetails, Guard, Moved, OtherEnd};
-use crate::schema::records::{Change, ChangeRow};
+use crate::schema::records::{ChangeRow, LoggedChange};
 use crate::state::permission::{Permissions, READ, SEARCH};
 use dfs_core::error::WatchEnd;
 use dfs_core::types::{DfsPath, FileId, Kind};
@@ -58,21 +58,23 @@ impl<'a> Watcher<'a> {
         }
         let (relation, id) = (here.relation, row.id);
         match row.change {
-            Change::Created(kind) => {
+            LoggedChange::Created(kind) => {
                 let has_entries = false;
                 item.change = here.change(id, EventKind::Create { kind, has_entries });
             }
-            Change::Wrote(version) => item.change = here.change(id, EventKind::Update { version }),
-            Change::Attributes => item.change = here.change(id, EventKind::Attrs),
-            Change::Removed if relation.is_on_the_way() => {
+            LoggedChange::Wrote(version) => {
+                item.change = here.change(id, EventKind::Update { version })
+            }
+            LoggedChange::Attributes => item.change = here.change(id, EventKind::Attrs),
+            LoggedChange::Removed if relation.is_on_the_way() => {
                 item.boundary = Some(Boundary::Ended(WatchEnd::Removed));
             }
-            Change::Removed => item.change = here.change(id, EventKind::Remove),
-            Change::Split(shard) if relation != Relation::Unrelated => {
+            LoggedChange::Removed => item.change = here.change(id, EventKind::Remove),
+            LoggedChange::Split(shard) if relation != Relation::Unrelated => {
                 let takes_over = relation.is_on_the_way();
                 item.boundary = Some(Boundary::Split { shard, takes_over });
             }
-            Change::Merged { shard, last } if relation == Relation::Inside => {
+            LoggedChange::Merged { shard, last } if relation == Relation::Inside => {
                 item.boundary = Some(Boundary::Merged { shard, last });
             }
             _ => {}
@@ -82,14 +84,15 @@ impl<'a> Watcher<'a> {
     fn describe_move(&self, row: &ChangeRow, moved: &Moved, here: End, item: &mut Item) {
         let (id, kind) = (row.id, moved.kind);
         let (is_source, exchanged) = match row.change {
-            Change::MovedOut { .. } => (true, None),
-            Change::Exchanged { other, .. } => (false, Some(other)),
+            LoggedChange::MovedOut { .. } => (true, None),
+            LoggedChange::Exchanged { other, .. } => (false, Some(other)),
             _ => (false, None),
         };
         let (there, other_relation) = match (&moved.other_end, &row.change) {
             (
                 OtherEnd::Local(guards),
-                Change::Renamed { from: path, .. } | Change::Exchanged { with: path, .. },
+                LoggedChange::Renamed { from: path, .. }
+                | LoggedChange::Exchanged { with: path, .. },
             ) => {
                 let there = self.end(path, guards);
                 let relation = there.relation;

@@ -4,11 +4,11 @@ use crate::read;
 use crate::schema::command::Principal;
 use crate::schema::history::JunctionChange;
 use crate::schema::keys;
-use crate::schema::records::{Change, ChangeRow};
+use crate::schema::records::{ChangeRow, LoggedChange};
 use crate::schema::reject::corrupt_record;
 use crate::state::changelog::junction_log;
 use crate::watch::item::Watcher;
-use crate::watch::position::{Found, NextMove, authorize, children_at, ended, prefix_at};
+use crate::watch::position::{NextMove, WatchedEntry, authorize, children_at, ended, prefix_at};
 use dfs_core::error::{Error, Reason, Result, WatchEnd};
 use dfs_core::types::{GroupId, Revision};
 use dfs_proto::watch::{Boundary, ChangePage, Item, Pairing, Relation, WatchScope};
@@ -67,7 +67,7 @@ pub fn changes(
         let (row, details) = ChangeRow::decode_with_details(value)?;
         let details = details.ok_or_else(|| ended(WatchEnd::Trimmed))?;
         // The item of a split says which shard joins.
-        let is_split = matches!(row.change, Change::Split(_));
+        let is_split = matches!(row.change, LoggedChange::Split(_));
         let (leaves, joins) = moves
             .remove(&revision)
             .filter(|_| !is_split)
@@ -111,7 +111,7 @@ pub fn changes(
     page.is_complete = page.upto == header.revision;
     if page.items.is_empty() && page.upto < last {
         return Err(missing_row(page.upto.next()));
-    } else if page.items.is_empty() && page.is_complete && found == Found::Missing {
+    } else if page.items.is_empty() && page.is_complete && found == WatchedEntry::Missing {
         return Err(Reason::NoSuchEntry.at(&scope.path));
     }
     Ok(page)

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// What the present tree of a shard has at a watched path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum WatchedEntry {
     /// A file, or a directory without a junction below it.
     Plain,
     WithJunctions,
@@ -73,7 +73,7 @@ pub fn position(
         Relation::Inside => Role::Inner,
         Relation::Unrelated => return Ok(position),
     };
-    if is_current && found == Found::Plain {
+    if is_current && found == WatchedEntry::Plain {
         return Ok(position);
     }
     for (child, relation) in children_at(view, scope, &prefix, revision)? {
@@ -109,9 +109,9 @@ pub(super) fn authorize(
     user: &Principal,
     scope: &WatchScope,
     mut visit: impl FnMut(FileId),
-) -> Result<Found> {
+) -> Result<WatchedEntry> {
     if read::is_removed(view)? {
-        return Ok(Found::Elsewhere);
+        return Ok(WatchedEntry::Elsewhere);
     }
     let names: Vec<Name> = scope.path.names().collect();
     let enter = |dir: Permissions, depth: usize| {
@@ -126,7 +126,7 @@ pub(super) fn authorize(
     for (depth, step) in above.iter().enumerate() {
         enter(Permissions::from(&step.within), depth)?;
         if names.get(depth) != Some(&step.name) {
-            return Ok(Found::Elsewhere);
+            return Ok(WatchedEntry::Elsewhere);
         }
     }
     let (mut dir, mut depth) = (header.root, above.len());
@@ -136,17 +136,17 @@ pub(super) fn authorize(
         visit(record.attrs.id);
         let Some(name) = names.get(depth) else {
             return Ok(match record.stats.junctions {
-                0 => Found::Plain,
-                _ => Found::WithJunctions,
+                0 => WatchedEntry::Plain,
+                _ => WatchedEntry::WithJunctions,
             });
         };
         depth += 1;
         let entry = view.get(&keys::entry(dir, name))?;
         match entry.map(|entry| decode(&entry)).transpose()? {
             Some(Entry::Dir { inode, .. }) => dir = inode,
-            Some(Entry::Junction { .. }) => return Ok(Found::Elsewhere),
-            Some(Entry::File { .. }) if depth == names.len() => return Ok(Found::Plain),
-            Some(Entry::File { .. }) | None => return Ok(Found::Missing),
+            Some(Entry::Junction { .. }) => return Ok(WatchedEntry::Elsewhere),
+            Some(Entry::File { .. }) if depth == names.len() => return Ok(WatchedEntry::Plain),
+            Some(Entry::File { .. }) | None => return Ok(WatchedEntry::Missing),
         }
     }
 }

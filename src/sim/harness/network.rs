@@ -21,7 +21,7 @@ pub type HostId = usize;
 
 /// One direction of a host's link to the switch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Link {
+pub enum HostLink {
     Up(HostId),
     Down(HostId),
 }
@@ -62,7 +62,7 @@ pub struct NetworkFaults {
     /// Additional one-way latency of the links of a host. A link has the higher value of its ends.
     pub distances: BTreeMap<HostId, Duration>,
     /// The links that have a rate. All others are infinitely fast.
-    pub limits: BTreeMap<Link, LinkLimit>,
+    pub limits: BTreeMap<HostLink, LinkLimit>,
 }
 
 /// A datagram in flight.
@@ -90,7 +90,7 @@ struct State {
     in_flight: BTreeMap<(Duration, u64), Datagram>,
     sent: u64,
     /// When each limited link will have sent its queue, and the bytes that it has accepted.
-    queues: BTreeMap<Link, (Duration, u64)>,
+    queues: BTreeMap<HostLink, (Duration, u64)>,
     inboxes: BTreeMap<SocketAddr, Inbox>,
     trace: Trace,
 }
@@ -128,7 +128,10 @@ impl Network {
     /// Returns the bytes that a host has sent while its uplink was limited.
     pub fn carried_bytes(&self, host: HostId) -> u64 {
         let state = self.0.lock();
-        state.queues.get(&Link::Up(host)).map_or(0, |queue| queue.1)
+        state
+            .queues
+            .get(&HostLink::Up(host))
+            .map_or(0, |queue| queue.1)
     }
 
     /// Returns the active faults.
@@ -137,14 +140,14 @@ impl Network {
     }
 
     /// Returns how long a datagram would wait for a link now.
-    pub fn queue_delay(&self, link: Link) -> Duration {
+    pub fn queue_delay(&self, link: HostLink) -> Duration {
         let state = self.0.lock();
         let idle_at = state.queues.get(&link).map_or(state.now, |queue| queue.0);
         idle_at.saturating_sub(state.now)
     }
 
     /// Fills the queue of a limited link up to `delay` with the traffic of another program.
-    pub fn fill_queue(&self, link: Link, delay: Duration) {
+    pub fn fill_queue(&self, link: HostLink, delay: Duration) {
         let mut state = self.0.lock();
         let until = state.now + delay;
         let (idle_at, _) = state.queues.entry(link).or_default();
@@ -210,7 +213,7 @@ impl State {
         if cut || large || lost {
             return;
         }
-        let Some(departure) = self.enqueue(Link::Up(link.0), bytes.len()) else {
+        let Some(departure) = self.enqueue(HostLink::Up(link.0), bytes.len()) else {
             return;
         };
         let distance = |host| self.faults.distances.get(host).copied().unwrap_or_default();
@@ -240,7 +243,7 @@ impl State {
     }
 
     /// Returns when a datagram has crossed a link; `None` if the link's queue is full.
-    fn enqueue(&mut self, link: Link, bytes: usize) -> Option<Duration> {
+    fn enqueue(&mut self, link: HostLink, bytes: usize) -> Option<Duration> {
         let Some(limit) = self.faults.limits.get(&link) else {
             return Some(self.now);
         };
@@ -255,7 +258,7 @@ impl State {
     }
 
     fn arrive(&mut self, mut datagram: Datagram) -> Option<Waker> {
-        let downlink = Link::Down(host_of(&datagram.to));
+        let downlink = HostLink::Down(host_of(&datagram.to));
         if !datagram.is_on_downlink && self.faults.limits.contains_key(&downlink) {
             let arrival = self.enqueue(downlink, datagram.bytes.len())?;
             datagram.is_on_downlink = true;

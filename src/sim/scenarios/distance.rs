@@ -3,7 +3,7 @@
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::SimConfig;
 use crate::harness::host::CrashKind;
-use crate::harness::network::{Link, LinkLimit};
+use crate::harness::network::{HostLink, LinkLimit};
 use crate::scenarios::fixture::{
     NODES, form, leader, noise, pass, read_file, run_client, write_file,
 };
@@ -77,7 +77,7 @@ fn a_put_over_one_megabit_sends_its_payload_once() {
     network.update_faults(|faults| {
         faults
             .limits
-            .insert(Link::Up(host), LinkLimit::router(1_000_000));
+            .insert(HostLink::Up(host), LinkLimit::router(1_000_000));
     });
     run_client(&mut cluster, |connector| async move {
         let client = connector.connect().await;

@@ -4,7 +4,7 @@
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::SimConfig;
 use crate::harness::host::CrashKind;
-use crate::harness::network::{Link, LinkLimit};
+use crate::harness::network::{HostLink, LinkLimit};
 use crate::scenarios::fixture::{
     NODES, elections, form, leader, noise, pass, read_file, run_client, write_file,
 };
@@ -28,8 +28,8 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of a file whose content is embedded in its request.
 const FILE_BYTES: usize = 200 << 10;
 
-fn all_links() -> impl Iterator<Item = Link> {
-    (0..NODES + CLIENTS).flat_map(|host| [Link::Up(host), Link::Down(host)])
+fn all_links() -> impl Iterator<Item = HostLink> {
+    (0..NODES + CLIENTS).flat_map(|host| [HostLink::Up(host), HostLink::Down(host)])
 }
 
 fn limit_links(cluster: &SimCluster) {
@@ -122,7 +122,7 @@ fn start_transfers(
 /// Keeps the queues of these links nearly full until `done` holds or the time has passed.
 fn flood(
     cluster: &mut SimCluster,
-    links: &[Link],
+    links: &[HostLink],
     time: Duration,
     done: impl Fn(&SimCluster) -> bool,
 ) -> bool {
@@ -163,12 +163,12 @@ fn another_program_that_suddenly_fills_a_link_disturbs_nothing() {
     let (mut cluster, leader) = formed(true);
     let follower = (leader + 1) % NODES;
     assert_undisturbed(&mut cluster, |cluster| {
-        let both = |host| [Link::Up(host), Link::Down(host)];
+        let both = |host| [HostLink::Up(host), HostLink::Down(host)];
         flood(cluster, &both(leader), 20 * SECOND, |_| false);
         pass(cluster, 3 * SECOND);
         flood(cluster, &both(follower), 12 * SECOND, |_| false);
         let is_done = start_transfers(cluster, 2, true);
-        assert!(flood(cluster, &[Link::Up(leader)], 60 * SECOND, |_| {
+        assert!(flood(cluster, &[HostLink::Up(leader)], 60 * SECOND, |_| {
             is_done()
         }));
     });
@@ -177,7 +177,7 @@ fn another_program_that_suddenly_fills_a_link_disturbs_nothing() {
 #[test]
 fn a_leader_that_dies_behind_a_full_link_is_replaced() {
     let (mut cluster, old) = formed(true);
-    let links = [Link::Up(old), Link::Up((old + 1) % NODES)];
+    let links = [HostLink::Up(old), HostLink::Up((old + 1) % NODES)];
     flood(&mut cluster, &links, 5 * SECOND, |_| false);
     assert_eq!(leader(&cluster), Some(old));
     cluster.stop_node(old, CrashKind::Killed, None);

@@ -66,7 +66,7 @@ impl MetaStore {
         &self,
         (group, replica): (GroupId, ReplicaId),
         applied: ReplicaApplyState,
-        records: Vec<crate::Change>,
+        records: Vec<crate::RecordChange>,
     ) {
         let keyspace = self.state.write().allocate_keyspace();
         let record = ReplicaRecord {

@@ -62,21 +62,21 @@ pub type SubtreeIterator =
     Box<dyn FnMut(&dyn KeyspaceRead) -> Result<Option<RaftSnapshotRecord>> + Send>;
 
 /// Where the next records come from.
-enum Source {
+enum RecordSource {
     /// A key range: the start key, and the table byte at which it ends.
     Scan(Vec<u8>, Option<u8>),
     Tree(SubtreeIterator),
 }
 
 /// Returns the sources of all records of a view, as a stack: the last one is read first.
-fn sources(view: &ReadView, tree: SubtreeIterator) -> Vec<Source> {
+fn sources(view: &ReadView, tree: SubtreeIterator) -> Vec<RecordSource> {
     if view.is_exclusive() {
-        return vec![Source::Scan(Vec::new(), None)];
+        return vec![RecordSource::Scan(Vec::new(), None)];
     }
     vec![
-        Source::Scan(vec![TREE_TABLES.end], None),
-        Source::Tree(tree),
-        Source::Scan(Vec::new(), Some(TREE_TABLES.start)),
+        RecordSource::Scan(vec![TREE_TABLES.end], None),
+        RecordSource::Tree(tree),
+        RecordSource::Scan(Vec::new(), Some(TREE_TABLES.start)),
     ]
 }
 
@@ -212,11 +212,11 @@ impl Frame {
 }
 
 /// Returns the next frame of records; it is empty at the end.
-fn next_frame(view: &ReadView, left: &mut Vec<Source>) -> Result<Frame> {
+fn next_frame(view: &ReadView, left: &mut Vec<RecordSource>) -> Result<Frame> {
     let mut frame = Frame::default();
     while let Some(mut source) = left.pop() {
         let full = match &mut source {
-            Source::Scan(from, to) => {
+            RecordSource::Scan(from, to) => {
                 let mut resume_key = None;
                 let end = to.map(|to| [to]);
                 let end = end.as_ref().map(|end| &end[..]);
@@ -229,7 +229,7 @@ fn next_frame(view: &ReadView, left: &mut Vec<Source>) -> Result<Frame> {
                 })?;
                 resume_key.map(|resume_key| *from = resume_key).is_some()
             }
-            Source::Tree(next) => loop {
+            RecordSource::Tree(next) => loop {
                 match next(view)? {
                     Some((key, value)) if frame.add(&key, &value) => {}
                     Some(_) => break true,

@@ -3,7 +3,7 @@
 use crate::meta::replicas::ReplicaKeyspaces;
 use crate::meta::store::{MetaStore, SplitChild};
 use crate::meta::tests::{Map, MapEngine, all, applied_at, flush, replica, single_keyspace, store};
-use crate::{Change, KeyspaceRead};
+use crate::{KeyspaceRead, RecordChange};
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, Inode, Keyspace, ReplicaId};
@@ -25,7 +25,7 @@ fn owned_by(view: &dyn KeyspaceRead, root: Inode, max: usize) -> Result<Vec<Byte
     Ok(found)
 }
 
-fn write(table: u8, owner: u64, number: u8, value: u8) -> Change {
+fn write(table: u8, owner: u64, number: u8, value: u8) -> RecordChange {
     let key = vec![table, owner as u8, number];
     (key.into(), Some(vec![value].into()))
 }

@@ -7,7 +7,7 @@ use crate::meta::keyspace_rows;
 use crate::meta::memtable::SharedMemtable;
 use crate::meta::replicas::{self, ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord};
 use crate::meta::view::ReadView;
-use crate::{Change, OnFatal, fail_stop, record};
+use crate::{OnFatal, RecordChange, fail_stop, record};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, Inode, Keyspace, ReplicaId};
@@ -114,7 +114,7 @@ pub struct SplitChild {
     /// The applied state after which the child's log starts.
     pub applied: ReplicaApplyState,
     /// The child's initial records outside the tree tables.
-    pub own_records: Vec<Change>,
+    pub own_records: Vec<RecordChange>,
 }
 
 impl MetaStore {
@@ -216,7 +216,7 @@ impl MetaStore {
     /// Adds a replica with its bootstrap state. It is durable only after the next
     /// [`MetaStore::flush`], which the caller must run before the replica votes, appends or serves
     /// requests.
-    pub fn add_replica(&self, record: ReplicaRecord, bootstrap: Vec<Change>) {
+    pub fn add_replica(&self, record: ReplicaRecord, bootstrap: Vec<RecordChange>) {
         let mut state = self.state.write();
         let replica = Replica {
             current: record.clone(),
@@ -235,7 +235,7 @@ impl MetaStore {
         &self,
         replica: (GroupId, ReplicaId),
         applied: ReplicaApplyState,
-        changes: Vec<Change>,
+        changes: Vec<RecordChange>,
     ) -> Result<()> {
         self.publish_split(replica, applied, changes, Vec::new())
     }
@@ -253,7 +253,7 @@ impl MetaStore {
         &self,
         (group, id): (GroupId, ReplicaId),
         applied: ReplicaApplyState,
-        changes: Vec<Change>,
+        changes: Vec<RecordChange>,
         children: Vec<SplitChild>,
     ) -> Result<()> {
         let mut state = self.state.write();
@@ -333,7 +333,7 @@ impl MetaStore {
         &self,
         state: &mut State,
         keyspaces: ReplicaKeyspaces,
-        changes: Vec<Change>,
+        changes: Vec<RecordChange>,
     ) {
         state.sequence += 1;
         let sequence = state.sequence;

@@ -21,7 +21,7 @@ const GAP_BYTES_MAX: u64 = 16 << 10;
 const ATTEMPTS_MAX: usize = 4;
 
 /// Where to read an entry from.
-enum Source {
+enum EntrySource {
     Memory(Bytes),
     Disk {
         segment: u64,
@@ -54,9 +54,9 @@ fn plan(
     from: LogIndex,
     to: LogIndex,
     bytes_max: usize,
-) -> Result<Vec<(LogPosition, Source)>> {
+) -> Result<Vec<(LogPosition, EntrySource)>> {
     let state = shared.state.lock();
-    let mut out: Vec<(LogPosition, Source)> = Vec::new();
+    let mut out: Vec<(LogPosition, EntrySource)> = Vec::new();
     let Some(known) = state.groups.get(&group) else {
         return Ok(out);
     };
@@ -78,7 +78,7 @@ fn plan(
             break;
         }
         let source = match (known.cached(index), meta.location) {
-            (Some(payload), _) => Source::Memory(payload.clone()),
+            (Some(payload), _) => EntrySource::Memory(payload.clone()),
             (None, EntryLocation::Synced { segment, offset }) => {
                 let file = state.segments.get(&segment).map(|s| s.file.clone());
                 let record = RecordRef {
@@ -88,7 +88,7 @@ fn plan(
                     length: meta.length,
                 };
                 let file = file.ok_or_else(|| corruption_error(shared, segment, &record))?;
-                Source::Disk {
+                EntrySource::Disk {
                     segment,
                     file,
                     record,
@@ -110,8 +110,8 @@ fn plan(
             }
         };
         match source {
-            Source::Memory(_) => shared.metrics.cache_hits.inc(),
-            Source::Disk { .. } => shared.metrics.cache_misses.inc(),
+            EntrySource::Memory(_) => shared.metrics.cache_hits.inc(),
+            EntrySource::Disk { .. } => shared.metrics.cache_misses.inc(),
         };
         out.push((position, source));
         index = index.next();
@@ -123,7 +123,7 @@ fn plan(
 async fn fetch(
     shared: &Shared,
     group: GroupId,
-    plan: Vec<(LogPosition, Source)>,
+    plan: Vec<(LogPosition, EntrySource)>,
 ) -> Result<Option<Vec<LogEntry>>> {
     let mut out = Vec::with_capacity(plan.len());
     // The last read: its segment, start offset and bytes.
@@ -134,8 +134,8 @@ async fn fetch(
     for at in 0..plan.len() {
         let (position, source) = &plan[at];
         let payload = match source {
-            Source::Memory(payload) => payload.clone(),
-            Source::Disk {
+            EntrySource::Memory(payload) => payload.clone(),
+            EntrySource::Disk {
                 segment,
                 file,
                 record,
@@ -190,11 +190,11 @@ async fn fetch(
 }
 
 /// Returns the end offset for a read that starts at the first planned record.
-fn span_end(plan: &[(LogPosition, Source)], of: u64) -> u64 {
+fn span_end(plan: &[(LogPosition, EntrySource)], of: u64) -> u64 {
     let mut begin = None;
     let mut end = 0u64;
     for (_, source) in plan {
-        let Source::Disk {
+        let EntrySource::Disk {
             segment, record, ..
         } = source
         else {

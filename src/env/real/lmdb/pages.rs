@@ -77,7 +77,7 @@ fn find_corruption_in(file: impl FileExt, len: u64) -> io::Result<Option<String>
     let Some(newest) = newest_meta(&file, &mut retries_left) else {
         return Ok(Some("both meta pages".to_owned()));
     };
-    let mut walk = Walk::new(file, len, &newest, retries_left);
+    let mut walk = PageWalk::new(file, len, &newest, retries_left);
     for tree in newest.trees {
         if let Some(corruption) = walk.check_tree(tree)? {
             return Ok(Some(corruption));
@@ -120,7 +120,7 @@ pub(super) fn free_pages(file: File, oldest: u64, last: u64) -> io::Result<PageS
     // The other meta page will not do: its free list has pages that `last` has used again.
     let newest = newest_meta(&file, &mut retries_left).filter(|it| it.transaction == last);
     let newest = newest.ok_or_else(|| corrupt("the newest meta page".to_owned()))?;
-    let mut walk = Walk::new(file, len, &newest, retries_left);
+    let mut walk = PageWalk::new(file, len, &newest, retries_left);
     let pages = PageSet {
         page_bytes: newest.page_bytes as u64,
         bits: vec![0; (newest.last_page / 64 + 1) as usize],
@@ -222,7 +222,7 @@ impl Meta {
     }
 }
 
-struct Walk<F> {
+struct PageWalk<F> {
     file: F,
     page_bytes: usize,
     /// The highest page in use.
@@ -239,9 +239,9 @@ struct Walk<F> {
     collect: Option<(u64, PageSet)>,
 }
 
-impl<F: FileExt> Walk<F> {
+impl<F: FileExt> PageWalk<F> {
     fn new(file: F, len: u64, meta: &Meta, retries_left: u32) -> Self {
-        Walk {
+        PageWalk {
             file_pages: len.div_ceil(meta.page_bytes as u64),
             file,
             page_bytes: meta.page_bytes,

@@ -4,7 +4,7 @@ use crate::disk::DiskFile;
 use crate::sim::disk::SimDisk;
 use crate::sim::disk::content::PAGE_BYTES;
 use crate::sim::disk::fault::{OpKind, Verdict, crashed};
-use crate::sim::disk::inode::Change;
+use crate::sim::disk::inode::UnsyncedChange;
 use crate::sim::disk::tree::InodeRef;
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
@@ -44,7 +44,7 @@ impl SimFile {
         }
     }
 
-    fn change(&self, op: OpKind, change: Change) -> io::Result<()> {
+    fn change(&self, op: OpKind, change: UnsyncedChange) -> io::Result<()> {
         let mut state = self.disk.state.lock();
         state.change(op, &self.path, &self.inode, change)
     }
@@ -59,7 +59,7 @@ impl SimFile {
             }
         };
         self.check(offset, data.len() as u64)?;
-        self.change(OpKind::Write, Change::Write { offset, data })
+        self.change(OpKind::Write, UnsyncedChange::Write { offset, data })
     }
 
     async fn sync_now(&self) -> io::Result<()> {
@@ -134,7 +134,7 @@ impl DiskFile for SimFile {
         async move {
             self.disk.wait_while_hung(&self.path).await;
             self.check(0, len)?;
-            self.change(OpKind::SetLen, Change::SetLen(len))
+            self.change(OpKind::SetLen, UnsyncedChange::SetLen(len))
         }
         .boxed()
     }
@@ -143,7 +143,7 @@ impl DiskFile for SimFile {
         async move {
             self.disk.wait_while_hung(&self.path).await;
             self.check(offset, len)?;
-            self.change(OpKind::Zero, Change::Zero { offset, len })
+            self.change(OpKind::Zero, UnsyncedChange::Zero { offset, len })
         }
         .boxed()
     }

@@ -18,7 +18,7 @@ pub const SECTOR_BYTES: u64 = 512;
 
 /// A change to a file that is not yet durable.
 #[derive(Clone, Debug)]
-pub enum Change {
+pub enum UnsyncedChange {
     Write { offset: u64, data: Bytes },
     Zero { offset: u64, len: u64 },
     SetLen(u64),
@@ -28,7 +28,7 @@ pub enum Change {
 pub struct Inode {
     live: Content,
     synced: Content,
-    pending: Vec<Change>,
+    pending: Vec<UnsyncedChange>,
     /// Number of changes that have left `pending`, which is the sequence number of the first
     /// pending one.
     pending_start: u64,
@@ -41,7 +41,7 @@ impl Inode {
         &self.live
     }
 
-    pub fn change(&mut self, change: Change) {
+    pub fn change(&mut self, change: UnsyncedChange) {
         change.apply(&mut self.live);
         self.pending.push(change);
     }
@@ -74,7 +74,7 @@ impl Inode {
         }
     }
 
-    fn take_pending(&mut self, upto: u64) -> Vec<Change> {
+    fn take_pending(&mut self, upto: u64) -> Vec<UnsyncedChange> {
         let count = upto.saturating_sub(self.pending_start);
         let count =
             usize::try_from(count).map_or(self.pending.len(), |c| c.min(self.pending.len()));
@@ -122,31 +122,31 @@ impl Inode {
     }
 }
 
-impl Change {
+impl UnsyncedChange {
     fn apply(&self, content: &mut Content) {
         match self {
-            Change::Write { offset, data } => content.write(*offset, data),
-            Change::Zero { offset, len } => content.zero(*offset, *len),
-            Change::SetLen(len) => content.set_len(*len),
+            UnsyncedChange::Write { offset, data } => content.write(*offset, data),
+            UnsyncedChange::Zero { offset, len } => content.zero(*offset, *len),
+            UnsyncedChange::SetLen(len) => content.set_len(*len),
         }
     }
 
     /// Returns the byte range that this change affects in a file of `old_len` bytes.
     fn range(&self, old_len: u64) -> (u64, u64) {
         match self {
-            Change::Write { offset, data } => (*offset, offset + data.len() as u64),
-            Change::Zero { offset, len } => (*offset, offset + len),
-            Change::SetLen(len) => (old_len.min(*len), old_len.max(*len)),
+            UnsyncedChange::Write { offset, data } => (*offset, offset + data.len() as u64),
+            UnsyncedChange::Zero { offset, len } => (*offset, offset + len),
+            UnsyncedChange::SetLen(len) => (old_len.min(*len), old_len.max(*len)),
         }
     }
 
     fn len_after(&self, old_len: u64) -> u64 {
         match self {
-            Change::Write { .. } | Change::Zero { .. } => {
+            UnsyncedChange::Write { .. } | UnsyncedChange::Zero { .. } => {
                 let (from, to) = self.range(old_len);
                 if from == to { old_len } else { old_len.max(to) }
             }
-            Change::SetLen(len) => *len,
+            UnsyncedChange::SetLen(len) => *len,
         }
     }
 
@@ -156,9 +156,9 @@ impl Change {
             0 => {}
             1 => self.apply(content),
             _ => match self {
-                Change::Write { offset, data } => tear(content, *offset, data, rng),
-                Change::SetLen(_) => {}
-                Change::Zero { offset, len } => {
+                UnsyncedChange::Write { offset, data } => tear(content, *offset, data, rng),
+                UnsyncedChange::SetLen(_) => {}
+                UnsyncedChange::Zero { offset, len } => {
                     // Zero only a prefix, up to a sector boundary.
                     let sectors = rng.random_range(0..=len / SECTOR_BYTES);
                     let end = (offset + sectors * SECTOR_BYTES) / SECTOR_BYTES * SECTOR_BYTES;

@@ -4,7 +4,7 @@
 use crate::disk::{OpenMode, Space};
 use crate::sim::disk::engine_state::EngineState;
 use crate::sim::disk::fault::{FaultError, FaultPlan, OpKind, Verdict};
-use crate::sim::disk::inode::Change;
+use crate::sim::disk::inode::UnsyncedChange;
 use crate::sim::disk::tree::{InodeRef, Tree};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -46,26 +46,26 @@ impl State {
         op: OpKind,
         path: &Path,
         file: &InodeRef,
-        change: Change,
+        change: UnsyncedChange,
     ) -> io::Result<()> {
         let verdict = self.plan.admit(op, path)?;
         let mut inode = file.lock();
         let needed = match &change {
-            Change::Write { offset, data } => {
+            UnsyncedChange::Write { offset, data } => {
                 inode.live().would_allocate(*offset, data.len() as u64)
             }
-            Change::Zero { offset, len } => inode.live().would_allocate(*offset, *len),
-            Change::SetLen(_) => 0,
+            UnsyncedChange::Zero { offset, len } => inode.live().would_allocate(*offset, *len),
+            UnsyncedChange::SetLen(_) => 0,
         };
         if self.limit.is_some() && needed > self.space().available {
             return Err(FaultError::NoSpace.into());
         }
         let change = match (verdict, change) {
-            (Verdict::Fail(_), Change::Write { offset, data }) => {
+            (Verdict::Fail(_), UnsyncedChange::Write { offset, data }) => {
                 // A failed write may have written a prefix.
                 let part = self.rng.random_range(0..=data.len());
                 let data = data.slice(..part);
-                Some(Change::Write { offset, data })
+                Some(UnsyncedChange::Write { offset, data })
             }
             (Verdict::Fail(_), _) => None,
             (Verdict::Proceed | Verdict::PowerCut, change) => Some(change),

@@ -8,7 +8,7 @@ use fuser::OpenFlags;
 
 use super::file::{Content, Home, OpenFile, View};
 use super::follow::is_transient;
-use super::io::Change;
+use super::io::ContentChange;
 use super::table::Files;
 use crate::attr::Stat;
 use crate::errno::Result;
@@ -234,7 +234,7 @@ impl Files {
         let mut content = file.content.lock().await;
         descriptor.ensure_current()?;
         caller.ensure_waiting()?;
-        (self.change(file, &mut content, Change::Resize(size))).await?;
+        (self.change(file, &mut content, ContentChange::Resize(size))).await?;
         Ok(self.known(file))
     }
 

@@ -14,7 +14,7 @@ use crate::errno::{self, Result};
 use crate::kernel::Caller;
 
 /// A change of the content.
-pub(super) enum Change<'a> {
+pub(super) enum ContentChange<'a> {
     Write(u64, &'a [u8]),
     Append(&'a [u8]),
     Copy(u64, FileSlice),
@@ -94,8 +94,8 @@ impl Files {
         let size = content.handle.size();
         let is_misplaced = appends && offset != size;
         let change = match appends {
-            true => Change::Append(&data),
-            false => Change::Write(offset, &data),
+            true => ContentChange::Append(&data),
+            false => ContentChange::Write(offset, &data),
         };
         let bypasses_pages = {
             let mut view = file.view.lock();
@@ -146,10 +146,11 @@ impl Files {
         caller.ensure_waiting()?;
         let size = content.handle.size();
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 && end > size {
-            self.change(file, &mut content, Change::Resize(end)).await?;
+            self.change(file, &mut content, ContentChange::Resize(end))
+                .await?;
         }
         if mode & zeroing != 0 && offset < size {
-            let hole = Change::PunchHole(offset..end.min(size));
+            let hole = ContentChange::PunchHole(offset..end.min(size));
             self.change(file, &mut content, hole).await?;
         }
         Ok(())
@@ -188,7 +189,7 @@ impl Files {
             let mut content = target.file.content.lock().await;
             target.ensure_current()?;
             caller.ensure_waiting()?;
-            let copy = Change::Copy(offset_out, slice);
+            let copy = ContentChange::Copy(offset_out, slice);
             self.change(&target.file, &mut content, copy).await?;
         }
         Ok(copied)
@@ -199,27 +200,27 @@ impl Files {
         &self,
         file: &OpenFile,
         content: &mut Content,
-        change: Change<'_>,
+        change: ContentChange<'_>,
     ) -> Result<()> {
         let (size, handle) = (content.handle.size(), &mut content.handle);
         let is_void = match change {
-            Change::Resize(new) => new == size,
+            ContentChange::Resize(new) => new == size,
             // Lock files are opened like this on many machines at once, which is no conflict.
-            Change::Replace => size == 0,
+            ContentChange::Replace => size == 0,
             _ => false,
         };
-        let replaces = matches!(change, Change::Replace);
+        let replaces = matches!(change, ContentChange::Replace);
         let changed = self.bounded(async {
             match change {
                 _ if is_void => Ok(()),
-                Change::Write(offset, data) => handle.write_at(offset, data).await,
-                Change::Append(data) => handle.append(data).await,
-                Change::Copy(offset, slice) => handle.copy_from(offset, slice).await,
-                Change::PunchHole(hole) => {
+                ContentChange::Write(offset, data) => handle.write_at(offset, data).await,
+                ContentChange::Append(data) => handle.append(data).await,
+                ContentChange::Copy(offset, slice) => handle.copy_from(offset, slice).await,
+                ContentChange::PunchHole(hole) => {
                     (handle.punch_hole(hole.start, hole.end - hole.start)).await
                 }
-                Change::Resize(size) => handle.truncate(size).await,
-                Change::Replace => handle.replace().await,
+                ContentChange::Resize(size) => handle.truncate(size).await,
+                ContentChange::Replace => handle.replace().await,
             }
         });
         (changed.await).map_err(|error| errno::report("write", &error))?;

@@ -10,8 +10,8 @@ use fuser::{Errno, FopenFlags, OpenFlags};
 
 use super::file::{Home, OpenFile};
 use super::follow::stat_of;
-use super::io::Change;
-use super::retries::{Attempt, Found, Newest};
+use super::io::ContentChange;
+use super::retries::{Attempt, FirstAttempt, Newest};
 use super::table::{Descriptor, Files, Use};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
@@ -141,11 +141,13 @@ impl Files {
         place: Option<(FileId, Name)>,
         found: Option<(Stat, Option<Newest>)>,
     ) -> Errno {
-        let found = found.zip(place).map(|((stat, newest), place)| Found {
-            place,
-            stat,
-            newest: newest.map(Box::new),
-        });
+        let found = found
+            .zip(place)
+            .map(|((stat, newest), place)| FirstAttempt {
+                place,
+                stat,
+                newest: newest.map(Box::new),
+            });
         self.retries.expect(caller.pid, self.clock(), inode, found);
         Errno::ESTALE
     }
@@ -226,7 +228,8 @@ impl Files {
         let mut content = file.content.lock().await;
         if truncates {
             caller.ensure_waiting()?;
-            self.change(&file, &mut content, Change::Replace).await?;
+            self.change(&file, &mut content, ContentChange::Replace)
+                .await?;
         }
         let opened_at = content.handle.etag().filter(|_| !content.handle.is_dirty());
         let epoch = {

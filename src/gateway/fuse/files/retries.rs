@@ -26,7 +26,7 @@ pub(super) struct Newest {
 }
 
 /// What the first attempt of an open has found.
-pub(super) struct Found {
+pub(super) struct FirstAttempt {
     /// The directory and the name.
     pub place: (FileId, Name),
     pub stat: Stat,
@@ -37,7 +37,7 @@ pub(super) struct Found {
 /// Which attempt an open is.
 pub(super) enum Attempt {
     First,
-    /// The second, of the file that the first has found. See [`Found::newest`].
+    /// The second, of the file that the first has found. See [`FirstAttempt::newest`].
     Found(Option<Box<Newest>>),
     /// The second, of the same inode, whose name is gone. So it came through `/proc/PID/fd`, or by
     /// the file's new name.
@@ -49,7 +49,7 @@ pub(super) enum Attempt {
 struct Retry {
     at: Duration,
     inode: u64,
-    found: Option<Found>,
+    found: Option<FirstAttempt>,
 }
 
 /// The expected retries, by thread id.
@@ -57,7 +57,13 @@ struct Retry {
 pub(super) struct Retries(Mutex<HashMap<u32, Retry>>);
 
 impl Retries {
-    pub(super) fn expect(&self, thread: u32, at: Duration, inode: u64, found: Option<Found>) {
+    pub(super) fn expect(
+        &self,
+        thread: u32,
+        at: Duration,
+        inode: u64,
+        found: Option<FirstAttempt>,
+    ) {
         // The kernel gives 0 for all threads outside the mount's pid namespace.
         if thread != 0 {
             self.0.lock().insert(thread, Retry { at, inode, found });

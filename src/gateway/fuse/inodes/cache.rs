@@ -32,7 +32,7 @@ pub struct Known {
 
 /// The result of a successful lookup.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct LookedUp {
     pub known: Known,
     /// For how much longer the name may be taken to refer to this file.
     pub entry_ttl: Duration,
@@ -99,7 +99,7 @@ impl Cache {
     }
 
     /// Looks a file up in its directory's listing, if that is young enough.
-    pub fn lookup(&mut self, dir: FileId, name: &Name, now: Duration) -> Option<Found> {
+    pub fn lookup(&mut self, dir: FileId, name: &Name, now: Duration) -> Option<LookedUp> {
         let (stat, at) = self.listings.file(dir, name)?;
         // The kernel asks for a name that it has cached only to be sure: for `O_EXCL`, or after `ESTALE`.
         let is_forced = self.name(dir, name).is_some_and(|(_, until)| now < until);
@@ -168,13 +168,13 @@ impl Cache {
         stat: Stat,
         at: Duration,
         now: Duration,
-    ) -> Found {
+    ) -> LookedUp {
         let entry_ttl = match self.name_changed(dir, name, at) {
             true => Duration::ZERO,
             false => self.ttl(at, now),
         };
         let known = self.learn(stat, at, now);
-        Found { known, entry_ttl }
+        LookedUp { known, entry_ttl }
     }
 
     /// Like [`found`](Self::found), for an entry of a page that was validated at `at`.
@@ -184,14 +184,14 @@ impl Cache {
         (page, at): (&Page, Duration),
         entry: &Listed,
         now: Duration,
-    ) -> Found {
+    ) -> LookedUp {
         let stat = entry.stat.clone();
         match stat.kind {
             _ if entry.is_bare => {
                 let (cached, ttl) = (self.attrs(stat.id, now), Duration::ZERO);
                 let known = cached.unwrap_or(Known { stat, ttl });
                 let entry_ttl = ttl;
-                Found { known, entry_ttl }
+                LookedUp { known, entry_ttl }
             }
             Kind::Dir => self.found(dir, &entry.name, stat, page.read_at, now),
             _ => self.found(dir, &entry.name, stat, at, now),

@@ -1,6 +1,6 @@
 //! Reads attributes, names and listings from the cluster, unless a cache has them.
 
-use super::cache::{Found, Known};
+use super::cache::{Known, LookedUp};
 use super::listings::{Listed, Page};
 use super::paths::is_stale;
 use super::state::Inodes;
@@ -135,7 +135,7 @@ impl Inodes {
     /// As for [`fetch_entry`](Self::fetch_entry). `StalePath` only if the name exists in a directory that
     /// has taken the path of `dir`: `mkdir`, `mknod`, `symlink` and `link` are not repeated after that
     /// error of their lookup, only after that of their own request.
-    pub async fn lookup(self: &Arc<Self>, dir: FileId, name: &Name) -> Result<Option<Found>> {
+    pub async fn lookup(self: &Arc<Self>, dir: FileId, name: &Name) -> Result<Option<LookedUp>> {
         if let Some(found) = self.locked(|state, now| state.cache.lookup(dir, name, now)) {
             return Ok(Some(found));
         }
@@ -177,7 +177,7 @@ impl Inodes {
     ///
     /// # Errors
     /// As for [`with_entry`](Self::with_entry) on the directory.
-    pub async fn fetch_entry(&self, dir: FileId, name: &Name) -> Result<Option<Found>> {
+    pub async fn fetch_entry(&self, dir: FileId, name: &Name) -> Result<Option<LookedUp>> {
         let request = |path: DfsPath| async move {
             let child = path.join(name).map_err(|_| Reason::PathTooLong.at(&path))?;
             let started = self.start();

@@ -19,6 +19,6 @@ mod recent;
 mod state;
 mod table;
 
-pub use cache::{Found, Known, MAX_AGE};
+pub use cache::{Known, LookedUp, MAX_AGE};
 pub use listings::Page;
 pub use state::{Held, Inodes};

@@ -1,6 +1,6 @@
 //! [`Inodes`]: the inode table and the caches behind one lock, and everything that needs no request.
 
-use super::cache::{Cache, Found, Known, MAX_AGE};
+use super::cache::{Cache, Known, LookedUp, MAX_AGE};
 use super::listings::{Listed, Page};
 use super::table::{Place, Table};
 use crate::attr::{Ids, Stat};
@@ -163,11 +163,11 @@ impl Inodes {
     pub fn entry(&self, dir: FileId, name: &Name, known: &Known) -> Entry {
         let entry_ttl = self.locked(|state, now| state.cache.ttl(now, now));
         let known = known.clone();
-        self.found_entry(dir, name, &Found { known, entry_ttl })
+        self.found_entry(dir, name, &LookedUp { known, entry_ttl })
     }
 
     /// Returns the reply to a lookup, and counts it.
-    pub fn found_entry(&self, dir: FileId, name: &Name, found: &Found) -> Entry {
+    pub fn found_entry(&self, dir: FileId, name: &Name, found: &LookedUp) -> Entry {
         let id = found.known.stat.id;
         let mut entry = self.uncounted_entry(found);
         let (inode, previous) = self.locked(|State { table, cache, .. }, now| {
@@ -191,7 +191,7 @@ impl Inodes {
     }
 
     /// Returns an entry of a plain READDIR, from which the kernel learns no node id.
-    pub fn uncounted_entry(&self, found: &Found) -> Entry {
+    pub fn uncounted_entry(&self, found: &LookedUp) -> Entry {
         let stat = &found.known.stat;
         Entry {
             attr: self.ids.file_attr(stat),
@@ -246,7 +246,7 @@ impl Inodes {
     }
 
     /// Returns an entry of a page, which was validated at the given time, as a lookup would.
-    pub fn listed(&self, dir: FileId, page: (&Page, Duration), entry: &Listed) -> Found {
+    pub fn listed(&self, dir: FileId, page: (&Page, Duration), entry: &Listed) -> LookedUp {
         self.locked(|state, now| state.cache.listed(dir, page, entry, now))
     }
 

@@ -2,7 +2,7 @@
 
 use super::state::Namespace;
 use crate::errno::{self, Result};
-use crate::inodes::{Found, Known};
+use crate::inodes::{Known, LookedUp};
 use crate::kernel::{Attr, Caller, Entry};
 use dfs_client::types::{FileId, Kind, Name};
 use fuser::Errno;
@@ -22,7 +22,7 @@ impl Namespace {
             Some(stat) => {
                 let (ttl, entry_ttl) = (Duration::ZERO, Duration::ZERO);
                 let known = Known { stat, ttl };
-                Found { known, entry_ttl }
+                LookedUp { known, entry_ttl }
             }
             None => (self.inodes.lookup(dir, &name).await)
                 .map_err(|error| errno::report("lookup", &error))?
@@ -32,7 +32,7 @@ impl Namespace {
     }
 
     /// Returns the reply for an entry, with what the mount has not committed yet, and counts a lookup.
-    pub(super) async fn entry(&self, dir: FileId, name: &Name, mut found: Found) -> Entry {
+    pub(super) async fn entry(&self, dir: FileId, name: &Name, mut found: LookedUp) -> Entry {
         if found.known.stat.kind != Kind::Dir {
             self.files.saw(&found.known.stat).await;
             let inode = self.inodes.inode_of(found.known.stat.id);

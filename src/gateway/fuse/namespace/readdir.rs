@@ -6,7 +6,7 @@ use super::offsets::FIRST_ENTRY;
 use super::state::{Namespace, OpenDir};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
-use crate::inodes::{Found, Known, MAX_AGE, Page};
+use crate::inodes::{Known, LookedUp, MAX_AGE, Page};
 use crate::kernel::{Caller, Entry, Opened};
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::types::{FileId, Kind, Name};
@@ -129,7 +129,7 @@ impl Namespace {
             // The kernel uses only their numbers and types, and counts no lookup.
             let (stat, ttl) = (Stat::bare(id, Kind::Dir), Duration::ZERO);
             let (known, entry_ttl) = (Known { stat, ttl }, ttl);
-            let entry = self.inodes.uncounted_entry(&Found { known, entry_ttl });
+            let entry = self.inodes.uncounted_entry(&LookedUp { known, entry_ttl });
             add(next, OsStr::new(name), &entry)
         })
     }

@@ -34,7 +34,7 @@ impl Caller {
     /// `locked` if the tokens cover none of the paths, so that they would not fence the change.
     pub(crate) fn changing<'a>(
         &self,
-        change: &mut Change,
+        change: &mut ChangeHeaders,
         paths: impl IntoIterator<Item = &'a DfsPath>,
     ) -> Result<Client> {
         let paths = Vec::from_iter(paths.into_iter().cloned());
@@ -83,7 +83,7 @@ fn bearer(value: &str) -> Option<(&str, &str)> {
 /// The headers that every change accepts.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
-pub(crate) struct Change {
+pub(crate) struct ChangeHeaders {
     /// Makes the request safe to repeat. If the same user sends it again under this key within an
     /// hour, through any node, it gets the first result and is not executed again.
     #[param(rename = "Idempotency-Key", value_type = String, required = false)]
@@ -93,13 +93,13 @@ pub(crate) struct Change {
     tokens: Vec<LockToken>,
 }
 
-impl FromRequestParts<Api> for Change {
+impl FromRequestParts<Api> for ChangeHeaders {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Reply<Change> {
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Reply<ChangeHeaders> {
         headers::reject(&parts.headers, &["If-Unmodified-Since"])?;
         let key = headers::text(&parts.headers, "Idempotency-Key")?;
-        Ok(Change {
+        Ok(ChangeHeaders {
             ids: OpIds::from_flag(key.as_deref().map(idempotency_key).transpose()?),
             tokens: lock_tokens(&parts.headers)?,
         })

@@ -10,7 +10,7 @@ const SIGNING_CONTEXT: &str = "dfs HTTP download link, version 1";
 
 /// What a link allows: to read one version of one file as an access key, until a time.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Link {
+pub(crate) struct SignedLink {
     pub(crate) access_key: String,
     pub(crate) etag: ETag,
     pub(crate) expires: WallTime,
@@ -18,11 +18,11 @@ pub(crate) struct Link {
 
 /// The token of a request, before its signature is checked.
 pub(crate) struct Token {
-    link: Link,
+    link: SignedLink,
     signature: blake3::Hash,
 }
 
-impl Link {
+impl SignedLink {
     /// Returns the token. It needs no percent-encoding.
     pub(crate) fn sign(&self, path: &DfsPath, secret: &str) -> String {
         format!("{}.{}", self.fields(), self.signature(path, secret))
@@ -45,7 +45,7 @@ impl Token {
             return None;
         };
         Some(Token {
-            link: Link {
+            link: SignedLink {
                 access_key: access_key.to_owned(),
                 etag: ETag::parse(etag)?,
                 expires: WallTime(expires.parse().ok()?),
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn a_token_holds_only_for_what_was_signed_and_until_it_expires() {
         let etag = ETag::parse("2-7").unwrap();
-        let link = Link {
+        let link = SignedLink {
             access_key: "KEY".into(),
             etag,
             expires: WallTime(100),

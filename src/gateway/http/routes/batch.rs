@@ -2,7 +2,7 @@
 
 use crate::problem::{Problem, Reply};
 use crate::request::body::{Content, JsonBody};
-use crate::request::caller::{Caller, Change};
+use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::NoConditions;
 use crate::request::url::{NoQuery, Params};
 use axum::http::header::CONTENT_TYPE;
@@ -30,7 +30,7 @@ pub(super) struct Batch {
 /// same path. A problem names the index of the rejected operation.
 #[utoipa::path(
     post, path = "/v1/batch", tag = "entries",
-    params(Change),
+    params(ChangeHeaders),
     request_body = Batch,
     responses((status = 200, description = "All operations were applied.", body = Applied)),
 )]
@@ -38,7 +38,7 @@ pub(super) async fn run_batch(
     caller: Caller,
     _: Params<NoQuery>,
     _: NoConditions,
-    mut change: Change,
+    mut change: ChangeHeaders,
     content: Content,
 ) -> Reply {
     let body = JsonBody::<Batch>::read(content, &caller.0).await?;

@@ -2,7 +2,7 @@
 
 use crate::problem::Reply;
 use crate::request::body::NoBody;
-use crate::request::caller::{Caller, Change};
+use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::{NoConditions, quoted, weak_tags};
 use crate::request::headers;
 use crate::request::url::{Params, TreePath, read_level};
@@ -128,7 +128,7 @@ pub(super) struct MakeQuery {
 /// Make a directory
 #[utoipa::path(
     put, path = "/v1/dirs/{path}", tag = "directories",
-    params(MakeQuery, Change),
+    params(MakeQuery, ChangeHeaders),
     responses(
         (status = 200, description = "With `parents`: it existed already.", body = ChangedJson),
         (status = 201, description = "The directory was made.", body = ChangedJson),
@@ -139,7 +139,7 @@ pub(super) async fn make_dir(
     TreePath(path): TreePath,
     Params(query): Params<MakeQuery>,
     _: NoConditions,
-    mut change: Change,
+    mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
     let mode = query.mode.as_deref().map_or(Ok(0o755), parse_mode)?;
@@ -177,7 +177,7 @@ pub(super) struct DeleteQuery {
 /// Otherwise its entries are removed one by one, and the code `partial` says that some remain.
 #[utoipa::path(
     delete, path = "/v1/dirs/{path}", tag = "directories",
-    params(DeleteQuery, Change),
+    params(DeleteQuery, ChangeHeaders),
     responses((status = 200, description = "The directory was removed.", body = ChangedJson)),
 )]
 pub(super) async fn delete_dir(
@@ -186,7 +186,7 @@ pub(super) async fn delete_dir(
     TreePath(path): TreePath,
     Params(DeleteQuery { recursive, purge }): Params<DeleteQuery>,
     _: NoConditions,
-    mut change: Change,
+    mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
     let (client, ids) = (caller.changing(&mut change, [&path])?, &change.ids);

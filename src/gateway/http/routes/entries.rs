@@ -2,7 +2,7 @@
 
 use crate::problem::Reply;
 use crate::request::body::{Content, JsonBody};
-use crate::request::caller::{Caller, Change};
+use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::NoConditions;
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
 use crate::state::Api;
@@ -66,7 +66,7 @@ pub(super) struct Rename {
 /// The rename is atomic, and keeps inode numbers, versions and ETags.
 #[utoipa::path(
     post, path = "/v1/rename", tag = "entries",
-    params(Change),
+    params(ChangeHeaders),
     request_body = Rename,
     responses((status = 200, description = "The entry was renamed.", body = ChangedJson)),
 )]
@@ -74,7 +74,7 @@ pub(super) async fn rename(
     caller: Caller,
     _: Params<NoQuery>,
     _: NoConditions,
-    mut change: Change,
+    mut change: ChangeHeaders,
     content: Content,
 ) -> Reply {
     let body = JsonBody::<Rename>::read(content, &caller.0).await?;

@@ -2,7 +2,7 @@
 
 use crate::problem::{Problem, Reply};
 use crate::request::body::{Content, NoBody};
-use crate::request::caller::{Caller, Change};
+use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::{Conditions, quoted, strong_tags};
 use crate::request::headers;
 use crate::request::range::{Selection, select};
@@ -220,7 +220,7 @@ pub(super) struct PutQuery {
 /// without any condition, an existing file gives 428. The directory must exist.
 #[utoipa::path(
     put, path = "/v1/files/{path}", tag = "files",
-    params(PutQuery, Conditions, Change),
+    params(PutQuery, Conditions, ChangeHeaders),
     request_body(content = Binary, content_type = "application/octet-stream"),
     responses(
         (status = 200, description = "The file has a new version.", body = PutJson,
@@ -234,7 +234,7 @@ pub(super) async fn put_file(
     TreePath(path): TreePath,
     Params(query): Params<PutQuery>,
     conditions: Conditions,
-    mut change: Change,
+    mut change: ChangeHeaders,
     url: Uri,
     mut content: Content,
 ) -> Reply {
@@ -276,7 +276,7 @@ pub(super) struct DeleteQuery {
 #[utoipa::path(
     delete, path = "/v1/files/{path}", tag = "files",
     params(
-        DeleteQuery, Change,
+        DeleteQuery, ChangeHeaders,
         ("If-Match" = Option<String>, Header, nullable = false,
             description = "Fails with 412 unless the file has this ETag."),
     ),
@@ -287,7 +287,7 @@ pub(super) async fn delete_file(
     TreePath(path): TreePath,
     Params(query): Params<DeleteQuery>,
     conditions: Conditions,
-    mut change: Change,
+    mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
     let op = Op::Remove {

@@ -2,7 +2,7 @@
 
 use crate::problem::{Problem, Reply};
 use crate::request::body::NoBody;
-use crate::request::caller::{Caller, Change};
+use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::{NoConditions, quoted};
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
 use axum::Json;
@@ -51,7 +51,7 @@ pub(super) struct RestoreQuery {
 /// Its content becomes that of a new version. The file keeps its current attributes.
 #[utoipa::path(
     post, path = "/v1/restore/{path}", tag = "history",
-    params(RestoreQuery, Change),
+    params(RestoreQuery, ChangeHeaders),
     responses(
         (status = 200, description = "The new version.", body = PutJson,
             headers(("ETag" = String))),
@@ -62,7 +62,7 @@ pub(super) async fn restore(
     TreePath(path): TreePath,
     Params(query): Params<RestoreQuery>,
     _: NoConditions,
-    mut change: Change,
+    mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
     let version = parse_version(&query.version)?;
@@ -92,7 +92,7 @@ pub(super) async fn list_trash(
 /// It keeps its inode number, versions and attributes. The name must be free.
 #[utoipa::path(
     post, path = "/v1/undelete/{path}", tag = "history",
-    params(Change),
+    params(ChangeHeaders),
     responses((status = 200, description = "The entry is back.", body = ChangedJson)),
 )]
 pub(super) async fn undelete(
@@ -100,7 +100,7 @@ pub(super) async fn undelete(
     TreePath(path): TreePath,
     _: Params<NoQuery>,
     _: NoConditions,
-    mut change: Change,
+    mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
     let client = caller.changing(&mut change, [&path])?;

@@ -6,7 +6,7 @@ use crate::problem::{Problem, Reply};
 use crate::request::body::NoBody;
 use crate::request::caller::Caller;
 use crate::request::conditions::{Conditions, NoConditions};
-use crate::request::link::{Link, Token};
+use crate::request::link::{SignedLink, Token};
 use crate::request::url::{Params, TreePath, encoded_path};
 use crate::state::Api;
 use axum::extract::State;
@@ -53,7 +53,7 @@ pub(super) async fn create_link(
     let version = query.version.as_deref().map(parse_version).transpose()?;
     let object = files::open_version(&caller, &path, version, ReadLevel::Linearizable).await?;
     let now = api.gateway.env().clock.wall();
-    let link = Link {
+    let link = SignedLink {
         access_key: caller.0.id().to_owned(),
         etag: object.file().etag(),
         expires: WallTime(now.0.saturating_add(LINK_TTL_MS)),

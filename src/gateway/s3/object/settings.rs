@@ -17,7 +17,7 @@ pub(crate) async fn get_object_tagging(
 ) -> S3Result<dto::GetObjectTaggingOutput> {
     let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let version_id = req.input.version_id;
-    let Found { xattrs, .. } = look_up(&cx, &key, version_id.as_deref()).await?;
+    let ObjectOrMarker { xattrs, .. } = look_up(&cx, &key, version_id.as_deref()).await?;
     Ok(dto::GetObjectTaggingOutput {
         tag_set: tags::of(&xattrs),
         version_id,
@@ -84,7 +84,7 @@ pub(crate) async fn put_object_acl(
 }
 
 /// An object or a marker.
-struct Found {
+struct ObjectOrMarker {
     owner: Uid,
     subject: Subject,
     xattrs: Xattrs,
@@ -92,11 +92,11 @@ struct Found {
     same: Precondition,
 }
 
-async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<Found> {
+async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<ObjectOrMarker> {
     let version = etag::parse_version_id(version_id)?;
     if key.is_marker {
         let marker = cx.open_marker(key, version).await?;
-        return Ok(Found {
+        return Ok(ObjectOrMarker {
             owner: marker.attrs.uid,
             subject: Subject::object(&etag::of_marker()),
             xattrs: marker.xattrs,
@@ -105,7 +105,7 @@ async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<
     }
     let object = cx.open(key, version).await?;
     let file = object.file();
-    Ok(Found {
+    Ok(ObjectOrMarker {
         owner: file.attrs.uid,
         subject: Subject::object(&etag::of(file)),
         xattrs: object.xattrs().clone(),

@@ -4,7 +4,7 @@
 use crate::cluster::liveness::has_hung_disk;
 use crate::placement::component::Placement;
 use crate::placement::decommission::{ensure_copies_kept, ensure_drainable};
-use crate::placement::impact::survey::{Change, Survey};
+use crate::placement::impact::survey::{Survey, TopologyChange};
 use crate::placement::impact::{moves, risk};
 use dfs_core::error::Result;
 use dfs_core::types::NodeId;
@@ -34,7 +34,7 @@ impl Placement {
     ) -> Result<Impact> {
         self.cluster.catch_up_with_root().await?;
         let view = self.cluster.view();
-        let change = Change::new(&view, &request)?;
+        let change = TopologyChange::new(&view, &request)?;
         match request {
             NodeChange::Drain(node) => ensure_drainable(&view, node)?,
             NodeChange::Weight { node, weight: 0 } => ensure_copies_kept(&view, node)?,

@@ -4,7 +4,7 @@
 
 use crate::cluster::topology::domains::{member, ring_members};
 use crate::cluster::topology::tolerance::Tolerance;
-use crate::placement::impact::survey::{Change, Survey};
+use crate::placement::impact::survey::{Survey, TopologyChange};
 use crate::placement::member_plan::{MemberPlanner, MemberState, tie_breaker};
 use dfs_core::error::Result;
 use dfs_core::limits::COPIES;
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const FREE_PART_MIN: u64 = 20;
 
 /// Estimates the moves. `ring` gives the present acting sets.
-pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &Change) -> Result<Moves> {
+pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &TopologyChange) -> Result<Moves> {
     let after = ring_after(survey, change)?;
     let tolerance = survey.view.tolerance_with(&change.records);
     let (replicas, spare_voters) = replica_moves(survey, change, tolerance);
@@ -62,7 +62,7 @@ pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &Change) -> Result<
 }
 
 /// Returns the ring of the acting sets after the change.
-fn ring_after(survey: &Survey, change: &Change) -> Result<Ring> {
+fn ring_after(survey: &Survey, change: &TopologyChange) -> Result<Ring> {
     if !change.opens_epoch {
         return survey.ring_without(&change.absent);
     }
@@ -94,7 +94,7 @@ fn distinct_chunks(survey: &Survey, ring: &Ring) -> (f64, f64) {
 /// Returns the new replicas of each node, and how many voters every group can then lose.
 fn replica_moves(
     survey: &Survey,
-    change: &Change,
+    change: &TopologyChange,
     tolerance: Tolerance,
 ) -> (BTreeMap<NodeId, u64>, usize) {
     let online = survey.live.keys().copied();

@@ -101,7 +101,7 @@ pub(super) fn is_behind(report: &ReplicaReport, location: &GroupLocation) -> boo
 }
 
 /// A change of the nodes.
-pub(super) struct Change {
+pub(super) struct TopologyChange {
     /// The nodes that change, sorted.
     pub nodes: Vec<NodeId>,
     /// Those that are unavailable at once.
@@ -114,12 +114,12 @@ pub(super) struct Change {
     pub opens_epoch: bool,
 }
 
-impl Change {
+impl TopologyChange {
     /// Applies a request to the nodes of a view.
     ///
     /// # Errors
     /// `not_found` if it names a node that is not in the cluster, or none at all.
-    pub fn new(view: &ClusterState, request: &NodeChange) -> Result<Change> {
+    pub fn new(view: &ClusterState, request: &NodeChange) -> Result<TopologyChange> {
         let nodes = match request {
             NodeChange::Stop(selection) => select(view, selection)?,
             NodeChange::Drain(node)
@@ -142,7 +142,7 @@ impl Change {
         }
         let nodes_if = |holds: bool| if holds { nodes.clone() } else { Vec::new() };
         let is_stop = matches!(request, NodeChange::Stop(_));
-        Ok(Change {
+        Ok(TopologyChange {
             absent: nodes_if(is_stop || matches!(request, NodeChange::Remove(_))),
             leaving: nodes_if(!matches!(request, NodeChange::Weight { .. })),
             records,

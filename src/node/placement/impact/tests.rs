@@ -2,7 +2,7 @@
 
 use crate::cluster::topology::domains::test_nodes;
 use crate::cluster::view::test_state;
-use crate::placement::impact::survey::{Change, Survey};
+use crate::placement::impact::survey::{Survey, TopologyChange};
 use crate::placement::impact::{moves, risk};
 use dfs_core::error::Error;
 use dfs_core::types::{Extensions, GroupId, LogIndex, NodeId, ReplicaId, WallTime};
@@ -91,7 +91,7 @@ fn without(survey: &Survey, nodes: &[u64]) -> Risk {
 }
 
 fn moves_of(survey: &Survey, request: &NodeChange) -> Moves {
-    let change = Change::new(&survey.view, request).unwrap();
+    let change = TopologyChange::new(&survey.view, request).unwrap();
     moves::estimate(survey, &survey.ring_without(&[]).unwrap(), &change).unwrap()
 }
 
@@ -210,7 +210,7 @@ fn a_zone_selects_its_nodes_and_an_unknown_one_is_an_error() {
             zone: Some(zone.into()),
             ..NodeSelection::default()
         };
-        Change::new(&survey.view, &NodeChange::Stop(selection)).map(|it| it.absent)
+        TopologyChange::new(&survey.view, &NodeChange::Stop(selection)).map(|it| it.absent)
     };
     assert_eq!(stop("c").unwrap(), [NodeId(3), NodeId(4)]);
     assert!(stop("x").is_err());

@@ -15,7 +15,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, ReplicaId};
 use dfs_env::OpenMode;
 use dfs_raft::{SoleVoter, bootstrap_members, force_sole_voter};
-use dfs_store::Change;
+use dfs_store::RecordChange;
 use dfs_store::meta::ReplicaApplyState;
 use dfs_store::meta::snapshot::{self, RaftSnapshotMeta};
 use dfs_store::recovery_file::{self, Ban, RecoveryRecord};
@@ -38,7 +38,7 @@ pub(crate) struct ForceVoter {
     /// The command that the group applies after the old log, and before anything new.
     pub command: Bytes,
     /// The records to start from, if no replica of the group has survived.
-    pub bootstrap: Option<Vec<Change>>,
+    pub bootstrap: Option<Vec<RecordChange>>,
 }
 
 impl Replicas {
@@ -139,7 +139,7 @@ impl Replicas {
         &self,
         group: GroupId,
         voter: SoleVoter,
-        records: Vec<Change>,
+        records: Vec<RecordChange>,
     ) -> Result<()> {
         let store = self.store();
         let wal = self.storage.wal();

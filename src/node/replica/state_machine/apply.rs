@@ -7,7 +7,7 @@ use dfs_core::types::{GroupId, LogIndex, NodeId, Revision};
 use dfs_raft::{Committed, CommittedPayload, Reply, bootstrap_members};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::payload::SplitOff;
-use dfs_store::Change;
+use dfs_store::RecordChange;
 use dfs_store::meta::{MetaStore, ReadView, ReplicaApplyState, ReplicaRecord, SplitChild};
 use dfs_store::wal::LogPosition;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub(super) fn apply_entries(
 }
 
 /// Returns the row that a change of a shard's records adds to the changelog, if any.
-fn changelog_row(change: &Change) -> Option<(Revision, Bytes)> {
+fn changelog_row(change: &RecordChange) -> Option<(Revision, Bytes)> {
     let (key, value) = change;
     if key.first() != Some(&keys::CHANGES) {
         return None;
@@ -122,7 +122,7 @@ fn apply_shard(
     Ok(replies)
 }
 
-fn apply_root(view: &ReadView, entries: &[Committed]) -> Result<(Vec<Change>, Vec<Reply>)> {
+fn apply_root(view: &ReadView, entries: &[Committed]) -> Result<(Vec<RecordChange>, Vec<Reply>)> {
     let mut staged = dfs_root::StagedRecords::new(view);
     let mut replies = Vec::with_capacity(entries.len());
     for entry in entries {

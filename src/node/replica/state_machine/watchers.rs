@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use dfs_core::types::Revision;
 use dfs_proto::watch::WatchScope;
-use dfs_shard::schema::records::{Change, ChangeRow};
+use dfs_shard::schema::records::{ChangeRow, LoggedChange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,7 +58,9 @@ fn names(path: &str) -> impl Iterator<Item = &str> {
 /// Returns the paths below the shard's root that a row changes. A rename has one row for both.
 fn local_paths(row: &ChangeRow) -> impl Iterator<Item = &str> {
     let other = match &row.change {
-        Change::Renamed { from: other, .. } | Change::Exchanged { with: other, .. } => Some(other),
+        LoggedChange::Renamed { from: other, .. } | LoggedChange::Exchanged { with: other, .. } => {
+            Some(other)
+        }
         _ => None,
     };
     // An absolute path is in another shard, which has a row of its own.
@@ -218,7 +220,7 @@ mod tests {
     use dfs_proto::watch::Relation;
     use dfs_shard::schema::records::encode;
 
-    fn row(revision: u64, path: &str, change: Change) -> (Revision, Bytes) {
+    fn row(revision: u64, path: &str, change: LoggedChange) -> (Revision, Bytes) {
         let row = ChangeRow {
             time: ShardTime(1),
             wall: Timestamp::default(),
@@ -244,7 +246,7 @@ mod tests {
             let watchers = Watchers::default();
             let scopes = scopes.as_flattened();
             let waiters: Vec<_> = scopes.iter().map(|it| watchers.register(it)).collect();
-            let rows = [8, 7].map(|revision| row(revision, path, Change::Removed));
+            let rows = [8, 7].map(|revision| row(revision, path, LoggedChange::Removed));
             watchers.notify("/s", &rows);
             for (scope, waiter) in scopes.iter().zip(waiters) {
                 let relation = scope.relation(format!("/s/{path}").trim_end_matches('/'));
@@ -264,8 +266,8 @@ mod tests {
         let (from, with) = ("a/d".to_owned(), "a/d".to_owned());
         let (replaced, other) = (None, FileId(301));
         for change in [
-            Change::Renamed { from, replaced },
-            Change::Exchanged { with, other },
+            LoggedChange::Renamed { from, replaced },
+            LoggedChange::Exchanged { with, other },
         ] {
             let watchers = Watchers::default();
             let scopes = ["/s/a", "/s/a/d/below", "/s/b", "/s/c"].map(|path| WatchScope {

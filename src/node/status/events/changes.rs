@@ -4,7 +4,7 @@
 //! that would raise it is down, or has not reported to a new root leader yet.
 
 use crate::status::events::damper::Damper;
-use crate::status::events::wording::{self, Change, severity_of};
+use crate::status::events::wording::{self, StatusChange, severity_of};
 use dfs_core::types::{GroupId, NodeId, WallTime};
 use dfs_proto::{
     ClusterStatus, EventSeverity, Fact, FactKey, GroupInfo, HealthCheck, REMOVED_PREFIX,
@@ -49,7 +49,7 @@ pub(crate) fn compare(
     known: &Facts,
     damper: &mut Damper,
     (now, time): (Duration, WallTime),
-) -> Vec<Change> {
+) -> Vec<StatusChange> {
     damper.start_round(now);
     let mut round = Round::new(status, known, damper, time);
     if round.has_root {
@@ -85,7 +85,7 @@ struct Round<'a> {
     subjects: BTreeSet<FactKey>,
     /// The nodes that are up and have reported.
     reporting: BTreeSet<NodeId>,
-    changes: Vec<Change>,
+    changes: Vec<StatusChange>,
 }
 
 impl<'a> Round<'a> {
@@ -279,7 +279,7 @@ fn owner_of(subject: &str) -> Option<FactKey> {
 }
 
 /// Returns the severity of the worst check after these changes; `Info` if there is none.
-fn worst(known: &Facts, changes: &[Change]) -> EventSeverity {
+fn worst(known: &Facts, changes: &[StatusChange]) -> EventSeverity {
     let changed = changes.iter().flat_map(|change| &change.facts);
     let changed: BTreeMap<&FactKey, &Option<Fact>> =
         changed.map(|(key, fact)| (key, fact)).collect();

@@ -1,6 +1,6 @@
 //! Pure: turns the changes of one round into events. Many changes of one kind become one event.
 
-use crate::status::events::wording::Change;
+use crate::status::events::wording::StatusChange;
 use dfs_core::text::Escaped;
 use dfs_core::types::{Extensions, NodeId, WallTime};
 use dfs_proto::{ClusterEvent, EventRecord};
@@ -13,8 +13,12 @@ const NAMED_MAX: usize = 10;
 const MESSAGE_CHARS_MAX: usize = 600;
 
 /// Returns the events for changes that `node` has seen at `time`.
-pub(crate) fn records(changes: Vec<Change>, node: NodeId, time: WallTime) -> Vec<EventRecord> {
-    let mut kinds: Vec<Vec<Change>> = Vec::new();
+pub(crate) fn records(
+    changes: Vec<StatusChange>,
+    node: NodeId,
+    time: WallTime,
+) -> Vec<EventRecord> {
+    let mut kinds: Vec<Vec<StatusChange>> = Vec::new();
     for change in changes {
         let kind = (change.severity, &change.code);
         match (kinds.iter()).position(|all| (all[0].severity, &all[0].code) == kind) {
@@ -28,7 +32,7 @@ pub(crate) fn records(changes: Vec<Change>, node: NodeId, time: WallTime) -> Vec
             true => vec![summarize(all)],
             false => all,
         });
-    let record = |change: Change| EventRecord {
+    let record = |change: StatusChange| EventRecord {
         event: ClusterEvent {
             time,
             node,
@@ -43,7 +47,7 @@ pub(crate) fn records(changes: Vec<Change>, node: NodeId, time: WallTime) -> Vec
     changes.map(record).collect()
 }
 
-fn summarize(mut all: Vec<Change>) -> Change {
+fn summarize(mut all: Vec<StatusChange>) -> StatusChange {
     let first = all.remove(0);
     let subjects = all.iter().take(NAMED_MAX).map(|it| it.subject.as_str());
     let named = subjects.collect::<Vec<_>>().join(", ");
@@ -52,7 +56,7 @@ fn summarize(mut all: Vec<Change>) -> Change {
     let message = format!("{example}; likewise {more} more: {named}{rest}");
     let mut facts = first.facts;
     facts.extend(all.into_iter().flat_map(|change| change.facts));
-    Change {
+    StatusChange {
         severity: first.severity,
         code: first.code,
         subject: String::new(),

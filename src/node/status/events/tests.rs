@@ -4,7 +4,7 @@ use crate::status::events::changes::{Facts, compare};
 use crate::status::events::damper::{Damper, FLAP_DELAY, FLAP_REPORTS};
 use crate::status::events::pending::{PENDING_MAX, Pending};
 use crate::status::events::records::records;
-use crate::status::events::wording::Change;
+use crate::status::events::wording::StatusChange;
 use dfs_core::types::{ClusterId, Extensions, GroupId, NodeId, WallTime};
 use dfs_proto::{
     ClusterStatus, EventRecord, Fact, FactKey, GroupInfo, HealthCheck, NodeStatus, NodeUsage,
@@ -117,7 +117,7 @@ fn group(id: u64) -> GroupInfo {
 }
 
 fn record(term: u64) -> EventRecord {
-    let change = Change::info("test", String::new(), term.to_string());
+    let change = StatusChange::info("test", String::new(), term.to_string());
     let change = change.with(FactKey::Leader(GroupId(term)), Some(Fact::Term(term)));
     records(vec![change], NodeId(1), WallTime(0)).remove(0)
 }

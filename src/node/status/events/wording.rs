@@ -5,7 +5,7 @@ use dfs_proto::{EventSeverity, Fact, FactKey, GroupInfo, HealthCheck, NodeStatus
 
 /// One difference between the cluster and what was reported about it.
 #[derive(Debug)]
-pub(crate) struct Change {
+pub(crate) struct StatusChange {
     pub severity: EventSeverity,
     pub code: String,
     pub subject: String,
@@ -13,10 +13,10 @@ pub(crate) struct Change {
     pub facts: Vec<(FactKey, Option<Fact>)>,
 }
 
-impl Change {
+impl StatusChange {
     /// Returns a change that needs no attention, still without facts.
-    pub(super) fn info(code: &str, subject: String, message: String) -> Change {
-        Change {
+    pub(super) fn info(code: &str, subject: String, message: String) -> StatusChange {
+        StatusChange {
             severity: EventSeverity::Info,
             code: code.into(),
             subject,
@@ -25,7 +25,7 @@ impl Change {
         }
     }
 
-    pub(super) fn with(mut self, key: FactKey, fact: Option<Fact>) -> Change {
+    pub(super) fn with(mut self, key: FactKey, fact: Option<Fact>) -> StatusChange {
         self.facts.push((key, fact));
         self
     }
@@ -39,19 +39,19 @@ pub(super) fn severity_of(check: &HealthCheck) -> EventSeverity {
 }
 
 /// A check is new, or has a new severity.
-pub(super) fn raised(check: &HealthCheck) -> Change {
+pub(super) fn raised(check: &HealthCheck) -> StatusChange {
     let message = match check.hint.is_empty() {
         true => check.message.clone(),
         false => format!("{}; {}", check.message, check.hint),
     };
-    Change {
+    StatusChange {
         severity: severity_of(check),
-        ..Change::info(&check.code, check.subject.clone(), message)
+        ..StatusChange::info(&check.code, check.subject.clone(), message)
     }
 }
 
 /// A check has ended, `lasted_ms` after it was raised.
-pub(super) fn cleared(code: &str, subject: &str, lasted_ms: i64) -> Change {
+pub(super) fn cleared(code: &str, subject: &str, lasted_ms: i64) -> StatusChange {
     let name = match subject {
         "" => "the cluster",
         "shard 0" => "the root group",
@@ -84,32 +84,32 @@ pub(super) fn cleared(code: &str, subject: &str, lasted_ms: i64) -> Change {
         seconds => format!("{} h", seconds / 3_600),
     };
     let message = format!("{what} (after {lasted})");
-    Change::info(&format!("{code}_cleared"), subject.into(), message)
+    StatusChange::info(&format!("{code}_cleared"), subject.into(), message)
 }
 
 /// The worst check has a new severity; `Info`: there is no check.
-pub(super) fn health_changed(worst: EventSeverity) -> Change {
+pub(super) fn health_changed(worst: EventSeverity) -> StatusChange {
     let colour = match worst {
         EventSeverity::Info => "green",
         EventSeverity::Warning => "yellow",
         EventSeverity::Critical => "red",
     };
     let message = format!("the cluster is {colour}");
-    Change {
+    StatusChange {
         severity: worst,
-        ..Change::info("health_changed", String::new(), message)
+        ..StatusChange::info("health_changed", String::new(), message)
     }
 }
 
-pub(super) fn log_started(nodes: &[NodeStatus]) -> Change {
+pub(super) fn log_started(nodes: &[NodeStatus]) -> StatusChange {
     let message = match nodes.len() {
         1 => "the event log starts; the cluster has one node".into(),
         count => format!("the event log starts; the cluster has {count} nodes"),
     };
-    Change::info("log_started", String::new(), message)
+    StatusChange::info("log_started", String::new(), message)
 }
 
-pub(super) fn leader_elected(group: &GroupInfo, leader: NodeId) -> Change {
+pub(super) fn leader_elected(group: &GroupInfo, leader: NodeId) -> StatusChange {
     let (subject, term) = (format!("shard {}", group.group), group.term);
     let name = match group.group {
         GroupId::ROOT => "the root group".into(),
@@ -117,27 +117,27 @@ pub(super) fn leader_elected(group: &GroupInfo, leader: NodeId) -> Change {
         _ => subject.clone(),
     };
     let message = format!("node {leader} was elected leader of {name} in term {term}");
-    Change::info("leader_elected", subject, message)
+    StatusChange::info("leader_elected", subject, message)
 }
 
-pub(super) fn shard_removed(shard: GroupId) -> Change {
+pub(super) fn shard_removed(shard: GroupId) -> StatusChange {
     let message = format!("shard {shard} was merged or removed");
-    Change::info("shard_removed", format!("shard {shard}"), message)
+    StatusChange::info("shard_removed", format!("shard {shard}"), message)
 }
 
-pub(super) fn node_joined(node: &NodeStatus) -> Change {
+pub(super) fn node_joined(node: &NodeStatus) -> StatusChange {
     let subject = format!("node {}", node.node);
     let message = format!("{subject} has joined at {}", node.address);
-    Change::info("node_joined", subject, message)
+    StatusChange::info("node_joined", subject, message)
 }
 
-pub(super) fn node_upgraded(node: &NodeStatus, before: &str) -> Change {
+pub(super) fn node_upgraded(node: &NodeStatus, before: &str) -> StatusChange {
     let subject = format!("node {}", node.node);
     let message = format!("{subject} runs dfs {} instead of {before}", node.version);
-    Change::info("node_upgraded", subject, message)
+    StatusChange::info("node_upgraded", subject, message)
 }
 
-pub(super) fn node_removed(node: NodeId) -> Change {
+pub(super) fn node_removed(node: NodeId) -> StatusChange {
     let message = format!("node {node} was removed");
-    Change::info("node_removed", format!("node {node}"), message)
+    StatusChange::info("node_removed", format!("node {node}"), message)
 }

@@ -4,7 +4,7 @@ use crate::ops::objects::{markers, paths};
 use crate::ops::write::{self, NewObject};
 use crate::ops::{access, remove, uploads};
 use crate::schema::keys;
-use crate::schema::records::{Change, Entry, encode};
+use crate::schema::records::{Entry, LoggedChange, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::dir_delta::DirDelta;
@@ -164,7 +164,7 @@ fn erase_version(
         left.attrs.mode &= current.attrs.mode & !SET_ID_BITS;
         left.attrs.ctime = caller.wall;
         left.attr_changes += 1;
-        let change = Change::Wrote(left.version);
+        let change = LoggedChange::Wrote(left.version);
         let stamp = changelog::record(batch, caller, left.attrs.id, location, change);
         entries::set(batch, stamp, location, Some(found), Some(&entry_of(left)))?;
     } else {

@@ -5,7 +5,7 @@
 
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::keys;
-use crate::schema::records::Change;
+use crate::schema::records::LoggedChange;
 use crate::schema::reject::{OpError, StepResult};
 use crate::schema::steps::Principal;
 use crate::state::caller::Caller;
@@ -77,7 +77,7 @@ pub(super) fn prune_upward(
             ..Principal::default()
         };
         let caller = Caller::new(&owner, wall);
-        let stamp = changelog::record(batch, &caller, attrs.id, &location, Change::Removed);
+        let stamp = changelog::record(batch, &caller, attrs.id, &location, LoggedChange::Removed);
         if index + 1 == count {
             // The record of the highest one still counts all others, so one walk subtracts them.
             entries::set(batch, stamp, &location, Some(&found), None)?;

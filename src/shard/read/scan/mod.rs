@@ -75,7 +75,7 @@ impl UserView<'_> {
             _ => return self.empty_page(&request.bucket),
         };
         let names = base.names().skip(request.bucket.depth());
-        let mut walk = Walk {
+        let mut walk = KeyWalk {
             view: self.view,
             user,
             request,
@@ -122,7 +122,7 @@ fn is_absent(error: &Error) -> bool {
 }
 
 /// The state of one scan.
-struct Walk<'a> {
+struct KeyWalk<'a> {
     view: &'a dyn KeyspaceRead,
     user: &'a Principal,
     request: &'a ScanRequest,
@@ -148,7 +148,7 @@ struct OpenDir {
     locked: Option<String>,
 }
 
-impl Walk<'_> {
+impl KeyWalk<'_> {
     fn is_within_prefix(&self) -> bool {
         self.position.starts_with(self.request.prefix.as_bytes())
     }

@@ -26,7 +26,7 @@ use crate::schema::records::{Entry, encode};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Inode};
-use dfs_store::Change;
+use dfs_store::RecordChange;
 use table::{replace, rows_below};
 
 /// Takes out the leases below a directory that becomes the shard `new`, and returns that shard's
@@ -35,7 +35,7 @@ pub(crate) fn split_off(
     batch: &mut WriteBatch<'_>,
     dir: Inode,
     new: GroupId,
-) -> Result<Vec<Change>> {
+) -> Result<Vec<RecordChange>> {
     let (mut records, mut counts) = (Vec::new(), Counts::default());
     for table in TABLES {
         for (key, value) in rows_below(batch, table, dir)? {

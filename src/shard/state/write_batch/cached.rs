@@ -93,7 +93,7 @@ pub(super) enum DirUndo {
 
 /// Undoes a walk. It is boxed, because it is much larger than the other undo records.
 pub(super) struct WalkUndo {
-    pub walk: Walk,
+    pub walk: AncestorChain,
     pub delta: DirDelta,
     /// The earlier bounds, which cannot be computed from the delta. Each holds from its directory up
     /// to the next one listed.
@@ -102,7 +102,7 @@ pub(super) struct WalkUndo {
 
 /// The directories that a delta is added to: `from` and its ancestors up to `to`.
 #[derive(Clone, Copy)]
-pub(super) struct Walk {
+pub(super) struct AncestorChain {
     pub from: Inode,
     pub to: Inode,
     /// The last directory whose stats change.

@@ -4,7 +4,7 @@ use crate::schema::keys;
 use crate::schema::records::{DirRecord, Newest, Reach, decode};
 use crate::schema::reject::{WALK_MAX, corrupt_record, unreachable_dir};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
-use crate::state::write_batch::cached::{CachedDir, DirUndo, Walk, WalkUndo};
+use crate::state::write_batch::cached::{AncestorChain, CachedDir, DirUndo, WalkUndo};
 use crate::state::write_batch::meter::ITEM_COST;
 use crate::state::write_batch::{Undo, WriteBatch};
 use dfs_core::error::{Error, Result};
@@ -74,7 +74,7 @@ impl WriteBatch<'_> {
 
     /// Adds a delta to one directory only.
     pub(crate) fn apply_delta(&mut self, inode: Inode, delta: DirDelta) -> Result<()> {
-        let walk = Walk {
+        let walk = AncestorChain {
             from: inode,
             to: inode,
             stats_until: None,
@@ -90,7 +90,7 @@ impl WriteBatch<'_> {
         delta: DirDelta,
         stats_until: Option<Inode>,
     ) -> Result<()> {
-        let walk = Walk {
+        let walk = AncestorChain {
             from: dir,
             to: self.header.root,
             stats_until,
@@ -148,7 +148,7 @@ impl WriteBatch<'_> {
         Ok(())
     }
 
-    fn add(&mut self, walk: Walk, delta: DirDelta) -> Result<()> {
+    fn add(&mut self, walk: AncestorChain, delta: DirDelta) -> Result<()> {
         let mut newest: Vec<(Inode, Newest)> = Vec::with_capacity(1);
         self.walk(walk, delta, |inode, record| {
             if newest.last().is_none_or(|last| last.1 != record.newest) {
@@ -168,7 +168,7 @@ impl WriteBatch<'_> {
     /// Adds a delta to each directory of a walk, after passing that directory to `visit`.
     fn walk(
         &mut self,
-        walk: Walk,
+        walk: AncestorChain,
         mut delta: DirDelta,
         mut visit: impl FnMut(Inode, &mut DirRecord),
     ) -> Result<()> {

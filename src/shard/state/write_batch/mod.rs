@@ -34,7 +34,7 @@ use cached::{DirCache, DirUndo};
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, ShardTime};
 use dfs_proto::Rejection;
-use dfs_store::{Change, KeyspaceRead, VisitRecord};
+use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use meter::Meter;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -150,7 +150,7 @@ impl<'v> WriteBatch<'v> {
     }
 
     /// Returns the changes of all commands, in key order.
-    pub fn finish(mut self) -> Vec<Change> {
+    pub fn finish(mut self) -> Vec<RecordChange> {
         assert_eq!(self.attempts, 0, "invariant 1: an operation is unfinished");
         for (inode, dir) in self.dirs {
             if dir.dirty {
@@ -206,7 +206,11 @@ impl<'v> WriteBatch<'v> {
             self.header = header;
             let work = self.work();
             self.uncharged(|batch| batch.roll_back(from))?;
-            debug_assert_eq!(self.work(), work, "invariant 2 of the work budget");
+            debug_assert_eq!(
+                self.work(),
+                work,
+                "budget invariant 2: a rollback changed the charges"
+            );
         }
         Ok(result)
     }

@@ -8,7 +8,8 @@ use crate::schema::cross_shard::{
     CrossShard, Incoming, Move, Participant, Reattachment, Role, Staging,
 };
 use crate::schema::payload::{
-    Deletion, ExportedDir, ExportedRanges, ExportedVersion, Link, Piece, Record, SessionSlots,
+    Deletion, ExportedDir, ExportedRanges, ExportedVersion, Piece, Record, SessionSlots,
+    TreePosition,
 };
 use crate::schema::records::{IdRange, PageIndex};
 use crate::schema::steps::{
@@ -262,7 +263,7 @@ fn exported_record_encoding_is_stable() {
         due: ShardTime(4),
         user: Uid(5),
     };
-    let link = || Link {
+    let link = || TreePosition {
         dir: Some(Inode(1)),
         name: name("n"),
         deletion: Some(deletion),

@@ -4,8 +4,8 @@ use super::values::{CHUNK, PAGE, POLICY, attrs, extensions, extents, file, name,
 use super::{golden, golden_variants};
 use crate::schema::keys;
 use crate::schema::records::{
-    Change, ChangeRow, ChildShard, Deleted, DirRecord, Entry, FormerChild, Header, IdRange, Newest,
-    OldVersion, Page, PageIndex, ParentLink, PathStep, Pin, Reach, Reference, Released,
+    ChangeRow, ChildShard, Deleted, DirRecord, Entry, FormerChild, Header, IdRange, LoggedChange,
+    Newest, OldVersion, Page, PageIndex, ParentLink, PathStep, Pin, Reach, Reference, Released,
     SessionSlotRow, Upload,
 };
 use crate::state::dir_delta::attrs_hash;
@@ -214,26 +214,26 @@ fn content_record_encoding_is_stable() {
 #[test]
 fn change_row_encoding_is_stable() {
     let changes = vec![
-        Change::Created(Kind::Symlink),
-        Change::Wrote(FileVersion(1)),
-        Change::Removed,
-        Change::Renamed {
+        LoggedChange::Created(Kind::Symlink),
+        LoggedChange::Wrote(FileVersion(1)),
+        LoggedChange::Removed,
+        LoggedChange::Renamed {
             from: "from".into(),
             replaced: Some(FileId(2)),
         },
-        Change::Exchanged {
+        LoggedChange::Exchanged {
             with: "with".into(),
             other: FileId(3),
         },
-        Change::Attributes,
-        Change::Split(GroupId(4)),
-        Change::Merged {
+        LoggedChange::Attributes,
+        LoggedChange::Split(GroupId(4)),
+        LoggedChange::Merged {
             shard: GroupId(5),
             last: Revision(6),
         },
-        Change::Reattached,
-        Change::Recovered { after: Revision(7) },
-        Change::MovedOut { to: "/to".into() },
+        LoggedChange::Reattached,
+        LoggedChange::Recovered { after: Revision(7) },
+        LoggedChange::MovedOut { to: "/to".into() },
     ];
     super::golden_grown("changes", 10, changes);
     let row = ChangeRow {
@@ -242,7 +242,7 @@ fn change_row_encoding_is_stable() {
         user: Uid(3),
         id: FileId(4),
         path: "a/b".into(),
-        change: Change::Removed,
+        change: LoggedChange::Removed,
         txn: Some(TxnId(5)),
     };
     golden("change-row", &row);

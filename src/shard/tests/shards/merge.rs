@@ -2,7 +2,7 @@
 
 use crate::read;
 use crate::schema::command::Request;
-use crate::schema::records::Change;
+use crate::schema::records::LoggedChange;
 use crate::testing::{mkdir, mkdir_all, put, remove, rename};
 use crate::tests::shards::shard_set::{FIRST, ShardSet};
 use crate::transfer::staging::STAGING_TTL_MS;
@@ -55,7 +55,7 @@ fn merged_shard_keeps_all_that_users_see() {
     assert_eq!(set.describe("/a", true), before);
     assert_eq!(
         set.last_change(FIRST).change,
-        Change::Merged { shard: child, last }
+        LoggedChange::Merged { shard: child, last }
     );
     assert_eq!(
         read::shards_to_destroy(&set.state(FIRST)),

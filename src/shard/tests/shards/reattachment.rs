@@ -2,7 +2,7 @@
 
 use crate::read;
 use crate::schema::command::MaintenanceTask;
-use crate::schema::records::Change;
+use crate::schema::records::LoggedChange;
 use crate::schema::steps::TxnStep;
 use crate::schema::txn_record::EXPORT_RETENTION_MS;
 use crate::state::transactions::{shards_in_transit, transactions};
@@ -31,7 +31,7 @@ fn shard_path_follows_a_renamed_ancestor() {
     let (renamed, reattached) = (set.last_change(FIRST), set.last_change(inner));
     assert_eq!(
         (reattached.change, reattached.txn),
-        (Change::Reattached, renamed.txn)
+        (LoggedChange::Reattached, renamed.txn)
     );
     // A rename that the participants' queries have aborted is not executed.
     let pending = set.prepare(vec![rename("/e", "/f", Never)], false).unwrap();

@@ -4,7 +4,7 @@ use crate::schema::command::{Command, Proposal};
 use crate::schema::cross_shard::Staging;
 use crate::schema::keys;
 use crate::schema::payload::{ExportedVersion, Record};
-use crate::schema::records::Change;
+use crate::schema::records::LoggedChange;
 use crate::schema::steps::TxnStep;
 use crate::schema::txn_record::EXPORT_RETENTION_MS;
 use crate::testing::{
@@ -88,10 +88,10 @@ fn moved_directory_keeps_all_that_users_see() {
     assert_eq!(set.describe("/a/e", true), before);
     set.check();
     let [left, arrived] = [FIRST, set.at("/a")].map(|shard| set.last_change(shard));
-    assert!(matches!(left.change, Change::MovedOut { .. }) && left.path == "d");
+    assert!(matches!(left.change, LoggedChange::MovedOut { .. }) && left.path == "d");
     assert_eq!(
         (arrived.change, arrived.path.as_str()),
-        (Change::Created(Kind::Dir), "e")
+        (LoggedChange::Created(Kind::Dir), "e")
     );
     assert_eq!([left.id, arrived.id], [moved.etag.id; 2]);
     assert!(left.txn.is_some() && left.txn == arrived.txn);

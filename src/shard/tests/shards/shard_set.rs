@@ -16,7 +16,7 @@ use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, GroupId, Policy, ShardTime};
 use dfs_proto::{Op, OpResult, Rejection};
 use dfs_store::meta::TREE_TABLES;
-use dfs_store::{Change, KeyspaceRead, VisitRecord};
+use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
 
 pub const FIRST: GroupId = GroupId::FIRST;
@@ -89,7 +89,7 @@ impl ShardSet {
         set
     }
 
-    fn add(&mut self, shard: GroupId, records: Vec<Change>) {
+    fn add(&mut self, shard: GroupId, records: Vec<RecordChange>) {
         self.shards.insert(shard, Replicas::default());
         self.write_shared(shard, records);
         self.install_raft_snapshot(shard);
@@ -116,7 +116,7 @@ impl ShardSet {
         self.ids().into_iter().max_by_key(|it| depth(*it)).unwrap()
     }
 
-    fn write_shared(&mut self, shard: GroupId, changes: Vec<Change>) {
+    fn write_shared(&mut self, shard: GroupId, changes: Vec<RecordChange>) {
         let changes = changes.into_iter();
         let (tree, own) = changes.partition(|(key, _)| TREE_TABLES.contains(&key[0]));
         self.tree.write(tree);

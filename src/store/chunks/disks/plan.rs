@@ -34,7 +34,7 @@ const DATA_SUBDIRS: [&str; 7] = [
 ];
 
 /// What a directory contains.
-pub(super) enum Found {
+pub(super) enum DirContents {
     /// A disk of this node, with its id.
     Own(u64),
     /// A disk of another node.
@@ -49,23 +49,23 @@ pub(super) enum Found {
 }
 
 /// Examines a directory without changing it. `owner` is `None` for a node that has no id yet.
-pub(super) async fn inspect(disk: &dyn Disk, dir: &Path, owner: Option<DiskOwner>) -> Found {
+pub(super) async fn inspect(disk: &dyn Disk, dir: &Path, owner: Option<DiskOwner>) -> DirContents {
     let names = match disk.list(dir).await {
         Ok(names) => names,
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Found::Empty,
-        Err(e) => return Found::Unreadable(Error::io("list the directory", dir, &e)),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return DirContents::Empty,
+        Err(e) => return DirContents::Unreadable(Error::io("list the directory", dir, &e)),
     };
     let is_ignored = |name: &PathBuf| IGNORED_ENTRIES.iter().any(|one| name == Path::new(one));
     match MARKER.read(disk, dir).await {
-        Ok(Contents::Intact(marker)) if Some(marker.owner) == owner => Found::Own(marker.id),
-        Ok(Contents::Intact(marker)) => Found::Foreign(marker.owner),
-        Ok(Contents::Unreadable(error)) | Err(error) => Found::Unreadable(error),
-        Ok(_) if names.iter().any(|name| name == Path::new(REPLACE)) => Found::Replacement,
-        Ok(Contents::Corrupt) => {
-            Found::Unreadable(Error::failed("the marker is corrupt").at(MARKER.path(dir).display()))
-        }
-        Ok(Contents::Missing) if names.iter().all(is_ignored) => Found::Empty,
-        Ok(Contents::Missing) => Found::Unmarked,
+        Ok(Contents::Intact(marker)) if Some(marker.owner) == owner => DirContents::Own(marker.id),
+        Ok(Contents::Intact(marker)) => DirContents::Foreign(marker.owner),
+        Ok(Contents::Unreadable(error)) | Err(error) => DirContents::Unreadable(error),
+        Ok(_) if names.iter().any(|name| name == Path::new(REPLACE)) => DirContents::Replacement,
+        Ok(Contents::Corrupt) => DirContents::Unreadable(
+            Error::failed("the marker is corrupt").at(MARKER.path(dir).display()),
+        ),
+        Ok(Contents::Missing) if names.iter().all(is_ignored) => DirContents::Empty,
+        Ok(Contents::Missing) => DirContents::Unmarked,
     }
 }
 
@@ -124,7 +124,7 @@ impl DiskPlan {
         let (mut accepted, mut ids) = (Vec::new(), BTreeMap::new());
         for (dir, found) in dirs.into_iter().zip(found) {
             let is_draining = !list.active.contains(&dir);
-            let is_new_id = matches!(&found, Found::Own(id) if !ids.contains_key(id));
+            let is_new_id = matches!(&found, DirContents::Own(id) if !ids.contains_key(id));
             if is_draining && !is_new_id {
                 tracing::warn!(
                     disk = %dir.display(),
@@ -132,7 +132,7 @@ impl DiskPlan {
                 );
                 continue;
             }
-            if let Found::Own(id) = &found
+            if let DirContents::Own(id) = &found
                 && let Some(other) = ids.insert(*id, dir.clone())
             {
                 return Err(same_disk_error(&dir, &other));
@@ -236,23 +236,23 @@ fn ensure_separate(data: &Path, named: &[PathBuf]) -> Result<()> {
 /// initialize, or why the disk counts as failed.
 fn classify(
     dir: &Path,
-    found: Found,
+    found: DirContents,
     is_known: bool,
     owner: Option<DiskOwner>,
 ) -> Result<Result<Option<u64>, String>> {
     match found {
-        Found::Own(id) => Ok(Ok(Some(id))),
-        Found::Foreign(other) => Err(foreign_disk_error(dir, other, owner)),
-        Found::Replacement => Ok(Ok(None)),
-        Found::Empty | Found::Unmarked if is_known => {
+        DirContents::Own(id) => Ok(Ok(Some(id))),
+        DirContents::Foreign(other) => Err(foreign_disk_error(dir, other, owner)),
+        DirContents::Replacement => Ok(Ok(None)),
+        DirContents::Empty | DirContents::Unmarked if is_known => {
             Ok(Err("it is not mounted, or was erased".to_owned()))
         }
-        Found::Empty => Ok(Ok(None)),
-        Found::Unmarked => Err(Error::usage("a new chunk directory must be empty")
+        DirContents::Empty => Ok(Ok(None)),
+        DirContents::Unmarked => Err(Error::usage("a new chunk directory must be empty")
             .at(dir.display())
             .hint("give --chunks an empty directory, such as a new subdirectory of this one")),
-        Found::Unreadable(error) if is_known => Ok(Err(describe(&error))),
-        Found::Unreadable(error) => Err(unusable(error)),
+        DirContents::Unreadable(error) if is_known => Ok(Err(describe(&error))),
+        DirContents::Unreadable(error) => Err(unusable(error)),
     }
 }
 

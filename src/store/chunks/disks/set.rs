@@ -2,7 +2,7 @@
 
 use crate::chunks::disks::disk::{ChunkDisk, LockedDir, Setup, describe, total_space};
 use crate::chunks::disks::files::{DiskOwner, INDEX_DIR, LIST, REPLACE, index_path};
-use crate::chunks::disks::plan::{DiskPlan, Found, PlannedDisk, foreign_disk_error, inspect};
+use crate::chunks::disks::plan::{DirContents, DiskPlan, PlannedDisk, foreign_disk_error, inspect};
 use crate::chunks::disks::stall::DiskMonitor;
 use crate::chunks::disks::watched::WatchedDisk;
 use crate::chunks::options::ChunkOptions;
@@ -303,14 +303,16 @@ impl ChunkDisks {
             return Ok(());
         }
         match inspect(&*disk, dir, Some(setup.owner)).await {
-            Found::Replacement => {}
-            Found::Empty | Found::Unmarked => return Ok(()),
-            Found::Own(_) => {
+            DirContents::Replacement => {}
+            DirContents::Empty | DirContents::Unmarked => return Ok(()),
+            DirContents::Own(_) => {
                 let why = "it was in use before; erase it, or restart the node to use its chunks";
                 return Err(Error::failed(why));
             }
-            Found::Foreign(other) => return Err(foreign_disk_error(dir, other, Some(setup.owner))),
-            Found::Unreadable(error) => return Err(error),
+            DirContents::Foreign(other) => {
+                return Err(foreign_disk_error(dir, other, Some(setup.owner)));
+            }
+            DirContents::Unreadable(error) => return Err(error),
         }
         let locked = LockedDir::lock(access, dir, None).await?;
         let new = Arc::new(match ChunkDisk::open(setup, dir, false, locked).await {
