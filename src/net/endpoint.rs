@@ -4,7 +4,7 @@
 use crate::connection::Connection;
 use crate::error::{self, close, malformed};
 use crate::greeting::send_greeting;
-use crate::line::Line;
+use crate::link::Link;
 use crate::options::EndpointOptions;
 use crate::peer::{ALPN_JOIN, ALPN_NODE, Peer, peer_of};
 use crate::resolve::resolve_all;
@@ -39,7 +39,7 @@ pub struct Endpoint {
     socket_buffer_bytes: Option<u64>,
     stall_timeout: Duration,
     congestion: Congestion,
-    line: Line,
+    link: Link,
     listener: Option<Listener>,
 }
 
@@ -140,10 +140,10 @@ impl Endpoint {
             .transpose()?;
         let config = listener.as_ref().map(|listener| (*listener.config).clone());
         let endpoint_config = endpoint_config(&secret, env);
-        let line = Line::default();
+        let link = Link::default();
         let socket = match &listener {
             Some(_) => socket,
-            None => line.meter(socket),
+            None => link.meter(socket),
         };
         let quic =
             quinn::Endpoint::new_with_abstract_socket(endpoint_config, config, socket, runtime)
@@ -159,7 +159,7 @@ impl Endpoint {
             socket_buffer_bytes: None,
             stall_timeout: options.stall_timeout,
             congestion: options.congestion,
-            line,
+            link,
             listener,
         })
     }
@@ -212,8 +212,8 @@ impl Endpoint {
     }
 
     /// Returns the meter of this endpoint's bulk data.
-    pub fn line(&self) -> Line {
-        self.line.clone()
+    pub fn link(&self) -> Link {
+        self.link.clone()
     }
 
     /// Connects using one of the ALPN protocols. Returns once the node has accepted the identity.
@@ -247,8 +247,8 @@ impl Endpoint {
             .quic
             .connect_with(config, to, SERVER_NAME)
             .map_err(|e| connect_failed(&e, to))?;
-        let line = self.listener.is_none().then(|| self.line());
-        let handshake = client_handshake(connecting, to, tls.is_pinned(), self.stall_timeout, line);
+        let link = self.listener.is_none().then(|| self.link());
+        let handshake = client_handshake(connecting, to, tls.is_pinned(), self.stall_timeout, link);
         let timed_out = move |_| {
             let why = format!("cannot reach {to} (no response within {deadline:.1?})");
             Error::unavailable(why)
@@ -280,7 +280,7 @@ impl Endpoint {
         config.transport_config(Arc::new(transport(
             role,
             self.congestion,
-            Some(self.line()),
+            Some(self.link()),
         )));
         let rng = self.env.rng.clone();
         config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&rng.bytes16())));
@@ -320,7 +320,7 @@ async fn client_handshake(
     to: SocketAddr,
     pinned: bool,
     stall_timeout: Duration,
-    line: Option<Line>,
+    link: Option<Link>,
 ) -> Result<(Connection, Stream)> {
     let failed = |e| match pinned {
         true => error::from_join_error(&e, to),
@@ -332,7 +332,7 @@ async fn client_handshake(
         _ => return Err(malformed(to, "a certificate that is not a node's")),
     };
     let halves = connection.open_bi().await.map_err(failed)?;
-    let detector = StallDetector::new(&connection, to, line);
+    let detector = StallDetector::new(&connection, to, link);
     let first = Stream::new(halves, &detector, stall_timeout, None);
     Ok((
         Connection::new(connection, peer, detector, stall_timeout),

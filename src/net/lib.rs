@@ -8,7 +8,7 @@
 //! | `server/` | accepts and admits peers, and passes their streams to a [`Service`] |
 //! | `tls/`, `peer`, `greeting` | authentication, and the start of a connection |
 //! | `options`, `settings` | the limits that a caller can change, and the fixed parameters |
-//! | `stall`, `line`, `congestion/` | timeouts that count progress, and congestion control |
+//! | `stall`, `link`, `congestion/` | timeouts that count progress, and congestion control |
 //! | `budget` | hierarchical budgets |
 //! | `socket`, `udp`, `batch`, `runtime` | the UDP socket, its segmented sends, and the tasks that QUIC runs on |
 //! | `path` | the MTU of a path, and why a node does not respond |
@@ -80,7 +80,7 @@ mod connection;
 mod endpoint;
 mod error;
 mod greeting;
-mod line;
+mod link;
 mod options;
 mod path;
 mod peer;
@@ -99,7 +99,7 @@ mod tests;
 
 pub use connection::Connection;
 pub use endpoint::Endpoint;
-pub use line::Line;
+pub use link::Link;
 pub use options::{EndpointOptions, transfer_timeout};
 pub use path::{UdpFault, UdpProbe};
 pub use peer::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, Peer};

@@ -5,7 +5,7 @@
 //! far: 1.0 GiB/s at 1,452 bytes, 3.4 GiB/s at 6,500.
 
 use crate::congestion;
-use crate::line::{BACKLOG_BYTES_MAX, Line};
+use crate::link::{BACKLOG_BYTES_MAX, Link};
 use dfs_core::config::Congestion;
 use dfs_core::limits::MIB;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
@@ -61,7 +61,7 @@ pub(crate) const JOINER_FRAME_BYTES_MAX: usize = 4 * 1024;
 pub(crate) const JOINER_FRAMES_KIB_MAX: usize = 16;
 /// Minimum bytes per second at which a frame or chunk must arrive, after an allowance of
 /// the stall timeout. Otherwise a peer could hold memory and a permit by trickling bytes.
-/// A hundred streams on a line of 1 Mbit/s each get more.
+/// A hundred streams on a link of 1 Mbit/s each get more.
 pub(crate) const RATE_BYTES_MIN: u64 = 1024;
 
 /// Time limit from the first datagram to the greeting.
@@ -107,8 +107,8 @@ impl Role {
 }
 
 /// Returns the QUIC transport configuration for a role. Its connections add their progress to
-/// `line`.
-pub(crate) fn transport(role: Role, congestion: Congestion, line: Option<Line>) -> TransportConfig {
+/// `link`.
+pub(crate) fn transport(role: Role, congestion: Congestion, link: Option<Link>) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(DATAGRAM_BYTES_MAX);
     let (window, streams) = match role {
@@ -120,7 +120,7 @@ pub(crate) fn transport(role: Role, congestion: Congestion, line: Option<Line>) 
     let mut config = TransportConfig::default();
     // Segmentation offload stays on, which is quinn's default.
     config
-        .congestion_controller_factory(Arc::new(congestion::Factory { congestion, line }))
+        .congestion_controller_factory(Arc::new(congestion::Factory { congestion, link }))
         .time_threshold(LOST_AFTER_ROUND_TRIPS)
         .packet_threshold(u32::MAX)
         .mtu_discovery_config(Some(mtu))

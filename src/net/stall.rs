@@ -6,11 +6,11 @@
 //! detected although it acknowledges packets, however busy the connection is.
 //!
 //! Two allowances follow the limit. One is a few round trips. The other applies to clients, whose
-//! connections share one line: a packet may be queued there behind those of other connections, which
+//! connections share one link: a packet may be queued there behind those of other connections, which
 //! an idle connection's round trip does not show.
 
 use crate::congestion::{Progress, acknowledged_packets, delivered};
-use crate::line::{BACKLOG_BYTES_MAX, Line};
+use crate::link::{BACKLOG_BYTES_MAX, Link};
 use dfs_core::error::Error;
 use dfs_core::limits::{MIB, with_round_trips};
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Most bytes that are queued in the network ahead of a packet: 8 s at 1 Mbit/s. A fast line carries
+/// Most bytes that are queued in the network ahead of a packet: 8 s at 1 Mbit/s. A fast link carries
 /// them within any limit, and so gets no allowance.
 const QUEUED_BYTES_MAX: u64 = MIB;
 /// Longer limits are cut to this, so that they cannot overflow the clock.
@@ -47,8 +47,8 @@ pub(crate) enum Awaited {
 pub(crate) struct StallDetector {
     connection: quinn::Connection,
     pub(crate) remote: SocketAddr,
-    /// The line of a client. `None` on a node, whose line is always busy with other peers.
-    line: Option<Line>,
+    /// The link of a client. `None` on a node, whose link is always busy with other peers.
+    link: Option<Link>,
     received: Mutex<Progress>,
 }
 
@@ -56,12 +56,12 @@ impl StallDetector {
     pub(crate) fn new(
         connection: &quinn::Connection,
         remote: SocketAddr,
-        line: Option<Line>,
+        link: Option<Link>,
     ) -> Arc<StallDetector> {
         Arc::new(StallDetector {
             connection: connection.clone(),
             remote,
-            line,
+            link,
             received: Mutex::default(),
         })
     }
@@ -81,7 +81,7 @@ impl StallDetector {
         work: impl Future<Output = T>,
     ) -> Option<T> {
         let mut work = pin!(work);
-        let mut timer = Timer::new(awaited, limit, Instant::now(), self.line.as_ref());
+        let mut timer = Timer::new(awaited, limit, Instant::now(), self.link.as_ref());
         let mut expiry = timer.since + timer.limit;
         loop {
             if let Ok(done) = timeout_at(expiry, &mut work).await {
@@ -149,18 +149,18 @@ struct Timer<'a> {
     since: Instant,
     /// The connection's byte count at the first expiry.
     first_bytes: Option<u64>,
-    /// The line, and its byte count when `since` was set.
-    line: Option<(&'a Line, u64)>,
+    /// The link, and its byte count when `since` was set.
+    link: Option<(&'a Link, u64)>,
 }
 
 impl<'a> Timer<'a> {
-    fn new(awaited: Awaited, limit: Duration, now: Instant, line: Option<&'a Line>) -> Timer<'a> {
+    fn new(awaited: Awaited, limit: Duration, now: Instant, link: Option<&'a Link>) -> Timer<'a> {
         Timer {
             awaited,
             limit: limit.min(LIMIT_MAX),
             since: now,
             first_bytes: None,
-            line: line.map(|line| (line, line.bytes())),
+            link: link.map(|link| (link, link.bytes())),
         }
     }
 
@@ -170,11 +170,11 @@ impl<'a> Timer<'a> {
             || progress.bytes.saturating_sub(first_bytes) <= BACKLOG_BYTES_MAX;
         if let Some(at) = progress.at.filter(|at| counts && *at > self.since) {
             self.since = at;
-            self.line = self.line.map(|(line, _)| (line, line.bytes()));
+            self.link = self.link.map(|(link, _)| (link, link.bytes()));
         }
         let expiry = self.since + with_round_trips(self.limit, round_trip);
-        let queued = (self.line).filter(|(line, first)| line.bytes() - first <= QUEUED_BYTES_MAX);
-        let busy_until = queued.and_then(|(line, _)| line.busy_until());
+        let queued = (self.link).filter(|(link, first)| link.bytes() - first <= QUEUED_BYTES_MAX);
+        let busy_until = queued.and_then(|(link, _)| link.busy_until());
         busy_until.map_or(expiry, |until| until.max(expiry))
     }
 }
@@ -188,16 +188,16 @@ mod tests {
     const FAST: u64 = 100 * MIB;
 
     /// Returns after how many seconds a wait with a limit of 2 s stalls, while for 100 s its
-    /// connection and its line move these bytes per second.
-    async fn stalls_after(awaited: Awaited, connection: u64, on_line: u64, rtt_ms: u64) -> u64 {
-        let (line, started) = (Line::default(), Instant::now());
-        let mut timer = Timer::new(awaited, 2 * SECOND, started, Some(&line));
+    /// connection and its link move these bytes per second.
+    async fn stalls_after(awaited: Awaited, connection: u64, on_link: u64, rtt_ms: u64) -> u64 {
+        let (link, started) = (Link::default(), Instant::now());
+        let mut timer = Timer::new(awaited, 2 * SECOND, started, Some(&link));
         let mut progress = Progress::default();
         loop {
             tokio::time::advance(SECOND).await;
             let now = Instant::now();
             if now - started <= 100 * SECOND {
-                line.add(on_line);
+                link.add(on_link);
                 progress.bytes += connection;
                 progress.at = (connection > 0).then_some(now);
             }
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_connection_gets_round_trips_and_the_queue_of_a_slow_line() {
+    async fn a_silent_connection_gets_round_trips_and_the_queue_of_a_slow_link() {
         assert_eq!(stalls_after(Awaited::Frame, 0, 0, 500).await, 4);
         assert_eq!(stalls_after(Awaited::Frame, 0, SLOW, 0).await, 9);
         assert_eq!(stalls_after(Awaited::Frame, 0, FAST, 0).await, 2);

@@ -1,17 +1,17 @@
 //! Clusters whose nodes are far apart. Clients are near, so that only the nodes' timers are tested.
 
 use crate::support::cluster::{Cluster, free_address};
-use crate::support::relay::{Line, Shape};
+use crate::support::relay::{Link, Shape};
 use std::net::SocketAddr;
 
-/// Starts three nodes behind a line, and makes the line long once they have joined.
-fn far_cluster(listen: [String; 3], line: &Line) -> Cluster {
+/// Starts three nodes behind a link, and makes the link long once they have joined.
+fn far_cluster(listen: [String; 3], link: &Link) -> Cluster {
     let mut cluster = Cluster::empty(&[]);
     for address in listen {
-        cluster.join_behind_at(&address, line);
+        cluster.join_behind_at(&address, link);
     }
     cluster.until_clean();
-    line.set(Shape::far());
+    link.set(Shape::far());
     cluster
 }
 
@@ -28,8 +28,8 @@ fn assert_serves(cluster: &Cluster, directory: &str) {
 
 #[test]
 fn distant_nodes_serve_split_and_replace_their_leader() {
-    let line = Line::of_nodes(Shape::default());
-    let mut cluster = far_cluster([(); 3].map(|()| free_address()), &line);
+    let link = Link::of_nodes(Shape::default());
+    let mut cluster = far_cluster([(); 3].map(|()| free_address()), &link);
     assert_serves(&cluster, "/a");
     cluster.dfs(&["shard", "split", "/a"]).ok();
     cluster.dfs(&["mv", "/a/100", "/moved"]).ok();
@@ -44,8 +44,8 @@ fn distant_nodes_serve_split_and_replace_their_leader() {
 fn near_node_and_distant_node_form_a_quorum() {
     let listen = [(); 3].map(|()| free_address());
     let far: SocketAddr = listen[2].parse().unwrap();
-    let line = Line::between(Shape::default(), move |from, to| from == far || to == far);
-    let mut cluster = far_cluster(listen, &line);
+    let link = Link::between(Shape::default(), move |from, to| from == far || to == far);
+    let mut cluster = far_cluster(listen, &link);
     assert_serves(&cluster, "/a");
     cluster.kill(0);
     assert_serves(&cluster, "/b");

@@ -2,7 +2,7 @@
 //! operating system, and defaults with consequences.
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, free_address};
-use crate::support::relay::{Line, Shape};
+use crate::support::relay::{Link, Shape};
 use crate::support::{Node, command_result, until};
 use std::net::UdpSocket;
 use std::process::Command;
@@ -89,12 +89,12 @@ fn a_node_that_restarts_at_an_unreachable_address_is_not_healthy() {
 #[test]
 fn a_leader_that_becomes_unreachable_hands_over() {
     let mut cluster = Cluster::empty(&[]);
-    let line = Line::new(Shape::megabits(1_000));
-    cluster.join_behind(&line);
+    let link = Link::new(Shape::megabits(1_000));
+    cluster.join_behind(&link);
     cluster.join();
     cluster.join();
     cluster.until_clean();
-    line.set(Shape {
+    link.set(Shape {
         loss: 1.0,
         ..Shape::megabits(1_000)
     });

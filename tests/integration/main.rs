@@ -23,7 +23,7 @@ mod host_faults;
 mod joining;
 mod kernel;
 mod kill;
-mod lines;
+mod links;
 mod locks;
 mod long_reads;
 mod lost_chunks;

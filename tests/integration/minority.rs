@@ -2,7 +2,7 @@
 //! rest.
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, free_address};
-use crate::support::relay::{Line, Shape};
+use crate::support::relay::{Link, Shape};
 use crate::support::{CommandResult, bytes, command_result, tree, until};
 use serde_json::{Value, json};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -272,16 +272,16 @@ fn a_client_that_starts_at_a_partitioned_leader_goes_to_the_majority() {
     let listen = [free_address(), free_address(), free_address()];
     let isolated: SocketAddr = listen[0].parse().unwrap();
     // Clients send from 127.0.0.1, and reach every node.
-    let line = Line::between(Shape::default(), move |from, to| {
+    let link = Link::between(Shape::default(), move |from, to| {
         from.ip() != Ipv4Addr::LOCALHOST && (from == isolated || to == isolated)
     });
     let mut cluster = Cluster::empty(&[]);
     for address in &listen {
-        cluster.join_behind_at(address, &line);
+        cluster.join_behind_at(address, &link);
     }
     cluster.until_clean();
     transfer(&cluster, "/", 0);
-    line.set(Shape {
+    link.set(Shape {
         loss: 1.0,
         ..Shape::default()
     });

@@ -2,7 +2,7 @@
 
 use crate::support::cluster::Cluster;
 use crate::support::dialer::{DIAL_TIMEOUT, Dialer, load_credentials};
-use crate::support::relay::{Line, Relay, Shape};
+use crate::support::relay::{Link, Relay, Shape};
 use crate::support::until;
 use dfs_core::codec;
 use dfs_core::error::Code;
@@ -148,8 +148,8 @@ fn a_validator_holds_until_something_changes_and_opens_nothing() {
     };
     let mut known = verbs.map(validator);
 
-    let line = Line::new(Shape::default());
-    let relay = Relay::start(&cluster.members[0].address, &line);
+    let link = Link::new(Shape::default());
+    let relay = Relay::start(&cluster.members[0].address, &link);
     let node = Direct::at(&cluster, &relay.address);
     let request = ClientRequest::List {
         path: DfsPath::parse("/d").unwrap(),
@@ -164,7 +164,7 @@ fn a_validator_holds_until_something_changes_and_opens_nothing() {
         for _ in 0..100 {
             assert_eq!(node.exchange(&request), ClientResponse::NotModified);
         }
-        let carried = line.carried();
+        let carried = link.carried();
         carried.up + carried.down < 100 * 200
     });
 

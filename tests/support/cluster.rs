@@ -1,7 +1,7 @@
 //! A cluster of real node processes on loopback. Each node has its own data directory and address,
 //! which it keeps across restarts. All nodes and commands share one user's home directory.
 
-use crate::support::relay::{Line, Relay};
+use crate::support::relay::{Link, Relay};
 use crate::support::{CommandResult, command_result, program, until};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -84,14 +84,14 @@ impl Cluster {
         index
     }
 
-    /// Like `join`, for a node that clients and other nodes reach through a relay on `line`.
-    pub fn join_behind(&mut self, line: &Line) -> usize {
-        self.join_behind_at(&free_address(), line)
+    /// Like `join`, for a node that clients and other nodes reach through a relay on `link`.
+    pub fn join_behind(&mut self, link: &Link) -> usize {
+        self.join_behind_at(&free_address(), link)
     }
 
     /// Like `join_behind`, with the node's own listen address.
-    pub fn join_behind_at(&mut self, listen: &str, line: &Line) -> usize {
-        let (index, relay) = (self.members.len(), Relay::start(listen, line));
+    pub fn join_behind_at(&mut self, listen: &str, link: &Link) -> usize {
+        let (index, relay) = (self.members.len(), Relay::start(listen, link));
         let advertise = [("DFS_ADVERTISE", relay.address.as_str())];
         self.add(&format!("n{index}"), &relay.address, &advertise);
         self.members[index].relay = Some(relay);

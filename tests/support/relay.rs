@@ -1,4 +1,4 @@
-//! A UDP relay that makes loopback behave like a real line: with delay, jitter, loss, a rate limit
+//! A UDP relay that makes loopback behave like a real link: with delay, jitter, loss, a rate limit
 //! and an MTU. It needs no privileges. A node behind a relay advertises the relay's address.
 
 use crate::support::cluster::free_address;
@@ -10,14 +10,14 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// A packet that would wait longer than this for a line with a rate limit is dropped.
+/// A packet that would wait longer than this for a link with a rate limit is dropped.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(400);
-/// Interval at which idle threads check whether their relay or line is gone.
+/// Interval at which idle threads check whether their relay or link is gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// IPv4 and UDP headers.
 const HEADER_BYTES: u64 = 28;
 
-/// How a line treats packets. The default passes all of them at once.
+/// How a link treats packets. The default passes all of them at once.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shape {
     pub round_trip: Duration,
@@ -43,7 +43,7 @@ impl Shape {
         }
     }
 
-    /// A slow line of 20 ms with an MTU of 1,500.
+    /// A slow link of 20 ms with an MTU of 1,500.
     pub fn megabits(per_second: u64) -> Shape {
         Shape {
             round_trip: Duration::from_millis(20),
@@ -54,7 +54,7 @@ impl Shape {
     }
 }
 
-/// Bytes that have crossed a line, with their headers.
+/// Bytes that have crossed a link, with their headers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Carried {
     /// From the side that connected to the node behind the relay.
@@ -62,12 +62,12 @@ pub struct Carried {
     pub down: u64,
 }
 
-/// A line, which any number of relays may share. Cheap to clone.
+/// A link, which any number of relays may share. Cheap to clone.
 #[derive(Clone)]
-pub struct Line(Arc<Shared>);
+pub struct Link(Arc<Shared>);
 
 struct Shared {
-    /// Whether the line lies between a sender and the listen address of a node.
+    /// Whether the link lies between a sender and the listen address of a node.
     is_between: Box<dyn Fn(SocketAddr, SocketAddr) -> bool + Send + Sync>,
     state: Mutex<State>,
     queued: Condvar,
@@ -76,7 +76,7 @@ struct Shared {
 struct State {
     shape: Shape,
     rng: StdRng,
-    /// For each direction, up first: when the line is free again, and the bytes carried.
+    /// For each direction, up first: when the link is free again, and the bytes carried.
     directions: [(Instant, u64); 2],
     /// The packets in flight, by arrival time and number.
     packets: BTreeMap<(Instant, u64), Packet>,
@@ -96,28 +96,28 @@ impl Packet {
     }
 }
 
-impl Line {
-    /// Returns a line for all traffic through its relays.
-    pub fn new(shape: Shape) -> Line {
-        Line::between(shape, |_, _| true)
+impl Link {
+    /// Returns a link for all traffic through its relays.
+    pub fn new(shape: Shape) -> Link {
+        Link::between(shape, |_, _| true)
     }
 
-    /// Returns a line for the traffic of clients only. They send from 127.0.0.1, unlike nodes.
-    pub fn of_clients(shape: Shape) -> Line {
-        Line::between(shape, |from, _| from.ip() == Ipv4Addr::LOCALHOST)
+    /// Returns a link for the traffic of clients only. They send from 127.0.0.1, unlike nodes.
+    pub fn of_clients(shape: Shape) -> Link {
+        Link::between(shape, |from, _| from.ip() == Ipv4Addr::LOCALHOST)
     }
 
-    /// Returns a line for the traffic between nodes only.
-    pub fn of_nodes(shape: Shape) -> Line {
-        Line::between(shape, |from, _| from.ip() != Ipv4Addr::LOCALHOST)
+    /// Returns a link for the traffic between nodes only.
+    pub fn of_nodes(shape: Shape) -> Link {
+        Link::between(shape, |from, _| from.ip() != Ipv4Addr::LOCALHOST)
     }
 
-    /// Returns a line for the connections that `is_between(sender, node)` selects by their listen
+    /// Returns a link for the connections that `is_between(sender, node)` selects by their listen
     /// addresses. The others pass unchanged.
     pub fn between(
         shape: Shape,
         is_between: impl Fn(SocketAddr, SocketAddr) -> bool + Send + Sync + 'static,
-    ) -> Line {
+    ) -> Link {
         let shared = Arc::new(Shared {
             is_between: Box::new(is_between),
             state: Mutex::new(State {
@@ -135,10 +135,10 @@ impl Line {
                 shared.deliver_next();
             }
         });
-        Line(shared)
+        Link(shared)
     }
 
-    /// Changes the line for all further packets.
+    /// Changes the link for all further packets.
     pub fn set(&self, shape: Shape) {
         self.0.state.lock().shape = shape;
     }
@@ -205,24 +205,24 @@ pub struct Relay {
 }
 
 impl Relay {
-    pub fn start(target: &str, line: &Line) -> Relay {
+    pub fn start(target: &str, link: &Link) -> Relay {
         let (address, alive) = (free_address(), Arc::new(()));
         let front = Arc::new(UdpSocket::bind(&address).unwrap());
-        let (node, line): (SocketAddr, _) = (target.parse().unwrap(), line.clone());
+        let (node, link): (SocketAddr, _) = (target.parse().unwrap(), link.clone());
         let (weak, mut backs) = (Arc::downgrade(&alive), HashMap::new());
         receive(front.clone(), weak.clone(), move |sender, bytes| {
             // Each sender gets its own socket, so that the node can tell them apart.
             let back: &Arc<UdpSocket> = backs.entry(sender).or_insert_with(|| {
                 let back = Arc::new(UdpSocket::bind((node.ip(), 0)).unwrap());
-                let (front, line) = (front.clone(), line.clone());
+                let (front, link) = (front.clone(), link.clone());
                 receive(back.clone(), weak.clone(), move |_, bytes| {
                     let (socket, to) = (front.clone(), sender);
-                    line.carry((sender, node), true, Packet { socket, to, bytes });
+                    link.carry((sender, node), true, Packet { socket, to, bytes });
                 });
                 back
             });
             let (socket, to) = (back.clone(), node);
-            line.carry((sender, node), false, Packet { socket, to, bytes });
+            link.carry((sender, node), false, Packet { socket, to, bytes });
         });
         Relay {
             address,

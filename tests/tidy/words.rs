@@ -29,6 +29,7 @@ const WITHDRAWN: &[(&str, &str)] = &[
         "child mount, shard mounted, shards mounted, shard is mounted, shards are mounted",
         "junction, attached",
     ),
+    ("slow line, far line, fast line", "link"),
     ("nested shard", "child shard"),
     ("border", "shard boundary"),
     ("half done", "in doubt"),

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 /// Timeout of one attempt, in addition to the time needed to transmit the request.
 const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Half of the slowest supported line, in bytes per second. It bounds how much of a rejected attempt
+/// Half of the slowest supported link, in bytes per second. It bounds how much of a rejected attempt
 /// is put down to transmission.
 const RATE_BYTES_MIN: u64 = 64 << 10;
 /// Transmissions of one large request that do not count against the deadline.

@@ -1,7 +1,7 @@
-//! Limits the bytes that a transfer has on the network to what its line carries in about half a
+//! Limits the bytes that a transfer has on the network to what its link carries in about half a
 //! minute. Part of the pacer.
 //!
-//! Concurrent chunks share the line and finish together. At 1 Mbit/s a full window would take 18
+//! Concurrent chunks share the link and finish together. At 1 Mbit/s a full window would take 18
 //! minutes, which is longer than a proof lasts. It would also fill the connection's send buffer, and
 //! control requests would wait for space in it.
 
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_chunks_in_flight_follow_the_rate_of_the_line() {
+    async fn the_chunks_in_flight_follow_the_rate_of_the_link() {
         let gate = Gate::new(WINDOW_BYTES_DEFAULT);
         assert_eq!(chunks_at_once(&gate, 125_000).await, [3, 1, 1, 1, 1]);
         assert_eq!(chunks_at_once(&gate, 4_000_000).await, [1, 2, 4, 4, 4]);

@@ -3,7 +3,7 @@
 //! that `stall` counts.
 //!
 //! Cubic takes every loss for congestion. At 2 % loss its window stays near ten packets, which at
-//! 200 ms is about 60 KB/s on any line. Like TCP Veno, this controller ignores a loss while the round
+//! 200 ms is about 60 KB/s on any link. Like TCP Veno, this controller ignores a loss while the round
 //! trip shows no queue. A bottleneck with a very short queue never shows one, so like BBRv2 it also
 //! limits the share of packets that may be lost. quinn's own BBR is experimental, and draws random
 //! numbers that a simulation cannot control.
@@ -13,7 +13,7 @@
 mod queue_limit;
 
 use crate::congestion::queue_limit::{Ack, QueueLimit};
-use crate::line::Line;
+use crate::link::Link;
 use dfs_core::config::Congestion;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
@@ -21,11 +21,11 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// 100 packets. With quinn's 10, the first MiB of a connection takes three more round trips. A line
-/// of 1 Mbit/s carries these in a second, and slow start overshoots such a line by about as much.
+/// 100 packets. With quinn's 10, the first MiB of a connection takes three more round trips. A link
+/// of 1 Mbit/s carries these in a second, and slow start overshoots such a link by about as much.
 const INITIAL_WINDOW_BYTES: u64 = 100 * 1_200;
 /// A smoothed round trip of more than this percentage of the base shows a queue. Cubic then keeps
-/// 70 % of its window, which still fills the line.
+/// 70 % of its window, which still fills the link.
 const QUEUE_PERCENT: u32 = 150;
 /// If more than this percentage of the recent packets is lost, the cause is congestion.
 const RANDOM_LOSS_PERCENT_MAX: u64 = 5;
@@ -72,7 +72,7 @@ pub(crate) fn round_trip(connection: &quinn::Connection) -> Duration {
 pub(crate) struct Factory {
     pub(crate) congestion: Congestion,
     /// Receives the progress of the controllers.
-    pub(crate) line: Option<Line>,
+    pub(crate) link: Option<Link>,
 }
 
 impl ControllerFactory for Factory {
@@ -92,7 +92,7 @@ impl ControllerFactory for Factory {
             ack_bytes: 0,
             delivered: Progress::default(),
             unmetered_bytes: 0,
-            line: self.line.clone(),
+            link: self.link.clone(),
         })
     }
 }
@@ -163,7 +163,7 @@ struct LossTolerantCubic {
     delivered: Progress,
     /// Bulk bytes of the acknowledgement that is being processed.
     unmetered_bytes: u64,
-    line: Option<Line>,
+    link: Option<Link>,
 }
 
 impl Controller for LossTolerantCubic {
@@ -210,8 +210,8 @@ impl Controller for LossTolerantCubic {
         if bytes > 0 {
             self.delivered.bytes += bytes;
             self.delivered.at = Some(now.into());
-            if let Some(line) = self.line.as_ref().filter(|_| !app_limited) {
-                line.add(bytes);
+            if let Some(link) = self.link.as_ref().filter(|_| !app_limited) {
+                link.add(bytes);
             }
         }
         if app_limited && in_flight == 0 {
@@ -245,7 +245,7 @@ impl Controller for LossTolerantCubic {
     fn clone_box(&self) -> Box<dyn Controller> {
         Box::new(LossTolerantCubic {
             cubic: self.cubic.clone_box(),
-            line: self.line.clone(),
+            link: self.link.clone(),
             ..*self
         })
     }
@@ -289,8 +289,8 @@ mod tests {
     fn only_plain_cubic_shrinks_its_window_after_one_loss() {
         for congestion in [Congestion::LossTolerant, Congestion::Cubic] {
             let now = tokio::time::Instant::now().into_std();
-            let line = None;
-            let mut controller = Arc::new(Factory { congestion, line }).build(now, 1_200);
+            let link = None;
+            let mut controller = Arc::new(Factory { congestion, link }).build(now, 1_200);
             let before = controller.window();
             let later = now + Duration::from_secs(1);
             controller.on_congestion_event(later, later, false, 1_200);

@@ -5,7 +5,7 @@ pub(crate) mod recv;
 pub(crate) mod send;
 
 use crate::error::{abort, malformed};
-use crate::line::Line;
+use crate::link::Link;
 use crate::stall::{ActivityMeter, Awaited, StallDetector};
 use crate::stream::recv::{FrameLimits, PROGRESS_REPORT, RecvHalf};
 use crate::stream::send::SendHalf;
@@ -94,15 +94,15 @@ impl Stream {
     }
 
     /// Runs `work`, which waits for other nodes, before the response to an inbound request. While
-    /// `line` is busy, sends progress reports, so that the requester does not give up and send its
+    /// `link` is busy, sends progress reports, so that the requester does not give up and send its
     /// data again. The work needs a timeout of its own.
-    pub async fn report_progress<T>(&mut self, line: &Line, work: impl Future<Output = T>) -> T {
+    pub async fn report_progress<T>(&mut self, link: &Link, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
             if let Ok(done) = timeout(REPORT_INTERVAL, &mut work).await {
                 return done;
             }
-            if line.is_busy() {
+            if link.is_busy() {
                 let report = Box::pin(self.send_progress_report());
                 // Never cut a report short. If it fails, so does the response.
                 if let Either::Left((done, report)) = select(work.as_mut(), report).await {

@@ -192,7 +192,7 @@ fn length_prefix(bytes: usize) -> Result<[u8; 4]> {
 
 impl Drop for SendHalf {
     fn drop(&mut self) {
-        // The rest of a rejected or abandoned request must not share the line with its retry.
+        // The rest of a rejected or abandoned request must not share the link with its retry.
         if !self.finished || self.is_request && self.is_bulk() {
             self.reset(abort::ABANDONED);
         }

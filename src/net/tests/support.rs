@@ -158,7 +158,7 @@ fn params(common: &str, cluster: ClusterId, (from, to): (i64, i64)) -> Certifica
 ///   the peer finishes.
 /// - `spare N`: the same, but an eighth of the budget must remain.
 /// - `later`: responds after 300 ms.
-/// - `report`: responds after 3 s, and reports progress meanwhile as if its line were busy.
+/// - `report`: responds after 3 s, and reports progress meanwhile as if its link were busy.
 /// - `never`: never responds.
 /// - `hang up`: drops the stream immediately.
 /// - anything else is echoed.
@@ -202,14 +202,14 @@ async fn respond(incoming: Incoming) -> Result<()> {
             stream.send_frame(b"here").await?;
         }
         b"report" => {
-            let line = crate::Line::default();
+            let link = crate::Link::default();
             let work = async {
                 for _ in 0..30 {
-                    line.add(1 << 20);
+                    link.add(1 << 20);
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             };
-            stream.report_progress(&line, work).await;
+            stream.report_progress(&link, work).await;
             stream.send_frame(b"done").await?;
         }
         b"abandoned" => {

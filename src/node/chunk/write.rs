@@ -29,7 +29,7 @@ const PIECE_BYTES: usize = 512 << 10;
 /// Bytes collected before they are passed on: an efficient size for one hash update, write and
 /// send.
 const SLICE_BYTES: usize = 1 << 20;
-/// On a slow line a slice is passed on after this time, however small it is. The nodes that it is
+/// On a slow link a slice is passed on after this time, however small it is. The nodes that it is
 /// forwarded to would otherwise see a stalled stream.
 const SLICE_TIME_MAX: Duration = Duration::from_secs(2);
 /// To nodes farther away than this, the start of a chunk is passed on in slices of
@@ -126,11 +126,11 @@ impl Chunks {
         for forward in forwards {
             forward.add_to(&mut writes);
         }
-        let (line, durable) = (
-            self.cluster.peers().line(),
+        let (link, durable) = (
+            self.cluster.peers().link(),
             self.await_quorum(&quorum, writes, None),
         );
-        stream.report_progress(&line, Box::pin(durable)).await
+        stream.report_progress(&link, Box::pin(durable)).await
     }
 
     /// Stores in-memory content as a chunk on as many nodes of its acting set, or handoff nodes, as
@@ -353,7 +353,7 @@ async fn receive_bytes(
 ) -> Result<()> {
     let (len, mut got, started) = (len as usize, 0, Instant::now());
     let is_far = |forward: &CopyWrite| peers.round_trip(forward.node) > FAR_BEYOND;
-    let (is_far, line) = (forwards.iter().any(is_far), peers.line());
+    let (is_far, link) = (forwards.iter().any(is_far), peers.link());
     let lag_max = peers.with_round_trips(STALL_TIMEOUT);
     while got < len {
         // Enforce a minimum rate, because the writer holds memory and a write permit of the store.
@@ -375,9 +375,9 @@ async fn receive_bytes(
             let live = forwards.iter().filter(|one| one.pieces.is_some()).count();
             let sending = send_piece(&mut forwards[at], slice.clone());
             if live <= needed {
-                stream.report_progress(&line, sending).await;
+                stream.report_progress(&link, sending).await;
             } else if timeout(lag_max, sending).await.is_err() {
-                // One node on a slow line must not set the pace. Repair brings it the chunk.
+                // One node on a slow link must not set the pace. Repair brings it the chunk.
                 forwards[at].cancel();
             }
         }

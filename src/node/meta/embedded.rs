@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// Chunks of one request that are stored concurrently.
 const WRITE_CONCURRENCY: usize = 16;
-/// Timeout for all chunks of one request, unless they wait for a slow line. The client retries.
+/// Timeout for all chunks of one request, unless they wait for a slow link. The client retries.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Records that are read for one request: enough for 10,000 writes in different shallow
 /// directories. Further writes get the settings of the last directory, and count as new files.
@@ -53,8 +53,8 @@ impl Meta {
             .buffer_unordered(WRITE_CONCURRENCY)
             .try_collect::<()>();
         let peers = self.cluster.peers();
-        let (line, limit) = (peers.line(), peers.with_round_trips(STORE_TIMEOUT));
-        line.timeout(limit, stored).await.unwrap_or_else(|| {
+        let (link, limit) = (peers.link(), peers.with_round_trips(STORE_TIMEOUT));
+        link.timeout(limit, stored).await.unwrap_or_else(|| {
             let why = format!("the content was not stored within {STORE_TIMEOUT:.1?}");
             Err(Error::unavailable(why).hint("try again"))
         })

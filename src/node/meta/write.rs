@@ -28,7 +28,7 @@ use std::time::Duration;
 const BUSY_RETRY_DELAY_MS: u64 = 2;
 const BUSY_RETRIES_MAX: u32 = 8;
 /// Embedded content that took this long to store is confirmed like any other chunk. Its own arrival
-/// protects it from GC only for `CHUNK_PIN_MS`, however slow the line is.
+/// protects it from GC only for `CHUNK_PIN_MS`, however slow the link is.
 const CONFIRM_EMBEDDED_AFTER: Duration = Duration::from_millis(CHUNK_PIN_MS / 4);
 
 /// The result of each operation of a request, and the shard time.

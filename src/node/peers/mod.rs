@@ -36,7 +36,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{FRAME_BYTES_MAX, with_round_trips};
 use dfs_core::types::{ClusterIncarnation, NodeId};
 use dfs_env::Env;
-use dfs_net::{ALPN_NODE, ClientTls, Connection, Endpoint, Line, Peer, Stream};
+use dfs_net::{ALPN_NODE, ClientTls, Connection, Endpoint, Link, Peer, Stream};
 use dfs_proto::call::PeerCall;
 use dfs_proto::{Incarnation, NodeAddress, PeerResponse};
 use futures::future::BoxFuture;
@@ -304,8 +304,8 @@ impl Peers {
     }
 
     /// Returns the meter of the bulk data that this node sends to others.
-    pub fn line(&self) -> Line {
-        self.endpoint.get().map(Endpoint::line).unwrap_or_default()
+    pub fn link(&self) -> Link {
+        self.endpoint.get().map(Endpoint::link).unwrap_or_default()
     }
 
     /// Opens a stream on the bulk connection.

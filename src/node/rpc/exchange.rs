@@ -246,13 +246,13 @@ impl Node {
             ClientRequest::GetChunk { proof, range } => {
                 Box::pin(self.chunks.open_range(caller, &proof, range)).await
             }
-            // A change may wait for a slow line to the other replicas.
+            // A change may wait for a slow link to the other replicas.
             ClientRequest::Mutate { .. } => {
-                let line = self.cluster.peers().line();
+                let link = self.cluster.peers().link();
                 let handling = Box::pin(self.handle_client_request(caller, call));
                 let handling =
                     cancel::run_change(stream.abandoned(), &caller.cancellation, handling);
-                Box::pin(stream.report_progress(&line, handling)).await
+                Box::pin(stream.report_progress(&link, handling)).await
             }
             _ if cancel::is_droppable(&call) => {
                 if matches!(call, ClientRequest::Watch(_)) {

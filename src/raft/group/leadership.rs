@@ -33,7 +33,7 @@ impl RaftGroup {
     /// partitioned. Returns the time waited.
     pub(crate) async fn wait_timeout_or_quorum_loss(&self) -> Duration {
         let started = self.clock.now();
-        // A proposal may wait long behind large entries on a slow line, so count from the last
+        // A proposal may wait long behind large entries on a slow link, so count from the last
         // progress.
         let (mut applied, mut applied_at) = (None, started);
         loop {

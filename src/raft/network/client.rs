@@ -216,7 +216,7 @@ impl ReplicaClient {
             (ClientKind::Heartbeats, _) if !self.factory.read_pending.get() => SendMode::Heartbeat,
             _ => SendMode::Immediate,
         };
-        // Entries take as long as the line needs, and only the transport sees whether they move.
+        // Entries take as long as the link needs, and only the transport sees whether they move.
         let has_entries = matches!(&request, Request::Append(append) if !append.is_empty());
         let message = self.envelope(request).encode();
         let call = (self.factory.transport).call(self.route, mode, message, timeout);

@@ -1,5 +1,5 @@
-//! Faults of the site rather than of a process: distance, slow or cut lines, and the loss of machines and
-//! disks. Each lasts until the end of the fault phase. Used by the schedule.
+//! Faults of the site rather than of a process: distance, slow or cut links, and the loss of
+//! machines and disks. Each lasts until the end of the fault phase. Used by the schedule.
 
 use crate::harness::config::CHUNK_DIRS;
 use crate::harness::network::HostId;

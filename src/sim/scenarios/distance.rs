@@ -1,4 +1,4 @@
-//! Scenarios with long round trips and slow lines, under which a cluster must keep working.
+//! Scenarios with long round trips and slow links, under which a cluster must keep working.
 
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::SimConfig;
@@ -67,7 +67,7 @@ fn a_far_node_completes_the_quorum_after_a_near_one_has_failed() {
     write_and_read(&mut cluster, 1);
 }
 
-/// The line needs longer for the file than the client's timeout.
+/// The link needs longer for the file than the client's timeout.
 #[test]
 fn a_put_over_one_megabit_sends_its_payload_once() {
     const LEN: usize = 2 << 20;

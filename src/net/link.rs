@@ -1,4 +1,4 @@
-//! The line of an endpoint: its network link, which all its connections share. Records when the line
+//! The link of an endpoint: its network link, which all its connections share. Records when the link
 //! last carried bulk data. Fed by `congestion` and by the socket; read by `stall` and by services.
 
 use parking_lot::Mutex;
@@ -13,8 +13,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// A line is busy while it carries this many bytes every `BUSY_FOR`: a quarter of 1 Mbit/s, the
-/// slowest line that is supported, and far more than heartbeats and keep-alives.
+/// A link is busy while it carries this many bytes every `BUSY_FOR`: a quarter of 1 Mbit/s, the
+/// slowest link that is supported, and far more than heartbeats and keep-alives.
 const STEP_BYTES: u64 = 32 << 10;
 const BUSY_FOR: Duration = Duration::from_secs(1);
 /// Most bytes that a sender may have to wait behind: twice the send window of a connection.
@@ -24,7 +24,7 @@ pub(crate) const BACKLOG_BYTES_MAX: u64 = 128 << 20;
 /// on dialled connections while more is waiting to be sent. On an endpoint that does not serve, it
 /// also counts what arrives.
 #[derive(Clone, Debug, Default)]
-pub struct Line(Arc<Meter>);
+pub struct Link(Arc<Meter>);
 
 #[derive(Debug, Default)]
 struct Meter {
@@ -33,7 +33,7 @@ struct Meter {
     stepped_at: Mutex<Option<Instant>>,
 }
 
-impl Line {
+impl Link {
     pub(crate) fn add(&self, bytes: u64) {
         let before = self.0.bytes.fetch_add(bytes, Ordering::Relaxed);
         if before % STEP_BYTES + bytes >= STEP_BYTES {
@@ -46,7 +46,7 @@ impl Line {
         self.0.bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns when the line stops being busy unless it carries more; `None`: it never was.
+    /// Returns when the link stops being busy unless it carries more; `None`: it never was.
     pub(crate) fn busy_until(&self) -> Option<Instant> {
         self.0.stepped_at.lock().map(|at| at + BUSY_FOR)
     }
@@ -56,7 +56,7 @@ impl Line {
     }
 
     /// Runs `work` that sends to several peers. Returns `None` if it is unfinished after `limit`
-    /// and no longer waits for the line: that is idle, or has carried more than any backlog.
+    /// and no longer waits for the link: that is idle, or has carried more than any backlog.
     pub async fn timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
         let (mut work, first) = (pin!(work), self.bytes());
         loop {
@@ -72,15 +72,15 @@ impl Line {
 
     /// Returns the socket with its incoming datagrams counted.
     pub(crate) fn meter(&self, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
-        let line = self.clone();
-        Arc::new(MeteredSocket { socket, line })
+        let link = self.clone();
+        Arc::new(MeteredSocket { socket, link })
     }
 }
 
 #[derive(Debug)]
 struct MeteredSocket {
     socket: Arc<dyn AsyncUdpSocket>,
-    line: Line,
+    link: Link,
 }
 
 impl AsyncUdpSocket for MeteredSocket {
@@ -100,7 +100,7 @@ impl AsyncUdpSocket for MeteredSocket {
     ) -> Poll<io::Result<usize>> {
         let count = ready!(self.socket.poll_recv(context, buffers, meta))?;
         let bytes = meta[..count].iter().map(|one| one.len as u64);
-        self.line.add(bytes.sum());
+        self.link.add(bytes.sum());
         Poll::Ready(Ok(count))
     }
 
@@ -128,25 +128,25 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Returns the seconds after which endless work is given up, while the line carries
+    /// Returns the seconds after which endless work is given up, while the link carries
     /// `bytes_per_second` for `seconds`.
     async fn given_up_after(bytes_per_second: u64, seconds: u64) -> u64 {
-        let (line, started) = (Line::default(), Instant::now());
+        let (link, started) = (Link::default(), Instant::now());
         let work = async {
             for _ in 0..seconds {
-                line.add(bytes_per_second);
+                link.add(bytes_per_second);
                 sleep(SECOND).await;
             }
             std::future::pending::<()>().await;
         };
-        assert_eq!(line.timeout(5 * SECOND, work).await, None);
+        assert_eq!(link.timeout(5 * SECOND, work).await, None);
         started.elapsed().as_secs()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_slow_and_busy_line_extends_a_timeout() {
+    async fn only_a_slow_and_busy_link_extends_a_timeout() {
         assert_eq!(given_up_after(125_000, 98).await, 105);
         assert_eq!(given_up_after(1_000, 1_000).await, 5, "heartbeats");
-        assert_eq!(given_up_after(100 << 20, 1_000).await, 5, "a fast line");
+        assert_eq!(given_up_after(100 << 20, 1_000).await, 5, "a fast link");
     }
 }
