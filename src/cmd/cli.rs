@@ -77,7 +77,8 @@ pub enum Verb {
     Demo(admin::demo::Args),
     Fsck(admin::fsck::Args),
     Bench(admin::bench::Args),
-    Sim(admin::sim::Args),
+    #[command(alias = "sim")]
+    Scale(admin::scale::Args),
     Gc(admin::gc::Args),
     Df(admin::df::Args),
     Upload(admin::upload::Args),
@@ -138,7 +139,7 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Demo(args) => admin::demo::run(args, cx).await,
         Verb::Fsck(args) => admin::fsck::run(args, cx).await,
         Verb::Bench(args) => admin::bench::run(args, cx).await,
-        Verb::Sim(args) => admin::sim::run(args, cx).await,
+        Verb::Scale(args) => admin::scale::run(args, cx).await,
         Verb::Gc(args) => admin::gc::run(args, cx).await,
         Verb::Df(args) => admin::df::run(args, cx).await,
         Verb::Upload(args) => admin::upload::run(args, cx).await,

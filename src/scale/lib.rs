@@ -1,4 +1,4 @@
-//! `dfs sim scale`: estimates how a cluster too large to build would behave. It runs the real ring,
+//! `dfs scale`: estimates how a cluster too large to build would behave. It runs the real ring,
 //! split point search and balancing planner on modelled nodes, shards and entries. Called by `cmd`.
 //!
 //! `cluster` describes the input and `figure` the output. `ring`, `tree` and `balance` are the

@@ -13,7 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["client", "node"],
     &["json", "gateway-server"],
     &["gateway-s3", "gateway-http", "gateway-fuse"],
-    &["bench", "scale", "sim", "fuzzing"],
+    &["loadgen", "scale", "sim", "fuzzing"],
     &["cmd"],
 ];
 

@@ -5,9 +5,9 @@ use crate::support::context::Context;
 use crate::support::shutdown::interrupted;
 use crate::support::signals::stop_signal;
 use clap::ValueEnum;
-use dfs_bench::{BenchOptions, Measurement, Workload};
 use dfs_core::config::units::{parse_duration, parse_size};
 use dfs_core::types::DfsPath;
+use dfs_loadgen::{BenchOptions, Measurement, Workload};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         () = &mut stop => return Err(interrupted(None).into()),
         client = cx.connect() => client?,
     };
-    let measured = dfs_bench::run(&cx.env, &client, &options, stop).await?;
+    let measured = dfs_loadgen::run(&cx.env, &client, &options, stop).await?;
     if cx.json() {
         return cx.out.json(&measured);
     }

@@ -26,7 +26,7 @@ fn page(command: &Command, parents: &[&Command]) -> io::Result<(String, String)>
     let is_main = parents.is_empty();
     // Only `dfs.1` describes the global options.
     let man = Man::new(command.clone().mut_args(|arg| {
-        let hide = arg.is_global_set() && !is_main;
+        let hide = arg.is_hide_set() || (arg.is_global_set() && !is_main);
         arg.hide(hide)
     }));
     let name = page_name(command);

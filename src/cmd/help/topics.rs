@@ -32,7 +32,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "demo",
             "doctor",
             "bench",
-            "sim",
+            "scale",
             "completions",
             "man",
             "help",

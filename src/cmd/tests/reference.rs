@@ -80,7 +80,11 @@ fn section(level: &str, verb: &Command) -> String {
         return text;
     }
     let is_own = |arg: &&Arg| !arg.is_global_set() && arg.get_id() != "help";
-    text += &arguments(verb.get_arguments().filter(is_own));
+    text += &arguments(
+        verb.get_arguments()
+            .filter(is_own)
+            .filter(|arg| !arg.is_hide_set()),
+    );
     text + &format!("\n```sh\n{}\n```\n", examples(verb))
 }
 
