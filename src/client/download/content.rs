@@ -6,7 +6,7 @@
 
 use crate::download::fetch::Fetcher;
 use crate::download::file_hash::{UnorderedFileHasher, check_file_hash};
-use crate::download::piece::{ChunkSource, Piece, Source};
+use crate::download::piece::{ChunkSource, Piece, PieceSource};
 use crate::download::sink::{FileSink, Region};
 use crate::local::PartFile;
 use crate::transfer::memory::MemoryShare;
@@ -128,7 +128,7 @@ impl ContentDownload<'_> {
         let mut tree = Some(UnorderedFileHasher::default());
         while let Some(done) = written.try_next().await? {
             match (&done.piece.source, done.was_kept) {
-                (Source::Hole, _) => {}
+                (PieceSource::Hole, _) => {}
                 (_, true) => outcome.transferred.kept_bytes += done.piece.len(),
                 (_, false) => outcome.transferred.fetched_bytes += done.piece.len(),
             }
@@ -163,15 +163,15 @@ impl ContentDownload<'_> {
                 subtree: None,
             };
             match written.piece.source.clone() {
-                Source::Chunk(source) => self.write_chunk(&mut written, &source, pass).await?,
-                Source::Inline(data) => {
+                PieceSource::Chunk(source) => self.write_chunk(&mut written, &source, pass).await?,
+                PieceSource::Inline(data) => {
                     let (file, offset) = (self.part.file.clone(), self.local_offset(&written));
                     let write = move || file.write_all_at(&data, offset);
                     let result = self.env().run_blocking(write).await;
                     result.map_err(|e| self.part.file.write_error(e))?;
                     self.advance(pass, written.piece.len());
                 }
-                Source::Hole => self.advance(pass, written.piece.len()),
+                PieceSource::Hole => self.advance(pass, written.piece.len()),
             }
             Ok(written)
         }

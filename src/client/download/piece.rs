@@ -15,12 +15,12 @@ use std::ops::Range;
 pub(crate) struct Piece {
     /// The wanted bytes of the file.
     pub(crate) bytes: Range<u64>,
-    pub(crate) source: Source,
+    pub(crate) source: PieceSource,
 }
 
 /// Where the bytes of a piece come from.
 #[derive(Clone, Debug)]
-pub(crate) enum Source {
+pub(crate) enum PieceSource {
     Hole,
     /// Exactly the wanted bytes.
     Inline(Bytes),
@@ -44,8 +44,10 @@ impl Piece {
         let bytes = wanted.start.max(start)..wanted.end.min(extent.bytes.end);
         let (from, to) = (bytes.start - start, bytes.end - start);
         let source = match extent.extent {
-            LocatedExtent::Hole(_) => Source::Hole,
-            LocatedExtent::Inline(data) => Source::Inline(data.slice(from as usize..to as usize)),
+            LocatedExtent::Hole(_) => PieceSource::Hole,
+            LocatedExtent::Inline(data) => {
+                PieceSource::Inline(data.slice(from as usize..to as usize))
+            }
             LocatedExtent::Chunk { proof, owners } => {
                 let entire = ChunkSource {
                     range: proof.right,
@@ -53,7 +55,7 @@ impl Piece {
                     proof,
                     owners,
                 };
-                Source::Chunk(entire.groups_of(&bytes))
+                PieceSource::Chunk(entire.groups_of(&bytes))
             }
         };
         Piece { bytes, source }
@@ -67,8 +69,8 @@ impl Piece {
     /// Returns the number of bytes to fetch.
     pub(crate) fn fetched_bytes(&self) -> u64 {
         match &self.source {
-            Source::Chunk(source) => source.range.len.into(),
-            Source::Hole | Source::Inline(_) => 0,
+            PieceSource::Chunk(source) => source.range.len.into(),
+            PieceSource::Hole | PieceSource::Inline(_) => 0,
         }
     }
 
@@ -85,7 +87,8 @@ impl Piece {
     /// verifying the piece verifies the file.
     pub(super) fn is_file(&self, size: u64, hash: ChunkHash) -> bool {
         let is_file = |range: ChunkRange| range.is_entire() && range.chunk.hash == hash;
-        self.len() == size && matches!(&self.source, Source::Chunk(chunk) if is_file(chunk.range))
+        self.len() == size
+            && matches!(&self.source, PieceSource::Chunk(chunk) if is_file(chunk.range))
     }
 }
 
@@ -129,7 +132,7 @@ impl OpenVersion {
         let mut content = Vec::new();
         let mut pieces = self.pieces(0..self.file.size);
         while let Some(Piece { source, .. }) = pieces.try_next().await? {
-            let Source::Inline(data) = source else {
+            let PieceSource::Inline(data) = source else {
                 return Ok(None);
             };
             content.extend_from_slice(&data);

@@ -3,7 +3,7 @@
 
 use crate::download::cache::{ChunkCache, Purpose};
 use crate::download::fetch::Fetcher;
-use crate::download::piece::{Piece, Source};
+use crate::download::piece::{Piece, PieceSource};
 use crate::download::read_ahead::ReadAhead;
 use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;
@@ -62,13 +62,13 @@ impl Reader {
         purpose: Purpose,
     ) -> Result<Vec<Bytes>> {
         let source = match &piece.source {
-            Source::Hole => return Ok(zeros(piece.len() as usize)),
-            Source::Inline(data) => {
+            PieceSource::Hole => return Ok(zeros(piece.len() as usize)),
+            PieceSource::Inline(data) => {
                 self.pacer.throttle(piece.len()).await;
                 self.count_received(piece.len());
                 return Ok(vec![data.clone()]);
             }
-            Source::Chunk(source) => source,
+            PieceSource::Chunk(source) => source,
         };
         let fetcher = Fetcher::of(&self.version, &self.pacer);
         let wanted = source.position_of(&piece.bytes);

@@ -6,7 +6,7 @@
 
 use crate::download::cache::Purpose;
 use crate::download::file_hash::check_file_hash;
-use crate::download::piece::{Piece, Source};
+use crate::download::piece::{Piece, PieceSource};
 use crate::download::read_ahead::{READ_AHEAD_BYTES_DEFAULT, ReadAhead};
 use crate::download::reader::Reader;
 use crate::transfer::memory::MemoryPermit;
@@ -151,7 +151,7 @@ impl OrderedRead {
         // The chunk's hash verifies a file that consists of one chunk.
         self.file_check
             .take_if(|check| piece.is_file(version.file.size, check.expected));
-        if matches!(piece.source, Source::Hole) {
+        if matches!(piece.source, PieceSource::Hole) {
             piece = self.cut(extent, HOLE_BYTES_MAX);
         } else if piece.len() > PACK_CHUNK_BYTES_MAX {
             // Smaller ones are not cut, because a node reads a packed chunk as a whole.
@@ -245,8 +245,8 @@ impl FileCheck {
 
 fn window_bytes_of(piece: &Piece) -> u64 {
     match piece.source {
-        Source::Chunk(_) => piece.len(),
-        Source::Hole | Source::Inline(_) => 0,
+        PieceSource::Chunk(_) => piece.len(),
+        PieceSource::Hole | PieceSource::Inline(_) => 0,
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::client::Fs;
 use crate::options::OpIds;
 use crate::report::ChangeReport;
-use crate::rpc::change::{Change, digest_of};
+use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::state::opid::display_id;
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -41,7 +41,8 @@ impl<'a> Fs<'a> {
     /// # Errors
     /// `usage` for an empty or too long list; `unavailable` if the request as a whole failed.
     pub async fn change_many(self, ops: Vec<Op>, ids: &OpIds) -> Result<Vec<Result<ChangeReport>>> {
-        self.send_and_report(Change::new(ops).under(ids, "")).await
+        self.send_and_report(ChangeRequest::new(ops).under(ids, ""))
+            .await
     }
 
     /// Like [`change_many`](Fs::change_many), for operations that the caller derives from a
@@ -54,22 +55,22 @@ impl<'a> Fs<'a> {
         ops: Vec<Op>,
         ids: &OpIds,
     ) -> Result<Vec<Result<ChangeReport>>> {
-        let change = Change {
+        let change = ChangeRequest {
             digest: Some(digest_of(command)),
-            ..Change::new(ops).under(ids, "")
+            ..ChangeRequest::new(ops).under(ids, "")
         };
         self.send_and_report(change).await
     }
 
     fn send_and_report(
         self,
-        mut change: Change,
+        mut change: ChangeRequest,
     ) -> BoxFuture<'a, Result<Vec<Result<ChangeReport>>>> {
         Box::pin(async move {
             if let Some(shared) = self.rpc.generate_shared_id(&change) {
                 change.ids = shared;
             }
-            let Change { ops, ids, .. } = &change;
+            let ChangeRequest { ops, ids, .. } = &change;
             let sent = self.rpc.send(&change).await;
             let sent = sent.map_err(|error| match ops.iter().find_map(Op::path) {
                 Some(first) => error.at_first_of(first, ops.len()),

@@ -8,7 +8,7 @@ use crate::handle::plan::{Plan, Planner, fragmented};
 use crate::handle::rebase::{Follow, Refreshed};
 use crate::handle::source::Holder;
 use crate::lock::RangeLocks;
-use crate::rpc::change::Change;
+use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::INLINE_BYTES_MAX;
 use dfs_core::types::{DfsPath, ETag, Precondition};
@@ -301,10 +301,10 @@ impl FileHandle {
             true => op.posix(options),
             false => op,
         };
-        let change = Change {
+        let change = ChangeRequest {
             proofs,
             ack: self.options.ack,
-            ..Change::new(vec![op])
+            ..ChangeRequest::new(vec![op])
         };
         let client = &self.place.client;
         let tokens = client.lock_tokens().iter().chain(tokens).cloned();

@@ -2,7 +2,7 @@
 
 use crate::handle::buffer::Buffer;
 use crate::handle::pieces::{Piece, Pieces};
-use crate::handle::source::Source;
+use crate::handle::source::ContentSource;
 use crate::handle::version::Version;
 use dfs_core::limits::MIB;
 use std::ops::Range;
@@ -21,11 +21,11 @@ const KEPT_MEMORY_BYTES_MAX: usize = MIB as usize;
 /// 3. `dirty` covers every byte from `appended_from` to `size`.
 #[derive(Default)]
 pub(super) struct Content {
-    base: Pieces<Source>,
+    base: Pieces<ContentSource>,
     base_size: u64,
     /// The smallest size since the base.
     kept: u64,
-    dirty: Pieces<Source>,
+    dirty: Pieces<ContentSource>,
     size: u64,
     /// The size to which a truncation has extended the file; 0: none has.
     extended_to: u64,
@@ -40,13 +40,13 @@ pub(super) struct Content {
 impl Content {
     /// Returns the unchanged content of a version.
     pub(super) fn of(version: &Arc<Version>, size: u64) -> Content {
-        let (mut base, source) = (Pieces::default(), Source::Version(version.clone()));
+        let (mut base, source) = (Pieces::default(), ContentSource::Version(version.clone()));
         let (at, len) = (0, size);
         base.put(0, Piece { source, at, len });
         Content::clean(base, size)
     }
 
-    fn clean(base: Pieces<Source>, size: u64) -> Content {
+    fn clean(base: Pieces<ContentSource>, size: u64) -> Content {
         Content {
             base,
             base_size: size,
@@ -103,20 +103,20 @@ impl Content {
     }
 
     /// Returns the first piece of a range that is not empty.
-    pub(super) fn first_piece(&self, bytes: Range<u64>) -> Piece<Source> {
+    pub(super) fn first_piece(&self, bytes: Range<u64>) -> Piece<ContentSource> {
         let piece = self.dirty.at(bytes.start);
         let piece = piece.unwrap_or_else(|gap| self.base_piece(bytes.start).first(gap));
         piece.first(bytes.end - bytes.start)
     }
 
     /// Returns the piece of the base from `offset` on. After its end, that is a hole.
-    pub(super) fn base_piece(&self, offset: u64) -> Piece<Source> {
+    pub(super) fn base_piece(&self, offset: u64) -> Piece<ContentSource> {
         let piece = self.base.at(offset);
         piece.unwrap_or_else(|gap| Piece::hole(offset, gap))
     }
 
     /// Returns the pieces that make up `bytes`, in order.
-    pub(super) fn pieces(&self, mut bytes: Range<u64>) -> Vec<Piece<Source>> {
+    pub(super) fn pieces(&self, mut bytes: Range<u64>) -> Vec<Piece<ContentSource>> {
         let mut pieces = Vec::new();
         while !bytes.is_empty() {
             let piece = self.first_piece(bytes.clone());
@@ -132,8 +132,8 @@ impl Content {
             .dirty
             .iter()
             .filter_map(|(_, piece)| match &piece.source {
-                Source::Buffer(buffer) => Some(buffer.clone()),
-                Source::Hole | Source::Version(_) => None,
+                ContentSource::Buffer(buffer) => Some(buffer.clone()),
+                ContentSource::Hole | ContentSource::Version(_) => None,
             });
         buffers.collect()
     }
@@ -144,8 +144,8 @@ impl Content {
             .base
             .iter()
             .filter_map(|(_, piece)| match &piece.source {
-                Source::Version(version) => Some(version.clone()),
-                Source::Hole | Source::Buffer(_) => None,
+                ContentSource::Version(version) => Some(version.clone()),
+                ContentSource::Hole | ContentSource::Buffer(_) => None,
             });
         versions.collect()
     }
@@ -153,9 +153,9 @@ impl Content {
     /// Returns whether the base is cheap to keep: it has few pieces, and holds little memory and no
     /// upload.
     pub(super) fn has_small_base(&self) -> bool {
-        let memory = |(_, piece): (u64, &Piece<Source>)| match &piece.source {
-            Source::Buffer(buffer) => Some(buffer.memory_bytes()).filter(|bytes| *bytes > 0),
-            Source::Hole | Source::Version(_) => Some(0),
+        let memory = |(_, piece): (u64, &Piece<ContentSource>)| match &piece.source {
+            ContentSource::Buffer(buffer) => Some(buffer.memory_bytes()).filter(|bytes| *bytes > 0),
+            ContentSource::Hole | ContentSource::Version(_) => Some(0),
         };
         let memory: Option<usize> = self.base.iter().map(memory).sum();
         self.base.iter().len() <= KEPT_PIECES_MAX
@@ -163,7 +163,7 @@ impl Content {
     }
 
     /// Writes consecutive pieces at `offset`.
-    pub(super) fn write(&mut self, mut offset: u64, pieces: Vec<Piece<Source>>) {
+    pub(super) fn write(&mut self, mut offset: u64, pieces: Vec<Piece<ContentSource>>) {
         for piece in pieces {
             let end = offset + piece.len;
             self.dirty.put(offset, piece);
@@ -176,7 +176,7 @@ impl Content {
     /// whether it has.
     pub(super) fn write_in_place(&mut self, offset: u64, data: &[u8]) -> bool {
         let is_written = self.dirty.at(offset).is_ok_and(|piece| match piece.source {
-            Source::Buffer(buffer) if piece.len >= data.len() as u64 => {
+            ContentSource::Buffer(buffer) if piece.len >= data.len() as u64 => {
                 buffer.overwrite(piece.at, data)
             }
             _ => false,
@@ -193,7 +193,7 @@ impl Content {
     }
 
     /// Adds pieces at the end.
-    pub(super) fn append(&mut self, pieces: Vec<Piece<Source>>) {
+    pub(super) fn append(&mut self, pieces: Vec<Piece<ContentSource>>) {
         for piece in pieces {
             let offset = self.size;
             self.appended_from.get_or_insert(offset);

@@ -4,7 +4,7 @@
 use crate::client::Client;
 use crate::handle::place::Place;
 use crate::handle::source::Holder;
-use crate::rpc::change::Change;
+use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::SESSION_HORIZON_MS;
 use dfs_core::types::Ack;
@@ -51,7 +51,7 @@ impl InFlight {
     /// Starts to send a change of one operation. `holders` live until it ends.
     pub(super) fn start(
         client: Client,
-        mut change: Change,
+        mut change: ChangeRequest,
         holders: Vec<Holder>,
         sent: Sent,
     ) -> InFlight {

@@ -1,7 +1,7 @@
 //! A snapshot of a range of a handle's content.
 
 use crate::handle::pieces::Piece;
-use crate::handle::source::Source;
+use crate::handle::source::ContentSource;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::DfsPath;
@@ -14,7 +14,7 @@ const CONCURRENT_PIECES_MAX: usize = 16;
 /// The bytes that a range of a [`FileHandle`](crate::FileHandle) had when the slice was taken. It
 /// refers to them instead of holding a copy, and stays valid whatever happens to the handle.
 pub struct FileSlice {
-    pub(super) pieces: Vec<Piece<Source>>,
+    pub(super) pieces: Vec<Piece<ContentSource>>,
     /// For errors. While a slice shares it, the handle changes no buffer in place.
     pub(super) path: Arc<DfsPath>,
 }
@@ -47,7 +47,10 @@ impl std::fmt::Debug for FileSlice {
 }
 
 /// Returns the bytes of consecutive pieces.
-pub(super) async fn read(mut pieces: Vec<Piece<Source>>, reads_ahead: bool) -> Result<Bytes> {
+pub(super) async fn read(
+    mut pieces: Vec<Piece<ContentSource>>,
+    reads_ahead: bool,
+) -> Result<Bytes> {
     let mut parts = match pieces.len() {
         1 => pieces.remove(0).read(reads_ahead).await?,
         _ => {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// Two sources are equal if they are the same object.
 #[derive(Clone)]
-pub(super) enum Source {
+pub(super) enum ContentSource {
     Hole,
     Buffer(Arc<Buffer>),
     Version(Arc<Version>),
@@ -49,22 +49,22 @@ pub(super) enum Holder {
     Version(Arc<Reader>, u64),
 }
 
-impl PartialEq for Source {
-    fn eq(&self, other: &Source) -> bool {
+impl PartialEq for ContentSource {
+    fn eq(&self, other: &ContentSource) -> bool {
         match (self, other) {
-            (Source::Hole, Source::Hole) => true,
-            (Source::Buffer(one), Source::Buffer(other)) => Arc::ptr_eq(one, other),
-            (Source::Version(one), Source::Version(other)) => Arc::ptr_eq(one, other),
+            (ContentSource::Hole, ContentSource::Hole) => true,
+            (ContentSource::Buffer(one), ContentSource::Buffer(other)) => Arc::ptr_eq(one, other),
+            (ContentSource::Version(one), ContentSource::Version(other)) => Arc::ptr_eq(one, other),
             _ => false,
         }
     }
 }
 
-impl Piece<Source> {
+impl Piece<ContentSource> {
     /// Returns the hole at `offset`. It joins a hole that ends there.
-    pub(super) fn hole(offset: u64, len: u64) -> Piece<Source> {
+    pub(super) fn hole(offset: u64, len: u64) -> Piece<ContentSource> {
         Piece {
-            source: Source::Hole,
+            source: ContentSource::Hole,
             at: offset,
             len,
         }
@@ -76,9 +76,9 @@ impl Piece<Source> {
         let Piece { source, at, len } = self;
         async move {
             match source {
-                Source::Hole => Ok(vec![Bytes::from(vec![0; len as usize])]),
-                Source::Buffer(buffer) => buffer.read(at, len).await,
-                Source::Version(version) => {
+                ContentSource::Hole => Ok(vec![Bytes::from(vec![0; len as usize])]),
+                ContentSource::Buffer(buffer) => buffer.read(at, len).await,
+                ContentSource::Version(version) => {
                     let reader = version.reader().await?;
                     if reads_ahead {
                         reader.read_ahead_of(&(at..at + len));
@@ -93,8 +93,8 @@ impl Piece<Source> {
     /// Returns how the first bytes are stored. Reads no chunk.
     pub(super) async fn first_part(&self) -> Result<Part> {
         let (len, stored) = match &self.source {
-            Source::Hole => (self.len, Stored::Hole),
-            Source::Buffer(buffer) => match buffer.spilled() {
+            ContentSource::Hole => (self.len, Stored::Hole),
+            ContentSource::Buffer(buffer) => match buffer.spilled() {
                 None => (self.len, Stored::Bytes),
                 Some(spilled) => {
                     let (extent, skipped) = spilled.chunk_at(self.at);
@@ -106,7 +106,7 @@ impl Piece<Source> {
                     (u64::from(extent.len) - skipped, stored)
                 }
             },
-            Source::Version(version) => {
+            ContentSource::Version(version) => {
                 let reader = version.reader().await?;
                 let placed = reader.version.extent_at(self.at).await?;
                 let stored = match placed.extent.extent() {
@@ -127,7 +127,7 @@ impl Piece<Source> {
 
     /// Returns whether the first bytes are a hole, and for how many bytes at least that holds.
     pub(super) async fn starts_with_hole(&self) -> Result<(bool, u64)> {
-        if let Source::Version(version) = &self.source
+        if let ContentSource::Version(version) = &self.source
             && version.reader().await?.version.file.hole_bytes() == 0
         {
             return Ok((false, self.len));

@@ -3,7 +3,7 @@
 use crate::handle::file::FileHandle;
 use crate::handle::pieces::Piece;
 use crate::handle::slice::{self, FileSlice};
-use crate::handle::source::Source;
+use crate::handle::source::ContentSource;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::FILE_BYTES_MAX;
 use dfs_core::types::SET_ID_BITS;
@@ -74,9 +74,9 @@ impl FileHandle {
             let mut pieces = Vec::with_capacity(slice.pieces.len());
             for piece in slice.pieces {
                 match &piece.source {
-                    Source::Hole => {}
-                    Source::Buffer(buffer) => buffer.seal(),
-                    Source::Version(version) => {
+                    ContentSource::Hole => {}
+                    ContentSource::Buffer(buffer) => buffer.seal(),
+                    ContentSource::Version(version) => {
                         // Resolved now, because the source may lose its name before the commit.
                         let reader = version.reader().await?.clone();
                         // A reference would keep an inline content in memory, outside of the budget.
@@ -129,12 +129,12 @@ impl FileHandle {
     }
 
     /// Copies bytes into buffers.
-    async fn buffer(&mut self, mut data: &[u8]) -> Result<Vec<Piece<Source>>> {
+    async fn buffer(&mut self, mut data: &[u8]) -> Result<Vec<Piece<ContentSource>>> {
         let mut pieces = Vec::new();
         while !data.is_empty() {
             let pushed = (self.options.dirty).push(&self.place, &mut self.filling, data);
             let Piece { source, at, len } = pushed.await.map_err(|e| e.at(&self.path))?;
-            let source = Source::Buffer(source);
+            let source = ContentSource::Buffer(source);
             pieces.push(Piece { source, at, len });
             data = &data[len as usize..];
         }

@@ -26,7 +26,7 @@ pub fn remove_part_files() {
 }
 
 /// Keeps the process from exiting between a change and its registration.
-pub(super) struct Change {
+pub(super) struct ExitGuard {
     _gate: RwLockReadGuard<'static, ()>,
 }
 
@@ -36,9 +36,9 @@ pub(super) struct Cleanup {
     undo: Option<Undo>,
 }
 
-impl Change {
-    pub(super) fn begin() -> Change {
-        Change { _gate: GATE.read() }
+impl ExitGuard {
+    pub(super) fn begin() -> ExitGuard {
+        ExitGuard { _gate: GATE.read() }
     }
 
     pub(super) fn undone_by(self, undo: impl Fn() + Send + Sync + 'static) -> Cleanup {

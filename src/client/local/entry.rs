@@ -1,6 +1,6 @@
 //! Open local directories, and the names in them. No operation on a name follows a link.
 
-use crate::local::cleanup::{Change, Cleanup};
+use crate::local::cleanup::{Cleanup, ExitGuard};
 use crate::local::error::{exists, local_io_error, no_directory, other_kind};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::NAME_BYTES_MAX;
@@ -98,7 +98,7 @@ impl Dir {
         if read_only.is_some() {
             return Ok(());
         }
-        let (change, file) = (Change::begin(), self.file.clone());
+        let (change, file) = (ExitGuard::begin(), self.file.clone());
         fs::fchmod(&file, Mode::from(mode | OWNER_RWX))?;
         let cleanup = change.undone_by(move || {
             let _ = fs::fchmod(&file, Mode::from(mode));

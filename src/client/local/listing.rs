@@ -4,7 +4,7 @@
 //! change, and misses a write that lands between the two.
 
 use crate::local::attributes::{Attributes, proc_path};
-use crate::local::cleanup::Change;
+use crate::local::cleanup::ExitGuard;
 use crate::local::entry::{Dir, Entry, Fingerprint, OWNER_RWX, file_type};
 use crate::local::error::local_io_error;
 use crate::local::existing::hash_of;
@@ -158,7 +158,7 @@ impl Entry {
         if mode & OWNER_RWX == OWNER_RWX {
             return None;
         }
-        let change = Change::begin();
+        let change = ExitGuard::begin();
         fs::chmod(proc_path(&file), Mode::from(mode | OWNER_RWX)).ok()?;
         let restore = change.undone_by(move || {
             let _ = fs::chmod(proc_path(&file), Mode::from(mode));

@@ -6,7 +6,7 @@
 //! existing file is modified only if a state file identifies it as a part file.
 
 use crate::local::attributes::{Attributes, Inode};
-use crate::local::cleanup::{Change, Cleanup};
+use crate::local::cleanup::{Cleanup, ExitGuard};
 use crate::local::entry::{Entry, is_sole};
 use crate::local::error::replaced_error;
 use crate::local::existing::hash_of;
@@ -44,7 +44,7 @@ enum Lifetime {
 impl PartFile {
     /// Creates an empty part file with the tag `random`.
     pub(crate) fn temporary(target: &Entry, random: u64) -> Result<PartFile> {
-        let (part, change) = (target.part(random), Change::begin());
+        let (part, change) = (target.part(random), ExitGuard::begin());
         let file = Arc::new(SerialWriter::new(create(&part)?, target.path()));
         let (entry, open) = (part.clone(), file.clone());
         Ok(PartFile {

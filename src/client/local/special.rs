@@ -1,7 +1,7 @@
 //! Creates symbolic links and special files.
 
 use crate::local::attributes::{Attributes, Inode};
-use crate::local::cleanup::Change;
+use crate::local::cleanup::ExitGuard;
 use crate::local::entry::{Entry, is_sole};
 use crate::local::error::replaced_error;
 use crate::transfer::report::NotKept;
@@ -23,7 +23,7 @@ impl Entry {
         force: bool,
         random: u64,
     ) -> Result<Option<NotKept>> {
-        let (part, change) = (self.part(random), Change::begin());
+        let (part, change) = (self.part(random), ExitGuard::begin());
         let (dir, (file_type, device)) = (&part.dir.file, type_and_device(special));
         let made = match special {
             Special::Symlink(target) => fs::symlinkat(&target[..], dir, &part.name),

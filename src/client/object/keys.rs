@@ -3,7 +3,7 @@
 
 use crate::client::Objects;
 use crate::options::OpIds;
-use crate::rpc::change::Change;
+use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, ETag, Precondition, Replacement, Xattrs};
 use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, Op, XattrChange};
@@ -137,7 +137,7 @@ impl<'a> Objects<'a> {
         };
         let (from, to) = (from.clone(), to.clone());
         // A rename between shards would delay the operations that shared its request.
-        let change = Change::new(vec![Op::Rename { from, to, replace }]);
+        let change = ChangeRequest::new(vec![Op::Rename { from, to, replace }]);
         Ok(self.rpc.send(&change).await?.into_single()?.1.etag)
     }
 }

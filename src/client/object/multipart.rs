@@ -3,7 +3,7 @@
 
 use crate::client::Objects;
 use crate::rpc::call::Destination;
-use crate::rpc::change::Change;
+use crate::rpc::change::ChangeRequest;
 use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::source::UploadSource;
 use bytes::Bytes;
@@ -179,7 +179,7 @@ impl Objects<'_> {
     async fn send_alone(self, op: Op) -> Result<OpOutput> {
         Ok(self
             .rpc
-            .send(&Change::new(vec![op]))
+            .send(&ChangeRequest::new(vec![op]))
             .await?
             .into_single()?
             .1)

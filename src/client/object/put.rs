@@ -2,7 +2,7 @@
 
 use crate::client::Objects;
 use crate::object::read::Object;
-use crate::rpc::change::Change;
+use crate::rpc::change::ChangeRequest;
 use crate::upload::options::PutOptions;
 use crate::upload::pipeline::compose::Composer;
 use crate::upload::pipeline::content::StoredContent;
@@ -126,7 +126,7 @@ impl<'a> Objects<'a> {
         } = content;
         match op(data, summary.hash) {
             Ok(op) => {
-                let change = Change::new(vec![op]);
+                let change = ChangeRequest::new(vec![op]);
                 Ok(chunks.commit(self.client, change, &mut summary).await?.1)
             }
             Err(error) => {

@@ -12,9 +12,9 @@ use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3Default;
 
 /// The operations of one request, and how to send them. Set what differs from the default:
-/// `Change { proofs, ack, ..Change::new(ops).under(ids, step) }`.
+/// `ChangeRequest { proofs, ack, ..ChangeRequest::new(ops).under(ids, step) }`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Change {
+pub(crate) struct ChangeRequest {
     pub(crate) ops: Vec<Op>,
     /// One proof for each range that [`Op::chunks`] returns, in order over all operations.
     pub(crate) proofs: Vec<Proof>,
@@ -36,18 +36,18 @@ pub(crate) struct Change {
     pub(crate) outcome_wait: Duration,
 }
 
-impl Change {
+impl ChangeRequest {
     /// Returns a change of independent operations with an automatic id.
-    pub(crate) fn new(ops: Vec<Op>) -> Change {
-        Change {
+    pub(crate) fn new(ops: Vec<Op>) -> ChangeRequest {
+        ChangeRequest {
             ops,
-            ..Change::default()
+            ..ChangeRequest::default()
         }
     }
 
     /// Returns this change as one step of the command with these ids.
-    pub(crate) fn under(self, ids: &OpIds, step: &str) -> Change {
-        Change {
+    pub(crate) fn under(self, ids: &OpIds, step: &str) -> ChangeRequest {
+        ChangeRequest {
             ids: ids.clone(),
             step: step.to_owned(),
             ..self
@@ -60,11 +60,11 @@ impl Change {
     }
 
     /// Returns the operations at these ascending indices as a change with an automatic id.
-    pub(super) fn select(&self, indices: &[usize]) -> Change {
-        let mut part = Change {
+    pub(super) fn select(&self, indices: &[usize]) -> ChangeRequest {
+        let mut part = ChangeRequest {
             ack: self.ack,
             path: self.path.clone(),
-            ..Change::default()
+            ..ChangeRequest::default()
         };
         let mut proofs = self.proofs.iter();
         for (index, op) in self.ops.iter().enumerate() {
@@ -79,7 +79,7 @@ impl Change {
 
     /// Returns the same request under the same id, but with only the operations at these ascending
     /// indices. The others are skipped.
-    pub(super) fn restrict(&self, indices: &[usize]) -> Change {
+    pub(super) fn restrict(&self, indices: &[usize]) -> ChangeRequest {
         let mut part = self.select(indices).under(&self.ids, &self.step);
         let own = std::mem::replace(&mut part.ops, vec![Op::Skip; self.ops.len()]);
         for (index, op) in indices.iter().zip(own) {
@@ -122,7 +122,7 @@ pub(crate) fn digest_of<T: Serialize + ?Sized>(request: &T) -> u64 {
     hasher.digest()
 }
 
-/// The response to a [`Change`].
+/// The response to a [`ChangeRequest`].
 #[derive(Debug)]
 pub(crate) struct ChangeResponse {
     /// One result per operation. In a rejected atomic change, all errors but the cause are
@@ -186,9 +186,9 @@ mod tests {
 
     #[test]
     fn selected_operations_keep_their_own_proofs() {
-        let change = Change {
+        let change = ChangeRequest {
             proofs: [1, 2, 3, 4].map(proof).into(),
-            ..Change::new(vec![stage(&[1]), stage(&[]), stage(&[2, 3]), stage(&[4])])
+            ..ChangeRequest::new(vec![stage(&[1]), stage(&[]), stage(&[2, 3]), stage(&[4])])
         };
         assert_eq!(change.select(&[1, 2]).proofs, [2, 3].map(proof));
         assert_eq!(change.select(&[0, 3]).proofs, [1, 4].map(proof));
@@ -206,12 +206,12 @@ mod tests {
 
     #[test]
     fn digest_ignores_proofs_but_not_atomicity() {
-        let plain = Change::new(vec![stage(&[1])]);
-        let proved = Change {
+        let plain = ChangeRequest::new(vec![stage(&[1])]);
+        let proved = ChangeRequest {
             proofs: vec![proof(1)],
             ..plain.clone()
         };
-        let atomic = Change {
+        let atomic = ChangeRequest {
             atomic: true,
             ..plain.clone()
         };

@@ -25,7 +25,7 @@
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{invalid_response, user_error};
 use crate::options::OpIds;
-use crate::rpc::change::{Change, ChangeResponse, is_redirect};
+use crate::rpc::change::{ChangeRequest, ChangeResponse, is_redirect};
 use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
 use dfs_core::error::{Code, Error, Result};
@@ -44,7 +44,7 @@ type OpsByShard = BTreeMap<GroupId, Vec<usize>>;
 
 /// The state of a fan-out: the results so far and the operations still to send.
 struct FanOut<'a> {
-    change: &'a Change,
+    change: &'a ChangeRequest,
     results: Vec<Option<Result<OpOutput>>>,
     /// For each operation, the error of its shard if that returned no result.
     failures: Vec<Option<Error>>,
@@ -58,7 +58,7 @@ struct FanOut<'a> {
 }
 
 impl<'a> FanOut<'a> {
-    fn new(change: &'a Change) -> FanOut<'a> {
+    fn new(change: &'a ChangeRequest) -> FanOut<'a> {
         let count = change.ops.len();
         FanOut {
             change,
@@ -72,7 +72,7 @@ impl<'a> FanOut<'a> {
     }
 
     /// Returns what to send to a shard that owns the operations at these indices.
-    fn change_for(&self, indices: &[usize]) -> Cow<'a, Change> {
+    fn change_for(&self, indices: &[usize]) -> Cow<'a, ChangeRequest> {
         match self.change.ids {
             _ if indices.len() == self.results.len() => Cow::Borrowed(self.change),
             OpIds::Automatic => Cow::Owned(self.change.select(indices)),
@@ -146,7 +146,10 @@ impl Rpc {
     /// # Errors
     /// A failure of the request as a whole; `unavailable` with `may_have_happened` if the outcome
     /// is unknown at the deadline. Rejections of single operations are in the results.
-    pub(crate) fn send<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<ChangeResponse>> {
+    pub(crate) fn send<'a>(
+        &'a self,
+        change: &'a ChangeRequest,
+    ) -> BoxFuture<'a, Result<ChangeResponse>> {
         Box::pin(async move {
             change.ensure_op_count()?;
             if change.atomic {
@@ -172,7 +175,7 @@ impl Rpc {
 
     /// Generates one id for changes that span several shards. `None`: they already have an id, or a
     /// single shard owns them all, so the automatic id suffices.
-    pub(crate) fn generate_shared_id(&self, change: &Change) -> Option<OpIds> {
+    pub(crate) fn generate_shared_id(&self, change: &ChangeRequest) -> Option<OpIds> {
         if change.ids != OpIds::Automatic {
             return None;
         }
@@ -182,7 +185,7 @@ impl Rpc {
     }
 
     /// Sends an atomic change to the shard of its first operation.
-    async fn send_atomic(&self, change: &Change) -> Result<ChangeResponse> {
+    async fn send_atomic(&self, change: &ChangeRequest) -> Result<ChangeResponse> {
         let mut retry = Retry::within(self.timeout()).with_warning();
         loop {
             if let Some(earlier) = self.earlier_response(change).await? {
@@ -268,7 +271,7 @@ impl Rpc {
     }
 
     /// Returns the shard that owns each of the operations at these indices.
-    pub(super) fn route_ops(&self, change: &Change, indices: &[usize]) -> Vec<GroupId> {
+    pub(super) fn route_ops(&self, change: &ChangeRequest, indices: &[usize]) -> Vec<GroupId> {
         self.pool().routes(|routes| {
             let target = |op: &Op| match (op.plain(), change.path_of(op)) {
                 // The attributes and the policy of a shard's root are in that shard; everything
@@ -286,7 +289,7 @@ impl Rpc {
 }
 
 /// Returns the error for an operation that every shard redirects.
-fn no_owner_error(change: &Change, index: usize) -> Error {
+fn no_owner_error(change: &ChangeRequest, index: usize) -> Error {
     let why = "the nodes disagree on which shard owns the path; it may be moving";
     let error = Error::unavailable(why);
     match change.path_of(&change.ops[index]) {

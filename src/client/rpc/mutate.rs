@@ -7,7 +7,7 @@ use crate::error::{invalid_response, is_transient};
 use crate::in_flight::PendingChange;
 use crate::rpc::busy::BusyWait;
 use crate::rpc::call::{Destination, with_previous_error};
-use crate::rpc::change::{Change, ChangeResponse};
+use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
 use crate::state::sessions::SlotLease;
@@ -34,7 +34,7 @@ const SESSIONS_TRIED_MAX: u32 = 3;
 #[derive(Clone, Copy)]
 struct Request<'a> {
     shard: GroupId,
-    change: &'a Change,
+    change: &'a ChangeRequest,
     id: OpId,
     /// The shard time at which the id's session started.
     session_start: ShardTime,
@@ -70,7 +70,7 @@ impl Rpc {
     pub(crate) async fn send_to_shard(
         &self,
         shard: GroupId,
-        change: &Change,
+        change: &ChangeRequest,
     ) -> Result<ChangeResponse> {
         change.ensure_op_count()?;
         let response = match change.ids.text() {
@@ -84,7 +84,7 @@ impl Rpc {
     async fn send_under_id(
         &self,
         shard: GroupId,
-        change: &Change,
+        change: &ChangeRequest,
         text: &str,
     ) -> Result<Option<ChangeResponse>> {
         let id = OpId::for_step(text, &change.step)?;
@@ -126,7 +126,7 @@ impl Rpc {
     async fn send_on_session_slot(
         &self,
         shard: GroupId,
-        change: &Change,
+        change: &ChangeRequest,
     ) -> Result<Option<ChangeResponse>> {
         let mut tried = 1;
         loop {
@@ -342,7 +342,7 @@ fn to_wire(request: Request<'_>, tokens: &[LockToken]) -> ClientRequest {
 }
 
 /// Returns a redirect for each operation, for a shard that was removed and executed nothing.
-fn redirect_all(change: &Change) -> ChangeResponse {
+fn redirect_all(change: &ChangeRequest) -> ChangeResponse {
     let unsent = OpId {
         session: SessionId([0; 16]),
         slot: SessionSlot(0),
@@ -358,7 +358,7 @@ fn redirect_all(change: &Change) -> ChangeResponse {
 
 /// Returns true if the change embeds file content, and so may have to wait for the same user's
 /// other requests.
-fn has_embedded_files(change: &Change) -> bool {
+fn has_embedded_files(change: &ChangeRequest) -> bool {
     let mut extents = change.ops.iter().flat_map(Op::extents);
     extents.any(|extent| matches!(extent, Extent::Inline(_)))
 }

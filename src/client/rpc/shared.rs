@@ -3,7 +3,7 @@
 
 use crate::error::{exactly, invalid_response, is_transient, user_error};
 use crate::rpc::call::Destination;
-use crate::rpc::change::{Change, is_redirect};
+use crate::rpc::change::{ChangeRequest, is_redirect};
 use crate::rpc::component::Rpc;
 use crate::state::batcher::Batcher;
 use dfs_core::codec;
@@ -29,7 +29,7 @@ impl Rpc {
         Box::pin(self.send_shared(&self.state.changes, op, Duration::ZERO))
     }
 
-    /// Like [`Rpc::change_shared`], with a [`Change::outcome_wait`] that is the same for all
+    /// Like [`Rpc::change_shared`], with a [`ChangeRequest::outcome_wait`] that is the same for all
     /// callers. Other changes must not be repeated for that long, so they have other requests.
     pub(crate) async fn commit_shared(&self, op: Op, outcome_wait: Duration) -> Result<OpOutput> {
         self.send_shared(&self.state.commits, op, outcome_wait)
@@ -76,9 +76,9 @@ impl Rpc {
     ) -> Result<OpOutput> {
         let (path, bytes) = (op.path().cloned(), codec::encoded_len(&op));
         let at_path = |error| path.iter().fold(error, Error::at);
-        let change_of = move |ops| Change {
+        let change_of = move |ops| ChangeRequest {
             outcome_wait,
-            ..Change::new(ops)
+            ..ChangeRequest::new(ops)
         };
         let change = change_of(vec![op]);
         // Tokens apply to an entire request.

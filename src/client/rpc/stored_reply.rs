@@ -10,7 +10,7 @@
 use crate::error::exactly;
 use crate::options::OpIds;
 use crate::rpc::call::Destination;
-use crate::rpc::change::{Change, ChangeResponse};
+use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::rpc::component::Rpc;
 use crate::state::opid::{MOVED_STEP, OpId};
 use dfs_core::error::{Reason, Result};
@@ -76,9 +76,9 @@ impl Rpc {
                 path: DfsPath::root(),
                 precondition: Precondition::Any,
             };
-            let change = Change {
+            let change = ChangeRequest {
                 digest,
-                ..Change::new(vec![op]).under(ids, step)
+                ..ChangeRequest::new(vec![op]).under(ids, step)
             };
             match self.send_to_shard(GroupId::FIRST, &change).await {
                 // The user has not asked for an id, so the command must not depend on another shard.
@@ -107,7 +107,10 @@ impl Rpc {
     /// # Errors
     /// `usage` if the id was used for another request; `unavailable` if a shard that may have
     /// executed the change does not respond.
-    pub(crate) async fn earlier_response(&self, change: &Change) -> Result<Option<ChangeResponse>> {
+    pub(crate) async fn earlier_response(
+        &self,
+        change: &ChangeRequest,
+    ) -> Result<Option<ChangeResponse>> {
         let OpIds::Given(text) = &change.ids else {
             return Ok(None);
         };

@@ -13,7 +13,7 @@ use crate::client::Fs;
 use crate::error::is_transient;
 use crate::fs::copy::{CopySource, SourceOpener};
 use crate::options::OpIds;
-use crate::rpc::change::{Change, digest_of};
+use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::state::opid::display_id;
 use crate::transfer::progress::Progress;
 use crate::upload::attrs::CopiedAttrs;
@@ -317,7 +317,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the request: the guards, and then the operations.
-    fn change(&self) -> Change {
+    fn change(&self) -> ChangeRequest {
         let op_of = |(index, op): (usize, &BatchOp)| match op {
             BatchOp::Plain(op) => op.clone(),
             _ => self.writes[&index].op_by_path(),
@@ -327,7 +327,7 @@ impl<'a> Batch<'a> {
             .chain(self.ops.iter().enumerate().map(op_of))
             .collect();
         let options = self.writer.options;
-        Change {
+        ChangeRequest {
             proofs: self
                 .writes
                 .values()
@@ -336,7 +336,7 @@ impl<'a> Batch<'a> {
             atomic: true,
             ack: options.ack,
             digest: Some(self.digest),
-            ..Change::new(ops).under(&options.op, "")
+            ..ChangeRequest::new(ops).under(&options.op, "")
         }
     }
 

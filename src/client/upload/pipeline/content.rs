@@ -2,7 +2,7 @@
 
 use crate::client::{Client, Files};
 use crate::conn::retry::{Backoff, Retry};
-use crate::rpc::change::{Change, ChangeResponse};
+use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::state::opid::OpId;
 use crate::upload::pipeline::chunk::{HeldChunk, as_unavailable};
 use crate::upload::pipeline::reservation::Upload;
@@ -47,7 +47,7 @@ impl ChunkRefs {
     pub(crate) async fn commit(
         mut self,
         client: &Client,
-        mut change: Change,
+        mut change: ChangeRequest,
         summary: &mut ContentSummary,
     ) -> Result<(OpId, OpOutput)> {
         change.proofs = self.proofs;
@@ -85,7 +85,7 @@ impl ChunkRefs {
 impl Files<'_> {
     /// Sends a change that may refer to the chunks of other files. Retries on `not_stored`: a chunk
     /// may briefly have too few copies while an owner is unresponsive or the ring changes.
-    pub(crate) async fn send_references(self, change: &Change) -> Result<ChangeResponse> {
+    pub(crate) async fn send_references(self, change: &ChangeRequest) -> Result<ChangeResponse> {
         let mut retry = Retry::within(self.rpc.timeout());
         loop {
             match self.rpc.send(change).await {

@@ -10,7 +10,7 @@
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{invalid_response, is_transient, user_error};
 use crate::rpc::call::Destination;
-use crate::rpc::change::Change;
+use crate::rpc::change::ChangeRequest;
 use crate::state::batcher::Batcher;
 use crate::state::opid::OpId;
 use crate::upload::pipeline::uploader::Uploader;
@@ -63,7 +63,11 @@ impl Uploader {
     /// Starts an upload to `path`.
     pub(crate) async fn reserve(&self, path: &DfsPath, op: ReserveOp<'_>) -> Result<Arc<Upload>> {
         let id = UploadId(self.client.env().rng.bytes16());
-        let mut sent = self.client.rpc.send(&Change::new(vec![op(id)])).await?;
+        let mut sent = self
+            .client
+            .rpc
+            .send(&ChangeRequest::new(vec![op(id)]))
+            .await?;
         let ticket = sent.tickets.pop();
         let unexpected = || invalid_response("a reservation");
         let Effect::Reserved {
@@ -103,7 +107,7 @@ impl Upload {
     /// Sends a change to the shard that has the upload. Returns the first rejection, or else the
     /// result of the last operation. The operations must be idempotent if there are several.
     /// The `path` of a commit is the one that the user named, even if the upload has moved since.
-    pub(super) async fn send(&self, mut change: Change) -> Result<(OpId, OpOutput)> {
+    pub(super) async fn send(&self, mut change: ChangeRequest) -> Result<(OpId, OpOutput)> {
         let client = &self.uploader.client;
         let mut retry = Retry::within(client.rpc.timeout()).with_warning();
         let named = change.path.take();
@@ -213,7 +217,7 @@ impl Upload {
     async fn keep_alive(&self) -> Infallible {
         loop {
             tokio::time::sleep(EXTEND_INTERVAL).await;
-            let extend = Change::new(vec![self.stage_op(0, Vec::new())]);
+            let extend = ChangeRequest::new(vec![self.stage_op(0, Vec::new())]);
             if let Err(error) = Box::pin(self.send(extend)).await {
                 tracing::debug!(%error, "cannot extend a reservation");
             }
@@ -223,7 +227,7 @@ impl Upload {
 
     /// Aborts the reservation. If that fails, it expires on its own.
     pub(super) async fn abort(&self) {
-        let abort = Change::new(vec![Op::Abort(self.reference.clone())]);
+        let abort = ChangeRequest::new(vec![Op::Abort(self.reference.clone())]);
         if let Err(error) = Box::pin(self.send(abort)).await {
             tracing::debug!(%error, "cannot abort an upload; its reservation will expire");
         }

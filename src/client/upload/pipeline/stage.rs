@@ -1,7 +1,7 @@
 //! Stages extents: adds them to an upload in its shard. From then on, the cluster repairs their
 //! chunks and does not collect them.
 
-use crate::rpc::change::Change;
+use crate::rpc::change::ChangeRequest;
 use crate::upload::pipeline::chunk::HeldChunk;
 use crate::upload::pipeline::reservation::Upload;
 use dfs_core::error::Result;
@@ -81,10 +81,10 @@ impl Upload {
     }
 
     async fn send_stage_ops(&self, ops: Vec<Op>, proofs: Vec<Proof>) -> Result<()> {
-        let change = Change {
+        let change = ChangeRequest {
             proofs,
             ack: self.uploader.ack,
-            ..Change::new(ops)
+            ..ChangeRequest::new(ops)
         };
         self.send(change).await.map(drop)
     }

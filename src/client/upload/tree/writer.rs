@@ -13,7 +13,7 @@
 
 use crate::error::is_transient;
 use crate::options::OpIds;
-use crate::rpc::change::{Change, digest_of};
+use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::state::opid::OpId;
 use crate::transfer::report::{NotKept, PutReport, TreeReport};
 use crate::transfer::small_files::in_batches;
@@ -314,13 +314,13 @@ impl<'a> TreeWriter<'a> {
 
     async fn commit_batch(&self, writes: Vec<PendingWrite>) -> Result<()> {
         let ops = writes.iter().map(PendingWrite::op_by_path);
-        let change = Change {
+        let change = ChangeRequest {
             proofs: writes
                 .iter()
                 .flat_map(|write| write.chunks.proofs.clone())
                 .collect(),
             ack: self.writer.options.ack,
-            ..Change::new(ops.collect())
+            ..ChangeRequest::new(ops.collect())
         };
         let sent = self.writer.client.files().send_references(&change).await;
         let sent = sent.map_err(|error| error.at_first_of(&writes[0].target.path, writes.len()))?;
@@ -454,9 +454,9 @@ impl<'a> TreeWriter<'a> {
                 results.insert(index, result.map_err(|why| why.to_error(op, None)));
                 continue;
             }
-            let change = Change {
+            let change = ChangeRequest {
                 digest: Some(digest),
-                ..Change::new(vec![op.clone()]).under(ids, &names[index])
+                ..ChangeRequest::new(vec![op.clone()]).under(ids, &names[index])
             };
             let send =
                 async move { Ok((index, client.rpc.send(&change).await?.results.remove(0))) };

@@ -1,7 +1,7 @@
 //! A write whose content is ready, and its commit.
 
 use crate::error::invalid_response;
-use crate::rpc::change::Change;
+use crate::rpc::change::ChangeRequest;
 use crate::state::opid::{OpId, display_id};
 use crate::transfer::report::PutReport;
 use crate::upload::pipeline::content::{ChunkRefs, ContentSummary, StoredContent};
@@ -120,11 +120,11 @@ impl Writer<'_> {
             Some(upload) => write.op(Target::Entry(upload.reference.entry.clone())),
             None => write.op_by_path(),
         };
-        let change = Change {
+        let change = ChangeRequest {
             ack: self.options.ack,
             path: write.has_upload().then(|| write.target.path.clone()),
             digest: Some(write.digest),
-            ..Change::new(vec![op]).under(&self.options.op, write.target.step())
+            ..ChangeRequest::new(vec![op]).under(&self.options.op, write.target.step())
         };
         let (id, done) = write
             .chunks
