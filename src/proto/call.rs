@@ -15,14 +15,14 @@ use crate::admin::events::{EventPage, EventQuery};
 use crate::admin::space::{SpaceAnswer, SpaceQuery};
 use crate::admin::status::LostFile;
 use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
-use crate::heartbeat::{self, HandshakeRequest, HandshakeResponse, HeartbeatResponse};
-use crate::join::{JoinRequest, JoinResponse};
+use crate::change::reply::Origin;
+use crate::cluster::heartbeat::{self, HandshakeRequest, HandshakeResponse, HeartbeatResponse};
+use crate::cluster::join::{JoinRequest, JoinResponse};
+use crate::cluster::view::ClusterView;
 use crate::peer::{
     self, CheckedChunks, CheckedRecords, ChunkCheck, PeerRequest, PeerResponse, RaftMessage,
     SearchStep,
 };
-use crate::reply::Origin;
-use crate::view::ClusterView;
 use bytes::Bytes;
 use dfs_core::types::{
     ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId, Uid,

@@ -5,19 +5,19 @@ use crate::accounts::{AccountRequest, AccountResponse};
 use crate::admin::space::{SpaceRequest, SpaceResponse};
 use crate::admin::status::ClusterStatus;
 use crate::admin::{AdminRequest, AdminResponse};
-use crate::info::{
+use crate::change::lease::LockScope;
+use crate::change::lookup::{Recollection, RequestId, Scope};
+use crate::change::multipart::{MultipartQuery, MultipartResponse};
+use crate::change::op::{Mutation, UploadRef};
+use crate::change::reply::{OpResult, Origin};
+use crate::read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
     NodeAddress, Resolved,
 };
-use crate::lease::LockScope;
-use crate::lock_query::{LockInfo, LockQuery, LockResponse};
-use crate::lookup::{Recollection, RequestId, Scope};
-use crate::multipart::{MultipartQuery, MultipartResponse};
-use crate::op::{Mutation, UploadRef};
-use crate::reply::{OpResult, Origin};
-use crate::scan::{ScanPage, ScanRequest};
-use crate::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
-use crate::validator::StatTag;
+use crate::read::lock_query::{LockInfo, LockQuery, LockResponse};
+use crate::read::scan::{ScanPage, ScanRequest};
+use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
+use crate::read::validator::StatTag;
 use crate::watch::{Position, WatchRequest, WatchResponse};
 use bytes::Bytes;
 use dfs_core::codec;

@@ -15,41 +15,29 @@
 //! | `client`, `admin` | the requests of users and administrators, and their responses |
 //! | [`space`] | what uses the space of the cluster; unfinished uploads |
 //! | `accounts` | users, groups and access keys |
-//! | `op`, `data`, `reply` | the changes of the namespace, and their results |
-//! | `lease`, `lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
-//! | `multipart` | the listings of multipart uploads and their parts |
-//! | `info`, `ticket` | the data in those responses, and the tickets for chunk access |
-//! | `scan` | the keys of a bucket in S3's order |
-//! | `validator` | the tag with which a client validates cached attributes |
+//! | `change::op`, `change::data`, `change::reply` | the changes of the namespace, and their results |
+//! | `change::lease`, `read::lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
+//! | `change::multipart` | the listings of multipart uploads and their parts |
+//! | `read::info`, `read::ticket` | the data in those responses, and the tickets for chunk access |
+//! | `read::scan` | the keys of a bucket in S3's order |
+//! | `read::validator` | the tag with which a client validates cached attributes |
 //! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
-//! | `peer`, `heartbeat` | the messages between nodes |
-//! | `view` | the state of the cluster that every node caches |
+//! | `peer`, `cluster::heartbeat` | the messages between nodes |
+//! | `cluster::view` | the state of the cluster that every node caches |
 //! | [`call`] | a typed call for each request |
-//! | `object` | the changes of the tree as an object store sees it |
+//! | `change::object` | the changes of the tree as an object store sees it |
 //! | `recovery` | the recovery from a lost quorum |
-//! | `join` | the request of a peer that has no certificate yet |
+//! | `cluster::join` | the request of a peer that has no certificate yet |
 
 mod accounts;
 mod admin;
 pub mod call;
+mod change;
 mod client;
-mod data;
-mod heartbeat;
-mod info;
-mod join;
-mod lease;
-mod lock_query;
-mod lookup;
-mod multipart;
-mod object;
-mod op;
+mod cluster;
 mod peer;
+mod read;
 mod recovery;
-mod reply;
-mod scan;
-mod ticket;
-mod validator;
-mod view;
 pub mod watch;
 
 pub use accounts::{
@@ -74,50 +62,50 @@ pub use admin::{
     AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo,
     RepairInfo, RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
 };
+pub use change::data::{Data, Staged};
+pub use change::lease::{
+    ByteRange, FileLocation, Held, LeaseInfo, LeaseOp, LeaseTarget, LockScope, LockToken,
+    LockTokens, RangeMode,
+};
+pub use change::lookup::{Recollection, RequestId, Scope, StoredReply};
+pub use change::multipart::{
+    MultipartInfo, MultipartQuery, MultipartResponse, PartDigests, PartInfo, PartsPage, UploadsPage,
+};
+pub use change::object::{ObjectOp, ObjectStep, PutObject};
+pub use change::op::{
+    AttrChanges, Body, Completion, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
+    Mutation, Op, PosixOptions, Removal, Target, UploadRef, Write, XattrChange,
+};
+pub use change::reply::{
+    Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_deferred, is_rejected,
+    redirect_deferred, was_redirected,
+};
 pub use client::{ClientRequest, ClientResponse};
-pub use data::{Data, Staged};
-pub use heartbeat::{
+pub use cluster::heartbeat::{
     ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,
     HandshakeResponse, HeartbeatResponse, Incarnation, LocationCursor, LocationDelta,
     NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaReport,
 };
-pub use info::{
-    Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
-    GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Page, Resolved,
-    RingHealth, RouteInfo,
-};
-pub use join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
-pub use lease::{
-    ByteRange, FileLocation, Held, LeaseInfo, LeaseOp, LeaseTarget, LockScope, LockToken,
-    LockTokens, RangeMode,
-};
-pub use lock_query::{LockInfo, LockQuery, LockResponse};
-pub use lookup::{Recollection, RequestId, Scope, StoredReply};
-pub use multipart::{
-    MultipartInfo, MultipartQuery, MultipartResponse, PartDigests, PartInfo, PartsPage, UploadsPage,
-};
-pub use object::{ObjectOp, ObjectStep, PutObject};
-pub use op::{
-    AttrChanges, Body, Completion, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
-    Mutation, Op, PosixOptions, Removal, Target, UploadRef, Write, XattrChange,
+pub use cluster::join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
+pub use cluster::view::{
+    AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState, RingEpoch,
+    RingMember, StoredSettings, UserAccount,
 };
 pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
     PeerResponse, RaftMessage, SearchStep,
 };
-pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};
-pub use reply::{
-    Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_deferred, is_rejected,
-    redirect_deferred, was_redirected,
+pub use read::info::{
+    Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
+    GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Page, Resolved,
+    RingHealth, RouteInfo,
 };
-pub use scan::{
+pub use read::lock_query::{LockInfo, LockQuery, LockResponse};
+pub use read::scan::{
     ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
-pub use ticket::{
+pub use read::ticket::{
     OpenFile, Proof, ReadTicket, RenewalTicket, SeenAt, Signed, VersionRef, WriteTicket,
 };
-pub use validator::StatTag;
-pub use view::{
-    AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState, RingEpoch,
-    RingMember, StoredSettings, UserAccount,
-};
+pub use read::validator::StatTag;
+pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};

@@ -15,14 +15,14 @@ use crate::admin::events::{EventPage, EventQuery};
 use crate::admin::space::{SpaceAnswer, SpaceQuery};
 use crate::admin::status::{LOST_CHUNKS_MAX, LostFile};
 use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
-use crate::heartbeat::{
+use crate::change::reply::Origin;
+use crate::cluster::heartbeat::{
     FaultReport, GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse,
     NodeHeartbeat, PINGED_NODES_MAX,
 };
-use crate::info::FsckReport;
-use crate::join::{JoinRequest, JoinResponse};
-use crate::reply::Origin;
-use crate::view::ClusterView;
+use crate::cluster::join::{JoinRequest, JoinResponse};
+use crate::cluster::view::ClusterView;
+use crate::read::info::FsckReport;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::codec::segments::Segments;
@@ -354,7 +354,7 @@ pub enum PeerResponse {
     PinnedVersion(SearchStep<()>),
     Groups(Vec<GroupLocation>),
     /// Response to `Probe`.
-    Report(Box<crate::heartbeat::NodeReport>),
+    Report(Box<crate::cluster::heartbeat::NodeReport>),
     /// The encoded response to `PeerRequest::Recovery`.
     Recovery(Bytes),
     Tokens(Vec<TokenInfo>),

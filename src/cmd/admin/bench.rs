@@ -2,8 +2,8 @@
 
 use crate::output::error::Outcome;
 use crate::support::context::Context;
-use crate::support::shutdown::interrupted;
-use crate::support::signals::stop_signal;
+use crate::support::runtime::shutdown::interrupted;
+use crate::support::runtime::signals::stop_signal;
 use clap::ValueEnum;
 use dfs_core::config::units::{parse_duration, parse_size};
 use dfs_core::types::DfsPath;

@@ -3,7 +3,7 @@
 use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::context::Context;
-use crate::support::items::report_unresponsive;
+use crate::support::operands::items::report_unresponsive;
 use dfs_client::admin;
 use dfs_core::config::units::human_size;
 use dfs_json::admin::RepairJson;

@@ -5,7 +5,7 @@ use crate::output::table::Table;
 use crate::output::text::Count;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use crate::support::items::Items;
+use crate::support::operands::items::Items;
 use dfs_client::AccountNames;
 use dfs_core::config::units::{human_duration, human_size, parse_duration};
 use dfs_core::error::{Error, Result};

@@ -4,10 +4,10 @@ use crate::args::globals::OpFlag;
 use crate::args::mode::Mode;
 use crate::attrs::set_attrs::{set_all, set_each};
 use crate::output::error::Outcome;
-use crate::support::changes::Sender;
 use crate::support::context::Context;
-use crate::support::expand::expand_targets;
-use crate::support::items::parse_paths;
+use crate::support::operands::changes::Sender;
+use crate::support::operands::expand::expand_targets;
+use crate::support::operands::items::parse_paths;
 use dfs_core::types::Kind;
 use dfs_proto::{AttrChanges, EntryInfo};
 

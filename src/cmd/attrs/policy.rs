@@ -5,7 +5,7 @@ use crate::output::error::Outcome;
 use crate::output::policy::{describe_change, effective_settings, render_policy};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use crate::support::items::show_changed;
+use crate::support::operands::items::show_changed;
 use clap::builder::RangedI64ValueParser;
 use clap::{Subcommand, value_parser};
 use dfs_core::config::units::{exact_size, parse_duration, parse_size};

@@ -1,7 +1,7 @@
 //! Changes the attributes of several paths, or of everything below them.
 
 use crate::output::error::Outcome;
-use crate::support::changes::{PathChange, Sender};
+use crate::support::operands::changes::{PathChange, Sender};
 use dfs_client::{Client, WalkOptions, WalkStep, lacks_permission};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, Kind, Precondition, ReadLevel};

@@ -4,7 +4,7 @@ use crate::args::globals::{OpFlag, ReadFlag};
 use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
-use crate::support::items::show_changed;
+use crate::support::operands::items::show_changed;
 use clap::Subcommand;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::XATTRS_BYTES_MAX;

@@ -3,7 +3,7 @@
 use crate::lock::command;
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::Context;
-use crate::support::signals::Signals;
+use crate::support::runtime::signals::Signals;
 use dfs_client::HeldLock;
 use dfs_core::config::units::parse_duration;
 use dfs_core::error::{Code, Error};

@@ -5,7 +5,7 @@ use crate::lock::descendants::{self, boot_time};
 use crate::lock::supervisor::{self, Channel, Deadline, End, Instruction, Report};
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::env_var;
-use crate::support::signals::Signals;
+use crate::support::runtime::signals::Signals;
 use dfs_client::HeldLock;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::DfsPath;

@@ -8,7 +8,7 @@
 
 use crate::lock::descendants::{self, boot_time};
 use crate::output::error::print_note;
-use crate::support::signals::Signals;
+use crate::support::runtime::signals::Signals;
 use dfs_core::error::{Error, Result};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};

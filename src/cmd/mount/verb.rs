@@ -4,7 +4,7 @@ use super::daemon;
 use super::helper::SOURCE_PREFIX;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, env_var};
-use crate::support::signals::stop_signal;
+use crate::support::runtime::signals::stop_signal;
 use dfs_client::Client;
 use dfs_core::config::state_dir;
 use dfs_core::config::units::{exact_size, parse_size};

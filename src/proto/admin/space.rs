@@ -1,7 +1,7 @@
 //! The accounting of space: what `dfs df`, `dfs upload` and `dfs gc` ask a node, and what the node
 //! that counts asks the others. Append variants, never reorder: the position is the wire format.
 
-use crate::op::UploadRef;
+use crate::change::op::UploadRef;
 use bytes::Bytes;
 use dfs_core::types::{ChunkHash, DfsPath, Extensions, GroupId, Timestamp, Uid};
 use serde::{Deserialize, Serialize};

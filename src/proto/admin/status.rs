@@ -1,7 +1,7 @@
 //! The status of the cluster: its health checks, nodes and groups. Also the parts of it that each
 //! node adds to its heartbeat.
 
-use crate::info::{GroupInfo, RingHealth};
+use crate::read::info::{GroupInfo, RingHealth};
 use dfs_core::types::{ClusterId, Extension, Extensions, FileVersion, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -3,20 +3,20 @@
 use crate::admin::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse, UploadPage};
 use crate::admin::status;
 use crate::call::table::{ClientCall, calls};
+use crate::change::lease::{FileLocation, LeaseOp, LockScope};
+use crate::change::lookup::{Recollection, RequestId, Scope};
+use crate::change::multipart::{MultipartQuery, MultipartResponse, PartsPage, UploadsPage};
+use crate::change::op::UploadRef;
+use crate::change::reply::Origin;
 use crate::client::{ClientRequest, ClientResponse};
-use crate::info::{
+use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, NodeAddress,
     Page, Resolved,
 };
-use crate::lease::{FileLocation, LeaseOp, LockScope};
-use crate::lock_query::{LockInfo, LockQuery, LockResponse};
-use crate::lookup::{Recollection, RequestId, Scope};
-use crate::multipart::{MultipartQuery, MultipartResponse, PartsPage, UploadsPage};
-use crate::op::UploadRef;
-use crate::reply::Origin;
-use crate::scan::{ScanPage, ScanRequest};
-use crate::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
-use crate::validator::StatTag;
+use crate::read::lock_query::{LockInfo, LockQuery, LockResponse};
+use crate::read::scan::{ScanPage, ScanRequest};
+use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
+use crate::read::validator::StatTag;
 use crate::watch::{Position, WatchRequest, WatchResponse};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};

@@ -1,7 +1,7 @@
 //! Pure: what a watcher asks a shard, and the responses. Append variants, never reorder: the
 //! position is the wire format.
 
-use crate::info::NodeAddress;
+use crate::read::info::NodeAddress;
 use dfs_core::error::WatchEnd;
 use dfs_core::types::{DfsPath, FileId, FileVersion, GroupId, Kind, Revision, Timestamp, TxnId};
 use serde::{Deserialize, Serialize};

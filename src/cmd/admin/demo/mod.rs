@@ -9,7 +9,7 @@ mod welcome;
 
 use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
-use crate::support::signals::stop_signal;
+use crate::support::runtime::signals::stop_signal;
 use dfs_core::config::units::{human_duration, parse_duration};
 use dfs_core::error::Error;
 use directory::Directory;

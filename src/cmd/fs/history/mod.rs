@@ -1,0 +1,5 @@
+//! The verbs for old versions and the trash.
+
+pub(crate) mod restore;
+pub(crate) mod undelete;
+pub(crate) mod versions;

@@ -1,0 +1,7 @@
+//! The verbs that list and describe entries.
+
+pub(crate) mod du;
+pub(crate) mod find;
+pub(crate) mod ls;
+pub(crate) mod stat;
+pub(crate) mod tree;

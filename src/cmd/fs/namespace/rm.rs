@@ -1,0 +1,147 @@
+//! `dfs rm`: removes files and directories.
+
+use crate::args::etag::IfMatch;
+use crate::args::globals::OpFlag;
+use crate::output::error::Outcome;
+use crate::output::text::Count;
+use crate::support::confirm::ConfirmFlags;
+use crate::support::context::Context;
+use crate::support::operands::changes::{PathChange, Sender};
+use crate::support::operands::expand::{expand_all, expand_targets};
+use crate::support::operands::items::parse_paths;
+use dfs_client::Client;
+use dfs_core::config::units::human_size;
+use dfs_core::error::{Code, Error, Reason};
+use dfs_core::types::{DfsPath, Precondition, ReadLevel};
+use dfs_json::values::removal;
+use dfs_proto::{EntryInfo, Op};
+
+const EXAMPLES: &str = "\
+# Remove the files that match a pattern; the quotes keep it from the shell
+dfs rm '/docs/*-draft.pdf'
+
+# Remove a directory and everything in it
+dfs rm -r /backups/photos
+
+# Remove a file only if it is still the version that `dfs stat` showed
+dfs rm --if-match 3-1042 /app/config.toml
+
+# Erase a file with all its versions
+dfs rm --purge /app/secret.key";
+
+/// Remove files and directories
+///
+/// A directory and its contents are removed in one step, however large they are, if you own all its
+/// directories or are an administrator. Otherwise the entries are removed one by one, as far as
+/// their permissions allow. `dfs undelete` restores removed entries while they are in the trash. A
+/// symbolic link is removed itself. On a terminal, -r with --purge asks first, unless -f or -y is
+/// given.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Remove directories and their contents
+    #[arg(short, long)]
+    recursive: bool,
+    /// Ignore paths that do not exist
+    #[arg(short, long)]
+    force: bool,
+    /// Bypass the trash: erase the entries with their old versions, so that they cannot be
+    /// undeleted. To erase what is in the trash already, undelete it first
+    #[arg(long)]
+    purge: bool,
+    #[command(flatten)]
+    confirm: ConfirmFlags,
+    #[command(flatten)]
+    if_match: IfMatch,
+    #[command(flatten)]
+    op: OpFlag,
+    /// Remote files, directories or quoted patterns
+    #[arg(value_name = "PATH", required = true)]
+    paths: Vec<String>,
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let (paths, etag) = (parse_paths(&args.paths)?, args.if_match.etag);
+    let client = cx.connect_to_change(&args.op.lock, &paths).await?;
+    let is_drastic = args.recursive && args.purge && !args.force;
+    if args.confirm.dry_run || (is_drastic && args.confirm.shows_action()) {
+        let matches = expand_all(cx, &client, &paths, ReadLevel::Linearizable).await?;
+        let action = describe(&args, &client, &matches).await?;
+        if !args.confirm.allow(cx, &action).await? {
+            return Ok(());
+        }
+    }
+    let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
+    let changes = paths.into_iter().map(|path| {
+        PathChange::at(path, |path| Op::Remove {
+            path,
+            what: removal(args.recursive, etag),
+            precondition: etag.map_or(Precondition::Any, Precondition::Matches),
+            purge: args.purge,
+        })
+    });
+    let mut sender = Sender::new(cx, &client, &args.op);
+    sender.ignore_missing = args.force;
+    sender.hint = if args.purge { purge_hint } else { hint };
+    sender.send_all(changes).await
+}
+
+/// Says what the command would remove. It does not check permissions or conditions.
+async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<String> {
+    let (mut found, mut entries, mut bytes, mut shards) = (Vec::new(), 0, 0, 0);
+    let infos = client
+        .fs()
+        .stat_many(paths, ReadLevel::Linearizable)
+        .await?;
+    for (path, info) in paths.iter().zip(infos) {
+        match info {
+            Err(error) if args.force && error.code == Code::NotFound => continue,
+            Err(error) => return Err(error.at(path).into()),
+            Ok(EntryInfo::File(file)) => bytes = file.size.saturating_add(bytes),
+            Ok(EntryInfo::Dir(dir)) if args.recursive => {
+                entries += dir.stats.entries;
+                bytes = dir.stats.bytes.saturating_add(bytes);
+                shards += dir.stats.junctions;
+            }
+            Ok(_) => {}
+        }
+        found.push(path);
+        entries += 1;
+    }
+    let what = match found[..] {
+        [path] => path.to_string(),
+        _ => format!("{} paths", found.len()),
+    };
+    let mut size = format!(
+        "{}, {}",
+        Count(entries, "entry", "entries"),
+        human_size(bytes)
+    );
+    if shards > 0 {
+        size += &format!(
+            ", and all in {}",
+            Count(shards, "child shard", "child shards")
+        );
+    }
+    Ok(match args.purge {
+        true => format!("erase {what} ({size}) for good, with all old versions"),
+        false => format!("remove {what} ({size})"),
+    })
+}
+
+fn hint(mut error: Error) -> Error {
+    match error.reason {
+        Some(Reason::IsDir) => error.hint = Some("omit --if-match: only a file has an ETag".into()),
+        // Its hint is for writers.
+        Some(Reason::ExpectedFileGone) => error.hint = None,
+        _ => {}
+    }
+    error
+}
+
+fn purge_hint(mut error: Error) -> Error {
+    if error.reason == Some(Reason::NoSuchEntry) {
+        error.hint = Some("if it is in the trash, `dfs undelete` it and then purge it".into());
+    }
+    hint(error)
+}

@@ -1,0 +1,7 @@
+//! Runs a command on several paths, and reports each failure.
+
+pub(crate) mod changes;
+pub(crate) mod expand;
+pub(crate) mod items;
+pub(crate) mod locks;
+pub(crate) mod remote;

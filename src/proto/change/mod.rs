@@ -1,0 +1,9 @@
+//! The operations that change the namespace, and their results.
+
+pub(crate) mod data;
+pub(crate) mod lease;
+pub(crate) mod lookup;
+pub(crate) mod multipart;
+pub(crate) mod object;
+pub(crate) mod op;
+pub(crate) mod reply;

@@ -1,0 +1,86 @@
+//! The changes of the tree as an object store sees it. Shards store them in their logs: append
+//! variants, never reorder. `docs/design/interfaces/s3.md` has the rules.
+
+use crate::change::data::Data;
+use dfs_core::types::{ChunkHash, DfsPath, ETag, Precondition, S3Checksum, UploadId, Xattrs};
+use serde::{Deserialize, Serialize};
+
+/// A change of the key at `path`. A rename is an [`Op::Rename`](crate::Op::Rename) with
+/// [`Replacement::Object`](dfs_core::types::Replacement::Object).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObjectOp {
+    pub path: DfsPath,
+    /// The number of components of `path` that name the bucket, which must exist. Missing
+    /// directories below it are created as implicit ones.
+    pub bucket_depth: u16,
+    pub step: ObjectStep,
+}
+
+/// What an [`ObjectOp`] does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectStep {
+    /// Starts an upload, as [`Op::Reserve`](crate::Op::Reserve) does.
+    Reserve {
+        upload: UploadId,
+        precondition: Precondition,
+    },
+    /// Creates an object or its next version. It replaces a hidden directory.
+    Put(PutObject),
+    /// Removes an object. Succeeds, with [`Effect::Unchanged`](crate::Effect::Unchanged), if the
+    /// name is free or is not a regular file.
+    Delete {
+        /// Checked only if there is an object; with `version`, against that version.
+        precondition: Precondition,
+        /// Erase only this version, if it is kept. If it is the current one, its predecessor takes
+        /// its place.
+        version: Option<ETag>,
+    },
+    /// Creates the key `path/`: makes a directory, or marks the one that is there.
+    PutDirMarker { precondition: Precondition },
+    /// Removes the key `path/`: makes the directory implicit. Succeeds if there is none.
+    DeleteDirMarker,
+    /// Moves the directory at `path` to the trash, if it holds nothing but hidden directories.
+    DeleteBucket,
+    /// Like `PutDirMarker`, with the key's metadata. Needs state machine version 6.
+    PutDirMarkerWith {
+        precondition: Precondition,
+        /// Replaces the directory's attributes `user.mime_type` and `user.s3.*`.
+        xattrs: Xattrs,
+    },
+}
+
+/// A version of an object.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutObject {
+    /// `Any` and `Is` are not valid.
+    pub precondition: Precondition,
+    pub data: Data,
+    /// See [`FileInfo::hash`](dfs_core::types::FileInfo::hash).
+    pub hash: Option<ChunkHash>,
+    /// All extended attributes of the version.
+    pub xattrs: Xattrs,
+    /// The writer's claim; the shard does not verify it.
+    pub checksum: Option<S3Checksum>,
+}
+
+impl ObjectOp {
+    /// Returns the change of the key at `path` in `bucket`.
+    pub fn new(bucket: &DfsPath, path: &DfsPath, step: ObjectStep) -> ObjectOp {
+        ObjectOp {
+            path: path.clone(),
+            // A path has at most `DEPTH_MAX` components.
+            bucket_depth: bucket.depth() as u16,
+            step,
+        }
+    }
+
+    /// Returns whether the shard of the directory at `path` executes it, not that of its parent.
+    pub fn enters_dir(&self) -> bool {
+        matches!(
+            self.step,
+            ObjectStep::PutDirMarker { .. }
+                | ObjectStep::PutDirMarkerWith { .. }
+                | ObjectStep::DeleteDirMarker
+        )
+    }
+}

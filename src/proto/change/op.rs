@@ -1,0 +1,542 @@
+//! The changes that a client can request. Shards store them in their logs: append variants, never
+//! reorder.
+
+mod posix;
+
+pub use posix::PosixOptions;
+
+use crate::change::data::Data;
+use crate::change::lease::LeaseOp;
+use crate::change::multipart::PartDigests;
+use crate::change::object::{ObjectOp, ObjectStep};
+use bytes::Bytes;
+use dfs_core::codec;
+use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
+use dfs_core::types::{
+    ChunkHash, ChunkRange, DfsPath, Extensions, Extent, Gid, Inode, MODE_BITS, Name, OpSeq, Policy,
+    Precondition, Replacement, SessionId, SessionSlot, ShardTime, Special, Timestamp, Uid,
+    UploadId, Xattrs,
+};
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// The operations sent in one session slot under one sequence number. They are applied in order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mutation {
+    pub session: SessionId,
+    pub slot: SessionSlot,
+    pub seq: OpSeq,
+    /// Shard time at which the session first contacted this shard.
+    pub first_contact: ShardTime,
+    /// A hash of what the user asked for, by which the shard tells a retry from another request
+    /// under the same id. The client computes it, and leaves out what differs between two runs of
+    /// one command, such as an upload id.
+    pub digest: u64,
+    /// Either all operations commit or none does. Otherwise a rejection does not stop the next one.
+    pub atomic: bool,
+    /// 1 to [`Mutation::ops_max`] operations.
+    #[serde(deserialize_with = "codec::at_most::<_, _, ATOMIC_BATCH_OPS_MAX>")]
+    pub ops: Vec<Op>,
+    pub extensions: Extensions,
+}
+
+impl Mutation {
+    /// Returns the maximum number of operations in a request.
+    pub fn ops_max(atomic: bool) -> usize {
+        match atomic {
+            true => ATOMIC_BATCH_OPS_MAX,
+            false => BATCH_ITEMS_MAX,
+        }
+    }
+}
+
+/// One change of the namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Op {
+    /// Creates a directory. The default mode is 0755.
+    Mkdir {
+        path: DfsPath,
+        /// Create missing ancestors with default attributes, and accept an existing directory,
+        /// which stays unchanged.
+        parents: bool,
+        attrs: AttrChanges,
+    },
+    /// Creates a file or its next version.
+    Write(Box<Write>),
+    /// Starts an upload to `path`. The reservation is invisible and expires.
+    Reserve {
+        path: DfsPath,
+        upload: UploadId,
+        /// Checked now only to fail early; the [`Write`] has its own.
+        precondition: Precondition,
+    },
+    /// Puts extents at an offset of an upload, in any order, and extends its reservation. Gaps are
+    /// holes. Repeating it changes nothing.
+    Stage {
+        upload: UploadRef,
+        offset: u64,
+        #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_EXTENTS_MAX>")]
+        extents: Vec<Extent>,
+    },
+    /// Cancels an upload. Succeeds if there is none.
+    Abort(UploadRef),
+    /// Moves a file or directory to the trash.
+    Remove {
+        path: DfsPath,
+        what: Removal,
+        precondition: Precondition,
+        /// Erase it with its old versions instead, so that it cannot be undeleted.
+        purge: bool,
+    },
+    /// Renames an entry, or exchanges two.
+    Rename {
+        from: DfsPath,
+        to: DfsPath,
+        replace: Replacement,
+    },
+    /// Changes the attributes of a directory or of a file's current version.
+    SetAttrs {
+        path: DfsPath,
+        precondition: Precondition,
+        attrs: AttrChanges,
+    },
+    /// Changes the policy of a directory.
+    SetPolicy {
+        path: DfsPath,
+        /// The fields to set.
+        set: Box<Policy>,
+        /// Make all other fields inherit, instead of leaving them as they are.
+        reset: bool,
+    },
+    /// Restores the most recently removed entry of that name from the trash.
+    Undelete { path: DfsPath },
+    /// Changes nothing. Rejected unless the precondition holds; with `Any`, unless the path exists.
+    Check {
+        path: DfsPath,
+        precondition: Precondition,
+    },
+    /// Holds the place of an operation that is sent to another shard under the same id, or that has
+    /// its result already. Always redirected.
+    Skip,
+    /// Acquires, renews, releases or checks a lease.
+    Lease(Box<LeaseOp>),
+    /// One step of a multipart upload.
+    Multipart(Box<MultipartOp>),
+    /// Changes a key of a bucket.
+    Object(Box<ObjectOp>),
+    /// Runs `op` as a system call on a mount: the owner of a file may write it whatever its mode,
+    /// and the result has the new attributes.
+    ///
+    /// Code that looks at the kind of an operation must match on [`Op::plain`].
+    Posix {
+        /// One for which [`Op::has_posix_form`] holds.
+        #[serde(deserialize_with = "wrapped_op")]
+        op: Box<Op>,
+        options: Box<PosixOptions>,
+    },
+}
+
+/// The position of [`Op::Posix`], which must not nest: that could overflow the decoder's stack.
+const POSIX: u32 = 15;
+
+fn wrapped_op<'de, D: Deserializer<'de>>(input: D) -> Result<Box<Op>, D::Error> {
+    let op: Box<Op> = posix::decode_except(input, POSIX)?;
+    let invalid = || serde::de::Error::custom("no mount sends this operation");
+    op.has_posix_form().then_some(op).ok_or_else(invalid)
+}
+
+impl From<ObjectOp> for Op {
+    fn from(op: ObjectOp) -> Op {
+        Op::Object(Box::new(op))
+    }
+}
+
+impl Op {
+    /// Wraps this operation in an [`Op::Posix`].
+    pub fn posix(self, options: PosixOptions) -> Op {
+        let (op, options) = (Box::new(self), Box::new(options));
+        Op::Posix { op, options }
+    }
+
+    /// Returns whether an [`Op::Posix`] may contain this operation.
+    pub fn has_posix_form(&self) -> bool {
+        match self {
+            Op::Mkdir { parents, .. } => !parents,
+            Op::Rename { .. } => !self.is_for_objects(),
+            Op::Write(_) | Op::Reserve { .. } | Op::Remove { .. } => true,
+            _ => matches!(self, Op::SetAttrs { .. } | Op::Check { .. }),
+        }
+    }
+
+    /// Returns the operation inside an [`Op::Posix`], and any other as it is.
+    pub fn plain(&self) -> &Op {
+        match self {
+            Op::Posix { op, .. } => op,
+            op => op,
+        }
+    }
+
+    /// Returns the path that routes the operation; of two paths, the source. `None`: the operation
+    /// names its directory by inode.
+    pub fn path(&self) -> Option<&DfsPath> {
+        match self {
+            Op::Mkdir { path, .. }
+            | Op::Reserve { path, .. }
+            | Op::Remove { path, .. }
+            | Op::Rename { from: path, .. }
+            | Op::SetAttrs { path, .. }
+            | Op::SetPolicy { path, .. }
+            | Op::Undelete { path }
+            | Op::Check { path, .. } => Some(path),
+            Op::Write(write) => match &write.target {
+                Target::Path(path) => Some(path),
+                Target::Entry(_) => None,
+            },
+            Op::Lease(lease) => Some(lease.path()),
+            Op::Multipart(op) => Some(&op.path),
+            Op::Object(op) => Some(&op.path),
+            Op::Posix { op, .. } => op.path(),
+            Op::Stage { .. } | Op::Abort(_) | Op::Skip => None,
+        }
+    }
+
+    /// Returns every extent that the operation names.
+    ///
+    /// Chunk proofs, the confirmation before a commit, and GC all rely on this function. It must
+    /// never have a wildcard arm, or the chunks of a new operation could be collected.
+    pub fn extents(&self) -> Vec<&Extent> {
+        match self {
+            Op::Write(write) => {
+                let data = write.body.data().into_iter();
+                data.flat_map(|data| &data.extents).collect()
+            }
+            Op::Stage { extents, .. } => extents.iter().collect(),
+            Op::Posix { op, .. } => op.extents(),
+            Op::Object(op) => match &op.step {
+                ObjectStep::Put(put) => put.data.extents.iter().collect(),
+                ObjectStep::Reserve { .. }
+                | ObjectStep::Delete { .. }
+                | ObjectStep::PutDirMarker { .. }
+                | ObjectStep::PutDirMarkerWith { .. }
+                | ObjectStep::DeleteDirMarker
+                | ObjectStep::DeleteBucket => Vec::new(),
+            },
+            Op::Multipart(op) => match &op.step {
+                MultipartStep::PutPart { data, .. } => data.extents.iter().collect(),
+                MultipartStep::Create { .. }
+                | MultipartStep::ReservePart { .. }
+                | MultipartStep::Complete(_)
+                | MultipartStep::Abort => Vec::new(),
+            },
+            Op::Mkdir { .. }
+            | Op::Reserve { .. }
+            | Op::Abort(_)
+            | Op::Remove { .. }
+            | Op::Rename { .. }
+            | Op::SetAttrs { .. }
+            | Op::SetPolicy { .. }
+            | Op::Undelete { .. }
+            | Op::Check { .. }
+            | Op::Lease(_)
+            | Op::Skip => Vec::new(),
+        }
+    }
+
+    /// Returns whether this is an [`Op::Object`] or an [`Op::Multipart`]. An atomic batch has none.
+    pub fn is_on_object(&self) -> bool {
+        matches!(self, Op::Object(_) | Op::Multipart(_))
+    }
+
+    /// Returns whether the operation or its precondition is one that only S3 uses.
+    pub fn is_for_objects(&self) -> bool {
+        match self {
+            Op::Object(_) | Op::Multipart(_) => true,
+            Op::Posix { op, .. } => op.is_for_objects(),
+            Op::Rename { replace, .. } => matches!(replace, Replacement::Object { .. }),
+            Op::Write(write) => write.precondition.is_for_objects(),
+            Op::Reserve { precondition, .. }
+            | Op::Remove { precondition, .. }
+            | Op::SetAttrs { precondition, .. }
+            | Op::Check { precondition, .. } => precondition.is_for_objects(),
+            Op::Mkdir { .. }
+            | Op::Stage { .. }
+            | Op::Abort(_)
+            | Op::SetPolicy { .. }
+            | Op::Undelete { .. }
+            | Op::Skip
+            | Op::Lease(_) => false,
+        }
+    }
+
+    /// Returns the ranges of chunks that the operation refers to, in order.
+    pub fn chunks(&self) -> impl Iterator<Item = &ChunkRange> {
+        self.extents().into_iter().filter_map(Extent::chunk)
+    }
+}
+
+/// A name in a directory that is identified by its inode, and so survives renames above it. A shard
+/// that does not own the directory redirects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntryRef {
+    pub dir: Inode,
+    pub name: Name,
+}
+
+/// Identifies an upload. The directory is the one that [`Op::Reserve`] returned.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadRef {
+    pub entry: EntryRef,
+    pub id: UploadId,
+}
+
+/// The file that a [`Write`] changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Target {
+    Path(DfsPath),
+    Entry(EntryRef),
+}
+
+/// The one operation that changes a file's content.
+///
+/// A new file has mode 0644 (a link: 0777) and belongs to the caller. A new version keeps the
+/// attributes of its predecessor, but gets the current time as its modification time and loses the
+/// set-id bits. `attrs` is applied after that; to another user's file, only its modification time
+/// and extended attributes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Write {
+    pub target: Target,
+    /// `Any` and `Is` are valid only if every edit is an append.
+    pub precondition: Precondition,
+    pub attrs: AttrChanges,
+    pub body: Body,
+    /// If the file already has this content, only apply `attrs` and make no new version.
+    pub skip_if_equal: bool,
+}
+
+/// The new content of a [`Write`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Body {
+    /// A regular file with exactly this content.
+    Replace {
+        data: Data,
+        /// See [`FileInfo::hash`](dfs_core::types::FileInfo::hash).
+        hash: Option<ChunkHash>,
+    },
+    /// The current content of a regular file, or none if it is absent, changed by each edit in
+    /// turn.
+    Edit(#[serde(deserialize_with = "codec::at_most::<_, _, BATCH_ITEMS_MAX>")] Vec<Edit>),
+    Special(Special),
+}
+
+impl Body {
+    /// Returns all data that the body writes.
+    pub fn data(&self) -> Vec<&Data> {
+        match self {
+            Body::Replace { data, .. } => vec![data],
+            Body::Edit(edits) => {
+                let data = edits.iter().filter_map(|edit| match edit {
+                    Edit::Write { data, .. } | Edit::Append(data) => Some(data),
+                    Edit::Truncate(_) => None,
+                });
+                data.collect()
+            }
+            Body::Special(_) => Vec::new(),
+        }
+    }
+}
+
+/// A change to part of a file. An edit may not cut a verification group of a chunk: the writer must
+/// read such a group and include it in its data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Edit {
+    /// Overwrites from `offset` on. A gap after the end of the file becomes a hole.
+    Write {
+        offset: u64,
+        data: Data,
+    },
+    Append(Data),
+    /// Cuts the file to this size, or extends it with a hole.
+    Truncate(u64),
+}
+
+/// One step of the multipart upload `upload` of the object at `path`. Only the user who created the
+/// upload may continue it. It is invisible until it is completed, and expires when it is idle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MultipartOp {
+    pub path: DfsPath,
+    pub upload: UploadId,
+    pub step: MultipartStep,
+}
+
+/// What a [`MultipartOp`] does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MultipartStep {
+    /// Starts the upload, and creates missing ancestors as implicit directories.
+    Create {
+        /// The depth of the bucket, which must exist.
+        bucket_depth: u16,
+        /// Kept for the caller, who may pass them to `Complete`.
+        xattrs: Xattrs,
+    },
+    /// Starts an ordinary upload for the content of a part, as [`Op::Reserve`] does.
+    ReservePart { reservation: UploadId },
+    /// Adds a part, or replaces the one with this number.
+    PutPart {
+        /// 1 to `PARTS_MAX`.
+        number: u16,
+        data: Data,
+        digests: PartDigests,
+    },
+    /// Writes the object from some of the parts, and drops the others with the upload.
+    Complete(Completion),
+    /// Drops the upload with its parts. An administrator may abort the upload of any user.
+    Abort,
+}
+
+/// The object that a multipart upload becomes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Completion {
+    /// The number and MD5 of at least one part, in ascending order.
+    #[serde(deserialize_with = "codec::at_most::<_, _, PARTS_MAX>")]
+    pub parts: Vec<(u16, [u8; 16])>,
+    /// The MD5 of the parts' MD5s, for the S3 ETag.
+    pub md5: [u8; 16],
+    pub precondition: Precondition,
+    /// All extended attributes of the object.
+    pub xattrs: Xattrs,
+}
+
+/// The attributes to change; the default changes none. Changing the owner or group of a regular
+/// file clears its set-id bits before `mode` is applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttrChanges {
+    pub mode: ModeChange,
+    pub uid: Option<Uid>,
+    pub gid: Option<Gid>,
+    pub mtime: Option<Timestamp>,
+    pub atime: Option<Timestamp>,
+    pub xattrs: Option<Box<XattrChange>>,
+}
+
+impl AttrChanges {
+    /// Returns the change that sets only the mode.
+    pub fn mode(mode: u16) -> AttrChanges {
+        AttrChanges {
+            mode: ModeChange::to(mode),
+            ..AttrChanges::default()
+        }
+    }
+}
+
+/// Clears and then sets permission bits, so that `u+x` cannot undo a concurrent `go-w`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModeChange {
+    pub clear: u16,
+    pub set: u16,
+}
+
+impl ModeChange {
+    /// Returns the change that results in exactly `mode`.
+    pub fn to(mode: u16) -> ModeChange {
+        ModeChange {
+            clear: MODE_BITS,
+            set: mode,
+        }
+    }
+
+    /// Returns the changed mode.
+    pub fn apply(self, mode: u16) -> u16 {
+        mode & !self.clear | self.set
+    }
+}
+
+/// A change of extended attributes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum XattrChange {
+    /// Replaces all of them.
+    Replace(Xattrs),
+    Set {
+        name: String,
+        value: Bytes,
+    },
+    /// Rejected if there is no such attribute.
+    Remove(String),
+}
+
+/// What an [`Op::Remove`] may remove. "File" includes everything that is not a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Removal {
+    File,
+    FileOrEmptyDir,
+    EmptyDir,
+    /// A file, or a directory with everything below it.
+    Tree,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_operations_of_a_mount_are_wrapped_and_only_once() {
+        let wrap = |op: &Op| op.clone().posix(PosixOptions::default());
+        let decodes = |op: &Op| codec::decode::<Op>(&codec::encode(op)).is_ok();
+        let once = wrap(&Op::Check {
+            path: DfsPath::root(),
+            precondition: Precondition::Any,
+        });
+        assert!(!decodes(&wrap(&Op::Skip)) && !decodes(&wrap(&once)));
+        assert!(decodes(&once));
+        let mut nested = codec::encode(&once);
+        nested.resize(1 << 20, 0);
+        let variant = nested[1];
+        nested[1..].fill(variant);
+        assert!(codec::decode::<Op>(&nested).is_err());
+    }
+
+    #[test]
+    fn every_operation_with_data_reports_its_chunks() {
+        let range = |number| ChunkRange::entire(ChunkHash([number; 32]), 9);
+        let data = |number| Data {
+            staged: None,
+            extents: vec![Extent::Hole(1), Extent::Chunk(range(number))],
+        };
+        let entry = EntryRef {
+            dir: Inode::ROOT,
+            name: Name::parse("f").unwrap(),
+        };
+        let write = |body| {
+            Op::Write(Box::new(Write {
+                target: Target::Entry(entry.clone()),
+                precondition: Precondition::Absent,
+                attrs: AttrChanges::default(),
+                body,
+                skip_if_equal: false,
+            }))
+        };
+        let ops = [
+            write(Body::Replace {
+                data: data(0),
+                hash: None,
+            })
+            .posix(PosixOptions::default()),
+            write(Body::Edit(vec![
+                Edit::Append(data(1)),
+                Edit::Truncate(0),
+                Edit::Write {
+                    offset: 0,
+                    data: data(2),
+                },
+            ])),
+            Op::Stage {
+                upload: UploadRef {
+                    entry,
+                    id: UploadId([1; 16]),
+                },
+                offset: 0,
+                extents: data(3).extents,
+            },
+        ];
+        let named: Vec<ChunkRange> = ops.iter().flat_map(Op::chunks).copied().collect();
+        assert_eq!(named, [0, 1, 2, 3].map(range));
+    }
+}

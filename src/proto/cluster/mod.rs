@@ -1,0 +1,5 @@
+//! Joining, node heartbeats and the cluster view.
+
+pub(crate) mod heartbeat;
+pub(crate) mod join;
+pub(crate) mod view;

@@ -1,0 +1,202 @@
+//! The cluster view: the part of the root group's state that every node caches. The root group
+//! stores most of these types as they are, so they grow only through their [`Extensions`].
+
+use crate::accounts::{AccessKey, AccessKeys, RateLimits};
+use crate::cluster::heartbeat::Incarnation;
+use crate::recovery::RecoveryInfo;
+use bytes::Bytes;
+use dfs_core::types::{
+    ClusterId, ClusterIncarnation, Epoch, Extensions, Gid, NodeId, ShardTime, Uid,
+};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The cluster state that every node caches: the root group's records, without any secrets except
+/// the ticket keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterView {
+    /// Increases with each change.
+    pub version: u64,
+    pub cluster: ClusterId,
+    pub incarnation: ClusterIncarnation,
+    pub recovery: RecoveryInfo,
+    /// All nodes that ever joined, sorted by id.
+    pub nodes: Vec<NodeInfo>,
+    /// Open epochs, oldest first.
+    pub epochs: Vec<RingEpoch>,
+    /// Chunk ticket keys, oldest first.
+    pub ticket_keys: Vec<(u64, [u8; 32])>,
+    /// Shared, because a node copies its view with every heartbeat.
+    pub accounts: Arc<AccountTable>,
+    pub ca: Bytes,
+    /// The CA with its private key, encrypted with the key-encryption key. With it, a node that has
+    /// that key can sign for an administrator without the root group.
+    pub sealed_ca: Bytes,
+    /// The root group's time when it applied its latest entry.
+    pub time: ShardTime,
+    /// Those of the root group's cluster record.
+    pub extensions: Extensions,
+}
+
+/// All users that the cluster has ever had, and its groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountTable {
+    /// Sorted by name.
+    pub users: Vec<UserAccount>,
+    /// Sorted by gid.
+    pub groups: Vec<GroupAccount>,
+}
+
+impl AccountTable {
+    /// Returns a user, even a removed one.
+    pub fn user(&self, name: &str) -> Option<&UserAccount> {
+        let at = self.users.binary_search_by(|user| (*user.name).cmp(name));
+        at.ok().map(|at| &self.users[at])
+    }
+
+    /// Returns the administrator with the lowest uid who has not been removed.
+    pub fn first_administrator(&self) -> Option<&UserAccount> {
+        let admins = self.users.iter().filter(|user| user.admin && !user.revoked);
+        admins.min_by_key(|user| user.uid)
+    }
+
+    /// Returns whether the user has been removed.
+    pub fn is_revoked(&self, name: &str) -> bool {
+        self.user(name).is_some_and(|user| user.revoked)
+    }
+
+    /// Returns the name of a group, or its number if it has none.
+    pub fn group_name(&self, gid: Gid) -> String {
+        match self.groups.binary_search_by_key(&gid, |group| group.gid) {
+            Ok(at) => self.groups[at].name.clone(),
+            Err(_) => gid.to_string(),
+        }
+    }
+}
+
+/// A user. Neither the name nor the uid is ever given to another user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserAccount {
+    pub name: String,
+    pub uid: Uid,
+    /// The primary group, which the user's new files get.
+    pub gid: Gid,
+    /// The supplementary groups, sorted.
+    pub groups: Vec<Gid>,
+    /// The user has been issued an administrator's certificate.
+    pub admin: bool,
+    /// The user was removed, which revokes all of their certificates.
+    pub revoked: bool,
+    pub extensions: Extensions,
+}
+
+impl UserAccount {
+    /// Returns the user's rate limits.
+    pub fn limits(&self) -> RateLimits {
+        self.extensions.get().unwrap_or_default()
+    }
+
+    /// Decodes the user's access keys, oldest first. A removed user has none.
+    pub fn access_keys(&self) -> Vec<AccessKey> {
+        self.extensions.get::<AccessKeys>().unwrap_or_default().0
+    }
+}
+
+/// A group of users.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupAccount {
+    pub name: String,
+    pub gid: Gid,
+    pub extensions: Extensions,
+}
+
+/// The membership state of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum NodeState {
+    Member,
+    /// Its replicas and chunks are being moved away.
+    Draining,
+    /// The node is never admitted again.
+    Removed,
+    /// It has redeemed a token, but has not started yet. It counts for nothing until it does.
+    Joining,
+}
+
+impl NodeState {
+    /// Returns whether the node has started and has not been removed.
+    pub fn is_in_cluster(self) -> bool {
+        matches!(self, NodeState::Member | NodeState::Draining)
+    }
+}
+
+/// A node as registered at its latest start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeInfo {
+    pub node: NodeId,
+    /// HOST:PORT at which other nodes reach it.
+    pub address: String,
+    /// Failure domains; empty: not configured.
+    pub zone: String,
+    pub rack: String,
+    pub incarnation: Incarnation,
+    /// The dfs version that the node runs.
+    pub version: String,
+    /// Units of capacity; 0: the node stores no chunks.
+    pub weight: u32,
+    pub state: NodeState,
+    pub extensions: Extensions,
+}
+
+impl NodeInfo {
+    /// Returns the name that the node gave itself: untrusted text, and not always unique. `None` if
+    /// it has none, or one that is too long or has control characters.
+    pub fn name(&self) -> Option<String> {
+        dfs_core::config::node_name(&self.extensions.get::<NodeName>()?.0).ok()
+    }
+}
+
+/// The `name` setting of a node, in its [`NodeInfo`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeName(pub String);
+
+impl dfs_core::types::Extension for NodeName {
+    const TAG: u16 = 160;
+}
+
+/// The settings of `dfs config`. In the cluster record they are the cluster's values; in a
+/// [`NodeInfo`] the node's own that differ from the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredSettings(pub dfs_core::config::cluster::Values);
+
+impl dfs_core::types::Extension for StoredSettings {
+    const TAG: u16 = 161;
+}
+
+/// The `max_failures` setting of a node, in its [`NodeInfo`]. Absent until the node has started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MaxFailures(pub u32);
+
+impl dfs_core::types::Extension for MaxFailures {
+    const TAG: u16 = 100;
+}
+
+/// One epoch of the ring.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RingEpoch {
+    pub epoch: Epoch,
+    /// The weight that corresponds to a full set of tokens (see `ring`).
+    pub base: u32,
+    pub members: Vec<RingMember>,
+    pub extensions: Extensions,
+}
+
+/// A node of a ring epoch, with its weight and failure domains.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RingMember {
+    pub node: NodeId,
+    pub weight: u32,
+    pub zone: String,
+    pub rack: String,
+    /// The lowest id of the members that advertise the same host.
+    pub host: NodeId,
+}

@@ -1,0 +1,7 @@
+//! The queries and results of reads, and the tickets for chunk access.
+
+pub(crate) mod info;
+pub(crate) mod lock_query;
+pub(crate) mod scan;
+pub(crate) mod ticket;
+pub(crate) mod validator;
