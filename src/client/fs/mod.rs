@@ -7,7 +7,7 @@
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
 //! - `accounts`: the names of users and groups
 //! - `op_status`: the result of an earlier change
-//! - `posix`: what only a mount asks
+//! - `posix`: finds a renamed entry, and reports the capacity
 
 pub(crate) mod accounts;
 pub(crate) mod batch;

@@ -1,4 +1,4 @@
-//! Turns the cluster's errors into error numbers, and logs what a number cannot tell.
+//! Turns the cluster's errors into error numbers, and logs the details that a number loses.
 
 use dfs_client::limits::NAME_BYTES_MAX;
 use dfs_client::types::Name;
@@ -16,7 +16,7 @@ static LAST_LOGGED: Mutex<Option<(Error, u64)>> = Mutex::new(None);
 /// Returns the error number that a local file system gives in the same situation.
 pub fn of(error: &Error) -> Errno {
     match error.may_have_happened {
-        // Any other number would claim that nothing has changed.
+        // An unknown outcome is EIO, because any other errno would claim that nothing has changed.
         true => Errno::EIO,
         false => (error.reason.and_then(of_reason)).unwrap_or_else(|| of_code(error.code)),
     }
@@ -105,7 +105,7 @@ fn of_reason(reason: Reason) -> Option<Errno> {
         | R::NoUserXattrs => Errno::EPERM,
         R::RangeLocked { .. } => Errno::EAGAIN,
         R::TooManyLeases { .. } => Errno::ENOLCK,
-        // The caller's arguments did not cause these.
+        // These are EIO and not EINVAL, because the caller's arguments did not cause them.
         R::NoSuchUpload
         | R::BadProof
         | R::TicketExpired

@@ -1,4 +1,4 @@
-//! What the user chooses for a mount.
+//! The options of a mount.
 
 use dfs_client::limits::MIB;
 use dfs_client::types::DfsPath;

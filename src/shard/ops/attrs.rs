@@ -53,7 +53,7 @@ pub(crate) fn set_policy(
         return reject(Reason::NotDir { kind });
     };
     let mut record = batch.dir(inode)?.clone();
-    // A policy decides how long other users' history is kept.
+    // Only the owner may set a policy, because it decides how long other users' history is kept.
     if !caller.user.owns(&record.attrs) {
         return reject(Reason::OnlyOwnerSetsPolicy);
     }

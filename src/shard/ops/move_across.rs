@@ -49,7 +49,8 @@ pub(crate) fn run_op(
         None => run_part(batch, caller, op, None),
         Some(Role::Remote(result)) => Ok(*result),
         Some(Role::Move(half)) => Ok(match run_part(batch, caller, op, Some(half))? {
-            // The request would go on and commit the other half.
+            // Report an unplanned rejection as outdated. A request that is not atomic would
+            // otherwise go on and commit the other half.
             Err(why) if !request.mutation.atomic && half.rejection != Some(why) => {
                 Err(OUTDATED.into())
             }
@@ -123,7 +124,8 @@ fn run_half(
                 return reject(OUTDATED);
             }
             if !half.is_target {
-                // The target's rejection would tell that the source exists.
+                // Check search permission first, because the target's rejection would reveal that
+                // the source exists.
                 access::search(caller, &location)?;
             }
         }
@@ -188,8 +190,8 @@ fn apply_half(
         }
         _ => return reject(OUTDATED),
     };
-    // The target has both trees. The source, which usually coordinates, could not pass a rejection
-    // of its own on to the other half.
+    // Only the target checks the path limits. The target has both trees. The source, which usually
+    // coordinates, could not pass a rejection of its own on to the other half.
     if half.is_target {
         path_limits::ensure_entry_fits(batch, subject, from, to)?;
         if let Some(left) = outgoing {

@@ -40,7 +40,8 @@ pub(crate) fn ensure_dir_fits(
     from: &str,
     to: &str,
 ) -> StepResult<()> {
-    // What has fitted before needs no check in a dimension that does not grow.
+    // Check the depth or the length only if the move increases it, because the tree was within the
+    // limits before.
     let spare = |max: usize, from: usize, to: usize| match to > from {
         true => max.saturating_sub(to) as u16,
         false => u16::MAX,
@@ -76,7 +77,7 @@ pub(crate) fn ensure_dir_fits(
 /// returns it with what is left below it.
 fn visit(key: &[u8], row: &[u8], spare: Reach) -> StepResult<Option<(Inode, Reach)>> {
     let entry = match DirRow::decode(key, row)? {
-        // It stays in the shard's root, and gets no path there.
+        // Skip a hidden deletion: it stays in the shard's root, and has no path.
         DirRow::Deleted(deleted) if deleted.is_hidden() => return Ok(None),
         DirRow::Deleted(Deleted { entry, .. }) | DirRow::Entry(entry) => Some(entry),
         DirRow::Upload(_) => None,

@@ -62,7 +62,8 @@ pub(crate) fn describe(
             Effect::ChangedAt(caller.wall)
         }
         Op::Mkdir { .. } | Op::Write(_) | Op::SetAttrs { .. } => {
-            // The operation may have taken a permission from the caller.
+            // Read the result without permission checks, because the operation may have taken a
+            // permission from the caller.
             let unchecked = Caller::new(caller.user, caller.wall);
             let found = look_up(batch, &unchecked, address_of(op)?)?;
             Effect::Attrs(match found.entry.ok_or(Reason::NoSuchEntry)? {
@@ -122,7 +123,8 @@ fn ensure_ids(
             let is_other_dir = dir.zip(found.dir).is_some_and(|(dir, found)| dir != found);
             is_other_dir || entry.is_some() && entry != found.entry.as_ref().map(Entry::id)
         }
-        // The operation meets any other rejection by itself.
+        // Only a missing ancestor makes the path stale. The operation itself reports any other
+        // rejection.
         Err(OpError::Rejected(why)) => matches!(
             why.reason,
             Reason::NoSuchAncestor { .. } | Reason::AncestorNotDir { .. } | Reason::DirRemoved

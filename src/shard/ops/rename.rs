@@ -103,7 +103,7 @@ pub(crate) fn validate_paths(from: &DfsPath, to: &DfsPath, replace: Replacement)
         return reject(Reason::IsRoot);
     }
     if matches!(replace, Replacement::Object { .. }) && from != to && from.is_at_or_below(to) {
-        // The source keeps that directory from being hidden.
+        // The target directory contains the source, so it is not hidden and cannot be replaced.
         return Err(OpError::from(Reason::IsDir).at_target());
     }
     let is_nested =

@@ -108,7 +108,8 @@ pub(crate) fn reattachments(batch: &mut WriteBatch<'_>) -> Result<Vec<Reattachme
     let mut changed = Vec::new();
     for (shard, from) in batch.reattachment_log.before.clone() {
         let to = link_of(batch, shard)?;
-        // A shard that was removed and undeleted again must still have been empty.
+        // Report a shard that the request assumed to be empty even if its link is unchanged, as
+        // after a removal and an undelete. The assumption must still be checked.
         let require_empty = batch.reattachment_log.assumed_empty.contains(&shard);
         if from != to || require_empty {
             changed.push(Reattachment {

@@ -31,7 +31,8 @@ pub struct Ids {
 impl Ids {
     /// Takes the user and primary group of the identity, and those of this process.
     pub fn new(own: (Uid, Gid), local: (u32, u32), rights: Rights, kernel_checks: bool) -> Ids {
-        // Such a mount acts for every local user. A swap would give one of them root's files.
+        // Do not swap ids if an administrator's mount serves all local users: the swap would give
+        // one of them root's files.
         let local = match kernel_checks && rights.admin {
             true => (own.0.0, own.1.0),
             false => local,

@@ -1,4 +1,4 @@
-//! What `namespace` asks and tells about files that may be open.
+//! Reads and changes the attributes of files that may be open, for the handlers in `namespace`.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ impl Files {
     pub async fn saw(&self, stat: &Stat) {
         for file in self.files_of(stat.id) {
             if stat.kind != Kind::File {
-                // The kernel would fail all descriptors of an inode that changes its type.
+                // Retire the node id. The kernel would fail all descriptors of an inode that
+                // changes its type.
                 self.inodes.retire(file.inode);
                 continue;
             }
@@ -164,7 +165,8 @@ impl Files {
             Route::Deferred => {
                 let mut changes = changes.clone();
                 if file.view.lock().home == Home::File {
-                    // They are the present ones, and must not undo a later chown.
+                    // Drop the owner and the group. They equal the present ones, and staging them
+                    // could undo a later chown.
                     changes.uid = None;
                     changes.gid = None;
                 }
@@ -183,7 +185,7 @@ impl Files {
         }
         let ids = &self.inodes.ids;
         let stat = &view.stat;
-        // A commit clears these bits.
+        // Change a set-id file only after the commit, because a commit clears those bits.
         if (stat.mode | changes.mode.set) & SET_ID != 0 {
             return Route::AfterCommit;
         }
@@ -193,7 +195,8 @@ impl Files {
             && changes.gid.is_none_or(|gid| gid == stat.gid);
         let is_allowed = ids.is_admin() || (ids.is_owner(stat) && keeps_owner);
         if view.creator != Some(caller.pid) || !is_allowed {
-            // New readers must not get the content that the writes have replaced.
+            // Commit before granting access, so that new readers do not get the content that the
+            // writes have replaced.
             let grants_access = !keeps_owner || changes.mode.set & !stat.mode != 0;
             return if sets_times || grants_access {
                 Route::AfterCommit

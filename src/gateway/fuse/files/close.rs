@@ -86,7 +86,7 @@ impl Files {
         file.view.lock().creator = None;
         let base = content.handle.etag();
         self.commit_content(file, &mut content).await?;
-        // A version that this call has committed is the newest.
+        // Look for a newer version only if this call has committed none.
         if content.handle.etag() == base {
             Box::pin(self.follow_for_sync(file, &mut content)).await?;
         }
@@ -162,7 +162,8 @@ impl Files {
                 return Err(errno);
             }
             if errno == Errno::ENOSPC {
-                // Waiting for space would keep memory that all other writers need.
+                // Save the content elsewhere instead of waiting for space, which would hold memory
+                // that all other writers need.
                 let cause = Error::failed("the file is closed and the cluster is full");
                 let cause = cause.at(content.handle.path());
                 self.divert(file, &mut content, &cause).await;

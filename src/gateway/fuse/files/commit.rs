@@ -77,7 +77,7 @@ impl Files {
             self.divert(file, content, &error).await;
             return Err(Errno::EIO);
         }
-        // Attributes alone are not worth a copy, and mean nothing for a file that is gone.
+        // Drop the staged attributes. Without content they are not worth a conflict copy.
         content.handle.take_attrs();
         content.mark_committed();
         let mut view = file.view.lock();
@@ -91,7 +91,8 @@ impl Files {
 
     /// Ends the commits of a file that this mount has removed.
     pub(super) fn mark_unlinked(&self, file: &OpenFile) {
-        // If the file is undeleted, new opens must not join this one: their writes would be dropped.
+        // Retire the node id. If the file is undeleted, new opens must not join this one: their
+        // writes would be dropped.
         self.inodes.retire(file.inode);
         let mut view = file.view.lock();
         if view.home == Home::File {

@@ -169,7 +169,7 @@ impl Files {
             has_given_up: false,
         };
 
-        // The changed bytes first: they are the only ones that exist nowhere else.
+        // Save the changed bytes first, because they exist nowhere else.
         let (changed, mut start) = (handle.dirty_ranges(), 0);
         for bytes in &changed {
             let mut rest = bytes.clone();

@@ -93,7 +93,7 @@ impl Files {
         if file.view.lock().dirty_since.is_some() {
             return Ok(());
         }
-        // Taking the lock has followed the file.
+        // A locked file was already moved to its newest version when the lock was taken.
         let is_locked = !file.owners.writers_tokens().is_empty();
         let is_recent = |view: &View| {
             let is_alone = is_locked || view.creator.is_some();
@@ -263,7 +263,8 @@ impl Files {
             }
             view.is_kernel_behind |= view.stat != before;
             view.moves += u64::from(has_moved);
-            // Another size drops the pages once a reply shows it.
+            // Invalidate the pages only if the size is the same. The kernel drops them itself when
+            // it sees another size.
             if has_moved && how == Follow::SameGeneration && view.stat.size == before.size {
                 self.invalidate_later(file.inode, &mut view);
             }

@@ -118,7 +118,8 @@ impl Files {
         }
         drop(content);
         if bypasses_pages {
-            // Older kernels would keep them. A failure is logged, and the bytes are written.
+            // Drop the cached pages, which older kernels keep after such a write. A failure is only
+            // logged, because the write has succeeded.
             let _ = Box::pin(self.refresh_pages(file)).await;
         }
         Ok(data.len() as u32)
@@ -205,7 +206,8 @@ impl Files {
         let (size, handle) = (content.handle.size(), &mut content.handle);
         let is_void = match change {
             ContentChange::Resize(new) => new == size,
-            // Lock files are opened like this on many machines at once, which is no conflict.
+            // Truncating an empty file is no change. Many machines open a lock file with `O_TRUNC`
+            // at once, which must not be a conflict.
             ContentChange::Replace => size == 0,
             _ => false,
         };

@@ -148,7 +148,7 @@ impl Files {
                 self.commit_content(file, &mut content).await?;
             }
         }
-        // close() returns before its RELEASE is handled.
+        // Wait for running RELEASEs, because close() returns before its RELEASE is handled.
         drop(file.owners.releasing.write().await);
         loop {
             let lease = file.owners.enter(owner, fh, || self.new_lease(file));
@@ -162,7 +162,7 @@ impl Files {
                     false => continue,
                 }
             };
-            // An unlink holds the content until it has its response.
+            // Wait for a concurrent unlink, which holds this lock until it has its response.
             drop(file.content.lock().await);
             if errno == Errno::EINTR || file.view.lock().home != Home::Unlinked {
                 return Err(errno);

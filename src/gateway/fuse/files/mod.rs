@@ -7,7 +7,7 @@
 //! ```
 //! From the top layer down:
 //!
-//! - `attrs`: what `namespace` asks and tells
+//! - `attrs`: the attributes of open files, for the handlers in `namespace`
 //! - `open`: open and create; `close`: flush, fsync, release and the unmount
 //! - `io`: reads and changes of content; `locks`: `fcntl` and `flock`
 //! - `follow`: moves an open file to newer versions; `pages`: keeps the kernel's pages in step

@@ -223,7 +223,8 @@ impl Files {
     ) -> Result<Opened> {
         let (access, truncates) = (flags.0 & libc::O_ACCMODE, flags.0 & libc::O_TRUNC != 0);
         let can_write = access != libc::O_RDONLY || truncates;
-        // Pages are of no use to a descriptor that cannot read, and wrong for one that appends.
+        // Bypass the page cache. Pages are of no use to a descriptor that cannot read, and wrong
+        // for one that appends.
         let is_uncached = access == libc::O_WRONLY || flags.0 & libc::O_APPEND != 0;
         let mut content = file.content.lock().await;
         if truncates {
@@ -253,7 +254,8 @@ impl Files {
         reply.set(FopenFlags::FOPEN_DIRECT_IO, is_uncached);
         let has_pages = opened_at.is_some() && self.cached_pages.get(&file.inode) == opened_at;
         if !has_pages {
-            // The pages will be of another version, and the recorded one can become current again.
+            // Forget which version the kernel has cached. Its pages will be of another one, and the
+            // recorded version can become current again.
             self.cached_pages.remove(&file.inode);
         }
         reply.set(FopenFlags::FOPEN_KEEP_CACHE, has_pages);

@@ -256,7 +256,7 @@ impl Drop for Use {
         };
         slot.uses -= 1;
         let unused = (slot.uses == 0).then(|| slots.remove(&self.key));
-        // Dropping the file takes other locks.
+        // Unlock the table first, because dropping the file takes other locks.
         drop(slots);
         drop(unused);
     }

@@ -182,7 +182,7 @@ async fn gives_up(caller: &Caller, abandon: Abandon) {
     caller.interrupted().await;
     loop {
         tokio::time::sleep(SIGNAL_CHECK_INTERVAL).await;
-        // The name of the thread in it may be any bytes.
+        // Read bytes, because the thread's name need not be UTF-8.
         let status = std::fs::read(format!("/proc/{}/status", caller.pid)).unwrap_or_default();
         if demand(&String::from_utf8_lossy(&status)) >= enough {
             return;

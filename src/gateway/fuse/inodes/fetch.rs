@@ -115,7 +115,8 @@ impl Inodes {
             return errno::report("open", &error);
         }
         self.changed(id, None);
-        // The retry must not fail because an ancestor has moved.
+        // Refresh the parent's path, so that the kernel's retry does not fail because an ancestor
+        // has moved.
         if let Some((dir, _)) = self.place(id)
             && let Err(error) = self.fetch(dir).await
             && !is_stale(&error)
@@ -233,7 +234,7 @@ impl Inodes {
             }
         });
         let mut entries = Vec::from_iter(entries);
-        // Collecting may reuse the larger allocation of the response.
+        // Shrink the list, which may have reused the larger allocation of the response.
         entries.shrink_to_fit();
         let page = Arc::new(Page {
             after: after.cloned(),

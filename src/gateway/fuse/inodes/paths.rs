@@ -50,7 +50,7 @@ impl Follow<'_> {
             match Box::pin(inodes.client.fs().locate(id, &self.path)).await? {
                 Located::At(path) if path != self.path => self.attach(&path).await?,
                 Located::At(_) | Located::Unknown if is_ambiguous => return Err(error),
-                // It has been renamed, and is back.
+                // The file was renamed and is back at this path, so try again.
                 Located::At(_) => {}
                 Located::Unknown => return Err(self.lost("its new path is not known")),
                 Located::Removed => return Err(Reason::NoSuchEntry.at(&self.path)),

@@ -197,7 +197,8 @@ impl Inodes {
             attr: self.ids.file_attr(stat),
             attr_ttl: found.known.ttl,
             entry_ttl: match stat.kind {
-                // No request tells that an open has passed through a link, which may have been replaced.
+                // Never let the kernel cache the name of a symlink. It follows one without a
+                // request, and would miss that the link was replaced.
                 Kind::Symlink => Duration::ZERO,
                 _ => found.entry_ttl,
             },
@@ -260,7 +261,8 @@ impl Inodes {
     /// Records a change of some attributes. Returns all of them, if the others were cached.
     pub fn amend(&self, id: FileId, change: impl FnOnce(&mut Stat)) -> Option<Known> {
         self.locked(|state, now| {
-            // A directory's listing answers lookups, which its new mode may forbid.
+            // Drop the cached listing. It answers lookups, which the directory's new mode may
+            // forbid.
             state.cache.listings.remove(id);
             state.cache.amend(id, now, change);
             state.cache.attrs(id, now)

@@ -100,7 +100,8 @@ impl Table {
         let was_removed = self.is_removed(id);
         let previous = self.acquire(id, parent, name);
         if was_removed && !self.is_removed(id) {
-            // It was undeleted. The kernel takes the old inode for dead, and so do its open files.
+            // The file was undeleted. Give it a new node id, because the kernel and the open files
+            // treat the old one as removed.
             self.retire(self.inode_of(id));
         }
         let inode = self.inode_of(id);

@@ -13,7 +13,8 @@ impl Namespace {
     /// Looks a name up. The kernel does not cache an error, so a free name is always asked for again.
     pub async fn lookup(&self, caller: &Caller, parent: u64, name: &OsStr) -> Result<Entry> {
         let name = match errno::name(name) {
-            // No entry has such a name. Creating it fails with this error.
+            // No entry can have an invalid name, so answer ENOENT. Only creating one fails with
+            // EILSEQ.
             Err(Errno::EILSEQ) => return Err(Errno::ENOENT),
             name => name?,
         };
@@ -62,7 +63,8 @@ impl Namespace {
 
     /// Returns the target of a symbolic link.
     pub async fn readlink(&self, _: &Caller, inode: u64) -> Result<Vec<u8>> {
-        // The kernel takes it for a link, so anything else has replaced one.
+        // The kernel knows this inode as a symlink. Without a target it was replaced, so answer
+        // ESTALE.
         let target = self.known("readlink", inode, None).await?.stat.target;
         Ok(target.ok_or(Errno::ESTALE)?.to_vec())
     }

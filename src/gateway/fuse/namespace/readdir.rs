@@ -102,7 +102,8 @@ impl Namespace {
             return Ok(());
         }
         for (index, listed) in page.after(after.as_ref()).iter().enumerate() {
-            // The next request reads it again. An empty reply would end the listing.
+            // Stop before an outdated entry, which the next request reads again. Never stop at the
+            // first: an empty reply would end the listing.
             if index > 0 && !is_new && self.inodes.is_outdated(id, listed, validated) {
                 break;
             }

@@ -54,7 +54,8 @@ impl Namespace {
             let dir = self.inodes.path_by_name(entry.dir);
             dir.map_err(|error| errno::report(call, &error))?;
             let request = async {
-                // A thread that keeps renaming an ancestor could otherwise be first every time.
+                // Pause this mount's renames during a retry. A thread that keeps renaming an
+                // ancestor could otherwise make every attempt fail.
                 let _paused = match attempt {
                     0 => None,
                     _ => self.inodes.pause_renames().await,
@@ -117,7 +118,7 @@ impl Namespace {
                 return Err(errno::report("rename", &error));
             }
             let exchanged = to.id.filter(|_| replace == Replacement::Exchange);
-            // A file must not get its final name before its content.
+            // Commit first, so that a file does not get its final name before its content.
             for id in from.id.into_iter().chain(exchanged) {
                 self.files.commit(id).await?;
             }
@@ -216,7 +217,8 @@ impl Namespace {
             if self.checks_each_entry(entry.dir) {
                 return Err(Errno::ESTALE);
             }
-            // Expecting a file that is not open would starve the call while the name keeps changing.
+            // Require the id only of an open file. Otherwise the call could starve while others
+            // keep replacing the name.
             entry.id = id.filter(|id| self.files.is_open(*id));
         }
         Ok(())

@@ -84,7 +84,7 @@ impl Namespace {
     /// Returns false if no descriptor can refer to a file. A call on it then came by name, and must not
     /// follow it to another name.
     fn may_be_open(&self, id: FileId) -> bool {
-        // The kernel opens these without a request.
+        // Count FIFOs and devices as open, because the kernel opens them without a request.
         let is_special = |kind| matches!(kind, Kind::Fifo | Kind::CharDevice | Kind::BlockDevice);
         let is_open_dir = self.dirs.lock().values().any(|(dir, _)| *dir == id);
         is_open_dir

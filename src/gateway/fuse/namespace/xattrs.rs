@@ -69,7 +69,7 @@ impl Namespace {
 
     async fn change_xattrs(&self, call: &str, inode: u64, change: XattrChange) -> Result<()> {
         let id = self.inodes.file_id(inode);
-        // The commit of earlier writes would drop `security.capability`.
+        // Commit earlier writes first, because a later commit would drop `security.capability`.
         self.files.commit(id).await?;
         let changes = AttrChanges {
             xattrs: Some(Box::new(change)),
@@ -106,7 +106,8 @@ impl Namespace {
                     .xattrs(&path, ReadLevel::Linearizable)
                     .await?,
             );
-            // That response does not say whose attributes it has.
+            // Check that the path still leads to this file, because the response above has no file
+            // id.
             let info = inodes
                 .client
                 .fs()

@@ -1,4 +1,4 @@
-//! The life of a mount.
+//! Mounts, serves and unmounts the file system.
 //!
 //! - `mount`: attaches the file system, serves it, and commits what is left at the end.
 //! - `mount_point`: checks the local directory, and detaches from it.

@@ -135,7 +135,8 @@ fn check_device() -> Result<()> {
 }
 
 fn canonical(path: &Path) -> Result<PathBuf> {
-    // With a trailing slash, resolving the path would ask a dead mount for its attributes.
+    // Strip a trailing slash, with which resolving the path would ask a dead mount for its
+    // attributes.
     let path = PathBuf::from_iter(path.components());
     path.canonicalize().map_err(|e| cannot_use(&path, &e))
 }

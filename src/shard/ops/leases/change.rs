@@ -142,7 +142,8 @@ fn acquire(
     if is_new {
         leases::ensure_within_limits(batch, lease.user)?;
         if let Subject::Entries(dir) = subject {
-            // A prepared change of one of the entries would commit without the token.
+            // Grant no lock while a change of an entry is prepared, because that would commit
+            // without the token.
             ensure_no_intent_below(batch, dir)?;
         }
     }
@@ -172,7 +173,8 @@ fn set_range(
     let mut holders = ranges::holders(batch, &entry)?;
     let before = ranges::count(&holders);
     let at = holders.iter().position(|it| it.lease.belongs_to(user, id));
-    // A new lease must not hide from its holder that the ranges of the old one are gone.
+    // Reject a request for a lease that has ended. Granting a new one would hide from the holder
+    // that its ranges are gone.
     if request.fence.is_some() && request.fence != at.map(|at| holders[at].lease.fence) {
         return reject(Reason::LeaseLost);
     }

@@ -58,7 +58,7 @@ pub(crate) fn guarded(
     let locked = match check(batch, caller, op, half) {
         Err(OpError::Corrupt(error)) => return Err(error),
         Err(OpError::Rejected(why)) if why.reason.code() == Code::Locked => why,
-        // The operation finds out by itself what else is wrong with its path.
+        // Run the operation, which itself reports what else is wrong with its path.
         Ok(()) | Err(OpError::Rejected(_)) => return run(batch),
     };
     let reattachment_log = batch.reattachment_log.clone();
@@ -265,7 +265,8 @@ fn check_mkdir_all(
 /// Checks a change of the name at a path that also changes all names below it.
 fn check_tree(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, path: &DfsPath) -> StepResult<()> {
     check_unlink(batch, caller, path)?;
-    // A former holder must not do what a holder cannot. Its lease may be in another shard.
+    // Reject a request with a token for a lock below the path, so that a former holder cannot do
+    // what a holder cannot. The lease may be in another shard.
     let is_below = |token: &LockToken| {
         let dir = token.scope().map(|scope| scope.dir_of(&token.path));
         dir.is_some_and(|dir| dir.is_at_or_below(path))

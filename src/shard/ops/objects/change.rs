@@ -103,7 +103,7 @@ fn delete(
         ) {
             return erase_version(batch, caller, (&location, &found), wanted, version);
         }
-        // As a guess of an ETag, this needs permission.
+        // Require permission to see the ETag, because naming a version tests a guess of it.
         access::ensure_etag_visible(caller, &found.entry)?;
         if found.entry.file().map(FileInfo::etag) != Some(version) {
             return Ok(OpOutput::UNCHANGED);
@@ -148,7 +148,8 @@ fn erase_version(
     access::precondition(caller, wanted, Some(&entry_of(erased.clone())))?;
     let mut left = versions::erase(batch, inode, (old_versions, current), &erased)?;
     if is_current {
-        // The mode of a link would open the older versions to all.
+        // Only a regular file may become current again. A symlink has mode 0777, which would let
+        // all users read the older versions.
         if left.kind() != Kind::File {
             return reject(Reason::NotRegularFile { kind: left.kind() });
         }

@@ -79,7 +79,8 @@ pub(super) fn prune_upward(
         let caller = Caller::new(&owner, wall);
         let stamp = changelog::record(batch, &caller, attrs.id, &location, LoggedChange::Removed);
         if index + 1 == count {
-            // The record of the highest one still counts all others, so one walk subtracts them.
+            // Update the ancestors' stats only for the highest pruned directory, whose record still
+            // counts all the others.
             entries::set(batch, stamp, &location, Some(&found), None)?;
         } else {
             batch.delete(keys::entry(location.parent, &location.name));
