@@ -10,15 +10,17 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::space::SpaceRequest;
-use dfs_proto::{
-    AdminRequest, ClientRequest, ClientResponse, ClusterStatus, FsckPart, FsckReport,
-    RecoveryRequest,
-};
+use dfs_proto::{AdminRequest, ClientRequest, ClientResponse, FsckPart};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 pub use dfs_proto::call::admin::*;
+// The arguments and results of those calls.
+pub use dfs_proto::{
+    ClusterStatus, FsckReport, GroupInfo, MemberInfo, NewUser, NodeChange, NodeSelection,
+    RecoveryRequest, TokenRole, UserChange, UserInfo,
+};
 
 /// Attempt timeout for long-running requests: effectively unlimited while the node is alive.
 const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -28,7 +30,7 @@ const SHARD_LOOKUPS_MAX: u32 = 10;
 const SHARD_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl<'a> Admin<'a> {
-    /// Sends one of the calls of [this module](self). If the response is lost, the request is sent
+    /// Sends one of the calls of [`admin`](crate::admin). If the response is lost, the request is sent
     /// again. Each is safe to repeat; a repeated token creation leaves one token unused.
     ///
     /// # Errors
@@ -59,7 +61,7 @@ impl<'a> Admin<'a> {
     /// # Errors
     /// As [`Admin::status`], whose list of groups is empty for an ordinary user; here that is
     /// `denied`.
-    pub async fn shards(self) -> Result<Vec<dfs_proto::GroupInfo>> {
+    pub async fn shards(self) -> Result<Vec<GroupInfo>> {
         let groups = self.status().await?.groups;
         if self.rpc.with_hello(|hello| hello.admin) {
             return Ok(groups);

@@ -1,29 +1,68 @@
 //! The client library, used by the command line and by gateways. [`Client`] turns paths and local
 //! files into requests, and hides lost connections, leader changes and lost responses.
 //!
-//! # Example
+//! # Connecting
+//! A program needs a tokio runtime and an identity file, such as the one that `dfs login` writes.
+//! Connect once, and clone the client for each task.
+//!
 //! ```no_run
-//! use bytes::Bytes;
-//! use dfs_client::types::DfsPath;
-//! use dfs_client::{Client, ClientTls, ConnectOptions, GetOptions, NoProgress, OpIds, PutOptions};
-//! use dfs_client::{Identity, default_identity_path, real_env};
+//! use dfs_client::{Client, ClientTls, ConnectOptions, Identity, default_identity_path, real_env};
 //!
 //! # async fn example() -> dfs_client::Result<()> {
 //! let env = real_env(tokio::runtime::Handle::current());
 //! let identity = Identity::load(&default_identity_path()?)?;
 //! let tls = ClientTls::new(&identity.credentials)?;
 //! let client = Client::connect(env, ConnectOptions::new(identity.addresses.clone(), tls)).await?;
+//! # Ok(())
+//! # }
+//! ```
 //!
+//! A program that runs for months also spawns [`Client::keep_renewed`].
+//!
+//! # The API
+//! | part | subject | start with |
+//! |---|---|---|
+//! | [`fs()`](Fs) | the namespace | [`Fs::stat`], [`Fs::list`], [`Fs::walk`], [`Fs::watch`], [`Fs::mkdir`], [`Fs::rename`], [`Fs::remove`], [`Fs::atomic_batch`] |
+//! | [`files()`](Files) | content | [`Files::put_file`], [`Files::get_file`], [`Files::cat`], [`Files::copy`], [`Files::sync`]; [`Files::open`] for reads and writes at offsets |
+//! | [`objects()`](Objects) | buckets and keys | [`Objects::put`], [`Objects::open`], [`Objects::scan`] |
+//! | [`locks()`](Locks) | locks with leases | [`Locks::acquire`], [`Locks::ranges`] |
+//! | [`ops()`](Ops) | earlier changes | [`Ops::status`] |
+//! | [`admin()`](Admin) | the cluster | [`Admin::status`]; [`Admin::call`] with a call of [`admin`] |
+//!
+//! Reads take a [`ReadLevel`](types::ReadLevel), which is linearizable by default. Changes take
+//! [`OpIds`]: use `Automatic`, unless another process may have to repeat the change.
+//!
+//! ```no_run
+//! use dfs_client::types::DfsPath;
+//! use dfs_client::{GetOptions, ListOptions, LockOptions, NoProgress, OpIds, Overwrite, PutOptions};
+//!
+//! # async fn example(client: dfs_client::Client) -> dfs_client::Result<()> {
 //! let dir = DfsPath::parse("/notes")?;
+//! let file = DfsPath::parse("/notes/hello.txt")?;
 //! client.fs().mkdir(&dir, 0o755, true, &OpIds::Automatic).await?;
 //!
-//! let file = DfsPath::parse("/notes/hello.txt")?;
-//! let put = client.files().put_bytes(Bytes::from("hello"), &file, &PutOptions::default()).await?;
-//! println!("stored as {}", put.etag);
+//! // Create a file, and then replace it unless another writer has changed it.
+//! let mut options = PutOptions::default();
+//! let first = client.files().put_bytes("hello".into(), &file, &options).await?;
+//! options.overwrite = Overwrite::IfMatch(first.etag);
+//! client.files().put_bytes("hello again".into(), &file, &options).await?;
 //!
+//! // Read it, and list its directory.
 //! let mut content = Vec::new();
 //! client.files().cat(&file, &mut content, &GetOptions::default(), &NoProgress).await?;
-//! assert_eq!(content, b"hello");
+//! for (name, info) in client.fs().list(&dir, ListOptions::default()).all().await?.entries {
+//!     println!("{name}: {:?}", info.kind());
+//! }
+//!
+//! // Changes through a lock's client commit only while the lock is held.
+//! let lock = client.locks().acquire(&file, &LockOptions::default()).await?;
+//! lock.client().files().append_bytes("!".into(), &file, &PutOptions::default()).await?;
+//! lock.release().await?;
+//!
+//! // An administrative call has the type of its response.
+//! for member in client.admin().call(dfs_client::admin::Nodes).await? {
+//!     println!("node {} is {}", member.node, member.state);
+//! }
 //! # Ok(())
 //! # }
 //! ```
@@ -33,26 +72,6 @@
 //! line prints it: `not_found`, `unavailable` and so on. A rejection also has a [`Reason`].
 //! Transient failures are retried until [`ConnectOptions::timeout`], so any method that sends a
 //! request can fail with `unavailable`, or with `denied` if the cluster rejects the identity.
-//!
-//! # Layout
-//! From the top layer down:
-//!
-//! | module | contents |
-//! |---|---|
-//! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
-//! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
-//! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
-//! | `sync/` | [`Files::sync`]: compares two trees, and copies only what differs |
-//! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
-//! | `watch/` | [`Fs::watch`]: the changes of a tree, in order, from a cursor |
-//! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
-//! | `version/`, `local/` | an open, pinned file version; safe writes below a local directory |
-//! | `transfer/` | what uploads and downloads share: reports, hashing, pacing |
-//! | `rpc/` | sends a request to the right shard or node, and retries it safely |
-//! | `client` | the `Client` type and the state that its clones share |
-//! | `conn/` | the connection pool: dialling, leader lookup, liveness |
-//! | `state/` | routes, sessions, chunk locations, read watermarks, batches and the memory pool |
-//! | `options`, `report`, `in_flight`, `error` | arguments, results and error classes |
 //!
 //! # Exactly once
 //! Each change is identified by (session, slot, sequence number), and a session slot has one
@@ -74,6 +93,26 @@
 //! directory level, regardless of directory size, and its [`TreeWalk`] at most 128 more.
 //! [`Objects::put`], [`Files::put_stream`] and [`Object::read`] hold up to 256 KiB for each
 //! call outside the pool.
+//!
+//! # Layout
+//! From the top layer down:
+//!
+//! | module | contents |
+//! |---|---|
+//! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
+//! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
+//! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
+//! | `sync/` | [`Files::sync`]: compares two trees, and copies only what differs |
+//! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
+//! | `watch/` | [`Fs::watch`]: the changes of a tree, in order, from a cursor |
+//! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
+//! | `version/`, `local/` | an open, pinned file version; safe writes below a local directory |
+//! | `client` | the `Client` type and the types of its parts |
+//! | `transfer/` | what uploads and downloads share: reports, hashing, pacing, the memory pool |
+//! | `rpc/` | `Rpc`: sends a request to the right shard or node, and retries it safely |
+//! | `conn/` | the connection pool: dialling, leader lookup, liveness |
+//! | `state/` | routes, sessions, chunk locations, read watermarks and batches |
+//! | `options`, `report`, `in_flight`, `error` | arguments, results and error classes |
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
 //! goes through [`dfs_env::Env`].
