@@ -1,4 +1,4 @@
-//! The `Client` type, and the parts of its API. Each part has its methods in the folder of its subject.
+//! The `Client` type, and the parts of its API. The methods are in the folders of their subjects.
 
 use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
@@ -182,7 +182,7 @@ impl Client {
 
     /// Sets the certificate for future connections, of all clients that share them.
     pub fn set_tls(&self, tls: ClientTls) {
-        self.rpc.pool().set_tls(tls);
+        self.rpc.pool().dialer.set_tls(tls);
     }
 
     pub(crate) fn env(&self) -> &Env {

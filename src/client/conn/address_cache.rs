@@ -46,26 +46,23 @@ impl AddressCache {
     /// Replaces the file atomically. Does not sync, because the next hello provides the addresses
     /// again.
     pub(crate) fn write(&self, nodes: &[NodeAddress]) -> Result<()> {
-        let dir = self.0.parent().unwrap_or(Path::new("."));
-        let write = || {
-            std::fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(dir)?;
-            let name = self.0.file_name().unwrap_or_default();
-            let mut temp = name.to_owned();
-            temp.push(format!(".{}", std::process::id()));
-            let temp = dir.join(temp);
-            let written = std::fs::write(&temp, format_lines(nodes));
-            let written = written.and_then(|()| std::fs::rename(&temp, &self.0));
-            if written.is_err() {
-                // The name is specific to this process, so no other process would remove the file.
-                let _ = std::fs::remove_file(&temp);
-            }
-            written
-        };
-        write().map_err(|e: std::io::Error| Error::io("save the node addresses", &self.0, &e))
+        replace_file(&self.0, &format_lines(nodes))
+            .map_err(|error| Error::io("save the node addresses", &self.0, &error))
     }
+}
+
+/// Replaces a file of the state directory atomically, without a sync.
+pub(super) fn replace_file(file: &Path, text: &str) -> std::io::Result<()> {
+    let mut dirs = std::fs::DirBuilder::new();
+    dirs.recursive(true).mode(0o700);
+    dirs.create(file.parent().unwrap_or(Path::new(".")))?;
+    let temp = file.with_extension(std::process::id().to_string());
+    let written = std::fs::write(&temp, text).and_then(|()| std::fs::rename(&temp, file));
+    if written.is_err() {
+        // The name is specific to this process, so no other process would remove the file.
+        let _ = std::fs::remove_file(&temp);
+    }
+    written
 }
 
 fn format_lines(nodes: &[NodeAddress]) -> String {

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{FeatureLevel, GroupId, NodeId};
-use dfs_proto::{ClientRequest, ClientResponse, HelloResponse};
+use dfs_proto::call::ClientCall;
+use dfs_proto::call::client::Hello;
+use dfs_proto::{ClientRequest, HelloResponse};
 use futures::StreamExt;
 use futures::future::{BoxFuture, try_join};
 use futures::stream::FuturesUnordered;
@@ -168,18 +170,13 @@ impl ConnectionPool {
         candidates: Vec<(String, DialCandidate)>,
         search: &Mutex<Search>,
     ) -> Result<Arc<NodeConnection>> {
-        let mut attempts: FuturesUnordered<_> = candidates
-            .into_iter()
-            .zip(0u32..)
-            .map(|((name, candidate), rank)| async move {
-                tokio::time::sleep(DIAL_STAGGER * rank).await;
-                let attempt = match candidate {
-                    DialCandidate::Address(address) => self.dial(address).await,
-                    DialCandidate::Node(node) => self.get_or_dial(node).await,
-                };
-                (name, attempt)
-            })
-            .collect();
+        let dial = |(name, candidate): (String, DialCandidate)| async move {
+            match candidate {
+                DialCandidate::Address(address) => (name, self.dial(address).await),
+                DialCandidate::Node(node) => (name, self.get_or_dial(node).await),
+            }
+        };
+        let mut attempts = staggered(DIAL_STAGGER, candidates.into_iter().map(dial).collect());
         while let Some((name, attempt)) = attempts.next().await {
             match attempt {
                 Ok(conn) => return Ok(conn),
@@ -259,19 +256,11 @@ impl ConnectionPool {
         last_address: Option<SocketAddr>,
     ) -> Result<Arc<NodeConnection>> {
         let mut failures = Vec::new();
-        let mut addresses: Vec<_> = last_address.into_iter().collect();
-        let advertised: Vec<_> = advertised.into_iter().collect();
-        addresses.extend(self.resolve(&advertised, &mut failures).await);
-        let mut seen = BTreeSet::new();
-        addresses.retain(|address| seen.insert(*address));
-        let mut attempts: FuturesUnordered<_> = addresses
-            .into_iter()
-            .zip(0u32..)
-            .map(|(address, rank)| async move {
-                tokio::time::sleep(DIAL_STAGGER * rank).await;
-                (address, self.dial(address).await)
-            })
-            .collect();
+        let known = last_address.map(HostPort::Address).into_iter();
+        let targets: Vec<HostPort> = known.chain(advertised).collect();
+        let addresses = self.resolve(&targets, &mut failures).await;
+        let dial = |address| async move { (address, self.dial(address).await) };
+        let mut attempts = staggered(DIAL_STAGGER, addresses.into_iter().map(dial).collect());
         while let Some((address, attempt)) = attempts.next().await {
             match attempt {
                 Ok(conn) if conn.node == node => return Ok(conn),
@@ -331,9 +320,7 @@ impl ConnectionPool {
         let reply = transport.call(&hello_frame(), DIAL_TIMEOUT).await?;
         let hello = decode_hello(&reply)?;
         self.incarnation.check(&self.env, &hello).await?;
-        self.learn(&hello, address);
-        // Cache only a full node list: a single-shard response lists just that shard's leader.
-        self.save_address_cache(&hello.nodes).await;
+        self.learn(&hello, address).await;
         Ok(hello)
     }
 
@@ -370,6 +357,18 @@ impl DialCandidate {
     }
 }
 
+/// Runs attempts concurrently, each starting `delay` after the one before.
+pub(super) fn staggered<F: Future>(
+    delay: Duration,
+    attempts: Vec<F>,
+) -> FuturesUnordered<impl Future<Output = F::Output>> {
+    let start = move |(attempt, rank): (F, u32)| async move {
+        tokio::time::sleep(delay * rank).await;
+        attempt.await
+    };
+    attempts.into_iter().zip(0..).map(start).collect()
+}
+
 pub(crate) fn hello_frame() -> Bytes {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     codec::encode_exact(&ClientRequest::Hello { version })
@@ -384,19 +383,12 @@ pub(crate) fn shard_hello_frame(shard: GroupId) -> Bytes {
 }
 
 pub(crate) fn decode_hello(reply: &[u8]) -> Result<HelloResponse> {
-    match codec::decode(reply)? {
-        ClientResponse::Hello(hello) if hello.feature_level() < FeatureLevel::OLDEST => {
-            Err(Error {
-                reason: Some(Reason::OtherProtocol),
-                ..Error::too_old(format!("a node runs dfs {}", hello.feature_level()))
-            })
-        }
-        ClientResponse::Hello(hello) => Ok(hello),
-        ClientResponse::Failed(error) => Err(error),
-        _ => Err(Error::failed(
-            "unexpected response from the node (expected a hello)",
-        )),
+    let hello = Hello::decode_response(reply)?;
+    if hello.feature_level() < FeatureLevel::OLDEST {
+        let error = Error::too_old(format!("a node runs dfs {}", hello.feature_level()));
+        return Err(error.because(Reason::OtherProtocol));
     }
+    Ok(hello)
 }
 
 fn unknown_address(node: NodeId) -> Error {

@@ -2,14 +2,13 @@
 //! Part of the connection pool, whose module documentation describes the protocol.
 
 use crate::conn::connection::{NodeConnection, RouteQuery};
-use crate::conn::dial::{decode_hello, hello_frame, shard_hello_frame};
+use crate::conn::dial::{decode_hello, hello_frame, shard_hello_frame, staggered};
 use crate::conn::pool::{ConnectionPool, LeaderLookup};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::with_round_trips;
 use dfs_core::types::{GroupId, NodeId};
 use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use std::time::Duration;
 
 /// How long a request may wait, in addition to some round trips, before other nodes are queried for
@@ -76,6 +75,12 @@ impl ConnectionPool {
         result
     }
 
+    /// Like [`Self::query_routes`], and dials the node if necessary.
+    async fn query_node(&self, node: NodeId, shard: Option<GroupId>) -> Result<()> {
+        let conn = self.connect_to(node, self.hello_timeout()).await?;
+        self.query_routes(&conn, shard, self.hello_timeout()).await
+    }
+
     async fn send_route_query(
         &self,
         conn: &NodeConnection,
@@ -90,20 +95,8 @@ impl ConnectionPool {
             }
         }
         let reply = call_hello(conn, &hello_frame(), limit).await?;
-        let hello = decode_hello(&reply)?;
-        self.learn(&hello, conn.address);
-        self.save_address_cache(&hello.nodes).await;
+        self.learn(&decode_hello(&reply)?, conn.address).await;
         Ok(())
-    }
-
-    /// Fetches all routes from a node, if a connection to it is open.
-    pub(crate) async fn refresh_from(&self, node: NodeId) {
-        let conn = self.state.lock().peers.conn_to(node);
-        if let Some(conn) = conn
-            && let Err(error) = self.query_routes(&conn, None, self.hello_timeout()).await
-        {
-            tracing::debug!(%error, "cannot fetch routes from a node that sent a redirect");
-        }
     }
 
     /// Handles a redirect from `node`: fetches its routes and, for a shard, finds the actual
@@ -127,16 +120,17 @@ impl ConnectionPool {
         if self.routes(|routes| routes.leader_of(shard)) == Some(node) {
             // The node wrongly claims leadership, perhaps because it was suspended for a while.
             self.routes(|routes| routes.invalidate_leader(shard, node));
-            self.look_up_leader(shard, Some(node)).await;
+            return self.look_up_leader(shard, Some(node)).await;
         }
         self.confirm_leader(shard, Some(node)).await;
     }
 
-    /// Queries nodes other than `except` for the leader of a shard. Concurrent callers share one
-    /// lookup.
+    /// Queries nodes other than `except` for the leader of a shard, and then that leader. Concurrent
+    /// callers share one lookup.
     pub(crate) async fn look_up_leader(&self, shard: GroupId, except: Option<NodeId>) {
         self.look_up_leader_unless_recent(shard, except, LOOKUP_TTL)
             .await;
+        self.confirm_leader(shard, except).await;
     }
 
     async fn look_up_leader_unless_recent(
@@ -170,16 +164,9 @@ impl ConnectionPool {
     async fn query_peers(&self, scope: Option<GroupId>, except: Option<NodeId>) {
         let now = self.env.clock.now();
         let others = self.state.lock().peers.lookup_order(except, now);
-        let mut queries: FuturesUnordered<_> = others
-            .into_iter()
-            .take(LOOKUP_NODES_MAX)
-            .zip(0u32..)
-            .map(|(node, rank)| async move {
-                tokio::time::sleep(LOOKUP_STAGGER * rank).await;
-                let conn = self.connect_to(node, self.hello_timeout()).await?;
-                self.query_routes(&conn, scope, self.hello_timeout()).await
-            })
-            .collect();
+        let others = others.into_iter().take(LOOKUP_NODES_MAX);
+        let queries = others.map(|node| self.query_node(node, scope));
+        let mut queries = staggered(LOOKUP_STAGGER, queries.collect());
         while let Some(response) = queries.next().await {
             match response {
                 Ok(()) => return,
@@ -190,7 +177,7 @@ impl ConnectionPool {
 
     /// Queries the hinted leader of a shard directly, unless it has already confirmed its
     /// leadership or is `except`.
-    pub(crate) async fn confirm_leader(&self, shard: GroupId, except: Option<NodeId>) {
+    async fn confirm_leader(&self, shard: GroupId, except: Option<NodeId>) {
         let Some(hinted) = self.routes(|routes| routes.hinted_leader(shard)) else {
             return;
         };
@@ -249,9 +236,8 @@ impl ConnectionPool {
     pub(crate) async fn wait_until_unresponsive(
         &self,
         conn: &NodeConnection,
-        idle_timeout: Duration,
+        mut idle_timeout: Duration,
     ) {
-        let mut idle_timeout = idle_timeout;
         let mut received = conn.received();
         let mut since = self.env.clock.now();
         loop {
@@ -281,7 +267,6 @@ impl ConnectionPool {
         }
         let previous = self.routes(|routes| routes.leader_of(shard));
         Box::pin(self.look_up_leader(shard, previous)).await;
-        Box::pin(self.confirm_leader(shard, previous)).await;
         self.reachable_leader(shard)
     }
 
@@ -292,14 +277,10 @@ impl ConnectionPool {
     /// No node responds.
     pub(crate) async fn refresh(&self, shard: GroupId, timeout: Duration) -> Result<()> {
         let leader = self.find_leader(shard).await;
-        if let Some(node) = leader {
-            let query = async {
-                let conn = self.connect_to(node, self.hello_timeout()).await?;
-                self.query_routes(&conn, None, self.hello_timeout()).await
-            };
-            if query.await.is_ok() {
-                return Ok(());
-            }
+        if let Some(node) = leader
+            && self.query_node(node, None).await.is_ok()
+        {
+            return Ok(());
         }
         let conn = self.connect_any(leader, timeout).await?;
         self.query_routes(&conn, None, timeout.min(HELLO_TIMEOUT_MAX))
@@ -308,7 +289,11 @@ impl ConnectionPool {
 }
 
 /// Sends a hello frame and returns the response frame.
-async fn call_hello(conn: &NodeConnection, frame: &Bytes, limit: Duration) -> Result<Bytes> {
+pub(super) async fn call_hello(
+    conn: &NodeConnection,
+    frame: &Bytes,
+    limit: Duration,
+) -> Result<Bytes> {
     let query = tokio::time::timeout(limit, conn.call(frame, limit)).await;
     query.map_err(|_| conn.no_response_error())?
 }

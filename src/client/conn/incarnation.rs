@@ -4,6 +4,7 @@
 //!
 //! The number is kept in the file `incarnation-CLUSTER` in the state directory, once it is above 0.
 
+use crate::conn::address_cache::replace_file;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{ClusterId, ClusterIncarnation, NodeId};
 use dfs_env::Env;
@@ -81,14 +82,10 @@ impl KnownIncarnation {
 fn raise(file: &Path, known: u32) -> u32 {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     let stored = text.trim().parse().unwrap_or(0);
-    if known > stored {
-        let temp = file.with_extension(std::process::id().to_string());
-        let written = std::fs::create_dir_all(file.parent().unwrap_or(file))
-            .and_then(|()| std::fs::write(&temp, format!("{known}\n")))
-            .and_then(|()| std::fs::rename(&temp, file));
-        if let Err(error) = written {
-            tracing::debug!(%error, "cannot save the cluster's incarnation");
-        }
+    if known > stored
+        && let Err(error) = replace_file(file, &format!("{known}\n"))
+    {
+        tracing::debug!(%error, "cannot save the cluster's incarnation");
     }
     known.max(stored)
 }

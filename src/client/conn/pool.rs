@@ -32,7 +32,6 @@ use crate::state::routes::Routes;
 use dfs_core::limits::with_round_trips;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_env::Env;
-use dfs_net::ClientTls;
 use dfs_proto::{HelloResponse, NodeAddress};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
@@ -97,11 +96,6 @@ impl ConnectionPool {
             dialling: tokio::sync::Mutex::default(),
             last_lookup: tokio::sync::Mutex::default(),
         }
-    }
-
-    /// Sets the certificate for future connections.
-    pub(crate) fn set_tls(&self, tls: ClientTls) {
-        self.dialer.set_tls(tls);
     }
 
     /// Loads the addresses that an earlier run cached.
@@ -189,31 +183,33 @@ impl ConnectionPool {
         self.state.lock().peers.open_count()
     }
 
-    pub(crate) fn learn(&self, hello: &HelloResponse, address: SocketAddr) {
-        self.incarnation.observe(hello);
-        let now = self.env.clock.now();
-        let mut state = self.state.lock();
-        state.routes.learn(hello.node, &hello.routes, now);
-        state.peers.set_last_address(hello.node, address);
-        state.peers.set_advertised(&hello.nodes);
-        state.peers.record_down(&hello.down, now);
-        state.hello = Some(hello.clone());
+    /// Applies a hello response that has all routes and nodes.
+    pub(super) async fn learn(&self, hello: &HelloResponse, address: SocketAddr) {
+        self.learn_peers(hello, address);
+        self.routes(|routes| routes.learn(hello.node, &hello.routes, self.env.clock.now()));
+        self.state.lock().hello = Some(hello.clone());
+        self.save_address_cache(&hello.nodes).await;
     }
 
-    /// Applies a single-shard hello response. Returns false if all routes should be fetched.
-    pub(crate) fn learn_shard(&self, hello: &HelloResponse, address: SocketAddr) -> bool {
-        self.incarnation.observe(hello);
+    /// Applies a single-shard hello response. Returns false if all routes should be fetched. It lists
+    /// only that shard's leader, so the address cache stays as it is.
+    pub(super) fn learn_shard(&self, hello: &HelloResponse, address: SocketAddr) -> bool {
+        self.learn_peers(hello, address);
         let now = self.env.clock.now();
-        let mut state = self.state.lock();
-        state.peers.set_last_address(hello.node, address);
-        state.peers.set_advertised(&hello.nodes);
-        state.peers.record_down(&hello.down, now);
         let route = hello.routes.first();
-        route.is_some_and(|route| state.routes.learn_shard(hello.node, route, now))
+        route.is_some_and(|route| self.routes(|routes| routes.learn_shard(hello.node, route, now)))
+    }
+
+    fn learn_peers(&self, hello: &HelloResponse, address: SocketAddr) {
+        self.incarnation.observe(hello);
+        let peers = &mut self.state.lock().peers;
+        peers.set_last_address(hello.node, address);
+        peers.set_advertised(&hello.nodes);
+        peers.record_down(&hello.down, self.env.clock.now());
     }
 
     /// Writes a node's full address list to the cache, if it has changed.
-    pub(crate) async fn save_address_cache(&self, nodes: &[NodeAddress]) {
+    async fn save_address_cache(&self, nodes: &[NodeAddress]) {
         let Some(file) = self.address_cache.clone() else {
             return;
         };

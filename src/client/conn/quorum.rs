@@ -7,6 +7,7 @@
 
 use crate::conn::connection::NodeConnection;
 use crate::conn::dial::{decode_hello, shard_hello_frame};
+use crate::conn::find_leader::call_hello;
 use crate::conn::pool::ConnectionPool;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};
@@ -93,9 +94,8 @@ impl ConnectionPool {
     /// respond, or does not know the group.
     async fn fetch_route(&self, node: NodeId, group: GroupId) -> Option<RouteInfo> {
         let conn = self.connect_briefly(node).await?;
-        let (frame, limit) = (shard_hello_frame(group), self.check_timeout());
-        let reply = tokio::time::timeout(limit, conn.call(&frame, limit)).await;
-        let hello = decode_hello(&reply.ok()?.ok()?).ok()?;
+        let reply = call_hello(&conn, &shard_hello_frame(group), self.check_timeout()).await;
+        let hello = decode_hello(&reply.ok()?).ok()?;
         self.learn_shard(&hello, conn.address);
         hello.routes.into_iter().next()
     }

@@ -46,8 +46,8 @@ impl Pages {
     /// changes that a later page shows, unless the listing is
     /// [`one_point_in_time`](Self::one_point_in_time).
     ///
-    /// `None` if it was not asked for, if a shard below the directory did not respond, if a stale or
-    /// bounded listing has shards below it, or while the cluster is being upgraded.
+    /// `None` if it was not asked for, if a shard below the directory did not respond, or if a stale
+    /// or bounded listing has shards below it.
     pub fn cursor(&self) -> Option<&Cursor> {
         self.cursor.as_ref()
     }

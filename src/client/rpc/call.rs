@@ -264,7 +264,7 @@ impl Rpc {
         if cause.code != Code::Redirect {
             return false;
         }
-        self.pool().refresh_from(node).await;
+        self.pool().handle_redirect(node, None).await;
         self.shard_of(path) != shard
     }
 
@@ -396,10 +396,7 @@ impl Rpc {
         };
         match cause.code {
             Code::Redirect => pool.handle_redirect(node, Some(shard)).await,
-            _ => {
-                pool.look_up_leader(shard, Some(node)).await;
-                pool.confirm_leader(shard, Some(node)).await;
-            }
+            _ => pool.look_up_leader(shard, Some(node)).await,
         }
         let leader = pool.reachable_leader(shard);
         if leader.is_some_and(|leader| leader != node) {

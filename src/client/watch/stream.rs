@@ -8,7 +8,7 @@ use dfs_proto::watch::{
 };
 use futures::future::{BoxFuture, RemoteHandle};
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -94,7 +94,7 @@ impl<'a> Fs<'a> {
                 path: path.clone(),
                 recursive: options.recursive,
             };
-            let sequencer = Box::pin(self.start_sequencer(&scope, options.from)).await;
+            let sequencer = self.start_sequencer(&scope, options.from).await;
             Ok(Watch {
                 client: self.client.clone(),
                 sequencer: sequencer.map_err(|error| error.at(path))?,
@@ -157,14 +157,6 @@ impl Watch {
     /// outside the watched path, so it stays valid for longer than that of the last event.
     pub fn cursor(&self) -> Cursor {
         self.sequencer.cursor()
-    }
-
-    /// Converts the watch to a stream, which ends after its first error.
-    pub fn into_stream(self) -> impl Stream<Item = Result<WatchEvent>> + Send {
-        futures::stream::try_unfold(self, |mut watch| async move {
-            let event = watch.next().await?;
-            Result::Ok(Some((event, watch)))
-        })
     }
 
     /// Sends the questions that are not in flight. Returns when to call again for those that it has
