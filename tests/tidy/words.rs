@@ -102,9 +102,6 @@ const ALLOWED: &[&str] = &[
     "\"begun\"",
     "\"surplus\"",
     "`surplus`",
-    "fold_size",
-    "fold_after",
-    "DFS_FOLD_",
 ];
 
 /// Splits text and identifiers into lower-case words: `ReadView::is_empty` gives four.

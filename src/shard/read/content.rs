@@ -101,10 +101,11 @@ impl UserView<'_> {
             Err(error) if error.is(Reason::NoReadPermission) => error,
             resolved => return resolved,
         };
-        let user = match self.walk(path, |_| {})? {
-            (LookupResult::File { file, .. }, user) if user.owns(&file.attrs) => user,
+        let user = self.user;
+        match self.lookup(path)? {
+            LookupResult::File { file, .. } if user.owns(&file.attrs) => {}
             _ => return Err(denied),
-        };
+        }
         let mut resolved = UserView::unchecked(self.view).resolve(path, version)?;
         resolved.xattrs = visible_xattrs(self.view, user, resolved.file.attrs.xattrs)?;
         user.owns(&resolved.file.attrs)
@@ -141,7 +142,8 @@ impl UserView<'_> {
     /// # Errors
     /// As [`lookup`](Self::lookup); `NoReadPermission`.
     pub fn xattrs(&self, path: &DfsPath) -> Result<Xattrs> {
-        let (found, user) = self.walk(path, |_| {})?;
+        let user = self.user;
+        let found = self.lookup(path)?;
         let attrs = match found {
             LookupResult::Dir { record, .. } => record.attrs,
             LookupResult::File { file, .. } => file.attrs,

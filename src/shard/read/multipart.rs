@@ -38,17 +38,18 @@ impl UserView<'_> {
     fn parts(&self, path: &DfsPath, id: UploadId, after: u16, limit: u16) -> Result<PartsPage> {
         let missing = || Reason::NoSuchMultipartUpload.at(path);
         let (dir, name) = path.parent().zip(path.name()).ok_or_else(missing)?;
-        let (dir, user) = match self.walk(&dir, |_| {}) {
-            Ok((LookupResult::Dir { inode, record }, user)) => {
+        let user = self.user;
+        let dir = match self.lookup(&dir) {
+            Ok(LookupResult::Dir { inode, record }) => {
                 let allowed = user.search(&record.attrs, dir.depth());
                 allowed.map_err(|reason| reason.at(path))?;
-                (inode, user)
+                inode
             }
-            Ok((LookupResult::Junction { .. }, _)) => return Err(Reason::WrongShard.at(path)),
+            Ok(LookupResult::Junction { .. }) => return Err(Reason::WrongShard.at(path)),
             Err(error) if !matches!(error.code, Code::NotFound | Code::Conflict) => {
                 return Err(error);
             }
-            Ok((LookupResult::File { .. }, _)) | Err(_) => return Err(missing()),
+            Ok(LookupResult::File { .. }) | Err(_) => return Err(missing()),
         };
         let rows = MultipartKeys::new(dir, &name, id);
         let upload: Upload = decode(&self.view.get(&rows.upload())?.ok_or_else(missing)?)?;

@@ -41,7 +41,7 @@ pub enum LookupResult {
     },
 }
 
-/// Passes every check. Stands for all users while a shard does not check permissions.
+/// Passes every check.
 static UNCHECKED: Principal = Principal {
     uid: Uid(0),
     gid: Gid(0),
@@ -54,7 +54,7 @@ static UNCHECKED: Principal = Principal {
 #[derive(Clone, Copy)]
 pub struct UserView<'a> {
     pub(super) view: &'a dyn KeyspaceRead,
-    user: &'a Principal,
+    pub(super) user: &'a Principal,
 }
 
 impl<'a> UserView<'a> {
@@ -75,16 +75,16 @@ impl<'a> UserView<'a> {
     /// `conflict` if a file is used as a directory; `redirect` below a junction or outside the
     /// shard; `busy` while a component has an intent or the shard is frozen.
     pub fn lookup(&self, path: &DfsPath) -> Result<LookupResult> {
-        Ok(self.walk(path, |_| {})?.0)
+        self.walk(path, |_| {})
     }
 
     /// Like [`lookup`](Self::lookup), and passes each of the shard's directories on the path to
-    /// `visit`, from its root down. Also returns the principal for any further checks.
+    /// `visit`, from its root down.
     pub(super) fn walk(
         &self,
         path: &DfsPath,
         mut visit: impl FnMut(Inode),
-    ) -> Result<(LookupResult, &'a Principal)> {
+    ) -> Result<LookupResult> {
         let view = self.view;
         let intents = has_intents(view)?;
         let link = parent_link(view)?;
@@ -123,10 +123,10 @@ impl<'a> UserView<'a> {
                         old_versions,
                         file,
                     };
-                    return Ok((found, user));
+                    return Ok(found);
                 }
                 Entry::Junction { inode, id, shard } if is_last => {
-                    return Ok((LookupResult::Junction { inode, id, shard }, user));
+                    return Ok(LookupResult::Junction { inode, id, shard });
                 }
                 Entry::File { file, .. } => {
                     let kind = file.kind();
@@ -137,29 +137,31 @@ impl<'a> UserView<'a> {
             visit(at);
         }
         let record = dir_record(view, at)?;
-        Ok((LookupResult::Dir { inode: at, record }, user))
+        Ok(LookupResult::Dir { inode: at, record })
     }
 
     /// Returns the attributes of the entry at a path, without those that describe content which the
     /// user may not read. Errors as [`lookup`](Self::lookup).
     pub fn stat(&self, path: &DfsPath) -> Result<EntryInfo> {
-        match self.walk(path, |_| {})? {
-            (LookupResult::Dir { record, .. }, user) => Ok(dir_info(user, record)),
-            (LookupResult::File { file, .. }, user) => Ok(EntryInfo::File(file_info(user, file))),
-            (LookupResult::Junction { .. }, _) => Err(Reason::WrongShard.at(path)),
+        let user = self.user;
+        match self.lookup(path)? {
+            LookupResult::Dir { record, .. } => Ok(dir_info(user, record)),
+            LookupResult::File { file, .. } => Ok(EntryInfo::File(file_info(user, file))),
+            LookupResult::Junction { .. } => Err(Reason::WrongShard.at(path)),
         }
     }
 
     /// Returns a directory that the user may list, and the principal for further checks. Errors as
     /// [`lookup`](Self::lookup), `conflict` for a file.
     pub(super) fn readable_dir(&self, path: &DfsPath) -> Result<(Inode, DirRecord, &'a Principal)> {
-        let reason = match self.walk(path, |_| {})? {
-            (LookupResult::Dir { inode, record }, user) if user.may(&record.attrs, READ) => {
+        let user = self.user;
+        let reason = match self.lookup(path)? {
+            LookupResult::Dir { inode, record } if user.may(&record.attrs, READ) => {
                 return Ok((inode, record, user));
             }
-            (LookupResult::Dir { .. }, _) => Reason::NoReadPermission,
-            (LookupResult::File { file, .. }, _) => Reason::NotDir { kind: file.kind() },
-            (LookupResult::Junction { .. }, _) => Reason::WrongShard,
+            LookupResult::Dir { .. } => Reason::NoReadPermission,
+            LookupResult::File { file, .. } => Reason::NotDir { kind: file.kind() },
+            LookupResult::Junction { .. } => Reason::WrongShard,
         };
         Err(reason.at(path))
     }
@@ -167,12 +169,13 @@ impl<'a> UserView<'a> {
     /// Returns a file whose current version the user may read, and the principal for further
     /// checks. Errors as [`lookup`](Self::lookup), `conflict` for a directory.
     pub(super) fn readable_file(&self, path: &DfsPath) -> Result<(Inode, FileInfo, &'a Principal)> {
-        let reason = match self.walk(path, |_| {})? {
-            (LookupResult::File { inode, file, .. }, user) if may_read(user, &file) => {
+        let user = self.user;
+        let reason = match self.lookup(path)? {
+            LookupResult::File { inode, file, .. } if may_read(user, &file) => {
                 return Ok((inode, file, user));
             }
-            (LookupResult::File { .. }, _) => Reason::NoReadPermission,
-            (LookupResult::Dir { .. } | LookupResult::Junction { .. }, _) => Reason::IsDir,
+            LookupResult::File { .. } => Reason::NoReadPermission,
+            LookupResult::Dir { .. } | LookupResult::Junction { .. } => Reason::IsDir,
         };
         Err(reason.at(path))
     }

@@ -15,7 +15,7 @@ impl UserView<'_> {
     /// Errors as [`lookup`](Self::lookup).
     pub fn policies(&self, path: &DfsPath) -> Result<Vec<(DfsPath, Policy)>> {
         let (view, mut own) = (self.view, Vec::new());
-        if let (LookupResult::Junction { .. }, _) = self.walk(path, |dir| own.push(dir))? {
+        if let LookupResult::Junction { .. } = self.walk(path, |dir| own.push(dir))? {
             return Err(Reason::WrongShard.at(path));
         }
         let above = parent_link(view)?.map_or(Vec::new(), |link| link.dirs);

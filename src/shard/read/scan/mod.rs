@@ -68,9 +68,10 @@ impl UserView<'_> {
         }
         let is_below_top = root.depth() > top.depth();
         let base = if is_below_top { root } else { top };
-        let (inode, record, user) = match self.walk(&base, |_| {}) {
-            Ok((LookupResult::Dir { inode, record }, user)) => (inode, record, user),
-            Ok((LookupResult::Junction { .. }, _)) => return Err(Reason::WrongShard.at(&start)),
+        let user = self.user;
+        let (inode, record) = match self.lookup(&base) {
+            Ok(LookupResult::Dir { inode, record }) => (inode, record),
+            Ok(LookupResult::Junction { .. }) => return Err(Reason::WrongShard.at(&start)),
             Err(error) if !is_absent(&error) => return Err(error),
             _ => return self.empty_page(&request.bucket),
         };
