@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// After a commit, a base of at most this many pieces and bytes of memory is kept as it is.
 const KEPT_PIECES_MAX: usize = 64;
-const KEPT_MEMORY_BYTES_MAX: usize = MIB as usize;
+const KEPT_MEMORY_BYTES_MAX: u64 = MIB;
 
 /// A byte is that of `dirty`, or else that of `base`, or else zero.
 ///
@@ -157,7 +157,7 @@ impl Content {
             ContentSource::Buffer(buffer) => Some(buffer.memory_bytes()).filter(|bytes| *bytes > 0),
             ContentSource::Hole | ContentSource::Version(_) => Some(0),
         };
-        let memory: Option<usize> = self.base.iter().map(memory).sum();
+        let memory: Option<u64> = self.base.iter().map(memory).sum();
         self.base.iter().len() <= KEPT_PIECES_MAX
             && memory.is_some_and(|bytes| bytes <= KEPT_MEMORY_BYTES_MAX)
     }

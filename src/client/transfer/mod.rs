@@ -2,19 +2,18 @@
 //!
 //! - `tree_hash`: a file's hash from those of its chunks
 //! - `memory`: the pool from which all transfers take their memory
-//! - `pacer`, with `gate` and `rate`: the chunks in flight and the bandwidth of a transfer
+//! - `pacer`, with `gate`: the chunks in flight and the bandwidth of a transfer
 //! - `local`, `sparse`: reads of local files
 //! - `exclude`: the entries that a tree transfer leaves out
 //! - `small_files`: groups small files into requests
 //! - `progress`, `report`: callbacks and results for the caller
 
 pub(crate) mod exclude;
-pub(crate) mod gate;
+mod gate;
 pub(crate) mod local;
 pub(crate) mod memory;
 pub(crate) mod pacer;
 pub(crate) mod progress;
-mod rate;
 pub(crate) mod report;
 pub(crate) mod small_files;
 pub(crate) mod sparse;

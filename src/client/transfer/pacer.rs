@@ -2,8 +2,15 @@
 //! files of the transfer share one pacer.
 
 use crate::transfer::gate::Gate;
-use crate::transfer::rate::RateLimit;
 use dfs_core::limits::{KIB, MIB};
+use dfs_core::token_bucket::TokenBucket;
+use parking_lot::Mutex;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How much unused time may be made up for later. Without any, each late wakeup of the timer would
+/// lower the rate.
+const BURST: Duration = Duration::from_millis(50);
 
 /// Bytes of one file in flight that saturate any network: as much as one connection accepts at a
 /// time.
@@ -23,7 +30,9 @@ const CONCURRENT_CHUNKS_MAX: usize = 64;
 /// The network limits of one transfer. Its memory comes from the client's pool.
 pub(crate) struct Pacer {
     window_bytes: u64,
-    rate: Option<RateLimit>,
+    bytes_per_second: Option<u64>,
+    /// Enforces that rate. All streams share it, in the order in which they ask.
+    bucket: Option<Mutex<TokenBucket<Instant>>>,
     /// Admits the bytes that are on the network.
     pub(crate) gate: Gate,
 }
@@ -31,40 +40,47 @@ pub(crate) struct Pacer {
 impl Pacer {
     /// Creates a pacer for at most `window_bytes` in flight. `None`: the bandwidth is unlimited.
     pub(crate) fn new(window_bytes: u64, bytes_per_second: Option<u64>) -> Pacer {
+        let bytes_per_second = bytes_per_second.map(|rate| rate.max(1));
+        let bucket = bytes_per_second.map(|rate| TokenBucket::per_second(rate).with_burst(BURST));
         Pacer {
             window_bytes,
-            rate: bytes_per_second.map(RateLimit::new),
+            bytes_per_second,
+            bucket: bucket.map(|bucket| Mutex::new(bucket.emptied(Instant::now()))),
             gate: Gate::new(window_bytes),
         }
     }
 
     /// Waits until the bandwidth limit allows `bytes` more. A stream calls this for each piece.
     pub(crate) async fn throttle(&self, bytes: u64) {
-        if let Some(rate) = &self.rate {
-            rate.acquire(bytes).await;
+        if let Some(bucket) = &self.bucket {
+            let now = Instant::now();
+            let delay = bucket.lock().take(bytes, now);
+            if !delay.is_zero() {
+                tokio::time::sleep_until(now + delay).await;
+            }
         }
     }
 
     /// Returns how many bytes a stream moves at a time: the granularity of progress, throttling and
     /// stall detection.
     pub(crate) fn piece_bytes(&self) -> usize {
-        let rate = self.rate.as_ref();
-        let bytes = rate.map_or(MIB, |rate| rate.bytes_per_second / PIECES_PER_SECOND);
+        let rate = self.bytes_per_second;
+        let bytes = rate.map_or(MIB, |rate| rate / PIECES_PER_SECOND);
         bytes.clamp(KIB, MIB) as usize
     }
 
     /// Returns how many bytes a download may request at once; `None`: the bandwidth is unlimited.
     pub(crate) fn burst_bytes(&self) -> Option<u64> {
-        let rate = self.rate.as_ref()?;
-        Some(rate.bytes_per_second.div_ceil(BURSTS_PER_SECOND))
+        let rate = self.bytes_per_second?;
+        Some(rate.div_ceil(BURSTS_PER_SECOND))
     }
 
     /// Returns how many bytes of a file with chunks of this size to transfer at a time: no more than
     /// saturate the network. Concurrent chunks share the bandwidth and finish together, so each extra
     /// one must be sent again after an interruption.
     pub(crate) fn bytes_in_flight(&self, chunk_bytes: u64) -> u64 {
-        let saturation_bytes = match &self.rate {
-            Some(rate) => rate.bytes_per_second.min(SATURATION_BYTES),
+        let saturation_bytes = match self.bytes_per_second {
+            Some(rate) => rate.min(SATURATION_BYTES),
             None => SATURATION_BYTES,
         };
         let useful_bytes = saturation_bytes.max(chunk_bytes.saturating_mul(CONCURRENT_CHUNKS_MIN));
@@ -81,6 +97,21 @@ impl Pacer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_streams_share_the_rate_and_idle_time_is_not_saved_up() {
+        let pacer = Pacer::new(MIB, Some(1_000));
+        tokio::time::advance(Duration::from_secs(60)).await;
+        let started = Instant::now();
+        let stream = async || {
+            for _ in 0..100 {
+                pacer.throttle(20).await;
+            }
+        };
+        tokio::join!(stream(), stream());
+        let millis = started.elapsed().as_millis();
+        assert!((3_900..=4_010).contains(&millis), "{millis}");
+    }
 
     #[test]
     fn concurrency_follows_the_window_and_the_chunk_size() {

@@ -13,7 +13,6 @@ use crate::conn::transport::BulkStream;
 use crate::error::{is_transient, user_error};
 use crate::rpc::busy::BusyWait;
 use crate::rpc::component::RequestFrame;
-use crate::transfer::pacer::Pacer;
 use crate::upload::pipeline::uploader::Uploader;
 use bytes::Bytes;
 use dfs_core::codec;
@@ -151,11 +150,6 @@ impl ChunkSend<'_> {
             stall_timeout = STALL_TIMEOUT.min(rpc.timeout());
         }
         let conn = rpc.pool().connect_to(node, connect_timeout).await?;
-        let data_delay = if self.was_busy {
-            DATA_DELAY_AFTER_BUSY + conn.round_trip()
-        } else {
-            Duration::ZERO
-        };
         let mut sent = 0;
         let started = Instant::now();
         let done = {
@@ -165,14 +159,7 @@ impl ChunkSend<'_> {
                 sent = now;
                 (self.on_progress)(now);
             };
-            let attempt = Attempt {
-                frame: self.frame.bytes(),
-                bytes: &self.bytes,
-                pacer: &self.uploader.pacer,
-                data_delay,
-                stall_timeout,
-            };
-            let sending = attempt.run(&conn, &mut report);
+            let sending = self.transmit(&conn, stall_timeout, &mut report);
             tokio::select! {
                 biased;
                 done = sending => done,
@@ -186,28 +173,16 @@ impl ChunkSend<'_> {
         }
         done
     }
-}
 
-/// One transmission of a chunk to one node.
-struct Attempt<'a> {
-    /// The encoded request.
-    frame: &'a [u8],
-    bytes: &'a Bytes,
-    pacer: &'a Pacer,
-    /// The pause between the request and the bytes.
-    data_delay: Duration,
-    stall_timeout: Duration,
-}
-
-impl Attempt<'_> {
     /// Sends the request followed by the chunk's bytes, and waits for the response.
-    async fn run(
+    async fn transmit(
         &self,
         conn: &NodeConnection,
+        stall_timeout: Duration,
         report: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Proof> {
-        let mut stream = conn.open(self.stall_timeout).await?;
-        if let Err(error) = self.send(&mut *stream, report).await {
+        let mut stream = conn.open(stall_timeout).await?;
+        if let Err(error) = self.send(conn, &mut *stream, report).await {
             // A node that rejects the chunk stops reading and sends the reason.
             let reason = tokio::time::timeout(REASON_TIMEOUT, stream.recv_response()).await;
             return match reason.map(|reason| reason.map(|frame| codec::decode(&frame))) {
@@ -225,17 +200,18 @@ impl Attempt<'_> {
 
     async fn send(
         &self,
+        conn: &NodeConnection,
         stream: &mut dyn BulkStream,
         report: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
-        stream.send_frame(self.frame).await?;
-        if !self.data_delay.is_zero() {
-            tokio::time::sleep(self.data_delay).await;
+        stream.send_frame(self.frame.bytes()).await?;
+        if self.was_busy {
+            tokio::time::sleep(DATA_DELAY_AFTER_BUSY + conn.round_trip()).await;
         }
         let mut rest = self.bytes.clone();
         while !rest.is_empty() {
-            let piece = rest.split_to(rest.len().min(self.pacer.piece_bytes()));
-            self.pacer.throttle(piece.len() as u64).await;
+            let piece = rest.split_to(rest.len().min(self.uploader.pacer.piece_bytes()));
+            self.uploader.pacer.throttle(piece.len() as u64).await;
             stream.send_bytes(piece).await?;
             report((self.bytes.len() - rest.len()) as u64);
         }
