@@ -26,7 +26,7 @@ pub(super) enum ContentChange<'a> {
 
 impl Files {
     /// Returns `size` bytes, or fewer at the end of the file.
-    pub async fn read(&self, _: &Caller, fh: u64, offset: u64, size: u32) -> Result<Bytes> {
+    pub async fn read(&self, fh: u64, offset: u64, size: u32) -> Result<Bytes> {
         let descriptor = self.descriptor(fh)?;
         // Before a read through the page cache, the kernel asks for attributes that have expired.
         if descriptor.is_direct {

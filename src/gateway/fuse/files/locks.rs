@@ -16,7 +16,7 @@ use super::file::{Content, Home, OpenFile};
 use super::ranges::{Locked, Owner};
 use super::table::{Descriptor, Files};
 use crate::errno::{self, Result};
-use crate::kernel::{Caller, Lock, LockKind};
+use crate::kernel::{Caller, Lock};
 
 /// How long the locks of a dead mount block others. A living one has three fifths of this to get
 /// through a change of leader.
@@ -36,10 +36,10 @@ const FLOCK_RANGE: ByteRange = ByteRange {
 
 impl Files {
     /// Returns a lock that would block this one. The pid is 0 for a lock of another machine.
-    pub async fn getlk(&self, _: &Caller, fh: u64, lock: Lock) -> Result<Option<Lock>> {
+    pub async fn getlk(&self, fh: u64, lock: Lock) -> Result<Option<Lock>> {
         let descriptor = self.descriptor(fh)?;
         let (file, owner, range) = (&descriptor.file, Owner::Fcntl(lock.owner), range_of(&lock)?);
-        let Some(mode) = mode_of(lock.kind) else {
+        let Some(mode) = lock.mode else {
             // `F_OFD_GETLK` with `F_UNLCK` asks for the owner's own lock.
             let mut own = file.owners.held_by(owner).into_iter();
             let own = own.find(|held| held.range.overlaps(range));
@@ -77,7 +77,7 @@ impl Files {
     /// Takes or releases a `flock` lock.
     pub async fn flock(&self, c: &Caller, fh: u64, lock: Lock, wait: bool) -> Result<()> {
         let owner = Owner::Flock(fh);
-        if wait && lock.kind == LockKind::Write {
+        if wait && lock.mode == Some(RangeMode::Exclusive) {
             // As on Linux, a shared lock is given up before the wait for an exclusive one. Two
             // holders that both upgrade would otherwise wait for each other.
             let file = self.descriptor(fh)?.file.clone();
@@ -102,7 +102,7 @@ impl Files {
         wait: bool,
     ) -> Result<()> {
         let descriptor = self.descriptor(fh)?;
-        let Some(mode) = mode_of(lock.kind) else {
+        let Some(mode) = lock.mode else {
             return self.unlock(&descriptor.file, owner, range).await;
         };
         let wanted = Locked {
@@ -347,23 +347,12 @@ fn range_of(lock: &Lock) -> Result<ByteRange> {
     range.ok_or(Errno::EINVAL)
 }
 
-fn mode_of(kind: LockKind) -> Option<RangeMode> {
-    match kind {
-        LockKind::Read => Some(RangeMode::Shared),
-        LockKind::Write => Some(RangeMode::Exclusive),
-        LockKind::Unlock => None,
-    }
-}
-
 fn describe(range: ByteRange, mode: RangeMode, pid: u32) -> Lock {
     Lock {
         owner: 0,
         start: range.start,
         end: range.end.min(FCNTL_END) - 1,
-        kind: match mode {
-            RangeMode::Shared => LockKind::Read,
-            RangeMode::Exclusive => LockKind::Write,
-        },
+        mode: Some(mode),
         pid,
     }
 }

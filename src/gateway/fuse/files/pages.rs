@@ -36,10 +36,9 @@ impl Files {
         // If the byte cannot be read, the kernel learns the size from its next GETATTR.
         let last = (last.read().await)
             .inspect_err(|error| tracing::debug!(%error, "cannot read the end of an open file"));
-        match last.as_deref() {
-            Ok([last]) => self.inodes.notifier.grow(file.inode, end, *last).await?,
-            _ => self.inodes.notifier.invalidate_pages(file.inode).await?,
-        }
+        let notifier = &self.inodes.notifier;
+        let tail = last.unwrap_or_default();
+        notifier.invalidate_pages(file.inode, end, tail).await?;
         let mut view = file.view.lock();
         view.invalidated_moves = moves;
         view.has_grown &= view.moves != moves;

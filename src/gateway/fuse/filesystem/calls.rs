@@ -7,8 +7,9 @@
 use super::replies::{Entries, ReplyEntries, ReplyOpenDir, ReplySized};
 use super::requests::Abandon::{self, Never, OnExit, OnStop};
 use super::requests::Requests;
-use crate::kernel::{Lock, LockKind, SetAttr};
+use crate::kernel::{Lock, SetAttr};
 use bytes::Bytes;
+use dfs_client::RangeMode;
 use fuser::{AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, FileType, INodeNo};
 use fuser::{
     InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, Request, RequestId,
@@ -60,11 +61,9 @@ impl Filesystem {
         let plus = matches!(entries, Entries::Plus(_));
         let reply = ReplyEntries::new(entries);
         let buffer = reply.clone();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
             let add = &mut |offset: u64, name: &OsStr, entry: &_| buffer.add(offset, name, entry);
-            fs.namespace
-                .readdir(&c, inode.0, fh.0, offset, plus, add)
-                .await
+            fs.namespace.readdir(inode.0, fh.0, offset, plus, add).await
         });
     }
 }
@@ -98,8 +97,8 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn getattr(&self, req: &Request, inode: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.getattr(&c, inode.0, fh.map(|fh| fh.0)).await
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            fs.namespace.getattr(inode.0, fh.map(|fh| fh.0)).await
         });
     }
 
@@ -107,8 +106,8 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, inode: INodeNo, fh: Option<FileHandle>, _flags: u32, _: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.getattr(&c, inode.0, fh.map(|fh| fh.0)).await
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            fs.namespace.getattr(inode.0, fh.map(|fh| fh.0)).await
         });
     }
 
@@ -128,8 +127,8 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn access(&self, req: &Request, inode: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.access(&c, inode.0, mask.bits()).await
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            fs.namespace.access(inode.0, mask.bits()).await
         });
     }
 
@@ -138,8 +137,8 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn readlink(&self, req: &Request, inode: INodeNo, reply: ReplyData) {
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.readlink(&c, inode.0).await.map(Bytes::from)
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            fs.namespace.readlink(inode.0).await.map(Bytes::from)
         });
     }
 
@@ -175,8 +174,8 @@ impl fuser::Filesystem for Filesystem {
 
     fn link(&self, req: &Request, inode: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.link(&c, inode.0, parent.0, &name).await
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            fs.namespace.link(inode.0, parent.0, &name).await
         });
     }
 
@@ -205,8 +204,8 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn opendir(&self, req: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.0.serve(req, OnStop, ReplyOpenDir(reply), |fs, c| async move {
-            fs.namespace.opendir(&c, inode.0).await
+        self.0.serve(req, OnStop, ReplyOpenDir(reply), |fs, _| async move {
+            fs.namespace.opendir(inode.0).await
         });
     }
 
@@ -229,8 +228,8 @@ impl fuser::Filesystem for Filesystem {
 
     fn getxattr(&self, req: &Request, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, ReplySized(reply, size), |fs, c| async move {
-            fs.namespace.getxattr(&c, inode.0, &name).await
+        self.0.serve(req, OnStop, ReplySized(reply, size), |fs, _| async move {
+            fs.namespace.getxattr(inode.0, &name).await
         });
     }
 
@@ -245,15 +244,15 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEmpty,
     ) {
         let (name, value) = (name.to_owned(), value.to_vec());
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.setxattr(&c, inode.0, &name, &value, flags).await
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            fs.namespace.setxattr(inode.0, &name, &value, flags).await
         });
     }
 
     fn removexattr(&self, req: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.namespace.removexattr(&c, inode.0, &name).await
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            fs.namespace.removexattr(inode.0, &name).await
         });
     }
 
@@ -279,8 +278,8 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, _: INodeNo, fh: FileHandle, offset: u64, size: u32, _: OpenFlags,
         _: Option<LockOwner>, reply: ReplyData,
     ) {
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
-            fs.files.read(&c, fh.0, offset, size).await
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            fs.files.read(fh.0, offset, size).await
         });
     }
 
@@ -347,10 +346,10 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64,
         kind: i32, pid: u32, reply: ReplyLock,
     ) {
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
-            let lock = Lock { owner: owner.0, start, end, kind: lock_kind(kind)?, pid };
-            let conflict = fs.files.getlk(&c, fh.0, lock).await?;
-            Ok(conflict.unwrap_or(Lock { kind: LockKind::Unlock, ..lock }))
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };
+            let conflict = fs.files.getlk(fh.0, lock).await?;
+            Ok(conflict.unwrap_or(Lock { mode: None, ..lock }))
         });
     }
 
@@ -359,7 +358,7 @@ impl fuser::Filesystem for Filesystem {
         kind: i32, pid: u32, wait: bool, reply: ReplyEmpty,
     ) {
         self.0.serve(req, lock_abandon(kind), reply, |fs, c| async move {
-            let lock = Lock { owner: owner.0, start, end, kind: lock_kind(kind)?, pid };
+            let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };
             fs.files.setlk(&c, fh.0, lock, wait).await
         });
     }
@@ -370,7 +369,7 @@ impl fuser::Filesystem for Filesystem {
     ) {
         self.0.serve(req, lock_abandon(kind), reply, |fs, c| async move {
             let (start, end) = (0, i64::MAX as u64);
-            let lock = Lock { owner: owner.0, start, end, kind: lock_kind(kind)?, pid };
+            let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };
             fs.files.flock(&c, fh.0, lock, wait).await
         });
     }
@@ -395,11 +394,11 @@ fn file_type(mode: u32) -> Result<FileType, Errno> {
     }
 }
 
-fn lock_kind(kind: i32) -> Result<LockKind, Errno> {
+fn lock_mode(kind: i32) -> Result<Option<RangeMode>, Errno> {
     match kind {
-        libc::F_RDLCK => Ok(LockKind::Read),
-        libc::F_WRLCK => Ok(LockKind::Write),
-        libc::F_UNLCK => Ok(LockKind::Unlock),
+        libc::F_RDLCK => Ok(Some(RangeMode::Shared)),
+        libc::F_WRLCK => Ok(Some(RangeMode::Exclusive)),
+        libc::F_UNLCK => Ok(None),
         _ => Err(Errno::EINVAL),
     }
 }

@@ -1,9 +1,10 @@
 //! Sends the result of a handler to the kernel, or undoes it if the kernel already has an error.
 
 use crate::files::Files;
-use crate::kernel::{Attr, Entry, Lock, LockKind, Opened, Statfs};
+use crate::kernel::{Attr, Entry, Lock, Opened, Statfs};
 use crate::namespace::Namespace;
 use bytes::Bytes;
+use dfs_client::RangeMode;
 use dfs_client::limits::NAME_BYTES_MAX;
 use fuser::{Errno, FileHandle, Generation, StatxAttr};
 use fuser::{ReplyAttr, ReplyCreate, ReplyData, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry};
@@ -100,10 +101,10 @@ reply!(ReplyStatfs, Statfs, |reply, it| {
 });
 
 reply!(ReplyLock, Lock, |reply, lock| {
-    let kind = match lock.kind {
-        LockKind::Read => libc::F_RDLCK,
-        LockKind::Write => libc::F_WRLCK,
-        LockKind::Unlock => libc::F_UNLCK,
+    let kind = match lock.mode {
+        Some(RangeMode::Shared) => libc::F_RDLCK,
+        Some(RangeMode::Exclusive) => libc::F_WRLCK,
+        None => libc::F_UNLCK,
     };
     reply.locked(lock.start, lock.end, kind, lock.pid);
 });

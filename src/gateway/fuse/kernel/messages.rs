@@ -1,5 +1,6 @@
 //! The arguments and results of FUSE requests that have several parts.
 
+use dfs_client::RangeMode;
 use fuser::{FileAttr, FopenFlags, TimeOrNow};
 use std::time::Duration;
 
@@ -58,14 +59,6 @@ pub struct Statfs {
     pub free_files: u64,
 }
 
-/// What a lock request asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LockKind {
-    Read,
-    Write,
-    Unlock,
-}
-
 /// A lock on a range of bytes, or a request for one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lock {
@@ -74,7 +67,8 @@ pub struct Lock {
     pub start: u64,
     /// The last byte. `i64::MAX` is the end of the file, however far it grows.
     pub end: u64,
-    pub kind: LockKind,
+    /// `None`: unlocked.
+    pub mode: Option<RangeMode>,
     /// The process that holds it; 0 if it is unknown.
     pub pid: u32,
 }

@@ -6,5 +6,5 @@ mod messages;
 mod notifier;
 
 pub use caller::Caller;
-pub use messages::{Attr, Entry, Lock, LockKind, Opened, SetAttr, Statfs};
+pub use messages::{Attr, Entry, Lock, Opened, SetAttr, Statfs};
 pub use notifier::Notifier;

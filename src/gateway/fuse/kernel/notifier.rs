@@ -3,6 +3,7 @@
 //! Dropping pages waits for the READs and WRITEs in flight on that inode, which this process must
 //! answer. So it runs on threads of its own, which no other reply needs.
 
+use bytes::Bytes;
 use dfs_client::{Env, real_env};
 use fuser::{Errno, INodeNo};
 use parking_lot::RwLock;
@@ -57,30 +58,27 @@ impl Notifier {
     /// Drops the attributes and all pages of an inode. The caller must hold no lock that a READ or
     /// WRITE of the inode needs.
     ///
+    /// Unless `tail` is empty, also raises the inode's size so that it ends with those bytes, at
+    /// `offset`. Mappings and `sendfile` use that size without asking for a newer one.
+    ///
     /// # Errors
     /// EIO if the kernel rejects it.
-    pub async fn invalidate_pages(&self, inode: u64) -> Result<(), Errno> {
-        let Some(attached) = self.0.get() else {
-            return Ok(());
-        };
-        let notifier = self.clone();
-        let send = move || notifier.send_pages(inode);
-        attached.for_pages.run_blocking(send).await
-    }
-
-    /// Like [`Notifier::invalidate_pages`], and raises the inode's size so that it ends with
-    /// `last`, at `offset`. Mappings and `sendfile` use that size without asking for a newer one.
-    pub async fn grow(&self, inode: u64, offset: u64, last: u8) -> Result<(), Errno> {
+    pub async fn invalidate_pages(
+        &self,
+        inode: u64,
+        offset: u64,
+        tail: Bytes,
+    ) -> Result<(), Errno> {
         let Some(attached) = self.0.get() else {
             return Ok(());
         };
         let notifier = self.clone();
         let send = move || {
-            // Dirty pages must be written back at the old size, and the stored byte must not stay.
-            notifier.send_pages(inode)?;
-            notifier.send(inode, |kernel| {
-                kernel.store(INodeNo(inode), offset, &[last])
-            })?;
+            if !tail.is_empty() {
+                // Dirty pages must be written back at the old size, and the stored byte must not stay.
+                notifier.send_pages(inode)?;
+                notifier.send(inode, |kernel| kernel.store(INodeNo(inode), offset, &tail))?;
+            }
             notifier.send_pages(inode)
         };
         attached.for_pages.run_blocking(send).await

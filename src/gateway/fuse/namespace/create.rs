@@ -111,7 +111,7 @@ impl Namespace {
 
     /// Fails with `EPERM`, as link(2) does on every file system without hard links. With
     /// `--copy-links`, makes a copy that shares the chunks of the original.
-    pub async fn link(&self, _: &Caller, inode: u64, parent: u64, name: &OsStr) -> Result<Entry> {
+    pub async fn link(&self, inode: u64, parent: u64, name: &OsStr) -> Result<Entry> {
         if !self.inodes.options.copy_links {
             return Err(Errno::EPERM);
         }

@@ -48,12 +48,12 @@ impl Namespace {
     }
 
     /// Returns the attributes of an inode. `handle` is the open file on whose behalf the kernel asks.
-    pub async fn getattr(&self, _: &Caller, inode: u64, handle: Option<u64>) -> Result<Attr> {
+    pub async fn getattr(&self, inode: u64, handle: Option<u64>) -> Result<Attr> {
         Ok(self.inodes.attr(&self.known("stat", inode, handle).await?))
     }
 
     /// Checks the identity's rights, for access(2) and chdir(2). With `--allow-other` the kernel does.
-    pub async fn access(&self, _: &Caller, inode: u64, mask: i32) -> Result<()> {
+    pub async fn access(&self, inode: u64, mask: i32) -> Result<()> {
         let stat = self.known("access", inode, None).await?.stat;
         match self.inodes.ids.may(&stat, mask) {
             true => Ok(()),
@@ -62,7 +62,7 @@ impl Namespace {
     }
 
     /// Returns the target of a symbolic link.
-    pub async fn readlink(&self, _: &Caller, inode: u64) -> Result<Vec<u8>> {
+    pub async fn readlink(&self, inode: u64) -> Result<Vec<u8>> {
         // The kernel knows this inode as a symlink. Without a target it was replaced, so answer
         // ESTALE.
         let target = self.known("readlink", inode, None).await?.stat.target;

@@ -7,7 +7,7 @@ use super::state::{Namespace, OpenDir};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
 use crate::inodes::{Known, LookedUp, MAX_AGE, Page};
-use crate::kernel::{Caller, Entry, Opened};
+use crate::kernel::{Entry, Opened};
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::types::{FileId, Kind, Name};
 use fuser::{Errno, FopenFlags};
@@ -34,7 +34,7 @@ struct Current {
 
 impl Namespace {
     /// Opens a directory. Always asks the cluster, which also validates a cached listing.
-    pub async fn opendir(&self, _: &Caller, inode: u64) -> Result<Opened> {
+    pub async fn opendir(&self, inode: u64) -> Result<Opened> {
         let (inodes, opened) = (&self.inodes, self.inodes.start());
         let id = inodes.file_id(inode);
         // The kernel lists a directory as empty once it has removed it.
@@ -67,7 +67,7 @@ impl Namespace {
     /// `plus`, counts a lookup for each that was added.
     pub async fn readdir(
         &self,
-        _: &Caller,
+
         inode: u64,
         handle: u64,
         offset: u64,

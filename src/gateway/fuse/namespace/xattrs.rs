@@ -17,7 +17,7 @@ const METRICS_NAME: &str = "dfs.metrics";
 
 impl Namespace {
     /// Returns the value of an extended attribute.
-    pub async fn getxattr(&self, _: &Caller, inode: u64, name: &OsStr) -> Result<Vec<u8>> {
+    pub async fn getxattr(&self, inode: u64, name: &OsStr) -> Result<Vec<u8>> {
         let name = supported(name.to_str().ok_or(Errno::ENODATA)?)?;
         if inode == INodeNo::ROOT.0 && name == METRICS_NAME {
             return Ok(self.files.metrics().into_bytes());
@@ -38,14 +38,7 @@ impl Namespace {
 
     /// Sets an extended attribute. `XATTR_CREATE` and `XATTR_REPLACE` are checked just before the
     /// change, not atomically with it.
-    pub async fn setxattr(
-        &self,
-        _: &Caller,
-        inode: u64,
-        name: &OsStr,
-        value: &[u8],
-        flags: i32,
-    ) -> Result<()> {
+    pub async fn setxattr(&self, inode: u64, name: &OsStr, value: &[u8], flags: i32) -> Result<()> {
         let name = supported(name.to_str().ok_or(Errno::EILSEQ)?)?.to_owned();
         if flags & (libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
             let known = self.inodes.fetch(self.inodes.file_id(inode)).await;
@@ -62,7 +55,7 @@ impl Namespace {
     }
 
     /// Removes an extended attribute.
-    pub async fn removexattr(&self, _: &Caller, inode: u64, name: &OsStr) -> Result<()> {
+    pub async fn removexattr(&self, inode: u64, name: &OsStr) -> Result<()> {
         let name = supported(name.to_str().ok_or(Errno::ENODATA)?)?.to_owned();
         (self.change_xattrs("removexattr", inode, XattrChange::Remove(name))).await
     }
