@@ -2,7 +2,8 @@
 
 use crate::body::RequestBody;
 use crate::handler::{Handler, Peer, Reply};
-use crate::pace::PacedWrites;
+use crate::metrics::Meter;
+use crate::pace::ClientSocket;
 use crate::request_id::{BodyInSpan, RequestId};
 use dfs_client::Env;
 use futures::FutureExt;
@@ -45,6 +46,7 @@ const LINGER_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Connection {
     pub(crate) env: Env,
     pub(crate) handler: Handler,
+    pub(crate) meter: Arc<Meter>,
     pub(crate) peer: Peer,
     /// Once cancelled, the connection ends as soon as it has no request in flight.
     pub(crate) closing: CancellationToken,
@@ -62,7 +64,8 @@ impl Connection {
         tls: Option<TlsAcceptor>,
     ) {
         let _closed = self.peer.closed.clone().drop_guard();
-        let (this, socket) = (Arc::new(self), PacedWrites::new(socket));
+        let socket = ClientSocket::new(socket, self.meter.clone());
+        let this = Arc::new(self);
         let Some(tls) = tls else {
             return this.serve_http(socket).await;
         };
@@ -121,8 +124,11 @@ impl Connection {
         head.extensions.insert(id);
         let span = tracing::error_span!("request", %id);
         let (body, unread) = RequestBody::new(incoming, head.headers.contains_key(EXPECT));
+        let began = self.env.clock.now();
         let responding = self.handler.call(Request::from_parts(head, body));
         let mut reply = responding.instrument(span.clone()).await;
+        let took = self.env.clock.now().saturating_sub(began);
+        self.meter.record_request(&mut reply, took);
         if !unread.discard().await {
             self.has_unread_bytes.store(true, Ordering::Relaxed);
             let close = HeaderValue::from_static("close");

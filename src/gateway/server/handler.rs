@@ -107,14 +107,6 @@ impl Handler {
         })))
     }
 
-    /// Returns a handler that passes each pending response of this one through `wrap`.
-    pub(crate) fn around(
-        self,
-        wrap: impl Fn(BoxFuture<'static, Reply>) -> BoxFuture<'static, Reply> + Send + Sync + 'static,
-    ) -> Handler {
-        Handler(Arc::new(move |request| wrap(self.call(request))))
-    }
-
     pub(crate) fn call(&self, request: Request<RequestBody>) -> BoxFuture<'static, Reply> {
         (self.0)(request)
     }

@@ -81,7 +81,6 @@ impl Listener {
         stopping: &CancellationToken,
     ) {
         let meter = Arc::new(meter);
-        let handler = meter.handler(env, handler);
         let permits = Arc::new(Semaphore::new(self.connections_max as usize));
         let accepting = self.accept(env, &handler, &meter, &permits, stopping);
         stopping.run_until_cancelled(accepting).await;
@@ -115,6 +114,7 @@ impl Listener {
                 _permit: acquire_or_evict(permits, &open).await,
                 env: env.clone(),
                 handler: handler.clone(),
+                meter: meter.clone(),
                 peer: Peer {
                     remote: SocketAddr::new(remote.ip().to_canonical(), remote.port()),
                     is_tls: self.tls.is_some(),
@@ -125,7 +125,6 @@ impl Listener {
             };
             open.lock().insert(number, connection.closing.clone());
             let (open, tls) = (open.clone(), self.tls.as_deref().map(Tls::acceptor));
-            let socket = meter.socket(socket);
             let task = async move {
                 contain_panic(connection.serve(socket, tls)).await;
                 open.lock().remove(&number);

@@ -1,19 +1,14 @@
 //! Counts the connections, requests and bytes of the gateways.
 
-use crate::handler::Handler;
-use dfs_client::{Env, MemoryPool, ShareStats};
-use futures::FutureExt;
+use crate::handler::Reply;
+use dfs_client::{MemoryPool, ShareStats};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use std::borrow::Cow;
-use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use std::time::Duration;
 
 /// The label `operation` of a request; a handler puts it into the extensions of its response. It
 /// must be one of a fixed set, and never text of the request.
@@ -108,95 +103,21 @@ pub struct Meter {
     gateway: &'static str,
     requests: Family<StatusLabels, Counter>,
     seconds: Family<OperationLabels, Histogram>,
-    connections: Gauge,
-    received_bytes: Counter,
-    sent_bytes: Counter,
+    pub(crate) connections: Gauge,
+    pub(crate) received_bytes: Counter,
+    pub(crate) sent_bytes: Counter,
 }
 
 impl Meter {
-    /// Returns a handler that counts the requests of `handler`.
-    pub(crate) fn handler(self: &Arc<Self>, env: &Env, handler: Handler) -> Handler {
-        let (meter, clock) = (self.clone(), env.clock.clone());
-        handler.around(move |responding| {
-            let (meter, clock, began) = (meter.clone(), clock.clone(), clock.now());
-            let counted = responding.map(move |mut reply| {
-                let operation = reply.extensions_mut().remove::<Operation>();
-                let operation = operation.map_or("other".into(), |it| it.0);
-                let labels = [("gateway", meter.gateway.into()), ("operation", operation)];
-                let took = clock.now().saturating_sub(began).as_secs_f64();
-                meter.seconds.get_or_create(&labels).observe(took);
-                let labels = (labels, [("status", reply.status().as_u16())]);
-                meter.requests.get_or_create(&labels).inc();
-                reply
-            });
-            counted.boxed()
-        })
-    }
-
-    /// Returns a socket that counts as a connection, and counts its bytes.
-    pub(crate) fn socket<T>(self: &Arc<Self>, socket: T) -> Metered<T> {
-        self.connections.inc();
-        let meter = self.clone();
-        Metered { socket, meter }
-    }
-}
-
-/// See [`Meter::socket`].
-pub(crate) struct Metered<T> {
-    socket: T,
-    meter: Arc<Meter>,
-}
-
-impl<T> Drop for Metered<T> {
-    fn drop(&mut self) {
-        self.meter.connections.dec();
-    }
-}
-
-impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = into.filled().len();
-        let polled = Pin::new(&mut self.socket).poll_read(cx, into);
-        let bytes = into.filled().len() - before;
-        self.meter.received_bytes.inc_by(bytes as u64);
-        polled
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for Metered<T> {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.socket).poll_write_vectored(cx, slices);
-        if let Poll::Ready(Ok(bytes)) = polled {
-            self.meter.sent_bytes.inc_by(bytes as u64);
-        }
-        polled
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
+    /// Counts a request whose response headers were ready after `took`.
+    pub(crate) fn record_request(&self, reply: &mut Reply, took: Duration) {
+        let operation = reply.extensions_mut().remove::<Operation>();
+        let operation = operation.map_or("other".into(), |it| it.0);
+        let labels = [("gateway", self.gateway.into()), ("operation", operation)];
+        self.seconds
+            .get_or_create(&labels)
+            .observe(took.as_secs_f64());
+        let labels = (labels, [("status", reply.status().as_u16())]);
+        self.requests.get_or_create(&labels).inc();
     }
 }

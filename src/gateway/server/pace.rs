@@ -1,8 +1,10 @@
 //! Time-outs for a client that stalls or trickles. Only the time that the server spends waiting for
 //! the client counts, so a slow cluster never ends a transfer.
 
+use crate::metrics::Meter;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -49,30 +51,45 @@ impl Pace {
     }
 }
 
-/// A socket whose writes fail if the peer reads too slowly.
-pub(crate) struct PacedWrites<T> {
+/// A client's socket. It is counted in the metrics, and its writes fail if the client reads too slowly.
+pub(crate) struct ClientSocket<T> {
     socket: T,
     pace: Pace,
+    meter: Arc<Meter>,
 }
 
-impl<T> PacedWrites<T> {
-    pub(crate) fn new(socket: T) -> Self {
-        let pace = Pace::new(WRITE_STALL_MAX);
-        PacedWrites { socket, pace }
+impl<T> ClientSocket<T> {
+    pub(crate) fn new(socket: T, meter: Arc<Meter>) -> Self {
+        meter.connections.inc();
+        ClientSocket {
+            socket,
+            pace: Pace::new(WRITE_STALL_MAX),
+            meter,
+        }
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for PacedWrites<T> {
+impl<T> Drop for ClientSocket<T> {
+    fn drop(&mut self) {
+        self.meter.connections.dec();
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for ClientSocket<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_read(cx, into)
+        let before = into.filled().len();
+        let polled = Pin::new(&mut self.socket).poll_read(cx, into);
+        let bytes = into.filled().len() - before;
+        self.meter.received_bytes.inc_by(bytes as u64);
+        polled
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for PacedWrites<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for ClientSocket<T> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -87,7 +104,10 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for PacedWrites<T> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match Pin::new(&mut self.socket).poll_write_vectored(cx, slices) {
-            Poll::Ready(written) => Poll::Ready(written.inspect(|bytes| self.pace.advance(*bytes))),
+            Poll::Ready(written) => Poll::Ready(written.inspect(|bytes| {
+                self.pace.advance(*bytes);
+                self.meter.sent_bytes.inc_by(*bytes as u64);
+            })),
             Poll::Pending => self.pace.poll_timeout(cx).map(Err),
         }
     }

@@ -50,6 +50,7 @@ fn connect(handler: Handler) -> (DuplexStream, Arc<Semaphore>) {
     let connection = Connection {
         env: env.clone(),
         handler,
+        meter: Arc::new(Metrics::default().meter("http")),
         peer: Peer {
             remote: "127.0.0.1:1".parse().unwrap(),
             is_tls: false,
