@@ -10,7 +10,6 @@
 //! | `console/` | the web console, and its files |
 //! | `routes/` | one file for each group of operations |
 //! | `request/` | authenticates a request, and parses its path, headers, query and body |
-//! | `state` | what all handlers share |
 //! | `problem` | turns an error into a status and an RFC 9457 document |
 
 mod console;
@@ -20,6 +19,5 @@ mod problem;
 mod request;
 mod router;
 mod routes;
-mod state;
 
 pub use router::handler;

@@ -5,7 +5,6 @@ use crate::openapi;
 use crate::operation;
 use crate::problem::Problem;
 use crate::routes;
-use crate::state::Api;
 use axum::Router;
 use axum::response::Response;
 use axum::routing::get;
@@ -32,7 +31,7 @@ const HEADERS: [(HeaderName, &str); 3] = [
 
 /// Returns the handler of the HTTP API.
 pub fn handler(gateway: Gateway) -> Handler {
-    let router = router().with_state::<()>(Api { gateway });
+    let router = router().with_state::<()>(gateway);
     Handler::new(move |request: Request<RequestBody>| {
         let id = RequestId::of(&request).header_value();
         let responding = router.clone().oneshot(request);
@@ -43,7 +42,7 @@ pub fn handler(gateway: Gateway) -> Handler {
     })
 }
 
-fn router() -> Router<Api> {
+fn router() -> Router<Gateway> {
     let mut router = Router::new();
     for (_, paths, methods) in routes::all() {
         for template in paths.paths.keys() {

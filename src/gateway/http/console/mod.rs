@@ -7,10 +7,10 @@ mod files;
 
 use crate::request::conditions::{quoted, weak_tags};
 use crate::request::headers;
-use crate::state::Api;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use dfs_gateway_server::Gateway;
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, HeaderName, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS,
@@ -39,7 +39,7 @@ const HEADERS: [(HeaderName, &str); 4] = [
 pub(crate) struct OwnFile;
 
 /// Returns one route for each file.
-pub(crate) fn router() -> Router<Api> {
+pub(crate) fn router() -> Router<Gateway> {
     let mut router = Router::new();
     for &(name, content) in files::ALL {
         let url = match name {

@@ -2,13 +2,12 @@
 
 use crate::problem::{Problem, Reply};
 use crate::request::headers;
-use crate::state::Api;
 use axum::body::{Body, BodyDataStream, HttpBody};
 use axum::extract::{FromRequest, Request};
 use bytes::Bytes;
 use dfs_client::limits::{ATOMIC_BATCH_OPS_MAX, KIB, MIB};
 use dfs_client::{Error, MemoryPermit, Result};
-use dfs_gateway_server::Key;
+use dfs_gateway_server::{Gateway, Key};
 use futures::{Stream, StreamExt};
 use http::StatusCode;
 use serde::de::DeserializeOwned;
@@ -51,10 +50,10 @@ impl Content {
     }
 }
 
-impl FromRequest<Api> for Content {
+impl FromRequest<Gateway> for Content {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, _: &Api) -> Reply<Content> {
+    async fn from_request(request: Request, _: &Gateway) -> Reply<Content> {
         // With either, the body is not the file.
         headers::reject(request.headers(), &["Content-Range", "Content-Encoding"])?;
         headers::reject(request.headers(), &DIGEST_HEADERS)?;
@@ -79,10 +78,10 @@ impl Stream for Content {
 /// Rejects the body of a change that takes none. It may be content or options that would be lost.
 pub(crate) struct NoBody;
 
-impl FromRequest<Api> for NoBody {
+impl FromRequest<Gateway> for NoBody {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, _: &Api) -> Reply<NoBody> {
+    async fn from_request(request: Request, _: &Gateway) -> Reply<NoBody> {
         let mut content = Content::new(request.into_body());
         match content.next().await {
             None => Ok(NoBody),

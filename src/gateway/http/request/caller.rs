@@ -2,11 +2,10 @@
 
 use crate::problem::{Problem, Reply};
 use crate::request::headers;
-use crate::state::Api;
 use axum::extract::FromRequestParts;
 use dfs_client::types::DfsPath;
 use dfs_client::{Client, Code, Error, LockToken, OpIds, Result};
-use dfs_gateway_server::{Key, Peer};
+use dfs_gateway_server::{Gateway, Key, Peer};
 use dfs_json::lock_token;
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
@@ -49,10 +48,10 @@ impl Caller {
     }
 }
 
-impl FromRequestParts<Api> for Caller {
+impl FromRequestParts<Gateway> for Caller {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Reply<Caller> {
+    async fn from_request_parts(parts: &mut Parts, gateway: &Gateway) -> Reply<Caller> {
         let value = headers::text(&parts.headers, "Authorization");
         let value = value.ok().flatten().unwrap_or_default();
         let Some((id, secret)) = bearer(&value) else {
@@ -60,11 +59,11 @@ impl FromRequestParts<Api> for Caller {
                 .hint("send `Authorization: Bearer ACCESS_KEY:SECRET_KEY`, from `dfs key create`");
             return Err(Problem::new(StatusCode::UNAUTHORIZED, error));
         };
-        match api.gateway.authenticate(id, secret).await {
+        match gateway.authenticate(id, secret).await {
             Ok(key) => Ok(Caller(key)),
             Err(error) if error.code == Code::Denied => {
                 if let Some(peer) = parts.extensions.get::<Peer>() {
-                    api.gateway.node().audit_rejection(id, peer.remote);
+                    gateway.node().audit_rejection(id, peer.remote);
                 }
                 Err(Problem::new(StatusCode::UNAUTHORIZED, error))
             }
@@ -93,10 +92,10 @@ pub(crate) struct ChangeHeaders {
     tokens: Vec<LockToken>,
 }
 
-impl FromRequestParts<Api> for ChangeHeaders {
+impl FromRequestParts<Gateway> for ChangeHeaders {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Reply<ChangeHeaders> {
+    async fn from_request_parts(parts: &mut Parts, _: &Gateway) -> Reply<ChangeHeaders> {
         headers::reject(&parts.headers, &["If-Unmodified-Since"])?;
         let key = headers::text(&parts.headers, "Idempotency-Key")?;
         Ok(ChangeHeaders {

@@ -3,11 +3,10 @@
 
 use crate::problem::{Problem, Reply};
 use crate::request::headers;
-use crate::state::Api;
 use axum::extract::FromRequestParts;
 use dfs_client::types::{DfsPath, ETag, Precondition};
 use dfs_client::{Code, Error, Overwrite, Reason};
-use dfs_gateway_server::EntityTag;
+use dfs_gateway_server::{EntityTag, Gateway};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use utoipa::IntoParams;
@@ -24,10 +23,10 @@ pub(crate) struct Conditions {
     if_none_match: Option<String>,
 }
 
-impl FromRequestParts<Api> for Conditions {
+impl FromRequestParts<Gateway> for Conditions {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Reply<Conditions> {
+    async fn from_request_parts(parts: &mut Parts, _: &Gateway) -> Reply<Conditions> {
         Ok(Conditions {
             if_match: headers::text(&parts.headers, "If-Match")?,
             if_none_match: headers::text(&parts.headers, "If-None-Match")?,
@@ -38,10 +37,10 @@ impl FromRequestParts<Api> for Conditions {
 /// Rejects the conditions of a change that cannot evaluate them.
 pub(crate) struct NoConditions;
 
-impl FromRequestParts<Api> for NoConditions {
+impl FromRequestParts<Gateway> for NoConditions {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Reply<NoConditions> {
+    async fn from_request_parts(parts: &mut Parts, _: &Gateway) -> Reply<NoConditions> {
         headers::reject(
             &parts.headers,
             &["If-Match", "If-None-Match", "If-Unmodified-Since"],

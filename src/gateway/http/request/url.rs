@@ -1,10 +1,10 @@
 //! Parses the path in the tree and the query of a request's URL.
 
 use crate::problem::{Problem, Reply};
-use crate::state::Api;
 use axum::extract::{FromRequestParts, Query};
 use dfs_client::types::{DfsPath, ReadLevel};
 use dfs_client::{Error, Result};
+use dfs_gateway_server::Gateway;
 use dfs_json::values::parse_level;
 use http::request::Parts;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -18,10 +18,10 @@ pub(crate) const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-'
 /// The PATH of `/v1/RESOURCE/PATH`.
 pub(crate) struct TreePath(pub(crate) DfsPath);
 
-impl FromRequestParts<Api> for TreePath {
+impl FromRequestParts<Gateway> for TreePath {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Reply<TreePath> {
+    async fn from_request_parts(parts: &mut Parts, _: &Gateway) -> Reply<TreePath> {
         Ok(TreePath(tree_path(parts.uri.path())?))
     }
 }
@@ -44,10 +44,10 @@ pub(crate) fn encoded_path(path: &DfsPath) -> String {
 /// The query. Every `T` denies unknown fields, because a mistyped option must not be ignored.
 pub(crate) struct Params<T>(pub(crate) T);
 
-impl<T: DeserializeOwned> FromRequestParts<Api> for Params<T> {
+impl<T: DeserializeOwned> FromRequestParts<Gateway> for Params<T> {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Reply<Self> {
+    async fn from_request_parts(parts: &mut Parts, _: &Gateway) -> Reply<Self> {
         let rejection = match Query::try_from_uri(&parts.uri) {
             Ok(Query(params)) => return Ok(Params(params)),
             Err(rejection) => rejection,

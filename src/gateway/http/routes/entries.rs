@@ -5,12 +5,12 @@ use crate::request::body::{Content, JsonBody};
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::NoConditions;
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
-use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::types::{DfsPath, Replacement};
 use dfs_client::{Code, Error};
+use dfs_gateway_server::Gateway;
 use dfs_json::batch::replacement;
 use dfs_json::{ChangedJson, StatJson, learn_names, locks_on};
 use serde::Deserialize;
@@ -26,12 +26,12 @@ use utoipa::ToSchema;
 )]
 pub(super) async fn stat(
     caller: Caller,
-    State(api): State<Api>,
+    State(gateway): State<Gateway>,
     TreePath(path): TreePath,
     Params(query): Params<ReadQuery>,
 ) -> Reply {
     let (client, level) = (caller.client(), read_level(query.read.as_deref())?);
-    let (mut names, now) = (client.fs().account_names(), api.gateway.env().clock.wall());
+    let (mut names, now) = (client.fs().account_names(), gateway.env().clock.wall());
     let locks = locks_on(client, &mut names, std::slice::from_ref(&path), level, now);
     let (info, locks) = futures::future::join(client.fs().stat(&path, level), locks).await;
     let info = client.fs().with_child_shards(&path, info?, level).await?;

@@ -7,12 +7,12 @@ use crate::request::caller::Caller;
 use crate::request::conditions::NoConditions;
 use crate::request::headers;
 use crate::request::url::{NoQuery, Params};
-use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::types::DfsPath;
 use dfs_client::{Error, NewKey, admin};
+use dfs_gateway_server::Gateway;
 use dfs_json::values::parse_duration;
 use dfs_json::{CallerJson, KeyJson, KeysJson};
 use http::{HeaderMap, StatusCode, Uri};
@@ -31,7 +31,7 @@ const UNSUPPORTED_HEADERS: [&str; 2] = ["Idempotency-Key", "Lock-Token"];
 )]
 pub(super) async fn whoami(
     Caller(key): Caller,
-    State(api): State<Api>,
+    State(gateway): State<Gateway>,
     _: Params<NoQuery>,
 ) -> Reply {
     let caller = key.caller();
@@ -43,7 +43,7 @@ pub(super) async fn whoami(
         groups: &caller.groups,
         admin: caller.admin,
         cluster: key.client().who_am_i().cluster.to_string(),
-        key: KeyJson::new(key.info(), api.gateway.env().clock.wall()),
+        key: KeyJson::new(key.info(), gateway.env().clock.wall()),
     };
     Ok(Json(document).into_response())
 }
@@ -66,12 +66,12 @@ pub(super) struct KeysQuery {
 )]
 pub(super) async fn list_keys(
     caller: Caller,
-    State(api): State<Api>,
+    State(gateway): State<Gateway>,
     Params(query): Params<KeysQuery>,
 ) -> Reply {
     let request = admin::Keys { user: query.user };
     let keys = caller.client().admin().call(request).await?;
-    let now = api.gateway.env().clock.wall();
+    let now = gateway.env().clock.wall();
     let keys = keys.iter().map(|key| KeyJson::new(key, now)).collect();
     Ok(Json(KeysJson { keys }).into_response())
 }
@@ -100,7 +100,7 @@ pub(super) struct NewKeyJson {
 )]
 pub(super) async fn create_key(
     caller: Caller,
-    State(api): State<Api>,
+    State(gateway): State<Gateway>,
     _: Params<NoQuery>,
     _: NoConditions,
     request_headers: HeaderMap,
@@ -110,7 +110,7 @@ pub(super) async fn create_key(
     let body = JsonBody::<NewKeyJson>::read(content, &caller.0).await?;
     let ttl = body.value.ttl.as_deref().map(parse_duration).transpose()?;
     let request = admin::CreateKey(NewKey {
-        nonce: api.gateway.env().rng.bytes16(),
+        nonce: gateway.env().rng.bytes16(),
         user: None,
         prefix: DfsPath::parse(body.value.prefix.as_deref().unwrap_or("/"))?,
         read_only: body.value.read_only,

@@ -8,13 +8,12 @@ use crate::request::caller::Caller;
 use crate::request::conditions::{Conditions, NoConditions};
 use crate::request::link::{SignedLink, Token};
 use crate::request::url::{Params, TreePath, encoded_path};
-use crate::state::Api;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use dfs_client::types::{DfsPath, ETag, ReadLevel, WallTime};
 use dfs_client::{Code, Error};
-use dfs_gateway_server::Peer;
+use dfs_gateway_server::{Gateway, Peer};
 use dfs_json::values::parse_version;
 use dfs_json::{LinkJson, Time};
 use http::{HeaderMap, StatusCode};
@@ -44,7 +43,7 @@ pub(super) struct LinkQuery {
 )]
 pub(super) async fn create_link(
     caller: Caller,
-    State(api): State<Api>,
+    State(gateway): State<Gateway>,
     TreePath(path): TreePath,
     Params(query): Params<LinkQuery>,
     _: NoConditions,
@@ -52,7 +51,7 @@ pub(super) async fn create_link(
 ) -> Reply {
     let version = query.version.as_deref().map(parse_version).transpose()?;
     let object = files::open_version(&caller, &path, version, ReadLevel::Linearizable).await?;
-    let now = api.gateway.env().clock.wall();
+    let now = gateway.env().clock.wall();
     let link = SignedLink {
         access_key: caller.0.id().to_owned(),
         etag: object.file().etag(),
@@ -92,7 +91,7 @@ pub(super) struct DownloadQuery {
     ),
 )]
 pub(super) async fn download(
-    State(api): State<Api>,
+    State(gateway): State<Gateway>,
     Extension(peer): Extension<Peer>,
     TreePath(path): TreePath,
     Params(query): Params<DownloadQuery>,
@@ -100,8 +99,10 @@ pub(super) async fn download(
     headers: HeaderMap,
 ) -> Reply {
     let token = Token::parse(&query.token).ok_or_else(invalid_link)?;
-    let Some((caller, etag)) = authenticate(&api, &token, &path).await? else {
-        (api.gateway.node()).audit_rejection(token.access_key(), peer.remote);
+    let Some((caller, etag)) = authenticate(&gateway, &token, &path).await? else {
+        gateway
+            .node()
+            .audit_rejection(token.access_key(), peer.remote);
         return Err(invalid_link());
     };
     let (version, level) = (Some(etag.version), ReadLevel::Linearizable);
@@ -114,12 +115,16 @@ pub(super) async fn download(
 }
 
 /// Returns the key of a valid token, and the version that it may read.
-async fn authenticate(api: &Api, token: &Token, path: &DfsPath) -> Reply<Option<(Caller, ETag)>> {
-    let key = match api.gateway.key(token.access_key()).await {
+async fn authenticate(
+    gateway: &Gateway,
+    token: &Token,
+    path: &DfsPath,
+) -> Reply<Option<(Caller, ETag)>> {
+    let key = match gateway.key(token.access_key()).await {
         Err(error) if error.code == Code::Denied => return Ok(None),
         key => key?,
     };
-    let etag = token.verify(path, key.secret(), api.gateway.env().clock.wall());
+    let etag = token.verify(path, key.secret(), gateway.env().clock.wall());
     Ok(etag.map(|etag| (Caller(key), etag)))
 }
 

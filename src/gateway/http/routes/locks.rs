@@ -6,13 +6,12 @@ use crate::request::caller::{Caller, lock_tokens};
 use crate::request::conditions::NoConditions;
 use crate::request::headers;
 use crate::request::url::{Params, TreePath};
-use crate::state::Api;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use dfs_client::types::DfsPath;
 use dfs_client::{Code, Error, HeldLock, LockOptions, LockToken, Result};
-use dfs_gateway_server::Peer;
+use dfs_gateway_server::{Gateway, Peer};
 use dfs_json::values::parse_duration;
 use dfs_json::{LockJson, Unlocked, lock_token};
 use http::HeaderMap;
@@ -44,7 +43,7 @@ pub(super) struct LockQuery {
 )]
 pub(super) async fn lock(
     caller: Caller,
-    State(api): State<Api>,
+    State(gateway): State<Gateway>,
     Extension(peer): Extension<Peer>,
     TreePath(path): TreePath,
     Params(query): Params<LockQuery>,
@@ -54,7 +53,7 @@ pub(super) async fn lock(
     // A token is a secret, so no stored reply has it.
     headers::reject(&headers, &["Idempotency-Key"])?;
     let (ttl, wait) = (ttl(query.ttl.as_deref())?, wait(query.wait.as_deref())?);
-    let (closed, stopping) = (peer.closed.clone(), api.gateway.stopping().clone());
+    let (closed, stopping) = (peer.closed.clone(), gateway.stopping().clone());
     let give_up = async move {
         if !wait.is_zero() {
             tokio::select! {

@@ -23,12 +23,12 @@ mod node;
 mod space;
 mod watch;
 
-use crate::state::Api;
+use dfs_gateway_server::Gateway;
 use utoipa_axum::router::UtoipaMethodRouter;
 use utoipa_axum::routes;
 
 /// Returns each handler with its description.
-pub(crate) fn all() -> Vec<UtoipaMethodRouter<Api>> {
+pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
     vec![
         routes!(files::get_file),
         routes!(files::head_file),

@@ -3,11 +3,11 @@
 use crate::problem::Reply;
 use crate::request::caller::Caller;
 use crate::request::url::{NoQuery, Params};
-use crate::state::Api;
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::Error;
+use dfs_gateway_server::Gateway;
 use dfs_json::StatusJson;
 use http::header::CONTENT_TYPE;
 
@@ -41,11 +41,11 @@ pub(super) async fn healthz() -> &'static str {
     get, path = "/readyz", tag = "cluster",
     responses((status = 200, description = "It can.", body = String, content_type = "text/plain")),
 )]
-pub(super) async fn readyz(State(api): State<Api>) -> Reply<&'static str> {
-    if api.gateway.stopping().is_cancelled() {
+pub(super) async fn readyz(State(gateway): State<Gateway>) -> Reply<&'static str> {
+    if gateway.stopping().is_cancelled() {
         return Err(Error::unavailable("the node is stopping").into());
     }
-    api.gateway.node().ensure_ready()?;
+    gateway.node().ensure_ready()?;
     Ok("ok\n")
 }
 
@@ -59,8 +59,8 @@ pub(super) async fn readyz(State(api): State<Api>) -> Reply<&'static str> {
             content_type = "text/plain"),
     ),
 )]
-pub(super) async fn metrics(Caller(key): Caller, State(api): State<Api>) -> Reply {
+pub(super) async fn metrics(Caller(key): Caller, State(gateway): State<Gateway>) -> Reply {
     let is_admin = key.caller().admin && key.scope().prefix.is_root();
-    let text = api.gateway.node().metrics(is_admin);
+    let text = gateway.node().metrics(is_admin);
     Ok(([(CONTENT_TYPE, PROMETHEUS_TEXT)], text).into_response())
 }
