@@ -20,9 +20,10 @@ use crate::checksum::{Algorithm, Checksum, Hasher};
 use crate::error::{custom, not_implemented};
 
 /// How the body of a request is sent and signed, by its header `x-amz-content-sha256`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Payload {
     /// The bytes themselves, signed by their SHA-256 or not at all.
+    #[default]
     Plain,
     /// In the encoding `aws-chunked`, without signatures.
     UnsignedChunks,

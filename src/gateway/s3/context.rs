@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dfs_client::types::{self, DfsPath, Kind, Name, Precondition, ReadLevel, Uid};
-use dfs_client::{AttrChanges, Client, DirInfo, EntryInfo, Object, Op, OpIds, Reason, XattrChange};
+use dfs_client::{
+    AttrChanges, DirInfo, EntryInfo, Fs, Object, Objects, Op, OpIds, Reason, XattrChange,
+};
 use dfs_gateway_server::{Gateway, Key as AccessKey, Peer};
 use http::HeaderMap;
 use s3s::{S3Error, S3ErrorCode, S3Result, dto, s3_error};
@@ -43,8 +45,6 @@ pub(crate) struct Marker {
 /// An admitted request.
 #[derive(Clone)]
 pub(crate) struct Context {
-    /// Acts for `access_key`.
-    pub(crate) client: Client,
     pub(crate) access_key: Arc<AccessKey>,
     /// The request has no signature, and reads what `access_key` has published.
     pub(crate) is_anonymous: bool,
@@ -53,6 +53,16 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// Returns the namespace calls, which act for the request's access key.
+    pub(crate) fn fs(&self) -> Fs<'_> {
+        self.access_key.client().fs()
+    }
+
+    /// Returns the object calls, which act for the request's access key.
+    pub(crate) fn objects(&self) -> Objects<'_> {
+        self.access_key.client().objects()
+    }
+
     /// Returns the directory of a bucket.
     pub(crate) fn bucket(&self, name: &str) -> S3Result<DfsPath> {
         let path = Name::parse(name).and_then(|name| self.shared.directory.join(&name));
@@ -141,7 +151,7 @@ impl Context {
         version: Option<types::ETag>,
     ) -> S3Result<Object> {
         let number = version.map(|etag| etag.version);
-        let opened = self.client.objects().open(&key.path, number, LEVEL).await;
+        let opened = self.objects().open(&key.path, number, LEVEL).await;
         let object = opened.map_err(|error| key.read_error(error))?;
         if object.file().kind() != Kind::File {
             return Err(key.not_found());
@@ -180,7 +190,7 @@ impl Context {
         let attrs = self.marker_attrs(key).await?.filter(|_| version.is_none());
         let attrs = attrs.ok_or_else(|| key.not_found())?;
         let xattrs = match attrs.xattrs {
-            Some(_) => self.client.fs().xattrs(&key.path, LEVEL).await,
+            Some(_) => self.fs().xattrs(&key.path, LEVEL).await,
             None => Ok(types::Xattrs::default()),
         };
         let xattrs = xattrs.map_err(|error| key.read_error(error))?;
@@ -201,8 +211,7 @@ impl Context {
             let value = self.sign(&Subject::object(&etag::of_marker()));
             xattrs.0.insert(public::XATTR.to_owned(), value);
         }
-        self.client
-            .objects()
+        self.objects()
             .put_dir_marker(&key.bucket, &key.path, precondition, xattrs)
             .await
     }
@@ -216,11 +225,7 @@ impl Context {
     /// Returns the attributes of a key that ends in `/`, if it exists.
     async fn marker_attrs(&self, key: &Key) -> S3Result<Option<types::Attrs>> {
         let text = format!("{}/", key.relative_path());
-        let found = self
-            .client
-            .objects()
-            .stat_dir_marker(&key.bucket, &text)
-            .await;
+        let found = self.objects().stat_dir_marker(&key.bucket, &text).await;
         found.map_err(|error| key.error(error))
     }
 
@@ -256,7 +261,7 @@ impl Context {
                 ..AttrChanges::default()
             },
         };
-        match self.client.fs().change(op, &OpIds::Automatic).await {
+        match self.fs().change(op, &OpIds::Automatic).await {
             Err(error) if error.is(Reason::NoSuchXattr) => Ok(()),
             result => result.map(drop),
         }
@@ -283,13 +288,9 @@ impl Context {
     pub(crate) async fn stat_bucket(&self, bucket: &DfsPath) -> S3Result<Option<DirInfo>> {
         let scope = &self.access_key.scope().prefix;
         if scope == bucket || !scope.is_at_or_below(bucket) {
-            return match self.client.fs().stat(bucket, LEVEL).await {
-                Ok(EntryInfo::Dir(dir)) => Ok(Some(dir)),
-                Ok(_) => Err(no_such_bucket(bucket)),
-                Err(error) => Err(to_s3(error, bucket)),
-            };
+            return stat_dir(self.fs(), bucket).await.map(Some);
         }
-        let Err(error) = self.client.fs().stat(scope, LEVEL).await else {
+        let Err(error) = self.fs().stat(scope, LEVEL).await else {
             return Ok(None);
         };
         match error.reason {
@@ -308,18 +309,8 @@ impl Context {
         if let Some(dir) = self.stat_bucket(bucket).await? {
             return Ok(dir.attrs.uid);
         }
-        match self
-            .shared
-            .gateway
-            .node_client()
-            .fs()
-            .stat(bucket, LEVEL)
-            .await
-        {
-            Ok(EntryInfo::Dir(dir)) => Ok(dir.attrs.uid),
-            Ok(_) => Err(no_such_bucket(bucket)),
-            Err(error) => Err(to_s3(error, bucket)),
-        }
+        let node = self.shared.gateway.node_client();
+        Ok(stat_dir(node.fs(), bucket).await?.attrs.uid)
     }
 
     /// Like [`Context::stat_bucket`], for a caller that needs the attributes.
@@ -331,5 +322,13 @@ impl Context {
                 "{bucket}: this access key may not read the whole bucket; use another key"
             )),
         }
+    }
+}
+
+async fn stat_dir(fs: Fs<'_>, bucket: &DfsPath) -> S3Result<DirInfo> {
+    match fs.stat(bucket, LEVEL).await {
+        Ok(EntryInfo::Dir(dir)) => Ok(dir),
+        Ok(_) => Err(no_such_bucket(bucket)),
+        Err(error) => Err(to_s3(error, bucket)),
     }
 }

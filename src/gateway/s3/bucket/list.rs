@@ -71,7 +71,7 @@ async fn list(
         attrs: true,
         ..ListOptions::default()
     };
-    let (mut pages, mut buckets) = (cx.client.fs().list(directory, options), Vec::new());
+    let (mut pages, mut buckets) = (cx.fs().list(directory, options), Vec::new());
     while buckets.len() < count {
         let Some(page) = unless_missing(pages.next_page().await)?.flatten() else {
             break;
@@ -81,7 +81,7 @@ async fn list(
                 _ if !is_wanted(name.as_str()) => None,
                 // A junction: its attributes are in the child shard.
                 EntryInfo::Bare { .. } => {
-                    unless_missing(cx.client.fs().stat(&directory.join(&name)?, LEVEL).await)?
+                    unless_missing(cx.fs().stat(&directory.join(&name)?, LEVEL).await)?
                 }
                 entry => Some(entry),
             };

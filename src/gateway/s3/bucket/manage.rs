@@ -64,18 +64,13 @@ async fn require_own(cx: &Context, bucket: &DfsPath, rejection: &Error) -> S3Res
 }
 
 async fn create(cx: &Context, bucket: &DfsPath, xattrs: Xattrs) -> dfs_client::Result<()> {
-    match cx
-        .client
-        .objects()
-        .create_bucket(bucket, xattrs.clone())
-        .await
-    {
+    match cx.objects().create_bucket(bucket, xattrs.clone()).await {
         Err(error) if matches!(error.reason, Some(Reason::NoSuchAncestor { .. })) => {
             let node = cx.shared.gateway.node_client();
             node.objects()
                 .create_bucket_dir(&cx.shared.directory)
                 .await?;
-            cx.client.objects().create_bucket(bucket, xattrs).await
+            cx.objects().create_bucket(bucket, xattrs).await
         }
         result => result,
     }
@@ -94,7 +89,7 @@ pub(crate) async fn delete_bucket(
     req: S3Request<dto::DeleteBucketInput>,
 ) -> S3Result<dto::DeleteBucketOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
-    let deleted = cx.client.objects().delete_bucket(&bucket).await;
+    let deleted = cx.objects().delete_bucket(&bucket).await;
     deleted.map_err(|error| to_s3(error, &bucket))?;
     Ok(dto::DeleteBucketOutput::default())
 }

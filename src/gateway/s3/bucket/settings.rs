@@ -45,7 +45,7 @@ pub(crate) async fn get_bucket_location(
 ) -> S3Result<dto::GetBucketLocationOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
     let xattrs = match cx.usable_bucket(&bucket).await? {
-        Some(dir) if dir.attrs.xattrs.is_some() => cx.client.fs().xattrs(&bucket, LEVEL).await,
+        Some(dir) if dir.attrs.xattrs.is_some() => cx.fs().xattrs(&bucket, LEVEL).await,
         _ => Ok(Xattrs::default()),
     };
     let xattrs = xattrs.map_err(|error| to_s3(error, &bucket))?;
@@ -72,7 +72,7 @@ pub(crate) async fn get_bucket_acl(
 ) -> S3Result<dto::GetBucketAclOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
     let attrs = cx.bucket_dir(&bucket).await?.attrs;
-    let xattrs = cx.client.fs().xattrs(&bucket, LEVEL).await;
+    let xattrs = cx.fs().xattrs(&bucket, LEVEL).await;
     let xattrs = xattrs.map_err(|error| to_s3(error, &bucket))?;
     let subject = Subject::bucket(attrs.id);
     let (owner, grants) = acl::describe(&cx, attrs.uid, &subject, &xattrs).await?;
@@ -101,7 +101,7 @@ pub(crate) async fn get_bucket_tagging(
 ) -> S3Result<dto::GetBucketTaggingOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
     cx.bucket_dir(&bucket).await?;
-    let xattrs = cx.client.fs().xattrs(&bucket, LEVEL).await;
+    let xattrs = cx.fs().xattrs(&bucket, LEVEL).await;
     let tag_set = tags::of(&xattrs.map_err(|error| to_s3(error, &bucket))?);
     match tag_set.is_empty() {
         true => Err(s3_error!(NoSuchTagSet, "{bucket}: the bucket has no tags")),

@@ -16,6 +16,7 @@ use crate::error::slow_down;
 const UNRESERVED_BYTES_MAX: u64 = 128 << 10;
 
 /// One request. It travels in the request's extensions.
+#[derive(Default)]
 pub(crate) struct Exchange {
     /// The value of `x-amz-request-id`.
     pub(crate) id: String,
@@ -38,14 +39,8 @@ impl Exchange {
     pub(crate) fn new(id: String, payload: Payload) -> Exchange {
         Exchange {
             id,
-            operation: OnceLock::new(),
             payload,
-            failure: Mutex::new(None),
-            is_authenticated: AtomicBool::new(false),
-            is_reading_xml: AtomicBool::new(false),
-            key: OnceLock::new(),
-            share: Mutex::new(None),
-            copy: Mutex::new(None),
+            ..Exchange::default()
         }
     }
 

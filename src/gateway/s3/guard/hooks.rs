@@ -70,7 +70,6 @@ impl S3Access for Access {
         };
         operations::check(operation, request.method(), uri, headers)?;
         let cx = Context {
-            client: access_key.client().clone(),
             access_key,
             is_anonymous: signer.is_none(),
             peer,

@@ -62,7 +62,7 @@ impl Query {
             limit: self.limit(),
             ..ScanOptions::default()
         };
-        let page = cx.client.objects().scan(&self.bucket, &options).await;
+        let page = cx.objects().scan(&self.bucket, &options).await;
         let mut page = page.map_err(|error| to_s3(error, &self.bucket))?;
         page.is_truncated &= !page.items.is_empty();
         Ok(page)

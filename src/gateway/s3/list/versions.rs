@@ -156,12 +156,7 @@ async fn kept_versions(cx: &Context, query: &Query, key: &str) -> S3Result<Vec<R
         return Ok(Vec::new());
     };
     let is_object = |file: &FileInfo| file.kind() == Kind::File;
-    let files = match cx
-        .client
-        .fs()
-        .versions(&path, ReadLevel::Linearizable)
-        .await
-    {
+    let files = match cx.fs().versions(&path, ReadLevel::Linearizable).await {
         Ok(files) if files.first().is_some_and(is_object) => files,
         Ok(_) => Vec::new(),
         Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => Vec::new(),

@@ -86,10 +86,7 @@ async fn commit(
 ) -> S3Result<Result<Completed, Error>> {
     let precondition = conditions::for_write(headers)?;
     let claimed = Checksum::from_headers(headers)?;
-    let listed = cx
-        .client
-        .objects()
-        .list_parts(&target.upload, 0, PARTS_MAX as u16);
+    let listed = cx.objects().list_parts(&target.upload, 0, PARTS_MAX as u16);
     let (stored, mut xattrs) = match listed.await {
         Ok(page) => (page.parts, page.xattrs),
         Err(error) => return Ok(Err(error)),
@@ -120,10 +117,7 @@ async fn commit(
         precondition,
         xattrs,
     };
-    let version = cx
-        .client
-        .objects()
-        .complete_multipart(&target.upload, completion);
+    let version = cx.objects().complete_multipart(&target.upload, completion);
     Ok(version.await.map(|version| Completed { version, checksum }))
 }
 
@@ -137,7 +131,7 @@ async fn completed_earlier(
 ) -> S3Result<Completed> {
     if error.is(Reason::NoSuchMultipartUpload) {
         let (path, id) = (&target.upload.path, target.upload.id);
-        let opened = cx.client.objects().open(path, None, LEVEL);
+        let opened = cx.objects().open(path, None, LEVEL);
         match opened.await {
             Ok(object) => {
                 let (file, fields) = (object.file(), &object.file().attrs.extensions);

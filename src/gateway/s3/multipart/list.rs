@@ -28,12 +28,7 @@ pub(crate) async fn list_parts(
     let limit = bounded("max-parts", input.max_parts, ITEMS_MAX)?.unwrap_or(ITEMS_MAX);
     let after = bounded("part-number-marker", input.part_number_marker, u16::MAX)?.unwrap_or(0);
     let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
-    let page = match cx
-        .client
-        .objects()
-        .list_parts(&target.upload, after, limit)
-        .await
-    {
+    let page = match cx.objects().list_parts(&target.upload, after, limit).await {
         Ok(page) => page,
         Err(error) => return Err(target.error(&cx, error).await),
     };
@@ -148,12 +143,7 @@ impl Page<'_> {
             let key = upload.path.as_str().get(key_start..).unwrap_or_default();
             self.add(key.to_owned(), upload);
         };
-        match cx
-            .client
-            .objects()
-            .visit_multipart_uploads(&top, visit)
-            .await
-        {
+        match cx.objects().visit_multipart_uploads(&top, visit).await {
             Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => {
                 cx.require_bucket(bucket).await
             }

@@ -46,7 +46,7 @@ pub(crate) async fn create_multipart_upload(
         let wanted = public::PUBLIC_READ.into();
         xattrs.0.insert(public::XATTR.to_owned(), wanted);
     }
-    let created = (cx.client)
+    let created = cx
         .objects()
         .create_multipart(&key.bucket, &key.path, xattrs, label);
     let id = created.await.map_err(|error| key.error(error))?;
@@ -72,7 +72,7 @@ pub(crate) async fn upload_part(
     let (body, verdict) =
         body::verified(input.body, &req.headers, req.trailing_headers, algorithm)?;
     let (size, finish) = (body.size(), || verdict.digests().map(|it| stored(&it)));
-    let uploaded = (cx.client)
+    let uploaded = cx
         .objects()
         .upload_part(&target.upload, number, (body, size), finish);
     let digests = match uploaded.await.and_then(|()| verdict.digests()) {
@@ -118,7 +118,7 @@ pub(crate) async fn upload_part_copy(
             digests.insert(computed.expect("no digest was declared")),
         ))
     };
-    let uploaded = (cx.client)
+    let uploaded = cx
         .objects()
         .upload_part(&target.upload, number, (body, size), finish);
     if let Err(error) = uploaded.await {
@@ -150,7 +150,7 @@ pub(crate) async fn abort_multipart_upload(
         return Err(not_implemented("x-amz-if-match-initiated-time"));
     }
     let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
-    match cx.client.objects().abort_multipart(&target.upload).await {
+    match cx.objects().abort_multipart(&target.upload).await {
         Ok(()) => Ok(AbortMultipartUploadOutput::default()),
         Err(error) => Err(target.error(&cx, error).await),
     }

@@ -72,7 +72,7 @@ pub(crate) async fn copy_object(
         },
     };
     let content = attrs.checksum;
-    let copied = cx.client.objects().copy(&source, &target, attrs).await;
+    let copied = cx.objects().copy(&source, &target, attrs).await;
     let native = copied.map_err(|error| match key.error(error) {
         error if is_guarded && *error.code() == S3ErrorCode::PreconditionFailed => s3_error!(
             ConditionalRequestConflict,

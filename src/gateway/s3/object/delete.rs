@@ -156,7 +156,6 @@ async fn delete(
         precondition = Precondition::Matches(file.etag());
     }
     let deleted = cx
-        .client
         .objects()
         .delete(&key.bucket, &key.path, precondition, version);
     deleted.await.map(drop).map_err(|error| key.error(error))
@@ -182,11 +181,7 @@ async fn delete_marker(
             return Err(unexpected());
         }
     }
-    let deleted = cx
-        .client
-        .objects()
-        .delete_dir_marker(&key.bucket, &key.path)
-        .await;
+    let deleted = cx.objects().delete_dir_marker(&key.bucket, &key.path).await;
     deleted.map_err(|error| key.error(error))
 }
 

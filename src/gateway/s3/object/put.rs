@@ -45,7 +45,7 @@ pub(crate) async fn put_object(
             let checksum = Some(content);
             Ok(ObjectAttrs { xattrs, checksum })
         };
-        let put = cx.client.objects().put(&target, body, Some(size), finish);
+        let put = cx.objects().put(&target, body, Some(size), finish);
         put.await.map(drop)
     };
     let to_s3 = |error| verdict.failure().unwrap_or_else(|| key.error(error));

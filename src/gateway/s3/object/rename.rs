@@ -38,7 +38,8 @@ pub(crate) async fn rename_object(
         // An earlier attempt may have moved the source. Its stored result is returned then.
         Err(unmet) => {
             let state = cx
-                .client
+                .access_key
+                .client()
                 .ops()
                 .status_at(&ids, std::slice::from_ref(&from.path));
             match state.await.map_err(|error| from.error(error))? {
@@ -49,7 +50,6 @@ pub(crate) async fn rename_object(
     };
     let renamed = if ids == OpIds::Automatic {
         let renamed = cx
-            .client
             .objects()
             .rename(&to.bucket, &from.path, &to.path, source, target);
         renamed.await.map(drop)
@@ -65,11 +65,7 @@ pub(crate) async fn rename_object(
             },
         };
         let command = (&from.path, &to.path, conditions_in(headers));
-        let results = cx
-            .client
-            .fs()
-            .change_many_for(&command, vec![rename], &ids)
-            .await;
+        let results = cx.fs().change_many_for(&command, vec![rename], &ids).await;
         results.and_then(|results| results.into_iter().try_for_each(|result| result.map(drop)))
     };
     match renamed {
