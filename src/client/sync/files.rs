@@ -13,9 +13,7 @@ use dfs_core::types::{ChunkHash, Kind};
 use dfs_proto::EntryInfo;
 use futures::future::join_all;
 use std::os::unix::ffi::OsStrExt;
-use std::pin::Pin;
-use std::task::{Context, Poll};
-use tokio::io::AsyncWrite;
+use tokio_util::io::InspectWriter;
 
 /// Requests for extended attributes that one batch has in flight.
 const XATTR_READS_MAX: usize = 16;
@@ -176,13 +174,17 @@ impl Run<'_> {
             return file.hash();
         }
         let _turn = self.hashing.lock().await;
-        let (mut hasher, options) = (HashWriter::default(), self.options.for_get());
+        let options = self.options.for_get();
+        let mut hasher = blake3::Hasher::new();
+        let mut sink = InspectWriter::new(tokio::io::sink(), |bytes: &[u8]| {
+            hasher.update(bytes);
+        });
         let read = self
             .client
             .files()
-            .cat(path, &mut hasher, &options, &NoProgress);
+            .cat(path, &mut sink, &options, &NoProgress);
         let is_listed_version = read.await.ok()?.etag == file.etag();
-        is_listed_version.then(|| ChunkHash(*hasher.0.finalize().as_bytes()))
+        is_listed_version.then(|| ChunkHash(*hasher.finalize().as_bytes()))
     }
 
     fn rules_in(&self, scope: &Scope) -> Rules {
@@ -244,28 +246,5 @@ fn is_included(
             Err(error.hint("remove it yourself, or leave it out with --exclude"))
         }
         _ => Ok(true),
-    }
-}
-
-/// Hashes what is written to it.
-#[derive(Default)]
-struct HashWriter(blake3::Hasher);
-
-impl AsyncWrite for HashWriter {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<std::io::Result<usize>> {
-        self.0.update(bytes);
-        Poll::Ready(Ok(bytes.len()))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        Poll::Ready(Ok(()))
     }
 }
