@@ -6,6 +6,10 @@
 //! cat      ── open the version ── ordered stream ── writer; gateways and handles read likewise
 //! get_tree ── list page by page, create directories ── open files in batches ── as get_file
 //! ```
+//! Every read cuts extents with `Piece::new` and fetches them with `Fetcher::fetch`, the only function
+//! that knows how a chunk is stored. Only the sink differs: the stream collects pieces in memory and
+//! yields them in order, while a get writes packets straight to their place in the file, in any order.
+//!
 //! # Choice of owner
 //! The client picks the owner with the shortest estimated transfer time. It fails over to the next
 //! owner if one sends nothing for a second, lacks the chunk or returns corrupt data. The range then
