@@ -214,31 +214,22 @@ fn with_free_pages(space: Space, free_page_bytes: u64) -> Space {
 }
 
 /// Deletes keyspaces that no replica uses any more, in batches.
+#[derive(Default)]
 pub(crate) struct KeyspaceGcWorker {
-    storage: Arc<Storage>,
     /// Time until the next batch.
     pause: Duration,
 }
 
-impl KeyspaceGcWorker {
-    pub(crate) fn new(storage: Arc<Storage>) -> Self {
-        Self {
-            storage,
-            pause: KEYSPACE_GC_INTERVAL,
-        }
-    }
-}
-
 impl Worker for KeyspaceGcWorker {
+    type Component = Storage;
     const NAME: &'static str = "keyspace gc";
     const WORKS_FIRST: bool = true;
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, _: &Arc<Storage>) {
         tokio::time::sleep(self.pause).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let storage = &self.storage;
+    async fn work(&mut self, storage: &Arc<Storage>, errors: &Errors) {
         self.pause = match storage
             .store
             .delete_next_batch(&storage.env, next_keys)

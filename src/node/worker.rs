@@ -3,16 +3,19 @@
 pub(crate) mod throttle;
 
 use dfs_env::Spawn;
-use futures::future::{BoxFuture, join};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::fmt::Display;
 use std::sync::Arc;
 
-/// A recurring background job. It owns its loop state and the components that it uses.
+/// A recurring background job. Its value is the state of its loop, and starts as the default.
 ///
 /// The runner calls `start` once, and then `wait` and `work` in turn until the worker is done or
 /// the process exits.
-pub(crate) trait Worker: Send + 'static {
+pub(crate) trait Worker: Default + Send + 'static {
+    /// The component that it works on.
+    type Component: Send + Sync + 'static;
+
     /// The name in metrics and in `dfs status --workers`.
     const NAME: &'static str;
 
@@ -20,16 +23,20 @@ pub(crate) trait Worker: Send + 'static {
     const WORKS_FIRST: bool = false;
 
     /// Initializes the state that depends on the clock, the disk or random numbers.
-    fn start(&mut self) -> impl Future<Output = ()> + Send {
+    fn start(&mut self, _: &Arc<Self::Component>) -> impl Future<Output = ()> + Send {
         async {}
     }
 
     /// Waits until the next run is due. The worker is idle meanwhile.
-    fn wait(&mut self) -> impl Future<Output = ()> + Send;
+    fn wait(&mut self, component: &Arc<Self::Component>) -> impl Future<Output = ()> + Send;
 
     /// Performs one run. A run may continue after a failure, so the worker logs each failure at the
     /// level that suits it, and records it in `errors`.
-    fn work(&mut self, errors: &Errors) -> impl Future<Output = ()> + Send;
+    fn work(
+        &mut self,
+        component: &Arc<Self::Component>,
+        errors: &Errors,
+    ) -> impl Future<Output = ()> + Send;
 
     /// Returns whether the worker has finished for good. Checked after each run.
     fn is_done(&self) -> bool {
@@ -91,42 +98,35 @@ pub(crate) struct Runner {
 
 impl Runner {
     /// Runs a worker in its own task.
-    pub(crate) fn spawn<W: Worker>(&self, spawn: &dyn Spawn, worker: W) {
-        spawn.spawn(W::NAME, self.run(worker));
-    }
-
-    /// Runs two workers concurrently in one task. Neither waits for the other.
-    pub(crate) fn spawn_pair<W: Worker>(&self, spawn: &dyn Spawn, first: W, second: impl Worker) {
-        let both = join(self.run(first), self.run(second));
-        let task = async move {
-            both.await;
-        };
-        spawn.spawn(W::NAME, Box::pin(task));
+    pub(crate) fn spawn<W: Worker>(&self, spawn: &dyn Spawn, component: &Arc<W::Component>) {
+        spawn.spawn(W::NAME, self.run::<W>(component));
     }
 
     /// Registers a worker and returns its loop.
-    pub(crate) fn run<W: Worker>(&self, mut worker: W) -> BoxFuture<'static, ()> {
+    pub(crate) fn run<W: Worker>(&self, component: &Arc<W::Component>) -> BoxFuture<'static, ()> {
         let stats = Arc::new(Mutex::new(WorkerStats {
             name: W::NAME,
             ..WorkerStats::default()
         }));
         self.stats.lock().push(stats.clone());
         let errors = Errors(stats.clone());
+        let component = component.clone();
         Box::pin(async move {
-            worker.start().await;
+            let mut worker = W::default();
+            worker.start(&component).await;
             if !W::WORKS_FIRST {
-                worker.wait().await;
+                worker.wait(&component).await;
             }
             loop {
                 stats.lock().state = WorkerState::Busy;
-                worker.work(&errors).await;
+                worker.work(&component, &errors).await;
                 stats.lock().runs += 1;
                 if worker.is_done() {
                     stats.lock().state = WorkerState::Done;
                     return;
                 }
                 stats.lock().state = WorkerState::Idle;
-                worker.wait().await;
+                worker.wait(&component).await;
             }
         })
     }
@@ -142,21 +142,24 @@ impl Runner {
 mod tests {
     use super::WorkerState::{Busy, Done, Idle};
     use super::*;
+    use futures::future::join;
     use std::time::Duration;
     use tokio::time::sleep;
 
     /// Waits for 10 s and works for 2 s. Fails in its second run and is done after its third.
+    #[derive(Default)]
     struct Sample<const WORKS_FIRST: bool>(u32);
 
     impl<const WORKS_FIRST: bool> Worker for Sample<WORKS_FIRST> {
+        type Component = ();
         const NAME: &'static str = "sample";
         const WORKS_FIRST: bool = WORKS_FIRST;
 
-        async fn wait(&mut self) {
+        async fn wait(&mut self, _: &Arc<()>) {
             sleep(Duration::from_secs(10)).await;
         }
 
-        async fn work(&mut self, errors: &Errors) {
+        async fn work(&mut self, _: &Arc<()>, errors: &Errors) {
             sleep(Duration::from_secs(2)).await;
             self.0 += 1;
             if self.0 == 2 {
@@ -185,7 +188,7 @@ mod tests {
             assert_eq!(after(&runner, 12).await, (Idle, 2, 1));
             assert_eq!(after(&runner, 12).await, (Done, 3, 1));
         };
-        join(runner.run(Sample::<false>(0)), observe).await;
+        join(runner.run::<Sample<false>>(&Arc::default()), observe).await;
         assert_eq!(runner.stats()[0].last_error.as_deref(), Some("disk full"));
     }
 
@@ -196,6 +199,6 @@ mod tests {
             assert_eq!(after(&runner, 1).await, (Busy, 0, 0));
             assert_eq!(after(&runner, 2).await, (Idle, 1, 0));
         };
-        join(runner.run(Sample::<true>(0)), observe).await;
+        join(runner.run::<Sample<true>>(&Arc::default()), observe).await;
     }
 }

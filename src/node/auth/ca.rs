@@ -43,28 +43,22 @@ pub fn serial(env: &Env) -> u64 {
 }
 
 /// Fetches the KEK when needed and renews certificates.
+#[derive(Default)]
 pub(crate) struct IdentityWorker {
-    auth: Arc<Auth>,
     /// When the certificates were last checked. Wall time, so that a jump causes a check at once.
     checked_at: Option<WallTime>,
     started_at: Duration,
 }
 
-impl IdentityWorker {
-    pub(crate) fn new(auth: Arc<Auth>) -> Self {
-        Self {
-            started_at: auth.env.clock.now(),
-            checked_at: None,
-            auth,
-        }
-    }
-}
-
 impl Worker for IdentityWorker {
+    type Component = Auth;
     const NAME: &'static str = "identity";
 
-    async fn wait(&mut self) {
-        let auth = &self.auth;
+    async fn start(&mut self, auth: &Arc<Auth>) {
+        self.started_at = auth.env.clock.now();
+    }
+
+    async fn wait(&mut self, auth: &Arc<Auth>) {
         let is_new = auth.env.clock.now() < self.started_at + KEK_EXPECTED_WITHIN;
         let pause = match is_new || auth.needs_kek() {
             true => KEK_POLL_INTERVAL,
@@ -73,8 +67,7 @@ impl Worker for IdentityWorker {
         tokio::time::sleep(pause).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let auth = &self.auth;
+    async fn work(&mut self, auth: &Arc<Auth>, errors: &Errors) {
         if auth.needs_kek() {
             match auth.fetch_ca_kek().await {
                 // The root leader is waiting for this report to promote the replica.

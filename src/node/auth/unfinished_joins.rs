@@ -17,35 +17,29 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Removes the nodes that have been joining for too long.
+#[derive(Default)]
 pub(crate) struct UnfinishedJoinWorker {
-    auth: Arc<Auth>,
     /// When this node first saw each of the joining nodes.
     joining: BTreeMap<NodeId, Duration>,
 }
 
-impl UnfinishedJoinWorker {
-    pub(crate) fn new(auth: Arc<Auth>) -> Self {
-        let joining = BTreeMap::new();
-        Self { auth, joining }
-    }
-}
-
 impl Worker for UnfinishedJoinWorker {
+    type Component = Auth;
     const NAME: &'static str = "unfinished joins";
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, _: &Arc<Auth>) {
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let (view, now) = (self.auth.cluster.view(), self.auth.env.clock.now());
+    async fn work(&mut self, auth: &Arc<Auth>, errors: &Errors) {
+        let (view, now) = (auth.cluster.view(), auth.env.clock.now());
         let nodes = view.cluster.nodes.iter();
         let joining = nodes.filter(|info| info.state == NodeState::Joining);
         let since = |node| (node, self.joining.get(&node).copied().unwrap_or(now));
         self.joining = joining.map(|info| since(info.node)).collect();
         let mut all = self.joining.iter();
         let overdue = all.find(|(_, since)| now.saturating_sub(**since) >= JOIN_TIMEOUT);
-        let (Some((&node, _)), Some(root)) = (overdue, self.auth.replicas.leading_root()) else {
+        let (Some((&node, _)), Some(root)) = (overdue, auth.replicas.leading_root()) else {
             return;
         };
         let remove = RootCommand::SetState {

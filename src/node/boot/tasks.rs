@@ -40,57 +40,46 @@ use std::sync::Arc;
 
 /// Starts all background workers.
 pub(crate) fn start(node: &Arc<Node>) {
-    let (runner, spawn) = (node.status.runner(), &*node.env.spawn);
-    runner.spawn(spawn, FlushWorker::new(node.replicas.clone()));
-    runner.spawn(spawn, CompactionWorker(node.replicas.clone()));
-    runner.spawn(spawn, MaintenanceWorker::new(node.meta.clone()));
-    runner.spawn(spawn, RecoveryWorker::new(node.coordinator.clone()));
+    let runner = node.status.runner();
+    let spawn = &*node.env.spawn;
+    runner.spawn::<FlushWorker>(spawn, &node.replicas);
+    runner.spawn::<CompactionWorker>(spawn, &node.replicas);
+    runner.spawn::<MaintenanceWorker>(spawn, &node.meta);
+    runner.spawn::<RecoveryWorker>(spawn, &node.coordinator);
     // Runs on Raft's runtime, because a late coalesced heartbeat would wake quiesced groups.
-    runner.spawn(
-        &*node.replicas.raft_env().spawn,
-        CoalescedHeartbeatWorker(node.replicas.clone()),
-    );
-    runner.spawn(spawn, SplitReplicaWorker(node.replicas.clone()));
-    runner.spawn(spawn, ReconcileWorker::new(node.coordinator.clone()));
-    runner.spawn(spawn, LogRepairWorker::new(node.repair.clone()));
-    runner.spawn_pair(
-        spawn,
-        HeartbeatWorker::new(node.status.clone()),
-        DiscoveryWorker::new(node.status.clone()),
-    );
-    runner.spawn(spawn, ProbeWorker::new(node.cluster.clone()));
-    runner.spawn(spawn, RootViewWorker::new(node.cluster.clone()));
-    runner.spawn(spawn, EpochWorker::new(node.placement.clone()));
-    runner.spawn_pair(
-        spawn,
-        MembershipWorker::new(node.placement.clone()),
-        StaleReplicaWorker::new(node.placement.clone()),
-    );
-    runner.spawn(spawn, IdentityWorker::new(node.auth.clone()));
-    runner.spawn(spawn, BackfillWorker::new(node.repair.clone()));
-    runner.spawn(spawn, ScrubWorker::new(node.repair.clone()));
-    runner.spawn(spawn, RecordRepairWorker::new(node.repair.clone()));
-    runner.spawn(spawn, AutosplitWorker::new(node.placement.clone()));
-    runner.spawn(spawn, BalanceWorker::new(node.placement.clone()));
-    runner.spawn_pair(
-        spawn,
-        FaultWorker::new(node.placement.clone()),
-        StepDownWorker::new(node.placement.clone()),
-    );
-    runner.spawn(spawn, RaftSnapshotSpaceWorker::new(node.placement.clone()));
-    runner.spawn(spawn, LinkWorker::new(node.cluster.clone()));
-    runner.spawn(spawn, FreeSpaceWorker::new(node.replicas.clone()));
-    runner.spawn(spawn, KeyspaceGcWorker::new(node.storage.clone()));
-    runner.spawn(spawn, GcWorker::new(node.repair.clone()));
-    runner.spawn(spawn, ReclaimWorker::new(node.replicas.clone()));
-    runner.spawn(spawn, ReachabilityWorker::new(node.cluster.clone()));
-    runner.spawn(spawn, UnfinishedJoinWorker::new(node.auth.clone()));
-    runner.spawn(spawn, AuditWorker::new(node.auth.audit().clone()));
-    runner.spawn(spawn, LockWaiterWorker(node.meta.clone()));
-    runner.spawn(spawn, MonitorWorker::new(node.status.clone()));
-    runner.spawn(spawn, LostFilesWorker::new(node.status.clone()));
+    runner.spawn::<CoalescedHeartbeatWorker>(&*node.replicas.raft_env().spawn, &node.replicas);
+    runner.spawn::<SplitReplicaWorker>(spawn, &node.replicas);
+    runner.spawn::<ReconcileWorker>(spawn, &node.coordinator);
+    runner.spawn::<LogRepairWorker>(spawn, &node.repair);
+    runner.spawn::<HeartbeatWorker>(spawn, &node.status);
+    runner.spawn::<DiscoveryWorker>(spawn, &node.status);
+    runner.spawn::<ProbeWorker>(spawn, &node.cluster);
+    runner.spawn::<RootViewWorker>(spawn, &node.cluster);
+    runner.spawn::<EpochWorker>(spawn, &node.placement);
+    runner.spawn::<MembershipWorker>(spawn, &node.placement);
+    runner.spawn::<StaleReplicaWorker>(spawn, &node.placement);
+    runner.spawn::<IdentityWorker>(spawn, &node.auth);
+    runner.spawn::<BackfillWorker>(spawn, &node.repair);
+    runner.spawn::<ScrubWorker>(spawn, &node.repair);
+    runner.spawn::<RecordRepairWorker>(spawn, &node.repair);
+    runner.spawn::<AutosplitWorker>(spawn, &node.placement);
+    runner.spawn::<BalanceWorker>(spawn, &node.placement);
+    runner.spawn::<FaultWorker>(spawn, &node.placement);
+    runner.spawn::<StepDownWorker>(spawn, &node.placement);
+    runner.spawn::<RaftSnapshotSpaceWorker>(spawn, &node.placement);
+    runner.spawn::<LinkWorker>(spawn, &node.cluster);
+    runner.spawn::<FreeSpaceWorker>(spawn, &node.replicas);
+    runner.spawn::<KeyspaceGcWorker>(spawn, &node.storage);
+    runner.spawn::<GcWorker>(spawn, &node.repair);
+    runner.spawn::<ReclaimWorker>(spawn, &node.replicas);
+    runner.spawn::<ReachabilityWorker>(spawn, &node.cluster);
+    runner.spawn::<UnfinishedJoinWorker>(spawn, &node.auth);
+    runner.spawn::<AuditWorker>(spawn, node.auth.audit());
+    runner.spawn::<LockWaiterWorker>(spawn, &node.meta);
+    runner.spawn::<MonitorWorker>(spawn, &node.status);
+    runner.spawn::<LostFilesWorker>(spawn, &node.status);
     if node.storage.chunk_store().has_chunk_dirs() {
-        runner.spawn(spawn, DiskCheckWorker::new(node.repair.clone()));
-        runner.spawn(spawn, DiskDrainWorker::new(node.repair.clone()));
+        runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
+        runner.spawn::<DiskDrainWorker>(spawn, &node.repair);
     }
 }

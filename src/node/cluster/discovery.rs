@@ -12,25 +12,19 @@ use std::sync::Arc;
 /// Updates the cluster view from the local root replica, if there is one. Heartbeats would deliver
 /// a change a second later, and not at all while the root group has no leader, although the
 /// election may need the new address of a node that has just restarted.
-pub(crate) struct RootViewWorker {
-    cluster: Arc<Cluster>,
-}
-
-impl RootViewWorker {
-    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Self { cluster }
-    }
-}
+#[derive(Default)]
+pub(crate) struct RootViewWorker;
 
 impl Worker for RootViewWorker {
+    type Component = Cluster;
     const NAME: &'static str = "root group view";
 
-    async fn wait(&mut self) {
-        self.cluster.replicas.root_changed().notified().await;
+    async fn wait(&mut self, cluster: &Arc<Cluster>) {
+        cluster.replicas.root_changed().notified().await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        if let Err(error) = self.cluster.refresh_view_from_replica().await {
+    async fn work(&mut self, cluster: &Arc<Cluster>, errors: &Errors) {
+        if let Err(error) = cluster.refresh_view_from_replica().await {
             tracing::warn!(%error, "cannot install a newer cluster view");
             errors.record(&error);
         }

@@ -55,34 +55,24 @@ const ID_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const ID_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maintains all shards that this node leads.
+#[derive(Default)]
 pub(crate) struct MaintenanceWorker {
-    meta: Arc<Meta>,
     known: BTreeMap<GroupId, ShardMaintenance>,
     /// Whether the latest run left work, so that the next one starts at once.
     more: bool,
 }
 
-impl MaintenanceWorker {
-    pub(crate) fn new(meta: Arc<Meta>) -> Self {
-        Self {
-            meta,
-            known: BTreeMap::new(),
-            more: false,
-        }
-    }
-}
-
 impl Worker for MaintenanceWorker {
+    type Component = Meta;
     const NAME: &'static str = "maintenance";
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, _: &Arc<Meta>) {
         if !self.more {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let meta = &self.meta;
+    async fn work(&mut self, meta: &Arc<Meta>, errors: &Errors) {
         self.more = false;
         let led = meta.replicas.shards().into_iter();
         let led: Vec<Arc<Group>> = led.filter(|shard| shard.raft.is_leader()).collect();

@@ -106,29 +106,20 @@ impl ShardState {
 }
 
 /// Checks the shards that this node leads.
+#[derive(Default)]
 pub(crate) struct AutosplitWorker {
-    placement: Arc<Placement>,
     states: BTreeMap<GroupId, ShardState>,
 }
 
-impl AutosplitWorker {
-    pub(crate) fn new(placement: Arc<Placement>) -> Self {
-        Self {
-            placement,
-            states: BTreeMap::new(),
-        }
-    }
-}
-
 impl Worker for AutosplitWorker {
+    type Component = Placement;
     const NAME: &'static str = "autosplit";
 
-    async fn wait(&mut self) {
-        self.placement.env.wait_for_tick(CHECK_INTERVAL).await;
+    async fn wait(&mut self, placement: &Arc<Placement>) {
+        placement.env.wait_for_tick(CHECK_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let placement = &self.placement;
+    async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         let led = placement.replicas.shards().into_iter();
         let led: Vec<Arc<Group>> = led.filter(|shard| shard.raft.is_leader()).collect();
         self.states

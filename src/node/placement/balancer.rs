@@ -26,29 +26,20 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(3_600);
 const EXCLUDED_FOR: Duration = Duration::from_secs(600);
 
 /// Plans balancing moves while this node leads the root group, and runs each in its own task.
+#[derive(Default)]
 pub(crate) struct BalanceWorker {
-    placement: Arc<Placement>,
     constraints: Arc<Mutex<MoveConstraints>>,
 }
 
-impl BalanceWorker {
-    pub(crate) fn new(placement: Arc<Placement>) -> Self {
-        Self {
-            placement,
-            constraints: Arc::default(),
-        }
-    }
-}
-
 impl Worker for BalanceWorker {
+    type Component = Placement;
     const NAME: &'static str = "balance";
 
-    async fn wait(&mut self) {
-        self.placement.env.wait_for_tick(BALANCE_INTERVAL).await;
+    async fn wait(&mut self, placement: &Arc<Placement>) {
+        placement.env.wait_for_tick(BALANCE_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let placement = &self.placement;
+    async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         let Some(root) = placement.replicas.leading_root() else {
             return;
         };

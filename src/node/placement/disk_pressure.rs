@@ -33,32 +33,23 @@ type CheckedReplicas = BTreeSet<(GroupId, ReplicaId)>;
 type Exclusions = BTreeMap<(GroupId, NodeId), Duration>;
 
 /// Looks for other nodes whenever a Raft snapshot does not fit on its sender or receiver.
+#[derive(Default)]
 pub(crate) struct RaftSnapshotSpaceWorker {
-    placement: Arc<Placement>,
     checked: CheckedReplicas,
 }
 
-impl RaftSnapshotSpaceWorker {
-    pub(crate) fn new(placement: Arc<Placement>) -> Self {
-        Self {
-            placement,
-            checked: CheckedReplicas::new(),
-        }
-    }
-}
-
 impl Worker for RaftSnapshotSpaceWorker {
+    type Component = Placement;
     const NAME: &'static str = "raft snapshot space";
 
-    async fn wait(&mut self) {
-        self.placement
+    async fn wait(&mut self, placement: &Arc<Placement>) {
+        placement
             .env
             .wait_for_tick(RAFT_SNAPSHOT_CHECK_INTERVAL)
             .await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let placement = &self.placement;
+    async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         if self.checked.len() > CHECKED_REPLICAS_MAX {
             self.checked.clear();
         }

@@ -24,25 +24,18 @@ const TICKET_KEY_ROTATION_MS: u64 = 24 * 3_600_000;
 const RING_EVICTION_AFTER: Duration = Duration::from_secs(30 * 60);
 
 /// Runs the root group leader's background work.
-pub(crate) struct EpochWorker {
-    placement: Arc<Placement>,
-}
-
-impl EpochWorker {
-    pub(crate) fn new(placement: Arc<Placement>) -> Self {
-        Self { placement }
-    }
-}
+#[derive(Default)]
+pub(crate) struct EpochWorker;
 
 impl Worker for EpochWorker {
+    type Component = Placement;
     const NAME: &'static str = "ring epochs";
 
-    async fn wait(&mut self) {
-        self.placement.env.wait_for_tick(CHECK_INTERVAL).await;
+    async fn wait(&mut self, placement: &Arc<Placement>) {
+        placement.env.wait_for_tick(CHECK_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let placement = &self.placement;
+    async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         let Some(root) = placement.replicas.leading_root() else {
             return;
         };

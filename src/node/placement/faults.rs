@@ -27,27 +27,20 @@ const UNREACHABLE_VOTERS_MIN: usize = 3;
 const TRANSFERS_MAX: usize = 64;
 
 /// Publishes this node's faults, and tells its replicas whether they may lead.
+#[derive(Default)]
 pub(crate) struct FaultWorker {
-    placement: Arc<Placement>,
     /// When the data disk was last seen hung.
     hung_at: Option<Duration>,
 }
 
 impl FaultWorker {
-    pub(crate) fn new(placement: Arc<Placement>) -> Self {
-        Self {
-            placement,
-            hung_at: None,
-        }
-    }
-
-    fn current_faults(&mut self) -> Vec<Fault> {
+    fn current_faults(&mut self, placement: &Arc<Placement>) -> Vec<Fault> {
         let Placement {
             cluster,
             storage,
             env,
             ..
-        } = &*self.placement;
+        } = &**placement;
         let now = env.clock.now();
         let is_hung = storage.chunk_store().is_data_disk_hung();
         if is_hung {
@@ -75,46 +68,38 @@ impl FaultWorker {
 }
 
 impl Worker for FaultWorker {
+    type Component = Placement;
     const NAME: &'static str = "faults";
 
-    async fn wait(&mut self) {
-        self.placement.env.wait_for_tick(CHECK_INTERVAL).await;
+    async fn wait(&mut self, placement: &Arc<Placement>) {
+        placement.env.wait_for_tick(CHECK_INTERVAL).await;
     }
 
-    async fn work(&mut self, _: &Errors) {
-        let has_stalled_disk = self.placement.check_disks().await;
-        let faults = self.current_faults();
-        self.placement.log_fault_changes(&faults);
-        self.placement.cluster.set_faults(faults, has_stalled_disk);
-        self.placement.update_eligibility();
+    async fn work(&mut self, placement: &Arc<Placement>, _: &Errors) {
+        let has_stalled_disk = placement.check_disks().await;
+        let faults = self.current_faults(placement);
+        placement.log_fault_changes(&faults);
+        placement.cluster.set_faults(faults, has_stalled_disk);
+        placement.update_eligibility();
     }
 }
 
 /// Transfers leaderships away while this node has a fault.
+#[derive(Default)]
 pub(crate) struct StepDownWorker {
-    placement: Arc<Placement>,
     /// No transfer is tried before this time.
     paused_until: Duration,
 }
 
-impl StepDownWorker {
-    pub(crate) fn new(placement: Arc<Placement>) -> Self {
-        Self {
-            placement,
-            paused_until: Duration::ZERO,
-        }
-    }
-}
-
 impl Worker for StepDownWorker {
+    type Component = Placement;
     const NAME: &'static str = "step down";
 
-    async fn wait(&mut self) {
-        self.placement.env.wait_for_tick(CHECK_INTERVAL).await;
+    async fn wait(&mut self, placement: &Arc<Placement>) {
+        placement.env.wait_for_tick(CHECK_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let placement = &self.placement;
+    async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         if placement.cluster.faults().faults.is_empty() {
             placement.replicas.set_no_transfer_target(false);
             self.paused_until = Duration::ZERO;

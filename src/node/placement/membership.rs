@@ -43,37 +43,27 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) type ReplicaCounts = BTreeMap<NodeId, usize>;
 
 /// Executes the next membership change of each group that this node leads.
+#[derive(Default)]
 pub(crate) struct MembershipWorker {
-    placement: Arc<Placement>,
     /// The latest warning about each group, and its time.
     logged: BTreeMap<GroupId, (Duration, Error)>,
     /// Checks that are still to come at the shorter interval.
     follow_ups: u32,
 }
 
-impl MembershipWorker {
-    pub(crate) fn new(placement: Arc<Placement>) -> Self {
-        Self {
-            placement,
-            logged: BTreeMap::new(),
-            follow_ups: 0,
-        }
-    }
-}
-
 impl Worker for MembershipWorker {
+    type Component = Placement;
     const NAME: &'static str = "membership";
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, placement: &Arc<Placement>) {
         match self.follow_ups {
-            0 => self.placement.env.wait_for_tick(CHECK_INTERVAL).await,
+            0 => placement.env.wait_for_tick(CHECK_INTERVAL).await,
             _ => tokio::time::sleep(FOLLOW_UP_INTERVAL).await,
         }
         self.follow_ups = self.follow_ups.saturating_sub(1);
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let placement = &self.placement;
+    async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         let loads = placement.replica_counts_by_node();
         for (group, running) in placement.replicas.all() {
             if !running.raft().is_leader() {
@@ -111,29 +101,20 @@ impl Worker for MembershipWorker {
 /// Checks whether local replicas without leader contact are still members. They may have been
 /// removed without a notification. Separate from the [`MembershipWorker`], because a check may wait
 /// long for dead nodes.
+#[derive(Default)]
 pub(crate) struct StaleReplicaWorker {
-    placement: Arc<Placement>,
     checked_at: BTreeMap<GroupId, Duration>,
 }
 
-impl StaleReplicaWorker {
-    pub(crate) fn new(placement: Arc<Placement>) -> Self {
-        Self {
-            placement,
-            checked_at: BTreeMap::new(),
-        }
-    }
-}
-
 impl Worker for StaleReplicaWorker {
+    type Component = Placement;
     const NAME: &'static str = "stale replicas";
 
-    async fn wait(&mut self) {
-        self.placement.env.wait_for_tick(STALE_CHECK_INTERVAL).await;
+    async fn wait(&mut self, placement: &Arc<Placement>) {
+        placement.env.wait_for_tick(STALE_CHECK_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let placement = &self.placement;
+    async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         let mut leaderless = Vec::new();
         for (group, running) in placement.replicas.all() {
             if running.raft().since_leader_contact() >= LEADERLESS_AFTER {

@@ -85,8 +85,8 @@ impl Reach {
 }
 
 /// Runs backfill and repair.
+#[derive(Default)]
 pub(crate) struct BackfillWorker {
-    repair: Arc<Repair>,
     /// The topology of the latest scan.
     done: Option<ScanTopology>,
     /// Time of the next scan.
@@ -97,31 +97,17 @@ pub(crate) struct BackfillWorker {
     unfinished: Option<Reach>,
 }
 
-impl BackfillWorker {
-    pub(crate) fn new(repair: Arc<Repair>) -> Self {
-        Self {
-            repair,
-            done: None,
-            next: Duration::ZERO,
-            backoff: ScanBackoff::default(),
-            sample: MissingSample::default(),
-            unfinished: None,
-        }
-    }
-}
-
 impl Worker for BackfillWorker {
+    type Component = Repair;
     const NAME: &'static str = "backfill";
 
-    async fn wait(&mut self) {
-        let repair = &self.repair;
+    async fn wait(&mut self, repair: &Arc<Repair>) {
         // A hint ends the wait early.
         let hint = repair.chunks.repair_queue().wait_for_work();
         select(pin!(hint), pin!(repair.env.wait_for_tick(POLL_INTERVAL))).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let repair = &self.repair;
+    async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
         repair.drain_repair_queue().await;
         repair.resolve_suspect_chunks().await;
         repair.send_repair_hints().await;

@@ -12,49 +12,37 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const DRAIN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Measures the disks, notices those that have failed, and opens their replacements.
-pub(crate) struct DiskCheckWorker {
-    repair: Arc<Repair>,
-}
-
-impl DiskCheckWorker {
-    pub(crate) fn new(repair: Arc<Repair>) -> Self {
-        Self { repair }
-    }
-}
+#[derive(Default)]
+pub(crate) struct DiskCheckWorker;
 
 impl Worker for DiskCheckWorker {
+    type Component = Repair;
     const NAME: &'static str = "disk check";
 
-    async fn wait(&mut self) {
-        self.repair.env.wait_for_tick(CHECK_INTERVAL).await;
+    async fn wait(&mut self, repair: &Arc<Repair>) {
+        repair.env.wait_for_tick(CHECK_INTERVAL).await;
     }
 
-    async fn work(&mut self, _: &Errors) {
-        self.repair.storage.chunk_store().check().await;
+    async fn work(&mut self, repair: &Arc<Repair>, _: &Errors) {
+        repair.storage.chunk_store().check().await;
     }
 }
 
 /// Moves chunks off draining disks, and removes second copies within the node.
-pub(crate) struct DiskDrainWorker {
-    repair: Arc<Repair>,
-}
-
-impl DiskDrainWorker {
-    pub(crate) fn new(repair: Arc<Repair>) -> Self {
-        Self { repair }
-    }
-}
+#[derive(Default)]
+pub(crate) struct DiskDrainWorker;
 
 impl Worker for DiskDrainWorker {
+    type Component = Repair;
     const NAME: &'static str = "disk drain";
     const WORKS_FIRST: bool = true;
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, _: &Arc<Repair>) {
         tokio::time::sleep(DRAIN_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        if let Err(error) = self.repair.storage.chunk_store().consolidate().await {
+    async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
+        if let Err(error) = repair.storage.chunk_store().consolidate().await {
             tracing::warn!(%error, "cannot move all chunks between the disks; retrying soon");
             errors.record(&error);
         }

@@ -333,8 +333,8 @@ fn pause_after_cycle(took: Duration, interrupted: bool) -> Duration {
 }
 
 /// Runs a GC cycle whenever one is due.
+#[derive(Default)]
 pub(crate) struct GcWorker {
-    repair: Arc<Repair>,
     /// End of the latest cycle.
     ended: Duration,
     /// Duration of the latest cycle.
@@ -343,34 +343,22 @@ pub(crate) struct GcWorker {
     interrupted: bool,
 }
 
-impl GcWorker {
-    pub(crate) fn new(repair: Arc<Repair>) -> Self {
-        Self {
-            repair,
-            ended: Duration::ZERO,
-            took: Duration::ZERO,
-            interrupted: false,
-        }
-    }
-}
-
 impl Worker for GcWorker {
+    type Component = Repair;
     const NAME: &'static str = "chunk gc";
 
-    async fn start(&mut self) {
-        let repair = &self.repair;
+    async fn start(&mut self, repair: &Arc<Repair>) {
         let mut first = FIRST_HASH;
         repair.env.rng.fill(&mut first.0);
         *repair.gc.cursor.lock().await = first;
         self.ended = repair.chunks.pins().start();
     }
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, _: &Arc<Repair>) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let repair = &self.repair;
+    async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
         let now = repair.env.clock.now();
         let again = repair.gc.take_due(now);
         let mode = match again {

@@ -51,30 +51,21 @@ const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const LEADER_RETRIES_MAX: u32 = 25;
 
 /// Repairs replicas that are suspected of corrupt records.
+#[derive(Default)]
 pub(crate) struct RecordRepairWorker {
-    repair: Arc<Repair>,
     /// The group to repair next, and the reason.
     suspect: Option<(GroupId, String)>,
 }
 
-impl RecordRepairWorker {
-    pub(crate) fn new(repair: Arc<Repair>) -> Self {
-        Self {
-            repair,
-            suspect: None,
-        }
-    }
-}
-
 impl Worker for RecordRepairWorker {
+    type Component = Repair;
     const NAME: &'static str = "record repair";
 
-    async fn wait(&mut self) {
-        self.suspect = Some(self.repair.replicas.suspects().next().await);
+    async fn wait(&mut self, repair: &Arc<Repair>) {
+        self.suspect = Some(repair.replicas.suspects().next().await);
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let repair = &self.repair;
+    async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
         let Some((group, why)) = self.suspect.take() else {
             return;
         };

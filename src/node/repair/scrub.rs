@@ -113,36 +113,26 @@ fn rate(stored: u64) -> u64 {
 
 /// Scrubs the chunks and records. On a new data directory, the first scheduled run starts after a
 /// full interval.
+#[derive(Default)]
 pub(crate) struct ScrubWorker {
-    repair: Arc<Repair>,
     checkpoint: Checkpoint,
     /// No scheduled run starts before this time.
     not_before: Duration,
 }
 
-impl ScrubWorker {
-    pub(crate) fn new(repair: Arc<Repair>) -> Self {
-        Self {
-            repair,
-            checkpoint: Checkpoint::default(),
-            not_before: Duration::ZERO,
-        }
-    }
-}
-
 impl Worker for ScrubWorker {
+    type Component = Repair;
     const NAME: &'static str = "scrub";
 
-    async fn start(&mut self) {
-        self.checkpoint = Checkpoint::open(&self.repair).await;
+    async fn start(&mut self, repair: &Arc<Repair>) {
+        self.checkpoint = Checkpoint::open(repair).await;
     }
 
-    async fn wait(&mut self) {
-        let _ = tokio::time::timeout(POLL_INTERVAL, self.repair.scrub.wake.notified()).await;
+    async fn wait(&mut self, repair: &Arc<Repair>) {
+        let _ = tokio::time::timeout(POLL_INTERVAL, repair.scrub.wake.notified()).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let repair = &self.repair;
+    async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
         let scrub = &repair.scrub;
         self.checkpoint.tick(repair).await;
         repair.scrub_records_if_due(&mut self.checkpoint).await;

@@ -35,25 +35,18 @@ const HEARTBEAT_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Looks for nodes that have changed their address while the root group is unreachable. Separate
 /// from the [`HeartbeatWorker`], because one heartbeat can block for seconds on each of many dead
 /// addresses.
-pub(crate) struct DiscoveryWorker {
-    status: Arc<Status>,
-}
-
-impl DiscoveryWorker {
-    pub(crate) fn new(status: Arc<Status>) -> Self {
-        Self { status }
-    }
-}
+#[derive(Default)]
+pub(crate) struct DiscoveryWorker;
 
 impl Worker for DiscoveryWorker {
+    type Component = Status;
     const NAME: &'static str = "discovery";
 
-    async fn wait(&mut self) {
-        self.status.env.wait_for_tick(HEARTBEAT_INTERVAL).await;
+    async fn wait(&mut self, status: &Arc<Status>) {
+        status.env.wait_for_tick(HEARTBEAT_INTERVAL).await;
     }
 
-    async fn work(&mut self, _: &Errors) {
-        let status = &self.status;
+    async fn work(&mut self, status: &Arc<Status>, _: &Errors) {
         let unreachable = status.cluster.since_root_contact() >= ROOT_UNREACHABLE_AFTER;
         status.cluster.peers().set_root_unreachable(unreachable);
         if unreachable {
@@ -63,36 +56,26 @@ impl Worker for DiscoveryWorker {
 }
 
 /// Sends one heartbeat after another.
+#[derive(Default)]
 pub(crate) struct HeartbeatWorker {
-    status: Arc<Status>,
     /// Heartbeats denied since the latest success.
     denied: u32,
     /// Time until the next heartbeat.
     pause: Duration,
 }
 
-impl HeartbeatWorker {
-    pub(crate) fn new(status: Arc<Status>) -> Self {
-        Self {
-            status,
-            denied: 0,
-            pause: HEARTBEAT_INTERVAL,
-        }
-    }
-}
-
 impl Worker for HeartbeatWorker {
+    type Component = Status;
     const NAME: &'static str = "heartbeat";
     const WORKS_FIRST: bool = true;
 
-    async fn wait(&mut self) {
-        let triggered = self.status.local.heartbeat_now.notified();
+    async fn wait(&mut self, status: &Arc<Status>) {
+        let triggered = status.local.heartbeat_now.notified();
         // Wait for the interval or for a trigger, whichever comes first.
         let _ = tokio::time::timeout(self.pause, triggered).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let status = &self.status;
+    async fn work(&mut self, status: &Arc<Status>, errors: &Errors) {
         self.pause = match status.send_heartbeat().await {
             Ok(()) => {
                 self.denied = 0;

@@ -21,30 +21,21 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Keeps the names of the lost files up to date.
+#[derive(Default)]
 pub(crate) struct LostFilesWorker {
-    status: Arc<Status>,
     /// No search starts before this time.
     not_before: Duration,
 }
 
-impl LostFilesWorker {
-    pub(crate) fn new(status: Arc<Status>) -> Self {
-        Self {
-            status,
-            not_before: Duration::ZERO,
-        }
-    }
-}
-
 impl Worker for LostFilesWorker {
+    type Component = Status;
     const NAME: &'static str = "lost files";
 
-    async fn wait(&mut self) {
-        self.status.env.wait_for_tick(POLL_INTERVAL).await;
+    async fn wait(&mut self, status: &Arc<Status>) {
+        status.env.wait_for_tick(POLL_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let status = &self.status;
+    async fn work(&mut self, status: &Arc<Status>, errors: &Errors) {
         let (chunks, began) = (status.repair.lost_chunks(), status.env.clock.now());
         // The last result is kept: one timeout makes a scan miss a loss that the next finds again.
         if chunks.is_empty() || began < self.not_before {

@@ -36,8 +36,8 @@ const HEALTH_AGE_MAX: Duration = Duration::from_secs(10);
 const ROOT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Logs and stores the changes of the cluster's health.
+#[derive(Default)]
 pub(crate) struct MonitorWorker {
-    status: Arc<Status>,
     damper: Damper,
     pending: Pending,
     /// Consecutive rounds that have found this node cut off from the root leader.
@@ -49,31 +49,20 @@ pub(crate) struct MonitorWorker {
 }
 
 impl MonitorWorker {
-    pub(crate) fn new(status: Arc<Status>) -> Self {
-        Self {
-            status,
-            damper: Damper::default(),
-            pending: Pending::default(),
-            cut_off_rounds: 0,
-            has_logged_outage: false,
-            reports_from: None,
-        }
-    }
-
     /// One round may be cut off by an election, or because the process was stopped.
     fn is_in_outage(&self) -> bool {
         self.cut_off_rounds > 1
     }
 
     /// Tracks this node's contact with the root leader.
-    fn check_contact(&mut self) {
-        let cluster = &self.status.cluster;
+    fn check_contact(&mut self, status: &Arc<Status>) {
+        let cluster = &status.cluster;
         if cluster.is_cut_off() {
             self.cut_off_rounds = self.cut_off_rounds.saturating_add(1);
             self.reports_from = self.reports_from.filter(|_| !self.is_in_outage());
         } else if cluster.views().last_response().is_some() {
             self.cut_off_rounds = 0;
-            let now = self.status.env.clock.now();
+            let now = status.env.clock.now();
             self.reports_from.get_or_insert(now + HANDOVER_TIME);
             if std::mem::take(&mut self.has_logged_outage) {
                 tracing::info!("this node reaches the root group again");
@@ -82,8 +71,7 @@ impl MonitorWorker {
     }
 
     /// Evaluates and publishes the health, if that is this node's task.
-    async fn evaluate(&self) -> Result<Option<Arc<ClusterStatus>>> {
-        let status = &self.status;
+    async fn evaluate(&self, status: &Arc<Status>) -> Result<Option<Arc<ClusterStatus>>> {
         let leads = || status.replicas.leading_root().is_some();
         let result = match leads() || self.is_in_outage() {
             true => status.cluster_status().await.map(Some),
@@ -101,22 +89,22 @@ impl MonitorWorker {
     }
 
     /// Logs the changes that an evaluation shows, and adds them to the pending events.
-    fn report(&mut self, health: &ClusterStatus) -> Result<()> {
-        let clock = &self.status.env.clock;
+    fn report(&mut self, status: &Arc<Status>, health: &ClusterStatus) -> Result<()> {
+        let clock = &status.env.clock;
         let (now, time) = (clock.now(), clock.wall());
         let is_outage = is_without_root(health);
         if !is_outage && self.reports_from.is_none_or(|from| now < from) {
             return Ok(());
         }
         self.has_logged_outage |= is_outage;
-        let (last, mut known) = match self.status.replicas.initialized_root() {
+        let (last, mut known) = match status.replicas.initialized_root() {
             Some(root) => root.read(|it| Ok((dfs_root::last_event(it)?, dfs_root::facts(it)?)))?,
             None => (None, Facts::new()),
         };
         self.pending.catch_up(last.as_ref());
         self.pending.apply_to(&mut known);
         let changes = compare(health, &known, &mut self.damper, (now, time));
-        for record in records(changes, self.status.local.id, time) {
+        for record in records(changes, status.local.id, time) {
             log(&record.event);
             self.pending.push(record);
         }
@@ -125,8 +113,7 @@ impl MonitorWorker {
 
     /// Has the root group store the pending events. The local replica, and not the reply, shows
     /// whether it did.
-    async fn store(&mut self) -> Result<()> {
-        let status = self.status.clone();
+    async fn store(&mut self, status: &Arc<Status>) -> Result<()> {
         if self.pending.is_empty() || status.cluster.is_cut_off() {
             return Ok(());
         }
@@ -157,36 +144,37 @@ impl MonitorWorker {
 }
 
 impl Worker for MonitorWorker {
+    type Component = Status;
     const NAME: &'static str = "health monitor";
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, status: &Arc<Status>) {
         let intervals = match self.is_in_outage() {
-            true => 1 + self.status.cluster.view().members().count() / NODES_PER_INTERVAL,
+            true => 1 + status.cluster.view().members().count() / NODES_PER_INTERVAL,
             false => 1,
         };
         let interval = INTERVAL * u32::try_from(intervals).unwrap_or(u32::MAX);
-        let due = self.status.env.clock.now() + interval;
-        self.status.env.wait_for_tick(interval).await;
-        if self.status.env.clock.now() > due + LATE_AFTER {
+        let due = status.env.clock.now() + interval;
+        status.env.wait_for_tick(interval).await;
+        if status.env.clock.now() > due + LATE_AFTER {
             self.reports_from = None;
         }
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        self.check_contact();
-        let reported = match self.evaluate().await {
-            Ok(Some(health)) => self.report(&health),
+    async fn work(&mut self, status: &Arc<Status>, errors: &Errors) {
+        self.check_contact(status);
+        let reported = match self.evaluate(status).await {
+            Ok(Some(health)) => self.report(status, &health),
             other => {
                 self.damper.interrupt();
                 other.map(drop)
             }
         };
-        let stored = self.store().await;
+        let stored = self.store(status).await;
         for error in [reported, stored].into_iter().filter_map(Result::err) {
             tracing::debug!(%error, "cannot record the cluster's health yet");
             errors.record(&error);
         }
-        *self.status.pending_events.lock() = self.pending.events();
+        *status.pending_events.lock() = self.pending.events();
     }
 }
 

@@ -120,8 +120,9 @@ fn a_node_that_never_starts_is_no_member_and_is_removed() {
         let (node, token) = (&process.node, create_token(&process).await);
         let key = KeyRequest::new(&*node.env.rng).unwrap();
         join(&process, &token, &key, env!("CARGO_PKG_VERSION")).await;
-        let worker = UnfinishedJoinWorker::new(node.auth.clone());
-        node.status.runner().spawn(&*node.env.spawn, worker);
+        node.status
+            .runner()
+            .spawn::<UnfinishedJoinWorker>(&*node.env.spawn, &node.auth);
         for state in [NodeState::Joining, NodeState::Removed] {
             tokio::time::sleep(JOIN_TIMEOUT.mul_f32(0.55)).await;
             assert_eq!(process.root().cluster_view().unwrap().nodes[1].state, state);

@@ -73,7 +73,7 @@ fn a_full_node_defers_its_backfill_scan_until_it_has_space() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
         let node = process.node.clone();
-        let repairs = Runner::default().run(backfill::BackfillWorker::new(node.repair.clone()));
+        let repairs = Runner::default().run::<backfill::BackfillWorker>(&node.repair);
         node.env.spawn.spawn("repairs", repairs);
         let counted = || {
             let view = node.repair.backfill_info();

@@ -53,7 +53,7 @@ fn only_a_current_leader_replaces_a_replica_and_only_the_named_one() {
 fn a_replica_starts_after_saving_the_replica_list_ran_out_of_space() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(47)).await.unwrap();
-        let starter = Runner::default().run(SplitReplicaWorker::new(process.node.replicas.clone()));
+        let starter = Runner::default().run::<SplitReplicaWorker>(&process.node.replicas);
         process.node.env.spawn.spawn("replica starter", starter);
         process.handles.disk.add_fault(Fault {
             error: FaultError::NoSpace,

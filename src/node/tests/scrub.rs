@@ -42,7 +42,7 @@ async fn run_scrubber(from: ScrubCheckpoint) -> (TestProcess, Vec<ChunkHash>) {
     scrub_checkpoint::write(disk, Path::new(DIR), from)
         .await
         .unwrap();
-    let mut scrubbing = Runner::default().run(scrub::ScrubWorker::new(process.node.repair.clone()));
+    let mut scrubbing = Runner::default().run::<scrub::ScrubWorker>(&process.node.repair);
     let began = tokio::time::timeout(SHORT_WAIT, &mut scrubbing).await;
     assert!(began.is_err(), "the scrubber runs until the process exits");
     tokio::time::advance(LONG_WAIT).await;

@@ -16,7 +16,7 @@ fn root_group_changes_reach_the_view_without_a_heartbeat() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
         let (node, root) = (process.node.clone(), process.root());
-        let watcher = Runner::default().run(discovery::RootViewWorker::new(node.cluster.clone()));
+        let watcher = Runner::default().run::<discovery::RootViewWorker>(&node.cluster);
         node.env.spawn.spawn("root group's view", watcher);
         for weight in [5, 9] {
             let command = RootCommand::SetWeight {

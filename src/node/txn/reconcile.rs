@@ -25,26 +25,17 @@ use std::time::Duration;
 pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reconciles the shards that this node leads.
+#[derive(Default)]
 pub(crate) struct ReconcileWorker {
-    coordinator: Arc<Coordinator>,
     /// Shards that needed no work, each with its applied index at that time.
     reconciled: BTreeMap<GroupId, u64>,
 }
 
-impl ReconcileWorker {
-    pub(crate) fn new(coordinator: Arc<Coordinator>) -> Self {
-        Self {
-            coordinator,
-            reconciled: BTreeMap::new(),
-        }
-    }
-}
-
 impl Worker for ReconcileWorker {
+    type Component = Coordinator;
     const NAME: &'static str = "shard reconciliation";
 
-    async fn wait(&mut self) {
-        let coordinator = &self.coordinator;
+    async fn wait(&mut self, coordinator: &Arc<Coordinator>) {
         tokio::select! {
             biased;
             () = coordinator.env.wait_for_tick(RECONCILE_INTERVAL) => {}
@@ -52,8 +43,7 @@ impl Worker for ReconcileWorker {
         }
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let coordinator = &self.coordinator;
+    async fn work(&mut self, coordinator: &Arc<Coordinator>, errors: &Errors) {
         for (group, _) in coordinator.replicas.all() {
             let Ok(shard) = coordinator.replicas.shard(group) else {
                 continue;

@@ -26,29 +26,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Resolves in-doubt transactions in the shards that this node leads. Each shard gets its own task:
 /// a frozen shard serves no requests until it is resolved, while another may wait long for a shard
 /// without a leader.
+#[derive(Default)]
 pub(crate) struct RecoveryWorker {
-    coordinator: Arc<Coordinator>,
     known: BTreeMap<GroupId, Arc<tokio::sync::Mutex<TxnRecovery>>>,
 }
 
-impl RecoveryWorker {
-    pub(crate) fn new(coordinator: Arc<Coordinator>) -> Self {
-        Self {
-            coordinator,
-            known: BTreeMap::new(),
-        }
-    }
-}
-
 impl Worker for RecoveryWorker {
+    type Component = Coordinator;
     const NAME: &'static str = "transaction recovery";
 
-    async fn wait(&mut self) {
-        self.coordinator.env.wait_for_tick(POLL_INTERVAL).await;
+    async fn wait(&mut self, coordinator: &Arc<Coordinator>) {
+        coordinator.env.wait_for_tick(POLL_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let coordinator = &self.coordinator;
+    async fn work(&mut self, coordinator: &Arc<Coordinator>, errors: &Errors) {
         let led = coordinator.replicas.shards().into_iter();
         let led: Vec<Arc<Group>> = led.filter(|shard| shard.raft.is_leader()).collect();
         self.known

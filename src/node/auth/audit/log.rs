@@ -110,35 +110,27 @@ impl AuditLog {
 }
 
 /// Writes the audit log whenever lines are queued.
+#[derive(Default)]
 pub(crate) struct AuditWorker {
-    log: Arc<AuditLog>,
     is_failing: bool,
 }
 
-impl AuditWorker {
-    pub(crate) fn new(log: Arc<AuditLog>) -> AuditWorker {
-        AuditWorker {
-            log,
-            is_failing: false,
-        }
-    }
-}
-
 impl Worker for AuditWorker {
+    type Component = AuditLog;
     const NAME: &'static str = "audit";
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, log: &Arc<AuditLog>) {
         tokio::time::sleep(WRITE_INTERVAL).await;
-        let queued = self.log.queued.notified();
-        match self.log.next_count_in() {
+        let queued = log.queued.notified();
+        match log.next_count_in() {
             // Either end of the wait is a reason to write.
             Some(delay) => tokio::time::timeout(delay, queued).await.unwrap_or(()),
             None => queued.await,
         }
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let written = self.log.write(self.log.env.clock.now()).await;
+    async fn work(&mut self, log: &Arc<AuditLog>, errors: &Errors) {
+        let written = log.write(log.env.clock.now()).await;
         if let Err(error) = &written {
             if !self.is_failing {
                 tracing::warn!(%error, "audit records are lost");

@@ -18,7 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn start() -> (Arc<AuditLog>, SimDisk) {
     let (env, host) = sim::env(1);
     let log = AuditLog::new(env.clone(), Path::new("/data"));
-    Runner::default().spawn(&*env.spawn, AuditWorker::new(log.clone()));
+    Runner::default().spawn::<AuditWorker>(&*env.spawn, &log);
     (log, host.disk)
 }
 

@@ -19,8 +19,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const ROUNDS_TO_CHANGE: u32 = 3;
 
 /// Checks this node's links, and publishes the findings in its fault report.
+#[derive(Default)]
 pub(crate) struct LinkWorker {
-    cluster: Arc<Cluster>,
     /// The node that the rotation pinged last.
     last: NodeId,
     /// The nodes that have not responded since they were pinged.
@@ -56,17 +56,8 @@ impl Finding {
 }
 
 impl LinkWorker {
-    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Self {
-            last: cluster.local.id,
-            cluster,
-            pending: Arc::default(),
-            suspects: BTreeMap::new(),
-        }
-    }
-
     /// Pings the next node, and those that owe a response. `Peers::down` shows the results.
-    fn start_pings(&mut self, members: &BTreeSet<NodeId>, down: &[NodeId]) {
+    fn start_pings(&mut self, cluster: &Arc<Cluster>, members: &BTreeSet<NodeId>, down: &[NodeId]) {
         let next = members.iter().find(|node| **node > self.last);
         let Some(next) = next.or(members.first()).copied() else {
             return;
@@ -80,19 +71,18 @@ impl LinkWorker {
             }
         }
         for node in pending.iter().copied() {
-            let cluster = self.cluster.clone();
+            let pinger = cluster.clone();
             let pending = self.pending.clone();
             let ping = async move {
-                if cluster.ping(node).await {
+                if pinger.ping(node).await {
                     pending.lock().remove(&node);
                 }
             };
-            self.cluster.env.spawn.spawn("ping", Box::pin(ping));
+            cluster.env.spawn.spawn("ping", Box::pin(ping));
         }
     }
 
-    async fn examine(&mut self, down: &[NodeId]) {
-        let cluster = &self.cluster;
+    async fn examine(&mut self, cluster: &Arc<Cluster>, down: &[NodeId]) {
         let witnesses = cluster.ask_faults(cluster.witnesses(), down).await;
         let responded = witnesses.len();
         let witnesses = Vec::from_iter(witnesses.into_values().filter_map(|it| it.reached));
@@ -111,8 +101,8 @@ impl LinkWorker {
         }
     }
 
-    fn publish(&self) {
-        let mut report = self.cluster.faults.lock();
+    fn publish(&self, cluster: &Arc<Cluster>) {
+        let mut report = cluster.faults.lock();
         report.cut_off.clear();
         report.deaf.clear();
         for (node, suspect) in &self.suspects {
@@ -126,24 +116,29 @@ impl LinkWorker {
 }
 
 impl Worker for LinkWorker {
+    type Component = Cluster;
     const NAME: &'static str = "links";
 
-    async fn wait(&mut self) {
-        self.cluster.env.wait_for_tick(ROUND_INTERVAL).await;
+    async fn start(&mut self, cluster: &Arc<Cluster>) {
+        self.last = cluster.local.id;
     }
 
-    async fn work(&mut self, _: &Errors) {
-        let view = self.cluster.view();
+    async fn wait(&mut self, cluster: &Arc<Cluster>) {
+        cluster.env.wait_for_tick(ROUND_INTERVAL).await;
+    }
+
+    async fn work(&mut self, cluster: &Arc<Cluster>, _: &Errors) {
+        let view = cluster.view();
         let mut members: BTreeSet<NodeId> = view.members().map(|info| info.node).collect();
-        members.remove(&self.cluster.local.id);
-        let mut down = Vec::from_iter(&self.cluster.peers.down() & &members);
+        members.remove(&cluster.local.id);
+        let mut down = Vec::from_iter(&cluster.peers.down() & &members);
         down.truncate(PINGED_NODES_MAX);
-        self.start_pings(&members, &down);
+        self.start_pings(cluster, &members, &down);
         self.suspects.retain(|node, _| down.contains(node));
         if !down.is_empty() {
-            self.examine(&down).await;
+            self.examine(cluster, &down).await;
         }
-        self.publish();
+        self.publish(cluster);
     }
 }
 

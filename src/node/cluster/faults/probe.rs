@@ -28,8 +28,8 @@ const ROUND_NODES_MAX: usize = 32;
 
 /// Probes all nodes while the root group is unreachable, and otherwise the missing voters of groups
 /// that seem to have no quorum.
+#[derive(Default)]
 pub(crate) struct ProbeWorker {
-    cluster: Arc<Cluster>,
     /// Where the rotation continues.
     next: usize,
     /// The nodes that did not respond in the last round.
@@ -37,14 +37,6 @@ pub(crate) struct ProbeWorker {
 }
 
 impl ProbeWorker {
-    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Self {
-            cluster,
-            next: 0,
-            failed: BTreeSet::new(),
-        }
-    }
-
     /// Chooses the nodes of one round.
     fn select(&mut self, all: &[NodeId]) -> BTreeSet<NodeId> {
         let again = all.iter().filter(|node| self.failed.contains(node));
@@ -58,14 +50,14 @@ impl ProbeWorker {
 }
 
 impl Worker for ProbeWorker {
+    type Component = Cluster;
     const NAME: &'static str = "probe";
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, _: &Arc<Cluster>) {
         tokio::time::sleep(ROUND_PAUSE).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let cluster = self.cluster.clone();
+    async fn work(&mut self, cluster: &Arc<Cluster>, errors: &Errors) {
         cluster.save_view_if_due();
         let is_cut_off = cluster.is_cut_off();
         let all = match is_cut_off {

@@ -21,25 +21,18 @@ const ROUND_PAUSE: Duration = Duration::from_secs(1);
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks the other nodes as root leader.
-pub(crate) struct ReachabilityWorker {
-    cluster: Arc<Cluster>,
-}
-
-impl ReachabilityWorker {
-    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Self { cluster }
-    }
-}
+#[derive(Default)]
+pub(crate) struct ReachabilityWorker;
 
 impl Worker for ReachabilityWorker {
+    type Component = Cluster;
     const NAME: &'static str = "reachability";
 
-    async fn wait(&mut self) {
-        self.cluster.env.wait_for_tick(ROUND_PAUSE).await;
+    async fn wait(&mut self, cluster: &Arc<Cluster>) {
+        cluster.env.wait_for_tick(ROUND_PAUSE).await;
     }
 
-    async fn work(&mut self, _: &Errors) {
-        let cluster = &self.cluster;
+    async fn work(&mut self, cluster: &Arc<Cluster>, _: &Errors) {
         if let Some(root) = cluster.replicas.leading_root() {
             let due = cluster
                 .liveness(&root)

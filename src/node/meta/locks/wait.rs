@@ -162,18 +162,18 @@ async fn is_holder(shard: &Group, caller: &Caller, op: &LeaseOp) -> Result<bool>
 }
 
 /// Drops dead waiters, and logs the time of the shards that have waiters.
-pub(crate) struct LockWaiterWorker(pub Arc<Meta>);
+#[derive(Default)]
+pub(crate) struct LockWaiterWorker;
 
 impl Worker for LockWaiterWorker {
+    type Component = Meta;
     const NAME: &'static str = "lock waiters";
 
-    async fn wait(&mut self) {
-        let pause = dfs_env::until_next_tick(self.0.env.clock.now(), LOG_TIME_INTERVAL);
-        tokio::time::sleep(pause).await;
+    async fn wait(&mut self, meta: &Arc<Meta>) {
+        meta.env.wait_for_tick(LOG_TIME_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let meta = &self.0;
+    async fn work(&mut self, meta: &Arc<Meta>, errors: &Errors) {
         let shards = meta.lock_waiters.expire(meta.env.clock.now()).into_iter();
         let shards = shards.filter_map(|id| meta.replicas.local_shard(id));
         let led: Vec<_> = shards.filter(|shard| shard.raft.is_leader()).collect();

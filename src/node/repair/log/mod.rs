@@ -71,38 +71,27 @@ enum RepairOutcome {
 }
 
 /// Repairs logs until no replica is waiting.
+#[derive(Default)]
 pub(crate) struct LogRepairWorker {
-    repair: Arc<Repair>,
     started: Duration,
     logged_at: Option<Duration>,
     done: bool,
 }
 
-impl LogRepairWorker {
-    pub(crate) fn new(repair: Arc<Repair>) -> Self {
-        Self {
-            repair,
-            started: Duration::ZERO,
-            logged_at: None,
-            done: false,
-        }
-    }
-}
-
 impl Worker for LogRepairWorker {
+    type Component = Repair;
     const NAME: &'static str = "log repair";
     const WORKS_FIRST: bool = true;
 
-    async fn start(&mut self) {
-        self.started = self.repair.env.clock.now();
+    async fn start(&mut self, repair: &Arc<Repair>) {
+        self.started = repair.env.clock.now();
     }
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, _: &Arc<Repair>) {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let repair = &self.repair;
+    async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
         let waiting = repair.replicas.awaiting_repair();
         if waiting.is_empty() {
             self.done = true;

@@ -38,17 +38,19 @@ const COMPACT_ENTRIES: u64 = 10_000;
 
 /// Purges the logs after each flush, concurrently with later flushes. Purging is slow for a replica
 /// with much to apply, and only flushes bound the memory that applying uses meanwhile.
-pub(crate) struct CompactionWorker(pub Arc<Replicas>);
+#[derive(Default)]
+pub(crate) struct CompactionWorker;
 
 impl Worker for CompactionWorker {
+    type Component = Replicas;
     const NAME: &'static str = "compaction";
 
-    async fn wait(&mut self) {
-        self.0.flushed.notified().await;
+    async fn wait(&mut self, replicas: &Arc<Replicas>) {
+        replicas.flushed.notified().await;
     }
 
-    async fn work(&mut self, _: &Errors) {
-        self.0.compact_logs().await;
+    async fn work(&mut self, replicas: &Arc<Replicas>, _: &Errors) {
+        replicas.compact_logs().await;
     }
 }
 
@@ -87,33 +89,24 @@ impl FlushTimer {
 }
 
 /// Flushes the metadata when a flush is due, and then wakes the [`CompactionWorker`].
+#[derive(Default)]
 pub(crate) struct FlushWorker {
-    replicas: Arc<Replicas>,
     timer: FlushTimer,
 }
 
-impl FlushWorker {
-    pub(crate) fn new(replicas: Arc<Replicas>) -> Self {
-        Self {
-            replicas,
-            timer: FlushTimer::default(),
-        }
-    }
-}
-
 impl Worker for FlushWorker {
+    type Component = Replicas;
     const NAME: &'static str = "flush";
 
-    async fn start(&mut self) {
-        self.timer.restart(self.replicas.env.clock.now());
+    async fn start(&mut self, replicas: &Arc<Replicas>) {
+        self.timer.restart(replicas.env.clock.now());
     }
 
-    async fn wait(&mut self) {
-        self.replicas.env.wait_for_tick(FLUSH_POLL_INTERVAL).await;
+    async fn wait(&mut self, replicas: &Arc<Replicas>) {
+        replicas.env.wait_for_tick(FLUSH_POLL_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let replicas = &self.replicas;
+    async fn work(&mut self, replicas: &Arc<Replicas>, errors: &Errors) {
         let (store, now) = (replicas.storage.meta_store(), replicas.env.clock.now());
         let (after, bytes) = (store.options().after, store.active_bytes());
         let available = match replicas.storage.last_space() {
@@ -217,7 +210,7 @@ impl Replicas {
         let upto = old.max(many);
         assert!(
             upto <= flushed,
-            "system invariant 1: unflushed entries stay"
+            "system invariant 1: purging unflushed entries"
         );
         frees.then_some(LogIndex(upto))
     }

@@ -24,10 +24,12 @@ const FREE_BYTES_MIN: u64 = 64 * MIB;
 const NEARLY_FULL_FREE_BYTES_MIN: u64 = MIB;
 
 /// Counts and releases the free pages of the databases.
+#[derive(Default)]
 pub(crate) struct ReclaimWorker {
-    replicas: Arc<Replicas>,
-    /// The earliest times for the next release, on a disk with space and on one that is nearly full.
-    next: (Duration, Duration),
+    /// The earliest time for the next release.
+    next: Duration,
+    /// The same on a disk that is nearly full.
+    next_if_full: Duration,
 }
 
 /// A database and its bytes on disk.
@@ -48,13 +50,8 @@ impl Database {
 }
 
 impl ReclaimWorker {
-    pub(crate) fn new(replicas: Arc<Replicas>) -> Self {
-        let next = Default::default();
-        Self { replicas, next }
-    }
-
-    async fn measure(&self) -> Result<Vec<Database>> {
-        let storage = &self.replicas.storage;
+    async fn measure(replicas: &Arc<Replicas>) -> Result<Vec<Database>> {
+        let storage = &replicas.storage;
         let mut engines = storage.chunk_store().index_engines();
         engines.push(storage.meta_store().engine());
         let measure = |engine: Arc<dyn KvEngine>| {
@@ -67,20 +64,20 @@ impl ReclaimWorker {
             storage.measure_metadata();
             engines.into_iter().map(measure).collect()
         };
-        self.replicas.env.run_blocking(all).await
+        replicas.env.run_blocking(all).await
     }
 
-    async fn reclaim(&mut self) -> Result<()> {
-        let databases = self.measure().await?;
-        let (env, storage) = (&self.replicas.env, &self.replicas.storage);
+    async fn reclaim(&mut self, replicas: &Arc<Replicas>) -> Result<()> {
+        let databases = Self::measure(replicas).await?;
+        let (env, storage) = (&replicas.env, &replicas.storage);
         let free: u64 = databases.iter().map(|it| it.free).sum();
         let space = storage.last_space();
         let is_nearly_full = space.is_some_and(|it| it.available < NEARLY_FULL_BYTES + free);
         let began = env.clock.now();
         let next = if is_nearly_full {
-            self.next.1
+            self.next_if_full
         } else {
-            self.next.0
+            self.next
         };
         let is_due = |it: &Database| began >= next && it.is_worth_releasing(is_nearly_full);
         let (due, others): (Vec<_>, Vec<_>) = databases.into_iter().partition(is_due);
@@ -99,23 +96,31 @@ impl ReclaimWorker {
             Ok(()) => RELEASE_PAUSE.min(now.saturating_sub(began) * SHORT_PAUSE_FACTOR),
             Err(_) => RELEASE_PAUSE,
         };
-        self.next = (now + RELEASE_PAUSE, now + short_pause);
+        self.next = now + RELEASE_PAUSE;
+        self.next_if_full = now + short_pause;
         // What a reader or the file system has held back counts again.
-        storage.set_free_page_bytes(self.measure().await?.iter().map(|it| it.free).sum());
+        storage.set_free_page_bytes(
+            Self::measure(replicas)
+                .await?
+                .iter()
+                .map(|it| it.free)
+                .sum(),
+        );
         released
     }
 }
 
 impl Worker for ReclaimWorker {
+    type Component = Replicas;
     const NAME: &'static str = "free pages";
     const WORKS_FIRST: bool = true;
 
-    async fn wait(&mut self) {
-        self.replicas.env.wait_for_tick(MEASURE_INTERVAL).await;
+    async fn wait(&mut self, replicas: &Arc<Replicas>) {
+        replicas.env.wait_for_tick(MEASURE_INTERVAL).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        if let Err(error) = self.reclaim().await {
+    async fn work(&mut self, replicas: &Arc<Replicas>, errors: &Errors) {
+        if let Err(error) = self.reclaim(replicas).await {
             tracing::warn!(%error, "cannot return the free pages of a database to the file system");
             errors.record(&error);
         }

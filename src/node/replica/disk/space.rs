@@ -22,33 +22,24 @@ const SPACE_POLL_FACTOR_MAX: u64 = 5;
 const LOG_SPACE_BYTES: u64 = 4 * LOW_SPACE_BYTES;
 
 /// Measures the free disk space, and releases or refills the reserved space.
+#[derive(Default)]
 pub(crate) struct FreeSpaceWorker {
-    replicas: Arc<Replicas>,
     /// Multiplies the poll interval.
     factor: u32,
 }
 
-impl FreeSpaceWorker {
-    pub(crate) fn new(replicas: Arc<Replicas>) -> Self {
-        Self {
-            replicas,
-            factor: 1,
-        }
-    }
-}
-
 impl Worker for FreeSpaceWorker {
+    type Component = Replicas;
     const NAME: &'static str = "free space";
 
-    async fn wait(&mut self) {
-        self.replicas
+    async fn wait(&mut self, replicas: &Arc<Replicas>) {
+        replicas
             .env
-            .wait_for_tick(SPACE_POLL_INTERVAL * self.factor)
+            .wait_for_tick(SPACE_POLL_INTERVAL * self.factor.max(1))
             .await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let replicas = &self.replicas;
+    async fn work(&mut self, replicas: &Arc<Replicas>, errors: &Errors) {
         let times_low = replicas.check_free_space().await / LOW_SPACE_BYTES;
         let allowed = times_low.saturating_sub(1).clamp(1, SPACE_POLL_FACTOR_MAX);
         self.factor = u32::try_from(allowed).unwrap_or(1);

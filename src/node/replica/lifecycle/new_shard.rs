@@ -23,17 +23,18 @@ const LAGGING_SPLIT_WAIT: Duration = Duration::from_secs(60);
 const AWAITED_TTL: Duration = Duration::from_secs(10);
 
 /// Starts the replicas that splits create.
-pub(crate) struct SplitReplicaWorker(pub Arc<Replicas>);
+#[derive(Default)]
+pub(crate) struct SplitReplicaWorker;
 
 impl Worker for SplitReplicaWorker {
+    type Component = Replicas;
     const NAME: &'static str = "split replicas";
 
-    async fn wait(&mut self) {
-        self.0.context.machines.replica_added.notified().await;
+    async fn wait(&mut self, replicas: &Arc<Replicas>) {
+        replicas.context.machines.replica_added.notified().await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
-        let replicas = &self.0;
+    async fn work(&mut self, replicas: &Arc<Replicas>, errors: &Errors) {
         let before: Vec<GroupId> = replicas.all().into_iter().map(|(id, _)| id).collect();
         while let Err(error) = replicas.start_new_replicas().await {
             tracing::error!(%error, "cannot start the replica of a new shard; retrying");

@@ -12,18 +12,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Sends coalesced heartbeats and checks quiesced followers.
-pub(crate) struct CoalescedHeartbeatWorker(pub Arc<Replicas>);
+#[derive(Default)]
+pub(crate) struct CoalescedHeartbeatWorker;
 
 impl Worker for CoalescedHeartbeatWorker {
+    type Component = Replicas;
     const NAME: &'static str = "coalesced heartbeat";
 
-    async fn wait(&mut self) {
+    async fn wait(&mut self, replicas: &Arc<Replicas>) {
         let interval = COALESCED_HEARTBEAT_INTERVAL;
-        self.0.env.wait_for_tick(interval).await;
+        replicas.env.wait_for_tick(interval).await;
     }
 
-    async fn work(&mut self, _: &Errors) {
-        let replicas = &self.0;
+    async fn work(&mut self, replicas: &Arc<Replicas>, _: &Errors) {
         let mut followers: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for (group, running) in replicas.all() {
             let raft = running.raft();

@@ -18,8 +18,8 @@ async fn start(disk: &SimDisk) -> TestProcess {
     let process = TestProcess::start_replicas(stores).await.unwrap();
     let node = &process.node;
     let (runner, spawn) = (node.status.runner(), &*node.env.spawn);
-    runner.spawn(spawn, RootViewWorker::new(node.cluster.clone()));
-    runner.spawn(spawn, ReconcileWorker::new(node.coordinator.clone()));
+    runner.spawn::<RootViewWorker>(spawn, &node.cluster);
+    runner.spawn::<ReconcileWorker>(spawn, &node.coordinator);
     process
 }
 

@@ -88,7 +88,7 @@ async fn split(process: &TestProcess, dir: &str) -> Result<()> {
 
 async fn start(disk: &SimDisk) -> Result<TestProcess> {
     let process = TestProcess::start(disk).await?;
-    let starter = Runner::default().run(SplitReplicaWorker::new(process.node.replicas.clone()));
+    let starter = Runner::default().run::<SplitReplicaWorker>(&process.node.replicas);
     process.node.env.spawn.spawn("replica starter", starter);
     for shard in process.node.replicas.shards() {
         shard.raft.wait_leader(LEADER_TIMEOUT).await?;
@@ -239,9 +239,8 @@ fn backfill_scans_the_references_of_colocated_shards_once() {
         // Larger than the inline limit, so it becomes two equal chunks.
         let large = put("/a/f", &"x".repeat(2 * CHUNK_BYTES), Precondition::Absent);
         client.submit(&process, "/a/f", large).await.unwrap();
-        let repairs = Runner::default().run(crate::repair::backfill::BackfillWorker::new(
-            process.node.repair.clone(),
-        ));
+        let repairs =
+            Runner::default().run::<crate::repair::backfill::BackfillWorker>(&process.node.repair);
         process.node.env.spawn.spawn("repairs", repairs);
         tokio::time::sleep(Duration::from_secs(1)).await;
         let found = process.node.repair.backfill_info();
@@ -285,9 +284,8 @@ fn only_gc_of_the_first_shard_collects_chunks() {
 fn a_shard_with_many_deletions_merges_only_after_they_are_purged() {
     run(async {
         let process = start(&SimDisk::new(SEED)).await.unwrap();
-        let shards = Runner::default().run(crate::txn::reconcile::ReconcileWorker::new(
-            process.node.coordinator.clone(),
-        ));
+        let shards = Runner::default()
+            .run::<crate::txn::reconcile::ReconcileWorker>(&process.node.coordinator);
         process.node.env.spawn.spawn("shards", shards);
         let mut client = SplitClient::default();
         client.submit(&process, "/a", mkdir("/a")).await.unwrap();
@@ -319,9 +317,8 @@ fn a_shard_with_many_deletions_merges_only_after_they_are_purged() {
 fn a_failed_split_for_a_rename_is_not_a_permanent_rejection() {
     run(async {
         let process = start(&SimDisk::new(SEED)).await.unwrap();
-        let shards = Runner::default().run(crate::txn::reconcile::ReconcileWorker::new(
-            process.node.coordinator.clone(),
-        ));
+        let shards = Runner::default()
+            .run::<crate::txn::reconcile::ReconcileWorker>(&process.node.coordinator);
         process.node.env.spawn.spawn("shards", shards);
         let mut client = SplitClient::default();
         for dir in ["/a", "/a/d", "/a/d/s", "/t"] {
