@@ -151,11 +151,7 @@ impl Meta {
         let shard = origin.shard;
         let step = async {
             self.cluster.ensure_quorum(shard)?;
-            match self
-                .replicas
-                .raft(shard)
-                .is_some_and(|raft| raft.is_leader())
-            {
+            match self.replicas.leads(shard) {
                 true => local(origin).await,
                 false => self.cluster.call_leader(shard, remote, SHARD_TIMEOUT).await,
             }

@@ -22,8 +22,7 @@ impl Placement {
         group: GroupId,
         to: NodeId,
     ) -> Result<()> {
-        let raft = self.replicas.raft(group).filter(|raft| raft.is_leader());
-        let raft = raft.ok_or_else(|| Error::new(Code::Redirect, "not the leader"))?;
+        let raft = self.replicas.ensure_leader(group)?;
         if to == self.local.id {
             return Ok(());
         }
@@ -52,11 +51,7 @@ impl Placement {
     /// necessary.
     pub(crate) async fn transfer_leadership(&self, group: GroupId, to: NodeId) -> Result<()> {
         self.cluster.ensure_group_known(group).await?;
-        if self
-            .replicas
-            .raft(group)
-            .is_some_and(|raft| raft.is_leader())
-        {
+        if self.replicas.leads(group) {
             return self.transfer_leadership_as_leader(group, to).await;
         }
         let request = call::TransferLeadership { group, to };

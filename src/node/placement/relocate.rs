@@ -40,8 +40,7 @@ impl Placement {
         to: &BTreeSet<NodeId>,
         first: bool,
     ) -> Result<bool> {
-        let raft = self.replicas.raft(group).filter(|raft| raft.is_leader());
-        let raft = raft.ok_or_else(|| Error::new(Code::Redirect, "not the leader"))?;
+        let raft = self.replicas.ensure_leader(group)?;
         let voters = raft.members().voters;
         let votes = |node: &NodeId| voters.iter().any(|(_, on)| on == node);
         if first && let Some(there) = to.iter().find(|node| votes(node)) {
@@ -137,11 +136,7 @@ impl Placement {
         first: bool,
     ) -> Result<bool> {
         self.cluster.ensure_group_known(group).await?;
-        if self
-            .replicas
-            .raft(group)
-            .is_some_and(|raft| raft.is_leader())
-        {
+        if self.replicas.leads(group) {
             return self.relocate_as_leader(group, to, first);
         }
         let nodes = to.iter().copied().collect();

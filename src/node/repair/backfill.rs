@@ -293,10 +293,7 @@ impl Repair {
         from: ChunkHash,
         epoch: Epoch,
     ) -> Result<ReferencePage> {
-        let leads = self
-            .replicas
-            .raft(group)
-            .is_some_and(|raft| raft.is_leader());
+        let leads = self.replicas.leads(group);
         let limit = PAGE_REFERENCES;
         if leads {
             return self

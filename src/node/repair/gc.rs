@@ -210,10 +210,7 @@ impl Repair {
         hashes: Vec<ChunkHash>,
     ) -> Result<Vec<bool>> {
         let asked = hashes.len();
-        let leads = self
-            .replicas
-            .raft(group)
-            .is_some_and(|raft| raft.is_leader());
+        let leads = self.replicas.leads(group);
         let response = match leads {
             true => self.check_chunks_referenced(group, hashes).await?,
             false => {

@@ -19,6 +19,7 @@
 
 use crate::repair::component::Repair;
 use crate::replica::manager::RunningReplica;
+use crate::replica::state_machine::no_replica;
 use crate::replica::state_machine::suspects::RECHECK_AFTER;
 use crate::worker::{Errors, Worker};
 use bytes::Bytes;
@@ -89,10 +90,10 @@ impl Repair {
     /// `redirect` if there is no such replica or it is uninitialized; otherwise whatever prevents
     /// the check.
     pub(crate) async fn check_records(&self, group: GroupId) -> Result<CheckedRecords> {
-        let running = self.replicas.running(group).ok_or_else(|| {
-            let why = format!("this node has no replica of group {group}");
-            Error::new(Code::Redirect, why)
-        })?;
+        let running = self
+            .replicas
+            .running(group)
+            .ok_or_else(|| no_replica(group))?;
         if !running.machine().has_state() {
             let why =
                 format!("the replica of group {group} is waiting for its first Raft snapshot");
@@ -299,10 +300,7 @@ impl Repair {
         let store = self.storage.meta_store().clone();
         let read = move || match store.replica_view(group)? {
             Some((_, view)) => view.get(&key),
-            None => {
-                let why = format!("this node has no replica of group {group}");
-                Err(Error::new(Code::Redirect, why))
-            }
+            None => Err(no_replica(group)),
         };
         self.env.run_blocking(read).await
     }
@@ -331,8 +329,7 @@ impl Repair {
 
     /// Confirms leadership, then checks the local records.
     pub(crate) async fn check_records_as_leader(&self, group: GroupId) -> Result<CheckedRecords> {
-        let raft = self.replicas.raft(group).filter(|raft| raft.is_leader());
-        let raft = raft.ok_or_else(|| Error::new(Code::Redirect, "not the leader"))?;
+        let raft = self.replicas.ensure_leader(group)?;
         raft.read_barrier().await?;
         self.check_records(group).await
     }

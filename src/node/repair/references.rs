@@ -133,10 +133,7 @@ impl Repair {
     /// Returns the other shards that this node leads in the same keyspace as `group`. Returns none
     /// if it does not lead `group` or has a different epoch.
     fn colocated_led_shards(&self, group: GroupId, epoch: Epoch) -> Vec<Arc<Group>> {
-        let leads = self
-            .replicas
-            .raft(group)
-            .is_some_and(|raft| raft.is_leader());
+        let leads = self.replicas.leads(group);
         let may_report = leads && self.cluster.view().newest_epoch() == epoch;
         let Some((own, _)) = self
             .storage

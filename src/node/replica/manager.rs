@@ -285,6 +285,17 @@ impl Replicas {
             && tombstone.is_ok_and(|highest| highest >= Some(replica))
     }
 
+    /// Returns whether this node leads a group.
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.raft(group).is_some_and(|raft| raft.is_leader())
+    }
+
+    /// Returns the Raft core of a group that this node leads, and `redirect` on every other node.
+    pub(crate) fn ensure_leader(&self, group: GroupId) -> Result<Arc<RaftGroup>> {
+        let raft = self.raft(group).filter(|raft| raft.is_leader());
+        raft.ok_or_else(|| Error::new(Code::Redirect, "not the leader"))
+    }
+
     /// Returns the root group if this node leads it.
     pub(crate) fn leading_root(&self) -> Option<Arc<RootGroup>> {
         self.root().filter(|root| root.raft.is_leader())

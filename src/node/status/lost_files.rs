@@ -84,8 +84,7 @@ impl Status {
         let shards: Vec<_> = shards.map(|it| (it.group, it.leader)).collect();
         for (group, leader) in shards {
             let hashes = hashes.to_vec();
-            let raft = self.replicas.raft(group);
-            if raft.is_some_and(|raft| raft.is_leader()) {
+            if self.replicas.leads(group) {
                 found.extend(self.lost_files_in_shard(group, hashes).await?);
             } else if leader.is_some() {
                 let request = call::NameLostFiles { group, hashes };

@@ -32,14 +32,7 @@ impl Status {
                 term: status.term,
                 applied: LogIndex(status.applied),
                 is_leader,
-                voters: Vec::new(),
-                stable_voter_ids: Vec::new(),
-                learners: Vec::new(),
-                broken: false,
-                entries: 0,
-                bytes: 0,
-                deletions: 0,
-                rate: 0,
+                ..ReplicaReport::default()
             };
             if is_leader {
                 (replica.voters, replica.learners) = (status.voters, status.learners);
@@ -57,17 +50,8 @@ impl Status {
             replicas.push(ReplicaReport {
                 group,
                 replica,
-                term: 0,
-                applied: LogIndex(0),
-                is_leader: false,
-                voters: Vec::new(),
-                stable_voter_ids: Vec::new(),
-                learners: Vec::new(),
                 broken: true,
-                entries: 0,
-                bytes: 0,
-                deletions: 0,
-                rate: 0,
+                ..ReplicaReport::default()
             });
         }
         let uptime = self.env.clock.now().saturating_sub(self.started);

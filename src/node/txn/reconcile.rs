@@ -7,7 +7,7 @@ use crate::cluster::liveness::REMOVED_PREFIX;
 use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::worker::{Errors, Worker};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{DfsPath, GroupId, ReadLevel};
 use dfs_proto::call;
@@ -44,10 +44,8 @@ impl Worker for ReconcileWorker {
     }
 
     async fn work(&mut self, coordinator: &Arc<Coordinator>, errors: &Errors) {
-        for (group, _) in coordinator.replicas.all() {
-            let Ok(shard) = coordinator.replicas.shard(group) else {
-                continue;
-            };
+        for shard in coordinator.replicas.shards() {
+            let group = shard.id;
             if !shard.raft.is_leader() {
                 continue;
             }
@@ -149,7 +147,7 @@ impl Coordinator {
         let (contents, deletions) = counted.map_err(|error| shard.handle_read_error(error))?;
         match parent {
             None => {}
-            Some(parent) if self.leads(parent) => {
+            Some(parent) if self.replicas.leads(parent) => {
                 self.reconcile_parent_counters(parent, shard.id, (contents, deletions))
                     .await?
             }
@@ -182,12 +180,7 @@ impl Coordinator {
         (contents, deletions): (u64, u64),
     ) -> Result<()> {
         let shard = self.replicas.shard(group)?;
-        if !shard.raft.is_leader() {
-            return Err(Error::new(
-                Code::Redirect,
-                "this node does not lead the shard",
-            ));
-        }
+        self.replicas.ensure_leader(group)?;
         let task = MaintenanceTask::ReconcileChild {
             shard: child,
             content_checksum: contents,

@@ -83,7 +83,7 @@ impl Coordinator {
         loop {
             let group = self.cluster.shard_id_for_path(&above);
             let path = path.clone();
-            let result = match (self.leads(group), change) {
+            let result = match (self.replicas.leads(group), change) {
                 (true, BoundaryChange::Split) => self.split_as_leader(group, path, user).await,
                 (true, BoundaryChange::Merge) => self.merge_as_leader(group, path, user).await,
                 (false, BoundaryChange::Split) => {

@@ -64,7 +64,7 @@ impl Coordinator {
         timeout: Duration,
     ) -> Result<TxnStepResult> {
         self.cluster.ensure_quorum(group)?;
-        if self.leads(group) {
+        if self.replicas.leads(group) {
             return self.execute_txn_step(group, step).await;
         }
         let step = codec::encode(&step).into();
@@ -76,7 +76,7 @@ impl Coordinator {
     pub(crate) async fn send_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
         let sent = async {
             self.cluster.ensure_quorum(group)?;
-            if self.leads(group) {
+            if self.replicas.leads(group) {
                 return self.serve_query(group, query).await;
             }
             let query = codec::encode(&query).into();
@@ -91,18 +91,13 @@ impl Coordinator {
         sent.await.map_err(|error| before_decision(group, error))
     }
 
-    /// Returns whether this node leads a group.
-    pub(super) fn leads(&self, group: GroupId) -> bool {
-        self.replicas.raft(group).is_some_and(|it| it.is_leader())
-    }
-
     /// Serves a query in a group that this node leads.
     ///
     /// # Errors
     /// `redirect` if this node is not the leader; otherwise the errors of a read.
     pub(crate) async fn serve_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
         let shard = self.replicas.shard(group)?;
-        ensure_leader(self.leads(group))?;
+        self.replicas.ensure_leader(group)?;
         if let Query::Export { .. } = query {
             return self.serve_export(&shard, query).await;
         }
@@ -156,7 +151,7 @@ impl Coordinator {
         step: TxnStep,
     ) -> Result<TxnStepResult> {
         let shard = self.replicas.shard(group)?;
-        ensure_leader(self.leads(group))?;
+        self.replicas.ensure_leader(group)?;
         if let TxnStep::Stage(_) | TxnStep::Prepare(_) | TxnStep::PrepareWithTokens(..) = step {
             self.replicas.ensure_leader_has_space(&shard.raft)?;
         }
@@ -177,13 +172,6 @@ impl Coordinator {
             _ => shard.commit_weight(&step)?,
         };
         shard.proposer.propose_step(None, step, items).await
-    }
-}
-
-fn ensure_leader(leads: bool) -> Result<()> {
-    match leads {
-        true => Ok(()),
-        false => Err(Error::new(Code::Redirect, "not the leader")),
     }
 }
 

@@ -204,7 +204,7 @@ pub struct LocationDelta {
 }
 
 /// The state of one replica, as reported in its node's heartbeat.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaReport {
     pub group: GroupId,
     pub replica: ReplicaId,

@@ -161,10 +161,7 @@ impl Cluster {
         &self,
         group: GroupId,
     ) -> Result<(Vec<GroupId>, Vec<GroupId>)> {
-        let leads = self
-            .replicas
-            .raft(group)
-            .is_some_and(|raft| raft.is_leader());
+        let leads = self.replicas.leads(group);
         if leads {
             return self.child_shards_as_leader(group).await;
         }

@@ -38,15 +38,9 @@ impl LogRepair {
             let fetched = self
                 .fetch_entries(host, window[0].index, successor.next())
                 .await?;
-            let right = matching_entries(
-                window,
-                self.repair.storage.wal().position(group, successor),
-                &fetched,
-            );
+            let right = matching_entries(window, self.wal.position(group, successor), &fetched);
             let count = right.len();
-            let repairs = right
-                .into_iter()
-                .map(|entry| self.repair.storage.wal().repair(group, entry));
+            let repairs = right.into_iter().map(|entry| self.wal.repair(group, entry));
             match try_join_all(repairs).await {
                 Ok(_) if count > 0 => {
                     tracing::info!(%group, %host, count, "repaired corrupt log entries");
@@ -82,13 +76,7 @@ impl LogRepair {
                 from: at,
                 to,
             };
-            let entries = match self
-                .repair
-                .cluster
-                .peers()
-                .call(host, request, PEER_TIMEOUT)
-                .await
-            {
+            let entries = match self.cluster.peers().call(host, request, PEER_TIMEOUT).await {
                 Ok(entries) => entries,
                 // The entry is corrupt there too, or was purged.
                 Err(error) if matches!(error.code, Code::Corrupt | Code::NotFound) => {

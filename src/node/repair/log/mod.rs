@@ -26,14 +26,15 @@
 mod entries;
 mod tail;
 
+use crate::cluster::component::Cluster;
 use crate::repair::component::Repair;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_proto::{LogEnd, PeerResponse, call};
 use dfs_raft::{members_in_log, members_of, term_of_vote};
-use dfs_store::meta::ReplicaApplyState;
-use dfs_store::wal::CorruptEntry;
+use dfs_store::meta::{MetaStore, ReplicaApplyState};
+use dfs_store::wal::{CorruptEntry, Wal};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +58,9 @@ type OtherVoters = BTreeSet<(ReplicaId, NodeId)>;
 
 /// The log repair of one waiting replica.
 struct LogRepair {
-    repair: Arc<Repair>,
+    store: Arc<MetaStore>,
+    wal: Arc<Wal>,
+    cluster: Arc<Cluster>,
     group: GroupId,
     replica: ReplicaId,
 }
@@ -107,7 +110,9 @@ impl Worker for LogRepairWorker {
                 continue;
             };
             let log_repair = LogRepair {
-                repair: repair.clone(),
+                store: repair.storage.meta_store().clone(),
+                wal: repair.storage.wal().clone(),
+                cluster: repair.cluster.clone(),
                 group,
                 replica,
             };
@@ -142,7 +147,7 @@ impl Worker for LogRepairWorker {
 impl LogRepair {
     async fn attempt(&self, timed_out: bool) -> Result<RepairOutcome> {
         let group = self.group;
-        let Some((_, flushed)) = self.repair.storage.meta_store().replica(group) else {
+        let Some((_, flushed)) = self.store.replica(group) else {
             return Ok(RepairOutcome::Retry("it is being removed".into()));
         };
         let mark = flushed.applied.position;
@@ -166,15 +171,11 @@ impl LogRepair {
                 "purging corrupt log entries that the flushed state covers"
             );
             // Purge no more than necessary: another replica may need the later entries.
-            let known = self
-                .repair
-                .storage
-                .wal()
-                .position(group, last_corrupt.index);
+            let known = self.wal.position(group, last_corrupt.index);
             let upto = known.unwrap_or(mark);
-            self.repair.storage.wal().purge(group, upto).await?;
+            self.wal.purge(group, upto).await?;
         }
-        if self.repair.storage.wal().state(group).torn_tail.is_none() {
+        if self.wal.state(group).torn_tail.is_none() {
             return Ok(RepairOutcome::Repaired);
         }
         match self.repair_tail(&flushed.applied).await {
@@ -193,12 +194,7 @@ impl LogRepair {
     /// that includes the old and the new voters.
     async fn other_voters(&self, mark: &ReplicaApplyState) -> Result<OtherVoters> {
         let flushed = members_of(&mark.members)?;
-        let logged = members_in_log(
-            self.repair.storage.wal(),
-            self.group,
-            mark.position.index.next(),
-        )
-        .await;
+        let logged = members_in_log(&self.wal, self.group, mark.position.index.next()).await;
         let voters = [flushed].into_iter().chain(logged).flat_map(|m| m.voters);
         Ok(voters
             .filter(|(replica, _)| *replica != self.replica)
@@ -206,7 +202,7 @@ impl LogRepair {
     }
 
     fn corrupt_entries(&self) -> Vec<CorruptEntry> {
-        let mut corrupt = self.repair.storage.wal().corrupt_entries();
+        let mut corrupt = self.wal.corrupt_entries();
         corrupt.retain(|entry| entry.group == self.group);
         corrupt
     }
@@ -218,7 +214,6 @@ impl LogRepair {
         let request = call::IsMember { group, replica };
         for (_, host) in others {
             let sent = self
-                .repair
                 .cluster
                 .peers()
                 .call(*host, request.clone(), PEER_TIMEOUT);
@@ -226,10 +221,7 @@ impl LogRepair {
                 return RepairOutcome::Replace(why);
             }
         }
-        let sent = self
-            .repair
-            .cluster
-            .call_leader(group, request, PEER_TIMEOUT);
+        let sent = self.cluster.call_leader(group, request, PEER_TIMEOUT);
         if sent.await.is_ok() {
             return RepairOutcome::Replace(why);
         }

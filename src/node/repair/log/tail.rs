@@ -23,20 +23,11 @@ impl LogRepair {
         for (replica, host) in &others {
             ends.push((*host, self.query_log_end(*replica, *host).await?));
         }
-        if self
-            .repair
-            .storage
-            .wal()
-            .state(group)
-            .last
-            .unwrap_or_default()
-            .index
-            < mark.index
-        {
+        if self.wal.state(group).last.unwrap_or_default().index < mark.index {
             // The flushed state is ahead of what remains of the log.
-            self.repair.storage.wal().purge(group, mark).await?;
+            self.wal.purge(group, mark).await?;
         }
-        let log = self.repair.storage.wal().state(group);
+        let log = self.wal.state(group);
         let last = log.last.unwrap_or_default();
         let longest = ends
             .iter()
@@ -63,26 +54,18 @@ impl LogRepair {
             let terms = ends.iter().map(|(_, end)| end.vote_term.max(end.last.0));
             let known = term_of_vote(log.vote.as_ref())?.max(last.term);
             let term = terms.fold(known, u64::max).saturating_add(1);
-            self.repair
-                .storage
-                .wal()
+            self.wal
                 .save_vote(group, self_vote(term, self.replica))
                 .await?;
         }
-        self.repair.storage.wal().clear_torn_tail(group).await?;
+        self.wal.clear_torn_tail(group).await?;
         tracing::info!(%group, "repaired the log tail; it is as up to date as every other voter's");
         Ok(())
     }
 
     async fn query_log_end(&self, replica: ReplicaId, host: NodeId) -> Result<LogEnd> {
         let request = call::LogEnd { group: self.group };
-        match self
-            .repair
-            .cluster
-            .peers()
-            .call(host, request, PEER_TIMEOUT)
-            .await
-        {
+        match self.cluster.peers().call(host, request, PEER_TIMEOUT).await {
             Ok(Some(end)) if end.replica == replica && end.certain => Ok(end),
             Ok(Some(end)) if end.replica == replica => {
                 let why = format!("the log of node {host} has a torn tail too");
@@ -134,7 +117,7 @@ impl LogRepair {
             let (send, durable) = oneshot::channel();
             // The result is awaited below.
             let done = Box::new(move |done: std::io::Result<()>| drop(send.send(done)));
-            self.repair.storage.wal().append(self.group, new, done)?;
+            self.wal.append(self.group, new, done)?;
             let stopped = |why: String| Error::unavailable(format!("the log has stopped ({why})"));
             let durable = durable.await.map_err(|e| stopped(e.to_string()))?;
             durable.map_err(|e| stopped(e.to_string()))?;

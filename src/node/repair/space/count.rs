@@ -170,8 +170,8 @@ impl Repair {
     async fn ask_leader(&self, group: GroupId, query: SpaceQuery) -> Result<SpaceAnswer> {
         let mut delays = RETRY_DELAYS_MS.into_iter();
         loop {
-            let (raft, query) = (self.replicas.raft(group), query.clone());
-            let answer = match raft.is_some_and(|raft| raft.is_leader()) {
+            let query = query.clone();
+            let answer = match self.replicas.leads(group) {
                 true => self.answer_locally(query).await,
                 false => {
                     let call = call::Space { query };

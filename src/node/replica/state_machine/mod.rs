@@ -46,7 +46,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// group learn the commit index every 150 ms, and may miss one update.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(400);
 
-fn no_replica(group: GroupId) -> Error {
+/// Returns the error for a request to a group of which this node has no replica.
+pub(crate) fn no_replica(group: GroupId) -> Error {
     let why = format!("this node has no replica of group {group}");
     Error::new(Code::Redirect, why)
 }
