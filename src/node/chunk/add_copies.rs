@@ -4,12 +4,12 @@
 
 use crate::chunk::component::Chunks;
 use crate::chunk::quorum::Quorum;
+use crate::worker::detach::detach;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, NodeId};
 use dfs_proto::{ChunkCheck, call};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// How long a confirmation waits for further copies. It is short, because the commit guard is held
 /// meanwhile. The copying goes on, and the client's retry finds the result.
@@ -74,15 +74,12 @@ impl Chunks {
                 return Err(Error::new(Code::Busy, "the node is still copying chunks"));
             }
         }
-        let (this, (sender, done)) = (self.clone(), oneshot::channel());
+        let this = self.clone();
         let task = async move {
             let fetched = this.fetch_from(source, hash, len).await;
             this.copying.lock().remove(&hash);
-            // The receiver may have stopped waiting.
-            let _ = sender.send(fetched);
+            fetched
         };
-        self.env.spawn.spawn("copy chunk", Box::pin(task));
-        let stopped = |_| Error::unavailable("the node is stopping");
-        done.await.map_err(stopped)?
+        detach(&self.env, "copy chunk", Box::pin(task)).await
     }
 }

@@ -71,7 +71,7 @@ impl Chunks {
         hash: ChunkHash,
         range: (u64, u64),
         head: Vec<u8>,
-        failed: impl Fn(Error) -> Vec<u8>,
+        failed: fn(Error) -> Vec<u8>,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
         let piece_bytes_max = match wait_for_budget(stream, range.1).await {

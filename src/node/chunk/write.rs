@@ -11,6 +11,7 @@ use crate::chunk::component::Chunks;
 use crate::chunk::forward::{STALL_TIMEOUT, SYNC_TIMEOUT, forward_chunk, with_timeout};
 use crate::chunk::handoff::Copies;
 use crate::peers::Peers;
+use crate::worker::detach::detach;
 use bytes::{Buf, Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
@@ -19,6 +20,7 @@ use dfs_env::WRITE_ALIGN;
 use dfs_net::Stream;
 use dfs_proto::{ChunkCheck, WriteTicket, call};
 use dfs_store::chunks::DiskWriter;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -45,15 +47,14 @@ pub(super) struct CopyWrite {
     pieces: Option<mpsc::Sender<Bytes>>,
     /// Aborts the write when a value is sent.
     cancel: Option<oneshot::Sender<()>>,
-    done: oneshot::Receiver<Result<()>>,
+    done: BoxFuture<'static, Result<()>>,
 }
 
 impl CopyWrite {
     /// Ends the input and waits until the node has stored the chunk.
     async fn finish(mut self) -> Result<()> {
         self.pieces = None;
-        let stopped = |_| Error::unavailable("the node is stopping");
-        self.done.await.map_err(stopped)?
+        self.done.await
     }
 
     /// Aborts the write, and discards what is buffered for it.
@@ -250,20 +251,17 @@ impl Chunks {
     /// Starts forwarding a chunk to another node.
     fn start_forward(&self, node: NodeId, hash: ChunkHash, len: u32, epoch: Epoch) -> CopyWrite {
         let (pieces, receive) = mpsc::channel(QUEUED_PIECES_MAX);
-        let (sender, done) = oneshot::channel();
         let (cancel, cancelled) = oneshot::channel();
         let peers = self.cluster.peers().clone();
         let task = async move {
             let request = call::PutChunk { hash, len, epoch };
-            let forwarded = tokio::select! {
+            tokio::select! {
                 biased;
                 Ok(()) = cancelled => Err(Error::unavailable(format!("node {node} is too slow"))),
                 forwarded = forward_chunk(&peers, node, request, receive) => forwarded,
-            };
-            // The receiver may have stopped waiting.
-            let _ = sender.send(forwarded);
+            }
         };
-        self.env.spawn.spawn("forward chunk", Box::pin(task));
+        let done = detach(&self.env, "forward chunk", Box::pin(task));
         CopyWrite {
             node,
             pieces: Some(pieces),
@@ -280,13 +278,9 @@ impl Chunks {
         bytes: Bytes,
         admit_timeout: Duration,
     ) -> CopyWrite {
-        let (sender, done) = oneshot::channel();
         let this = self.clone();
-        let task = async move {
-            // The receiver may have stopped waiting.
-            let _ = sender.send(this.store_locally(hash, &bytes, admit_timeout).await);
-        };
-        self.env.spawn.spawn("store chunk", Box::pin(task));
+        let task = async move { this.store_locally(hash, &bytes, admit_timeout).await };
+        let done = detach(&self.env, "store chunk", Box::pin(task));
         CopyWrite {
             node: self.local.id,
             pieces: None,

@@ -52,6 +52,7 @@
 use crate::chunk::pins::Pins;
 use crate::peers::ensure_result_count;
 use crate::repair::component::Repair;
+use crate::worker::detach::detach;
 use crate::worker::throttle::ScanThrottle;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
@@ -384,7 +385,6 @@ impl Worker for GcWorker {
 impl Repair {
     /// Runs one GC cycle, which deletes unreferenced chunks.
     async fn run_gc_cycle(self: &Arc<Self>, mode: GcMode) -> Result<GcStats> {
-        let (send, receive) = tokio::sync::oneshot::channel();
         let this = self.clone();
         // Use a separate task, so that cancelling the caller cannot release a delete lock before
         // its deletion ends.
@@ -405,11 +405,9 @@ impl Repair {
                 this.totals().collected.inc_by(stats.removed);
                 this.totals().collected_bytes.inc_by(stats.bytes);
             }
-            // The receiver may have stopped waiting.
-            let _ = send.send(stats);
+            stats
         };
-        self.env.spawn.spawn("gc cycle", Box::pin(task));
-        receive.await.unwrap_or_else(|_| Err(stopping()))
+        detach(&self.env, "gc cycle", Box::pin(task)).await
     }
 
     /// Deletes unreferenced chunks now, and schedules follow-up cycles for those that are still too
@@ -441,10 +439,6 @@ impl Repair {
     pub(super) async fn is_referenced_anywhere(&self, hash: ChunkHash) -> Result<bool> {
         Ok(self.query_references(vec![hash]).await? != [false])
     }
-}
-
-fn stopping() -> Error {
-    Error::unavailable("the node is stopping")
 }
 
 #[cfg(test)]

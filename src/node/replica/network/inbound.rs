@@ -1,14 +1,14 @@
 //! Delivers the Raft messages of other nodes to the local replicas.
 
 use crate::replica::manager::Replicas;
+use crate::worker::detach::detach;
 use bytes::Bytes;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::Result;
 use dfs_proto::{PeerResponse, RaftMessage};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 /// A Raft heartbeat that takes longer than this is left without a response. The leader waits for
@@ -85,16 +85,12 @@ impl Replicas {
         self: &Arc<Self>,
         messages: Vec<RaftMessage>,
     ) -> Result<PeerResponse> {
-        let (responded, responses) = oneshot::channel();
         let this = self.clone();
         let task = async move {
             let timeout = RAFT_HEARTBEAT_TIMEOUT;
             let responses = this.deliver_all(messages, timeout, timeout).await;
-            // The receiver may have given up.
-            let _ = responded.send(responses);
+            Ok(PeerResponse::Raft(responses))
         };
-        self.raft_env().spawn.spawn("heartbeats", Box::pin(task));
-        let stopping = |_| Error::unavailable("the node is stopping");
-        Ok(PeerResponse::Raft(responses.await.map_err(stopping)?))
+        detach(self.raft_env(), "heartbeats", Box::pin(task)).await
     }
 }

@@ -4,6 +4,7 @@
 
 use crate::peers::{Peers, ensure_result_count};
 use crate::replica::network::snapshot_transfer;
+use crate::worker::detach::detach;
 use bytes::Bytes;
 use dfs_core::codec::segments::Segments;
 use dfs_core::error::{Error, Result};
@@ -82,8 +83,8 @@ impl Transport {
             SendMode::Immediate | SendMode::Unbatched => &self.env,
             SendMode::Heartbeat => &self.raft_env,
         };
-        let envs = [self.env.clone(), home.clone()];
-        let batcher = batch_loop(envs, self.peers.clone(), node, kind, receive);
+        let env = self.env.clone();
+        let batcher = batch_loop(env, home.clone(), self.peers.clone(), node, kind, receive);
         home.spawn.spawn("raft messages", Box::pin(batcher));
         send
     }
@@ -160,7 +161,8 @@ impl PeerTransport for Transport {
 /// Batches the messages queued for one node and sends them, until the transport is dropped.
 /// Connection work runs on `env`; this task and those that wait for responses run on `home`.
 async fn batch_loop(
-    [env, home]: [Env; 2],
+    env: Env,
+    home: Env,
     peers: Arc<Peers>,
     node: NodeId,
     kind: SendMode,
@@ -230,14 +232,8 @@ async fn send(
         }
         SendMode::Heartbeat => {
             let frame = OutgoingRaftMessage::encode_all(PeerRequest::RaftHeartbeats, messages);
-            let (responded, channel) = oneshot::channel();
-            let task = async move {
-                // The receiver is dropped only when its runtime shuts down.
-                let _ = responded.send(peers.call_encoded(node, &frame, timeout).await);
-            };
-            env.spawn.spawn("heartbeats", Box::pin(task));
-            let stopping = |_| Err(Error::unavailable("the node is stopping"));
-            channel.await.unwrap_or_else(stopping)
+            let task = async move { peers.call_encoded(node, &frame, timeout).await };
+            detach(&env, "heartbeats", Box::pin(task)).await
         }
     };
     let replies = responded
