@@ -22,7 +22,7 @@ pub struct ListingJson<'a> {
 }
 
 /// The fields that follow the entries in a listing's JSON document.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, ToSchema, Default)]
 pub struct Trailer<'a> {
     /// The revision to watch from; null if there is none.
     #[schema(value_type = Option<RevisionSchema>)]

@@ -1,40 +1,25 @@
 //! Pure: the JSON forms of downloads, tree transfers and syncs.
 
+use crate::view::json_view;
 use dfs_client::{GetReport, NotKept, SyncChange, TreeReport};
 use dfs_core::types::{DfsPath, FileVersion, Kind, Special};
 use serde::Serialize;
 use std::borrow::Cow;
 use std::path::Path;
 
-/// The last line of a tree. It has no `path`, which tells it from the lines of the files.
-#[derive(Serialize)]
-pub struct TreeJson<'a> {
-    target: &'a str,
-    files: u64,
-    dirs: u64,
-    symlinks: u64,
-    special_files: u64,
-    bytes: u64,
-    transferred_bytes: u64,
-    reused_bytes: u64,
-    failed: u64,
-    not_kept: NotKept,
-}
-
-impl<'a> TreeJson<'a> {
-    pub fn new(target: &'a str, tree: &TreeReport) -> Self {
-        TreeJson {
-            target,
-            files: tree.files,
-            dirs: tree.dirs,
-            symlinks: tree.symlinks,
-            special_files: tree.special_files,
-            bytes: tree.bytes,
-            transferred_bytes: tree.transferred_bytes,
-            reused_bytes: tree.reused_bytes,
-            failed: tree.failed,
-            not_kept: tree.not_kept,
-        }
+json_view! {
+    /// The last line of a tree. It has no `path`, which tells it from the lines of the files.
+    pub struct TreeJson(target: str, it: TreeReport) {
+        "target": target,
+        "files": it.files,
+        "dirs": it.dirs,
+        "symlinks": it.symlinks,
+        "special_files": it.special_files,
+        "bytes": it.bytes,
+        "transferred_bytes": it.transferred_bytes,
+        "reused_bytes": it.reused_bytes,
+        "failed": it.failed,
+        "not_kept": it.not_kept,
     }
 }
 

@@ -152,21 +152,10 @@ async fn measure_small_tree(
     }
     let bytes = files * SMALL_BYTES as u64;
     let jobs = PutOptions::default().jobs;
+    let phase = |name: &str, took| Measurement::new(name, files, bytes, jobs, took);
     Ok(vec![
-        Measurement::new(
-            "put -r files of 4 KiB",
-            files,
-            bytes,
-            jobs,
-            stored.saturating_sub(started),
-        ),
-        Measurement::new(
-            "get -r files of 4 KiB",
-            files,
-            bytes,
-            jobs,
-            fetched.saturating_sub(stored),
-        ),
+        phase("put -r files of 4 KiB", stored.saturating_sub(started)),
+        phase("get -r files of 4 KiB", fetched.saturating_sub(stored)),
     ])
 }
 

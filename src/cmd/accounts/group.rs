@@ -76,10 +76,8 @@ async fn add(client: &Client, name: String, gid: Option<Gid>, cx: &Context) -> O
     };
     let gid = client.admin().call(request).await?;
     let members = None;
-    match cx.json() {
-        true => cx.out.json(&GroupJson { name, gid, members }),
-        false => cx.out.line(format_args!("group {name} has gid {gid}")),
-    }
+    let line = format!("group {name} has gid {gid}");
+    cx.show(&GroupJson { name, gid, members }, line)
 }
 
 fn list(groups: Vec<GroupMembers>, cx: &Context) -> Outcome {
@@ -100,7 +98,7 @@ fn list(groups: Vec<GroupMembers>, cx: &Context) -> Outcome {
         let members = members.unwrap_or_default().join(",");
         table.row(vec![name, gid.to_string(), members]);
     }
-    cx.out.write(|out| write!(out, "{table}"))
+    cx.out.text(table)
 }
 
 async fn remove(client: &Client, name: &str, confirm: &ConfirmFlags, cx: &Context) -> Outcome {

@@ -1,7 +1,7 @@
 //! `dfs key`: creates, lists, checks and removes access keys.
 
 use crate::admin::node::show_done;
-use crate::output::error::{Outcome, print_note};
+use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
@@ -102,7 +102,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             let documents = keys.iter().map(|key| KeyJson::new(key, now));
             match cx.json() {
                 true => cx.out.json(&Vec::from_iter(documents)),
-                false => cx.out.write(|out| write!(out, "{}", table(&keys, now))),
+                false => cx.out.text(table(&keys, now)),
             }
         }
         Verb::Check {
@@ -130,11 +130,7 @@ async fn create(args: Create, cx: &Context) -> Outcome {
     }
     let (id, secret) = (&key.id, secret.expose());
     (cx.out).line(format_args!("access key: {id}\nsecret key: {secret}"))?;
-    cx.out.flush()?;
-    if !cx.quiet() {
-        print_note("save the secret key now; it is not shown again");
-    }
-    Ok(())
+    cx.advise("save the secret key now; it is not shown again")
 }
 
 async fn check(id: String, secret_file: &Path, cx: &Context) -> Outcome {
@@ -146,7 +142,7 @@ async fn check(id: String, secret_file: &Path, cx: &Context) -> Outcome {
     let now = key.created;
     match cx.json() {
         true => cx.out.json(&KeyJson::new(&key, now)),
-        false => cx.out.write(|out| write!(out, "{}", table(&[key], now))),
+        false => cx.out.text(table(&[key], now)),
     }
 }
 

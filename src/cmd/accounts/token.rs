@@ -1,7 +1,7 @@
 //! `dfs token`: creates, lists and removes the single-use tokens that enroll a node or a user.
 
 use crate::admin::node::show_done;
-use crate::output::error::{Outcome, print_note};
+use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
@@ -142,7 +142,7 @@ fn list(tokens: &[TokenInfo], cx: &Context) -> Outcome {
             state.into(),
         ]);
     }
-    cx.out.write(|out| write!(out, "{table}"))
+    cx.out.text(table)
 }
 
 async fn remove(id: u64, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
@@ -190,14 +190,10 @@ async fn create(args: Create, cx: &Context) -> Outcome {
         });
     }
     cx.out.line(&token)?;
-    cx.out.flush()?;
-    if !cx.quiet() {
-        print_note(format_args!(
-            "valid for one use within {}: {command}",
-            exact_duration(args.ttl)
-        ));
-    }
-    Ok(())
+    cx.advise(format_args!(
+        "valid for one use within {}: {command}",
+        exact_duration(args.ttl)
+    ))
 }
 
 /// Returns the caller's own role, with `group` as the new primary group if given.

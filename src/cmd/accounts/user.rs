@@ -194,7 +194,7 @@ async fn list(client: &Client, cx: &Context) -> Outcome {
     });
     match cx.json() {
         true => cx.out.json(&rows.collect::<Vec<_>>()),
-        false => cx.out.write(|out| write!(out, "{}", table(rows))),
+        false => cx.out.text(table(rows)),
     }
 }
 

@@ -5,8 +5,7 @@ use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
 use crate::support::home;
 use dfs_client::admin;
-use dfs_core::types::DfsPath;
-use dfs_json::admin::{RateLimitsJson, WhoAmIJson};
+use dfs_json::admin::WhoAmIJson;
 
 const EXAMPLES: &str = "\
 # Show your user, groups, home directory and rate limits
@@ -28,23 +27,10 @@ pub async fn run(_: Args, cx: &Context) -> Outcome {
             error.message
         ));
     }
-    let home = found
-        .as_ref()
-        .ok()
-        .and_then(|it| it.as_ref().map(DfsPath::as_str));
+    let home = found.clone().unwrap_or_default();
     let cluster = client.who_am_i().cluster;
     if cx.json() {
-        return cx.out.json(&WhoAmIJson {
-            user: &me.user,
-            uid: me.uid,
-            group: &me.group,
-            gid: me.gid,
-            groups: &me.groups,
-            admin: me.admin,
-            home,
-            limits: RateLimitsJson(&me.limits),
-            cluster: cluster.to_string(),
-        });
+        return cx.out.json(&WhoAmIJson(&me, &home, &cluster));
     }
     let [requests, bytes] = limits_text(me.limits);
     let groups = [std::slice::from_ref(&me.group), &me.groups].concat();
@@ -52,7 +38,7 @@ pub async fn run(_: Args, cx: &Context) -> Outcome {
         ("user", format!("{} (uid {})", me.user, me.uid)),
         ("groups", format!("{} (gid {})", groups.join(","), me.gid)),
         ("admin", if me.admin { "yes" } else { "no" }.into()),
-        ("home", home.unwrap_or("-").into()),
+        ("home", home.map_or("-".into(), String::from)),
         ("requests/s", requests),
         ("bytes/s", bytes),
         ("cluster", cluster.to_string()),

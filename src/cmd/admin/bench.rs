@@ -105,21 +105,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 fn show(cx: &Context, phase: &Measurement) -> Outcome {
-    let Measurement {
-        phase: name,
-        count,
-        seconds,
-        per_second,
-        mib_per_second,
-        latency,
-        ..
-    } = phase;
-    let head = format!("{name:<24} {count:>9} {seconds:>9.3} {per_second:>11.1}");
-    match latency {
+    let head = format!(
+        "{:<24} {:>9} {:>9.3} {:>11.1} {:>9.1}",
+        phase.phase, phase.count, phase.seconds, phase.per_second, phase.mib_per_second
+    );
+    match phase.latency {
         Some(l) => cx.out.line(format_args!(
-            "{head} {mib_per_second:>9.1} {:>9.3} {:>9.3} {:>9.3}",
+            "{head} {:>9.3} {:>9.3} {:>9.3}",
             l.p50_ms, l.p99_ms, l.max_ms
         )),
-        None => cx.out.line(format_args!("{head} {mib_per_second:>9.1}")),
+        None => cx.out.line(head),
     }
 }

@@ -96,8 +96,7 @@ async fn show(only: Option<Setting>, cx: &Context) -> Outcome {
         let settings = rows.iter().map(SettingRow::json).collect();
         return cx.out.json(&SettingsJson { settings });
     }
-    cx.out
-        .write(|out| write!(out, "{}", render_settings(&rows)))
+    cx.out.text(render_settings(&rows))
 }
 
 /// Sets the cluster's value of a setting, or with `None` removes it.

@@ -65,16 +65,7 @@ fn show(
     chunks: &[LocatedChunk],
 ) -> Outcome {
     if cx.json() {
-        return cx.out.json(&ExplainJson {
-            path,
-            shard: shard.group,
-            prefix: &shard.prefix,
-            leader: shard.leader,
-            term: shard.term,
-            replicas: &shard.replicas,
-            ring_epochs,
-            chunks: chunks.len(),
-        });
+        return cx.out.json(&ExplainJson(path, shard, &ring_epochs, chunks));
     }
     let leader = shard
         .leader

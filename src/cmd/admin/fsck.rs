@@ -58,16 +58,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 fn show(cx: &Context, path: &DfsPath, report: &FsckReport) -> Outcome {
     if cx.json() {
-        return cx.out.json(&FsckJson {
-            path,
-            dirs: report.dirs,
-            files: report.files,
-            versions: report.versions,
-            references: report.references,
-            chunks: report.chunks,
-            chunk_bytes: report.chunk_bytes,
-            problems: &report.problems,
-        });
+        return cx.out.json(&FsckJson(path, report));
     }
     for problem in &report.problems {
         cx.out.line(Escaped::always(problem))?;

@@ -208,10 +208,7 @@ async fn allow(
 
 /// Prints the confirmation message of an administrative request.
 pub(crate) fn show_done(cx: &Context, text: &str) -> Outcome {
-    match cx.json() {
-        true => cx.out.json(&DoneJson { done: text }),
-        false => cx.out.line(text),
-    }
+    cx.show(&DoneJson { done: text }, text)
 }
 
 async fn list(client: &Client, cx: &Context) -> Outcome {
@@ -253,5 +250,5 @@ async fn list(client: &Client, cx: &Context) -> Outcome {
             node.version.clone(),
         ]);
     }
-    cx.out.write(|out| write!(out, "{table}"))
+    cx.out.text(table)
 }

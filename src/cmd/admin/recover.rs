@@ -76,7 +76,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let outcome = client.admin().call(admin::Recover(request)).await?;
     if cx.json() {
-        return cx.out.json(&RecoveryJson::new(&outcome, args.dry_run));
+        return cx.out.json(&RecoveryJson(&outcome, &args.dry_run));
     }
     for line in details(&outcome) {
         cx.out.line(Escaped::always(&line))?;

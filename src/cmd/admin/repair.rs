@@ -72,5 +72,5 @@ fn show(cx: &Context, nodes: Vec<RepairInfo>) -> Outcome {
             last_scan,
         ]);
     }
-    cx.out.write(|out| write!(out, "{table}"))
+    cx.out.text(table)
 }

@@ -89,8 +89,7 @@ fn show(cx: &Context, ring: &RingInfo) -> Outcome {
     let epochs: Vec<String> = ring.epochs.iter().map(u64::to_string).collect();
     cx.out
         .line(format_args!("open epochs: {}", epochs.join(", ")))?;
-    cx.out
-        .write(|out| write!(out, "{}", shares_table(&ring.shares)))
+    cx.out.text(shares_table(&ring.shares))
 }
 
 /// Prints each chunk with its owners and the nodes that currently hold it.
@@ -113,7 +112,7 @@ pub(crate) fn show_chunk_locations(cx: &Context, chunks: &[LocatedChunk]) -> Out
             text(&chunk.present),
         ]);
     }
-    cx.out.write(|out| write!(out, "{table}"))
+    cx.out.text(table)
 }
 
 fn show_plan(cx: &Context, plan: &PlanInfo) -> Outcome {
@@ -123,6 +122,5 @@ fn show_plan(cx: &Context, plan: &PlanInfo) -> Outcome {
     let moved = percent(plan.moved);
     cx.out
         .line(format_args!("{moved} of all chunk copies would move"))?;
-    cx.out
-        .write(|out| write!(out, "{}", shares_table(&plan.shares)))
+    cx.out.text(shares_table(&plan.shares))
 }

@@ -49,24 +49,14 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let Args {
-        nodes,
-        zones,
-        entries,
-        split_entries,
-        join,
-        node_size,
-        seed,
-        ..
-    } = args;
     let options = ScaleOptions {
-        nodes,
-        zones,
-        entries,
-        shard_entries: split_entries,
-        joining: join,
-        node_bytes: node_size,
-        seed,
+        nodes: args.nodes,
+        zones: args.zones,
+        entries: args.entries,
+        shard_entries: args.split_entries,
+        joining: args.join,
+        node_bytes: args.node_size,
+        seed: args.seed,
     };
     let (send, mut figures) = tokio::sync::mpsc::channel(1);
     let clock = cx.env.clock.clone();

@@ -49,5 +49,5 @@ fn show(cx: &Context, nodes: Vec<ScrubInfo>) -> Outcome {
             node.corrupt.to_string(),
         ]);
     }
-    cx.out.write(|out| write!(out, "{table}"))
+    cx.out.text(table)
 }

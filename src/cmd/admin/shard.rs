@@ -233,5 +233,5 @@ fn show(cx: &Context, groups: &[GroupInfo]) -> Outcome {
             shard.rate.to_string(),
         ]);
     }
-    cx.out.write(|out| write!(out, "{table}"))
+    cx.out.text(table)
 }

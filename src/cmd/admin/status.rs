@@ -47,7 +47,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     if args.metrics {
         let text = client.admin().metrics().await?;
-        return cx.out.write(|out| out.write_all(text.as_bytes()));
+        return cx.out.text(text);
     }
     let status = client.admin().status().await?;
     let workers = match args.workers {
@@ -62,7 +62,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         if let Some(workers) = workers {
             text = format!("{text}\n{}", workers::render(&workers));
         }
-        cx.out.write(|out| out.write_all(text.as_bytes()))
+        cx.out.text(text)
     };
     match status.health() {
         Health::Yellow if args.check => Err(Failure::Reported(Code::Failed)),

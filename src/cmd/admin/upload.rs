@@ -111,9 +111,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let names = client.fs().all_account_names().await?;
     match cx.json() {
         true => cx.out.json(&documents(&uploads, &names, cx)),
-        false => cx
-            .out
-            .write(|out| write!(out, "{}", table(&uploads, &names))),
+        false => cx.out.text(table(&uploads, &names)),
     }
 }
 
@@ -161,7 +159,7 @@ async fn abort(args: Abort, cx: &Context) -> Outcome {
         })?;
     } else {
         if !uploads.is_empty() {
-            (cx.out).write(|out| write!(out, "{}", table(&uploads, &names)))?;
+            cx.out.text(table(&uploads, &names))?;
         }
         let done = if dry_run {
             "dry run: would abort"

@@ -3,8 +3,9 @@
 //! unexpected argument.
 
 use dfs_core::error::{Error, Result};
-use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
+use std::ffi::OsStr;
+use std::io::{self, Read};
+use std::path::Path;
 
 /// Splits the paths into at least one source and the target, which is last. `target` is the
 /// target's name in the help text.
@@ -36,9 +37,12 @@ pub fn not_utf8(typed: &OsStr) -> Error {
         .hint("names in the cluster are UTF-8; rename it")
 }
 
-/// Converts arguments to local paths, which may contain any bytes.
-pub fn local_paths(typed: Vec<OsString>) -> Vec<PathBuf> {
-    typed.into_iter().map(PathBuf::from).collect()
+/// Reads at most `bytes_max` of a text file, or of standard input for `-`. Blocking.
+pub fn read_text(file: &Path, bytes_max: u64) -> io::Result<String> {
+    if file == Path::new("-") {
+        return io::read_to_string(io::stdin().take(bytes_max));
+    }
+    io::read_to_string(std::fs::File::open(file)?.take(bytes_max))
 }
 
 #[cfg(test)]

@@ -152,9 +152,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             let settings = effective_settings(&policies);
             match cx.json() {
                 true => cx.out.json(&PolicyJson::new(&path, &settings)),
-                false => cx
-                    .out
-                    .write(|out| write!(out, "{}", render_policy(&settings))),
+                false => cx.out.text(render_policy(&settings)),
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Changes the attributes of several paths, or of everything below them.
 
 use crate::output::error::Outcome;
-use crate::support::operands::changes::{PathChange, Sender};
+use crate::support::operands::changes::Sender;
 use dfs_client::{Client, WalkOptions, WalkStep, lacks_permission};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, Kind, Precondition, ReadLevel};
@@ -97,10 +97,10 @@ fn is_unreadable_dir(info: &EntryInfo) -> bool {
     matches!(info, EntryInfo::Dir(dir) if !dir.is_readable())
 }
 
-fn set_attrs(path: DfsPath, precondition: Precondition, attrs: AttrChanges) -> PathChange {
-    PathChange::at(path, |path| Op::SetAttrs {
+fn set_attrs(path: DfsPath, precondition: Precondition, attrs: AttrChanges) -> Op {
+    Op::SetAttrs {
         path,
         precondition,
         attrs,
-    })
+    }
 }

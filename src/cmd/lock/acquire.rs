@@ -105,9 +105,9 @@ async fn lock(args: &Args, cx: &Context, path: &DfsPath, interrupt: &Notify) -> 
 }
 
 fn print(cx: &Context, path: &DfsPath, held: &HeldLock) -> Outcome {
-    match cx.json() {
-        true => cx.out.json(&LockJson::new(path, held)),
-        false => cx.out.line(lock_token::to_text(&held.tokens())),
-    }?;
+    cx.show(
+        &LockJson::new(path, held),
+        lock_token::to_text(&held.tokens()),
+    )?;
     cx.out.flush()
 }

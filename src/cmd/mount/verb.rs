@@ -156,10 +156,10 @@ async fn prepare(path: &Path, options: MountOptions, cx: &Context) -> Result<(Mo
 
 /// Prints the ready line. A closed standard output does not end the mount.
 fn show_ready(cx: &Context, mount: &str) {
-    let written = match cx.json() {
-        true => cx.out.json(&MountReadyJson { ready: true, mount }),
-        false => cx.out.line(format_args!("ready mount={mount}")),
-    };
+    let written = cx.show(
+        &MountReadyJson { ready: true, mount },
+        format_args!("ready mount={mount}"),
+    );
     if written.and_then(|()| cx.out.flush()).is_err() {
         tracing::warn!("cannot write the ready line to standard output");
     }

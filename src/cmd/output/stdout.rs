@@ -67,6 +67,11 @@ impl Output {
         self.write(|out| writeln!(out, "{line}"))
     }
 
+    /// Writes text that ends its own lines, such as a table.
+    pub fn text(&self, text: impl std::fmt::Display) -> Outcome {
+        self.write(|out| write!(out, "{text}"))
+    }
+
     /// Flushes the buffer.
     pub fn flush(&self) -> Outcome {
         self.writer.lock().flush().map_err(Failure::output)

@@ -15,6 +15,7 @@ use dfs_env::Env;
 use dfs_identity::{Identity, default_identity_path};
 use dfs_json::lock_token;
 use dfs_net::ClientTls;
+use serde::Serialize;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -90,6 +91,23 @@ impl Context {
 
     pub fn json(&self) -> bool {
         self.globals.json
+    }
+
+    /// Prints a result: the document with `--json`, and otherwise the line.
+    pub fn show(&self, document: &impl Serialize, line: impl std::fmt::Display) -> Outcome {
+        if self.json() {
+            return self.out.json(document);
+        }
+        self.out.line(line)
+    }
+
+    /// Prints advice to standard error after the output so far, unless `--quiet` is set.
+    pub fn advise(&self, text: impl std::fmt::Display) -> Outcome {
+        self.out.flush()?;
+        if !self.quiet() {
+            print_note(text);
+        }
+        Ok(())
     }
 
     pub fn quiet(&self) -> bool {

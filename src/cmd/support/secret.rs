@@ -1,8 +1,8 @@
 //! Reads join tokens and secret keys from where other users of the machine cannot see them.
 
+use crate::args::operands::read_text;
 use crate::support::context::{Context, env_var};
 use dfs_core::error::{Error, Result};
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// Far more than any token or key, but little enough to read from `/dev/zero`.
@@ -48,16 +48,10 @@ pub async fn read_secret(cx: &Context, file: &Path) -> Result<String> {
 }
 
 fn read_trimmed(file: &Path) -> Result<String> {
-    let mut text = String::new();
-    let mut read = |from: &mut dyn Read| from.take(FILE_BYTES_MAX).read_to_string(&mut text);
-    let result = match file == Path::new("-") {
-        true => read(&mut std::io::stdin()),
-        false => std::fs::File::open(file).and_then(|mut file| read(&mut file)),
-    };
-    let why = match (result, text.trim()) {
-        (Err(error), _) => format!("cannot read the secret ({error})"),
-        (Ok(_), "") => "it is empty".to_owned(),
-        (Ok(_), secret) => return Ok(secret.to_owned()),
+    let why = match read_text(file, FILE_BYTES_MAX).as_deref().map(str::trim) {
+        Err(error) => format!("cannot read the secret ({error})"),
+        Ok("") => "it is empty".to_owned(),
+        Ok(secret) => return Ok(secret.to_owned()),
     };
     let hint = "give a file that contains only the secret";
     Err(Error::usage(why).at(file.display()).hint(hint))

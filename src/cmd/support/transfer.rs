@@ -23,7 +23,7 @@ pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
     let (version, etag) = (file.etag.version, file.etag);
     let unchanged = if file.new_version { "" } else { " (unchanged)" };
     let (size, sent) = (human_size(file.size), human_size(file.sent_bytes));
-    let (reused, lost) = (Reused(file.reused_bytes), Lost(file.not_kept));
+    let (reused, lost) = (reused(file.reused_bytes), lost(file.not_kept));
     cx.out.line(format_args!(
         "{path} version {version}{unchanged}, {size}, sent {sent}{reused}, etag {etag}{lost}"
     ))
@@ -42,10 +42,10 @@ pub fn show_get(cx: &Context, file: &GetReport, text: bool) -> Outcome {
     let (size, fetched) = (human_size(file.size), human_size(file.fetched_bytes));
     let what = match (GetJson::link_target(file), file.kind()) {
         (Some(to), _) => format!("symbolic link to {}", Escaped::new(&to, cx.out.terminal)),
-        (None, Kind::File) => format!("{size}, fetched {fetched}{}", Reused(file.kept_bytes)),
+        (None, Kind::File) => format!("{size}, fetched {fetched}{}", reused(file.kept_bytes)),
         (None, kind) => kind.noun().to_owned(),
     };
-    let (version, lost) = (file.etag.version, Lost(file.not_kept));
+    let (version, lost) = (file.etag.version, lost(file.not_kept));
     cx.out
         .line(format_args!("{local} version {version}, {what}{lost}"))
 }
@@ -53,7 +53,7 @@ pub fn show_get(cx: &Context, file: &GetReport, text: bool) -> Outcome {
 /// Prints the summary of a tree.
 pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
     if cx.json() {
-        return cx.out.json(&TreeJson::new(target, tree));
+        return cx.out.json(&TreeJson(target, tree));
     }
     if cx.quiet() {
         return Ok(());
@@ -68,9 +68,9 @@ pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
     let (size, moved) = (human_size(tree.bytes), human_size(tree.transferred_bytes));
     let target = Escaped::new(target, cx.out.terminal);
     let (reused, lost, failed) = (
-        Reused(tree.reused_bytes),
-        Lost(tree.not_kept),
-        Failed(tree.failed),
+        reused(tree.reused_bytes),
+        lost(tree.not_kept),
+        failed(tree.failed),
     );
     cx.out.line(format_args!(
         "{target}: {files}, {dirs}{others}, {size}, transferred {moved}{reused}{lost}{failed}"
@@ -113,7 +113,7 @@ pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -
     };
     let target = Escaped::new(target, cx.out.terminal);
     let (copied, unchanged) = (sync.copied, sync.unchanged);
-    let (lost, failed) = (Lost(sync.not_kept), Failed(sync.failed));
+    let (lost, failed) = (lost(sync.not_kept), failed(sync.failed));
     cx.out.line(format_args!(
         "{target}: {copied} copied, {unchanged} unchanged{others}{sent}{lost}{failed}"
     ))
@@ -136,57 +136,44 @@ fn nonzero<const N: usize>(counts: [Count; N]) -> impl Iterator<Item = String> {
 }
 
 /// Displays `; not kept: 2 hard links, 1 owner`, or nothing if everything was kept.
-struct Lost(NotKept);
-
-impl std::fmt::Display for Lost {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Lost(lost) = self;
-        let counts = [
-            Count(lost.hard_links, "hard link", "hard links"),
-            Count(lost.special_files, "special file", "special files"),
-            Count(lost.owners, "owner", "owners"),
-            Count(lost.set_id_bits, "set-id mode", "set-id modes"),
-            Count(
-                lost.xattrs,
-                "set of extended attributes",
-                "sets of extended attributes",
-            ),
-            Count(lost.holes, "file's small holes", "files' small holes"),
-            Count(
-                lost.dir_attrs,
-                "existing directory's mode",
-                "existing directories' modes",
-            ),
-        ];
-        let counts: Vec<String> = nonzero(counts).collect();
-        if counts.is_empty() {
-            return Ok(());
-        }
-        write!(f, "; not kept: {}", counts.join(", "))
+fn lost(lost: NotKept) -> String {
+    let counts = [
+        Count(lost.hard_links, "hard link", "hard links"),
+        Count(lost.special_files, "special file", "special files"),
+        Count(lost.owners, "owner", "owners"),
+        Count(lost.set_id_bits, "set-id mode", "set-id modes"),
+        Count(
+            lost.xattrs,
+            "set of extended attributes",
+            "sets of extended attributes",
+        ),
+        Count(lost.holes, "file's small holes", "files' small holes"),
+        Count(
+            lost.dir_attrs,
+            "existing directory's mode",
+            "existing directories' modes",
+        ),
+    ];
+    let counts: Vec<String> = nonzero(counts).collect();
+    if counts.is_empty() {
+        return String::new();
     }
+    format!("; not kept: {}", counts.join(", "))
 }
 
 /// Displays `, reused 3.0MiB`, or nothing for 0.
-struct Reused(u64);
-
-impl std::fmt::Display for Reused {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.0 == 0 {
-            return Ok(());
-        }
-        write!(f, ", reused {}", human_size(self.0))
+fn reused(bytes: u64) -> String {
+    match bytes {
+        0 => String::new(),
+        _ => format!(", reused {}", human_size(bytes)),
     }
 }
 
 /// Displays `; 3 failed`, or nothing for 0.
-struct Failed(u64);
-
-impl std::fmt::Display for Failed {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        if self.0 == 0 {
-            return Ok(());
-        }
-        write!(f, "; {} failed", self.0)
+fn failed(count: u64) -> String {
+    match count {
+        0 => String::new(),
+        _ => format!("; {count} failed"),
     }
 }
 
@@ -196,7 +183,7 @@ mod tests {
 
     #[test]
     fn reused_bytes_are_shown_only_if_nonzero() {
-        assert_eq!(Reused(0).to_string(), "");
-        assert_eq!(Reused(3 << 20).to_string(), ", reused 3.0MiB");
+        assert_eq!(reused(0), "");
+        assert_eq!(reused(3 << 20), ", reused 3.0MiB");
     }
 }

@@ -1,8 +1,8 @@
 //! Pure: the JSON forms of users, groups, tokens and logins.
 
 use crate::view::json_view;
-use dfs_core::types::{Gid, Uid};
-use dfs_proto::{RateLimits, UserInfo};
+use dfs_core::types::{ClusterId, DfsPath, Gid};
+use dfs_proto::{CallerInfo, RateLimits, UserInfo};
 use serde::Serialize;
 
 json_view! {
@@ -85,18 +85,18 @@ pub struct ListedTokenJson<'a> {
     pub used: bool,
 }
 
-/// The document of `dfs whoami`.
-#[derive(Serialize)]
-pub struct WhoAmIJson<'a> {
-    pub user: &'a str,
-    pub uid: Uid,
-    pub group: &'a str,
-    pub gid: Gid,
-    /// The supplementary groups.
-    pub groups: &'a [String],
-    pub admin: bool,
-    pub home: Option<&'a str>,
-    #[serde(flatten)]
-    pub limits: RateLimitsJson<'a>,
-    pub cluster: String,
+json_view! {
+    /// The document of `dfs whoami`. `groups` are the supplementary ones.
+    pub struct WhoAmIJson(it: CallerInfo, home: Option<DfsPath>, cluster: ClusterId) {
+        "user": it.user,
+        "uid": it.uid,
+        "group": it.group,
+        "gid": it.gid,
+        "groups": it.groups,
+        "admin": it.admin,
+        "home": home,
+        "requests_per_second": it.limits.requests_per_second,
+        "bytes_per_second": it.limits.bytes_per_second,
+        "cluster": cluster.to_string(),
+    }
 }

@@ -1,8 +1,8 @@
 //! Pure: the JSON forms of shards, their checks and their recovery.
 
 use crate::view::json_view;
-use dfs_core::types::{DfsPath, GroupId, NodeId};
-use dfs_proto::{GroupInfo, RecoveryOutcome};
+use dfs_core::types::{DfsPath, GroupId};
+use dfs_proto::{FsckReport, GroupInfo, LocatedChunk, RecoveredGroup, RecoveryOutcome};
 use serde::Serialize;
 
 json_view! {
@@ -28,69 +28,52 @@ pub struct SplitJson<'a> {
     pub shard: GroupId,
 }
 
-/// The document of `dfs explain`.
-#[derive(Serialize)]
-pub struct ExplainJson<'a> {
-    pub path: &'a DfsPath,
-    pub shard: GroupId,
-    /// Path of the shard's root directory.
-    pub prefix: &'a str,
-    pub leader: Option<NodeId>,
-    pub term: u64,
-    pub replicas: &'a [NodeId],
-    /// Open ring epochs, newest first; empty if the path has no chunks.
-    pub ring_epochs: Vec<u64>,
-    pub chunks: usize,
+json_view! {
+    /// The document of `dfs explain`. The open ring epochs are newest first, and empty without chunks.
+    pub struct ExplainJson(path: DfsPath, it: GroupInfo, epochs: [u64], chunks: [LocatedChunk]) {
+        "path": path,
+        "shard": it.group,
+        "prefix": it.prefix,
+        "leader": it.leader,
+        "term": it.term,
+        "replicas": it.replicas,
+        "ring_epochs": epochs,
+        "chunks": chunks.len(),
+    }
 }
 
-/// The result of `dfs fsck`.
-#[derive(Serialize)]
-pub struct FsckJson<'a> {
-    pub path: &'a DfsPath,
-    pub dirs: u64,
-    pub files: u64,
-    pub versions: u64,
-    pub references: u64,
-    pub chunks: u64,
-    pub chunk_bytes: u64,
-    pub problems: &'a [String],
+json_view! {
+    /// The result of `dfs fsck`.
+    pub struct FsckJson(path: DfsPath, it: FsckReport) {
+        "path": path,
+        "dirs": it.dirs,
+        "files": it.files,
+        "versions": it.versions,
+        "references": it.references,
+        "chunks": it.chunks,
+        "chunk_bytes": it.chunk_bytes,
+        "problems": it.problems,
+    }
 }
 
-/// The result of `dfs recover`.
-#[derive(Serialize)]
-pub struct RecoveryJson<'a> {
-    dry_run: bool,
-    incarnation: u32,
-    open: bool,
-    lost: &'a [NodeId],
-    shards: Vec<RecoveredShardJson<'a>>,
-    notes: &'a [String],
+json_view! {
+    /// The result of `dfs recover`.
+    pub struct RecoveryJson(it: RecoveryOutcome, dry_run: bool) {
+        "dry_run": dry_run,
+        "incarnation": it.incarnation.0,
+        "open": it.is_open,
+        "lost": it.lost,
+        "shards": Vec::from_iter(it.groups.iter().map(RecoveredShardJson)),
+        "notes": it.notes,
+    }
 }
 
-#[derive(Serialize)]
-struct RecoveredShardJson<'a> {
-    shard: GroupId,
-    prefix: &'a str,
-    /// The node that it continues from, and the last log entry there; null: there is none.
-    node: Option<NodeId>,
-    last_entry: Option<u64>,
-}
-
-impl RecoveryJson<'_> {
-    pub fn new(outcome: &RecoveryOutcome, dry_run: bool) -> RecoveryJson<'_> {
-        let shards = outcome.groups.iter().map(|it| RecoveredShardJson {
-            shard: it.group,
-            prefix: &it.prefix,
-            node: it.survivor.map(|(node, _)| node),
-            last_entry: it.survivor.map(|(_, last)| last.0),
-        });
-        RecoveryJson {
-            dry_run,
-            incarnation: outcome.incarnation.0,
-            open: outcome.is_open,
-            lost: &outcome.lost,
-            shards: shards.collect(),
-            notes: &outcome.notes,
-        }
+json_view! {
+    /// A shard, with the node that it continues from and the last log entry there, or nulls.
+    struct RecoveredShardJson(it: RecoveredGroup) {
+        "shard": it.group,
+        "prefix": it.prefix,
+        "node": it.survivor.map(|(node, _)| node),
+        "last_entry": it.survivor.map(|(_, last)| last.0),
     }
 }

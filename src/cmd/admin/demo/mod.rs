@@ -93,14 +93,10 @@ async fn serve(
         error.hint("run `dfs doctor`; with --data DIR, the nodes' logs stay in DIR")
     })??;
     let welcome = welcome::document(directory, nodes, &access);
-    match cx.json() {
-        true => cx.out.json(&welcome)?,
-        false => cx.out.line(welcome::text(
-            &welcome,
-            own_directory().as_deref(),
-            restart_after,
-        ))?,
-    }
+    cx.show(
+        &welcome,
+        welcome::text(&welcome, own_directory().as_deref(), restart_after),
+    )?;
     cx.out.flush()?;
     let all = Vec::from_iter(nodes.iter().map(|node| node.addresses.listen));
     let supervisors = nodes

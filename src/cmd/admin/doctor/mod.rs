@@ -81,7 +81,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         })?;
     } else {
         let text = finding::render(&findings, cx.verbose());
-        cx.out.write(|out| out.write_all(text.as_bytes()))?;
+        cx.out.text(text)?;
         cx.out.flush()?;
         let mut hellos = visits.iter().filter_map(|visit| visit.hello.as_ref());
         if hellos.any(|hello| !hello.admin) && !cx.quiet() {

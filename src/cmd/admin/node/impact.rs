@@ -45,7 +45,7 @@ pub async fn ok_to_stop(args: StopArgs, client: &Client, cx: &Context) -> Outcom
         cx.out
             .line(format_args!("{verdict} to stop {nodes} {}", ids.join(", ")))?;
         let details = render_impact(impact, "moves after `offline_after`");
-        cx.out.write(|out| write!(out, "{details}"))?;
+        cx.out.text(details)?;
     }
     match ok_to_stop {
         true => Ok(()),

@@ -222,10 +222,7 @@ fn show_ready(cx: &Context, ready: &NodeReadyJson) {
         .map(|(name, at)| at.map(|at| format!(" {name}={at}")).unwrap_or_default());
     let line = format!("ready node={node} listen={listen} cluster={cluster}{http}{s3}");
     systemd::ready(&line);
-    let written = match cx.json() {
-        true => cx.out.json(ready),
-        false => cx.out.line(format_args!("{line}")),
-    };
+    let written = cx.show(ready, line);
     if written.and_then(|()| cx.out.flush()).is_err() {
         tracing::warn!("cannot write the ready line to standard output");
     }

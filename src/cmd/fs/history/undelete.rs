@@ -50,17 +50,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
     if args.list {
         let deleted = client.fs().deleted(&path, ReadLevel::Linearizable).await;
-        return list(cx, &path, &deleted.map_err(|e| e.at(&path))?);
+        return list(cx, &path, &deleted?);
     }
     if args.recursive {
         return undelete_tree(cx, &client, &path).await;
     }
-    let changed = client
-        .fs()
-        .undelete(&path, &args.op.single())
-        .await
-        .map_err(|e| hint(e.at(&path)))?;
-    show_changed(cx, &path, None, &changed)
+    let changed = client.fs().undelete(&path, &args.op.single()).await;
+    show_changed(cx, &path, None, &changed.map_err(hint)?)
 }
 
 /// Goes on after a failure below `top`, unless the remaining entries would wait for the same timeout.

@@ -3,10 +3,9 @@
 use crate::args::filter::{Filter, SizeTest};
 use crate::args::glob::Glob;
 use crate::args::globals::ReadFlag;
-use crate::output::entry::LineStyle;
 use crate::output::error::{Denials, Outcome};
 use crate::support::context::Context;
-use crate::support::listings::listing::{Listing, ListingFormat};
+use crate::support::listings::listing::Listing;
 use clap::ValueEnum;
 use dfs_client::{WalkOptions, WalkStep};
 use dfs_core::config::units::parse_duration;
@@ -73,15 +72,6 @@ enum FindKind {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
-    let format = match (cx.json(), args.stream) {
-        (true, true) => ListingFormat::Stream,
-        (true, false) => ListingFormat::Document,
-        (false, _) => ListingFormat::Lines(LineStyle {
-            long: false,
-            human: false,
-            terminal: cx.out.terminal,
-        }),
-    };
     let level = args.read.level();
     let now = cx.env.clock.wall();
     let client = cx.connect().await?;
@@ -89,13 +79,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         Some(owner) => Some(user_id(&client.fs().all_account_names().await?, owner)?),
         None => None,
     };
+    let mut listing = Listing::new(cx, &client, args.stream);
     let filter = filter(args, owner);
-    let root = client
-        .fs()
-        .stat(&path, level)
-        .await
-        .map_err(|e| e.at(&path))?;
-    let mut listing = Listing::new(cx, &client, format);
+    let root = client.fs().stat(&path, level).await?;
     if let EntryInfo::File(_) = root {
         listing.open(&path)?;
         if filter.matches(base_name(&path), &root, now) {
@@ -123,7 +109,6 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             WalkStep::Entry(_) | WalkStep::Page | WalkStep::Leave(_) => {}
         }
     }
-    listing.open(&path)?;
     listing.close(&EmptyTrailer {})?;
     denials.finish()
 }

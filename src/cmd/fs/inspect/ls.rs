@@ -2,11 +2,10 @@
 
 use crate::args::etag::{ensure_one_path, parse_dir_tag};
 use crate::args::globals::ReadFlag;
-use crate::output::entry::LineStyle;
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
-use crate::support::listings::listing::{Listing, ListingFormat, not_modified};
+use crate::support::listings::listing::{Listing, not_modified};
 use crate::support::listings::ls_order::{Sort, by_name, recursive, sorted};
 use crate::support::operands::expand::{expand_all, first_to_read};
 use crate::support::operands::items::{Items, parse_paths};
@@ -195,25 +194,15 @@ impl Ls<'_> {
         listing.open(path)?;
         listing.entry(path.as_str(), path, info).await?;
         listing.close(&Trailer {
-            revision: None,
-            dir_version: None,
             one_point_in_time: true,
-            validator: None,
-            truncated: false,
-            next: None,
+            ..Trailer::default()
         })
     }
 
     fn listing(&self) -> Listing<'_> {
-        let format = match (self.cx.json(), self.args.stream) {
-            (true, true) => ListingFormat::Stream,
-            (true, false) => ListingFormat::Document,
-            (false, _) => ListingFormat::Lines(LineStyle {
-                long: self.args.long,
-                human: self.args.human,
-                terminal: self.cx.out.terminal,
-            }),
-        };
-        Listing::new(self.cx, self.client, format)
+        let mut listing = Listing::new(self.cx, self.client, self.args.stream);
+        listing.style.long = self.args.long;
+        listing.style.human = self.args.human;
+        listing
     }
 }

@@ -1,6 +1,7 @@
 //! `dfs batch`: parses a file of JSON operations and submits them as one atomic batch.
 
 use crate::args::globals::OpFlag;
+use crate::args::operands::read_text;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, lock_tokens};
 use crate::support::progress::Bar;
@@ -9,7 +10,6 @@ use dfs_core::error::{Error, Reason, Result};
 use dfs_json::ChangedJson;
 use dfs_json::batch::{Line, parse};
 use std::ffi::OsString;
-use std::io::Read;
 use std::path::Path;
 
 /// Largest batch file: 8 MiB of content in base64, plus ample space for the JSON around it.
@@ -116,18 +116,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 fn read(file: &OsString) -> Result<String> {
     let shown = Path::new(file).display();
     let failed = |e| Error::io("read it", Path::new(file), &e);
-    let mut text = String::new();
-    let read = match file == "-" {
-        true => std::io::stdin()
-            .take(BATCH_FILE_BYTES_MAX + 1)
-            .read_to_string(&mut text),
-        false => {
-            let file = std::fs::File::open(file).map_err(failed)?;
-            file.take(BATCH_FILE_BYTES_MAX + 1)
-                .read_to_string(&mut text)
-        }
-    };
-    if read.map_err(failed)? as u64 > BATCH_FILE_BYTES_MAX {
+    let text = read_text(Path::new(file), BATCH_FILE_BYTES_MAX + 1).map_err(failed)?;
+    if text.len() as u64 > BATCH_FILE_BYTES_MAX {
         let why = "the batch file is too large (at most 64 MiB)";
         let error = Error::usage(why).at(shown);
         return Err(error.hint("give large contents as local files, with \"from\""));
@@ -144,17 +134,12 @@ fn at_line(number: usize, error: Error) -> Error {
 }
 
 fn rejection_error(rejection: BatchError, line_numbers: &[usize]) -> Error {
-    let BatchError {
-        index,
-        conflicts_with,
-        error,
-    } = rejection;
     let number = |at: u32| line_numbers.get(at as usize).copied().unwrap_or(0);
-    let mut error = match index {
-        Some(at) => at_line(number(at), *error),
-        None => *error,
+    let mut error = match rejection.index {
+        Some(at) => at_line(number(at), *rejection.error),
+        None => *rejection.error,
     };
-    if let Some(other) = conflicts_with {
+    if let Some(other) = rejection.conflicts_with {
         error.message = format!("{}; see line {}", error.message, number(other));
     }
     match error.may_have_happened {

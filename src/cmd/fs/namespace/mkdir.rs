@@ -3,7 +3,7 @@
 use crate::args::globals::OpFlag;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
-use crate::support::operands::changes::{PathChange, Sender};
+use crate::support::operands::changes::Sender;
 use crate::support::operands::items::parse_paths;
 use dfs_core::config::units::parse_mode;
 use dfs_core::error::{Error, Reason};
@@ -36,12 +36,10 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
     let client = cx.connect_to_change(&args.op.lock, &paths).await?;
-    let changes = paths.into_iter().map(|path| {
-        PathChange::at(path, |path| Op::Mkdir {
-            path,
-            parents: args.parents,
-            attrs: AttrChanges::mode(args.mode),
-        })
+    let changes = paths.into_iter().map(|path| Op::Mkdir {
+        path,
+        parents: args.parents,
+        attrs: AttrChanges::mode(args.mode),
     });
     let mut sender = Sender::new(cx, &client, &args.op);
     sender.hint = hint;

@@ -5,7 +5,7 @@ use crate::args::globals::OpFlag;
 use crate::args::operands;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
-use crate::support::operands::changes::{PathChange, Sender};
+use crate::support::operands::changes::Sender;
 use crate::support::operands::expand::expand_targets;
 use crate::support::operands::items::parse_paths;
 use dfs_client::{Client, OpState};
@@ -86,14 +86,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     sender.hint = hint;
     // The targets depend on what DST is, which may differ when the command is repeated.
     sender.command = Some(format!("mv {sources:?} {to:?} {replace:?} {is_exact}"));
-    let changes = sources
-        .into_iter()
-        .zip(targets)
-        .map(|(from, to)| PathChange {
-            path: to.clone(),
-            from: Some(from.clone()),
-            op: Op::Rename { from, to, replace },
-        });
+    let pairs = sources.into_iter().zip(targets);
+    let changes = pairs.map(|(from, to)| Op::Rename { from, to, replace });
     sender.send_all(changes).await
 }
 

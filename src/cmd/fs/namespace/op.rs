@@ -87,15 +87,12 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 /// Reports a multi-request command that started and is not known to have completed.
 fn report_incomplete(id: &str, cx: &Context) -> Outcome {
-    if cx.json() {
-        cx.out.json(&OpStatusJson {
-            op_id: id,
-            state: "begun",
-            outcomes: Vec::new(),
-        })?;
-    } else {
-        cx.out.line("started")?;
-    }
+    let document = OpStatusJson {
+        op_id: id,
+        state: "begun",
+        outcomes: Vec::new(),
+    };
+    cx.show(&document, "started")?;
     let why = "the command started and is not known to have completed (it is still running, was \
          interrupted, or partly failed)";
     let hint =

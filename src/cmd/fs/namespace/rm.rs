@@ -6,7 +6,7 @@ use crate::output::error::Outcome;
 use crate::output::text::Count;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use crate::support::operands::changes::{PathChange, Sender};
+use crate::support::operands::changes::Sender;
 use crate::support::operands::expand::{expand_all, expand_targets};
 use crate::support::operands::items::parse_paths;
 use dfs_client::Client;
@@ -72,13 +72,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
     }
     let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
-    let changes = paths.into_iter().map(|path| {
-        PathChange::at(path, |path| Op::Remove {
-            path,
-            what: removal(args.recursive, etag),
-            precondition: etag.map_or(Precondition::Any, Precondition::Matches),
-            purge: args.purge,
-        })
+    let changes = paths.into_iter().map(|path| Op::Remove {
+        path,
+        what: removal(args.recursive, etag),
+        precondition: etag.map_or(Precondition::Any, Precondition::Matches),
+        purge: args.purge,
     });
     let mut sender = Sender::new(cx, &client, &args.op);
     sender.ignore_missing = args.force;

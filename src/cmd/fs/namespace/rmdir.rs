@@ -3,7 +3,7 @@
 use crate::args::globals::OpFlag;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
-use crate::support::operands::changes::{PathChange, Sender};
+use crate::support::operands::changes::Sender;
 use crate::support::operands::items::parse_paths;
 use dfs_core::types::Precondition;
 use dfs_proto::{Op, Removal};
@@ -26,13 +26,11 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
     let client = cx.connect_to_change(&args.op.lock, &paths).await?;
-    let changes = paths.into_iter().map(|path| {
-        PathChange::at(path, |path| Op::Remove {
-            path,
-            what: Removal::EmptyDir,
-            precondition: Precondition::Any,
-            purge: false,
-        })
+    let changes = paths.into_iter().map(|path| Op::Remove {
+        path,
+        what: Removal::EmptyDir,
+        precondition: Precondition::Any,
+        purge: false,
     });
     Sender::new(cx, &client, &args.op).send_all(changes).await
 }

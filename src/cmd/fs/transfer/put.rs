@@ -15,7 +15,7 @@ use dfs_client::{Client, FirstRead, PutOptions};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::DfsPath;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const EXAMPLES: &str = "\
 # Upload a file into the directory /docs, which is created if it is missing
@@ -77,7 +77,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (to, count) = (DfsPath::parse(typed)?, locals.len());
     let mut options = options(&args, cx, count)?;
     let kind = |local: &Path| local_kind(local, args.recursive, args.tree.dereference);
-    let locals = operands::local_paths(locals).into_iter();
+    let locals = locals.into_iter().map(PathBuf::from);
     let locals: Vec<_> = locals.map(|local| (local.clone(), kind(&local))).collect();
     if let [(_, Err(error))] = &locals[..] {
         return Err(error.clone().into());

@@ -3,7 +3,7 @@
 //! to be kept in memory.
 
 use crate::output::entry::{Entry, LineStyle};
-use crate::output::error::{Outcome, print_note};
+use crate::output::error::Outcome;
 use crate::support::context::Context;
 use dfs_client::{AccountNames, Client, ListOptions, Pages};
 use dfs_core::error::Error;
@@ -14,9 +14,9 @@ use serde::Serialize;
 
 /// The output format of a listing.
 #[derive(Clone, Copy)]
-pub enum ListingFormat {
+enum ListingFormat {
     /// One line of text per entry.
-    Lines(LineStyle),
+    Lines,
     /// `{"path",…,"entries":[…],…}`.
     Document,
     /// One JSON document per entry.
@@ -29,13 +29,25 @@ pub struct Listing<'a> {
     client: &'a Client,
     names: AccountNames,
     format: ListingFormat,
+    /// Applies to text output.
+    pub style: LineStyle,
     is_open: bool,
     entries: u64,
 }
 
 impl<'a> Listing<'a> {
-    pub fn new(cx: &'a Context, client: &'a Client, format: ListingFormat) -> Self {
+    pub fn new(cx: &'a Context, client: &'a Client, stream: bool) -> Self {
+        let format = match (cx.json(), stream) {
+            (true, true) => ListingFormat::Stream,
+            (true, false) => ListingFormat::Document,
+            (false, _) => ListingFormat::Lines,
+        };
         Listing {
+            style: LineStyle {
+                long: false,
+                human: false,
+                terminal: cx.out.terminal,
+            },
             cx,
             client,
             names: client.fs().account_names(),
@@ -47,7 +59,7 @@ impl<'a> Listing<'a> {
 
     /// Returns whether the output is JSON.
     pub fn is_json(&self) -> bool {
-        !matches!(self.format, ListingFormat::Lines(_))
+        !matches!(self.format, ListingFormat::Lines)
     }
 
     /// Starts to read a directory, with its revision if the output has a place for that.
@@ -67,9 +79,7 @@ impl<'a> Listing<'a> {
     /// Starts the listing. Call it after the first page has arrived, so that a failed listing
     /// writes nothing.
     pub fn open(&mut self, path: &DfsPath) -> Outcome {
-        if std::mem::replace(&mut self.is_open, true)
-            || !matches!(self.format, ListingFormat::Document)
-        {
+        if std::mem::replace(&mut self.is_open, true) || !self.has_trailer() {
             return Ok(());
         }
         self.cx.out.write(|out| {
@@ -81,7 +91,7 @@ impl<'a> Listing<'a> {
 
     /// Writes one page of the directory `dir`.
     pub async fn page(&mut self, dir: &DfsPath, entries: &[(Name, EntryInfo)]) -> Outcome {
-        let ListingFormat::Lines(style) = self.format else {
+        let ListingFormat::Lines = self.format else {
             for (name, info) in entries {
                 self.entry("", &dir.join(name)?, info).await?;
             }
@@ -93,7 +103,7 @@ impl<'a> Listing<'a> {
         let names = &self.names;
         self.cx.out.write(|out| {
             entries.iter().try_for_each(|(name, info)| {
-                Entry { info, names }.write_line(out, name.as_str(), style)
+                Entry { info, names }.write_line(out, name.as_str(), self.style)
             })
         })
     }
@@ -105,7 +115,7 @@ impl<'a> Listing<'a> {
         let (entry, out) = (Entry { info, names }, &self.cx.out);
         self.entries += 1;
         match self.format {
-            ListingFormat::Lines(style) => out.write(|out| entry.write_line(out, label, style)),
+            ListingFormat::Lines => out.write(|out| entry.write_line(out, label, self.style)),
             ListingFormat::Stream => {
                 out.json(&entry.json(path))?;
                 // The consumer reads the stream as it is produced.
@@ -137,10 +147,7 @@ impl<'a> Listing<'a> {
 /// Reports that a path still has the validator that `--if-none-match` gave.
 pub fn not_modified(cx: &Context, path: &DfsPath, validator: impl ToString) -> Outcome {
     if !cx.json() {
-        if !cx.quiet() {
-            print_note(format_args!("{path}: not modified"));
-        }
-        return Ok(());
+        return cx.advise(format_args!("{path}: not modified"));
     }
     cx.out.json(&NotModifiedJson {
         not_modified: true,

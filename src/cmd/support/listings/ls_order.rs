@@ -41,7 +41,6 @@ pub async fn by_name(path: &DfsPath, options: ListOptions, mut listing: Listing<
         listing.open(path)?;
         listing.page(path, &page.entries).await?;
     }
-    listing.open(path)?;
     let one_point_in_time = pages.one_point_in_time();
     let next = pages.next();
     listing.close(&Trailer {
@@ -133,11 +132,8 @@ pub async fn recursive(
     };
     listing.close(&Trailer {
         revision: start.cursor().map(Revision),
-        dir_version: None,
-        one_point_in_time: false,
-        validator: None,
         truncated,
-        next: None,
+        ..Trailer::default()
     })?;
     denials.finish()
 }

@@ -12,26 +12,6 @@ use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::DfsPath;
 use dfs_proto::Op;
 
-/// One mutation of a command that takes several paths.
-pub struct PathChange {
-    /// The target path, under which the result is printed.
-    pub path: DfsPath,
-    /// Source path of a rename.
-    pub from: Option<DfsPath>,
-    pub op: Op,
-}
-
-impl PathChange {
-    /// Returns the change that `op` builds for a single path.
-    pub fn at(path: DfsPath, op: impl FnOnce(DfsPath) -> Op) -> PathChange {
-        PathChange {
-            op: op(path.clone()),
-            from: None,
-            path,
-        }
-    }
-}
-
 /// Collects changes into requests. A command with one request uses its operation id as it is.
 /// Otherwise the requests are its numbered parts, between a start marker and an end marker.
 pub struct Sender<'a> {
@@ -48,7 +28,7 @@ pub struct Sender<'a> {
     /// The paths depend on the state of the tree, so the id is bound to those of each request.
     pub has_found_paths: bool,
     items: Items,
-    pending: Vec<PathChange>,
+    pending: Vec<Op>,
     parts_sent: u64,
 }
 
@@ -73,7 +53,7 @@ impl<'a> Sender<'a> {
     /// # Errors
     /// See [`Items`]. A request that fails entirely ends the command, because the next one would
     /// fail too.
-    pub async fn send_all(mut self, changes: impl ExactSizeIterator<Item = PathChange>) -> Outcome {
+    pub async fn send_all(mut self, changes: impl ExactSizeIterator<Item = Op>) -> Outcome {
         self.expect(changes.len());
         for change in changes {
             self.push(change).await?;
@@ -87,7 +67,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Queues a change, after sending those before it if they fill a request.
-    pub async fn push(&mut self, change: PathChange) -> Outcome {
+    pub async fn push(&mut self, change: Op) -> Outcome {
         if self.pending.len() == BATCH_ITEMS_MAX {
             self.flush().await?;
         }
@@ -147,7 +127,7 @@ impl<'a> Sender<'a> {
         if !self.has_found_paths {
             return Ok(());
         }
-        let paths = Vec::from_iter(self.pending.iter().map(|change| &change.path));
+        let paths = Vec::from_iter(self.pending.iter().filter_map(target_of));
         let (ids, step) = (self.ids(), format!("part {}", self.parts_sent));
         self.client.ops().bind(&ids, &step, &(paths, is_last)).await
     }
@@ -161,7 +141,7 @@ impl<'a> Sender<'a> {
     /// Sends one request. Returns the number of its changes whose shard was unavailable.
     async fn send_pending(&mut self, ids: &OpIds) -> Outcome<usize> {
         let part = std::mem::take(&mut self.pending);
-        let ops = part.iter().map(|change| change.op.clone()).collect();
+        let ops = part.clone();
         let results = match &self.command {
             Some(command) => self.client.fs().change_many_for(command, ops, ids).await?,
             None => self.client.fs().change_many(ops, ids).await?,
@@ -171,7 +151,11 @@ impl<'a> Sender<'a> {
             match self.walk_if_needed(change, result, ids).await {
                 Ok(report) => {
                     self.items.record(Ok(()))?;
-                    show_changed(self.cx, &change.path, change.from.as_ref(), &report)?;
+                    let path = target_of(change).expect("a command changes paths");
+                    let from = change
+                        .path()
+                        .filter(|_| matches!(change, Op::Rename { .. }));
+                    show_changed(self.cx, path, from, &report)?;
                 }
                 Err(error) if self.ignore_missing && error.code == Code::NotFound => self.skip()?,
                 // The entire request failed: none of its mutations has a known result.
@@ -191,11 +175,11 @@ impl<'a> Sender<'a> {
     /// Removes a tree entry by entry if its shard would not remove it in one step.
     async fn walk_if_needed(
         &self,
-        change: &PathChange,
+        change: &Op,
         result: Result<ChangeReport>,
         ids: &OpIds,
     ) -> Result<ChangeReport> {
-        match (result, &change.op) {
+        match (result, change) {
             (Err(error), Op::Remove { path, purge, .. }) if error.is(Reason::NotOwnerOfTree) => {
                 let json = self.cx.json();
                 let on_failure = move |error: &Error| report(error, json);
@@ -213,4 +197,12 @@ impl<'a> Sender<'a> {
 /// unknown.
 fn is_unavailable(result: &Result<ChangeReport>) -> bool {
     matches!(result, Err(error) if error.code == Code::Unavailable)
+}
+
+/// Returns the path under which the result of a change is printed.
+fn target_of(change: &Op) -> Option<&DfsPath> {
+    match change {
+        Op::Rename { to, .. } => Some(to),
+        other => other.path(),
+    }
 }
