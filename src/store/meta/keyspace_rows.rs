@@ -7,11 +7,11 @@
 //!   root or, for root 0, the keyspace's own records. The largest root number means a subtree whose
 //!   root is unknown.
 
-use crate::meta::keys::{NODE_KEYSPACE, engine_key};
-use crate::meta::replicas::{self, ReplicaRecord};
-use crate::record;
+use crate::meta::keys::NODE_KEYSPACE;
+use crate::meta::node_rows;
+use crate::meta::replicas::ReplicaRecord;
 use dfs_core::codec;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{Inode, Keyspace};
 use dfs_env::{KvEngine, KvOp};
 use serde::{Deserialize, Serialize};
@@ -36,15 +36,11 @@ fn key(keyspace: Keyspace) -> Vec<u8> {
 }
 
 pub(super) fn put(keyspace: Keyspace, state: KeyspaceState) -> KvOp {
-    let key = key(keyspace);
-    KvOp::Put(
-        engine_key(NODE_KEYSPACE, &key),
-        record::with_checksum(&key, &codec::encode(&state)),
-    )
+    node_rows::put(&key(keyspace), &codec::encode(&state))
 }
 
 pub(super) fn delete_state(keyspace: Keyspace) -> KvOp {
-    KvOp::Delete(engine_key(NODE_KEYSPACE, &key(keyspace)))
+    node_rows::delete(&key(keyspace))
 }
 
 /// Returns the key that queues a part of a keyspace for removal. Root 0 means its own records.
@@ -56,64 +52,27 @@ pub(super) fn part_key(keyspace: Keyspace, root: Inode) -> Vec<u8> {
 }
 
 pub(super) fn put_part(keyspace: Keyspace, root: Inode) -> KvOp {
-    let key = part_key(keyspace, root);
-    KvOp::Put(
-        engine_key(NODE_KEYSPACE, &key),
-        record::with_checksum(&key, &[]),
-    )
+    node_rows::put(&part_key(keyspace, root), &[])
 }
 
 pub(super) fn delete_part(keyspace: Keyspace, root: Inode) -> KvOp {
-    KvOp::Delete(engine_key(NODE_KEYSPACE, &part_key(keyspace, root)))
+    node_rows::delete(&part_key(keyspace, root))
 }
 
 /// Returns all parts that are queued for removal.
 pub(super) fn parts(engine: &dyn KvEngine) -> Result<Vec<(Keyspace, Inode)>> {
-    let mut found = Vec::new();
-    let (start, end) = (
-        engine_key(NODE_KEYSPACE, &[PARTS]),
-        engine_key(NODE_KEYSPACE, &[PARTS + 1]),
-    );
-    engine
-        .begin_read()?
-        .scan(&start, Some(&end), &mut |key, _| {
-            let number = |from: usize, to: usize| key.get(from..to);
-            let keyspace = number(5, 9).and_then(|bytes| bytes.try_into().ok());
-            let root = number(9, 17).and_then(|bytes| bytes.try_into().ok());
-            // Skip a corrupt key; its part stays until the entire keyspace is removed.
-            if let (Some(keyspace), Some(root)) = (keyspace, root) {
-                found.push((
-                    Keyspace(u32::from_be_bytes(keyspace)),
-                    Inode(u64::from_be_bytes(root)),
-                ));
-            }
-            true
-        })?;
-    Ok(found)
+    let parts = node_rows::scan(engine, PARTS, |key, _| {
+        let keyspace = u32::from_be_bytes(key.get(1..5)?.try_into().ok()?);
+        let root = u64::from_be_bytes(key.get(5..13)?.try_into().ok()?);
+        Some((Keyspace(keyspace), Inode(root)))
+    })?;
+    // Skip a corrupt key; its part stays until the entire keyspace is removed.
+    Ok(parts.into_iter().flatten().collect())
 }
 
 /// Returns every keyspace that has a state row.
 pub(super) fn rows(engine: &dyn KvEngine) -> Result<Vec<(Keyspace, KeyspaceState)>> {
-    let mut found = Vec::new();
-    let mut failed = None;
-    let (start, end) = (
-        engine_key(NODE_KEYSPACE, &[KEYSPACES]),
-        engine_key(NODE_KEYSPACE, &[KEYSPACES + 1]),
-    );
-    engine
-        .begin_read()?
-        .scan(&start, Some(&end), &mut |key, stored| {
-            let row = replicas::decode_row(&key[4..], stored);
-            match (row, key[5..].try_into()) {
-                (Err(error), _) => failed = Some(error),
-                (Ok(state), Ok(number)) => {
-                    found.push((Keyspace(u32::from_be_bytes(number)), state))
-                }
-                _ => failed = Some(Error::corrupt("a keyspace state row is corrupt")),
-            }
-            failed.is_none()
-        })?;
-    failed.map_or(Ok(found), Err)
+    node_rows::load(engine, KEYSPACES, |id| Keyspace(u32::from_be_bytes(id)))
 }
 
 /// Returns the first keyspace above all that have records.

@@ -17,7 +17,7 @@
 //!   records) and `repair` add methods to it.
 //! - `memtable`, `arena`, `index`: the multi-version map, its records and their order.
 //! - `view`: reads that merge the memtables with the engine.
-//! - `keys`, `replicas`, `keyspace_rows`: the keys and rows in the engine.
+//! - `keys`, `node_rows`, `replicas`, `keyspace_rows`: the keys and rows in the engine.
 //! - [`snapshot`]: the Raft snapshot file.
 //!
 //! # Invariants
@@ -51,6 +51,7 @@ mod keyspace_rows;
 mod keyspaces;
 mod lifecycle;
 mod memtable;
+mod node_rows;
 mod repair;
 mod replicas;
 pub mod snapshot;

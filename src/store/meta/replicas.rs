@@ -2,6 +2,7 @@
 //! Each flush writes them in the same transaction as the data that they describe.
 
 use crate::meta::keys::{NODE_KEYSPACE, engine_key};
+use crate::meta::node_rows;
 use crate::record;
 use crate::wal::LogPosition;
 use bytes::Bytes;
@@ -134,11 +135,6 @@ fn key(table: u8, group: GroupId) -> Vec<u8> {
     key
 }
 
-fn put_row<T: Serialize>(key: &[u8], row: &T) -> KvOp {
-    let stored = record::with_checksum(key, &codec::encode(row));
-    KvOp::Put(engine_key(NODE_KEYSPACE, key), stored)
-}
-
 /// Returns the operations that store a replica record.
 pub(super) fn put(replica: &ReplicaRecord) -> [KvOp; 2] {
     let (group, keyspaces) = (replica.group, replica.keyspaces);
@@ -150,17 +146,20 @@ pub(super) fn put(replica: &ReplicaRecord) -> [KvOp; 2] {
     };
     let tree = key(TREES, group);
     let tree_op = match keyspaces.tree == keyspaces.own {
-        true => KvOp::Delete(engine_key(NODE_KEYSPACE, &tree)),
-        false => put_row(&tree, &keyspaces.tree),
+        true => node_rows::delete(&tree),
+        false => node_rows::put(&tree, &codec::encode(&keyspaces.tree)),
     };
-    [put_row(&key(REPLICAS, group), &stored), tree_op]
+    [
+        node_rows::put(&key(REPLICAS, group), &codec::encode(&stored)),
+        tree_op,
+    ]
 }
 
 /// Returns the operations that permanently remove a replica. Its id and all lower ones are never
 /// accepted again.
 pub(super) fn tombstone_ops(group: GroupId, replica: ReplicaId) -> [KvOp; 3] {
-    let delete = |table| KvOp::Delete(engine_key(NODE_KEYSPACE, &key(table, group)));
-    let tombstone_op = put_row(&key(TOMBSTONES, group), &replica);
+    let delete = |table| node_rows::delete(&key(table, group));
+    let tombstone_op = node_rows::put(&key(TOMBSTONES, group), &codec::encode(&replica));
     [delete(REPLICAS), delete(TREES), tombstone_op]
 }
 
@@ -180,46 +179,7 @@ pub(super) fn tombstones(engine: &dyn KvEngine) -> Result<Vec<(GroupId, ReplicaI
 
 /// Returns all rows of a table that is keyed by group.
 fn rows<T: DeserializeOwned>(engine: &dyn KvEngine, table: u8) -> Result<Vec<(GroupId, T)>> {
-    let (start, end) = (
-        engine_key(NODE_KEYSPACE, &[table]),
-        engine_key(NODE_KEYSPACE, &[table + 1]),
-    );
-    let mut found = Ok(Vec::new());
-    engine
-        .begin_read()?
-        .scan(&start, Some(&end), &mut |key, stored| {
-            match (
-                decode_row(&key[4..], stored),
-                key[5..].try_into(),
-                &mut found,
-            ) {
-                (Ok(row), Ok(group), Ok(found)) => {
-                    found.push((GroupId(u64::from_be_bytes(group)), row));
-                }
-                (Err(error), ..) => found = Err(error),
-                _ => {
-                    found = Err(Error::corrupt(
-                        "a key in this node's own keyspace is corrupt",
-                    ))
-                }
-            }
-            found.is_ok()
-        })?;
-    found
-}
-
-/// Verifies and decodes one of the node's own rows. A row with a valid checksum that fails to
-/// decode is from another version. It is not reported as `corrupt`, which would trigger corruption
-/// handling.
-pub(super) fn decode_row<T: DeserializeOwned>(key: &[u8], stored: &[u8]) -> Result<T> {
-    let bytes = record::verify(key, stored)?;
-    codec::decode(bytes).map_err(|error| {
-        let why = format!(
-            "a record of this node was written by another version ({})",
-            error.message
-        );
-        Error::failed(why).hint("start the version of dfs that wrote it")
-    })
+    node_rows::load(engine, table, |id| GroupId(u64::from_be_bytes(id)))
 }
 
 /// Loads all replica records from the engine.

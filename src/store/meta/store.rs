@@ -7,7 +7,7 @@ use crate::meta::keyspace_rows;
 use crate::meta::memtable::SharedMemtable;
 use crate::meta::replicas::{self, ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord};
 use crate::meta::view::ReadView;
-use crate::{OnFatal, RecordChange, fail_stop, record};
+use crate::{OnFatal, RecordChange, record};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, Inode, Keyspace, ReplicaId};
@@ -103,6 +103,16 @@ pub(super) struct Replica {
     pub(super) dirty: bool,
 }
 
+impl Replica {
+    fn new(record: ReplicaRecord, dirty: bool) -> Replica {
+        Replica {
+            current: record.clone(),
+            flushed: record,
+            dirty,
+        }
+    }
+}
+
 /// A child group that a split creates, as seen by a replica of the parent.
 #[derive(Clone, Debug)]
 pub struct SplitChild {
@@ -122,11 +132,12 @@ impl MetaStore {
     ///
     /// # Errors
     /// `corrupt` if a replica record fails its checksum.
+    #[cfg(any(test, feature = "testing"))]
     pub fn open(engine: Arc<dyn KvEngine>, options: FlushOptions) -> Result<Arc<MetaStore>> {
         Self::open_with(
             engine,
             options,
-            Arc::new(|what, error| fail_stop(what, error)),
+            Arc::new(|what, error| crate::fail_stop(what, error)),
         )
     }
 
@@ -154,14 +165,7 @@ impl MetaStore {
             .collect();
         let replicas = records
             .into_iter()
-            .map(|record| {
-                let replica = Replica {
-                    current: record.clone(),
-                    flushed: record,
-                    dirty: false,
-                };
-                (replica.current.group, replica)
-            })
+            .map(|record| (record.group, Replica::new(record, false)))
             .collect();
         Ok(Arc::new(MetaStore {
             engine,
@@ -218,11 +222,7 @@ impl MetaStore {
     /// requests.
     pub fn add_replica(&self, record: ReplicaRecord, bootstrap: Vec<RecordChange>) {
         let mut state = self.state.write();
-        let replica = Replica {
-            current: record.clone(),
-            flushed: record.clone(),
-            dirty: true,
-        };
+        let replica = Replica::new(record.clone(), true);
         let before = state.replicas.insert(record.group, replica);
         assert!(before.is_none(), "a group has one replica on a node");
         state.reserve_keyspaces(record.keyspaces);
@@ -231,6 +231,7 @@ impl MetaStore {
 
     /// Makes one batch of a group's changes visible, together with its applied position. Fails and
     /// panics like [`MetaStore::publish_split`].
+    #[cfg(any(test, feature = "testing"))]
     pub fn publish(
         &self,
         replica: (GroupId, ReplicaId),
@@ -320,11 +321,7 @@ impl MetaStore {
             keyspaces,
             applied: child.applied,
         };
-        let created = Replica {
-            current: record.clone(),
-            flushed: record,
-            dirty: true,
-        };
+        let created = Replica::new(record, true);
         state.replicas.insert(group, created);
         self.insert(state, keyspaces, child.own_records);
     }
@@ -377,24 +374,21 @@ impl MetaStore {
         let engine = self.engine.begin_read()?;
         *self.views.lock().entry(state.sequence).or_default() += 1;
         let exclusive = keyspaces.tree == keyspaces.own && !state.shared.contains(&keyspaces.own);
-        Ok(ReadView::new(
-            (keyspaces, exclusive),
-            state.sequence,
-            state.active.clone(),
-            state.frozen.clone(),
+        Ok(ReadView {
+            keyspaces,
+            exclusive,
+            sequence: state.sequence,
+            active: state.active.clone(),
+            frozen: state.frozen.clone(),
             engine,
-            self.views.clone(),
-        ))
+            views: self.views.clone(),
+        })
     }
 
     /// Makes an installed Raft snapshot the replica's state. Its records are already in the engine.
     pub(super) fn adopt(&self, record: ReplicaRecord) {
         let group = record.group;
-        let replica = Replica {
-            current: record.clone(),
-            flushed: record,
-            dirty: false,
-        };
+        let replica = Replica::new(record, false);
         let mut state = self.state.write();
         state.reserve_keyspaces(replica.current.keyspaces);
         state.replicas.insert(group, replica);

@@ -21,14 +21,14 @@ const KEYSPACE_PREFIX_BYTES: usize = 4;
 /// A consistent view of a replica's records. Reads block on page faults in the engine, so use it on
 /// the reader pool.
 pub struct ReadView {
-    keyspaces: ReplicaKeyspaces,
+    pub(super) keyspaces: ReplicaKeyspaces,
     /// True if no other replica has or had records in these keyspaces.
-    exclusive: bool,
-    sequence: u64,
-    active: Arc<SharedMemtable>,
-    frozen: Option<Arc<SharedMemtable>>,
-    engine: Box<dyn KvRead>,
-    views: Arc<Mutex<BTreeMap<u64, usize>>>,
+    pub(super) exclusive: bool,
+    pub(super) sequence: u64,
+    pub(super) active: Arc<SharedMemtable>,
+    pub(super) frozen: Option<Arc<SharedMemtable>>,
+    pub(super) engine: Box<dyn KvRead>,
+    pub(super) views: Arc<Mutex<BTreeMap<u64, usize>>>,
 }
 
 impl Drop for ReadView {
@@ -44,25 +44,6 @@ impl Drop for ReadView {
 }
 
 impl ReadView {
-    pub(super) fn new(
-        (keyspaces, exclusive): (ReplicaKeyspaces, bool),
-        sequence: u64,
-        active: Arc<SharedMemtable>,
-        frozen: Option<Arc<SharedMemtable>>,
-        engine: Box<dyn KvRead>,
-        views: Arc<Mutex<BTreeMap<u64, usize>>>,
-    ) -> Self {
-        ReadView {
-            keyspaces,
-            exclusive,
-            sequence,
-            active,
-            frozen,
-            engine,
-            views,
-        }
-    }
-
     /// Returns the sequence number of the last publish that this view sees.
     pub fn sequence(&self) -> u64 {
         self.sequence
@@ -88,57 +69,12 @@ impl ReadView {
             sequence: self.sequence,
             end,
         };
-        let mut failed = None;
-        let mut stopped = false;
+        let mut proceeds = Ok(true);
         self.engine.scan(start, Some(end), &mut |key, stored| {
-            let step = (|| {
-                // First visit the memtable keys below this key, then the newest version of this
-                // key.
-                while let Some((memtable_key, value)) = merged.next_below(Some(key)) {
-                    if let Some(value) = value
-                        && !visit(
-                            &memtable_key[KEYSPACE_PREFIX_BYTES..],
-                            strip_checksum(&value),
-                        )?
-                    {
-                        return Ok(false);
-                    }
-                }
-                match merged.take(key) {
-                    Some(None) => Ok(true),
-                    Some(Some(value)) => {
-                        visit(&key[KEYSPACE_PREFIX_BYTES..], strip_checksum(&value))
-                    }
-                    None => visit(
-                        &key[KEYSPACE_PREFIX_BYTES..],
-                        record::verify(&key[KEYSPACE_PREFIX_BYTES..], stored)?,
-                    ),
-                }
-            })();
-            match step {
-                Ok(keep_going) => {
-                    stopped = !keep_going;
-                    keep_going
-                }
-                Err(error) => {
-                    failed = Some(error);
-                    false
-                }
-            }
+            proceeds = merged.visit_through(key, stored, visit);
+            matches!(proceeds, Ok(true))
         })?;
-        if let Some(error) = failed {
-            return Err(error);
-        }
-        while !stopped {
-            match merged.next_below(None) {
-                None => break,
-                Some((_, None)) => {}
-                Some((key, Some(value))) => {
-                    stopped = !visit(&key[KEYSPACE_PREFIX_BYTES..], strip_checksum(&value))?;
-                }
-            }
-        }
-        Ok(!stopped)
+        Ok(proceeds? && merged.visit_below(None, visit)?)
     }
 }
 
@@ -188,6 +124,37 @@ struct MergeIterator<'a> {
 }
 
 impl MergeIterator<'_> {
+    /// Visits the memtable keys below a key of the engine, and then the newest version of that key.
+    /// Returns false if the visitor stopped the scan.
+    fn visit_through(
+        &mut self,
+        key: &[u8],
+        stored: &[u8],
+        visit: &mut VisitRecord<'_>,
+    ) -> Result<bool> {
+        if !self.visit_below(Some(key), visit)? {
+            return Ok(false);
+        }
+        let own_key = &key[KEYSPACE_PREFIX_BYTES..];
+        match self.take(key) {
+            Some(None) => Ok(true),
+            Some(Some(value)) => visit(own_key, strip_checksum(&value)),
+            None => visit(own_key, record::verify(own_key, stored)?),
+        }
+    }
+
+    /// Visits the memtable keys below `bound`. Returns false if the visitor stopped the scan.
+    fn visit_below(&mut self, bound: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<bool> {
+        while let Some((key, value)) = self.next_below(bound) {
+            if let Some(value) = value
+                && !visit(&key[KEYSPACE_PREFIX_BYTES..], strip_checksum(&value))?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Takes the next entry, if its key is below `bound`.
     fn next_below(&mut self, bound: Option<&[u8]>) -> Option<(Bytes, Option<Bytes>)> {
         let (sequence, end) = (self.sequence, self.end);
