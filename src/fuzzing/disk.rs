@@ -90,7 +90,7 @@ pub(crate) fn log_segment(bytes: &[u8]) {
             .expect("the log opened the first time");
         assert!(
             torn.iter()
-                .all(|group| reopened.state(*group).has_torn_tail)
+                .all(|group| reopened.state(*group).torn_tail.is_some())
         );
         let without_torn = |found: Vec<(GroupId, LogEntry)>| -> Vec<_> {
             let known = |(group, _): &(GroupId, LogEntry)| !torn.contains(group);
@@ -106,7 +106,7 @@ pub(crate) fn log_segment(bytes: &[u8]) {
 fn torn_groups(wal: &Wal) -> Vec<GroupId> {
     let groups = wal.groups().into_iter();
     groups
-        .filter(|group| wal.state(*group).has_torn_tail)
+        .filter(|group| wal.state(*group).torn_tail.is_some())
         .collect()
 }
 

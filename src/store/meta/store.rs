@@ -128,10 +128,7 @@ pub struct SplitChild {
 }
 
 impl MetaStore {
-    /// Opens the store with the state of the last synced flush.
-    ///
-    /// # Errors
-    /// `corrupt` if a replica record fails its checksum.
+    /// Like [`MetaStore::open_with`], but stops the process when a commit fails.
     #[cfg(any(test, feature = "testing"))]
     pub fn open(engine: Arc<dyn KvEngine>, options: FlushOptions) -> Result<Arc<MetaStore>> {
         Self::open_with(
@@ -141,11 +138,13 @@ impl MetaStore {
         )
     }
 
-    /// Like [`MetaStore::open`], with a hook that is called when an engine commit fails. If the
-    /// hook returns, the caller gets the error and the engine rejects all later calls.
+    /// Opens the store with the state of the last synced flush.
+    ///
+    /// `on_fatal` is called when an engine commit fails. If it returns, the caller gets the error and the
+    /// engine rejects all later calls.
     ///
     /// # Errors
-    /// As [`MetaStore::open`].
+    /// `corrupt` if a replica record fails its checksum.
     pub fn open_with(
         engine: Arc<dyn KvEngine>,
         options: FlushOptions,

@@ -37,17 +37,18 @@ impl Drop for Wal {
 const ITEM_BYTES_MAX: usize = 4 << 20;
 
 impl Wal {
+    /// Like [`Wal::open_with`], with the default options.
+    #[cfg(any(test, feature = "testing"))]
+    pub async fn open(env: Env, dir: &Path) -> Result<Arc<Wal>> {
+        Self::open_with(env, dir, WalOptions::default()).await
+    }
+
     /// Opens or creates the log in `dir` and recovers every group's state.
     ///
     /// # Errors
     /// I/O errors; `corrupt` if no segment header is readable or a segment has the wrong file name;
     /// an unsupported format version. Corruption inside a segment is not an error: see
-    /// `Wal::corrupt_entries` and `GroupState::has_torn_tail`.
-    pub async fn open(env: Env, dir: &Path) -> Result<Arc<Wal>> {
-        Self::open_with(env, dir, WalOptions::default()).await
-    }
-
-    /// Like [`Wal::open`], with the given options.
+    /// `Wal::corrupt_entries` and `GroupState::torn_tail`.
     pub async fn open_with(env: Env, dir: &Path, options: WalOptions) -> Result<Arc<Wal>> {
         options.check()?;
         let shared = recovery::open(env, dir, options).await?;
@@ -74,7 +75,6 @@ impl Wal {
         let state = self.shared.state.lock();
         let Some(known) = state.groups.get(&group) else {
             return GroupState {
-                has_torn_tail: state.unknown_groups_torn_tail.is_some(),
                 torn_tail: state.unknown_groups_torn_tail,
                 ..GroupState::default()
             };
@@ -85,7 +85,6 @@ impl Wal {
             last: some(known.entries.last()),
             vote: known.vote.clone(),
             committed: known.committed.clone(),
-            has_torn_tail: known.torn_tail.is_some(),
             torn_tail: known.torn_tail,
         }
     }
@@ -102,19 +101,11 @@ impl Wal {
 
     /// Waits until the queue has space. Call it before `append`.
     pub async fn ready(&self) {
-        loop {
-            let drained = self.shared.queue_drained.notified();
-            tokio::pin!(drained);
-            // Registered before the check, so that no wake-up is missed.
-            drained.as_mut().enable();
-            {
-                let state = self.shared.state.lock();
-                if state.failed || state.queue_bytes <= self.shared.options.queue_bytes / 4 {
-                    return;
-                }
-            }
-            drained.await;
-        }
+        let is_ready = || {
+            let state = self.shared.state.lock();
+            state.failed || state.queue_bytes <= self.shared.options.queue_bytes / 4
+        };
+        dfs_env::wait_until(&self.shared.queue_drained, is_ready).await;
     }
 
     /// Appends entries. They are readable on return, and durable when `done` is called. Their

@@ -20,6 +20,24 @@ pub(super) enum EntryLocation {
     Corrupt { segment: u64, offset: u32 },
 }
 
+impl EntryLocation {
+    /// The location of an entry that has no record.
+    pub const MISSING: EntryLocation = EntryLocation::Corrupt {
+        segment: 0,
+        offset: 0,
+    };
+
+    /// Returns the segment and the offset of the record, intact or not, unless it is still pending.
+    pub fn on_disk(self) -> Option<(u64, u32)> {
+        match self {
+            Self::Synced { segment, offset } | Self::Corrupt { segment, offset } => {
+                Some((segment, offset))
+            }
+            Self::Pending { .. } => None,
+        }
+    }
+}
+
 /// The metadata of one entry. Its log index follows from its position in [`Entries`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct EntryMeta {
@@ -37,10 +55,7 @@ impl EntryMeta {
         EntryMeta {
             term,
             leader,
-            location: EntryLocation::Corrupt {
-                segment: 0,
-                offset: 0,
-            },
+            location: EntryLocation::MISSING,
             length: 0,
             identified,
         }
@@ -106,12 +121,7 @@ impl Entries {
 
     /// Returns the position of the last entry, or `purged` if there are none.
     pub fn last(&self) -> LogPosition {
-        let index = self.last_index();
-        self.metas.back().map_or(self.purged, |meta| LogPosition {
-            term: meta.term,
-            leader: meta.leader,
-            index,
-        })
+        self.position(self.last_index()).unwrap_or(self.purged)
     }
 
     fn offset_of(&self, index: LogIndex) -> Option<usize> {
@@ -119,6 +129,12 @@ impl Entries {
         usize::try_from(offset)
             .ok()
             .filter(|at| *at < self.metas.len())
+    }
+
+    /// Returns the number of entries up to and including an index.
+    fn count_up_to(&self, index: LogIndex) -> usize {
+        let count = index.0.saturating_sub(self.purged.index.0);
+        count.min(self.metas.len() as u64) as usize
     }
 
     pub fn get(&self, index: LogIndex) -> Option<&EntryMeta> {
@@ -145,20 +161,14 @@ impl Entries {
 
     /// Returns the payload bytes of the entries after `index`.
     pub fn bytes_after(&self, index: LogIndex) -> u64 {
-        let skipped = index.0.saturating_sub(self.purged.index.0);
-        let skipped = usize::try_from(skipped).unwrap_or(usize::MAX);
-        let skipped = skipped.min(self.metas.len());
-        let later = self.metas.range(skipped..);
+        let later = self.metas.range(self.count_up_to(index)..);
         later.fold(0, |sum, meta| sum.saturating_add(u64::from(meta.length)))
     }
 
     /// Returns the last entry that is stored in a segment before `segment`.
     pub fn last_before(&self, segment: u64) -> Option<LogIndex> {
-        let lies_before = |meta: &EntryMeta| match meta.location {
-            EntryLocation::Synced { segment: here, .. }
-            | EntryLocation::Corrupt { segment: here, .. } => here < segment,
-            EntryLocation::Pending { .. } => false,
-        };
+        let lies_before =
+            |meta: &EntryMeta| meta.location.on_disk().is_some_and(|(at, _)| at < segment);
         let last = self.metas.iter().rposition(lies_before)?;
         Some(LogIndex(self.purged.index.0 + 1 + last as u64))
     }
@@ -169,10 +179,7 @@ impl Entries {
 
     /// Drops the entries after `index`.
     pub fn truncate(&mut self, index: LogIndex) -> Released {
-        let keep = index.0.saturating_sub(self.purged.index.0);
-        let keep = usize::try_from(keep)
-            .unwrap_or(usize::MAX)
-            .min(self.metas.len());
+        let keep = self.count_up_to(index);
         let mut released = Released::default();
         for meta in self.metas.drain(keep..) {
             released.add(&meta);
@@ -186,10 +193,7 @@ impl Entries {
         if upto.index < self.purged.index {
             return released;
         }
-        let count = upto.index.0 - self.purged.index.0;
-        let count = usize::try_from(count)
-            .unwrap_or(usize::MAX)
-            .min(self.metas.len());
+        let count = self.count_up_to(upto.index);
         for meta in self.metas.drain(..count) {
             released.add(&meta);
         }
@@ -263,11 +267,7 @@ impl Entries {
             .iter_mut()
             .filter(|meta| meta.identified && meta.term < term)
         {
-            let (segment, offset) = match meta.location {
-                EntryLocation::Synced { segment, offset }
-                | EntryLocation::Corrupt { segment, offset } => (segment, offset),
-                EntryLocation::Pending { .. } => (0, 0),
-            };
+            let (segment, offset) = meta.location.on_disk().unwrap_or_default();
             meta.location = EntryLocation::Corrupt { segment, offset };
             meta.identified = false;
         }

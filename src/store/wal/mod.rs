@@ -96,7 +96,7 @@
 //! - *The last write*: an incomplete batch that no other batch follows. A write torn by a power
 //!   loss looks the same as an acknowledged write that was corrupted later. Recovery keeps the
 //!   records before the corruption and every intact vote, and drops the rest. The groups that lost
-//!   records have `has_torn_tail` set, across restarts, until `clear_torn_tail`. The batch
+//!   records have `torn_tail` set, across restarts, until `clear_torn_tail`. The batch
 //!   directory identifies these groups. If it is corrupt too, all groups are affected, including
 //!   those unknown to the log unless the batch was evidently never written. A file that is shorter
 //!   than its header declares is treated the same way, for all groups.

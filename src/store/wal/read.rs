@@ -77,16 +77,17 @@ fn plan(
         if bytes > bytes_max && !out.is_empty() {
             break;
         }
+        let (_, offset) = meta.location.on_disk().unwrap_or_default();
+        let record = RecordRef {
+            group,
+            position,
+            offset,
+            length: meta.length,
+        };
         let source = match (known.cached(index), meta.location) {
             (Some(payload), _) => EntrySource::Memory(payload.clone()),
-            (None, EntryLocation::Synced { segment, offset }) => {
+            (None, EntryLocation::Synced { segment, .. }) => {
                 let file = state.segments.get(&segment).map(|s| s.file.clone());
-                let record = RecordRef {
-                    group,
-                    position,
-                    offset,
-                    length: meta.length,
-                };
                 let file = file.ok_or_else(|| corruption_error(shared, segment, &record))?;
                 EntrySource::Disk {
                     segment,
@@ -95,13 +96,7 @@ fn plan(
                 }
             }
             _ if !out.is_empty() => break,
-            (None, EntryLocation::Corrupt { segment, offset }) => {
-                let record = RecordRef {
-                    group,
-                    position,
-                    offset,
-                    length: meta.length,
-                };
+            (None, EntryLocation::Corrupt { segment, .. }) => {
                 return Err(corruption_error(shared, segment, &record));
             }
             (None, EntryLocation::Pending { .. }) => {

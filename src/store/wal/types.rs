@@ -39,10 +39,8 @@ pub struct GroupState {
     /// The last saved committed position, encoded. It has no sync of its own, and may be ahead of
     /// `last` after a crash.
     pub committed: Option<Bytes>,
-    /// True if the group's last batch was torn and may have been acknowledged. The replica must not
+    /// Set if the group's last batch was torn and may have been acknowledged. The replica must not
     /// vote until a quorum has reported its last index.
-    pub has_torn_tail: bool,
-    /// Details of the torn tail; `Some` exactly if `has_torn_tail` is true.
     pub torn_tail: Option<TornTail>,
 }
 

@@ -242,7 +242,7 @@ impl Repair {
         let last = log.last.unwrap_or_default();
         Ok(Some(LogEnd {
             replica: now.replica,
-            certain: !log.has_torn_tail,
+            certain: log.torn_tail.is_none(),
             vote_term: term_of_vote(log.vote.as_ref())?,
             last: (last.term, last.leader, last.index),
         }))

@@ -209,7 +209,7 @@ fn an_interrupted_write_does_not_block_startup() {
             let wal = Wal::open_with(env, &Path::new(DIR).join("log"), options.wal)
                 .await
                 .unwrap();
-            torn += u64::from(wal.state(GroupId::FIRST).has_torn_tail);
+            torn += u64::from(wal.state(GroupId::FIRST).torn_tail.is_some());
             handles.spawn.stop();
         });
         run(async {

@@ -1,5 +1,5 @@
 //! Opens a log: reads its segments, replays them, creates a new segment and starts the writer.
-//! Called by `Wal::open`.
+//! Called by `Wal::open_with`.
 //!
 //! `scan` finds the records of a segment, `classify` decides which of them were synced, and
 //! `replay` applies them. `salt` provides the salt without which no record is recognized.
@@ -12,7 +12,6 @@ pub(super) mod scan;
 use crate::resync::resync;
 use crate::retry::read_with_retries;
 use crate::wal::format::{self, CHECKPOINT_COPIES, GroupMeta, SegmentHeader, UNKNOWN_GROUPS};
-use crate::wal::index::EntryLocation;
 use crate::wal::segment::{self, Preallocator};
 use crate::wal::shared::Shared;
 use crate::wal::state::{Group, Segment, State};
@@ -24,7 +23,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::GroupId;
 use dfs_env::{DiskFile, Env, OpenMode};
 use parking_lot::Mutex;
-use replay::{RecoveredGroup, Replay, Replayed};
+use replay::{RecoveredGroup, Replay};
 use scan::SegmentInput;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -152,9 +151,9 @@ fn read_header(path: &Path, number: u64, begin: &[u8]) -> Result<Option<SegmentH
 async fn replay_without_failed_startup(
     dir: &Path,
     segments: &[OpenedSegment],
-    replayed: &Replayed,
+    replayed: &Replay,
     salt: u64,
-) -> Result<Option<Replayed>> {
+) -> Result<Option<Replay>> {
     let Some(header) = unused_last_segment(segments, replayed).filter(|_| any_torn_tail(replayed))
     else {
         return Ok(None);
@@ -163,23 +162,21 @@ async fn replay_without_failed_startup(
     if before.last().map(|last| last.number) != Some(header.number - 1) {
         return Ok(None);
     }
-    let before = replay(dir, before, salt).await?;
+    let mut before = replay(dir, before, salt).await?;
     // Sectors that now read as zeros may have held batches, unless the failed startup read them
     // too.
     let is_read = before.next_batch >= header.first_batch;
     let is_complete = !any_torn_tail(&before) && (is_read || before.end_is_certain);
-    Ok(is_complete.then_some(Replayed {
-        checkpoint_only: false,
-        ..before
-    }))
+    before.checkpoint_only = false;
+    Ok(is_complete.then_some(before))
 }
 
-fn any_torn_tail(replayed: &Replayed) -> bool {
+fn any_torn_tail(replayed: &Replay) -> bool {
     let mut groups = replayed.groups.values();
     groups.any(|group| group.meta.torn_tail.is_some())
 }
 
-async fn replay(dir: &Path, segments: &[OpenedSegment], salt: u64) -> Result<Replayed> {
+async fn replay(dir: &Path, segments: &[OpenedSegment], salt: u64) -> Result<Replay> {
     let mut replay = Replay::default();
     // End of the last unreadable range in the last segment.
     let mut unread_to = 0;
@@ -274,7 +271,7 @@ async fn start(
     options: WalOptions,
     salt: u64,
     mut segments: Vec<OpenedSegment>,
-    replayed: Replayed,
+    replayed: Replay,
 ) -> Result<Arc<Shared>> {
     let (number, end, sequence) = match unused_last_segment(&segments, &replayed) {
         Some(header) => {
@@ -340,7 +337,7 @@ async fn start(
 /// segment then replaces it by rename, so that repeated failed startups do not fill the disk. Both
 /// before and after the rename, there is exactly one segment with this number, with an equivalent
 /// checkpoint.
-fn unused_last_segment(segments: &[OpenedSegment], replayed: &Replayed) -> Option<SegmentHeader> {
+fn unused_last_segment(segments: &[OpenedSegment], replayed: &Replay) -> Option<SegmentHeader> {
     let header = segments.last()?.header?;
     (replayed.checkpoint_only && header.number > 0).then_some(header)
 }
@@ -362,9 +359,7 @@ fn build_state(segments: &[OpenedSegment], groups: BTreeMap<GroupId, RecoveredGr
             continue;
         }
         for (_, meta) in recovered.entries.iter() {
-            if let EntryLocation::Synced { segment, .. } | EntryLocation::Corrupt { segment, .. } =
-                meta.location
-            {
+            if let Some((segment, _)) = meta.location.on_disk() {
                 state.add_live(group, segment, meta.length);
             }
         }

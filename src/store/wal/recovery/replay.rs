@@ -18,6 +18,13 @@ use std::collections::BTreeMap;
 /// Maximum number of corruption descriptions kept for logging; the rest are dropped.
 const NOTES_MAX: usize = 64;
 
+/// The loss of synced records, which may have included a vote.
+const LOST_VOTE: TornTail = TornTail {
+    vote_may_be_lost: true,
+    unwritten: false,
+    lost_to: None,
+};
+
 /// A group's state as replayed so far.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecoveredGroup {
@@ -25,25 +32,13 @@ pub(super) struct RecoveredGroup {
     pub meta: GroupMeta,
 }
 
-/// Replays segments one at a time.
+/// Replays segments one at a time. Its fields are the result once [`Replay::finish`] has run.
 #[derive(Default)]
 pub(super) struct Replay {
-    groups: BTreeMap<GroupId, RecoveredGroup>,
+    pub groups: BTreeMap<GroupId, RecoveredGroup>,
     /// Set if records were lost and their groups are unknown.
     torn_tail_of_all: Option<TornTail>,
     /// Greater than every batch sequence number seen.
-    next_batch: u64,
-    /// End offset of the valid bytes in the last segment.
-    end: u64,
-    end_is_certain: bool,
-    synced_end: u64,
-    checkpoint_only: bool,
-    notes: Vec<String>,
-}
-
-/// The result of replaying all segments.
-pub(super) struct Replayed {
-    pub groups: BTreeMap<GroupId, RecoveredGroup>,
     pub next_batch: u64,
     /// End offset of the valid bytes in the last segment; anything after it is ignored.
     pub end: u64,
@@ -104,13 +99,13 @@ impl Replay {
     }
 
     /// Returns the state at the end of the log.
-    pub fn finish(mut self) -> Replayed {
+    pub fn finish(mut self) -> Replay {
         if self.torn_tail_of_all.is_some() {
             self.groups.entry(UNKNOWN_GROUPS).or_default();
         }
         for group in self.groups.values_mut() {
             if let Some(torn_tail) = self.torn_tail_of_all {
-                merge_torn_tail(&mut group.meta, torn_tail);
+                merge_torn_tail(&mut group.meta.torn_tail, torn_tail);
             }
             group.entries.infer_identities();
             group.meta.purged = group.entries.purged();
@@ -128,15 +123,8 @@ impl Replay {
         }) {
             self.groups.remove(&UNKNOWN_GROUPS);
         }
-        Replayed {
-            groups: self.groups,
-            next_batch: self.next_batch,
-            end: self.end,
-            end_is_certain: self.end_is_certain,
-            synced_end: self.synced_end.min(self.end),
-            checkpoint_only: self.checkpoint_only,
-            notes: self.notes,
-        }
+        self.synced_end = self.synced_end.min(self.end);
+        self
     }
 
     /// Records a finding about a segment.
@@ -148,17 +136,11 @@ impl Replay {
 
     /// Gives all groups a torn tail, because lost records may belong to any of them.
     pub fn mark_all_torn(&mut self, unwritten: bool) {
-        let mut meta = GroupMeta {
-            torn_tail: self.torn_tail_of_all,
-            ..GroupMeta::default()
-        };
         let torn_tail = TornTail {
-            vote_may_be_lost: true,
             unwritten,
-            lost_to: None,
+            ..LOST_VOTE
         };
-        merge_torn_tail(&mut meta, torn_tail);
-        self.torn_tail_of_all = meta.torn_tail;
+        merge_torn_tail(&mut self.torn_tail_of_all, torn_tail);
     }
 
     fn track_sequences(&mut self, input: &SegmentInput, extents: &[Extent]) {
@@ -241,12 +223,7 @@ impl Replay {
         group.entries.purge(row.purged);
         group.entries.set_last(row.last);
         if row.vote && !has_vote(extent, row.group) {
-            let torn_tail = TornTail {
-                vote_may_be_lost: true,
-                unwritten: false,
-                lost_to: None,
-            };
-            merge_torn_tail(&mut group.meta, torn_tail);
+            merge_torn_tail(&mut group.meta.torn_tail, LOST_VOTE);
         }
     }
 
@@ -286,10 +263,8 @@ impl Replay {
                 unwritten,
                 lost_to: (row.first.0 > 0).then_some(row.last.index),
             };
-            merge_torn_tail(
-                &mut self.groups.entry(row.group).or_default().meta,
-                torn_tail,
-            );
+            let group = self.groups.entry(row.group).or_default();
+            merge_torn_tail(&mut group.meta.torn_tail, torn_tail);
         }
         valid_end
     }
@@ -326,12 +301,7 @@ impl Replay {
                         &Bytes::copy_from_slice(payload),
                     ),
                     None if header.kind == Kind::Vote => {
-                        let torn_tail = TornTail {
-                            vote_may_be_lost: true,
-                            unwritten: false,
-                            lost_to: None,
-                        };
-                        merge_torn_tail(&mut group.meta, torn_tail);
+                        merge_torn_tail(&mut group.meta.torn_tail, LOST_VOTE);
                         let what = format!(
                             "vote of group {} is corrupt at byte {}",
                             header.group, found.offset
@@ -393,8 +363,8 @@ impl Replay {
 }
 
 /// Merges a torn tail into a group's existing one.
-fn merge_torn_tail(meta: &mut GroupMeta, more: TornTail) {
-    meta.torn_tail = Some(match meta.torn_tail {
+fn merge_torn_tail(known: &mut Option<TornTail>, more: TornTail) {
+    *known = Some(match *known {
         None => more,
         Some(old) => TornTail {
             vote_may_be_lost: old.vote_may_be_lost || more.vote_may_be_lost,

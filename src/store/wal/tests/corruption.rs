@@ -80,7 +80,7 @@ async fn check(wal: &Wal, what: &str) {
     for group in [G1, G2] {
         let expected = expected(group);
         let state = wal.state(group);
-        let torn = state.has_torn_tail;
+        let torn = state.torn_tail.is_some();
         assert!(
             torn || state.vote.as_deref() == Some(b"vote"),
             "{what}: the vote of {group} is lost: {state:?}"
@@ -156,12 +156,12 @@ async fn check_twice(disk: SimDisk, what: &str) -> bool {
         return false;
     };
     check(&wal, what).await;
-    let torn = [G1, G2].map(|g| wal.state(g).has_torn_tail);
+    let torn = [G1, G2].map(|g| wal.state(g).torn_tail.is_some());
     let disk = disk.kill();
     let wal = opened(&disk, what).await.expect("it opened before");
     check(&wal, &format!("{what}, again")).await;
     assert_eq!(
-        [G1, G2].map(|g| wal.state(g).has_torn_tail),
+        [G1, G2].map(|g| wal.state(g).torn_tail.is_some()),
         torn,
         "{what}, again"
     );
@@ -197,7 +197,7 @@ fn intact_log_is_recovered_completely() {
             assert_eq!(wal.corrupt_entries(), []);
             for group in [G1, G2] {
                 assert_eq!(all(&wal, group).await.unwrap(), expected(group));
-                assert!(!wal.state(group).has_torn_tail);
+                assert!(wal.state(group).torn_tail.is_none());
             }
             assert_eq!(wal.state(G1).purged, Some(at(1, 1)));
         });
@@ -297,7 +297,7 @@ fn log_truncated_anywhere_has_a_torn_tail() {
                 .await
                 .expect("the copy of the salt is intact");
             for group in [G1, G2] {
-                assert!(wal.state(group).has_torn_tail, "{what}");
+                assert!(wal.state(group).torn_tail.is_some(), "{what}");
             }
             check(&wal, &what).await;
         }
@@ -321,7 +321,9 @@ fn a_flipped_bit_in_an_older_segment_loses_nothing_else() {
             let what = format!("bit flipped in byte {offset} of an old segment");
             let wal = opened(&disk, &what).await.unwrap();
             assert!(
-                [G1, G2, G3].iter().all(|g| !wal.state(*g).has_torn_tail),
+                [G1, G2, G3]
+                    .iter()
+                    .all(|g| wal.state(*g).torn_tail.is_none()),
                 "{what}"
             );
             assert!(
@@ -380,7 +382,7 @@ fn a_log_that_lost_all_headers_is_read_with_the_copy_of_its_salt() {
         corrupt_headers(&disk, 1);
         let wal = opened(&disk, "no header").await.unwrap();
         // The expected length of the file is unknown.
-        assert!([G1, G2].iter().all(|g| wal.state(*g).has_torn_tail));
+        assert!([G1, G2].iter().all(|g| wal.state(*g).torn_tail.is_some()));
         assert_eq!(wal.corrupt_entries(), []);
         for group in [G1, G2] {
             assert_eq!(all(&wal, group).await.unwrap(), expected(group));

@@ -186,7 +186,7 @@ async fn crash_at(operation: u64, variants: u64) -> bool {
         handles.spawn.stop();
         let (wal, _) = open(&after.crash()).await;
         check(&script, &wal, &format!("{what}, again")).await;
-        assert!(!wal.state(G1).has_torn_tail, "{what}");
+        assert!(wal.state(G1).torn_tail.is_none(), "{what}");
         let new = wal
             .read(G1, LogIndex(last + 1), LogIndex(last + 2), 1)
             .await
@@ -261,7 +261,7 @@ fn torn_write_affects_only_its_groups_and_is_marked_unwritten() {
             // An intact directory identifies the groups of the write.
             if let Some(lost_to) = torn_tail.lost_to {
                 assert_eq!(lost_to, LogIndex(2));
-                assert!(!torn_tail.vote_may_be_lost && !wal.state(G1).has_torn_tail);
+                assert!(!torn_tail.vote_may_be_lost && wal.state(G1).torn_tail.is_none());
             }
         }
         assert!(
@@ -296,7 +296,7 @@ fn a_power_cut_while_an_empty_segment_is_replaced_loses_nothing() {
                 let state = wal.state(G1);
                 assert_eq!(state.vote.as_deref(), Some(&b"v"[..]), "{what}");
                 assert!(
-                    !state.has_torn_tail && wal.corrupt_entries().is_empty(),
+                    state.torn_tail.is_none() && wal.corrupt_entries().is_empty(),
                     "{what}"
                 );
                 let old = wal.segments().len();

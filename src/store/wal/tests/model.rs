@@ -155,7 +155,7 @@ async fn compare(wal: &crate::wal::handle::Wal, model: &BTreeMap<GroupId, Model>
     assert_eq!(wal.groups(), model.keys().copied().collect::<Vec<_>>());
     for (group, target) in model {
         let state = wal.state(*group);
-        assert!(!state.has_torn_tail);
+        assert!(state.torn_tail.is_none());
         let found = Model {
             purged: state.purged,
             entries: all(wal, *group).await.unwrap(),

@@ -34,7 +34,7 @@ fn bootstrapped_group_starts_after_its_purged_position() {
         let state = wal.state(G1);
         assert_eq!((state.purged, state.last), (Some(at(0, 1)), Some(at(1, 2))));
         assert_eq!(state.committed.as_deref(), Some(&b"c"[..]));
-        assert!(!state.has_torn_tail && wal.corrupt_entries().is_empty());
+        assert!(state.torn_tail.is_none() && wal.corrupt_entries().is_empty());
         assert_eq!(all(&wal, G1).await.unwrap(), [entry(G1, 1, 2)]);
         assert!(wal.read(G1, LogIndex(1), LogIndex(2), 9).await.is_err());
         assert!(
@@ -87,7 +87,7 @@ fn log_continues_after_a_purge_far_past_its_end() {
             (Some(at(2, 90)), Some(at(4, 91)))
         );
         assert_eq!(all(&wal, G1).await.unwrap(), [entry(G1, 4, 91)]);
-        assert!(!state.has_torn_tail && wal.corrupt_entries().is_empty());
+        assert!(state.torn_tail.is_none() && wal.corrupt_entries().is_empty());
     });
 }
 
@@ -182,7 +182,7 @@ fn purged_segments_are_freed_and_their_files_recycled() {
         let (wal, _) = open(&disk.kill()).await;
         assert_eq!(all(&wal, G1).await.unwrap(), last);
         assert_eq!(wal.state(G2).vote.as_deref(), Some(&b"vote"[..]));
-        assert!(wal.corrupt_entries().is_empty() && !wal.state(G1).has_torn_tail);
+        assert!(wal.corrupt_entries().is_empty() && wal.state(G1).torn_tail.is_none());
     });
 }
 
@@ -468,7 +468,7 @@ fn restarts_without_writes_reuse_one_segment() {
             assert_eq!(numbers, [1, 2], "start {start}");
             assert_eq!(all(&wal, G1).await.unwrap(), [entry(G1, 1, 1)]);
             assert_eq!(wal.state(G2).vote.as_deref(), Some(&b"vote"[..]));
-            assert!(wal.corrupt_entries().is_empty() && !wal.state(G1).has_torn_tail);
+            assert!(wal.corrupt_entries().is_empty() && wal.state(G1).torn_tail.is_none());
             if start % 2 == 0 {
                 wal.close().await;
             }

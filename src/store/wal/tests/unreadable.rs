@@ -114,7 +114,7 @@ fn data_unreadable_at_one_startup_is_recovered_at_a_later_one() {
             for start in 0..3 {
                 lose(&disk);
                 let (wal, handles) = open(&disk).await;
-                let torn = wal.state(G1).has_torn_tail;
+                let torn = wal.state(G1).torn_tail.is_some();
                 assert!(torn, "{what}, start {start}");
                 handles.spawn.stop();
                 disk = disk.kill();
@@ -132,7 +132,7 @@ fn partly_unreadable_batch_is_recovered_at_a_later_startup() {
         let disk = killed_after(&entries, PART - 256).await;
         make_end_unreadable(&disk);
         let (wal, handles) = open(&disk).await;
-        assert!(wal.state(G1).has_torn_tail);
+        assert!(wal.state(G1).torn_tail.is_some());
         handles.spawn.stop();
         assert_complete(&disk.kill(), &entries, "a half").await;
     });
@@ -151,7 +151,7 @@ fn torn_tail_remains_if_the_unreadable_end_is_later_zeroed() {
         let file = env.disk.open(&first_segment(), OpenMode::Write).await;
         file.unwrap().zero(PART as u64, PART as u64).await.unwrap();
         let (wal, _) = open(&disk).await;
-        assert!(wal.state(G1).has_torn_tail);
+        assert!(wal.state(G1).torn_tail.is_some());
     });
 }
 
@@ -179,7 +179,7 @@ fn torn_tail_remains_if_only_the_last_sector_is_later_zeroed() {
             let (file, from) = (file.unwrap(), (PART + SECTOR) as u64);
             file.zero(from, SECTOR as u64).await.unwrap();
             let (wal, _) = open(&disk).await;
-            assert!(wal.state(G1).has_torn_tail, "{zeros} zeros before it");
+            assert!(wal.state(G1).torn_tail.is_some(), "{zeros} zeros before it");
         }
     });
 }

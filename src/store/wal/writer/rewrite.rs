@@ -165,9 +165,7 @@ fn mark_corrupt(state: &mut State, (group, index): (GroupId, LogIndex), number: 
     let Some(meta) = known.and_then(|known| known.entries.get_mut(index)) else {
         return;
     };
-    let (EntryLocation::Synced { segment, offset } | EntryLocation::Corrupt { segment, offset }) =
-        meta.location
-    else {
+    let Some((segment, offset)) = meta.location.on_disk() else {
         return;
     };
     if segment != number {
@@ -179,9 +177,6 @@ fn mark_corrupt(state: &mut State, (group, index): (GroupId, LogIndex), number: 
     }
     let mut released = Released::default();
     released.add(meta);
-    meta.location = EntryLocation::Corrupt {
-        segment: 0,
-        offset: 0,
-    };
+    meta.location = EntryLocation::MISSING;
     state.release(group, &released);
 }
