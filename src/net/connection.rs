@@ -16,27 +16,13 @@ use std::time::Duration;
 /// closes it, or the peer becomes unresponsive.
 #[derive(Clone, Debug)]
 pub struct Connection {
-    inner: quinn::Connection,
-    peer: Peer,
-    detector: Arc<StallDetector>,
-    stall_timeout: Duration,
+    pub(crate) inner: quinn::Connection,
+    pub(crate) peer: Peer,
+    pub(crate) detector: Arc<StallDetector>,
+    pub(crate) stall_timeout: Duration,
 }
 
 impl Connection {
-    pub(crate) fn new(
-        inner: quinn::Connection,
-        peer: Peer,
-        detector: Arc<StallDetector>,
-        stall_timeout: Duration,
-    ) -> Connection {
-        Connection {
-            inner,
-            peer,
-            detector,
-            stall_timeout,
-        }
-    }
-
     /// Sends one request frame on a new stream and returns the response frame.
     ///
     /// `limit` is a stall timeout: the time that the peer has for its work. Transmission in either

@@ -334,10 +334,13 @@ async fn client_handshake(
     let halves = connection.open_bi().await.map_err(failed)?;
     let detector = StallDetector::new(&connection, to, link);
     let first = Stream::new(halves, &detector, stall_timeout, None);
-    Ok((
-        Connection::new(connection, peer, detector, stall_timeout),
-        first,
-    ))
+    let connection = Connection {
+        inner: connection,
+        peer,
+        detector,
+        stall_timeout,
+    };
+    Ok((connection, first))
 }
 
 fn connect_failed(error: &ConnectError, to: SocketAddr) -> Error {

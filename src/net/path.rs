@@ -1,10 +1,11 @@
 //! Measures the network path to a node, and finds out why a node does not respond. Used by
 //! `dfs doctor`.
 
+use crate::socket::connected;
 use rustix::io::Errno;
 use rustix::net::sockopt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 /// The UDP payload that QUIC needs to connect (RFC 9000, 14.1).
@@ -53,13 +54,8 @@ pub struct UdpProbe {
 
 impl UdpProbe {
     pub fn send(to: SocketAddr) -> UdpProbe {
-        let any: IpAddr = match to {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        };
-        let sent = UdpSocket::bind((any, 0)).and_then(|socket| {
+        let sent = connected(to).and_then(|socket| {
             socket.set_nonblocking(true)?;
-            socket.connect(to)?;
             socket.send(&[0])?;
             Ok(socket)
         });

@@ -78,14 +78,15 @@ fn bind(listen: SocketAddr) -> io::Result<UdpSocket> {
 /// Returns the source address that the system would use to reach `to`, or `None` if there is no
 /// route. Connecting a UDP socket selects the route without sending anything.
 pub(crate) fn local_ip_for(to: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = match to {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(to).ok()?;
-    let own = socket.local_addr().ok()?.ip();
+    let own = connected(to).ok()?.local_addr().ok()?.ip();
     (!own.is_unspecified()).then_some(own)
+}
+
+/// Returns a new socket that is connected to `to`. Connecting selects a route and sends nothing.
+pub(crate) fn connected(to: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(to), Type::DGRAM, Some(Protocol::UDP))?;
+    socket.connect(&to.into())?;
+    Ok(socket.into())
 }
 
 /// Enlarges the socket buffers beyond the system limit if the process is privileged, otherwise up

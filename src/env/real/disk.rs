@@ -34,7 +34,7 @@ pub(super) struct Pools {
 }
 
 impl RealDisk {
-    /// See [`crate::real::Threads`].
+    /// `log_threads` run only `write_sync`, and `disk_threads` all other operations.
     pub fn new(disk_threads: usize, log_threads: usize) -> Self {
         RealDisk {
             pools: Arc::new(Pools {

@@ -30,42 +30,21 @@ use crate::environment::Env;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// Sizes of the thread pools. Threads start on demand.
-#[derive(Clone, Copy, Debug)]
-pub struct Threads {
-    /// For `Spawn::blocking`: hashing, KV engine commits, compression.
-    pub blocking: usize,
-    /// For reads, writes, syncs and directory operations.
-    pub disk: usize,
-    /// Only for `write_sync`, so that a log append never queues behind large writes.
-    pub log: usize,
-}
+/// Threads for hashing and KV engine commits, beyond one per processor, since commits wait for the disk.
+const EXTRA_BLOCKING_THREADS: usize = 4;
+/// Threads for reads, writes, syncs and directory operations. More concurrent syncs gain nothing.
+const DISK_THREADS: usize = 16;
+/// Threads only for `write_sync`, so that a log append never queues behind large writes: one for each
+/// writer of append-only files.
+const LOG_THREADS: usize = 4;
 
-impl Default for Threads {
-    /// Blocking: one per processor plus 4, since commits wait for the disk. Disk: 16, beyond which
-    /// concurrent syncs of separate files gain nothing. Log: 4, one for each writer of append-only
-    /// files.
-    fn default() -> Self {
-        let processors = std::thread::available_parallelism().map_or(2, usize::from);
-        Threads {
-            blocking: processors + 4,
-            disk: 16,
-            log: 4,
-        }
-    }
-}
-
-/// Returns the production environment; tasks run on the runtime of `handle`.
+/// Returns the production environment. Tasks run on the runtime of `handle`; threads start on demand.
 pub fn env(handle: Handle) -> Env {
-    env_with(handle, Threads::default())
-}
-
-/// Like [`env()`], with the given pool sizes (each at least 1).
-pub fn env_with(handle: Handle, threads: Threads) -> Env {
+    let processors = std::thread::available_parallelism().map_or(2, usize::from);
     Env {
         clock: Arc::new(RealClock::new()),
         rng: Arc::new(OsRng),
-        spawn: Arc::new(RealSpawn::new(handle, threads.blocking)),
-        disk: Arc::new(RealDisk::new(threads.disk, threads.log)),
+        spawn: Arc::new(RealSpawn::new(handle, processors + EXTRA_BLOCKING_THREADS)),
+        disk: Arc::new(RealDisk::new(DISK_THREADS, LOG_THREADS)),
     }
 }
