@@ -22,24 +22,52 @@ const COUNT_MAX: u64 = u32::MAX as u64;
 /// A known name is suggested for an unknown one that is at least this similar, out of 1.
 const SUGGESTION_SIMILARITY_MIN: f64 = 0.75;
 
-/// A setting of the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Setting {
-    OfflineAfter,
-    MaxFailures,
-    SplitEntries,
-    SplitRate,
-    MergeEntries,
-    UserShards,
-    FlushSize,
-    FlushAfter,
-    ScanPause,
-    InlineSize,
-    ChunkSize,
-    Grace,
-    KeepVersions,
-    KeepFor,
-    UploadTtl,
+/// Defines [`Setting`] from rows of the form `Variant: name, unit, default;`.
+macro_rules! settings {
+    ($($variant:ident: $name:literal, $unit:ident, $default:expr;)+) => {
+        /// A setting of the cluster.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Setting { $($variant),+ }
+
+        impl Setting {
+            /// All settings, in the order in which they are shown.
+            pub const ALL: [Setting; [$($name),+].len()] = [$(Setting::$variant),+];
+
+            /// Returns the name, which is also the key in a settings file. It is stored, and never
+            /// changes.
+            pub fn name(self) -> &'static str {
+                match self { $(Setting::$variant => $name),+ }
+            }
+
+            /// Returns the unit of the setting's values.
+            pub fn unit(self) -> Unit {
+                match self { $(Setting::$variant => Unit::$unit),+ }
+            }
+
+            /// Returns the value that applies if neither the cluster nor the node sets one.
+            pub fn default_value(self) -> u64 {
+                match self { $(Setting::$variant => $default),+ }
+            }
+        }
+    };
+}
+
+settings! {
+    OfflineAfter: "offline_after", Milliseconds, millis(l::OFFLINE_AFTER);
+    MaxFailures: "max_failures", Count, l::FAILURES_MAX.into();
+    SplitEntries: "split_entries", Count, l::SPLIT_ENTRIES_DEFAULT;
+    SplitRate: "split_rate", Count, l::SPLIT_RATE_DEFAULT;
+    MergeEntries: "merge_entries", Count, l::MERGE_ENTRIES_DEFAULT;
+    UserShards: "user_shards", Count, l::USER_SHARDS_DEFAULT;
+    FlushSize: "flush_size", Bytes, l::FLUSH_BYTES_DEFAULT as u64;
+    FlushAfter: "flush_after", Milliseconds, millis(l::FLUSH_AFTER);
+    ScanPause: "scan_pause", Count, l::SCAN_PAUSE_DEFAULT;
+    InlineSize: "inline_size", Bytes, l::INLINE_BYTES_DEFAULT;
+    ChunkSize: "chunk_size", Bytes, l::CHUNK_BYTES_DEFAULT;
+    Grace: "grace", Milliseconds, l::GRACE_MS_DEFAULT;
+    KeepVersions: "keep_versions", Count, l::KEEP_VERSIONS_DEFAULT.into();
+    KeepFor: "keep_for", Milliseconds, l::KEEP_FOR_MS_DEFAULT;
+    UploadTtl: "upload_ttl", Milliseconds, l::UPLOAD_TTL_MS_DEFAULT;
 }
 
 /// What a setting's number counts.
@@ -52,25 +80,6 @@ pub enum Unit {
 }
 
 impl Setting {
-    /// All settings, in the order in which they are shown.
-    pub const ALL: [Setting; 15] = [
-        Setting::OfflineAfter,
-        Setting::MaxFailures,
-        Setting::SplitEntries,
-        Setting::SplitRate,
-        Setting::MergeEntries,
-        Setting::UserShards,
-        Setting::FlushSize,
-        Setting::FlushAfter,
-        Setting::ScanPause,
-        Setting::InlineSize,
-        Setting::ChunkSize,
-        Setting::Grace,
-        Setting::KeepVersions,
-        Setting::KeepFor,
-        Setting::UploadTtl,
-    ];
-
     /// Returns the setting with this name.
     ///
     /// # Errors
@@ -96,61 +105,6 @@ impl Setting {
             None => "`dfs config show` lists the settings".into(),
         };
         Err(Error::usage(format!("unknown setting `{name}`")).hint(hint))
-    }
-
-    /// Returns the name, which is also the key in a settings file. It is stored, and never changes.
-    pub fn name(self) -> &'static str {
-        match self {
-            Setting::OfflineAfter => "offline_after",
-            Setting::MaxFailures => "max_failures",
-            Setting::SplitEntries => "split_entries",
-            Setting::SplitRate => "split_rate",
-            Setting::MergeEntries => "merge_entries",
-            Setting::UserShards => "user_shards",
-            Setting::FlushSize => "flush_size",
-            Setting::FlushAfter => "flush_after",
-            Setting::ScanPause => "scan_pause",
-            Setting::InlineSize => "inline_size",
-            Setting::ChunkSize => "chunk_size",
-            Setting::Grace => "grace",
-            Setting::KeepVersions => "keep_versions",
-            Setting::KeepFor => "keep_for",
-            Setting::UploadTtl => "upload_ttl",
-        }
-    }
-
-    /// Returns the unit of the setting's values.
-    pub fn unit(self) -> Unit {
-        use Setting as S;
-        match self {
-            S::MaxFailures | S::SplitEntries | S::SplitRate | S::MergeEntries => Unit::Count,
-            S::UserShards | S::ScanPause | S::KeepVersions => Unit::Count,
-            S::FlushSize | S::InlineSize | S::ChunkSize => Unit::Bytes,
-            S::OfflineAfter | S::FlushAfter | S::Grace | S::KeepFor | S::UploadTtl => {
-                Unit::Milliseconds
-            }
-        }
-    }
-
-    /// Returns the value that applies if neither the cluster nor the node sets one.
-    pub fn default_value(self) -> u64 {
-        match self {
-            Setting::OfflineAfter => millis(l::OFFLINE_AFTER),
-            Setting::MaxFailures => l::FAILURES_MAX.into(),
-            Setting::SplitEntries => l::SPLIT_ENTRIES_DEFAULT,
-            Setting::SplitRate => l::SPLIT_RATE_DEFAULT,
-            Setting::MergeEntries => l::MERGE_ENTRIES_DEFAULT,
-            Setting::UserShards => l::USER_SHARDS_DEFAULT,
-            Setting::FlushSize => l::FLUSH_BYTES_DEFAULT as u64,
-            Setting::FlushAfter => millis(l::FLUSH_AFTER),
-            Setting::ScanPause => l::SCAN_PAUSE_DEFAULT,
-            Setting::InlineSize => l::INLINE_BYTES_DEFAULT,
-            Setting::ChunkSize => l::CHUNK_BYTES_DEFAULT,
-            Setting::Grace => l::GRACE_MS_DEFAULT,
-            Setting::KeepVersions => l::KEEP_VERSIONS_DEFAULT.into(),
-            Setting::KeepFor => l::KEEP_FOR_MS_DEFAULT,
-            Setting::UploadTtl => l::UPLOAD_TTL_MS_DEFAULT,
-        }
     }
 
     /// Returns the values that are safe for a whole cluster, and the reason for the bounds.

@@ -141,154 +141,60 @@ type Key = (
     fn(&mut Config, &str) -> Result<()>,
 );
 
+/// Makes a [`Key`] of each row: `table "name": field = value;`.
+macro_rules! keys {
+    (|$text:ident| $($table:ident $name:literal: $($field:ident).+ = $value:expr;)+) => {
+        &[$((stringify!($table), $name, |config, $text| {
+            config.$table.$($field).+ = From::from($value);
+            Ok(())
+        })),+]
+    };
+}
+
 /// All settings. An environment variable has no table name, and sets its key in every table that
 /// has it.
-const KEYS: &[Key] = &[
-    ("client", "cluster", |c, text| {
-        c.client.cluster = addresses(text)?;
-        Ok(())
-    }),
-    ("client", "identity", |c, text| {
-        set(&mut c.client.identity, Ok(text.into()))
-    }),
-    ("client", "timeout", |c, text| {
-        set(&mut c.client.timeout, positive_duration(text))
-    }),
-    ("client", "window", |c, text| {
-        let window = size_between(text, l::CHUNK_BYTES_MAX, 1 << 40);
-        set(&mut c.client.window, window)
-    }),
-    ("server", "data", |c, text| {
-        set(&mut c.server.data, Ok(text.into()))
-    }),
-    ("server", "chunks", |c, text| {
-        c.server.chunks = values::directories(text)?;
-        Ok(())
-    }),
-    ("server", "listen", |c, text| {
-        set(&mut c.server.listen, listen(text))
-    }),
-    ("server", "advertise", |c, text| {
-        set(&mut c.server.advertise, advertise(text))
-    }),
-    ("server", "name", |c, text| {
-        set(&mut c.server.name, node_name(text))
-    }),
-    ("server", "zone", |c, text| {
-        set(&mut c.server.zone, failure_domain(text))
-    }),
-    ("server", "rack", |c, text| {
-        set(&mut c.server.rack, failure_domain(text))
-    }),
-    ("server", "capacity", |c, text| {
-        set(&mut c.server.capacity, capacity(text))
-    }),
-    ("server", "memory", |c, text| {
-        set(&mut c.server.memory, memory(text))
-    }),
-    ("server", "inline_size", |c, text| {
-        set(
-            &mut c.server.policy.inline_bytes,
-            size_between(text, 0, l::INLINE_BYTES_MAX),
-        )
-    }),
-    ("server", "chunk_size", |c, text| {
-        let size = size_between(text, l::CHUNK_BYTES_MIN, l::CHUNK_BYTES_MAX);
-        set(&mut c.server.policy.chunk_bytes, size)
-    }),
-    ("server", "grace", |c, text| {
-        set(
-            &mut c.server.policy.trash_ms,
-            parse_duration(text).map(millis),
-        )
-    }),
-    ("server", "keep_versions", |c, text| {
-        set(
-            &mut c.server.policy.keep_versions,
-            count_up_to(text, l::VERSIONS_MAX),
-        )
-    }),
-    ("server", "keep_for", |c, text| {
-        set(
-            &mut c.server.policy.keep_for_ms,
-            parse_duration(text).map(millis),
-        )
-    }),
-    ("server", "upload_ttl", |c, text| {
-        set(
-            &mut c.server.policy.upload_ttl_ms,
-            positive_duration(text).map(millis),
-        )
-    }),
-    ("server", "flush_size", |c, text| {
-        set(
-            &mut c.server.flush_bytes,
-            size_between(text, l::MIB, l::GIB),
-        )
-    }),
-    ("server", "flush_after", |c, text| {
-        set(&mut c.server.flush_after, positive_duration(text))
-    }),
-    ("server", "offline_after", |c, text| {
-        set(&mut c.server.offline_after, positive_duration(text))
-    }),
-    ("server", "max_failures", |c, text| {
-        set(&mut c.server.max_failures, values::failures(text))
-    }),
-    ("server", "lease_reads", |c, text| {
-        set(&mut c.server.lease_reads, yes_or_no(text))
-    }),
-    ("server", "congestion", |c, text| {
-        set(&mut c.server.congestion, values::congestion(text))
-    }),
-    ("client", "congestion", |c, text| {
-        set(&mut c.client.congestion, values::congestion(text))
-    }),
-    ("server", "lmdb_parser", |c, text| {
-        set(&mut c.server.lmdb_parser, yes_or_no(text))
-    }),
-    ("server", "split_entries", |c, text| {
-        set(&mut c.server.split_entries, count(text))
-    }),
-    ("server", "split_rate", |c, text| {
-        set(&mut c.server.split_rate, count(text))
-    }),
-    ("server", "merge_entries", |c, text| {
-        set(&mut c.server.merge_entries, count(text))
-    }),
-    ("server", "user_shards", |c, text| {
-        set(&mut c.server.user_shards, count(text))
-    }),
-    ("server", "scan_pause", |c, text| {
-        set(&mut c.server.scan_pause, count(text))
-    }),
-    ("server", "log_format", |c, text| {
-        set(&mut c.server.log_format, log_format(text))
-    }),
-    ("server", "http", |c, text| {
-        set(&mut c.server.gateway.http, gateway_address(text))
-    }),
-    ("server", "s3", |c, text| {
-        set(&mut c.server.gateway.s3, gateway_address(text))
-    }),
-    ("server", "tls_cert", |c, text| {
-        set(&mut c.server.gateway.tls_cert, Ok(text.into()))
-    }),
-    ("server", "tls_key", |c, text| {
-        set(&mut c.server.gateway.tls_key, Ok(text.into()))
-    }),
-    ("server", "s3_directory", |c, text| {
-        set(&mut c.server.gateway.s3_directory, DfsPath::parse(text))
-    }),
-    ("server", "s3_domains", |c, text| {
-        c.server.gateway.s3_domains = gateway::domains(text)?;
-        Ok(())
-    }),
-    ("server", "cors_origins", |c, text| {
-        c.server.gateway.cors_origins = gateway::origins(text)?;
-        Ok(())
-    }),
-];
+const KEYS: &[Key] = keys! { |text|
+    client "cluster": cluster = addresses(text)?;
+    client "identity": identity = PathBuf::from(text);
+    client "timeout": timeout = positive_duration(text)?;
+    client "window": window = size_between(text, l::CHUNK_BYTES_MAX, 1 << 40)?;
+    server "data": data = PathBuf::from(text);
+    server "chunks": chunks = values::directories(text)?;
+    server "listen": listen = listen(text)?;
+    server "advertise": advertise = advertise(text)?;
+    server "name": name = node_name(text)?;
+    server "zone": zone = failure_domain(text)?;
+    server "rack": rack = failure_domain(text)?;
+    server "capacity": capacity = capacity(text)?;
+    server "memory": memory = memory(text)?;
+    server "inline_size": policy.inline_bytes = size_between(text, 0, l::INLINE_BYTES_MAX)?;
+    server "chunk_size": policy.chunk_bytes = size_between(text, l::CHUNK_BYTES_MIN, l::CHUNK_BYTES_MAX)?;
+    server "grace": policy.trash_ms = millis(parse_duration(text)?);
+    server "keep_versions": policy.keep_versions = count_up_to(text, l::VERSIONS_MAX)?;
+    server "keep_for": policy.keep_for_ms = millis(parse_duration(text)?);
+    server "upload_ttl": policy.upload_ttl_ms = millis(positive_duration(text)?);
+    server "flush_size": flush_bytes = size_between(text, l::MIB, l::GIB)?;
+    server "flush_after": flush_after = positive_duration(text)?;
+    server "offline_after": offline_after = positive_duration(text)?;
+    server "max_failures": max_failures = values::failures(text)?;
+    server "lease_reads": lease_reads = yes_or_no(text)?;
+    server "congestion": congestion = values::congestion(text)?;
+    client "congestion": congestion = values::congestion(text)?;
+    server "lmdb_parser": lmdb_parser = yes_or_no(text)?;
+    server "split_entries": split_entries = count(text)?;
+    server "split_rate": split_rate = count(text)?;
+    server "merge_entries": merge_entries = count(text)?;
+    server "user_shards": user_shards = count(text)?;
+    server "scan_pause": scan_pause = count(text)?;
+    server "log_format": log_format = log_format(text)?;
+    server "http": gateway.http = gateway_address(text)?;
+    server "s3": gateway.s3 = gateway_address(text)?;
+    server "tls_cert": gateway.tls_cert = PathBuf::from(text);
+    server "tls_key": gateway.tls_key = PathBuf::from(text);
+    server "s3_directory": gateway.s3_directory = DfsPath::parse(text)?;
+    server "s3_domains": gateway.s3_domains = gateway::domains(text)?;
+    server "cors_origins": gateway.cors_origins = gateway::origins(text)?;
+};
 
 impl Config {
     /// Reads the settings files and the environment. `file`, if given, must exist and is read
@@ -430,11 +336,6 @@ impl ServerConfig {
             accept_lost_tail: self.accept_lost_tail,
         })
     }
-}
-
-fn set<T>(field: &mut Option<T>, value: Result<T>) -> Result<()> {
-    *field = Some(value?);
-    Ok(())
 }
 
 fn is_section(name: &str) -> bool {
