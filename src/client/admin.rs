@@ -193,32 +193,30 @@ impl<'a> Admin<'a> {
     ///
     /// # Errors
     /// `unavailable`, with `may_have_happened` set if a purge may have run.
-    pub fn gc(self, now: bool) -> BoxFuture<'a, Result<u64>> {
-        Box::pin(async move {
-            let first = GroupId::FIRST;
-            let (mut counts, mut visited) = (Vec::new(), BTreeSet::from([first]));
-            for is_second_pass in [false, true] {
-                if is_second_pass {
-                    // New shards may have been split off meanwhile.
-                    self.rpc.fetch_routes(first).await?;
-                }
-                let mut shards = self.rpc.pool().routes(|routes| routes.shards());
-                shards.retain(|shard| visited.insert(*shard));
-                for shard in shards {
-                    match self.gc_shard(shard, now).await {
-                        // The shard was destroyed. If the queried node merely did not know it, the
-                        // second pass retries it.
-                        Err(_) if !self.rpc.knows_shard(shard) => drop(visited.remove(&shard)),
-                        count => counts.push(count),
-                    }
+    pub async fn gc(self, now: bool) -> Result<u64> {
+        let first = GroupId::FIRST;
+        let (mut counts, mut visited) = (Vec::new(), BTreeSet::from([first]));
+        for is_second_pass in [false, true] {
+            if is_second_pass {
+                // New shards may have been split off meanwhile.
+                self.rpc.fetch_routes(first).await?;
+            }
+            let mut shards = self.rpc.pool().routes(|routes| routes.shards());
+            shards.retain(|shard| visited.insert(*shard));
+            for shard in shards {
+                match self.gc_shard(shard, now).await {
+                    // The shard was destroyed. If the queried node merely did not know it, the
+                    // second pass retries it.
+                    Err(_) if !self.rpc.knows_shard(shard) => drop(visited.remove(&shard)),
+                    count => counts.push(count),
                 }
             }
-            // The first shard comes last: with `now`, it makes all nodes delete the chunks that no
-            // shard references.
-            counts.push(self.gc_shard(first, now).await);
-            // Report a failure only now, so that it does not prevent the purge of other shards.
-            counts.into_iter().sum()
-        })
+        }
+        // The first shard comes last: with `now`, it makes all nodes delete the chunks that no
+        // shard references.
+        counts.push(self.gc_shard(first, now).await);
+        // Report a failure only now, so that it does not prevent the purge of other shards.
+        counts.into_iter().sum()
     }
 
     async fn gc_shard(self, shard: GroupId, now: bool) -> Result<u64> {

@@ -5,11 +5,10 @@ use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::call::client as call;
 use dfs_proto::space::{Detail, SpaceReport, UnfinishedUpload};
-use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-impl<'a> Admin<'a> {
+impl Admin<'_> {
     /// Returns the space of the cluster, within seconds however large it is. An ordinary user gets
     /// only the usable space.
     ///
@@ -34,32 +33,25 @@ impl<'a> Admin<'a> {
     ///
     /// # Errors
     /// `unavailable` if a shard that may have some does not respond.
-    pub fn unfinished_uploads(
-        self,
-        under: &'a DfsPath,
-    ) -> BoxFuture<'a, Result<Vec<UnfinishedUpload>>> {
-        Box::pin(async move {
-            let (mut pending, mut visited) = (vec![(GroupId::FIRST, None)], BTreeSet::new());
-            let mut all = Vec::new();
-            while let Some((shard, from)) = pending.pop() {
-                let under = under.clone();
-                let request = call::Uploads { shard, under, from };
-                let page = self.call(request).await?;
-                all.extend(page.uploads);
-                pending.extend(page.next.map(|next| (shard, Some(next))));
-                if !page.child_shards.iter().all(|it| self.rpc.knows_shard(*it)) {
-                    self.rpc.refresh_routes(shard).await;
-                }
-                let new = page.child_shards.into_iter();
-                pending.extend(new.filter(|it| visited.insert(*it)).map(|it| (it, None)));
+    pub async fn unfinished_uploads(self, under: &DfsPath) -> Result<Vec<UnfinishedUpload>> {
+        let (mut pending, mut visited) = (vec![(GroupId::FIRST, None)], BTreeSet::new());
+        let mut all = Vec::new();
+        while let Some((shard, from)) = pending.pop() {
+            let under = under.clone();
+            let request = call::Uploads { shard, under, from };
+            let page = self.call(request).await?;
+            all.extend(page.uploads);
+            pending.extend(page.next.map(|next| (shard, Some(next))));
+            if !page.child_shards.iter().all(|it| self.rpc.knows_shard(*it)) {
+                self.rpc.refresh_routes(shard).await;
             }
-            all.sort_by(|one, other| {
-                (&one.path, one.upload.id).cmp(&(&other.path, other.upload.id))
-            });
-            // An upload that was split off meanwhile is listed by two shards.
-            all.dedup_by(|one, other| one.upload == other.upload);
-            Ok(all)
-        })
+            let new = page.child_shards.into_iter();
+            pending.extend(new.filter(|it| visited.insert(*it)).map(|it| (it, None)));
+        }
+        all.sort_by(|one, other| (&one.path, one.upload.id).cmp(&(&other.path, other.upload.id)));
+        // An upload that was split off meanwhile is listed by two shards.
+        all.dedup_by(|one, other| one.upload == other.upload);
+        Ok(all)
     }
 
     /// Aborts an upload that has been idle for at least `idle_min`. If its writer still runs, that

@@ -10,10 +10,10 @@ use crate::state::opid::{OpId, START_STEP};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::DfsPath;
 use dfs_proto::Scope;
-use futures::future::{BoxFuture, try_join};
+use futures::future::try_join;
 use serde::Serialize;
 
-impl<'a> Ops<'a> {
+impl Ops<'_> {
     /// Records the start of a multi-request command under its id. Each request of such a command
     /// has a derived id, so [`status`](Ops::status) finds the command by this marker. Does
     /// nothing for `OpIds::Automatic`.
@@ -86,17 +86,15 @@ impl<'a> Ops<'a> {
         }
     }
 
-    fn state_of(self, id: &'a str, scope: Scope) -> BoxFuture<'a, Result<OpState>> {
-        Box::pin(async move {
-            let ids = [OpId::from_user(id), OpId::given(id, START_STEP)];
-            let mut known = self.rpc.look_up(id, &ids, scope).await?.into_iter();
-            let mut next_reply = || known.next().and_then(|known| known.reply);
-            Ok(match (next_reply(), next_reply()) {
-                (None, None) => OpState::Unknown,
-                (Some(only), None) => OpState::Applied(only.results),
-                (None, Some(_start)) => OpState::Started,
-                (Some(_end), Some(_start)) => OpState::Applied(Vec::new()),
-            })
+    async fn state_of(self, id: &str, scope: Scope) -> Result<OpState> {
+        let ids = [OpId::from_user(id), OpId::given(id, START_STEP)];
+        let mut known = self.rpc.look_up(id, &ids, scope).await?.into_iter();
+        let mut next_reply = || known.next().and_then(|known| known.reply);
+        Ok(match (next_reply(), next_reply()) {
+            (None, None) => OpState::Unknown,
+            (Some(only), None) => OpState::Applied(only.results),
+            (None, Some(_start)) => OpState::Started,
+            (Some(_end), Some(_start)) => OpState::Applied(Vec::new()),
         })
     }
 }

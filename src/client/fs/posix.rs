@@ -9,7 +9,6 @@ use dfs_core::types::{DfsPath, FileId};
 use dfs_proto::Located;
 use dfs_proto::call::client as call;
 use dfs_proto::space::Detail;
-use futures::future::BoxFuture;
 
 /// The space of a cluster in bytes of file content, with the default number of copies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,7 +19,7 @@ pub struct Capacity {
     pub available_bytes: u64,
 }
 
-impl<'a> Fs<'a> {
+impl Fs<'_> {
     /// Finds a file or directory that had the path `last_known`. Follows its renames and those of
     /// its ancestors, also across shards, for as long as the changelog has them.
     ///
@@ -39,24 +38,20 @@ impl<'a> Fs<'a> {
     ///
     /// # Errors
     /// As [`Admin::status`](crate::Admin::status).
-    pub fn capacity(self) -> BoxFuture<'a, Result<Capacity>> {
-        Box::pin(async move {
-            if let Some(usable) = self.client.admin().space(Detail::Capacity).await?.usable {
-                return Ok(Capacity {
-                    total_bytes: usable.total,
-                    available_bytes: usable.available,
-                });
-            }
-            // A mount cannot report an unknown size, so estimate it from the nodes that have reported.
-            let status = self.client.admin().status().await?;
-            let mut nodes: Vec<_> = status.nodes.iter().filter_map(|node| node.usage).collect();
-            nodes.retain(|node| node.disk_total > 0);
-            Ok(Capacity {
-                total_bytes: usable_bytes(nodes.iter().map(|node| node.disk_total).collect()),
-                available_bytes: usable_bytes(
-                    nodes.iter().map(|node| node.disk_available).collect(),
-                ),
-            })
+    pub async fn capacity(self) -> Result<Capacity> {
+        if let Some(usable) = self.client.admin().space(Detail::Capacity).await?.usable {
+            return Ok(Capacity {
+                total_bytes: usable.total,
+                available_bytes: usable.available,
+            });
+        }
+        // A mount cannot report an unknown size, so estimate it from the nodes that have reported.
+        let status = self.client.admin().status().await?;
+        let mut nodes: Vec<_> = status.nodes.iter().filter_map(|node| node.usage).collect();
+        nodes.retain(|node| node.disk_total > 0);
+        Ok(Capacity {
+            total_bytes: usable_bytes(nodes.iter().map(|node| node.disk_total).collect()),
+            available_bytes: usable_bytes(nodes.iter().map(|node| node.disk_available).collect()),
         })
     }
 }

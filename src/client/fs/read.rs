@@ -71,32 +71,30 @@ impl<'a> Fs<'a> {
     /// Fetches one page of at most `limit` entries that follow the name `after`. Only the attribute
     /// flag and the read level of `options` are used. Returns `None` if the directory still has the
     /// tag `known`. Fails like [`Fs::stat`], and with `conflict` if `path` is not a directory.
-    pub fn list_page(
+    pub async fn list_page(
         self,
-        path: &'a DfsPath,
-        after: Option<&'a Name>,
+        path: &DfsPath,
+        after: Option<&Name>,
         limit: u32,
         known: Option<DirTag>,
-        options: &'a ListOptions,
-    ) -> BoxFuture<'a, Result<Option<Page>>> {
-        Box::pin(async move {
-            let request = |path, level| call::List {
-                path,
-                after: after.cloned(),
-                limit,
-                attrs: options.attrs,
-                known,
-                level,
-            };
-            let mut page = self.read_path(path, options.level, request).await?;
-            if let Some(page) = &mut page
-                && options.attrs
-            {
-                self.fill_child_shard_attrs(path, &mut page.entries, options.level)
-                    .await?;
-            }
-            Ok(page)
-        })
+        options: &ListOptions,
+    ) -> Result<Option<Page>> {
+        let request = |path, level| call::List {
+            path,
+            after: after.cloned(),
+            limit,
+            attrs: options.attrs,
+            known,
+            level,
+        };
+        let mut page = self.read_path(path, options.level, request).await?;
+        if let Some(page) = &mut page
+            && options.attrs
+        {
+            self.fill_child_shard_attrs(path, &mut page.entries, options.level)
+                .await?;
+        }
+        Ok(page)
     }
 
     /// Returns the versions of a file, newest first, including the current one. Fails like

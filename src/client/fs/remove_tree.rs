@@ -32,21 +32,19 @@ impl<'a> Fs<'a> {
     ///
     /// # Errors
     /// As [`change`](Fs::change) and [`remove_by_entry`](Fs::remove_by_entry).
-    pub fn remove_tree(
+    pub async fn remove_tree(
         self,
-        path: &'a DfsPath,
+        path: &DfsPath,
         purge: bool,
-        ids: &'a OpIds,
-        on_failure: &'a (dyn Fn(&Error) + Sync),
-    ) -> BoxFuture<'a, Result<ChangeReport>> {
-        Box::pin(async move {
-            match self.change(remove(path, Removal::Tree, purge), ids).await {
-                Err(error) if error.is(Reason::NotOwnerOfTree) => {
-                    self.remove_by_entry(path, purge, ids, on_failure).await
-                }
-                removed => removed,
+        ids: &OpIds,
+        on_failure: &(dyn Fn(&Error) + Sync),
+    ) -> Result<ChangeReport> {
+        match self.change(remove(path, Removal::Tree, purge), ids).await {
+            Err(error) if error.is(Reason::NotOwnerOfTree) => {
+                self.remove_by_entry(path, purge, ids, on_failure).await
             }
-        })
+            removed => removed,
+        }
     }
 
     /// Empties a directory as far as permissions allow, and then removes it. This is not atomic, and

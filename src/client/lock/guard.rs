@@ -176,36 +176,34 @@ impl<'a> Locks<'a> {
     ///
     /// # Errors
     /// `unavailable` if no suitable replica responds within the client's timeout.
-    pub fn holders(
+    pub async fn holders(
         self,
-        paths: &'a [(DfsPath, LockScope)],
+        paths: &[(DfsPath, LockScope)],
         level: ReadLevel,
-    ) -> BoxFuture<'a, Result<Vec<Option<LockInfo>>>> {
-        Box::pin(async move {
-            let mut by_shard: BTreeMap<GroupId, VecDeque<usize>> = BTreeMap::new();
-            for (index, (path, scope)) in paths.iter().enumerate() {
-                let shard = self.rpc.shard_of(&scope.dir_of(path));
-                by_shard.entry(shard).or_default().push_back(index);
-            }
-            let mut all = vec![None; paths.len()];
-            for mut left in by_shard.into_values() {
-                while let Some((path, scope)) = left.front().map(|index| &paths[*index]) {
-                    let dir = scope.dir_of(path);
-                    let (to, level) = self.rpc.read_destination(&dir, level);
-                    let part = left.iter().take(BATCH_ITEMS_MAX);
-                    let paths = part.map(|index| paths[*index].clone()).collect();
-                    let found = self.rpc.call(to, call::Locks { paths, level }).await;
-                    let found = found.map_err(|error| error.at(path))?;
-                    if !(1..=left.len()).contains(&found.len()) {
-                        return Err(invalid_response("locks"));
-                    }
-                    for (index, lock) in left.drain(..found.len()).zip(found) {
-                        all[index] = lock;
-                    }
+    ) -> Result<Vec<Option<LockInfo>>> {
+        let mut by_shard: BTreeMap<GroupId, VecDeque<usize>> = BTreeMap::new();
+        for (index, (path, scope)) in paths.iter().enumerate() {
+            let shard = self.rpc.shard_of(&scope.dir_of(path));
+            by_shard.entry(shard).or_default().push_back(index);
+        }
+        let mut all = vec![None; paths.len()];
+        for mut left in by_shard.into_values() {
+            while let Some((path, scope)) = left.front().map(|index| &paths[*index]) {
+                let dir = scope.dir_of(path);
+                let (to, level) = self.rpc.read_destination(&dir, level);
+                let part = left.iter().take(BATCH_ITEMS_MAX);
+                let paths = part.map(|index| paths[*index].clone()).collect();
+                let found = self.rpc.call(to, call::Locks { paths, level }).await;
+                let found = found.map_err(|error| error.at(path))?;
+                if !(1..=left.len()).contains(&found.len()) {
+                    return Err(invalid_response("locks"));
+                }
+                for (index, lock) in left.drain(..found.len()).zip(found) {
+                    all[index] = lock;
                 }
             }
-            Ok(all)
-        })
+        }
+        Ok(all)
     }
 
     /// Returns one of the locks that keep a directory from being renamed or removed, with its path.
@@ -213,28 +211,23 @@ impl<'a> Locks<'a> {
     ///
     /// # Errors
     /// `unavailable` if a shard below the directory does not respond within the client's timeout.
-    pub fn find_below(
-        self,
-        top: &'a DfsPath,
-    ) -> BoxFuture<'a, Result<Option<(DfsPath, LockInfo)>>> {
-        Box::pin(async move {
-            self.rpc.refresh_routes(self.rpc.shard_of(top)).await;
-            let roots = self.rpc.shard_roots().into_iter();
-            let below = roots.map(|(root, _)| root);
-            let below = below.filter(|root| root != top && root.is_at_or_below(top));
-            let dirs = Vec::from_iter(std::iter::once(top.clone()).chain(below));
-            for dir in &dirs {
-                let query = call::LockBelow {
-                    dir: dir.clone(),
-                    top: top.clone(),
-                };
-                let found = self.query_lock(Destination::Path(dir), query).await;
-                if let Some(lock) = found.map_err(|error| error.at(top))? {
-                    return Ok(Some(lock));
-                }
+    pub async fn find_below(self, top: &DfsPath) -> Result<Option<(DfsPath, LockInfo)>> {
+        self.rpc.refresh_routes(self.rpc.shard_of(top)).await;
+        let roots = self.rpc.shard_roots().into_iter();
+        let below = roots.map(|(root, _)| root);
+        let below = below.filter(|root| root != top && root.is_at_or_below(top));
+        let dirs = Vec::from_iter(std::iter::once(top.clone()).chain(below));
+        for dir in &dirs {
+            let query = call::LockBelow {
+                dir: dir.clone(),
+                top: top.clone(),
+            };
+            let found = self.query_lock(Destination::Path(dir), query).await;
+            if let Some(lock) = found.map_err(|error| error.at(top))? {
+                return Ok(Some(lock));
             }
-            Ok(None)
-        })
+        }
+        Ok(None)
     }
 }
 

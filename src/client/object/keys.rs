@@ -7,14 +7,13 @@ use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, ETag, Precondition, Replacement, Xattrs};
 use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, Op, XattrChange};
-use futures::future::BoxFuture;
 
 /// The mode of the directory of all buckets: all users may create one, and remove only their own.
 const BUCKET_DIR_MODE: u16 = 0o1777;
 /// The mode of a new bucket, which is private.
 const BUCKET_MODE: u16 = 0o700;
 
-impl<'a> Objects<'a> {
+impl Objects<'_> {
     /// Creates the directory of all buckets with its ancestors, unless it exists.
     pub async fn create_bucket_dir(self, dir: &DfsPath) -> Result<()> {
         let made = self
@@ -83,32 +82,30 @@ impl<'a> Objects<'a> {
     ///
     /// # Errors
     /// [`Reason::NotDir`] if `path` is a file.
-    pub fn put_dir_marker(
+    pub async fn put_dir_marker(
         self,
-        bucket: &'a DfsPath,
-        path: &'a DfsPath,
+        bucket: &DfsPath,
+        path: &DfsPath,
         precondition: Precondition,
         xattrs: Xattrs,
-    ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            if !xattrs.is_within_limit() {
-                let bytes = xattrs.bytes() as u64;
-                return Err(Reason::XattrsTooLarge { bytes }.at(path));
+    ) -> Result<()> {
+        if !xattrs.is_within_limit() {
+            let bytes = xattrs.bytes() as u64;
+            return Err(Reason::XattrsTooLarge { bytes }.at(path));
+        }
+        if !xattrs.0.is_empty() {
+            let step = ObjectStep::PutDirMarkerWith {
+                precondition,
+                xattrs,
+            };
+            let op = ObjectOp::new(bucket, path, step);
+            match self.rpc.change_shared(op.into()).await {
+                Err(error) if error.is_unknown_request() => {}
+                result => return result.map(drop),
             }
-            if !xattrs.0.is_empty() {
-                let step = ObjectStep::PutDirMarkerWith {
-                    precondition,
-                    xattrs,
-                };
-                let op = ObjectOp::new(bucket, path, step);
-                match self.rpc.change_shared(op.into()).await {
-                    Err(error) if error.is_unknown_request() => {}
-                    result => return result.map(drop),
-                }
-            }
-            let op = ObjectOp::new(bucket, path, ObjectStep::PutDirMarker { precondition });
-            self.rpc.change_shared(op.into()).await.map(drop)
-        })
+        }
+        let op = ObjectOp::new(bucket, path, ObjectStep::PutDirMarker { precondition });
+        self.rpc.change_shared(op.into()).await.map(drop)
     }
 
     /// Removes the key `path/` if it exists, and nothing below it.

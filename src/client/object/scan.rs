@@ -76,22 +76,16 @@ impl<'a> Objects<'a> {
 
     /// Returns the attributes of the directory that a key ending in `/` names, if
     /// [`Objects::scan`] lists that key. Fails in the same way.
-    pub fn stat_dir_marker(
-        self,
-        bucket: &'a DfsPath,
-        key: &'a str,
-    ) -> BoxFuture<'a, Result<Option<Attrs>>> {
-        Box::pin(async move {
-            let request = ScanRequest {
-                limit: 1,
-                ..ScanRequest::new(bucket, key, "/", "")
-            };
-            let page = self.scan_shard(request, ReadLevel::Linearizable).await?;
-            let item = page.items.into_iter().find(|item| item.key == key);
-            Ok(match item.map(|item| item.entry) {
-                Some(ScanEntry::Marker(attrs)) => Some(attrs),
-                _ => None,
-            })
+    pub async fn stat_dir_marker(self, bucket: &DfsPath, key: &str) -> Result<Option<Attrs>> {
+        let request = ScanRequest {
+            limit: 1,
+            ..ScanRequest::new(bucket, key, "/", "")
+        };
+        let page = self.scan_shard(request, ReadLevel::Linearizable).await?;
+        let item = page.items.into_iter().find(|item| item.key == key);
+        Ok(match item.map(|item| item.entry) {
+            Some(ScanEntry::Marker(attrs)) => Some(attrs),
+            _ => None,
         })
     }
 
