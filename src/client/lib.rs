@@ -23,7 +23,7 @@
 //! | part | subject | start with |
 //! |---|---|---|
 //! | [`fs()`](Fs) | the namespace | [`Fs::stat`], [`Fs::list`], [`Fs::walk`], [`Fs::watch`], [`Fs::mkdir`], [`Fs::rename`], [`Fs::remove`], [`Fs::atomic_batch`] |
-//! | [`files()`](Files) | content | [`Files::put_file`], [`Files::get_file`], [`Files::cat`], [`Files::copy`], [`Files::sync`]; [`Files::open`] for reads and writes at offsets |
+//! | [`files()`](Files) | content | [`Files::put`], [`Files::get_file`], [`Files::cat`], [`Files::copy`], [`Files::sync`]; [`Files::open`] for reads and writes at offsets |
 //! | [`objects()`](Objects) | buckets and keys | [`Objects::put`], [`Objects::open`], [`Objects::scan`] |
 //! | [`locks()`](Locks) | locks with leases | [`Locks::acquire`], [`Locks::ranges`] |
 //! | [`ops()`](Ops) | earlier changes | [`Ops::status`] |
@@ -34,7 +34,8 @@
 //!
 //! ```no_run
 //! use dfs_client::types::DfsPath;
-//! use dfs_client::{GetOptions, ListOptions, LockOptions, NoProgress, OpIds, Overwrite, PutOptions};
+//! use dfs_client::{GetOptions, Input, ListOptions, LockOptions, NoProgress, OpIds};
+//! use dfs_client::{Overwrite, PutOptions};
 //!
 //! # async fn example(client: dfs_client::Client) -> dfs_client::Result<()> {
 //! let dir = DfsPath::parse("/notes")?;
@@ -56,7 +57,7 @@
 //!
 //! // Changes through a lock's client commit only while the lock is held.
 //! let lock = client.locks().acquire(&file, &LockOptions::default()).await?;
-//! lock.client().files().append_bytes("!".into(), &file, &PutOptions::default()).await?;
+//! lock.client().files().append(Input::Bytes("!".into()), &file, &options, &NoProgress).await?;
 //! lock.release().await?;
 //!
 //! // An administrative call has the type of its response.
@@ -91,7 +92,7 @@
 //! All transfers of a client share its [`MemoryPool`]. Each also holds one page of
 //! extents per file, regardless of file size. A tree download holds one listing page per open
 //! directory level, regardless of directory size, and its [`TreeWalk`] at most 128 more.
-//! [`Objects::put`], [`Files::put_stream`] and [`Object::read`] hold up to 256 KiB for each
+//! [`Objects::put`], [`Input::Body`] and [`Object::read`] hold up to 256 KiB for each
 //! call outside the pool.
 //!
 //! # Layout
@@ -171,6 +172,7 @@ pub use transfer::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
 pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
 pub use upload::options::{Overwrite, PutOptions};
+pub use upload::write::put::Input;
 pub use watch::stream::{Watch, WatchOptions};
 
 // What the signatures above mention, so that a program needs no other crate of the workspace.

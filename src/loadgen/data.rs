@@ -4,7 +4,7 @@ use crate::measure::{Measurement, PhaseLimits, run as measure};
 use crate::options::BenchOptions;
 use crate::work_dirs::{WorkDirs, subdirectory};
 use bytes::Bytes;
-use dfs_client::{Client, GetOptions, NoProgress, PutOptions};
+use dfs_client::{Client, GetOptions, Input, NoProgress, PutOptions};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{GIB, KIB, MIB};
 use dfs_core::types::{DfsPath, Name};
@@ -64,7 +64,7 @@ async fn measure_large_file(
     let started = env.clock.now();
     client
         .files()
-        .put_file(&local, &remote, &put, &NoProgress)
+        .put(Input::File(&local), &remote, &put, &NoProgress)
         .await?;
     let stored = env.clock.now();
     let back = scratch.join("back");

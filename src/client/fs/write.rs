@@ -138,24 +138,6 @@ impl<'a> Fs<'a> {
         self.change(op, ids).await
     }
 
-    /// Like [`remove`](Fs::remove), but erases the entry with its old versions, so that it
-    /// cannot be undeleted.
-    pub async fn purge(
-        self,
-        path: &DfsPath,
-        what: Removal,
-        precondition: Precondition,
-        ids: &OpIds,
-    ) -> Result<ChangeReport> {
-        let op = Op::Remove {
-            path: path.clone(),
-            what,
-            precondition,
-            purge: true,
-        };
-        self.change(op, ids).await
-    }
-
     /// Renames a file or directory atomically, within a shard or across shards. `replace` says what
     /// happens to an existing `to`; [`Replacement::Exchange`] swaps the two. Fails like
     /// [`change`](Fs::change).

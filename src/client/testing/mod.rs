@@ -6,6 +6,7 @@ mod content;
 mod handlers;
 mod transport;
 
+use crate::Input;
 use crate::client::Client;
 use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
@@ -434,8 +435,16 @@ fn client_futures_are_send(
     assert_send(client.rpc.stat_many(&[], ReadLevel::Stale));
     assert_send(pages.next_page());
     assert_send(client.files().put_bytes(Bytes::new(), path, &put));
-    assert_send(client.files().put_file(local, path, &put, &NoProgress));
-    assert_send(client.files().put_reader(reader, path, &put, &NoProgress));
+    assert_send(
+        client
+            .files()
+            .put(Input::File(local), path, &put, &NoProgress),
+    );
+    assert_send(
+        client
+            .files()
+            .put(Input::Reader(reader), path, &put, &NoProgress),
+    );
     assert_send(client.files().put_tree(local, path, &put, &NoProgress));
     let (direction, sync) = (crate::Direction::Push, crate::SyncOptions::default());
     assert_send(

@@ -1,6 +1,7 @@
 //! Tests against an in-memory cluster: resent requests, files that change concurrently, and long
 //! uploads.
 
+use crate::Input;
 use crate::client::Client;
 use crate::state::opid::OpId;
 use crate::testing::{CHUNK, INLINE, SECOND, SecondShard, TestCluster};
@@ -75,9 +76,12 @@ async fn overwrite_fails_if_the_file_was_recreated_meanwhile() {
             overwrite: Overwrite::Current,
             ..PutOptions::default()
         };
-        let error = client
-            .files()
-            .put_reader(&mut reader, path("/d/f"), &options, &NoProgress);
+        let error = client.files().put(
+            Input::Reader(&mut reader),
+            path("/d/f"),
+            &options,
+            &NoProgress,
+        );
         let error = error.await.unwrap_err();
         assert_eq!(
             (error.code, error.current_etag().map(|etag| etag.version.0)),
@@ -110,7 +114,7 @@ async fn resumed_put_does_not_reuse_pages_of_different_content() {
     let to = path("/d/f");
     let cut = client
         .files()
-        .put_file(&local, to, &options, &NoProgress)
+        .put(Input::File(&local), to, &options, &NoProgress)
         .await;
     assert_eq!(cut.unwrap_err().code, Code::Unavailable);
 
@@ -127,7 +131,7 @@ async fn resumed_put_does_not_reuse_pages_of_different_content() {
     let client = node.client(None).await;
     let report = client
         .files()
-        .put_file(&local, to, &options, &NoProgress)
+        .put(Input::File(&local), to, &options, &NoProgress)
         .await;
     assert_eq!(report.unwrap().hash, Some(ChunkHash::of(&new)));
     let stored = cat(&client, "/d/f", &GetOptions::default()).await.unwrap();
@@ -408,9 +412,12 @@ async fn upload_cancelled_before_its_commit_leaves_nothing_in_flight() {
     node.set_processing_time(Duration::from_secs(2));
     let (data, options) = (bytes(3 * CHUNK, 1), PutOptions::default());
     let mut pipe = &data[..];
-    let put = client
-        .files()
-        .put_reader(&mut pipe, path("/d/f"), &options, &NoProgress);
+    let put = client.files().put(
+        Input::Reader(&mut pipe),
+        path("/d/f"),
+        &options,
+        &NoProgress,
+    );
     let dropped = tokio::time::timeout(Duration::from_secs(1), put).await;
     assert!(dropped.is_err(), "its reservation takes longer");
     assert_eq!(client.rpc.in_flight().newest(), None);
@@ -494,7 +501,7 @@ async fn slow_upload_keeps_its_reservation() {
     let (stored, ()) = tokio::join!(
         client
             .files()
-            .put_reader(&mut reader, to, &options, &NoProgress),
+            .put(Input::Reader(&mut reader), to, &options, &NoProgress),
         write
     );
     assert_eq!(stored.unwrap().hash, Some(ChunkHash::of(&data)));
@@ -704,11 +711,11 @@ async fn different_content_under_a_used_id_is_rejected() {
                 put(&client, &data, to.as_str(), &options).await,
                 client
                     .files()
-                    .put_file(&local, to, &options, &NoProgress)
+                    .put(Input::File(&local), to, &options, &NoProgress)
                     .await,
                 client
                     .files()
-                    .put_reader(&mut pipe, to, &options, &NoProgress)
+                    .put(Input::Reader(&mut pipe), to, &options, &NoProgress)
                     .await,
             ];
             for done in ways {
@@ -736,7 +743,7 @@ async fn concurrent_puts_of_different_content_with_one_id_store_one() {
             let later = async {
                 tokio::time::sleep(delay).await;
                 two.files()
-                    .put_reader(&mut pipe, to, &options, &NoProgress)
+                    .put(Input::Reader(&mut pipe), to, &options, &NoProgress)
                     .await
             };
             let now = put(&one, &first, "/d/f", &options);
@@ -763,7 +770,7 @@ async fn chunks_lost_before_the_commit_are_resent() {
     let options = PutOptions::default();
     let put = client
         .files()
-        .put_file(&local, path("/d/f"), &options, &NoProgress);
+        .put(Input::File(&local), path("/d/f"), &options, &NoProgress);
     let report = put.await.unwrap();
     assert_eq!(report.etag.version, FileVersion(1));
     assert_eq!((report.sent_bytes, report.reused_bytes), (8 * CHUNK, 0));
@@ -774,9 +781,12 @@ async fn chunks_lost_before_the_commit_are_resent() {
     node.faults(|faults| faults.chunks_lost = 1);
     let (data, options) = (bytes(5 * CHUNK, 3), PutOptions::default());
     let mut pipe = &data[..];
-    let put = client
-        .files()
-        .put_reader(&mut pipe, path("/d/g"), &options, &NoProgress);
+    let put = client.files().put(
+        Input::Reader(&mut pipe),
+        path("/d/g"),
+        &options,
+        &NoProgress,
+    );
     put.await.unwrap();
     assert_eq!(
         cat(&client, "/d/g", &GetOptions::default()).await.unwrap(),
@@ -795,13 +805,13 @@ async fn resumed_put_resends_chunks_lost_meanwhile() {
     let options = PutOptions::default();
     let put = client
         .files()
-        .put_file(&local, path("/d/f"), &options, &NoProgress);
+        .put(Input::File(&local), path("/d/f"), &options, &NoProgress);
     assert_eq!(put.await.unwrap_err().code, Code::Unavailable);
     node.faults(|faults| faults.chunks_until_down = None);
     node.state().chunks().clear();
     let put = client
         .files()
-        .put_file(&local, path("/d/f"), &options, &NoProgress);
+        .put(Input::File(&local), path("/d/f"), &options, &NoProgress);
     assert_eq!(put.await.unwrap().sent_bytes, 20 * CHUNK);
     let options = GetOptions::default();
     assert_eq!(cat(&client, "/d/f", &options).await.unwrap(), data);
@@ -819,7 +829,7 @@ async fn resumed_put_does_not_follow_a_renamed_directory() {
     node.faults(|faults| faults.chunks_until_down = Some(10));
     let put = client
         .files()
-        .put_file(&local, path("/d/a/f"), &options, &NoProgress);
+        .put(Input::File(&local), path("/d/a/f"), &options, &NoProgress);
     assert_eq!(put.await.unwrap_err().code, Code::Unavailable);
     node.faults(|faults| faults.chunks_until_down = None);
 
@@ -830,7 +840,7 @@ async fn resumed_put_does_not_follow_a_renamed_directory() {
     mkdir(&client, "/d/a", &ids).await.unwrap();
     let put = client
         .files()
-        .put_file(&local, path("/d/a/f"), &options, &NoProgress);
+        .put(Input::File(&local), path("/d/a/f"), &options, &NoProgress);
     put.await.unwrap();
     let get_options = GetOptions::default();
     assert!(cat(&client, "/d/a/f", &get_options).await.unwrap() == data);

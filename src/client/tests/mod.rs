@@ -10,6 +10,7 @@ mod quorum;
 mod streams;
 mod writes;
 
+use crate::Input;
 use crate::client::Client;
 use crate::testing::{CHUNK, INLINE, TestCluster};
 use crate::transfer::progress::{NoProgress, Progress};
@@ -260,13 +261,18 @@ async fn content_of_every_size_round_trips() {
         put(&client, &data, &paths[0], &options).await.unwrap();
         let report = client
             .files()
-            .put_file(&local, path(&paths[1]), &options, &progress)
+            .put(Input::File(&local), path(&paths[1]), &options, &progress)
             .await
             .unwrap();
         let mut pipe = &data[..];
         client
             .files()
-            .put_reader(&mut pipe, path(&paths[2]), &options, &NoProgress)
+            .put(
+                Input::Reader(&mut pipe),
+                path(&paths[2]),
+                &options,
+                &NoProgress,
+            )
             .await
             .unwrap();
         assert_eq!(
@@ -298,7 +304,7 @@ async fn files_with_an_unknown_size_are_stored_completely() {
     let content = std::fs::read(local).unwrap();
     let put = client
         .files()
-        .put_file(local, path("/d/f"), &options, &NoProgress);
+        .put(Input::File(local), path("/d/f"), &options, &NoProgress);
     assert_eq!(put.await.unwrap().size, content.len() as u64);
     let get_options = GetOptions::default();
     assert_eq!(cat(&client, "/d/f", &get_options).await.unwrap(), content);
@@ -421,7 +427,7 @@ async fn a_fifo_ends_with_its_first_writer() {
         let (to, options) = (format!("/d/{len}"), PutOptions::default());
         let put = client
             .files()
-            .put_reader(&mut fifo, path(&to), &options, &NoProgress);
+            .put(Input::Reader(&mut fifo), path(&to), &options, &NoProgress);
         assert_eq!(put.await.unwrap().size, len);
         let stored = cat(&client, &to, &GetOptions::default()).await;
         assert!(stored.unwrap() == data);
@@ -549,7 +555,7 @@ async fn an_interrupted_put_sends_only_what_is_missing() {
     let client = node.client(None).await;
     let error = client
         .files()
-        .put_file(&local, path("/d/f"), &options, &NoProgress)
+        .put(Input::File(&local), path("/d/f"), &options, &NoProgress)
         .await;
     let error = error.unwrap_err();
     assert_eq!(error.code, Code::Unavailable);
@@ -567,7 +573,7 @@ async fn an_interrupted_put_sends_only_what_is_missing() {
     let client = node.client(None).await;
     let report = client
         .files()
-        .put_file(&local, path("/d/f"), &options, &NoProgress)
+        .put(Input::File(&local), path("/d/f"), &options, &NoProgress)
         .await
         .unwrap();
     assert_eq!(first + node.counts().chunks_put, 40);
@@ -755,7 +761,7 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
     let (options, touch) = (PutOptions::default(), Touch(local.clone()));
     let error = client
         .files()
-        .put_file(&local, path("/d/f"), &options, &touch)
+        .put(Input::File(&local), path("/d/f"), &options, &touch)
         .await;
     let error = error.unwrap_err();
     assert_eq!(error.code, Code::Conflict);

@@ -1,6 +1,8 @@
 //! Tests of what gateways use: bodies within the shared budget, streamed reads, copies, and shared
 //! requests.
 
+use crate::Input;
+use crate::NoProgress;
 use crate::client::Client;
 use crate::testing::{CHUNK, INLINE, SecondShard, TestCluster};
 use crate::tests::{bytes, path, put};
@@ -115,13 +117,18 @@ async fn memory_a_pipe_and_a_body_give_the_same_chunks_and_hash() {
         let stored = put(&client, &data, &first, &options).await.unwrap();
         assert_eq!(stored.hash, Some(ChunkHash::of(&data)));
         let mut pipe = &data[..];
-        let piped =
-            client
-                .files()
-                .put_reader(&mut pipe, path(&second), &options, &crate::NoProgress);
-        let streamed = client
-            .files()
-            .put_stream(body(&data), None, path(&third), &options);
+        let piped = client.files().put(
+            Input::Reader(&mut pipe),
+            path(&second),
+            &options,
+            &crate::NoProgress,
+        );
+        let streamed = client.files().put(
+            Input::Body(Box::pin(body(&data)), None),
+            path(&third),
+            &options,
+            &NoProgress,
+        );
         for report in [piped.await.unwrap(), streamed.await.unwrap()] {
             assert_eq!(report.hash, stored.hash);
             assert_eq!((report.sent_bytes, report.reused_bytes), (0, size));
@@ -237,9 +244,12 @@ async fn a_stream_under_a_repeated_id_is_written_once() {
         };
         let to = path(&format!("/d/f{size}"));
         let put = |seed| {
-            client
-                .files()
-                .put_stream(body(&bytes(size, seed)), None, to, &options)
+            client.files().put(
+                Input::Body(Box::pin(body(&bytes(size, seed))), None),
+                to,
+                &options,
+                &NoProgress,
+            )
         };
         let first = put(1).await.unwrap();
         assert_eq!(first.hash, Some(ChunkHash::of(&bytes(size, 1))));

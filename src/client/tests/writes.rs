@@ -1,6 +1,7 @@
 //! Tests of the requests that uploads, appends, copies and batches take, and of their retries.
 
 use super::{bytes, cat, path, put};
+use crate::Input;
 use crate::local::{LocalWalk, Walked};
 use crate::testing::{CHUNK, INLINE, TestCluster};
 use crate::upload::source::UploadSource;
@@ -110,7 +111,12 @@ async fn sparse_file_is_recognized_under_its_id_and_as_unchanged() {
     let put = async |options| {
         client
             .files()
-            .put_file(local.path(), path("/d/f"), &options, &NoProgress)
+            .put(
+                Input::File(local.path()),
+                path("/d/f"),
+                &options,
+                &NoProgress,
+            )
             .await
     };
     for offset in [0, 1 << 20] {
@@ -141,7 +147,12 @@ async fn append_happens_once_despite_lost_replies_and_repeated_ids() {
         let append = async |options| {
             client
                 .files()
-                .append_bytes(data.clone().into(), path("/d/f"), &options)
+                .append(
+                    Input::Bytes(data.clone().into()),
+                    path("/d/f"),
+                    &options,
+                    &NoProgress,
+                )
                 .await
         };
         append(PutOptions::default()).await.unwrap();

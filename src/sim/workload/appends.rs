@@ -6,7 +6,7 @@ use crate::harness::config::{CHUNK_BYTES, INLINE_BYTES};
 use crate::workload::cross_shard_rename::{path, pause};
 use crate::workload::files::FAR;
 use crate::workload::recorder::Recorder;
-use dfs_client::{Client, GetOptions, NoProgress, PutOptions};
+use dfs_client::{Client, GetOptions, Input, NoProgress, PutOptions};
 use dfs_core::error::Code;
 use dfs_core::types::DfsPath;
 use parking_lot::Mutex;
@@ -49,7 +49,7 @@ impl Appends {
             let line = format!("{number:<len$}\n");
             let outcome = match client
                 .files()
-                .append_bytes(line.into(), &log, &options)
+                .append(Input::Bytes(line.into()), &log, &options, &NoProgress)
                 .await
             {
                 Ok(report) => Outcome::EndsAt(report.size),

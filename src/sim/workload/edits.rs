@@ -7,8 +7,8 @@ use crate::workload::cross_shard_rename::{parent_dirs, path, pause};
 use crate::workload::recorder::Recorder;
 use bytes::Bytes;
 use dfs_client::{
-    Client, DirtyBuffers, GetOptions, HandleOptions, MemoryPool, NoProgress, OpIds, Overwrite,
-    PutOptions, XattrChange, admin,
+    Client, DirtyBuffers, GetOptions, HandleOptions, Input, MemoryPool, NoProgress, OpIds,
+    Overwrite, PutOptions, XattrChange, admin,
 };
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{
@@ -295,7 +295,7 @@ impl Editor<'_> {
         let append = async move {
             client
                 .files()
-                .append_reader(&mut reader, &file, &options, &NoProgress)
+                .append(Input::Reader(&mut reader), &file, &options, &NoProgress)
                 .await
         };
         let feed = async {

@@ -10,7 +10,7 @@ use crate::workload::cross_shard_rename::path;
 use crate::workload::recorder::Recorder;
 use bytes::Bytes;
 use dfs_client::{
-    Client, GetOptions, ListOptions, NoProgress, OpIds, Overwrite, PutOptions, PutReport,
+    Client, GetOptions, Input, ListOptions, NoProgress, Op, OpIds, Overwrite, PutOptions, PutReport,
 };
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
@@ -311,7 +311,7 @@ impl Worker {
             0..5 => {
                 client
                     .files()
-                    .put_reader(&mut &content[..], to, options, &NoProgress)
+                    .put(Input::Reader(&mut &content[..]), to, options, &NoProgress)
                     .await
             }
             5..10 => client.files().put_bytes(content, to, options).await,
@@ -349,7 +349,15 @@ impl Worker {
             // Ignore errors: the file may stay.
             let _ = client
                 .fs()
-                .purge(source, Removal::File, Precondition::Any, &OpIds::Automatic)
+                .change(
+                    Op::Remove {
+                        path: source.clone(),
+                        what: Removal::File,
+                        precondition: Precondition::Any,
+                        purge: true,
+                    },
+                    &OpIds::Automatic,
+                )
                 .await;
         }
         written

@@ -10,8 +10,8 @@ use crate::workload::edits::toggle_shard;
 use crate::workload::recorder::Recorder;
 use bytes::Bytes;
 use dfs_client::{
-    ByteRange, Client, EntryInfo, LockGuard, LockOptions, LockScope, LockToken, OpIds, PutOptions,
-    RangeLocks, RangeMode,
+    ByteRange, Client, EntryInfo, Input, LockGuard, LockOptions, LockScope, LockToken, NoProgress,
+    OpIds, PutOptions, RangeLocks, RangeMode,
 };
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, FileInfo, ReadLevel, Replacement};
@@ -154,7 +154,7 @@ async fn append(client: &Client, log: usize, token: Option<&LockToken>) -> Resul
     let to = path_of(log, token);
     (client
         .files()
-        .append_bytes(line.into(), &to, &options)
+        .append(Input::Bytes(line.into()), &to, &options, &NoProgress)
         .await)
         .map(drop)
 }

@@ -6,7 +6,9 @@ use crate::harness::config::CHUNK_BYTES;
 use crate::workload::cross_shard_rename::{parent_dirs, path};
 use crate::workload::edits::{move_randomly, random_bytes, reshard};
 use crate::workload::recorder::Recorder;
-use dfs_client::{Client, FileHandle, HandleOptions, OpIds, Overwrite, PutOptions};
+use dfs_client::{
+    Client, FileHandle, HandleOptions, Input, NoProgress, Op, OpIds, Overwrite, PutOptions,
+};
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Precondition};
 use dfs_proto::Removal;
@@ -62,7 +64,10 @@ async fn create_and_open(
     for chunks in APPENDED_CHUNKS {
         let data = random_bytes(rng, chunks * CHUNK_BYTES);
         bytes.extend_from_slice(&data);
-        client.files().append_bytes(data, &file, &options).await?;
+        client
+            .files()
+            .append(Input::Bytes(data), &file, &options, &NoProgress)
+            .await?;
     }
     Ok((
         client
@@ -96,8 +101,14 @@ async fn destroy(
             _ => dir = move_randomly(client, rng, &dir).await?,
         }
     }
-    let purge = client
-        .fs()
-        .purge(&dir, Removal::Tree, Precondition::Any, &OpIds::Automatic);
+    let purge = client.fs().change(
+        Op::Remove {
+            path: dir.clone(),
+            what: Removal::Tree,
+            precondition: Precondition::Any,
+            purge: true,
+        },
+        &OpIds::Automatic,
+    );
     purge.await.map(drop)
 }

@@ -3,8 +3,8 @@
 use super::model::{Call, Entry, Failure, Kind, LINK_TARGET, SOME_TIME, Verdict};
 use dfs_client::types::{self, DfsPath, Gid, Precondition, ReadLevel, Timestamp, Uid};
 use dfs_client::{
-    AttrChanges, Body, Client, Code, Data, EntryInfo, GetOptions, ListOptions, NoProgress, Op,
-    OpIds, Overwrite, PutOptions, Reason, Removal, Result, Target, Write, XattrChange,
+    AttrChanges, Body, Client, Code, Data, EntryInfo, GetOptions, Input, ListOptions, NoProgress,
+    Op, OpIds, Overwrite, PutOptions, Reason, Removal, Result, Target, Write, XattrChange,
 };
 use std::collections::BTreeMap;
 
@@ -66,7 +66,7 @@ async fn execute(client: &Client, path: &DfsPath, call: &Call) -> Result<String>
         Call::Append(text) => drop(
             client
                 .files()
-                .append_bytes(text.clone().into(), path, &put)
+                .append(Input::Bytes(text.clone().into()), path, &put, &NoProgress)
                 .await?,
         ),
         _ => drop(

@@ -6,7 +6,7 @@
 //! - `commit`: sends it; `replay`: finds the result of an earlier run
 
 pub(crate) mod commit;
-mod put;
+pub(crate) mod put;
 pub(crate) mod replay;
 pub(crate) mod target;
 pub(crate) mod writer;

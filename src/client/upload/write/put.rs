@@ -19,7 +19,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, DfsPath, Precondition};
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt};
+use futures::stream::BoxStream;
 use std::path::Path;
 use std::pin::pin;
 use tokio::io::AsyncRead;
@@ -28,127 +28,69 @@ use tokio::io::AsyncRead;
 /// and again from the page cache to be sent.
 const PREFETCH_BYTES_MAX: u64 = MIB;
 
+/// The content that [`Files::put`] and [`Files::append`] write.
+pub enum Input<'a> {
+    /// Bytes in memory.
+    Bytes(Bytes),
+    /// A local file, with its holes; a put also keeps its mode and modification time. A link is
+    /// followed. A pipe, a device or a file of unknown size is read to its end. If an earlier put of
+    /// the same content was interrupted, only the missing chunks are sent.
+    File(&'a Path),
+    /// A stream of unknown length, such as standard input. Memory is bounded by the window.
+    Reader(&'a mut (dyn AsyncRead + Send + Unpin)),
+    /// The body of a request, and the length that its sender has declared, if any. All bodies, also
+    /// those of other access keys, share the client's memory for uploads equally.
+    Body(BoxStream<'a, Result<Bytes>>, Option<u64>),
+}
+
 impl Files<'_> {
-    /// Stores `data` as a new version of the file `to`. The version appears atomically.
+    /// Stores `input` as a new version of the file `to`. The version appears atomically.
     ///
     /// # Errors
     /// `exists` or `conflict` if the condition in `options` fails; `usage` if the supplied id was
     /// used for other content; `no_space` if the cluster is full; `unavailable`, with
     /// `may_have_happened` set if the outcome is unknown.
+    ///
+    /// Nothing is committed if `input` cannot be read. The error is `conflict` if a local file changed
+    /// during the upload, and `usage` for a directory or a body that differs from its declared length.
+    pub async fn put(
+        self,
+        input: Input<'_>,
+        to: &DfsPath,
+        options: &PutOptions,
+        progress: &dyn Progress,
+    ) -> Result<PutReport> {
+        let writer = Writer::new(self.client, options, progress);
+        let target = |attrs| writer.replacing(to, attrs);
+        writer.put_input(input, target).await
+    }
+
+    /// Short for a [`put`](Self::put) of [`Input::Bytes`] that reports no progress.
     pub async fn put_bytes(
         self,
         data: Bytes,
         to: &DfsPath,
         options: &PutOptions,
     ) -> Result<PutReport> {
-        let writer = Writer::new(self.client, options, &NoProgress);
-        let target = writer.replacing(to, writer.fidelity.of_stream());
-        writer.put_single(target, UploadSource::Memory(data)).await
+        self.put(Input::Bytes(data), to, options, &NoProgress).await
     }
 
-    /// Stores a local file as a new version of `to`, with its mode, modification time and holes. A
-    /// link is followed. A pipe, a device or a file of unknown size is read to its end. If an
-    /// earlier put of the same content was interrupted, only the missing chunks are sent.
-    ///
-    /// # Errors
-    /// As for [`put_bytes`](Self::put_bytes). `conflict`, naming the local file, if it changed
-    /// during the upload; nothing is committed then. `usage` if `local` is a directory.
-    pub async fn put_file(
-        self,
-        local: &Path,
-        to: &DfsPath,
-        options: &PutOptions,
-        progress: &dyn Progress,
-    ) -> Result<PutReport> {
-        let writer = Writer::new(self.client, options, progress);
-        let (source, attrs) = writer.open(local).await?;
-        writer.put_single(writer.replacing(to, attrs), source).await
-    }
-
-    /// Stores a stream of unknown length, such as standard input, as a new version of `to`. Memory
-    /// is bounded by the window.
-    ///
-    /// # Errors
-    /// As for [`put_bytes`](Self::put_bytes). `failed` if the stream cannot be read.
-    pub async fn put_reader(
-        self,
-        from: &mut (dyn AsyncRead + Send + Unpin),
-        to: &DfsPath,
-        options: &PutOptions,
-        progress: &dyn Progress,
-    ) -> Result<PutReport> {
-        let writer = Writer::new(self.client, options, progress);
-        let target = writer.replacing(to, writer.fidelity.of_stream());
-        let source = UploadSource::pipe(from, writer.may_replay());
-        writer.put_single(target, source).await
-    }
-
-    /// Like [`put_reader`](Self::put_reader), for a server that receives many streams at once: all
-    /// of them, also those of other access keys, share the client's memory for uploads equally. `size`
-    /// is the length that the sender has declared, if any.
-    ///
-    /// # Errors
-    /// As for [`put_bytes`](Self::put_bytes). The error of `body`, or `usage` if its length differs
-    /// from `size`; nothing is committed then.
-    pub async fn put_stream(
-        self,
-        body: impl Stream<Item = Result<Bytes>> + Send + Unpin,
-        size: Option<u64>,
-        to: &DfsPath,
-        options: &PutOptions,
-    ) -> Result<PutReport> {
-        let writer = Writer::new(self.client, options, &NoProgress);
-        let target = writer.replacing(to, writer.fidelity.of_stream());
-        let source = UploadSource::body(body.boxed(), size, writer.may_replay());
-        writer.put_single(target, source).await
-    }
-
-    /// Adds `data` to the end of the file `to` as a new version, or creates the file. The bytes
+    /// Adds `input` to the end of the file `to` as a new version, or creates the file. The bytes
     /// appear atomically and exactly once, and concurrent appends never conflict. Up to 256 KiB take
     /// one request.
     ///
     /// # Errors
-    /// `conflict` if `to` is not a regular file; otherwise as for [`put_bytes`](Self::put_bytes).
-    pub async fn append_bytes(
+    /// `conflict` if `to` is not a regular file; otherwise as for [`put`](Self::put).
+    pub async fn append(
         self,
-        data: Bytes,
-        to: &DfsPath,
-        options: &PutOptions,
-    ) -> Result<PutReport> {
-        let writer = Writer::new(self.client, options, &NoProgress);
-        let target = WriteTarget::new(to, Placement::Append);
-        writer.put_single(target, UploadSource::Memory(data)).await
-    }
-
-    /// Like [`append_bytes`](Self::append_bytes), for a local file. Reads it like
-    /// [`put_file`](Self::put_file).
-    pub async fn append_file(
-        self,
-        local: &Path,
+        input: Input<'_>,
         to: &DfsPath,
         options: &PutOptions,
         progress: &dyn Progress,
     ) -> Result<PutReport> {
         let writer = Writer::new(self.client, options, progress);
-        let (source, _) = writer.open(local).await?;
-        writer
-            .put_single(WriteTarget::new(to, Placement::Append), source)
-            .await
-    }
-
-    /// Like [`append_bytes`](Self::append_bytes), for a stream. Nothing appears before its end.
-    pub async fn append_reader(
-        self,
-        from: &mut (dyn AsyncRead + Send + Unpin),
-        to: &DfsPath,
-        options: &PutOptions,
-        progress: &dyn Progress,
-    ) -> Result<PutReport> {
-        let writer = Writer::new(self.client, options, progress);
-        let source = UploadSource::pipe(from, writer.may_replay());
-        writer
-            .put_single(WriteTarget::new(to, Placement::Append), source)
-            .await
+        let target = |_| WriteTarget::new(to, Placement::Append);
+        writer.put_input(input, target).await
     }
 }
 
@@ -160,6 +102,25 @@ impl Writer<'_> {
             requested_mode: self.options.mode,
             ..WriteTarget::new(to, Placement::Replace(self.options.overwrite))
         }
+    }
+
+    /// Writes `input` to the target that `target` makes of its attributes.
+    async fn put_input(
+        &self,
+        input: Input<'_>,
+        target: impl FnOnce(CopiedAttrs) -> WriteTarget,
+    ) -> Result<PutReport> {
+        let source = match input {
+            Input::File(local) => {
+                let (source, attrs) = self.open(local).await?;
+                return self.put_single(target(attrs), source).await;
+            }
+            Input::Bytes(data) => UploadSource::Memory(data),
+            Input::Reader(reader) => UploadSource::pipe(reader, self.may_replay()),
+            Input::Body(body, size) => UploadSource::body(body, size, self.may_replay()),
+        };
+        let target = target(self.fidelity.of_stream());
+        self.put_single(target, source).await
     }
 
     /// Opens a local path that the user has named.

@@ -6,7 +6,7 @@ use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::progress::Bar;
 use crate::support::transfer::show_put;
-use dfs_client::PutOptions;
+use dfs_client::{Input, PutOptions};
 use dfs_core::error::Error;
 use dfs_core::types::DfsPath;
 use std::path::{Path, PathBuf};
@@ -56,20 +56,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         cx.connect_to_change(&args.op.lock, [&to]).await?,
         Bar::new(cx, false),
     );
-    let file = match args.local == Path::new("-") {
-        true => {
-            client
-                .files()
-                .append_reader(&mut tokio::io::stdin(), &to, &options, &bar)
-                .await
-        }
-        false => {
-            client
-                .files()
-                .append_file(&args.local, &to, &options, &bar)
-                .await
-        }
+    let mut stdin = tokio::io::stdin();
+    let input = if args.local == Path::new("-") {
+        Input::Reader(&mut stdin)
+    } else {
+        Input::File(&args.local)
     };
+    let file = client.files().append(input, &to, &options, &bar).await;
     bar.finish()?;
     show_put(cx, &file?, !cx.quiet())
 }

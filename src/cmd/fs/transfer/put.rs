@@ -11,7 +11,7 @@ use crate::support::operands::items::{Items, with_op_markers};
 use crate::support::operands::remote::{guess, make_dir, plan_for, probe, write_or_replay};
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_put, show_tree, tree_outcome};
-use dfs_client::{Client, FirstRead, PutOptions};
+use dfs_client::{Client, FirstRead, Input, PutOptions};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::DfsPath;
 use std::ffi::OsString;
@@ -155,7 +155,7 @@ async fn put_by_guess(
     let bar = Bar::new(cx, false);
     let file = client
         .files()
-        .put_file(local, &guessed.paths[0], options, &bar)
+        .put(Input::File(local), &guessed.paths[0], options, &bar)
         .await;
     bar.finish()?;
     if let Err(error) = &file
@@ -178,15 +178,13 @@ async fn put_file(
     // Use the resumable id, so that a second run finds that this file was uploaded.
     let (bar, mut options) = (Bar::new(cx, false), options.clone());
     options.op = options.root_op.clone();
-    let file = match local == Path::new("-") {
-        true => {
-            client
-                .files()
-                .put_reader(&mut tokio::io::stdin(), to, &options, &bar)
-                .await
-        }
-        false => client.files().put_file(local, to, &options, &bar).await,
+    let mut stdin = tokio::io::stdin();
+    let input = if local == Path::new("-") {
+        Input::Reader(&mut stdin)
+    } else {
+        Input::File(local)
     };
+    let file = client.files().put(input, to, &options, &bar).await;
     bar.finish()?;
     show_put(cx, &file.map_err(hint)?, !cx.quiet())
 }

@@ -11,7 +11,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use dfs_client::types::{DfsPath, ETag, FileVersion, Kind, ReadLevel};
-use dfs_client::{Error, Object, Op, Overwrite, PutOptions, Reason, Removal};
+use dfs_client::{Error, Input, NoProgress, Object, Op, Overwrite, PutOptions, Reason, Removal};
 use dfs_json::values::{parse_mode, parse_version};
 use dfs_json::{ChangedJson, PutJson, base_name};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -250,10 +250,8 @@ pub(super) async fn put_file(
         ..PutOptions::default()
     };
     let size = content.size;
-    let written = client
-        .files()
-        .put_stream(&mut content, size, &path, &options)
-        .await;
+    let body = Input::Body(Box::pin(&mut content), size);
+    let written = client.files().put(body, &path, &options, &NoProgress).await;
     let file = written.map_err(|error| content.explain(conditions.write_problem(error)))?;
     let status = match options.overwrite {
         Overwrite::IfAbsent => StatusCode::CREATED,
