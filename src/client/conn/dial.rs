@@ -289,10 +289,7 @@ impl ConnectionPool {
         self.first_reads.send(&self.env, &transport);
         let exchanged = try_join(greeting, self.exchange_hello(&*transport, address)).await;
         // A hello has no effect, so its outcome is never unknown.
-        let ((), hello) = exchanged.map_err(|error| Error {
-            may_have_happened: false,
-            ..error
-        })?;
+        let ((), hello) = exchanged.map_err(Error::without_effect)?;
         let mut state = self.state.lock();
         let load = state.peers.load_of(hello.node);
         let clock = Arc::clone(&self.env.clock);

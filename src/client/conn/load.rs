@@ -19,7 +19,7 @@ const RANK_PENALTY: f64 = 0.25;
 pub(crate) const NEAR: Duration = Duration::from_millis(10);
 
 /// The traffic between this client and one node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Load {
     /// Bytes requested or being sent that have not arrived yet.
     in_flight: u64,
@@ -44,15 +44,6 @@ pub(crate) struct Candidate {
 }
 
 impl Load {
-    pub(crate) fn new() -> Self {
-        Load {
-            in_flight: 0,
-            rate: None,
-            busy_since: Duration::ZERO,
-            sample_bytes: 0,
-        }
-    }
-
     pub(crate) fn begin(&mut self, bytes: u64, now: Duration) {
         if self.in_flight == 0 {
             self.busy_since = now;
@@ -133,7 +124,7 @@ mod tests {
 
     #[test]
     fn idle_nodes_keep_their_order_and_busy_ones_rank_lower() {
-        let (mut a, mut b, c) = (Load::new(), Load::new(), Load::new());
+        let (mut a, mut b, c) = (Load::default(), Load::default(), Load::default());
         assert_eq!(ordered(&[(1, &a), (2, &b), (3, &c)]), [1, 2, 3]);
         a.begin(CHUNK, Duration::ZERO);
         assert_eq!(ordered(&[(1, &a), (2, &b), (3, &c)]), [2, 3, 1]);
@@ -145,7 +136,7 @@ mod tests {
 
     #[test]
     fn slow_node_ranks_below_a_fast_one_but_is_still_used() {
-        let (mut slow, mut fast) = (Load::new(), Load::new());
+        let (mut slow, mut fast) = (Load::default(), Load::default());
         let second = Duration::from_secs(1);
         slow.begin(CHUNK, Duration::ZERO);
         slow.advance(CHUNK, 4 * second);

@@ -24,6 +24,7 @@ const REDIAL_DELAY: Duration = Duration::from_millis(500);
 /// How long a node ranks last after a failed dial, or a report that it is down.
 const SUSPECT_DURATION: Duration = Duration::from_secs(10);
 
+#[derive(Default)]
 pub(crate) struct Peer {
     /// The address that the cluster advertises for the node.
     pub(crate) advertised: Option<HostPort>,
@@ -43,19 +44,6 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    fn new() -> Peer {
-        Peer {
-            advertised: None,
-            last_address: None,
-            conn: None,
-            last_failure: None,
-            reported_down_at: None,
-            slow_dial_at: None,
-            dial_lock: Arc::default(),
-            load: Arc::new(Mutex::new(Load::new())),
-        }
-    }
-
     pub(crate) fn open_conn(&self) -> Option<&Arc<NodeConnection>> {
         self.conn.as_ref().filter(|conn| !conn.is_closed())
     }
@@ -138,13 +126,13 @@ impl Peers {
             let idle = idle.map(|(node, _)| *node)?;
             self.peers.remove(&idle);
         }
-        Some(self.peers.entry(node).or_insert_with(Peer::new))
+        Some(self.peers.entry(node).or_default())
     }
 
     pub(crate) fn load_of(&mut self, node: NodeId) -> Arc<Mutex<Load>> {
         match self.entry(node) {
             Some(peer) => Arc::clone(&peer.load),
-            None => Arc::new(Mutex::new(Load::new())),
+            None => Arc::default(),
         }
     }
 
@@ -249,34 +237,18 @@ impl Peers {
         &mut self,
         except: Option<NodeId>,
     ) -> Option<Arc<NodeConnection>> {
-        let fits = |node: NodeId, peer: &Peer| {
-            let conn = peer.open_conn().filter(|conn| !conn.is_unresponsive())?;
-            (Some(node) != except).then(|| Arc::clone(conn))
-        };
-        let preferred = self.preferred.and_then(|node| {
-            let peer = self.peers.get(&node)?;
-            fits(node, peer)
-        });
-        let found = preferred.or_else(|| {
-            let mut peers = self.peers.iter();
-            peers.find_map(|(node, peer)| fits(*node, peer))
-        });
-        if let Some(conn) = &found {
-            self.preferred = Some(conn.node);
-        }
-        found
+        let preferred = self.preferred.and_then(|node| self.peers.get(&node));
+        let peers = preferred.into_iter().chain(self.peers.values());
+        let mut open = peers.filter_map(Peer::open_conn);
+        let conn = open.find(|conn| Some(conn.node) != except && !conn.is_unresponsive())?;
+        self.preferred = Some(conn.node);
+        Some(Arc::clone(conn))
     }
 
     /// Returns any open connection, responsive or not, preferably to a node other than `except`.
     pub(crate) fn any_open_conn(&self, except: Option<NodeId>) -> Option<Arc<NodeConnection>> {
-        let open = |skip: Option<NodeId>| {
-            let mut peers = self.peers.iter();
-            peers.find_map(|(node, peer)| match Some(*node) == skip {
-                true => None,
-                false => peer.open_conn().cloned(),
-            })
-        };
-        open(except).or_else(|| open(None))
+        let open = self.peers.values().filter_map(Peer::open_conn);
+        open.min_by_key(|conn| Some(conn.node) == except).cloned()
     }
 
     /// Returns the unconnected nodes that may be dialled now.

@@ -51,9 +51,9 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    pub(crate) fn until(deadline: Instant) -> Self {
+    pub(crate) fn within(timeout: Duration) -> Self {
         Retry {
-            deadline,
+            deadline: deadline_in(timeout),
             warn_at: None,
             pause: PAUSE_MIN,
             attempt_time_min: Duration::ZERO,
@@ -61,10 +61,6 @@ impl Retry {
             immediate_retries: 0,
             attempt_started: Instant::now(),
         }
-    }
-
-    pub(crate) fn within(timeout: Duration) -> Self {
-        Self::until(deadline_in(timeout))
     }
 
     /// Enables a single warning if the operation takes long.

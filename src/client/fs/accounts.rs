@@ -78,11 +78,8 @@ impl Fs<'_> {
     /// # Errors
     /// `unavailable` if no node responds within the client's timeout.
     pub async fn all_account_names(self) -> Result<AccountNames> {
-        Ok(self
-            .rpc
-            .call(Destination::Any, call::Accounts)
-            .await?
-            .into())
+        let accounts = self.rpc.call(Destination::Any, call::Accounts).await?;
+        Ok(accounts.into())
     }
 }
 

@@ -95,7 +95,7 @@ impl RangeLocks {
     ) -> Result<()> {
         let op = || self.op(self.token(), range, Some(mode));
         let attempt = || self.try_lock(range, mode);
-        self.client.locks().in_turn(op, attempt, give_up).await
+        self.locks().in_turn(op, attempt, give_up).await
     }
 
     /// Unlocks a range, whether or not it is locked. Fails like [`try_lock`](RangeLocks::try_lock).
@@ -122,7 +122,6 @@ impl RangeLocks {
         let (dir, path) = (op.dir(), op.path().clone());
         let query = call::BlockingLock(op);
         let lock = self
-            .client
             .locks()
             .query_lock(Destination::Path(&dir), query)
             .await;
@@ -152,6 +151,10 @@ impl RangeLocks {
     /// `locked`, with the cause, once the lease is lost.
     pub fn ensure_held(&self) -> Result<()> {
         (self.lease()).map_or(Ok(()), |lease| lease.remaining().map(drop))
+    }
+
+    fn locks(&self) -> Locks<'_> {
+        self.client.locks()
     }
 
     fn lease(&self) -> Option<Arc<Lease>> {
@@ -191,7 +194,7 @@ impl RangeLocks {
         }
         let unlock = self.op(None, ByteRange::ALL, None);
         self.state.lock().id = LeaseId(self.client.env().rng.bytes16());
-        match self.client.locks().send_lease_op(unlock).await {
+        match self.locks().send_lease_op(unlock).await {
             Err(error) if !matches!(error.code, Code::NotFound | Code::Conflict) => Err(error),
             _ => Ok(()),
         }
@@ -202,11 +205,8 @@ impl RangeLocks {
         let Some(lease) = self.lease() else {
             self.settle(&mut is_in_doubt).await?;
             *is_in_doubt = true;
-            let sent = self
-                .client
-                .locks()
-                .send_lease_op(self.op(None, range, mode))
-                .await;
+            let op = self.op(None, range, mode);
+            let sent = self.locks().send_lease_op(op).await;
             if let Some(grant) = sent.inspect_err(|error| *is_in_doubt = error.may_have_happened)? {
                 let lease = Lease::start(&self.client, grant, self.ttl).await?;
                 self.state.lock().lease = Some(lease);
@@ -222,7 +222,7 @@ impl RangeLocks {
             }
         };
         let mut in_doubt = InDoubt((mode != Some(RangeMode::Exclusive)).then_some(&*lease));
-        let sent = self.client.locks().send_for_lease(&grant, op).await;
+        let sent = self.locks().send_for_lease(&grant, op).await;
         if !sent.as_ref().is_err_and(|error| error.may_have_happened) {
             in_doubt.0 = None;
         }

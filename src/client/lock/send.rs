@@ -2,7 +2,6 @@
 
 use crate::client::{Client, Locks};
 use crate::rpc::call::Destination;
-use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, WallTime};
 use dfs_proto::call::{ClientCall, client as call};
@@ -46,12 +45,10 @@ impl<'a> Locks<'a> {
         Box::pin(async move {
             let (sent_at, sent_at_wall) =
                 (lease_clock(self.client), self.client.env().clock.wall());
-            let change = ChangeRequest::new(vec![Op::Lease(Box::new(op.clone()))]);
             // The operation names its own lease, and must not fail because another one is lost.
             let client = self.client.with_lock_tokens([]);
-            let sent = client.rpc.send(&change).await;
-            let sent = sent.and_then(|sent| sent.into_single());
-            let (_, output) = sent.map_err(|error| error.at(op.path()))?;
+            let sent = client.rpc.send_one(Op::Lease(Box::new(op.clone()))).await;
+            let output = sent.map_err(|error| error.at(op.path()))?;
             let (Some(token), Effect::Leased { shard, .. }) = (op.token(&output), output.effect)
             else {
                 return Ok(None);

@@ -3,7 +3,6 @@
 
 use crate::client::Objects;
 use crate::options::OpIds;
-use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, ETag, Precondition, Replacement, Xattrs};
 use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, Op, XattrChange};
@@ -134,7 +133,7 @@ impl Objects<'_> {
         };
         let (from, to) = (from.clone(), to.clone());
         // A rename between shards would delay the operations that shared its request.
-        let change = ChangeRequest::new(vec![Op::Rename { from, to, replace }]);
-        Ok(self.rpc.send(&change).await?.into_single()?.1.etag)
+        let renamed = self.rpc.send_one(Op::Rename { from, to, replace }).await?;
+        Ok(renamed.etag)
     }
 }

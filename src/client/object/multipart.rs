@@ -3,7 +3,6 @@
 
 use crate::client::Objects;
 use crate::rpc::call::Destination;
-use crate::rpc::change::ChangeRequest;
 use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::source::UploadSource;
 use bytes::Bytes;
@@ -11,7 +10,7 @@ use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, ETag, ReadLevel, UploadId, Xattrs};
 use dfs_proto::call::client as call;
 use dfs_proto::{
-    Completion, MultipartInfo, MultipartOp, MultipartStep, Op, OpOutput, PartDigests, PartsPage,
+    Completion, MultipartInfo, MultipartOp, MultipartStep, Op, PartDigests, PartsPage,
 };
 use futures::{Stream, StreamExt};
 
@@ -106,7 +105,8 @@ impl Objects<'_> {
         completion: Completion,
     ) -> Result<ETag> {
         let complete = upload.op(MultipartStep::Complete(completion));
-        Ok(self.send_alone(complete).await?.etag)
+        // This may use up the work limit of a request, and so must not share one.
+        Ok(self.rpc.send_one(complete).await?.etag)
     }
 
     /// Drops an upload with its parts.
@@ -115,7 +115,8 @@ impl Objects<'_> {
     /// `Reason::NoSuchMultipartUpload`; `Reason::OtherUsersUpload`.
     pub async fn abort_multipart(self, upload: &MultipartRef) -> Result<()> {
         let abort = upload.op(MultipartStep::Abort);
-        self.send_alone(abort).await.map(drop)
+        // This may use up the work limit of a request, and so must not share one.
+        self.rpc.send_one(abort).await.map(drop)
     }
 
     /// Returns at most `limit` parts whose numbers are above `after`.
@@ -173,15 +174,5 @@ impl Objects<'_> {
             pending.extend(page.next.map(|next| (dir, Some(next))));
         }
         Ok(())
-    }
-
-    /// Sends an operation that may use up the work limit of a request, and so must not share one.
-    async fn send_alone(self, op: Op) -> Result<OpOutput> {
-        Ok(self
-            .rpc
-            .send(&ChangeRequest::new(vec![op]))
-            .await?
-            .into_single()?
-            .1)
     }
 }

@@ -88,10 +88,7 @@ impl Rpc {
         Box::pin(async move {
             // A read has no effect, so its outcome is never unknown.
             let result = self.call_idempotent(to, &request, attempt_timeout).await;
-            result.map_err(|error| Error {
-                may_have_happened: false,
-                ..error
-            })
+            result.map_err(Error::without_effect)
         })
     }
 

@@ -173,6 +173,12 @@ impl Rpc {
         })
     }
 
+    /// Executes one operation in a request of its own, under an automatic id.
+    pub(crate) async fn send_one(&self, op: Op) -> Result<OpOutput> {
+        let sent = self.send(&ChangeRequest::new(vec![op])).await?;
+        Ok(sent.into_single()?.1)
+    }
+
     /// Generates one id for changes that span several shards. `None`: they already have an id, or a
     /// single shard owns them all, so the automatic id suffices.
     pub(crate) fn generate_shared_id(&self, change: &ChangeRequest) -> Option<OpIds> {

@@ -199,7 +199,8 @@ impl Rpc {
                     time,
                     tickets,
                 }) if results.len() == change.ops.len() => {
-                    self.record_shard_time(shard, time);
+                    let now = self.env().clock.now();
+                    self.pool().routes(|it| it.record_time(shard, time, now));
                     if has_files {
                         busy_wait.succeeded();
                     }
@@ -256,11 +257,7 @@ impl Rpc {
         if maybe_executed && pending_change(request).is_some() {
             return unknown_outcome_error(request.id, cause);
         }
-        let cause = Error {
-            may_have_happened: false,
-            ..cause
-        };
-        self.user_error_for_shard(Some(request.shard), cause)
+        self.user_error_for_shard(Some(request.shard), cause.without_effect())
     }
 
     /// Leases a session slot. `None`: the shard no longer exists.
@@ -308,12 +305,6 @@ impl Rpc {
             let paused = retry.pause(&*self.env().rng, cause, Backoff::Quick).await;
             paused.map_err(|error| self.user_error_for_shard(Some(shard), error))?;
         }
-    }
-
-    fn record_shard_time(&self, shard: GroupId, time: ShardTime) {
-        let now = self.env().clock.now();
-        self.pool()
-            .routes(|routes| routes.record_time(shard, time, now));
     }
 }
 

@@ -58,10 +58,7 @@ impl Fs<'_> {
         loop {
             let sent = self.send_to(&mut target, tried.last().copied(), &frame, limit);
             // A watch changes nothing.
-            let response = sent.await.map_err(|error| Error {
-                may_have_happened: false,
-                ..error
-            });
+            let response = sent.await.map_err(Error::without_effect);
             let node = target.take();
             let cause = match (response, node) {
                 (Ok(WatchResponse::Changes { page, leader }), Some(node)) => {

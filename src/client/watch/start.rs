@@ -30,15 +30,10 @@ const REQUIRED_TIMEOUT: Duration = Duration::from_secs(5);
 impl Fs<'_> {
     /// Returns the cursor of the present. The watched path need not exist.
     pub(super) async fn cursor_now(self, scope: &WatchScope) -> Result<Cursor> {
-        let (mut retry, mut shard) = (
-            Retry::within(self.rpc.timeout()),
-            self.rpc.shard_of(&scope.path),
-        );
+        let mut retry = Retry::within(self.rpc.timeout());
+        let mut shard = self.rpc.shard_of(&scope.path);
         loop {
-            let position = match self.position(scope, shard, Point::Now).await {
-                Err(error) if error.code == Code::HistoryGone => None,
-                position => Some(position?),
-            };
+            let position = unless_gone(self.position(scope, shard, Point::Now).await)?;
             match position.map(|it| (it.role, it)) {
                 Some((Role::Above(child), _)) => {
                     shard = child;

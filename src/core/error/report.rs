@@ -82,6 +82,12 @@ impl Error {
         self
     }
 
+    /// Clears `may_have_happened`, for a request that changes nothing visible.
+    pub fn without_effect(mut self) -> Self {
+        self.may_have_happened = false;
+        self
+    }
+
     /// Returns whether the error has exactly this cause.
     pub fn is(&self, reason: Reason) -> bool {
         self.reason == Some(reason)

@@ -149,10 +149,7 @@ impl Coordinator {
                 rejection
             }
             // Whatever the outcome of the merge, the request has not been executed.
-            Err(error) if error.code == Code::Unavailable => Error {
-                may_have_happened: false,
-                ..error
-            },
+            Err(error) if error.code == Code::Unavailable => error.without_effect(),
             Ok(_) | Err(_) => Reason::PreparationOutdated.at(path),
         }
     }

@@ -210,10 +210,7 @@ impl Coordinator {
             .cluster
             .root_command(self.allocation(nodes, user))
             .await;
-        let allocated = allocated.map_err(|error| Error {
-            may_have_happened: false,
-            ..error
-        });
+        let allocated = allocated.map_err(Error::without_effect);
         match allocated? {
             RootOutput::Shard { group, voters, ids } => Ok(NewShard {
                 group,
