@@ -30,7 +30,8 @@ pub async fn increment(client: &Client, path: &DfsPath) -> Result<u64> {
 
 /// Returns the count, and the condition that holds for as long as it is current.
 async fn read(client: &Client, path: &DfsPath) -> Result<(u64, Overwrite)> {
-    let (mut content, options) = (Vec::new(), GetOptions::default());
+    let mut content = Vec::new();
+    let options = GetOptions::default();
     // The ETag is that of the bytes that were read. A separate stat could see another version.
     let etag = match client
         .files()

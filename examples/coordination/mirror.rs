@@ -32,7 +32,8 @@ pub struct Mirror {
 impl Mirror {
     /// Starts the watch, and makes the first copy. `local` must not exist.
     pub async fn start(client: &Client, remote: &DfsPath, local: &Path) -> Result<Mirror> {
-        let (from, recursive) = (None, true);
+        let from = None;
+        let recursive = true;
         let watch = client
             .fs()
             .watch(remote, WatchOptions { from, recursive })
@@ -79,9 +80,10 @@ impl Mirror {
             // The parent was gone when it was last copied, so another event will bring it.
             return Ok(Vec::new());
         }
-        let removed = match local.is_dir() {
-            true => std::fs::remove_dir_all(&local),
-            false => std::fs::remove_file(&local),
+        let removed = if local.is_dir() {
+            std::fs::remove_dir_all(&local)
+        } else {
+            std::fs::remove_file(&local)
         };
         if let Some(error) = removed.err().filter(|e| e.kind() != ErrorKind::NotFound) {
             return Err(Error::io("remove", &local, &error));

@@ -121,7 +121,8 @@ impl<'a> Admin<'a> {
                         continue;
                     };
                     // Do not repeat the node-level findings of the first shard's report.
-                    (more.report.chunks, more.report.chunk_bytes) = (0, 0);
+                    more.report.chunks = 0;
+                    more.report.chunk_bytes = 0;
                     let mut problems = std::mem::take(&mut more.report.problems);
                     if !problems.is_empty() {
                         let known: BTreeSet<&String> = all.report.problems.iter().collect();
@@ -170,7 +171,8 @@ impl<'a> Admin<'a> {
 
     /// Checks the shard that owns `path`, in several requests.
     async fn fsck_shard(self, path: &DfsPath, chunks: bool) -> Result<FsckPart> {
-        let (mut all, mut from) = (FsckPart::default(), None);
+        let mut all = FsckPart::default();
+        let mut from = None;
         loop {
             let request = call::FsckPart {
                 path: path.clone(),
@@ -195,7 +197,8 @@ impl<'a> Admin<'a> {
     /// `unavailable`, with `may_have_happened` set if a purge may have run.
     pub async fn gc(self, now: bool) -> Result<u64> {
         let first = GroupId::FIRST;
-        let (mut counts, mut visited) = (Vec::new(), BTreeSet::from([first]));
+        let mut counts = Vec::new();
+        let mut visited = BTreeSet::from([first]);
         for is_second_pass in [false, true] {
             if is_second_pass {
                 // New shards may have been split off meanwhile.

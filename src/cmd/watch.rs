@@ -82,12 +82,12 @@ fn print(cx: &Context, event: &EventJson<'_>) -> Outcome {
         return cx.out.json(event);
     }
     let escaped = |path| Escaped::new(DfsPath::as_str(path), cx.out.terminal);
-    let (revision, kind, path) = (event.revision.0, event.kind, escaped(event.path));
+    let revision = event.revision.0;
+    let kind = event.kind;
+    let path = escaped(event.path);
     let is_dir = event.entry_kind == Some(Kind::Dir);
-    let (slash, arrow) = (
-        if is_dir { "/" } else { "" },
-        if event.exchange { "<->" } else { "->" },
-    );
+    let slash = if is_dir { "/" } else { "" };
+    let arrow = if event.exchange { "<->" } else { "->" };
     let note = if event.has_entries {
         " (has entries)"
     } else {

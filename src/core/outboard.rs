@@ -101,7 +101,8 @@ impl RangeVerifier {
             outside: outside.iter(),
         };
         let [left, right] = children(&(0..u64::from(self.range.chunk_len)));
-        let (left, right) = (values.merge(left)?, values.merge(right)?);
+        let left = values.merge(left)?;
+        let right = values.merge(right)?;
         let hash = hazmat::merge_subtrees_root(&left, &right, Mode::Hash);
         let is_used_up = values.outside.next().is_none();
         is_used_up.then_some(ChunkHash(*hash.as_bytes()))
@@ -124,7 +125,8 @@ impl Values<'_> {
             return self.outside.next().copied();
         }
         let [left, right] = children(&subtree);
-        let (left, right) = (self.merge(left)?, self.merge(right)?);
+        let left = self.merge(left)?;
+        let right = self.merge(right)?;
         Some(hazmat::merge_subtrees_non_root(&left, &right, Mode::Hash))
     }
 }
@@ -133,7 +135,8 @@ impl Values<'_> {
 /// if the range is not valid.
 fn subtrees(range: &ChunkRange) -> Vec<Range<u64>> {
     let root = range.is_valid().then(|| 0..u64::from(range.chunk_len));
-    let (mut found, mut stack) = (Vec::new(), Vec::from_iter(root));
+    let mut found = Vec::new();
+    let mut stack = Vec::from_iter(root);
     while let Some(subtree) = stack.pop() {
         if is_inside(&subtree, range) || is_outside(&subtree, range) {
             found.push(subtree);
@@ -210,7 +213,8 @@ mod tests {
     fn other_bytes_or_values_never_match() {
         let chunk = sample(5 * GROUP + 7);
         let range = range_of(&chunk, GROUP..3 * GROUP);
-        let (bytes, outboard) = (&chunk[GROUP..3 * GROUP], from_chunk(&range, &chunk));
+        let bytes = &chunk[GROUP..3 * GROUP];
+        let outboard = from_chunk(&range, &chunk);
         let flipped = |bytes: &[u8], at: usize| {
             let mut bytes = bytes.to_vec();
             bytes[at] ^= 1;

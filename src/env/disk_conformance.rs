@@ -82,7 +82,8 @@ async fn read_is_short_only_at_end_of_file() {
 #[tokio::test]
 async fn open_modes_enforce_existence_and_write_access() {
     on_both(|(disk, dir)| async move {
-        let (disk, path) = (disk.as_ref(), dir.join("a"));
+        let disk = disk.as_ref();
+        let path = dir.join("a");
         for mode in [OpenMode::Read, OpenMode::Write] {
             assert_eq!(open_error(disk, &path, mode).await, ErrorKind::NotFound);
         }
@@ -107,7 +108,8 @@ async fn open_modes_enforce_existence_and_write_access() {
 #[tokio::test]
 async fn rename_replaces_and_open_files_keep_their_bytes() {
     on_both(|(disk, dir)| async move {
-        let (a, b) = (dir.join("a"), dir.join("b"));
+        let a = dir.join("a");
+        let b = dir.join("b");
         let first = create(disk.as_ref(), &a).await;
         first.write_at(0, bytes("first")).await.unwrap();
         let second = create(disk.as_ref(), &b).await;

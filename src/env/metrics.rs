@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn exported_buckets_are_cumulative() {
-        let (latencies, mut registry) = (Latencies::default(), Registry::default());
+        let latencies = Latencies::default();
+        let mut registry = Registry::default();
         for micros in [20, 80, 100_000_000] {
             latencies.observe(Duration::from_micros(micros));
         }

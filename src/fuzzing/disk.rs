@@ -81,7 +81,8 @@ pub(crate) fn log_segment(bytes: &[u8]) {
         let Ok(wal) = Wal::open_with(env, &dir, wal_options()).await else {
             return;
         };
-        let (found, torn) = (entries(&wal).await, torn_groups(&wal));
+        let found = entries(&wal).await;
+        let torn = torn_groups(&wal);
         wal.close().await;
         assert_no_panics_and_stop(&handles);
         let (env, handles) = sim::env_on(1, handles.disk.kill());
@@ -377,7 +378,8 @@ pub(crate) fn raft_snapshots() -> Vec<Vec<u8>> {
             position,
             members: Bytes::from_static(b"m"),
         };
-        let (group, keyspaces) = (GroupId(1), ReplicaKeyspaces::single(Keyspace(1)));
+        let group = GroupId(1);
+        let keyspaces = ReplicaKeyspaces::single(Keyspace(1));
         let replica = ReplicaRecord {
             group,
             replica: ReplicaId(1),

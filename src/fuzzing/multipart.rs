@@ -11,7 +11,8 @@ const ID: UploadId = UploadId([8; 16]);
 const KEY: &str = "/d/parts";
 
 fn op(step: MultipartStep) -> Op {
-    let (path, upload) = (path(KEY), ID);
+    let path = path(KEY);
+    let upload = ID;
     Op::Multipart(Box::new(MultipartOp { path, upload, step }))
 }
 
@@ -49,7 +50,8 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
         after: 0,
         limit: 9,
     };
-    let (dir, from) = (path("/d"), Some(vec![8, 0].into()));
+    let dir = path("/d");
+    let from = Some(vec![8, 0].into());
     let queries = [parts, MultipartQuery::Uploads { dir, from }];
     queries.map(ClientRequest::Multipart).into()
 }

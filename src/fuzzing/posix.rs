@@ -16,8 +16,10 @@ pub(crate) fn ops() -> Vec<Op> {
 }
 
 pub(crate) fn requests() -> Vec<ClientRequest> {
-    let (id, version) = (FileId(2), None);
-    let (lost, own) = (path("/d/f"), path("/d/g"));
+    let id = FileId(2);
+    let version = None;
+    let lost = path("/d/f");
+    let own = path("/d/g");
     vec![
         ClientRequest::Locate { id, path: lost },
         ClientRequest::ResolveAsOwner { path: own, version },

@@ -25,7 +25,8 @@ const TXN: TxnId = TxnId(9);
 
 /// Returns the token of the sample shard's lock.
 pub(crate) fn lock_token() -> LockToken {
-    let (scope, dir) = (LockScope::Name, FileId::ROOT);
+    let scope = LockScope::Name;
+    let dir = FileId::ROOT;
     LockToken {
         path: path("/locked"),
         target: LeaseTarget::Lock { scope, dir },
@@ -35,7 +36,9 @@ pub(crate) fn lock_token() -> LockToken {
 }
 
 fn acquire(at: &str, scope: LockScope) -> LeaseOp {
-    let (path, id, ttl_ms) = (path(at), LEASE, TTL_MS);
+    let path = path(at);
+    let id = LEASE;
+    let ttl_ms = TTL_MS;
     LeaseOp::Acquire {
         path,
         scope,
@@ -64,7 +67,9 @@ pub(crate) fn sample_leases() -> [Op; 2] {
 
 /// Returns lease operations of each kind, for the sample shard.
 pub(crate) fn lease_ops() -> Vec<Op> {
-    let (token, ttl_ms, scope) = (lock_token(), TTL_MS, LockScope::Entries);
+    let token = lock_token();
+    let ttl_ms = TTL_MS;
+    let scope = LockScope::Entries;
     let ops = [
         acquire("/d/e", scope),
         set_range(Some(2), 50, Some(RangeMode::Exclusive)),
@@ -121,9 +126,12 @@ fn settings() -> dfs_proto::StoredSettings {
 }
 
 pub(crate) fn account_commands() -> Vec<RootCommand> {
-    let (name, gid) = ("staff".to_owned(), Some(Gid(50)));
-    let (user, key) = ("admin".to_owned(), Box::new(access_key()));
-    let (id, owner) = (key.id.clone(), Some(user.clone()));
+    let name = "staff".to_owned();
+    let gid = Some(Gid(50));
+    let user = "admin".to_owned();
+    let key = Box::new(access_key());
+    let id = key.id.clone();
+    let owner = Some(user.clone());
     vec![
         RootCommand::SetUser(user_change()),
         RootCommand::AddGroup { name, gid },
@@ -139,7 +147,9 @@ pub(crate) fn account_commands() -> Vec<RootCommand> {
 }
 
 pub(crate) fn watch_requests() -> Vec<WatchRequest> {
-    let (after, child, root) = (Revision(1), GroupId(2), FileId(3));
+    let after = Revision(1);
+    let child = GroupId(2);
+    let root = FileId(3);
     let queries = [
         (
             "/",
@@ -175,9 +185,14 @@ pub(crate) fn position() -> Position {
 
 /// Returns a page with one item of each kind.
 pub(crate) fn change_page() -> ChangePage {
-    let (shard, id, kind) = (GroupId(2), FileId(5), Kind::Dir);
-    let (from, exchange, has_entries) = (path("/d/a"), false, true);
-    let (last, children) = (Revision(2), vec![GroupId(4)]);
+    let shard = GroupId(2);
+    let id = FileId(5);
+    let kind = Kind::Dir;
+    let from = path("/d/a");
+    let exchange = false;
+    let has_entries = true;
+    let last = Revision(2);
+    let children = vec![GroupId(4)];
     let rows = [
         (
             Some(EventKind::Update {
@@ -240,7 +255,9 @@ pub(crate) fn change_page() -> ChangePage {
 }
 
 pub(crate) fn requests() -> Vec<ClientRequest> {
-    let (shard, index, scope) = (GroupId::FIRST, LogIndex(7), LockScope::Name);
+    let shard = GroupId::FIRST;
+    let index = LogIndex(7);
+    let scope = LockScope::Name;
     let level = ReadLevel::BoundedSince {
         ms: 5,
         since: ShardIndex { shard, index },
@@ -252,8 +269,10 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
         read_only: true,
         ttl_ms: Some(TTL_MS),
     };
-    let (id, secret) = (access_key().id, SecretKey::new("0a".repeat(20)));
-    let (name, gid) = ("staff".to_owned(), None);
+    let id = access_key().id;
+    let secret = SecretKey::new("0a".repeat(20));
+    let name = "staff".to_owned();
+    let gid = None;
     let mut requests = vec![
         ClientRequest::Replicas { shard },
         ClientRequest::StatUnless {
@@ -336,8 +355,10 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
         remaining_ms: TTL_MS,
         held: Held::Range(ByteRange::ALL, RangeMode::Shared),
     };
-    let (key, secret) = (KeyInfo::new("ann", &access_key()), SecretKey::new("0a"));
-    let (page, leader) = (change_page(), Some(node.clone()));
+    let key = KeyInfo::new("ann", &access_key());
+    let secret = SecretKey::new("0a");
+    let page = change_page();
+    let leader = Some(node.clone());
     let dir = DirTag {
         id: FileId::ROOT,
         version: DirVersion(3),

@@ -10,13 +10,16 @@ use dfs_proto::{ClientRequest, ClientResponse, EntryRef, PeerRequest, UploadRef}
 
 fn upload() -> UploadRef {
     let name = Name::parse("f").expect("the name is valid");
-    let (dir, id) = (Inode::ROOT, UploadId([8; 16]));
+    let dir = Inode::ROOT;
+    let id = UploadId([8; 16]);
     let entry = EntryRef { dir, name };
     UploadRef { entry, id }
 }
 
 pub(crate) fn requests() -> Vec<ClientRequest> {
-    let (shard, under, upload) = (GroupId::FIRST, path("/d"), upload());
+    let shard = GroupId::FIRST;
+    let under = path("/d");
+    let upload = upload();
     let from = Some(vec![8, 0].into());
     let requests = [
         SpaceRequest::Report(Detail::Fresh),
@@ -60,7 +63,9 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
 }
 
 pub(crate) fn peer_requests() -> Vec<PeerRequest> {
-    let (group, from, sampling) = (GroupId::FIRST, ChunkHash([1; 32]), Sampling::ALL);
+    let group = GroupId::FIRST;
+    let from = ChunkHash([1; 32]);
+    let sampling = Sampling::ALL;
     let cursor = WalkCursor {
         dirs: vec![OpenDir {
             from: vec![2; 9].into(),

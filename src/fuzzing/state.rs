@@ -377,7 +377,8 @@ pub(crate) fn records(bytes: &[u8]) {
 }
 
 pub(crate) fn record_samples() -> Vec<Vec<u8>> {
-    let (shard, root) = (sample_shard(), root_keyspace());
+    let shard = sample_shard();
+    let root = root_keyspace();
     let values = shard.0.values().chain(root.0.values());
     let key = keys::upload(Inode::ROOT, &name("x"), upload().id);
     let stored = values.chain([&key]).map(|bytes| bytes.to_vec());
@@ -459,13 +460,11 @@ fn read_as_user(keyspace: &MemoryKeyspace, path: DfsPath) {
     for scope in [LockScope::Name, LockScope::Entries] {
         let _ = leases::lock_on(keyspace, &user, &path, scope, ShardTime(1));
     }
-    let (scope, start) = (
-        WatchScope {
-            path,
-            recursive: true,
-        },
-        Revision(0),
-    );
+    let scope = WatchScope {
+        path,
+        recursive: true,
+    };
+    let start = Revision(0);
     let _ = dfs_shard::watch::changes(keyspace, &user, &scope, start);
     let _ = dfs_shard::watch::position(keyspace, &user, &scope, Point::Revision(start));
 }

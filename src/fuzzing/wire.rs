@@ -207,7 +207,9 @@ fn namespace_requests() -> Vec<ClientRequest> {
 }
 
 fn content_requests() -> Vec<ClientRequest> {
-    let (range, proof, ticket) = (chunk(1), signed(chunk(1)), read_ticket());
+    let range = chunk(1);
+    let proof = signed(chunk(1));
+    let ticket = read_ticket();
     vec![
         ClientRequest::Resolve {
             files: vec![(path("/f"), Some(FileVersion(2))), (path("/c"), None)],
@@ -385,7 +387,8 @@ fn namespace_responses() -> Vec<ClientResponse> {
 }
 
 fn content_responses() -> Vec<ClientResponse> {
-    let (proof, owners) = (signed(chunk(1)), vec![NodeId(1), NodeId(3)]);
+    let proof = signed(chunk(1));
+    let owners = vec![NodeId(1), NodeId(3)];
     let page = ExtentPage {
         offset: 0,
         extents: vec![

@@ -53,11 +53,13 @@ impl AccessKeyCipher {
 
     /// Generates the secret of a user's key, and returns it sealed.
     pub fn seal_new_secret(&self, rng: &dyn Rng, user: Uid, id: &str) -> Vec<u8> {
-        let (mut nonce, mut random) = ([0; NONCE_LEN], Zeroizing::new([0u8; SECRET_BYTES]));
+        let mut nonce = [0; NONCE_LEN];
+        let mut random = Zeroizing::new([0u8; SECRET_BYTES]);
         rng.fill(&mut nonce);
         rng.fill(&mut *random);
         let secret: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
-        let (mut text, aad) = (secret.into_bytes(), associated_data(user, id));
+        let mut text = secret.into_bytes();
+        let aad = associated_data(user, id);
         self.cipher()
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut text)
             .expect("a secret is far shorter than the cipher's limit of 256 GiB");
@@ -71,7 +73,8 @@ impl AccessKeyCipher {
     pub fn open(&self, user: Uid, id: &str, sealed: &[u8]) -> Result<SecretKey> {
         let open = || {
             let (nonce, text) = sealed.strip_prefix(&[VERSION])?.split_first_chunk()?;
-            let (nonce, mut text) = (Nonce::assume_unique_for_key(*nonce), text.to_vec());
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let mut text = text.to_vec();
             let aad = associated_data(user, id);
             let secret = self.cipher().open_in_place(nonce, aad, &mut text).ok()?;
             std::str::from_utf8(secret).ok().map(SecretKey::new)

@@ -111,7 +111,8 @@ fn lock(dir: &Path) -> Option<File> {
 impl Backup {
     /// Hard-links `identity-CLUSTER-USER.dfs` to the file at `path`, or reuses an identical backup.
     fn create(path: &Path, identity: &Identity) -> Result<Backup> {
-        let (cluster, user) = (identity.cluster()?, identity.user()?.replace(' ', "-"));
+        let cluster = identity.cluster()?;
+        let user = identity.user()?.replace(' ', "-");
         for number in 1..=BACKUPS_MAX {
             let name = match number {
                 1 => format!("identity-{cluster}-{user}.dfs"),
@@ -239,11 +240,9 @@ mod tests {
     fn failed_login_keeps_the_backup_of_a_concurrent_login() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("identity.dfs");
-        let (alice, bob, carol) = (
-            identity(1, "alice", 7),
-            identity(1, "bob", 8),
-            identity(2, "carol", 9),
-        );
+        let alice = identity(1, "alice", 7);
+        let bob = identity(1, "bob", 8);
+        let carol = identity(2, "carol", 9);
         alice.save(&path).unwrap();
         let fails = prepare_as_other_process(&path);
         let place = IdentityDestination::prepare(&path).unwrap();
@@ -265,11 +264,10 @@ mod tests {
     fn concurrent_logins_keep_both_identities() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("identity.dfs");
-        let (alice, bob) = (identity(1, "alice", 7), identity(1, "bob", 8));
-        let (first, second) = (
-            prepare_as_other_process(&path),
-            IdentityDestination::prepare(&path).unwrap(),
-        );
+        let alice = identity(1, "alice", 7);
+        let bob = identity(1, "bob", 8);
+        let first = prepare_as_other_process(&path);
+        let second = IdentityDestination::prepare(&path).unwrap();
         assert_eq!(first.commit(&alice).unwrap(), None);
         let backup = second.commit(&bob).unwrap().unwrap();
         assert_eq!(Identity::load(&backup).unwrap(), alice);

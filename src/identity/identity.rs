@@ -121,10 +121,8 @@ impl Identity {
 
     /// Returns whether `old` belongs to the same user of the same cluster.
     pub fn is_same_user(&self, old: &Identity) -> Result<bool> {
-        let (existing, new) = (
-            old.credentials.certificate_info()?,
-            self.credentials.certificate_info()?,
-        );
+        let existing = old.credentials.certificate_info()?;
+        let new = self.credentials.certificate_info()?;
         // Cluster ids are random, but only the CA proves that two clusters are the same.
         let same_ca = old.credentials.ca == self.credentials.ca;
         Ok(existing.cluster == new.cluster && existing.subject == new.subject && same_ca)

@@ -140,9 +140,10 @@ impl KeyEncryptionKey {
             .map_err(|_| wrong_key())?;
         let text = std::str::from_utf8(plaintext).map_err(|_| no_ca("not text"))?;
         let authority = Authority::from_pem(text)?;
-        match authority.cluster() == cluster {
-            true => Ok(authority),
-            false => Err(no_ca("the CA of another cluster")),
+        if authority.cluster() == cluster {
+            Ok(authority)
+        } else {
+            Err(no_ca("the CA of another cluster"))
         }
     }
 
@@ -202,7 +203,8 @@ mod tests {
 
     #[test]
     fn sealed_ca_round_trips_and_uses_a_fresh_nonce() {
-        let (seal, authority) = (KeyEncryptionKey::create(&test_rng(2)), authority());
+        let seal = KeyEncryptionKey::create(&test_rng(2));
+        let authority = authority();
         let rng = test_rng(3);
         let sealed = seal.seal(&rng, &authority);
         assert_ne!(sealed, seal.seal(&rng, &authority));
@@ -215,10 +217,8 @@ mod tests {
 
     #[test]
     fn wrong_key_wrong_cluster_and_modified_bytes_are_denied() {
-        let (seal, other) = (
-            KeyEncryptionKey::create(&test_rng(2)),
-            KeyEncryptionKey::create(&test_rng(4)),
-        );
+        let seal = KeyEncryptionKey::create(&test_rng(2));
+        let other = KeyEncryptionKey::create(&test_rng(4));
         let sealed = seal.seal(&test_rng(3), &authority());
         let denied = |seal: &KeyEncryptionKey, cluster, sealed: &[u8]| {
             let error = seal.open(cluster, sealed).unwrap_err();

@@ -101,7 +101,8 @@ mod tests {
     #[test]
     fn removed_or_replaced_directory_is_detected() {
         let root = tempfile::tempdir().unwrap();
-        let (dir, aside) = (root.path().join("data"), root.path().join("aside"));
+        let dir = root.path().join("data");
+        let aside = root.path().join("aside");
         std::fs::create_dir(&dir).unwrap();
         let held = DirLock::acquire(&dir).unwrap();
         held.ensure_in_place().unwrap();

@@ -119,7 +119,8 @@ mod tests {
 
         /// Issues an identity whose certificate expires in `days` days.
         fn issue(&self, user: &str, days: u32) -> Identity {
-            let (subject, validity) = (subject(user), Validity::days(NOW, days));
+            let subject = subject(user);
+            let validity = Validity::days(NOW, days);
             let issued = self.0.issue(&test_rng(2), &subject, 1, validity, &[]);
             Identity {
                 addresses: vec!["127.0.0.1:7000".into()],
@@ -128,7 +129,8 @@ mod tests {
         }
 
         fn sign(&self, request: &[u8], user: &str, days: u32) -> Vec<u8> {
-            let (subject, validity) = (subject(user), Validity::days(NOW, days));
+            let subject = subject(user);
+            let validity = Validity::days(NOW, days);
             let signed = self.0.sign_request(request, &subject, 2, validity, &[]);
             signed.unwrap()
         }
@@ -163,7 +165,8 @@ mod tests {
     #[test]
     fn renewal_changes_only_the_certificate_in_the_file() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, link) = (dir.path().join("me.dfs"), dir.path().join("link"));
+        let path = dir.path().join("me.dfs");
+        let link = dir.path().join("link");
         let signer = Signer::new();
         let old = signer.issue("ann", 20);
         old.save(&path).unwrap();
@@ -208,7 +211,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("me.dfs");
         let signer = Signer::new();
-        let (old, other) = (signer.issue("ann", 20), signer.issue("bob", 365));
+        let old = signer.issue("ann", 20);
+        let other = signer.issue("bob", 365);
         old.save(&path).unwrap();
         let renewal = due(&old, &path);
         let certificate = signer.sign(renewal.request_der(), "ann", 365);

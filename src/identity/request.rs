@@ -156,9 +156,10 @@ impl RequestedKey {
                 &request.signature_algorithm,
                 &signature.data,
             );
-        match possessed {
-            true => Ok(RequestedKey(key)),
-            false => Err(bad_request("it is not signed by its own key")),
+        if possessed {
+            Ok(RequestedKey(key))
+        } else {
+            Err(bad_request("it is not signed by its own key"))
         }
     }
 }
@@ -254,8 +255,10 @@ mod tests {
     #[test]
     fn request_not_signed_by_its_own_key_is_rejected() {
         // A victim's public key in a request signed with the attacker's key.
-        let (own, other) = (KeyRequest::new(&test_rng(1)), KeyRequest::new(&test_rng(2)));
-        let (mut forged, other) = (own.unwrap().request, other.unwrap().request);
+        let own = KeyRequest::new(&test_rng(1));
+        let other = KeyRequest::new(&test_rng(2));
+        let mut forged = own.unwrap().request;
+        let other = other.unwrap().request;
         let keys = [&forged, &other].map(|der| RequestedKey::read(der).unwrap().0);
         let at = forged.windows(32).position(|part| part == keys[0]).unwrap();
         forged[at..at + 32].copy_from_slice(&keys[1]);
@@ -333,7 +336,8 @@ mod tests {
 
     #[test]
     fn certificate_that_does_not_match_the_request_is_rejected() {
-        let (here, there) = (authority(1, 1), authority(2, 1));
+        let here = authority(1, 1);
+        let there = authority(2, 1);
         let request = || KeyRequest::new(&test_rng(5)).unwrap();
         let other = KeyRequest::new(&test_rng(6)).unwrap();
         let user = Subject::user("alice", "staff", false).unwrap();

@@ -48,10 +48,11 @@ impl JoinToken {
     pub fn parse(text: &str) -> Result<JoinToken> {
         let text = text.trim_ascii();
         let Some(digits) = text.strip_prefix(PREFIX) else {
-            return Err(match has_version_prefix(text) {
-                true => bad_token("it is from another version of dfs")
-                    .hint("use the same version of dfs as the cluster"),
-                false => bad_token("it does not begin with `dfs1-`"),
+            return Err(if has_version_prefix(text) {
+                bad_token("it is from another version of dfs")
+                    .hint("use the same version of dfs as the cluster")
+            } else {
+                bad_token("it does not begin with `dfs1-`")
             });
         };
         let token = decode_hex(digits)?;
@@ -137,9 +138,10 @@ fn decode_hex(digits: &str) -> Result<Zeroizing<[u8; TOKEN_BYTES]>> {
         return Err(bad_token("it contains an invalid character"));
     }
     if digits.len() != 2 * TOKEN_BYTES {
-        let why = match digits.len() < 2 * TOKEN_BYTES {
-            true => "it is truncated",
-            false => "it is too long",
+        let why = if digits.len() < 2 * TOKEN_BYTES {
+            "it is truncated"
+        } else {
+            "it is too long"
         };
         return Err(bad_token(why));
     }

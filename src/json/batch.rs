@@ -314,7 +314,8 @@ pub fn replacement(if_match: Text, overwrite: bool) -> Result<Replacement> {
 }
 
 fn rename(from: &str, to: &str, replace: Replacement) -> Result<BatchOp> {
-    let (from, to) = (DfsPath::parse(from)?, DfsPath::parse(to)?);
+    let from = DfsPath::parse(from)?;
+    let to = DfsPath::parse(to)?;
     Ok(BatchOp::Plain(Op::Rename { from, to, replace }))
 }
 
@@ -350,7 +351,8 @@ mod tests {
 
     #[test]
     fn lines_parse_to_operations_with_preconditions() {
-        let (path, etag) = (DfsPath::parse("/a").unwrap(), ETag::parse("3-7").unwrap());
+        let path = DfsPath::parse("/a").unwrap();
+        let etag = ETag::parse("3-7").unwrap();
         let put = BatchOp::Put {
             to: path.clone(),
             content: BatchContent::Bytes("hi".into()),

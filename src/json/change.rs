@@ -179,7 +179,8 @@ mod tests {
             "{\"path\":\"/b\",\"from\":\"/a\",\"inode\":4,\"version\":2,\"etag\":\"2-4\",\
              \"changed\":true,\"op_id\":\"op\"}"
         );
-        (done.etag.version, done.effect) = (FileVersion(0), Effect::Unchanged);
+        done.etag.version = FileVersion(0);
+        done.effect = Effect::Unchanged;
         assert_eq!(
             json(&done, None),
             "{\"path\":\"/b\",\"inode\":4,\"changed\":false,\"op_id\":\"op\"}"

@@ -69,9 +69,10 @@ impl fmt::Display for ShownLock {
         let ShownLock { holder, fence, .. } = self;
         let expires = Time::exact(self.expires);
         write!(f, "by {holder}, fence {fence}, until {expires}")?;
-        match self.on_parent {
-            true => f.write_str(" (with its directory)"),
-            false => Ok(()),
+        if self.on_parent {
+            f.write_str(" (with its directory)")
+        } else {
+            Ok(())
         }
     }
 }
@@ -92,7 +93,8 @@ pub async fn locks_on(
     level: ReadLevel,
     now: WallTime,
 ) -> Result<Vec<Option<ShownLock>>> {
-    let (mut indices, mut asked) = (Vec::new(), Vec::new());
+    let mut indices = Vec::new();
+    let mut asked = Vec::new();
     for (index, path) in paths.iter().enumerate() {
         asked.extend(lock_scopes(path));
         indices.resize(asked.len(), index);

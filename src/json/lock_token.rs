@@ -27,10 +27,7 @@ pub fn to_text<'a>(tokens: impl IntoIterator<Item = &'a LockToken>) -> String {
 pub fn of_path(tokens: Vec<LockToken>, path: &DfsPath, code: Code) -> Result<Vec<LockToken>> {
     let error = for_another_path(&tokens, path, code);
     let own = Vec::from_iter(tokens.into_iter().filter(|token| token.path == *path));
-    match own.is_empty() {
-        true => Err(error),
-        false => Ok(own),
-    }
+    if own.is_empty() { Err(error) } else { Ok(own) }
 }
 
 /// Checks that a command that changes these paths, and what is below them, can touch a locked path.

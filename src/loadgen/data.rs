@@ -145,7 +145,8 @@ async fn measure_small_tree(
     let fetched = env.clock.now();
     for (what, report) in [("put", &put), ("get", &get)] {
         if report.failed > 0 || report.files != files {
-            let (done, failed) = (report.files, report.failed);
+            let done = report.files;
+            let failed = report.failed;
             let message = format!("{what} of the small tree: {done} of {files}, {failed} failed");
             return Err(Error::failed(message));
         }
@@ -181,7 +182,8 @@ async fn write_tree(env: &Env, dir: &Path, files: u64) -> Result<()> {
         .map_err(|e| Error::io("create", dir, &e))?;
     let mut first = 0;
     while first < files {
-        let (rng, dir) = (env.rng.clone(), dir.to_owned());
+        let rng = env.rng.clone();
+        let dir = dir.to_owned();
         let numbers = first..files.min(first + SMALL_DIRS);
         let written = env.run_blocking(move || write_files(&*rng, &dir, numbers));
         written.await?;

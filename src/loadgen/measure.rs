@@ -114,7 +114,9 @@ pub(crate) async fn run(
     let end = limits.duration.map(|duration| started + duration);
     let (send, mut ended) = mpsc::channel(limits.clients.max(1));
     for task in 0..limits.clients {
-        let (shared, task_env, send) = (shared.clone(), env.clone(), send.clone());
+        let shared = shared.clone();
+        let task_env = env.clone();
+        let send = send.clone();
         let work = async move {
             let result = shared.work(&task_env, task, limits.count, end).await;
             // The receiver is gone if the phase was cancelled.

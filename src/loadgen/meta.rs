@@ -112,7 +112,8 @@ pub(crate) async fn run(
             let from = files.path(number)?;
             let dir = from.parent().expect("a file has a parent");
             let to = dir.join(&Name::parse(&format!("r{number:08}"))?)?;
-            let (client, ids) = (&files.client, OpIds::Automatic);
+            let client = &files.client;
+            let ids = OpIds::Automatic;
             client
                 .fs()
                 .rename(&from, &to, Replacement::Never, &ids)
@@ -162,7 +163,8 @@ pub(crate) fn creates(
 ) -> impl Fn(usize, u64) -> futures::future::BoxFuture<'static, Result<()>> {
     let options = Arc::new(PutOptions::default());
     move |_, number| {
-        let (files, options) = (files.clone(), options.clone());
+        let files = files.clone();
+        let options = options.clone();
         Box::pin(async move {
             let path = files.path(number)?;
             files

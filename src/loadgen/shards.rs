@@ -117,7 +117,9 @@ impl Bench {
         let shared = Arc::new((dirs.to_vec(), prefix.to_owned(), options));
         let content = Bytes::from(content);
         let create = move |_: usize, number: u64| -> BoxFuture<'static, Result<()>> {
-            let (client, shared, content) = (client.clone(), shared.clone(), content.clone());
+            let client = client.clone();
+            let shared = shared.clone();
+            let content = content.clone();
             Box::pin(async move {
                 let (dirs, prefix, options) = &*shared;
                 let path = numbered(&dirs[number as usize % dirs.len()], prefix, number)?;
@@ -154,9 +156,13 @@ impl Bench {
             ),
             ("mv a file", count / 2, self.clients),
         ] {
-            let (bench, shards, first) = (self.clone(), Arc::new(shards.to_vec()), moved);
+            let bench = self.clone();
+            let shards = Arc::new(shards.to_vec());
+            let first = moved;
             let mv = move |_: usize, number: u64| -> BoxFuture<'static, Result<()>> {
-                let (bench, shards, number) = (bench.clone(), shards.clone(), first + number);
+                let bench = bench.clone();
+                let shards = shards.clone();
+                let number = first + number;
                 Box::pin(async move {
                     let at = number as usize;
                     let from = numbered(&shards[at % shards.len()], "f", number)?;
@@ -187,9 +193,11 @@ impl Bench {
             .name()
             .ok_or_else(|| Error::usage("the path has no name"))?;
         let paths = [here.join(&name)?, there.join(&name)?];
-        let (bench, paths) = (self.clone(), Arc::new(paths));
+        let bench = self.clone();
+        let paths = Arc::new(paths);
         let mv = move |_: usize, number: u64| -> BoxFuture<'static, Result<()>> {
-            let (bench, paths) = (bench.clone(), paths.clone());
+            let bench = bench.clone();
+            let paths = paths.clone();
             Box::pin(async move {
                 let at = number as usize % 2;
                 bench.mv(&paths[at], &paths[1 - at]).await
@@ -255,9 +263,12 @@ impl Bench {
         for dirs in [&shards[..1], shards] {
             let phase = format!("batch of {BATCH}, {} shards", dirs.len());
             let name = format!("b{}-", dirs.len());
-            let (bench, dirs) = (self.clone(), Arc::new(dirs.to_vec()));
+            let bench = self.clone();
+            let dirs = Arc::new(dirs.to_vec());
             let batch = move |_: usize, number: u64| -> BoxFuture<'static, Result<()>> {
-                let (bench, dirs, name) = (bench.clone(), dirs.clone(), name.clone());
+                let bench = bench.clone();
+                let dirs = dirs.clone();
+                let name = name.clone();
                 Box::pin(async move {
                     let create = |at: usize| {
                         let number = number * BATCH as u64 + at as u64;

@@ -80,10 +80,8 @@ pub(crate) async fn run(
     let locks = locks(client.clone(), names);
     measured.push(measure(env, "lock and unlock", names_only, locks).await?);
     for level in LEVELS {
-        let (phase, stats) = (
-            format!("stat, {}", level.name()),
-            stats(files.clone(), count, level),
-        );
+        let phase = format!("stat, {}", level.name());
+        let stats = stats(files.clone(), count, level);
         measured.push(measure(env, &phase, names_only, stats).await?);
     }
     Ok(measured)
@@ -114,8 +112,10 @@ impl Sharing<'_> {
     async fn change_to_watcher(&self, count: u64) -> Result<Measurement> {
         let (dir, files) = self.files("events", 1).await?;
         let mut watch = self.watches(&dir, 1).await?.remove(0);
-        let (create, clock) = (creates(files), &self.env.clock);
-        let (started, mut delays) = (clock.now(), Vec::new());
+        let create = creates(files);
+        let clock = &self.env.clock;
+        let started = clock.now();
+        let mut delays = Vec::new();
         for number in 0..count {
             let seen = async { within_timeout(watch.next()).await.map(|_| clock.now()) };
             let acknowledged = async { create(0, number).await.map(|()| clock.now()) };
@@ -144,10 +144,8 @@ impl Sharing<'_> {
         let creating = async {
             sleep(self.limits.duration.unwrap_or(SETTLE_TIME).min(SETTLE_TIME)).await;
             let created = measure(self.env, "create, watched", self.limits, creates(files)).await?;
-            let (ended, expected) = (
-                self.env.clock.now(),
-                created.count * READING_WATCHERS as u64,
-            );
+            let ended = self.env.clock.now();
+            let expected = created.count * READING_WATCHERS as u64;
             let behind = expected.saturating_sub(events.load(Ordering::Relaxed));
             let caught_up = async {
                 while events.load(Ordering::Relaxed) < expected {
@@ -188,7 +186,8 @@ fn locks(
     names: Arc<Files>,
 ) -> impl Fn(usize, u64) -> BoxFuture<'static, Result<()>> {
     move |_, number| {
-        let (client, path) = (client.clone(), names.path(number));
+        let client = client.clone();
+        let path = names.path(number);
         Box::pin(async move {
             let lock = client
                 .locks()

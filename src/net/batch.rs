@@ -70,9 +70,10 @@ pub(crate) fn collect(mut poll: impl FnMut() -> Poll<()>) -> Poll<()> {
         let is_done = BATCH.with_borrow_mut(|batch| {
             let has_more = std::mem::take(&mut batch.added) >= DATAGRAMS_PER_POLL;
             batch.is_open = has_more && result.is_pending() && polls < POLLS_MAX;
-            match batch.is_open {
-                true => batch.send_full(),
-                false => batch.send_all(),
+            if batch.is_open {
+                batch.send_full()
+            } else {
+                batch.send_all()
             }
             !batch.is_open
         });
@@ -223,8 +224,10 @@ mod tests {
                 prop_oneof![5 => Just(0usize), 1 => 1..100usize],
             ), 0..12), 1..20),
         ) {
-            let (batched, direct) = (Arc::<Recorder>::default(), Arc::<Recorder>::default());
-            let (mut polls, mut number) = (polls.into_iter(), 0u8);
+            let batched = Arc::<Recorder>::default();
+            let direct = Arc::<Recorder>::default();
+            let mut polls = polls.into_iter();
+            let mut number = 0u8;
             let mut poll = || {
                 let Some(sends) = polls.next() else {
                     return Poll::Ready(());

@@ -150,7 +150,8 @@ mod tests {
     fn child_budget_has_its_own_limit_and_draws_from_its_parent() {
         let all = Budget::new(10);
         let many = all.child(8);
-        let (mut one, mut other) = (Permit::new(many.child(6)), Permit::new(many.child(6)));
+        let mut one = Permit::new(many.child(6));
+        let mut other = Permit::new(many.child(6));
         assert!(one.try_acquire(4) && one.try_acquire(2) && !one.try_acquire(1));
         assert_eq!(one.acquired(), 6);
         assert!(!other.try_acquire(3) && other.try_acquire(2) && !other.try_acquire(1));
@@ -167,7 +168,8 @@ mod tests {
     #[test]
     fn reserve_is_never_acquired() {
         let all = Budget::new(10);
-        let (mut one, mut other) = (Permit::new(all.child(8)), Permit::new(all.clone()));
+        let mut one = Permit::new(all.child(8));
+        let mut other = Permit::new(all.clone());
         assert!(!one.try_acquire_with_reserve(7, 2) && one.try_acquire_with_reserve(6, 2));
         assert!(!one.try_acquire_with_reserve(1, 2) && one.try_acquire(2));
         assert!(!other.try_acquire_with_reserve(1, 2) && other.try_acquire_with_reserve(1, 1));

@@ -43,9 +43,12 @@ impl Connection {
         let mut stream = self.open_with_stall_timeout(limit).await?;
         stream.send_frame_vectored(request).await?;
         let result = stream.recv_response().await;
-        result.map_err(|e| match e.code.is_retryable() {
-            true => e,
-            false => e.unknown_outcome(),
+        result.map_err(|e| {
+            if e.code.is_retryable() {
+                e
+            } else {
+                e.unknown_outcome()
+            }
         })
     }
 
@@ -60,7 +63,8 @@ impl Connection {
 
     /// Like [`Connection::open`], with another stall timeout.
     pub async fn open_with_stall_timeout(&self, limit: Duration) -> Result<Stream> {
-        let (detector, remote) = (&self.detector, self.remote());
+        let detector = &self.detector;
+        let remote = self.remote();
         match (detector.wait(Awaited::Space, limit, self.inner.open_bi())).await {
             Some(Ok(halves)) => Ok(Stream::new(halves, detector, limit, None)),
             Some(Err(e)) => Err(error::from_connection_error(&e, remote)),

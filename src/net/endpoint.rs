@@ -322,9 +322,12 @@ async fn client_handshake(
     stall_timeout: Duration,
     link: Option<Link>,
 ) -> Result<(Connection, Stream)> {
-    let failed = |e| match pinned {
-        true => error::from_join_error(&e, to),
-        false => error::from_connection_error(&e, to),
+    let failed = |e| {
+        if pinned {
+            error::from_join_error(&e, to)
+        } else {
+            error::from_connection_error(&e, to)
+        }
     };
     let connection = connecting.await.map_err(failed)?;
     let peer = match peer_of(&connection) {
@@ -395,9 +398,10 @@ impl HmacKey for ResetKey {
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         let tag = <[u8; blake3::OUT_LEN]>::try_from(signature).map_err(|_| CryptoError)?;
         // blake3 compares in constant time.
-        match self.tag(data) == tag {
-            true => Ok(()),
-            false => Err(CryptoError),
+        if self.tag(data) == tag {
+            Ok(())
+        } else {
+            Err(CryptoError)
         }
     }
 }

@@ -58,7 +58,8 @@ impl Link {
     /// Runs `work` that sends to several peers. Returns `None` if it is unfinished after `limit`
     /// and no longer waits for the link: that is idle, or has carried more than any backlog.
     pub async fn timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
-        let (mut work, first) = (pin!(work), self.bytes());
+        let mut work = pin!(work);
+        let first = self.bytes();
         loop {
             if let Ok(done) = timeout(limit, &mut work).await {
                 return Some(done);
@@ -131,7 +132,8 @@ mod tests {
     /// Returns the seconds after which endless work is given up, while the link carries
     /// `bytes_per_second` for `seconds`.
     async fn given_up_after(bytes_per_second: u64, seconds: u64) -> u64 {
-        let (link, started) = (Link::default(), Instant::now());
+        let link = Link::default();
+        let started = Instant::now();
         let work = async {
             for _ in 0..seconds {
                 link.add(bytes_per_second);

@@ -20,7 +20,8 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Waits until MTU discovery on an idle connection has ended, and returns the largest UDP payload.
 pub(crate) async fn discovered_datagram_bytes(connection: &quinn::Connection) -> Option<u16> {
     let search = async {
-        let (mut sent, mut quiet) = (0, 0);
+        let mut sent = 0;
+        let mut quiet = 0;
         while quiet < QUIET_POLLS {
             tokio::time::sleep(POLL_INTERVAL_MIN.max(connection.rtt() / 2)).await;
             let now = connection.stats().udp_tx.datagrams;

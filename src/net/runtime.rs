@@ -70,9 +70,10 @@ struct Timer(Pin<Box<Sleep>>);
 impl AsyncTimer for Timer {
     fn reset(mut self: Pin<&mut Self>, at: Instant) {
         let at = at.into();
-        match at > self.0.deadline() + TIMER_POSTPONE_MAX {
-            true => self.0.set(sleep_until(at)),
-            false => self.0.as_mut().reset(at),
+        if at > self.0.deadline() + TIMER_POSTPONE_MAX {
+            self.0.set(sleep_until(at))
+        } else {
+            self.0.as_mut().reset(at)
         }
     }
 
@@ -132,7 +133,8 @@ mod tests {
     #[test]
     fn tasks_run_on_the_runtime_that_created_the_endpoint() {
         let new = || tokio::runtime::Builder::new_current_thread().build();
-        let (home, other) = (new().unwrap(), new().unwrap());
+        let home = new().unwrap();
+        let other = new().unwrap();
         let runtime = home.block_on(async { YieldingRuntime::current() });
         other.block_on(async { runtime.spawn(Box::pin(std::future::pending())) });
         let tasks = [home, other].map(|runtime| runtime.metrics().num_alive_tasks());

@@ -190,7 +190,8 @@ mod tests {
     /// Returns after how many seconds a wait with a limit of 2 s stalls, while for 100 s its
     /// connection and its link move these bytes per second.
     async fn stalls_after(awaited: Awaited, connection: u64, on_link: u64, rtt_ms: u64) -> u64 {
-        let (link, started) = (Link::default(), Instant::now());
+        let link = Link::default();
+        let started = Instant::now();
         let mut timer = Timer::new(awaited, 2 * SECOND, started, Some(&link));
         let mut progress = Progress::default();
         loop {

@@ -123,10 +123,11 @@ impl AsyncUdpSocket for Socket {
 
     fn try_send(&self, transmit: &Transmit) -> io::Result<()> {
         self.send_backlog()?;
-        match (self.this.upgrade()).is_some_and(|this| batch::add(this, transmit)) {
-            true => Ok(()),
+        if (self.this.upgrade()).is_some_and(|this| batch::add(this, transmit)) {
+            Ok(())
+        } else {
             // `add` may have moved the previous datagrams to the backlog.
-            false => self.send_backlog().and_then(|()| self.send_now(transmit)),
+            self.send_backlog().and_then(|()| self.send_now(transmit))
         }
     }
 
@@ -222,7 +223,8 @@ impl UdpPoller for WritePoller {
             ready!(self.poll_retry(context));
             self.socket.full.store(false, Ordering::Relaxed);
         }
-        (self.waiting, self.pause) = (None, None);
+        self.waiting = None;
+        self.pause = None;
         Poll::Ready(Ok(()))
     }
 }
@@ -255,7 +257,8 @@ mod tests {
 
     #[tokio::test]
     async fn packet_wakes_a_waiting_receiver() {
-        let ((one, _), (other, to)) = (socket(), socket());
+        let (one, _) = socket();
+        let (other, to) = socket();
         let receive = async {
             let mut bytes = [0; 64];
             let mut meta = [RecvMeta::default()];

@@ -206,9 +206,10 @@ impl Storage {
 /// Counts the free pages of the databases as available, unless the disk itself is nearly exhausted.
 /// The log and the chunks cannot use them until they are released, which a file system may refuse.
 fn with_free_pages(space: Space, free_page_bytes: u64) -> Space {
-    let available = match space.available >= SCARCE_SPACE_BYTES {
-        true => space.available.saturating_add(free_page_bytes),
-        false => space.available,
+    let available = if space.available >= SCARCE_SPACE_BYTES {
+        space.available.saturating_add(free_page_bytes)
+    } else {
+        space.available
     };
     Space { available, ..space }
 }

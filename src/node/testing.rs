@@ -105,11 +105,9 @@ pub struct SimNode {
 impl StartParams {
     fn options(&self) -> CoreOptions {
         let sizes = self.sizes.clone();
-        let (log, chunks, meta) = (
-            self.on_exit.clone(),
-            self.on_exit.clone(),
-            self.on_exit.clone(),
-        );
+        let log = self.on_exit.clone();
+        let chunks = self.on_exit.clone();
+        let meta = self.on_exit.clone();
         CoreOptions {
             wal: WalOptions {
                 on_fatal: Arc::new(move |kind, error| log(&format!("{kind}: {error}"))),
@@ -145,7 +143,8 @@ pub async fn open(start: StartParams) -> Result<Opened> {
         meta: start.meta.clone(),
         index: start.index.clone(),
     };
-    let (env, options) = (&start.env, start.options());
+    let env = &start.env;
+    let options = start.options();
     let core = Core::open(env, env, &start.dir, engines, options, first.as_ref()).await?;
     Ok(Opened { start, core })
 }
@@ -318,7 +317,8 @@ impl SimNode {
         }
         let others = view.members().filter(|one| one.node != self.node.local.id);
         for to in others.map(|one| one.node) {
-            let (node, results) = (self.node.clone(), results.clone());
+            let node = self.node.clone();
+            let results = results.clone();
             let offer = async move {
                 let response = send_stale_epoch_write(&node, to).await;
                 results.lock().push((to, response));
@@ -341,9 +341,10 @@ impl SimNode {
     pub fn voters(&self) -> Vec<usize> {
         let count = |running: RunningReplica| {
             let members = running.raft().members();
-            match members.joint || !members.learners.is_empty() {
-                true => 0,
-                false => members.voters.len(),
+            if members.joint || !members.learners.is_empty() {
+                0
+            } else {
+                members.voters.len()
             }
         };
         let groups = self.node.replicas.all().into_iter();
@@ -403,7 +404,8 @@ impl SimNode {
 /// Sends a chunk to a node as a sender that knows only the first epoch would.
 async fn send_stale_epoch_write(node: &Node, to: NodeId) -> Result<()> {
     let bytes = Bytes::from_static(b"a chunk for a ring of long ago");
-    let (hash, len) = (ChunkHash::of(&bytes), bytes.len() as u32);
+    let hash = ChunkHash::of(&bytes);
+    let len = bytes.len() as u32;
     let epoch = FIRST_EPOCH;
     let mut stream = node.cluster.peers().open(to).await?;
     let call = call::PutChunk { hash, len, epoch };

@@ -130,9 +130,10 @@ impl Caller {
     ) -> Result<SemaphorePermit<'a>> {
         let permits = self.limits().map_or(admin_permits, |limits| &limits.writes);
         let permit = async {
-            match u64::from(len) < PACK_CHUNK_BYTES_MAX {
-                true => permits.small.acquire_many(len).await,
-                false => permits.large.acquire().await,
+            if u64::from(len) < PACK_CHUNK_BYTES_MAX {
+                permits.small.acquire_many(len).await
+            } else {
+                permits.large.acquire().await
             }
         };
         match tokio::time::timeout(PERMIT_TIMEOUT, permit).await {
@@ -184,7 +185,8 @@ impl Caller {
         let Some(limits) = self.limits() else {
             return Ok(());
         };
-        let (session, slot) = (mutation.session, mutation.slot);
+        let session = mutation.session;
+        let slot = mutation.slot;
         let key = slot_key(shard.id, session, slot);
         let entry = limits.cache_entry(key);
         if entry.load(Ordering::Relaxed) == key {
@@ -238,10 +240,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_user_gets_only_a_share_of_the_write_and_read_permits() {
-        let (bob, eve) = (user(), user());
+        let bob = user();
+        let eve = user();
         let large = PACK_CHUNK_BYTES_MAX as u32;
         let small_at_once = (CHUNKS_QUEUED_BYTES_MAX / PACK_CHUNK_BYTES_MAX) as usize;
-        let (admin, shared) = (Caller::first_admin(), WritePermits::default());
+        let admin = Caller::first_admin();
+        let shared = WritePermits::default();
         let sizes = [(large, CHUNK_WRITERS_MAX), (large - 1, small_at_once)];
         for (bob, (len, all)) in sizes.into_iter().flat_map(|it| [(&bob, it), (&admin, it)]) {
             let begin = |caller| {

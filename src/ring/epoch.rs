@@ -126,7 +126,8 @@ impl Epoch {
             .windows(2)
             .find(|pair| pair[0].node >= pair[1].node)
         {
-            let (before, node) = (pair[0].node, pair[1].node);
+            let before = pair[0].node;
+            let node = pair[1].node;
             return Some(format!("node {node} is listed after node {before}"));
         }
         let long = |name: &str| name.len() > FAILURE_DOMAIN_BYTES_MAX;

@@ -90,7 +90,8 @@ pub fn compute_movement(old: &Ring, new: &Ring, copies: usize) -> Movement {
     let mut changed = 0u64;
     let mut nodes: BTreeMap<NodeId, (u64, u64)> = BTreeMap::new();
     for_each_pair(old, new, copies, |length, before, after| {
-        let (before, after) = (before.owners(), after.owners());
+        let before = before.owners();
+        let after = after.owners();
         let gained = after.iter().filter(|node| !before.contains(node));
         let lost = before.iter().filter(|node| !after.contains(node));
         let mut differs = false;
@@ -128,8 +129,10 @@ fn for_each_pair(
     copies: usize,
     mut each: impl FnMut(u64, &TokenRange, &TokenRange),
 ) {
-    let (mut old_sweep, mut new_sweep) = (Sweep::new(old, copies), Sweep::new(new, copies));
-    let (mut before, mut after) = (old_sweep.next(), new_sweep.next());
+    let mut old_sweep = Sweep::new(old, copies);
+    let mut new_sweep = Sweep::new(new, copies);
+    let mut before = old_sweep.next();
+    let mut after = new_sweep.next();
     let mut end = RING_SIZE;
     while let (Some(old), Some(new)) = (&before, &after) {
         let from = max(old.from, new.from);
@@ -137,7 +140,8 @@ fn for_each_pair(
             each(end - from, old, new);
         }
         end = from;
-        let (old_done, new_done) = (old.from == from, new.from == from);
+        let old_done = old.from == from;
+        let new_done = new.from == from;
         if old_done {
             before = old_sweep.next();
         }

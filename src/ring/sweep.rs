@@ -161,7 +161,8 @@ impl DomainOrder {
         if self.head == domain {
             return;
         }
-        let (before, next) = (self.prev[at], self.next[at]);
+        let before = self.prev[at];
+        let next = self.next[at];
         if before != NONE {
             self.next[usize::from(before)] = next;
         }

@@ -69,12 +69,14 @@ impl RootBatch<'_> {
             if owner.is_some_and(|name| name != user.account.name) {
                 continue;
             }
-            let (mut kept, mut removed) = (Vec::new(), Vec::new());
+            let mut kept = Vec::new();
+            let mut removed = Vec::new();
             // A key comes after its parent.
             for key in user.account.access_keys() {
-                match key.id == id || key.parent.as_ref().is_some_and(|it| removed.contains(it)) {
-                    true => removed.push(key.id),
-                    false => kept.push(key),
+                if key.id == id || key.parent.as_ref().is_some_and(|it| removed.contains(it)) {
+                    removed.push(key.id)
+                } else {
+                    kept.push(key)
                 }
             }
             if !removed.is_empty() {

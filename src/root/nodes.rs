@@ -23,17 +23,18 @@ impl RootBatch<'_> {
         }
         let same_incarnation = known.incarnation == info.incarnation;
         if known.incarnation.start >= info.incarnation.start && !same_incarnation {
-            let why = match known.incarnation.start == info.incarnation.start {
-                true => format!(
+            let why = if known.incarnation.start == info.incarnation.start {
+                format!(
                     "node {} was started from another copy of its data directory (start number \
                      {} is taken)",
                     info.node, info.incarnation.start
-                ),
-                false => format!(
+                )
+            } else {
+                format!(
                     "node {} was started {} times already, this start is number {}: its data \
                      directory is an old copy",
                     info.node, known.incarnation.start, info.incarnation.start
-                ),
+                )
             };
             let hint = "use the newest copy, or an empty directory and join again";
             return reject(Code::Denied, why, hint);

@@ -116,7 +116,8 @@ impl RootBatch<'_> {
 
     /// Raises every counter above whatever the lost entries may have issued (rules 1, 5 and 8).
     fn raise_counters(&mut self, rollback: &Rollback, gaps: u64) {
-        let (small, large) = (gaps * ID_GAP, gaps * ClusterIncarnation::COUNTER_GAP);
+        let small = gaps * ID_GAP;
+        let large = gaps * ClusterIncarnation::COUNTER_GAP;
         let raise = |counter: &mut u64, in_use: u64, gap: u64| {
             *counter = (*counter).max(in_use).saturating_add(gap);
         };

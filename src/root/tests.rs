@@ -440,9 +440,13 @@ fn an_added_user_keeps_the_ids_at_login_and_groups_are_shared() {
 fn the_view_with_the_most_accounts_leaves_a_third_of_a_frame_for_the_nodes() {
     let name = "n".repeat(dfs_core::limits::USER_NAME_BYTES_MAX);
     let mut accounts = (*view(&Records::bootstrapped()).unwrap().accounts).clone();
-    let (user, group) = (&mut accounts.users[0], &mut accounts.groups[0]);
-    (user.name, group.name) = (name.clone(), name);
-    (user.uid, user.gid, group.gid) = (Uid(u32::MAX), Gid(u32::MAX), Gid(u32::MAX));
+    let user = &mut accounts.users[0];
+    let group = &mut accounts.groups[0];
+    user.name = name.clone();
+    group.name = name;
+    user.uid = Uid(u32::MAX);
+    user.gid = Gid(u32::MAX);
+    group.gid = Gid(u32::MAX);
     user.groups = vec![group.gid; SUPPLEMENTARY_GROUPS_MAX];
     let bytes =
         USERS_MAX * codec::encode(user).len() + USER_GROUPS_MAX * codec::encode(group).len();
@@ -550,7 +554,8 @@ fn an_unknown_command_stops_the_replica() {
 #[test]
 fn new_shard_gets_ids_that_were_never_used() {
     let mut records = Records::bootstrapped();
-    let (mut groups, mut replicas) = (Vec::new(), Vec::new());
+    let mut groups = Vec::new();
+    let mut replicas = Vec::new();
     let mut end = Inode::FIRST_END.0;
     for _ in 0..3 {
         let nodes = vec![NodeId(1), NodeId(2)];
@@ -621,10 +626,13 @@ fn a_recovered_root_group_issues_nothing_that_its_lost_entries_have_issued() {
         else {
             panic!("unexpected replies");
         };
-        let (uid, gid, version) = (user.uid.0.into(), user.gid.0.into(), records.version());
+        let uid = user.uid.0.into();
+        let gid = user.gid.0.into();
+        let version = records.version();
         [node.0, group.0, voters[0].0.0, ids.start, uid, gid, version]
     };
-    let (mut lost, mut survivor) = (Records::bootstrapped(), Records::bootstrapped());
+    let mut lost = Records::bootstrapped();
+    let mut survivor = Records::bootstrapped();
     survivor.apply_now(token(9, Role::Node)).unwrap();
     let before = issue(&mut lost, 1);
     let own = view(&survivor).unwrap();
@@ -648,8 +656,10 @@ fn a_root_group_without_survivors_is_rebuilt_from_a_cached_view() {
     (rebuilt.apply_now(recovery(1, Some(cached.clone())))).unwrap();
     let found = view(&rebuilt).unwrap();
     assert!(found.version > cached.version && found.recovery.is_open);
-    (cached.version, cached.recovery) = (found.version, found.recovery.clone());
-    (cached.incarnation.0, cached.nodes[0].state) = (1, NodeState::Removed);
+    cached.version = found.version;
+    cached.recovery = found.recovery.clone();
+    cached.incarnation.0 = 1;
+    cached.nodes[0].state = NodeState::Removed;
     assert_eq!(found, cached);
 }
 

@@ -151,7 +151,8 @@ impl AccountEditor<'_, '_> {
         };
         let account = &mut user.account;
         if let Some((primary, others)) = self.existing_gids(&change.groups)?.split_first() {
-            (account.gid, account.groups) = (*primary, others.to_vec());
+            account.gid = *primary;
+            account.groups = others.to_vec();
         }
         let left = self.existing_gids(&change.remove_groups)?;
         if left.contains(&account.gid) {
@@ -323,10 +324,12 @@ impl AccountEditor<'_, '_> {
 
     /// Stages a user's record. A further certificate alone does not change the cluster view.
     fn store(&mut self, user: UserRecord) -> UserInfo {
-        let (key, value) = (user_key(&user.account.name), encoded(&user));
-        match self.users.iter().any(|old| old.account == user.account) {
-            true => self.batch.put(key, value),
-            false => self.batch.put_and_bump_view(key, value),
+        let key = user_key(&user.account.name);
+        let value = encoded(&user);
+        if self.users.iter().any(|old| old.account == user.account) {
+            self.batch.put(key, value)
+        } else {
+            self.batch.put_and_bump_view(key, value)
         }
         user.into_info(&self.names)
     }

@@ -66,7 +66,8 @@ pub(crate) fn run(
         .zip(0..)
         .collect();
     let online = nodes.iter().map(|info| info.node).collect();
-    let (mut rounds, mut replicas) = (0, 0);
+    let mut rounds = 0;
+    let mut replicas = 0;
     let mut planning_time = Duration::ZERO;
     while rounds < ROUNDS_MAX {
         let planner = BalancePlanner {

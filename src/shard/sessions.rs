@@ -53,7 +53,8 @@ pub(crate) fn apply_request(
         Ok(tokens) => tokens,
         Err(reason) => return rejected(reason),
     };
-    let (session, slot) = (mutation.session, mutation.slot);
+    let session = mutation.session;
+    let slot = mutation.slot;
     let last = match read::session_slot(batch, session, slot)? {
         // Reveals nothing about the row, even to a user who has learned another's session id.
         Some(row) if request.user.uid != row.user => return rejected(Reason::OtherUsersSession),
@@ -61,9 +62,10 @@ pub(crate) fn apply_request(
             return rejected(Reason::StaleSequence { last: row.seq });
         }
         Some(row) if mutation.seq == row.seq && is_final(&row, mutation) => {
-            return match (mutation.digest, mutation.ops.len()) == (row.digest, row.results.len()) {
-                true => Ok(row.results),
-                false => rejected(Reason::OpIdReused),
+            return if (mutation.digest, mutation.ops.len()) == (row.digest, row.results.len()) {
+                Ok(row.results)
+            } else {
+                rejected(Reason::OpIdReused)
             };
         }
         None if may_be_evicted(batch, mutation)? => return rejected(Reason::SessionExpired),

@@ -218,7 +218,8 @@ impl TestShard {
         let mut records = self.keyspace.0.clone();
         records.retain(|key, _| !hidden.contains(&key[0]));
         let mut header = self.header();
-        (header.time, header.session_slots) = (ShardTime(0), 0);
+        header.time = ShardTime(0);
+        header.session_slots = 0;
         (records, header)
     }
 
@@ -403,7 +404,8 @@ pub fn remove(at: &str, what: Removal) -> Op {
 
 /// Builds an `Op::Rename`.
 pub fn rename(from: &str, to: &str, replace: Replacement) -> Op {
-    let (from, to) = (path(from), path(to));
+    let from = path(from);
+    let to = path(to);
     Op::Rename { from, to, replace }
 }
 
@@ -435,7 +437,8 @@ pub fn set_policy(at: &str, set: Policy) -> Op {
 /// `at`. Ids, times and directory versions are included only if `exact` is set. The ctime of `at`
 /// itself is left out, because a rename sets it.
 pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<String> {
-    let (mut lines, mut todo) = (Vec::new(), vec![path(at)]);
+    let mut lines = Vec::new();
+    let mut todo = vec![path(at)];
     while let Some(next) = todo.pop() {
         let shown = &next.as_str()[at.trim_end_matches('/').len()..];
         let attrs = |attrs: &Attrs| {
@@ -466,7 +469,8 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
                     .flatten()
                     .map(|it| pages::get(view, it.id).unwrap());
                 let all = codec::encode(&(found.extents, all.collect::<Vec<_>>(), found.xattrs));
-                let (attrs, content) = (attrs(&file.attrs), ChunkHash::of(&all));
+                let attrs = attrs(&file.attrs);
+                let content = ChunkHash::of(&all);
                 lines.push(format!(
                     "{attrs} {:?} {} {content}",
                     file.kind(),
@@ -475,7 +479,8 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
             }
             continue;
         };
-        let (version, xattrs) = (exact.then_some(dir.version), read::xattrs(view, &next));
+        let version = exact.then_some(dir.version);
+        let xattrs = read::xattrs(view, &next);
         let keep = read::settings_at(view, &next).unwrap().keep_versions;
         lines.push(format!(
             "{} {version:?} {xattrs:?} keeps {keep}",

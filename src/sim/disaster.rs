@@ -52,7 +52,8 @@ impl Run {
         let lost = self.lose_quorum(&issued)?;
         self.recover(&lost)?;
         self.recorder.checked("recoveries");
-        let (may_be_lost, recorder) = (lost.len() >= COPIES, self.recorder.clone());
+        let may_be_lost = lost.len() >= COPIES;
+        let recorder = self.recorder.clone();
         let kept = move |client: Client| async move {
             recovered::check_kept(&client, &recorder, &before, may_be_lost).await
         };
@@ -88,7 +89,8 @@ impl Run {
     fn spread_leaders(&mut self) -> Result<()> {
         let mut transfers = Vec::new();
         for replica in self.cluster.replica_statuses() {
-            let (shard, voters) = (replica.status.group, replica.status.voters);
+            let shard = replica.status.group;
+            let voters = replica.status.voters;
             if replica.is_leader && shard != GroupId::ROOT {
                 let to = voters[self.rng.random_range(0..voters.len())].1;
                 transfers.push(admin::TransferShard { shard, to });
@@ -104,8 +106,10 @@ impl Run {
     /// Cuts the lost nodes off from each survivor at a time of its own, so that the groups lose
     /// different entries, and then stops them and the clients.
     fn lose_quorum(&mut self, issued: &Issued) -> Result<Lost> {
-        let (issued, seed) = (issued.clone(), self.rng.random::<u64>());
-        let (locks, watcher) = (self.locks.clone(), self.watchers[0].clone());
+        let issued = issued.clone();
+        let seed = self.rng.random::<u64>();
+        let locks = self.locks.clone();
+        let watcher = self.watchers[0].clone();
         (self.cluster).start_client(0, TIMEOUT, |connector| async move {
             let client = connector.connect().await;
             let locking = async {
@@ -125,7 +129,8 @@ impl Run {
         }
         links.shuffle(&mut self.rng);
         for (one, other) in links.iter().copied() {
-            let (one, other) = (self.cluster.host_of(one), self.cluster.host_of(other));
+            let one = self.cluster.host_of(one);
+            let other = self.cluster.host_of(other);
             (self.cluster.world.network)
                 .update_faults(|faults| faults.blocked_links.extend([(one, other), (other, one)]));
             self.pass_up_to(1_500 / links.len() as u64);
@@ -197,7 +202,8 @@ impl Run {
             self.cluster.set_in_use(*node, true);
             self.cluster.start_node(*node);
         }
-        let (end, mut running) = (self.cluster.world.now() + RETURN_TIMEOUT, lost.clone());
+        let end = self.cluster.world.now() + RETURN_TIMEOUT;
+        let mut running = lost.clone();
         while !running.is_empty() {
             self.cluster.step();
             self.check_step_invariants();

@@ -202,7 +202,8 @@ impl Run {
 
     /// Creates what the workloads share, and lists `/` for its watcher.
     fn prepare_workloads(&mut self) -> Result<()> {
-        let (watcher, shared) = (self.watchers[0].clone(), self.objects.clone());
+        let watcher = self.watchers[0].clone();
+        let shared = self.objects.clone();
         self.task("preparing the workloads", |client| async move {
             modes::prepare(&client).await?;
             locks::prepare(&client).await?;

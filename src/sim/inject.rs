@@ -24,9 +24,10 @@ impl Run {
         let network = self.cluster.world.network.clone();
         match action {
             FaultAction::Crash { node, power, down } => {
-                let crash = match power {
-                    true => CrashKind::PowerCut,
-                    false => CrashKind::Killed,
+                let crash = if power {
+                    CrashKind::PowerCut
+                } else {
+                    CrashKind::Killed
                 };
                 self.cluster.stop_node(*node, crash, Some(*down));
             }
@@ -241,7 +242,8 @@ impl Run {
 
     fn send_garbage(&mut self, node: usize, count: usize) {
         let network = self.cluster.world.network.clone();
-        let (from, to) = (self.hosts.garbage_host(), self.cluster.host_of(node));
+        let from = self.hosts.garbage_host();
+        let to = self.cluster.host_of(node);
         garbage::send_datagrams(&network, from, to, count, &mut self.rng);
         let seed = self.rng.random();
         let work = move |connector| garbage::send_frames(connector, to, count, seed);

@@ -69,10 +69,13 @@ pub struct Run {
 impl Run {
     /// Starts a client process with its workloads.
     pub fn start_client(&mut self, client: usize) {
-        let (recorder, seed) = (self.recorder.clone(), self.seed);
+        let recorder = self.recorder.clone();
+        let seed = self.seed;
         let incarnation = self.cluster.client(client).incarnations;
-        let (items, subtrees) = (self.rename_items.clone(), self.subtrees.clone());
-        let (appends, is_sharded) = (self.appends.clone(), self.is_sharded);
+        let items = self.rename_items.clone();
+        let subtrees = self.subtrees.clone();
+        let appends = self.appends.clone();
+        let is_sharded = self.is_sharded;
         let has_batches = self.has_batch_workload();
         let start_shared_use = self.shared_use_workloads(client);
         let start_objects = self.object_workload(client);
@@ -86,7 +89,8 @@ impl Run {
                 seed ^ (client as u64) << 40 ^ (task as u64) << 32 ^ incarnation << 48
             };
             let spawn = |task: BoxFuture<'static, ()>| connector.env.spawn.spawn("workload", task);
-            let (connection, log) = (|| shared.clone(), || recorder.clone());
+            let connection = || shared.clone();
+            let log = || recorder.clone();
             for worker in 0..WORKERS - usize::from(is_sharded) {
                 spawn(Box::pin(
                     Worker::new(client, connection(), log(), seed(worker)).work(),
@@ -140,8 +144,10 @@ impl Run {
 
     /// Returns a function that starts the lock, watch and mode workloads of a client.
     fn shared_use_workloads(&self, number: usize) -> impl FnOnce(&Connector, &Client, u64) + use<> {
-        let (locks, watcher) = (self.locks.clone(), self.watchers[number].clone());
-        let (recorder, tls) = (self.recorder.clone(), self.cluster.user_tls());
+        let locks = self.locks.clone();
+        let watcher = self.watchers[number].clone();
+        let recorder = self.recorder.clone();
+        let tls = self.cluster.user_tls();
         let is_sharded = self.is_sharded;
         move |connector: &Connector, client: &Client, seed: u64| {
             let spawn = |task: BoxFuture<'static, ()>| connector.env.spawn.spawn("workload", task);
@@ -149,7 +155,8 @@ impl Run {
             spawn(Box::pin(
                 locks.clone().contend(client.clone(), seed ^ 1 << 63),
             ));
-            let (client, seed) = (client.clone(), seed ^ 1 << 62);
+            let client = client.clone();
+            let seed = seed ^ 1 << 62;
             if number == 0 {
                 spawn(Box::pin(locks.disturb(client, is_sharded, seed)));
             } else if number == 1 && is_sharded {
@@ -163,7 +170,8 @@ impl Run {
 
     /// Returns a function that starts the object workload of a client, if the run has it.
     fn object_workload(&self, number: usize) -> impl FnOnce(&Connector, &Client, u64) + use<> {
-        let (shared, recorder) = (self.objects.clone(), self.recorder.clone());
+        let shared = self.objects.clone();
+        let recorder = self.recorder.clone();
         let reshards = self.is_sharded && number == 0;
         let is_gateway = shared.is_some() && number == GATEWAY_CLIENT;
         let tls = is_gateway.then(|| self.cluster.node_tls()).flatten();
@@ -172,7 +180,8 @@ impl Run {
                 return;
             };
             let gateway = tls.map(|tls| connector.with_identity(tls));
-            let (mut client, env) = (client.clone(), connector.env.clone());
+            let mut client = client.clone();
+            let env = connector.env.clone();
             let start = async move {
                 if let Some(gateway) = gateway {
                     let node = gateway.connect().await.with_embedded_bytes_max(CHUNK_BYTES);

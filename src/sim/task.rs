@@ -46,9 +46,11 @@ impl Run {
     where
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        let (now, trace) = (self.cluster.world.now(), &self.cluster.trace);
+        let now = self.cluster.world.now();
+        let trace = &self.cluster.trace;
         trace.record(now, format_args!("operator: {what}"));
-        let (reader, result) = (self.hosts.reader_client(), Arc::new(Mutex::new(None)));
+        let reader = self.hosts.reader_client();
+        let result = Arc::new(Mutex::new(None));
         let slot = result.clone();
         self.cluster
             .start_client(reader, TIMEOUT, |connector| async move {

@@ -135,7 +135,8 @@ fn regression_seeds_pass_and_are_deterministic() {
         .collect();
     let mut repeated = 0;
     for pair in traces.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
-        let ((seed, first), (_, second)) = (pair[0], pair[1]);
+        let (seed, first) = pair[0];
+        let (_, second) = pair[1];
         assert!(first.is_some(), "seed {seed} printed no trace");
         assert_eq!(
             first, second,

@@ -115,12 +115,11 @@ mod tests {
 
     #[tokio::test]
     async fn unconfirmed_incarnation_is_reused_after_a_restart() {
-        let (dir, env) = (
-            tempfile::tempdir().unwrap(),
-            real::env(tokio::runtime::Handle::current()),
-        );
+        let dir = tempfile::tempdir().unwrap();
+        let env = real::env(tokio::runtime::Handle::current());
         let begin = |nonce| {
-            let (disk, dir) = (env.disk.clone(), dir.path().to_owned());
+            let disk = env.disk.clone();
+            let dir = dir.path().to_owned();
             async move { begin(&*disk, &dir, nonce).await.unwrap() }
         };
         let first = begin(7).await;

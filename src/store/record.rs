@@ -22,7 +22,8 @@ pub fn record_hash(key: &[u8], value: &[u8]) -> u64 {
         parts.iter().for_each(|part| hash.update(part));
         return hash.digest();
     }
-    let (mut joined, mut len) = ([0; SHORT_BYTES_MAX], 0);
+    let mut joined = [0; SHORT_BYTES_MAX];
+    let mut len = 0;
     for part in parts {
         joined[len..len + part.len()].copy_from_slice(part);
         len += part.len();

@@ -85,7 +85,8 @@ mod tests {
 
     #[tokio::test]
     async fn unreadable_list_is_treated_as_missing() {
-        let (disk, dir) = (SimDisk::new(1), Path::new("/node"));
+        let disk = SimDisk::new(1);
+        let dir = Path::new("/node");
         disk.create_dir(dir).await.unwrap();
         save(&disk, dir, &ReplicaList::new()).await.unwrap();
         assert_eq!(load(&disk, dir).await.unwrap(), Some(ReplicaList::new()));

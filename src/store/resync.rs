@@ -70,7 +70,8 @@ mod tests {
 
     #[tokio::test]
     async fn resync_makes_data_of_a_failed_sync_durable() {
-        let (path, len) = (Path::new("/a"), 3 << 20);
+        let path = Path::new("/a");
+        let len = 3 << 20;
         for seed in 0..20 {
             let disk = SimDisk::new(seed);
             let file = disk.open(path, OpenMode::CreateNew).await.unwrap();

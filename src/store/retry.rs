@@ -55,9 +55,10 @@ pub(crate) async fn open_with_retries(
     mode: OpenMode,
     failed_files: usize,
 ) -> io::Result<Arc<dyn DiskFile>> {
-    let tries = match failed_files < FAILED_FILES_MAX {
-        true => READ_ATTEMPTS,
-        false => 1,
+    let tries = if failed_files < FAILED_FILES_MAX {
+        READ_ATTEMPTS
+    } else {
+        1
     };
     for _ in 1..tries {
         match disk.open(path, mode).await {

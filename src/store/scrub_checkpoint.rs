@@ -40,7 +40,8 @@ pub async fn read(disk: &dyn Disk, dir: &Path) -> Result<ScrubCheckpoint> {
         Contents::Intact(checkpoint) => Ok(checkpoint),
         Contents::Missing => Ok(ScrubCheckpoint::default()),
         Contents::Corrupt => {
-            let (path, what) = (FILE.path(dir), FILE.description);
+            let path = FILE.path(dir);
+            let what = FILE.description;
             tracing::warn!(path = %path.display(), "{what} is corrupt; the scrub starts over");
             Ok(ScrubCheckpoint::default())
         }

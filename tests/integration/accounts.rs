@@ -85,7 +85,8 @@ fn a_user_gets_a_home_groups_and_limits() {
     dfs("group rm dev").fails(3);
 
     let token = dfs("--json token create --user eve").json();
-    let (id, address) = (text(&token, "id"), &cluster.members[0].address);
+    let id = text(&token, "id");
+    let address = &cluster.members[0].address;
     cluster.write("token", format!("{}\n", text(&token, "token")).as_bytes());
     assert!(dfs("token ls").ok().contains(id));
     dfs(&format!("token rm {id}")).ok();

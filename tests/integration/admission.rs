@@ -143,7 +143,8 @@ fn a_data_directory_of_another_cluster_does_not_join() {
     other.write("f", b"theirs");
     other.dfs(&["put", "f", "/f"]).ok();
     assert_eq!(other.stop(0), 0);
-    let (to, token) = (cluster.members[0].address.clone(), cluster.token(&[]));
+    let to = cluster.members[0].address.clone();
+    let token = cluster.token(&[]);
     let message = other.serve_fails(0, &["--join", &to, "--token", &token], 2);
     assert!(
         message.contains("belongs to node 1 of another cluster"),
@@ -332,7 +333,8 @@ fn garbage_from_unauthenticated_peers_does_no_harm() {
     let token = cluster.token(&["--client", "--user", "bob"]);
     let pin = JoinToken::parse(&token).unwrap().pin();
     let unauthenticated = ClientTls::pinned(pin).unwrap();
-    let (mut kept, mut responses) = (Vec::new(), 0);
+    let mut kept = Vec::new();
+    let mut responses = 0;
     for round in 0..36 {
         // A length that a join request may have, and one that is far too large.
         let frame_bytes = [1_000, 1_000_000][round as usize / 3 % 2];
@@ -385,7 +387,8 @@ fn a_request_for_which_the_node_has_no_memory_is_counted() {
     let token = cluster.token(&["--client", "--user", "bob"]);
     let login = ["--identity", "bob.dfs", "login", &to, "--token", &token];
     cluster.dfs(&login).ok();
-    let (dialer, bob) = (Dialer::new(), load_credentials(&cluster.path("bob.dfs")));
+    let dialer = Dialer::new();
+    let bob = load_credentials(&cluster.path("bob.dfs"));
     let connection = dialer.dial(&to, ALPN_CLIENT, &bob).unwrap();
     // The node holds each of these frames while it waits for the last byte.
     let body = vec![0; FRAME_BYTES as usize - 1];
@@ -594,7 +597,8 @@ fn ten_thousand_idle_connections_do_no_harm() {
     let cluster = Cluster::start(3);
     let admin = load_credentials(&cluster.members[0].data.join("admin.dfs"));
     let to: SocketAddr = cluster.members[0].address.parse().unwrap();
-    let (mut dialers, mut open) = (Vec::new(), Vec::new());
+    let mut dialers = Vec::new();
+    let mut open = Vec::new();
     let mut rejected = 0;
     for _ in 0..10 {
         let dialer = Dialer::new();

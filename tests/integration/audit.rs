@@ -34,7 +34,8 @@ fn audit_text(node: &Node, file: &str) -> String {
 
 /// Returns whether a line of the file has all these fields.
 fn has_line(node: &Node, file: &str, fields: &Value) -> bool {
-    let (text, fields) = (audit_text(node, file), fields.as_object().unwrap());
+    let text = audit_text(node, file);
+    let fields = fields.as_object().unwrap();
     let mut lines = text.lines().flat_map(serde_json::from_str::<Value>);
     lines.any(|line| fields.iter().all(|(name, value)| line[name] == *value))
 }
@@ -135,9 +136,11 @@ async fn a_limited_user_is_slow_on_all_connections_but_does_not_fail() {
     until(Duration::from_secs(30), "the limits are known", || {
         as_bob(&node, &["--json", "whoami"]).ok().contains("262144")
     });
-    let (timeout, at_least) = (Duration::from_secs(3), Duration::from_millis(3_900));
+    let timeout = Duration::from_secs(3);
+    let at_least = Duration::from_millis(3_900);
     let clients = [connect(&node, timeout).await, connect(&node, timeout).await];
-    let (root, started) = (DfsPath::root(), Instant::now());
+    let root = DfsPath::root();
+    let started = Instant::now();
     let stats = (0..200).map(|index| clients[index % 2].fs().stat(&root, ReadLevel::Linearizable));
     try_join_all(stats).await.unwrap();
     assert!(started.elapsed() >= at_least);

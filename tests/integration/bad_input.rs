@@ -43,7 +43,8 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
     node.write("there/f/x", b"in the way");
     let versions = node.dfs(&["--json", "versions", "/f"]).json();
     let etag = |at: usize| versions["versions"][at]["etag"].as_str().unwrap();
-    let (current, old) = (etag(0), etag(1));
+    let current = etag(0);
+    let old = etag(1);
     let long = format!("/{}", "x".repeat(256));
     let deep = "/d".repeat(256);
     assert_rejected(
@@ -460,7 +461,8 @@ fn garbage_on_the_port_does_no_harm() {
         );
         // Half of the packets look like a QUIC Initial packet.
         if let (0..=199, [first, a, b, c, d, ..]) = (round, &mut packet[..]) {
-            (*first, [*a, *b, *c, *d]) = (0xc0 | (*first & 0x3f), 1u32.to_be_bytes());
+            *first = 0xc0 | (*first & 0x3f);
+            [*a, *b, *c, *d] = 1u32.to_be_bytes();
         }
         noise.push(packet);
     }
@@ -594,7 +596,8 @@ fn a_lost_chunk_index_is_rebuilt() {
 fn a_missing_metadata_store_or_log_prevents_startup() {
     let mut node = with_content();
     for (store, named) in [("meta", "metadata of group"), ("log", "log of group")] {
-        let (here, away) = (node.path("data").join(store), node.path("away"));
+        let here = node.path("data").join(store);
+        let away = node.path("away");
         std::fs::rename(&here, &away).unwrap();
         let stderr = node
             .serve_until_exit(&["--data", "data", "--listen", "127.0.0.1:0"])

@@ -61,7 +61,8 @@ fn concurrent_appends_all_land_once_and_entirely() {
             });
         }
     });
-    let (log, mut writers) = (content(&node, "/log"), Vec::new());
+    let log = content(&node, "/log");
+    let mut writers = Vec::new();
     let mut rest = &log[..];
     while let Some(&writer) = rest.first() {
         rest = rest
@@ -166,7 +167,8 @@ fn a_tree_is_copied_to_another_shard_by_reference() {
 #[test]
 fn a_batch_copies_across_shards_and_sees_its_earlier_lines() {
     let node = two_shards();
-    let (old, large) = (bytes(1, MIB), bytes(2, MIB));
+    let old = bytes(1, MIB);
+    let large = bytes(2, MIB);
     node.write("large", &large);
     let etag = put(&node, "/from/f", &old)["etag"].clone();
     for (path, text) in [

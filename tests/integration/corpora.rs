@@ -144,7 +144,8 @@ fn try_one(target: &Target, bytes: &[u8], what: &str) {
     HELD.set((before, before));
     let started = Instant::now();
     let outcome = catch_unwind(AssertUnwindSafe(|| (target.run)(bytes)));
-    let (took, held) = (started.elapsed(), HELD.get().1 - before);
+    let took = started.elapsed();
+    let held = HELD.get().1 - before;
     let name = target.name;
     assert!(outcome.is_ok(), "{name} panics on {what}: {}", hex(bytes));
     assert!(

@@ -65,7 +65,8 @@ fn a_lost_disk_is_copied_again_and_replaced_while_the_node_serves() {
     let mut cluster = start(3, &["a", "b"]);
     put_tree(&cluster, "one", 1);
     until_node_has(&cluster, 0, FILES);
-    let (a, b) = (cluster.path("a"), cluster.path("b"));
+    let a = cluster.path("a");
+    let b = cluster.path("b");
     assert!(has_chunks(&a) && has_chunks(&b) && !has_chunks(&cluster.path("n0")));
     let nodes = &cluster.status()["nodes"];
     assert_eq!(nodes[0]["disk_total"], nodes[1]["disk_total"]);
@@ -134,7 +135,8 @@ fn a_single_node_keeps_its_chunks_when_disks_are_added_moved_and_removed() {
     assert!(cluster.members[0].files("chunks").is_empty());
 
     std::fs::rename(cluster.path("a"), cluster.path("moved")).unwrap();
-    let (b, moved) = (cluster.path("b"), cluster.path("moved"));
+    let b = cluster.path("b");
+    let moved = cluster.path("moved");
     let settings = format!("[server]\nchunks = [{b:?}, {moved:?}]\n");
     cluster.write("disks.toml", settings.as_bytes());
     restart(&mut cluster, &["--config", "disks.toml"]);
@@ -152,7 +154,8 @@ fn bad_chunk_directories_are_rejected_before_the_node_joins() {
     let new = cluster.add("n1", &free_address(), &[]);
     std::os::unix::fs::symlink("b", cluster.path("link")).unwrap();
     cluster.write("used/file", b"x");
-    let (address, token) = (cluster.members[0].address.clone(), cluster.token(&[]));
+    let address = cluster.members[0].address.clone();
+    let token = cluster.token(&[]);
     let join = |dirs: &[&'static str]| {
         [&["--join", &address, "--token", &token][..], &flags(dirs)].concat()
     };

@@ -19,7 +19,8 @@ fn far_cluster(listen: [String; 3], link: &Link) -> Cluster {
 fn assert_serves(cluster: &Cluster, directory: &str) {
     cluster.dfs(&["mkdir", directory]).ok();
     for size in [100, 300_000] {
-        let (content, remote) = ("x".repeat(size), format!("{directory}/{size}"));
+        let content = "x".repeat(size);
+        let remote = format!("{directory}/{size}");
         cluster.write("file", content.as_bytes());
         cluster.dfs(&["put", "-q", "file", &remote]).ok();
         assert!(cluster.dfs(&["cat", &remote]).ok() == content, "{remote}");

@@ -16,7 +16,8 @@ use futures::future::join_all;
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_increments_return_every_number_once() {
     let node = Node::start();
-    let (client, path) = (connect(&node).await, DfsPath::parse("/counter").unwrap());
+    let client = connect(&node).await;
+    let path = DfsPath::parse("/counter").unwrap();
     let counts = join_all((0..12).map(|_| counter::increment(&client, &path))).await;
     let mut counts: Vec<u64> = counts.into_iter().map(Result::unwrap).collect();
     counts.sort();
@@ -27,7 +28,8 @@ async fn concurrent_increments_return_every_number_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deposed_leader_cannot_overwrite_its_successor() {
     let node = Node::start();
-    let (client, path) = (connect(&node).await, DfsPath::parse("/leader").unwrap());
+    let client = connect(&node).await;
+    let path = DfsPath::parse("/leader").unwrap();
     let ann = election::campaign(&client, &path, "ann").await.unwrap();
     let depose = async {
         assert!(node.dfs(&["cat", "/leader"]).ok().starts_with("ann "));

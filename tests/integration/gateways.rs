@@ -50,7 +50,8 @@ async fn only_a_node_acts_for_a_key_and_then_has_no_more_than_the_keys_rights() 
     assert!(gateway.who_am_i().admin);
 
     // Large enough for tickets, proofs and bulk streams, which are all bound to the user.
-    let (file, content) = (path("/home/bob/f"), bytes(1, 1 << 20));
+    let file = path("/home/bob/f");
+    let content = bytes(1, 1 << 20);
     let options = PutOptions::default();
     let put = bob
         .files()
@@ -59,7 +60,9 @@ async fn only_a_node_acts_for_a_key_and_then_has_no_more_than_the_keys_rights() 
     let stat = node.dfs(&["--json", "stat", "/home/bob/f"]).json();
     assert_eq!(stat["owner"], "bob");
     let read = async |client: &Client, at: &str| {
-        let (mut found, at, options) = (Vec::new(), path(at), GetOptions::default());
+        let mut found = Vec::new();
+        let at = path(at);
+        let options = GetOptions::default();
         let done = client
             .files()
             .cat(&at, &mut found, &options, &NoProgress)
@@ -121,7 +124,8 @@ fn the_gateways_serve_once_the_node_is_ready_and_do_not_delay_its_stop() {
         socket.read_exact(&mut start).unwrap();
         (String::from_utf8_lossy(&start).into_owned(), socket)
     };
-    let (http, s3) = (send("http=", "/readyz"), send("s3=", "/"));
+    let http = send("http=", "/readyz");
+    let s3 = send("s3=", "/");
     assert_eq!([&http.0, &s3.0], ["HTTP/1.1 200", "HTTP/1.1 403"]);
     assert_eq!(node.stop(), 0);
     let log = node.log();

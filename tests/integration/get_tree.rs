@@ -26,7 +26,8 @@ pub fn set_mtime(path: &Path, tv_sec: i64) {
 
 /// Describes `root` and everything below it, without following links.
 pub fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
-    let (mut all, mut pending) = (BTreeMap::new(), vec![root.to_owned()]);
+    let mut all = BTreeMap::new();
+    let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
         let meta = path.symlink_metadata().unwrap();
         if meta.is_dir() {
@@ -105,7 +106,8 @@ fn a_tree_keeps_its_links_times_and_modes_however_often_it_is_fetched() {
 fn only_archive_mode_keeps_everything_and_the_rest_is_counted() {
     let node = Node::start();
     let src = source_tree(&node);
-    let (program, mode) = (src.join("program"), Mode::from(0o640));
+    let program = src.join("program");
+    let mode = Mode::from(0o640);
     rustix::fs::mknodat(CWD, src.join("fifo"), FileType::Fifo, mode, 0).unwrap();
     // Only root can, and only some file systems have such attributes.
     let _ = std::os::unix::fs::lchown(&program, Some(1_234), Some(5_678));
@@ -221,16 +223,15 @@ fn links_are_followed_within_the_cluster_and_loops_are_reported() {
 fn holes_stay_holes_and_read_as_zeros() {
     const MIDDLE: u64 = 50 << 30;
     let node = Node::start();
-    let (sparse, data) = (
-        File::create(node.path("sparse")).unwrap(),
-        bytes(1, 1 << 20),
-    );
+    let sparse = File::create(node.path("sparse")).unwrap();
+    let data = bytes(1, 1 << 20);
     sparse.set_len(2 * MIDDLE).unwrap();
     sparse.write_all_at(&data, MIDDLE).unwrap();
     node.dfs(&["put", "sparse", "/sparse"]).ok();
     let report = summary(&node, &["/sparse", "copy"]);
     assert!(report["fetched_bytes"].as_u64().unwrap() <= 32 << 20);
-    let (copy, mut read) = (File::open(node.path("copy")).unwrap(), vec![1; data.len()]);
+    let copy = File::open(node.path("copy")).unwrap();
+    let mut read = vec![1; data.len()];
     copy.read_exact_at(&mut read, MIDDLE).unwrap();
     let meta = copy.metadata().unwrap();
     assert!(read == data && meta.len() == 2 * MIDDLE && meta.blocks() * 512 <= 32 << 20);

@@ -33,12 +33,14 @@ async fn edits_of_packed_and_large_chunks_round_trip() {
         ..HandleOptions::default()
     };
     for size in [10, 500_000, 5_000_000] {
-        let (mut model, name) = (bytes(1, size), format!("/{size}"));
+        let mut model = bytes(1, size);
+        let name = format!("/{size}");
         node.dfs_with(&["put", "-", &name], &model).ok();
         let mut file = client.files().open(&path(&name), &options).await.unwrap();
         // Embedded in the commit, stored at the commit, and spilled before it.
         for len in [3, 400_000, 2_500_000] {
-            let (offset, data) = (model.len() / 3, bytes(len as u64, len));
+            let offset = model.len() / 3;
+            let data = bytes(len as u64, len);
             file.write_at(offset as u64, &data).await.unwrap();
             model.splice(offset..model.len().min(offset + len), data);
             model.truncate(model.len() - 2);
@@ -55,7 +57,8 @@ async fn edits_of_packed_and_large_chunks_round_trip() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handle_keeps_its_content_when_the_file_is_replaced_and_moved_away() {
     let node = Node::start();
-    let (client, mut mine) = (connect(&node).await, bytes(1, 3_000_000));
+    let client = connect(&node).await;
+    let mut mine = bytes(1, 3_000_000);
     node.dfs(&["mkdir", "/a", "/b"]).ok();
     node.dfs(&["shard", "split", "/b"]).ok();
     node.dfs_with(&["put", "-", "/a/f"], &mine).ok();

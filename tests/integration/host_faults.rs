@@ -31,7 +31,8 @@ fn fill(disk: &LoopDisk, leave_mib: u64) {
         .map(|n| n.parse().unwrap())
         .collect();
     let len = (numbers[0] * numbers[1]).saturating_sub(leave_mib << 20);
-    let (len, filler) = (len.to_string(), filler.display().to_string());
+    let len = len.to_string();
+    let filler = filler.display().to_string();
     crate::support::host::run("fallocate", &["-l", &len, &filler]);
 }
 

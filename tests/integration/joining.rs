@@ -38,7 +38,8 @@ fn limited(command: &Command, ulimit: &str) -> Command {
 fn a_join_that_cannot_work_is_refused_before_its_token_is_spent() {
     let mut cluster = Cluster::start(1);
     let index = cluster.add("second", &free_address(), &[]);
-    let (first, token) = (cluster.members[0].address.clone(), cluster.token(&[]));
+    let first = cluster.members[0].address.clone();
+    let token = cluster.token(&[]);
     let join = ["--join", &first, "--token", &token];
     for (ulimit, remedy) in [
         ("-n 200", "ulimit -n"),

@@ -34,8 +34,10 @@ fn acknowledged_files_survive_kills_under_load() {
         let stop = Arc::new(AtomicBool::new(false));
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
-                let (known, stop) = (known.clone(), stop.clone());
-                let (home, address) = (node.home.path().to_owned(), node.address.clone());
+                let known = known.clone();
+                let stop = stop.clone();
+                let home = node.home.path().to_owned();
+                let address = node.address.clone();
                 std::thread::spawn(move || write(round, writer, &home, &address, &known, &stop))
             })
             .collect();
@@ -68,7 +70,8 @@ fn write(
             return;
         }
         let seed = round * 1_000_000 + writer * 10_000 + number;
-        let (local, remote) = (home.join(format!("w{writer}")), format!("/k/f{seed}"));
+        let local = home.join(format!("w{writer}"));
+        let remote = format!("/k/f{seed}");
         std::fs::write(&local, content(seed)).unwrap();
         known
             .lock()

@@ -30,7 +30,8 @@ fn assert_crossed_once(carried: u64, payload: usize) {
 #[test]
 fn a_file_crosses_a_slow_link_once_and_outlasts_the_timeout() {
     let link = Link::of_clients(Shape::default());
-    let (cluster, data) = (cluster_behind(&link), bytes(1, MIB));
+    let cluster = cluster_behind(&link);
+    let data = bytes(1, MIB);
     cluster.write("file", &data);
     link.set(Shape::megabits(1));
     link.carried();
@@ -90,7 +91,8 @@ fn small_files_cross_a_slow_link_between_the_nodes_once() {
     link.carried();
     let put = ["--timeout=5s", "put", "-r", "--ack=all", "tree", "/tree"];
     cluster.dfs(&put).ok();
-    let (carried, payload) = (link.carried().up, (70 * 16 + 10 * 200) << 10);
+    let carried = link.carried().up;
+    let payload = (70 * 16 + 10 * 200) << 10;
     // Two copies, and the heartbeats of that time.
     assert!(carried < 2 * payload * 3 / 2, "{carried}");
     cluster.assert_same_tree(0, "tree", "/tree");
@@ -116,7 +118,8 @@ fn a_new_node_gets_its_replicas_and_chunks_over_a_slow_link() {
     cluster.until_health("green", Duration::from_secs(300));
     let carried = link.carried();
     // The heartbeats of two minutes are counted too.
-    let (carried, payload) = (carried.up + carried.down, 14 * MIB as u64);
+    let carried = carried.up + carried.down;
+    let payload = 14 * MIB as u64;
     assert!((payload..payload * 3 / 2).contains(&carried), "{carried}");
     assert!(cluster.log(new).contains("installed a Raft snapshot"));
 }

@@ -425,7 +425,8 @@ fn a_lock_and_the_order_of_its_waiters_survive_a_split_a_merge_and_a_failover() 
     assert!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
 
     // A waiter that starts without a quorum goes on waiting.
-    let (second, survivor) = ((killed + 1) % 3, (killed + 2) % 3);
+    let second = (killed + 1) % 3;
+    let survivor = (killed + 2) % 3;
     cluster.kill(second);
     let command = cluster.command_at(survivor, &words("-vv lock /d/f --wait 1h"));
     let mut waiter = Background::start(command, cluster.path("late"));
@@ -448,7 +449,8 @@ async fn range_locks_queue_follow_their_file_and_fence_a_commit() {
     for line in ["mkdir /a /b", "shard split /b", "put f /a/f"] {
         dfs(&node, line).ok();
     }
-    let (client, file) = (connect(&node).await, path("/a/f"));
+    let client = connect(&node).await;
+    let file = path("/a/f");
     let id = client
         .fs()
         .stat(&file, ReadLevel::Linearizable)

@@ -13,7 +13,8 @@ const COLLECTED_WITHIN: Duration = Duration::from_secs(240);
 
 /// Returns a node with small chunks, and the content of its local file `big`.
 fn start() -> (Node, Vec<u8>) {
-    let (node, data) = (Node::start(), bytes(1, CHUNKS * CHUNK_BYTES));
+    let node = Node::start();
+    let data = bytes(1, CHUNKS * CHUNK_BYTES);
     node.write("big", &data);
     let policy = "policy set / --chunk-size 64KiB --keep-versions 1 --keep-for 0s";
     node.dfs(&Vec::from_iter(policy.split(' '))).ok();
@@ -58,7 +59,8 @@ fn a_read_finishes_whatever_happens_to_the_name() {
         &["shard split @", "mv @/f @/g", "shard merge @"],
     ];
     for (number, commands) in changes.into_iter().enumerate() {
-        let (dir, path) = (format!("/{number}"), format!("/{number}/f"));
+        let dir = format!("/{number}");
+        let path = format!("/{number}/f");
         node.dfs(&["mkdir", &dir]).ok();
         node.dfs(&["put", "big", &path]).ok();
         let cat = StalledCat::start(&node, &path);

@@ -10,9 +10,10 @@ fn chunk_file(node: &Node) -> PathBuf {
     fn find(dir: &Path, found: &mut Vec<PathBuf>) {
         for entry in std::fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
-            match path.is_dir() {
-                true => find(&path, found),
-                false => found.push(path),
+            if path.is_dir() {
+                find(&path, found)
+            } else {
+                found.push(path)
             }
         }
     }

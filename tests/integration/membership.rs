@@ -223,7 +223,8 @@ fn an_old_copy_of_a_data_directory_is_rejected() {
     let mut cluster = Cluster::start(3);
     put_tree(&cluster);
     assert_eq!(cluster.stop(2), 0);
-    let (data, copy) = (cluster.members[2].data.clone(), cluster.path("copy"));
+    let data = cluster.members[2].data.clone();
+    let copy = cluster.path("copy");
     copy_dir(&data, &copy);
     cluster.run(2);
     cluster.write("later", b"later");
@@ -282,7 +283,8 @@ fn a_clone_of_a_running_node_is_rejected() {
     let mut cluster = Cluster::start(3);
     put_tree(&cluster);
     assert_eq!(cluster.stop(2), 0);
-    let (data, clone) = (cluster.members[2].data.clone(), cluster.path("clone"));
+    let data = cluster.members[2].data.clone();
+    let clone = cluster.path("clone");
     copy_dir(&data, &clone);
     cluster.run(2);
     let index = cluster.add("clone", &free_address(), &[]);
@@ -333,7 +335,8 @@ fn a_clone_supersedes_an_original_that_is_paused() {
     let mut cluster = Cluster::start(3);
     put_tree(&cluster);
     cluster.signal(2, "STOP");
-    let (data, clone) = (cluster.members[2].data.clone(), cluster.path("clone"));
+    let data = cluster.members[2].data.clone();
+    let clone = cluster.path("clone");
     copy_dir(&data, &clone);
     cluster.signal(2, "CONT");
     cluster.write("later", &vec![7; 300_000]);
@@ -415,7 +418,8 @@ impl Workload {
     }
 
     fn assert_same_file(&self, node: &str, number: u64, back: &str) {
-        let (local, remote) = (format!("w/f{number}"), format!("/w/f{number}"));
+        let local = format!("w/f{number}");
+        let remote = format!("/w/f{number}");
         self.dfs(node, &["get", "-q", "-f", &remote, back]).ok();
         let [wanted, found] = [&local, back].map(|file| std::fs::read(self.dir.join(file)));
         assert!(wanted.unwrap() == found.unwrap(), "{remote} at {node}");
@@ -426,7 +430,8 @@ impl Workload {
         while !self.stop.load(Ordering::SeqCst) {
             let number = self.written.load(Ordering::SeqCst);
             let len = [900, 60_000, 300_000, 1_300_000][number as usize % 4];
-            let (local, remote) = (format!("w/f{number}"), format!("/w/f{number}"));
+            let local = format!("w/f{number}");
+            let remote = format!("/w/f{number}");
             std::fs::write(self.dir.join(&local), bytes(number + 100, len)).unwrap();
             let nodes = self.nodes.read().unwrap();
             let [through, other] = [0, 1].map(|next| (number as usize + next) % nodes.len());
@@ -487,7 +492,8 @@ fn reads_and_writes_continue_while_nodes_join_and_leave() {
         read: AtomicU64::new(0),
         stop: AtomicBool::new(false),
     });
-    let (writer, reader) = (work.clone(), work.clone());
+    let writer = work.clone();
+    let reader = work.clone();
     let writer = std::thread::spawn(move || writer.write());
     until(HEALTHY_WITHIN, "there is something to read", || {
         work.written.load(Ordering::SeqCst) > 4
@@ -579,7 +585,8 @@ fn a_node_without_a_replica_of_the_root_group_knows_the_users() {
 fn an_interrupted_join_can_be_retried_with_the_same_token() {
     let mut cluster = Cluster::start(1);
     let index = cluster.add("cut", &free_address(), &[]);
-    let (first, token) = (cluster.members[0].address.clone(), cluster.token(&[]));
+    let first = cluster.members[0].address.clone();
+    let token = cluster.token(&[]);
     let join = ["--join", &first, "--token", &token];
     // A directory blocks the identity file, so the start fails after the token is spent.
     let obstacle = cluster.members[index].data.join("node.dfs.tmp");

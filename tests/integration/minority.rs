@@ -170,7 +170,8 @@ fn a_shard_with_a_majority_serves_while_the_root_group_has_none() {
     let mut survivors: Vec<usize> = (0..5).filter(|index| !lost.contains(index)).collect();
     // If possible, `entry` has no replica of `/a`, and `other` none of `/`.
     survivors.sort_by_key(|index| (a.contains(index), !first.contains(index)));
-    let (entry, other) = (survivors[0], survivors[2]);
+    let entry = survivors[0];
+    let other = survivors[2];
     cluster.kill(lost[0]);
     cluster.kill(lost[1]);
     // This request may still be forwarded to a lost node, and then has an unknown outcome.
@@ -181,7 +182,8 @@ fn a_shard_with_a_majority_serves_while_the_root_group_has_none() {
             let mut command = cluster.command_at(entry, &["--identity", "ann", "-q"]);
             command_result(command.args(args).output().unwrap()).ok()
         };
-        let (local, remote) = (format!("tree{round}"), format!("/a/{round}"));
+        let local = format!("tree{round}");
+        let remote = format!("/a/{round}");
         write_tree(&cluster, &local, round);
         as_ann(&["put", "-r", &local, "/a/new"]);
         as_ann(&["mv", "/a/new", &remote]);
@@ -248,7 +250,8 @@ fn a_stale_get_rescues_the_files_that_are_left_and_names_the_others() {
     let get = ["get", "-q", "-r", "--read", "stale", "/t", "rescued"];
     let stderr = run_at(&cluster, last, &get).fails(10);
     let rescued = tree(&cluster.path("rescued"));
-    let (mut found, mut named) = (0, 0);
+    let mut found = 0;
+    let mut named = 0;
     for (name, content) in tree(&cluster.path("tree")) {
         let line = format!("/t/{}: a part of the file is not available", name.display());
         named += usize::from(stderr.contains(&line));

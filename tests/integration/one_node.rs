@@ -259,7 +259,8 @@ fn a_repeated_put_with_the_same_op_id_reports_the_same_result() {
     let node = Node::start();
     node.write("f", &bytes(4, 20_000_000));
     let put = || node.dfs(&["--json", "put", "f", "/f", "--op-id", "one"]);
-    let (first, again) = (put().json(), put().json());
+    let first = put().json();
+    let again = put().json();
     assert_eq!(first["chunks"], 2);
     for field in ["version", "size", "hash", "chunks"] {
         assert_eq!(again[field], first[field], "{field}");
@@ -579,7 +580,8 @@ fn an_interrupted_benchmark_removes_its_files() {
 
 #[test]
 fn a_login_makes_its_cluster_the_default() {
-    let (home, other) = (Node::start(), Node::start());
+    let home = Node::start();
+    let other = Node::start();
     other.dfs(&["mkdir", "/other"]).ok();
     let create = ["-q", "token", "create", "--client", "--user", "bob"];
     let token = other.dfs(&create).ok();

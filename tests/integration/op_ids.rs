@@ -161,10 +161,8 @@ fn run_stalled(node: &Node, args: &[&str], data: &[u8], meanwhile: impl FnOnce()
 fn an_upload_is_not_repeated_after_it_has_followed_its_directory() {
     let node = start();
     let case = Case::start(&node, 0);
-    let (put, data) = (
-        ["--json", "put", "--op-id", "job", "-", "/0/d/f"],
-        bytes(3, 2_000_000),
-    );
+    let put = ["--json", "put", "--op-id", "job", "-", "/0/d/f"];
+    let data = bytes(3, 2_000_000);
     case.run("mkdir @/d");
     let first = run_stalled(&node, &put, &data, || {
         case.run("mv @/d @/e; shard split @/e; mkdir @/d");
@@ -178,7 +176,8 @@ fn a_run_finds_the_result_of_a_later_one_that_has_finished_first() {
     let node = start();
     // The first size is embedded in the request, and the second is uploaded.
     for (number, size) in [200_000, 2_000_000].into_iter().enumerate() {
-        let (case, data) = (Case::start(&node, number), bytes(4, size));
+        let case = Case::start(&node, number);
+        let data = bytes(4, size);
         case.run("mkdir @/d");
         let path = format!("{}/d/log", case.dir);
         let append = ["--json", "append", "--op-id", &path, "-", &path];

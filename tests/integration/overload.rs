@@ -65,19 +65,22 @@ fn a_flood_of_changes_gets_busy_and_only_the_acknowledged_ones_are_applied() {
     let token = cluster.token(&["--client", "--user", "bob"]);
     let login = ["--identity", "bob.dfs", "login", &to, "--token", &token];
     cluster.dfs(&login).ok();
-    let (dialer, bob) = (Dialer::new(), load_credentials(&cluster.path("bob.dfs")));
+    let dialer = Dialer::new();
+    let bob = load_credentials(&cluster.path("bob.dfs"));
     let connection = dialer.dial(&to, ALPN_CLIENT, &bob).unwrap();
 
-    let (mut acknowledged, mut rejected) = (BTreeSet::new(), Vec::new());
+    let mut acknowledged = BTreeSet::new();
+    let mut rejected = Vec::new();
     let mut first = 0;
     until(HEALTHY_WITHIN, "the node is busy", || {
         let numbers = first..first + BURST_REQUESTS;
         let batches: Vec<_> = numbers.clone().map(batch).collect();
         let sending = batches.iter().map(|batch| is_applied(&connection, batch));
         for (number, applied) in numbers.zip(dialer.runtime.block_on(join_all(sending))) {
-            match applied {
-                true => acknowledged.extend([number]),
-                false => rejected.push(number),
+            if applied {
+                acknowledged.extend([number])
+            } else {
+                rejected.push(number)
             }
         }
         first += BURST_REQUESTS;

@@ -207,7 +207,8 @@ fn links_are_followed_and_entries_excluded_on_request() {
 #[test]
 fn holes_are_neither_read_nor_stored() {
     let node = Node::start();
-    let (sparse, data) = (File::create(node.path("sparse")).unwrap(), bytes(1, MIB));
+    let sparse = File::create(node.path("sparse")).unwrap();
+    let data = bytes(1, MIB);
     sparse.set_len(100 << 30).unwrap();
     sparse.write_all_at(&data, 50 << 30).unwrap();
     let put = node.dfs(&["--json", "put", "sparse", "/sparse"]).json();

@@ -33,11 +33,10 @@ struct Site {
 
 impl Site {
     fn start(nodes: usize) -> Site {
-        let (cluster, dialer) = (Cluster::start(nodes), Dialer::new());
-        let (token, address) = (
-            cluster.token(&["--user", "bob"]),
-            &cluster.members[0].address,
-        );
+        let cluster = Cluster::start(nodes);
+        let dialer = Dialer::new();
+        let token = cluster.token(&["--user", "bob"]);
+        let address = &cluster.members[0].address;
         let login = ["login", address, "--token", &token, "--identity", "bob"];
         cluster.dfs(&login).ok();
         cluster.write("local", &bytes(1, FILE_BYTES));
@@ -61,7 +60,8 @@ impl Site {
     /// Sends a request to the nodes in turn, until one gives a final response.
     fn call_as(&self, identity: &str, request: &ClientRequest) -> Result<ClientResponse> {
         let credentials = load_credentials(&self.cluster.path(identity));
-        let (mut members, mut result) = (self.cluster.members.iter().cycle(), None);
+        let mut members = self.cluster.members.iter().cycle();
+        let mut result = None;
         until(HEALTHY_WITHIN, "a node serves the request", || {
             let address = &members.next().unwrap().address;
             let connection = self
@@ -89,7 +89,8 @@ impl Site {
     }
 
     fn open_as(&self, identity: &str, at: &str) -> Result<Resolved> {
-        let (files, level) = (vec![(path(at), None)], ReadLevel::Linearizable);
+        let files = vec![(path(at), None)];
+        let level = ReadLevel::Linearizable;
         match self.call_as(identity, &ClientRequest::Resolve { files, level })? {
             ClientResponse::Resolved(mut files) => files.remove(0),
             other => panic!("{other:?}"),
@@ -108,7 +109,8 @@ impl Site {
             ops: vec![op],
             extensions: Default::default(),
         };
-        let (shard, ack) = (GroupId::FIRST, Ack::Quorum);
+        let shard = GroupId::FIRST;
+        let ack = Ack::Quorum;
         match self.call(ClientRequest::Mutate {
             shard,
             mutation,
@@ -259,7 +261,8 @@ fn a_client_gains_nothing_by_lying() {
     let secret = site.open_as(admin, "/t/private/f").unwrap();
     let public = site.open_as("bob", "/t/public").unwrap();
     let range = ChunkRange::entire(ChunkHash::of(&bytes(1, FILE_BYTES)), FILE_BYTES as u32);
-    let (stolen, own) = (proof_of(&secret), proof_of(&public));
+    let stolen = proof_of(&secret);
+    let own = proof_of(&public);
     assert_eq!(stolen.right, range);
     let assert_bad_proof = |request: ClientRequest| {
         let error = site.call(request.clone()).unwrap_err();
@@ -268,7 +271,9 @@ fn a_client_gains_nothing_by_lying() {
 
     // About its chunks.
     let write = |range| {
-        let (staged, extents, hash) = (None, vec![Extent::Chunk(range)], None);
+        let staged = None;
+        let extents = vec![Extent::Chunk(range)];
+        let hash = None;
         let data = Data { staged, extents };
         dfs_shard::testing::write("/bob/f", Body::Replace { data, hash }, Precondition::Absent)
     };
@@ -283,14 +288,16 @@ fn a_client_gains_nothing_by_lying() {
             assert_bad_proof(ClientRequest::GetChunk { proof, range });
         }
     }
-    let (proofs, ack) = (vec![forged], Ack::Quorum);
+    let proofs = vec![forged];
+    let ack = Ack::Quorum;
     assert_bad_proof(ClientRequest::Confirm { proofs, ack });
     let known = site.call(ClientRequest::Known(vec![range.chunk]));
     assert_eq!(known.unwrap(), ClientResponse::Proofs(vec![None]));
     site.change(2, write(own.right), vec![own]).unwrap();
 
     // About its tickets, and by guessing inode numbers.
-    let (stolen, mut forged) = (secret.ticket.unwrap(), public.ticket.unwrap());
+    let stolen = secret.ticket.unwrap();
+    let mut forged = public.ticket.unwrap();
     forged.right = stolen.right;
     for ticket in [stolen, forged] {
         assert_bad_proof(ClientRequest::Extents { ticket, offset: 0 });
@@ -302,7 +309,8 @@ fn a_client_gains_nothing_by_lying() {
     assert_bad_proof(ClientRequest::RenewRead(forged));
     let inode = site.cluster.dfs(&["--json", "stat", "/t/private/name"]);
     let dir = Inode(inode.json()["inode"].as_u64().unwrap());
-    let (shard, revision) = (GroupId::FIRST, Revision(0));
+    let shard = GroupId::FIRST;
+    let revision = Revision(0);
     let origin = Origin { shard, revision };
     let find = ClientRequest::FindDir { origin, dir };
     site.call_as(admin, &find).unwrap();
@@ -313,7 +321,8 @@ fn a_client_gains_nothing_by_lying() {
         uid: Some(Uid(0)),
         ..AttrChanges::default()
     };
-    let (path, parents) = (path("/bob/d"), false);
+    let path = path("/bob/d");
+    let parents = false;
     let mkdir = Op::Mkdir {
         path,
         parents,
@@ -353,9 +362,16 @@ fn variants<T: std::fmt::Debug>(unknown: serde_json::Result<T>) -> BTreeSet<Stri
 #[test]
 fn an_ordinary_user_is_denied_every_administrative_request() {
     use AdminRequest as A;
-    let (node, shard, name) = (NodeId(1), GroupId::FIRST, || "bob".to_owned());
-    let (role, ttl_ms, force, first) = (TokenRole::Node, 60_000, true, true);
-    let (uid, groups, to) = (None, Vec::new(), vec![node]);
+    let node = NodeId(1);
+    let shard = GroupId::FIRST;
+    let name = || "bob".to_owned();
+    let role = TokenRole::Node;
+    let ttl_ms = 60_000;
+    let force = true;
+    let first = true;
+    let uid = None;
+    let groups = Vec::new();
+    let to = vec![node];
     let requests = [
         A::CreateToken { role, ttl_ms },
         A::Nodes,
@@ -409,7 +425,9 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
     assert_eq!(BTreeSet::from_iter(requests.iter().map(name_of)), all);
 
     let site = Site::start(1);
-    let (path, chunks, from) = (path("/"), false, None);
+    let path = path("/");
+    let chunks = false;
+    let from = None;
     let gc = ClientRequest::Gc { now: true };
     let request = codec::encode(&gc).into();
     let others = [

@@ -25,7 +25,8 @@ impl Direct {
     }
 
     fn at(cluster: &Cluster, address: &str) -> Direct {
-        let (dialer, ann) = (Dialer::new(), load_credentials(&cluster.path("ann")));
+        let dialer = Dialer::new();
+        let ann = load_credentials(&cluster.path("ann"));
         let connection = dialer.dial(address, ALPN_CLIENT, &ann);
         let connection = connection.unwrap();
         Direct { connection, dialer }
@@ -94,10 +95,11 @@ fn followers_serve_reads_and_only_bounded_ones_when_cut_off() {
     }
 
     let survivor = (cluster.leader(1) + 1) % 3;
-    let (node, hour) = (&nodes[survivor], bounded(3_600_000));
+    let node = &nodes[survivor];
+    let hour = bounded(3_600_000);
     cluster.dfs(&["mkdir", "/last"]).ok();
     until(WITHIN, "the follower serves a read", || {
-        let found = node.fs().stat("/last", ReadLevel::Follower);
+        let found = node.stat("/last", ReadLevel::Follower);
         assert_ne!(found, Err(Code::NotFound));
         found.is_ok()
     });
@@ -105,9 +107,9 @@ fn followers_serve_reads_and_only_bounded_ones_when_cut_off() {
         cluster.kill(index);
     }
     until(WITHIN, "the survivor knows that it has no quorum", || {
-        assert_eq!(node.fs().stat("/last", hour), Ok(()));
-        assert!(node.fs().stat("/last", bounded(1)).is_err());
-        let found = node.fs().stat("/last", ReadLevel::Follower);
+        assert_eq!(node.stat("/last", hour), Ok(()));
+        assert!(node.stat("/last", bounded(1)).is_err());
+        let found = node.stat("/last", ReadLevel::Follower);
         found.expect_err("no leader gives a read index") == Code::Unavailable
     });
     cluster.dfs(&["ls", "--read", "bounded:1h", "/last"]).ok();

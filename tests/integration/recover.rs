@@ -42,7 +42,8 @@ fn until_replicated(cluster: &Cluster, nodes: &[usize]) {
 fn locate(cluster: &Cluster, node: usize, text: &str) -> Option<(u64, PathBuf)> {
     let mut logs = cluster.members[node].files("log").into_iter();
     logs.find_map(|log| {
-        let (file, mut head) = (std::fs::File::open(&log).ok()?, Vec::new());
+        let file = std::fs::File::open(&log).ok()?;
+        let mut head = Vec::new();
         file.take(1 << 20).read_to_end(&mut head).ok()?;
         let at = head
             .windows(text.len())
@@ -208,7 +209,8 @@ fn a_survivor_without_the_root_group_and_the_cas_key_is_recovered() {
     let root = replicas_of(&cluster, "(root group)");
     let lost: Vec<usize> = root.iter().map(|id| *id as usize - 1).collect();
     let survivor = (0..4).find(|node| !lost.contains(node)).unwrap();
-    let (seal, backup) = (cluster.members[lost[0]].data.join("ca.seal"), "seal");
+    let seal = cluster.members[lost[0]].data.join("ca.seal");
+    let backup = "seal";
     std::fs::copy(seal, cluster.path(backup)).unwrap();
     erase(&mut cluster, &lost);
     let data = cluster.members[survivor].data.clone();
@@ -225,7 +227,8 @@ fn a_survivor_without_the_root_group_and_the_cas_key_is_recovered() {
     let token = cluster
         .dfs(&["token", "create", "-q", "--user", "ann"])
         .ok();
-    let (address, token) = (cluster.members[survivor].address.clone(), token.trim());
+    let address = cluster.members[survivor].address.clone();
+    let token = token.trim();
     let login = ["--timeout", "5s", "login", &address, "--token", token];
     let refused = cluster.dfs(&login).fails(6);
     assert!(refused.contains("ca.seal"), "{refused}");
@@ -262,7 +265,8 @@ fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
             (_, Some((shard, _))) => (shard, &root - &lost),
             (_, None) => return lost.len() == 3,
         };
-        let (shard, to) = (shard.to_string(), comma_separated(&to));
+        let shard = shard.to_string();
+        let to = comma_separated(&to);
         cluster.dfs(&["shard", "move", &shard, "--to", &to]);
         false
     });

@@ -34,7 +34,8 @@ fn a_split_leaves_the_tree_unchanged_through_every_node() {
     let mut cluster = Cluster::start(3);
     put_tree(&cluster);
     let du = |cluster: &Cluster| cluster.dfs(&["du", "/", "/a", "/a/b"]).ok();
-    let (before, listed) = (du(&cluster), cluster.dfs(&["ls", "-R", "/"]).ok());
+    let before = du(&cluster);
+    let listed = cluster.dfs(&["ls", "-R", "/"]).ok();
     for at in ["/a", "/a/b"] {
         cluster.dfs(&["shard", "split", at]).ok();
         for index in 0..3 {
@@ -47,7 +48,8 @@ fn a_split_leaves_the_tree_unchanged_through_every_node() {
         shards(&cluster) == ["/", "/a", "/a/b"]
     });
     // Operate on paths at, above and below the shard boundaries.
-    let (data, other) = (bytes(1, 300_000), bytes(2, 300_000));
+    let data = bytes(1, 300_000);
+    let other = bytes(2, 300_000);
     cluster.write("new", &data);
     for at in ["/a/new", "/a/b/new", "/new"] {
         cluster.dfs(&["put", "-q", "new", at]).ok();
@@ -477,7 +479,8 @@ fn cross_shard_renames_stay_atomic_while_nodes_die() {
     let all: Vec<_> = cluster.members.iter().map(|m| m.address.clone()).collect();
     let all = all.join(",");
     let moving = files.clone().into_iter().map(|file| {
-        let (home, all) = (home.clone(), all.clone());
+        let home = home.clone();
+        let all = all.clone();
         std::thread::spawn(move || {
             let round = ["/a", "/b", "/c"];
             for step in 0..24 {
@@ -587,10 +590,12 @@ fn files_uploaded_to_two_shards_report_their_requests_op_ids() {
     let shown = documents(&cluster.dfs(&["--json", "put", "-r", "t", "/"]).ok());
     assert_eq!((shown.len(), &shown[2]["files"]), (3, &2.into()));
     for file in &shown[..2] {
-        let (path, id) = (&file["path"], &file["op_id"]);
+        let path = &file["path"];
+        let id = &file["op_id"];
         let there = cluster.dfs(&["--json", "stat", path.as_str().unwrap()]);
         let status = cluster.dfs(&["--json", "op", "status", id.as_str().unwrap()]);
-        let (there, status) = (there.json(), status.json());
+        let there = there.json();
+        let status = status.json();
         let outcomes = status["outcomes"].as_array().unwrap();
         let is_it = |outcome: &serde_json::Value| outcome["inode"] == there["inode"];
         assert!(outcomes.iter().any(is_it), "{path}: {status}");
@@ -774,7 +779,8 @@ fn no_reader_sees_a_partial_batch_while_nodes_die() {
     };
     cluster.write("batch", put(1, &[]).as_bytes());
     let mut done = cluster.dfs(&["--json", "batch", "batch"]).ok();
-    let (home, stop) = (cluster.path(""), Arc::new(AtomicBool::new(false)));
+    let home = cluster.path("");
+    let stop = Arc::new(AtomicBool::new(false));
     let all: Vec<_> = cluster.members.iter().map(|m| m.address.clone()).collect();
     let all = all.join(",");
     let run = move |args: &[&str]| {
@@ -785,7 +791,8 @@ fn no_reader_sees_a_partial_batch_while_nodes_die() {
         String::from_utf8(done.stdout).unwrap()
     };
     let reading = std::thread::spawn({
-        let (run, stop) = (run.clone(), stop.clone());
+        let run = run.clone();
+        let stop = stop.clone();
         move || {
             let mut newest = 1;
             while !stop.load(Ordering::Relaxed) {
@@ -852,10 +859,8 @@ fn replicas_move_to_a_new_node_automatically_and_on_request() {
     put_tree(&cluster);
     cluster.dfs(&["shard", "split", "/a"]).ok();
     let fourth = cluster.join();
-    let (id, new) = (
-        cluster.members[fourth].id,
-        cluster.members[fourth].id.to_string(),
-    );
+    let id = cluster.members[fourth].id;
+    let new = cluster.members[fourth].id.to_string();
     // Returns the id of every shard, and whether it has a replica on the new node.
     let replicas_on_new_node = |cluster: &Cluster| -> Vec<(u64, bool)> {
         let shards = cluster.dfs(&["--json", "shard", "ls"]).json();
@@ -1025,11 +1030,13 @@ fn a_leader_without_the_first_shard_follows_the_policy_of_the_root() {
                 return false;
             };
             let node = cluster.members[index].id;
-            let verb = match nodes.contains(&node) {
-                true => "transfer",
-                false => "move",
+            let verb = if nodes.contains(&node) {
+                "transfer"
+            } else {
+                "move"
             };
-            let (shard, to) = (number.to_string(), node.to_string());
+            let shard = number.to_string();
+            let to = node.to_string();
             let reported = cluster.dfs(&["shard", verb, &shard, "--to", &to]);
             verb == "transfer" && reported.status == 0 && cluster.leader(number) == index
         },

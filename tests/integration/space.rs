@@ -44,7 +44,8 @@ impl SmallDisk {
         let serve =
             format!("{mount} && exec \"$0\" serve --data disk/n --listen 127.0.0.1:0 2>log");
         let mut node = in_namespace(&serve).stdout(Stdio::piped()).spawn().unwrap();
-        let (mut stdout, mut line) = (BufReader::new(node.stdout.take().unwrap()), String::new());
+        let mut stdout = BufReader::new(node.stdout.take().unwrap());
+        let mut line = String::new();
         stdout.read_line(&mut line).unwrap();
         assert!(line.starts_with("ready "), "{line:?}");
         let disk = format!("/proc/{}/cwd/disk", node.id()).into();

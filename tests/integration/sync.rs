@@ -105,7 +105,8 @@ fn checksum_finds_what_size_and_time_hide() {
 #[test]
 fn archive_follows_extended_attributes_and_special_files() {
     let node = Node::start();
-    let (file, dir) = (node.write("src/d/f", b"f"), node.path("src/d"));
+    let file = node.write("src/d/f", b"f");
+    let dir = node.path("src/d");
     rustix::fs::mknodat(CWD, dir.join("fifo"), FileType::Fifo, Mode::from(0o600), 0).unwrap();
     mirror(&node, &[], "copied=1 created_dirs=2");
     for path in [&file, &dir] {
@@ -143,7 +144,8 @@ fn delete_spares_what_is_excluded() {
 #[test]
 fn kinds_replace_each_other_without_following_links() {
     let node = Node::start();
-    let (src, outside) = (node.path("src"), node.write("outside/f", b"mine"));
+    let src = node.path("src");
+    let outside = node.write("outside/f", b"mine");
     for name in ["to-dir", "to-link", "full/f"] {
         node.write(&format!("src/{name}"), b"x");
     }
@@ -259,7 +261,7 @@ async fn sync_with(node: &Node, direction: Direction, progress: &dyn SyncProgres
     } else {
         "dst"
     });
-    let paths = (local.as_path(), &DfsPath::parse("/t").unwrap());
+    let remote = DfsPath::parse("/t").unwrap();
     let options = SyncOptions {
         delete: true,
         ..SyncOptions::default()
@@ -267,7 +269,7 @@ async fn sync_with(node: &Node, direction: Direction, progress: &dyn SyncProgres
     let client = connect(node).await;
     let report = client
         .files()
-        .sync(paths, direction, &options, progress)
+        .sync(&local, &remote, direction, &options, progress)
         .await;
     counts(&serde_json::to_value(report.unwrap()).unwrap())
 }

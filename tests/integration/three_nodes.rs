@@ -27,7 +27,8 @@ fn assert_clean(cluster: &Cluster) {
 fn a_put_through_one_node_is_visible_through_every_node() {
     let cluster = Cluster::start(3);
     for entry_node in 0..3 {
-        let (local, remote) = (format!("tree{entry_node}"), format!("/t{entry_node}"));
+        let local = format!("tree{entry_node}");
+        let remote = format!("/t{entry_node}");
         make_tree(&cluster, &local, 1_000 * (entry_node as u64 + 1), 14);
         cluster
             .dfs_at(entry_node, &["put", "-q", "-r", &local, &remote])
@@ -104,7 +105,8 @@ fn a_paused_leader_serves_no_stale_read_after_it_resumes() {
     for round in 1..4 {
         let stopped = cluster.leader(1);
         cluster.signal(stopped, "STOP");
-        let (new, other) = (format!("round {round}"), (stopped + 1) % 3);
+        let new = format!("round {round}");
+        let other = (stopped + 1) % 3;
         cluster.write("new", new.as_bytes());
         cluster
             .dfs_at(other, &["put", "--overwrite", "new", "/f"])

@@ -44,7 +44,8 @@ impl Reader {
     /// Sends a request to one node, and repeats it there while it fails for a transient reason.
     fn call(&self, index: usize, request: &ClientRequest) -> Result<ClientResponse> {
         let credentials = load_credentials(&self.cluster.members[0].data.join("admin.dfs"));
-        let (address, frame) = (&self.cluster.members[index].address, codec::encode(request));
+        let address = &self.cluster.members[index].address;
+        let frame = codec::encode(request);
         let attempt = || {
             let connection = self.dialer.dial(address, ALPN_CLIENT, &credentials)?;
             let reply = connection.call(&frame, DIAL_TIMEOUT);
@@ -94,7 +95,8 @@ impl Reader {
     }
 
     fn accepts(&self, index: usize, proof: Proof) -> bool {
-        let (proofs, ack) = (vec![proof], Ack::Quorum);
+        let proofs = vec![proof];
+        let ack = Ack::Quorum;
         match self.call(index, &ClientRequest::Confirm { proofs, ack }) {
             Ok(ClientResponse::Proofs(proofs)) => proofs[0].is_some(),
             other => panic!("{other:?}"),
@@ -137,7 +139,8 @@ impl Reader {
 fn any_node_serves_a_ticket_and_its_pin_after_a_split() {
     let reader = Reader::start(4, &["/d/pinned", "/d/control"]);
     let cluster = &reader.cluster;
-    let (pinned, control) = (reader.ticket("/d/pinned"), reader.ticket("/d/control"));
+    let pinned = reader.ticket("/d/pinned");
+    let control = reader.ticket("/d/control");
     let last_chunk = blake3::hash(&bytes(1, CHUNKS * CHUNK_BYTES)[(CHUNKS - 1) * CHUNK_BYTES..]);
     let assert_readable = || {
         for index in 0..4 {

@@ -45,9 +45,10 @@ fn check(name: &str) {
     for line in expected.lines() {
         if let Some(file) = line.strip_prefix("= ").or(line.strip_prefix("+ ")) {
             let (local, text) = file.split_once(' ').expect("= LOCAL TEXT");
-            let before = match line.starts_with('+') {
-                true => std::fs::read_to_string(node.path(local)).unwrap(),
-                false => String::new(),
+            let before = if line.starts_with('+') {
+                std::fs::read_to_string(node.path(local)).unwrap()
+            } else {
+                String::new()
             };
             node.write(local, format!("{before}{text}\n").as_bytes());
         } else if let Some(command) = line.strip_prefix("$ dfs") {

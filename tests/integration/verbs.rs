@@ -106,7 +106,8 @@ fn a_condition_never_matches_a_file_that_its_writer_has_not_seen() {
         sh.ok(&format!("put --if-match {current} mine {path}"));
         sh.error(&format!("rm --if-match {current} {path}"), 4);
     }
-    let (source, target) = (sh.field("/source", "etag"), sh.field("/a", "etag"));
+    let source = sh.field("/source", "etag");
+    let target = sh.field("/a", "etag");
     sh.ok(&format!("mv --if-match {target} /source /a"));
     sh.error(&format!("rm --if-match {source} /c"), 4);
     sh.ok(&format!("rm --if-match {source} /a"));

@@ -58,7 +58,8 @@ impl Watcher {
         until(WITHIN, "the events", || {
             has_failed() || self.events().len() >= count
         });
-        let (events, stderr) = (self.events(), std::fs::read_to_string(&self.stderr));
+        let events = self.events();
+        let stderr = std::fs::read_to_string(&self.stderr);
         assert_eq!(events.len(), count, "{events:#?} {stderr:?}");
         events
     }
@@ -123,14 +124,17 @@ async fn a_watch_survives_splits_merges_and_the_death_of_a_leader() {
         &revision(&cluster, &["-R", "/w"]),
         &["-r", "/w"],
     );
-    let (client, local) = (connect(&cluster).await, cluster.path("mirror"));
+    let client = connect(&cluster).await;
+    let local = cluster.path("mirror");
     let mut mirror = mirror::Mirror::start(&client, &path("/w"), &local)
         .await
         .unwrap();
 
     // Three files are written and moved at random. Each has its directory and its version.
-    let (mut files, mut expected) = ([(0, 0); 3], Vec::new());
-    let (mut dirs, random) = (["a", "b", "c"], bytes(7, 64));
+    let mut files = [(0, 0); 3];
+    let mut expected = Vec::new();
+    let mut dirs = ["a", "b", "c"];
+    let random = bytes(7, 64);
     for (step, choice) in random.chunks(2).enumerate() {
         match step {
             5 => drop(cluster.dfs(&["shard", "split", "/w/b"]).ok()),
@@ -148,7 +152,8 @@ async fn a_watch_survives_splits_merges_and_the_death_of_a_leader() {
             _ => {}
         }
         let file = usize::from(choice[0] % 3);
-        let ((dir, version), to) = (&mut files[file], usize::from(choice[1] % 5));
+        let (dir, version) = &mut files[file];
+        let to = usize::from(choice[1] % 5);
         let at = format!("/w/{}/{file}", dirs[*dir]);
         if *version > 0 && to < 3 && to != *dir {
             let target = format!("/w/{}/{file}", dirs[to]);
@@ -198,10 +203,8 @@ async fn a_watch_survives_splits_merges_and_the_death_of_a_leader() {
 #[test]
 fn a_watch_shows_what_its_user_may_list_and_ends_with_a_reason() {
     let mut cluster = Cluster::start(1);
-    let (token, address) = (
-        cluster.token(&["--user", "ann"]),
-        cluster.members[0].address.clone(),
-    );
+    let token = cluster.token(&["--user", "ann"]);
+    let address = cluster.members[0].address.clone();
     cluster
         .dfs(&["login", &address, "--token", &token, "--identity", "ann"])
         .ok();
@@ -315,7 +318,8 @@ fn a_watch_fails_without_a_quorum_and_does_not_continue_across_a_recovery() {
 async fn idle_watches_leave_their_client_free_for_other_requests() {
     let cluster = Cluster::start(1);
     cluster.dfs(&["mkdir", "/idle", "/busy"]).ok();
-    let (client, idle) = (connect(&cluster).await, path("/idle"));
+    let client = connect(&cluster).await;
+    let idle = path("/idle");
     let mut watches = Vec::new();
     for _ in 0..1_100 {
         watches.push(
@@ -328,7 +332,8 @@ async fn idle_watches_leave_their_client_free_for_other_requests() {
     }
     let write = async {
         for at in ["/busy/a", "/busy/b", "/busy/c", "/idle/f"] {
-            let (at, options) = (path(at), PutOptions::default());
+            let at = path(at);
+            let options = PutOptions::default();
             client
                 .files()
                 .put_bytes("x".into(), &at, &options)

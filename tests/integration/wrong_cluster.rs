@@ -49,7 +49,8 @@ fn a_token_is_redeemed_only_in_its_own_cluster() {
         identity
     );
 
-    let (token, new) = (own.token(&[]), own.add("new", &free_address(), &[]));
+    let token = own.token(&[]);
+    let new = own.add("new", &free_address(), &[]);
     own.serve_fails(new, &["--join", address, "--token", &token], 5);
     for cluster in [&own, &other] {
         for what in ["user", "node"] {
@@ -63,7 +64,8 @@ fn a_token_is_redeemed_only_in_its_own_cluster() {
 fn a_node_that_is_told_to_join_another_cluster_does_not_serve_its_own() {
     let (mut own, other) = two_clusters();
     assert_eq!(own.stop(0), 0);
-    let (address, token) = (&other.members[0].address, other.token(&[]));
+    let address = &other.members[0].address;
+    let token = other.token(&[]);
     for args in [
         &["--join", address][..],
         &["--join", address, "--token", &token],

@@ -91,7 +91,8 @@ impl Cluster {
 
     /// Like `join_behind`, with the node's own listen address.
     pub fn join_behind_at(&mut self, listen: &str, link: &Link) -> usize {
-        let (index, relay) = (self.members.len(), Relay::start(listen, link));
+        let index = self.members.len();
+        let relay = Relay::start(listen, link);
         let advertise = [("DFS_ADVERTISE", relay.address.as_str())];
         self.add(&format!("n{index}"), &relay.address, &advertise);
         self.members[index].relay = Some(relay);
@@ -416,13 +417,12 @@ impl Cluster {
         let back = format!("back{index}");
         let _ = std::fs::remove_dir_all(self.path(&back));
         self.dfs_at(index, &["get", "-q", "-r", remote, &back]).ok();
-        let (local, back) = (
-            crate::support::tree(&self.path(local)),
-            crate::support::tree(&self.path(&back)),
-        );
+        let local = crate::support::tree(&self.path(local));
+        let back = crate::support::tree(&self.path(&back));
         let names =
             |tree: &std::collections::BTreeMap<PathBuf, Vec<u8>>| tree.keys().cloned().collect();
-        let (wanted, found): (Vec<_>, Vec<_>) = (names(&local), names(&back));
+        let wanted: Vec<_> = names(&local);
+        let found: Vec<_> = names(&back);
         assert_eq!(wanted, found, "through node {index}");
         for (name, bytes) in &local {
             assert!(
@@ -439,10 +439,10 @@ impl Member {
     pub fn files(&self, part: &str) -> Vec<PathBuf> {
         fn walk(dir: &Path, found: &mut Vec<PathBuf>) {
             for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-                match entry.path().is_dir() {
-                    true if entry.file_name() != "tmp" => walk(&entry.path(), found),
-                    true => {}
-                    false => found.push(entry.path()),
+                if !entry.path().is_dir() {
+                    found.push(entry.path())
+                } else if entry.file_name() != "tmp" {
+                    walk(&entry.path(), found)
                 }
             }
         }

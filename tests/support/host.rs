@@ -56,7 +56,8 @@ impl Network {
 
     /// Drops all packets from `from` to `to`, by giving the neighbour a bogus MAC address.
     pub fn drop_from(&self, from: usize, to: usize) {
-        let (namespace_name, to) = (format!("{}{from}", self.prefix), Network::host(to));
+        let namespace_name = format!("{}{from}", self.prefix);
+        let to = Network::host(to);
         let nowhere = [
             "lladdr",
             "02:00:00:00:00:99",
@@ -114,10 +115,8 @@ impl LoopDisk {
     }
 
     fn mount(&self) {
-        let (backing_file, at) = (
-            self.backing_file.display().to_string(),
-            self.mount_point.display().to_string(),
-        );
+        let backing_file = self.backing_file.display().to_string();
+        let at = self.mount_point.display().to_string();
         run("mount", &["-o", "loop", &backing_file, &at]);
     }
 
@@ -141,7 +140,8 @@ impl LoopDisk {
 pub fn can_mount() -> bool {
     let root = run("id", &["-u"]).trim() == "0";
     let dir = tempfile::tempdir().unwrap();
-    let (backing_file, at) = (dir.path().join("try"), dir.path().join("tried"));
+    let backing_file = dir.path().join("try");
+    let at = dir.path().join("tried");
     std::fs::create_dir(&at).unwrap();
     File::create(&backing_file)
         .unwrap()
@@ -206,9 +206,10 @@ pub fn without_syncs(command: &mut Command) {
             };
             let set = libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) == 0
                 && libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &program) == 0;
-            match set {
-                true => Ok(()),
-                false => Err(std::io::Error::last_os_error()),
+            if set {
+                Ok(())
+            } else {
+                Err(std::io::Error::last_os_error())
             }
         });
     }

@@ -146,7 +146,8 @@ impl Link {
     /// Returns the bytes carried since the last call.
     pub fn carried(&self) -> Carried {
         let [(_, up), (_, down)] = &mut self.0.state.lock().directions;
-        let (up, down) = (std::mem::take(up), std::mem::take(down));
+        let up = std::mem::take(up);
+        let down = std::mem::take(down);
         Carried { up, down }
     }
 
@@ -155,7 +156,8 @@ impl Link {
             return packet.deliver();
         }
         let state = &mut *self.0.state.lock();
-        let (shape, now) = (state.shape, now());
+        let shape = state.shape;
+        let now = now();
         let (free_at, carried) = &mut state.directions[usize::from(is_down)];
         let is_too_large = (shape.datagram_bytes_max).is_some_and(|max| packet.bytes.len() > max);
         if is_too_large || *free_at > now + QUEUE_TIME_MAX {
@@ -206,22 +208,28 @@ pub struct Relay {
 
 impl Relay {
     pub fn start(target: &str, link: &Link) -> Relay {
-        let (address, alive) = (free_address(), Arc::new(()));
+        let address = free_address();
+        let alive = Arc::new(());
         let front = Arc::new(UdpSocket::bind(&address).unwrap());
-        let (node, link): (SocketAddr, _) = (target.parse().unwrap(), link.clone());
-        let (weak, mut backs) = (Arc::downgrade(&alive), HashMap::new());
+        let node: SocketAddr = target.parse().unwrap();
+        let link = link.clone();
+        let weak = Arc::downgrade(&alive);
+        let mut backs = HashMap::new();
         receive(front.clone(), weak.clone(), move |sender, bytes| {
             // Each sender gets its own socket, so that the node can tell them apart.
             let back: &Arc<UdpSocket> = backs.entry(sender).or_insert_with(|| {
                 let back = Arc::new(UdpSocket::bind((node.ip(), 0)).unwrap());
-                let (front, link) = (front.clone(), link.clone());
+                let front = front.clone();
+                let link = link.clone();
                 receive(back.clone(), weak.clone(), move |_, bytes| {
-                    let (socket, to) = (front.clone(), sender);
+                    let socket = front.clone();
+                    let to = sender;
                     link.carry((sender, node), true, Packet { socket, to, bytes });
                 });
                 back
             });
-            let (socket, to) = (back.clone(), node);
+            let socket = back.clone();
+            let to = node;
             link.carry((sender, node), false, Packet { socket, to, bytes });
         });
         Relay {

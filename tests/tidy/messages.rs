@@ -39,7 +39,8 @@ const INSPECTIONS: [&str; 10] = [
 /// Returns the lines at which the text of an error is inspected, even if rustfmt has wrapped the
 /// expression.
 fn inspections(source: &str) -> Vec<usize> {
-    let (mut code, mut line_starts) = (String::new(), Vec::new());
+    let mut code = String::new();
+    let mut line_starts = Vec::new();
     for (_, line) in code_lines(source) {
         line_starts.push(code.len());
         code.push_str(line.trim());

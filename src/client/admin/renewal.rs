@@ -66,7 +66,9 @@ impl Client {
     ) -> BoxFuture<'a, Result<Option<Identity>>> {
         Box::pin(async move {
             let env = self.env();
-            let (old, path, now) = (identity.clone(), path.to_owned(), env.clock.wall());
+            let old = identity.clone();
+            let path = path.to_owned();
+            let now = env.clock.wall();
             let prepare = move || IdentityRenewal::prepare(old, &path, now);
             let Some(renewal) = env.run_blocking(prepare).await? else {
                 return Ok(None);
@@ -123,7 +125,8 @@ mod tests {
         client.renew(&expiring, &path).await.unwrap_err();
         assert_eq!(Identity::load(&path).unwrap(), expiring);
 
-        let (signer, subject) = (authority.clone(), ann.clone());
+        let signer = authority.clone();
+        let subject = ann.clone();
         cluster.state().signer = Some(Box::new(move |request: &[u8]| {
             let validity = Validity::days(now, 365);
             signer.sign_request(request, &subject, 2, validity, &[])

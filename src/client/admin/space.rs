@@ -34,7 +34,8 @@ impl Admin<'_> {
     /// # Errors
     /// `unavailable` if a shard that may have some does not respond.
     pub async fn unfinished_uploads(self, under: &DfsPath) -> Result<Vec<UnfinishedUpload>> {
-        let (mut pending, mut visited) = (vec![(GroupId::FIRST, None)], BTreeSet::new());
+        let mut pending = vec![(GroupId::FIRST, None)];
+        let mut visited = BTreeSet::new();
         let mut all = Vec::new();
         while let Some((shard, from)) = pending.pop() {
             let under = under.clone();

@@ -154,7 +154,8 @@ impl NodeConnection {
     /// Returns true if a request was sent a while ago and nothing has been received since. A node that
     /// is receiving bulk data need not have responded yet.
     pub(crate) fn is_unresponsive(&self) -> bool {
-        let (now, round_trip) = (self.clock.now(), self.distance());
+        let now = self.clock.now();
+        let round_trip = self.distance();
         self.liveness.lock().is_unresponsive(now, round_trip) && !self.transport.is_delivering()
     }
 

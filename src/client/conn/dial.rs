@@ -411,12 +411,14 @@ fn combine_dial_errors(failures: &[(String, Error)]) -> Error {
         };
     }
     let rejections = failures.iter().filter(|(_, e)| e.code == Code::Denied);
-    let (rejected, tried) = (rejections.clone().count(), failures.len());
+    let rejected = rejections.clone().count();
+    let tried = failures.len();
     match rejections.map(|(_, error)| error).next() {
         Some(first) if rejected * 2 >= tried => {
-            let by = match rejected == tried {
-                true => "by every node".to_owned(),
-                false => format!("at {rejected} of {tried} addresses"),
+            let by = if rejected == tried {
+                "by every node".to_owned()
+            } else {
+                format!("at {rejected} of {tried} addresses")
             };
             let error = Error {
                 reason: first.reason,

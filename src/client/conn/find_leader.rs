@@ -186,12 +186,11 @@ impl ConnectionPool {
         }
         let confirmation = async {
             let conn = self.connect_to(hinted, self.hello_timeout()).await?;
-            match self.routes(|routes| routes.confirmed_leader(shard)) == Some(hinted) {
-                true => Ok(()),
-                false => {
-                    self.query_routes(&conn, Some(shard), self.hello_timeout())
-                        .await
-                }
+            if self.routes(|routes| routes.confirmed_leader(shard)) == Some(hinted) {
+                Ok(())
+            } else {
+                self.query_routes(&conn, Some(shard), self.hello_timeout())
+                    .await
             }
         };
         if let Err(error) = confirmation.await {
@@ -244,7 +243,8 @@ impl ConnectionPool {
             tokio::time::sleep(LIVENESS_CHECK_INTERVAL).await;
             let now = self.env.clock.now();
             if conn.received() != received || !self.state.lock().peers.has_others(conn.node) {
-                (received, since) = (conn.received(), now);
+                received = conn.received();
+                since = now;
                 continue;
             }
             if now.saturating_sub(since) + self.hello_timeout() < idle_timeout {
@@ -254,7 +254,8 @@ impl ConnectionPool {
             if probe.await.is_err() && conn.received() == received {
                 return;
             }
-            (received, since) = (conn.received(), self.env.clock.now());
+            received = conn.received();
+            since = self.env.clock.now();
             idle_timeout = (idle_timeout * 2).min(PROBE_INTERVAL_MAX);
         }
     }

@@ -56,7 +56,8 @@ impl FirstReads {
                 transport: Arc::clone(transport),
                 response,
             });
-            let (transport, timeout) = (Arc::clone(transport), self.timeout);
+            let transport = Arc::clone(transport);
+            let timeout = self.timeout;
             let call = async move {
                 // The read may have been discarded.
                 let _ = sender.send(transport.call(&frame, timeout).await);

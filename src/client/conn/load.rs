@@ -99,7 +99,8 @@ pub(crate) fn rank_candidates(candidates: Vec<Candidate>) -> Vec<NodeId> {
         })
         .collect();
     ranked.sort_by(|a, b| {
-        let (liveness, cost) = (a.0.cmp(&b.0), a.1.total_cmp(&b.1));
+        let liveness = a.0.cmp(&b.0);
+        let cost = a.1.total_cmp(&b.1);
         liveness.then(cost).then(a.2.cmp(&b.2))
     });
     ranked.into_iter().map(|(.., node)| node).collect()
@@ -124,7 +125,9 @@ mod tests {
 
     #[test]
     fn idle_nodes_keep_their_order_and_busy_ones_rank_lower() {
-        let (mut a, mut b, c) = (Load::default(), Load::default(), Load::default());
+        let mut a = Load::default();
+        let mut b = Load::default();
+        let c = Load::default();
         assert_eq!(ordered(&[(1, &a), (2, &b), (3, &c)]), [1, 2, 3]);
         a.begin(CHUNK, Duration::ZERO);
         assert_eq!(ordered(&[(1, &a), (2, &b), (3, &c)]), [2, 3, 1]);
@@ -136,7 +139,8 @@ mod tests {
 
     #[test]
     fn slow_node_ranks_below_a_fast_one_but_is_still_used() {
-        let (mut slow, mut fast) = (Load::default(), Load::default());
+        let mut slow = Load::default();
+        let mut fast = Load::default();
         let second = Duration::from_secs(1);
         slow.begin(CHUNK, Duration::ZERO);
         slow.advance(CHUNK, 4 * second);

@@ -162,7 +162,8 @@ impl Peers {
         let Some(peer) = self.entry(conn.node) else {
             return conn;
         };
-        (peer.last_failure, peer.reported_down_at) = (None, None);
+        peer.last_failure = None;
+        peer.reported_down_at = None;
         match peer.open_conn() {
             Some(existing) if !existing.is_unresponsive() => Arc::clone(existing),
             _ => {

@@ -154,9 +154,10 @@ impl Retry {
             return Ok(());
         }
         self.immediate_retries = 0;
-        let cap = match backoff != Backoff::Normal && self.failures <= QUICK_PAUSES {
-            true => QUICK_PAUSE_MAX,
-            false => PAUSE_MAX,
+        let cap = if backoff != Backoff::Normal && self.failures <= QUICK_PAUSES {
+            QUICK_PAUSE_MAX
+        } else {
+            PAUSE_MAX
         };
         let pause = jittered(self.pause.min(cap), rng.u64());
         self.pause = (self.pause * 2).min(cap);
@@ -221,7 +222,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_rate_limit_does_not_use_up_the_deadline() {
-        let (rng, timeout) = (SeededRng::new(1), Duration::from_secs(2));
+        let rng = SeededRng::new(1);
+        let timeout = Duration::from_secs(2);
         let mut retry = Retry::within(timeout);
         for _ in 0..100 {
             tokio::time::sleep(timeout / 4).await;

@@ -142,18 +142,21 @@ impl<'a> GetBatches<'a> {
 
     /// Creates a directory, or reuses an existing one, and makes it the current one.
     async fn make_dir(&mut self, remote: &DfsPath, entry: EntryInfo, target: Entry) -> Result<()> {
-        let (client, options) = (self.download.client, self.download.options);
+        let client = self.download.client;
+        let options = self.download.options;
         let attrs = self.dir_attrs(remote, entry).await?;
         if options.follow_links && self.stack.iter().any(|frame| frame.id == attrs.id) {
             let message = format!("a symbolic link leads back to {remote} (a loop)");
             let error = Error::failed(message).at(target.path().display());
             return Err(error.hint("leave it out with --exclude, or get it without -L"));
         }
-        let xattrs = match options.archive && attrs.xattrs.is_some() {
-            true => client.fs().xattrs(remote, options.level).await?,
-            false => Xattrs::default(),
+        let xattrs = if options.archive && attrs.xattrs.is_some() {
+            client.fs().xattrs(remote, options.level).await?
+        } else {
+            Xattrs::default()
         };
-        let (mode, adopt_any) = (attrs.mode, options.archive);
+        let mode = attrs.mode;
+        let adopt_any = options.archive;
         let make_dir = move || target.make_dir(mode, adopt_any);
         let made = client.env().run_blocking(make_dir).await?;
         let attributes = self.download.attributes(&attrs, xattrs);
@@ -172,7 +175,8 @@ impl<'a> GetBatches<'a> {
     async fn dir_attrs(&self, remote: &DfsPath, mut entry: EntryInfo) -> Result<Attrs> {
         // The listing has no attributes if the directory's shard did not respond.
         if entry.attrs().is_none() {
-            let (client, level) = (self.download.client, self.download.options.level);
+            let client = self.download.client;
+            let level = self.download.options.level;
             entry = client.fs().stat(remote, level).await?;
         }
         match entry {

@@ -113,12 +113,11 @@ impl ChunkCache {
         purpose: Purpose,
         fetch: impl Fn(ChunkRange) -> F,
     ) -> Result<Vec<Bytes>> {
-        let (cache, count) = (
-            &self.0.groups,
-            range.len.div_ceil(GROUP_BYTES as u32) as usize,
-        );
+        let cache = &self.0.groups;
+        let count = range.len.div_ceil(GROUP_BYTES as u32) as usize;
         let key = |index| (range.chunk, groups_of(range, index, 1).offset);
-        let (mut groups, mut missing) = (vec![None; count], Vec::new());
+        let mut groups = vec![None; count];
+        let mut missing = Vec::new();
         for (index, group) in groups.iter_mut().enumerate() {
             match cache.get_value_or_guard(&key(index), Some(Duration::ZERO)) {
                 GuardResult::Value(bytes) => *group = Some(bytes),
@@ -127,7 +126,8 @@ impl ChunkCache {
             }
         }
         if purpose == Purpose::Read {
-            let (hits, misses) = ((count - missing.len()) as u64, missing.len() as u64);
+            let hits = (count - missing.len()) as u64;
+            let misses = missing.len() as u64;
             self.0.hits.fetch_add(hits, Ordering::Relaxed);
             self.0.misses.fetch_add(misses, Ordering::Relaxed);
         }
@@ -207,7 +207,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_loads_fetch_each_group_once_and_in_runs() {
-        let (cache, requests) = (ChunkCache::new(16 * GROUP_BYTES), Mutex::new(Vec::new()));
+        let cache = ChunkCache::new(16 * GROUP_BYTES);
+        let requests = Mutex::new(Vec::new());
         let load = |range| {
             cache.load(range, Purpose::Read, |run| {
                 requests.lock().push(run);

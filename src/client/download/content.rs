@@ -115,7 +115,8 @@ impl ContentDownload<'_> {
     }
 
     async fn run_pass(&self, pass: Pass) -> Result<Outcome> {
-        let (size, expected) = (self.version.file.size, self.expected_hash());
+        let size = self.version.file.size;
+        let expected = self.expected_hash();
         let mut written = (self.version.pieces(self.bytes.clone()).enumerate())
             .map(|(index, piece)| self.write_piece(index as u64, piece, pass))
             .buffer_unordered(
@@ -165,7 +166,8 @@ impl ContentDownload<'_> {
             match written.piece.source.clone() {
                 PieceSource::Chunk(source) => self.write_chunk(&mut written, &source, pass).await?,
                 PieceSource::Inline(data) => {
-                    let (file, offset) = (self.part.file.clone(), self.local_offset(&written));
+                    let file = self.part.file.clone();
+                    let offset = self.local_offset(&written);
                     let write = move || file.write_all_at(&data, offset);
                     let result = self.env().run_blocking(write).await;
                     result.map_err(|e| self.part.file.write_error(e))?;
@@ -203,7 +205,8 @@ impl ContentDownload<'_> {
         fetcher.fetch(source, &mut sink, &mut on_progress).await?;
         written.subtree = sink.subtree();
         if self.part.is_resumable() {
-            let (part, index) = (self.part.clone(), written.index);
+            let part = self.part.clone();
+            let index = written.index;
             self.env().run_blocking(move || part.mark(index)).await?;
         }
         Ok(())
@@ -216,7 +219,9 @@ impl ContentDownload<'_> {
         if !source.range.is_entire() || !(is_repair || self.part.is_resumed()) {
             return false;
         }
-        let (part, index, range) = (self.part.clone(), written.index, source.range);
+        let part = self.part.clone();
+        let index = written.index;
+        let range = source.range;
         let offset = self.local_offset(written);
         let subtree_offset = self.subtree_offset(&written.piece, pass);
         let verify = move || {
@@ -227,7 +232,8 @@ impl ContentDownload<'_> {
             (ChunkHash::of(&bytes) == range.chunk.hash).then(|| subtree_offset.map(subtree))
         };
         let kept = self.env().run_blocking(verify).await;
-        (written.was_kept, written.subtree) = (kept.is_some(), kept.flatten());
+        written.was_kept = kept.is_some();
+        written.subtree = kept.flatten();
         written.was_kept
     }
 
@@ -236,7 +242,8 @@ impl ContentDownload<'_> {
         let Pass::First { subtree_bytes } = pass else {
             return None;
         };
-        let (start, bytes) = (piece.bytes.start, subtree_bytes?);
+        let start = piece.bytes.start;
+        let bytes = subtree_bytes?;
         let end = start.saturating_add(bytes).min(self.bytes.end);
         (start.is_multiple_of(bytes) && piece.bytes.end == end).then_some(start)
     }

@@ -130,7 +130,9 @@ impl<S: Sink> ChunkFetch<'_, S> {
     async fn run(mut self) -> Result<()> {
         let rpc = &self.client.rpc;
         let mut retry = Retry::within(rpc.timeout());
-        let (mut busy_wait, mut rounds, mut refreshed) = (BusyWait::begin(rpc), 0, false);
+        let mut busy_wait = BusyWait::begin(rpc);
+        let mut rounds = 0;
+        let mut refreshed = false;
         loop {
             let cause = match self.try_owners().await {
                 Ok(()) => {
@@ -160,9 +162,10 @@ impl<S: Sink> ChunkFetch<'_, S> {
             if std::mem::take(&mut self.advanced) || !was_busy && rounds == 0 {
                 retry.reset(rpc.timeout());
             }
-            let paused = match self.is_lost() || !was_busy && rounds >= ROUNDS_MAX {
-                true => Err(cause),
-                false => retry.pause(&*rpc.env().rng, cause, Backoff::Normal).await,
+            let paused = if self.is_lost() || !was_busy && rounds >= ROUNDS_MAX {
+                Err(cause)
+            } else {
+                retry.pause(&*rpc.env().rng, cause, Backoff::Normal).await
             };
             if let Err(cause) = paused {
                 return Err(self.explain(cause).await);
@@ -245,12 +248,13 @@ impl<S: Sink> ChunkFetch<'_, S> {
                 "a part of the file is not available: {}",
                 nodes_are_down(&down)
             );
-            return Err(match is_final {
-                true => Error {
+            return Err(if is_final {
+                Error {
                     message: why,
                     ..Reason::OwnersDown.into()
-                },
-                false => Error::unavailable(why),
+                }
+            } else {
+                Error::unavailable(why)
             });
         }
         Err(transient.unwrap_or(bad_copy))
@@ -364,7 +368,8 @@ impl<S: Sink> ChunkFetch<'_, S> {
         if len != part.len {
             return Err(invalid_response("a chunk of the requested length"));
         }
-        let (mut got, mut packets) = (0, Vec::new());
+        let mut got = 0;
+        let mut packets = Vec::new();
         while got < wanted {
             let most = usize::try_from(wanted - got).unwrap_or(RECV_BYTES);
             let more = stream.recv_packets(&mut packets, most.min(RECV_BYTES));

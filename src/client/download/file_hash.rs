@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn hash_mismatch_is_reported_as_corrupt() {
-        let (a, b) = (ChunkHash::of(b"a"), ChunkHash::of(b"b"));
+        let a = ChunkHash::of(b"a");
+        let b = ChunkHash::of(b"b");
         assert!(check_file_hash(a, a).is_ok());
         assert_eq!(
             check_file_hash(a, b).unwrap_err().code,

@@ -33,7 +33,8 @@ impl<'a> Files<'a> {
         progress: &'a dyn Progress,
     ) -> BoxFuture<'a, Result<GetReport>> {
         Box::pin(async move {
-            let (local, force) = (local.to_owned(), options.force);
+            let local = local.to_owned();
+            let force = options.force;
             let target = self
                 .client
                 .env()
@@ -74,12 +75,11 @@ fn target(local: &Path, force: bool) -> Result<Entry> {
 }
 
 fn left_out(kind: Kind, options: &GetOptions) -> Error {
-    match options.archive {
-        true => {
-            let message = format!("cannot create a {} here (not permitted)", kind.noun());
-            Error::new(Code::Denied, message).hint("run it as root, on a local file system")
-        }
-        false => Error::from(Reason::NotRegularFile { kind }).hint("use -a to create it locally"),
+    if options.archive {
+        let message = format!("cannot create a {} here (not permitted)", kind.noun());
+        Error::new(Code::Denied, message).hint("run it as root, on a local file system")
+    } else {
+        Error::from(Reason::NotRegularFile { kind }).hint("use -a to create it locally")
     }
 }
 

@@ -39,7 +39,9 @@ impl<'a> Fs<'a> {
         relative: &str,
         level: ReadLevel,
     ) -> Result<(DfsPath, EntryInfo)> {
-        let (mut path, mut found, mut links) = (dir, None::<EntryInfo>, 0);
+        let mut path = dir;
+        let mut found = None::<EntryInfo>;
+        let mut links = 0;
         let mut remaining = components(relative);
         // The last link that was followed, and its target.
         let mut link: Option<(DfsPath, String)> = None;
@@ -63,7 +65,8 @@ impl<'a> Fs<'a> {
             let next = next.map_err(|e| blame(e, &link))?;
             let entry = self.stat(&next, level).await.map_err(|e| blame(e, &link))?;
             let Some(target) = link_target(&entry) else {
-                (path, found) = (next, Some(entry));
+                path = next;
+                found = Some(entry);
                 continue;
             };
             let trusted = self.ensure_link_trusted(&path, &entry, level).await;
@@ -118,9 +121,10 @@ impl<'a> Fs<'a> {
         path: &DfsPath,
         options: &GetOptions,
     ) -> Result<OpenVersion> {
-        let path = match options.follow_links {
-            true => &self.follow_links(path, options.level).await?.0,
-            false => path,
+        let path = if options.follow_links {
+            &self.follow_links(path, options.level).await?.0
+        } else {
+            path
         };
         self.client
             .files()

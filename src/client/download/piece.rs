@@ -42,7 +42,8 @@ impl Piece {
     pub(crate) fn new(extent: PlacedExtent, wanted: &Range<u64>) -> Piece {
         let start = extent.bytes.start;
         let bytes = wanted.start.max(start)..wanted.end.min(extent.bytes.end);
-        let (from, to) = (bytes.start - start, bytes.end - start);
+        let from = bytes.start - start;
+        let to = bytes.end - start;
         let source = match extent.extent {
             LocatedExtent::Hole(_) => PieceSource::Hole,
             LocatedExtent::Inline(data) => {
@@ -95,7 +96,8 @@ impl Piece {
 impl ChunkSource {
     /// Narrows the range to the groups that contain these bytes of the file.
     pub(crate) fn groups_of(self, bytes: &Range<u64>) -> ChunkSource {
-        let (from, to) = (bytes.start - self.file_offset, bytes.end - self.file_offset);
+        let from = bytes.start - self.file_offset;
+        let to = bytes.end - self.file_offset;
         let from = from - from % GROUP_BYTES;
         let to = to.next_multiple_of(GROUP_BYTES).min(self.range.len.into());
         ChunkSource {

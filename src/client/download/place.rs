@@ -91,10 +91,12 @@ impl<'a> Download<'a> {
 
     /// Selects the attributes that the options ask for.
     pub(crate) fn attributes(&self, attrs: &Attrs, xattrs: Xattrs) -> Attributes {
-        match self.options.archive {
-            true if self.options.force => Attributes::all(attrs, xattrs).replacing_xattrs(),
-            true => Attributes::all(attrs, xattrs),
-            false => Attributes::basic(attrs, self.client.rpc.with_hello(|hello| hello.user.0)),
+        if !self.options.archive {
+            Attributes::basic(attrs, self.client.rpc.with_hello(|hello| hello.user.0))
+        } else if self.options.force {
+            Attributes::all(attrs, xattrs).replacing_xattrs()
+        } else {
+            Attributes::all(attrs, xattrs)
         }
     }
 
@@ -160,7 +162,8 @@ impl<'a> Download<'a> {
 
     /// Downloads a version through a part file, and closes it.
     pub(super) async fn write_paged(&self, write: PagedWrite) -> Result<GetReport> {
-        let (version, bytes) = (&write.version, write.bytes);
+        let version = &write.version;
+        let bytes = write.bytes;
         let written = self.fetch(version, bytes, write.placement).await;
         version.close().await;
         written.map_err(|e| e.at(&version.path))
@@ -172,7 +175,8 @@ impl<'a> Download<'a> {
         bytes: Range<u64>,
         placement: Placement,
     ) -> Result<GetReport> {
-        let (env, len) = (self.client.env(), bytes.end - bytes.start);
+        let env = self.client.env();
+        let len = bytes.end - bytes.start;
         let is_resumable = self.options.range.is_none() && version.file.chunks() > 1;
         let identity = is_resumable.then(|| ContentIdentity {
             cluster: self.client.rpc.with_hello(|hello| hello.cluster),
@@ -227,7 +231,8 @@ impl LocalWrite {
 impl Placement {
     /// Returns true if the target is a copy of the version, and false if it may be written.
     fn is_in_place(&mut self) -> Result<bool> {
-        let (target, file) = (&self.target, &self.file);
+        let target = &self.target;
+        let file = &self.file;
         if self.keeps_copy
             && let Some(not_kept) = target.keep_copy(file, &self.attributes, self.force)?
         {
@@ -258,7 +263,8 @@ impl Placement {
     }
 
     fn place_special(self, special: &Special) -> Result<Option<GetReport>> {
-        let (target, report) = (self.target, self.report);
+        let target = self.target;
+        let report = self.report;
         let placed = target.place_special(special, &self.attributes, self.force, self.random)?;
         Ok(placed.map(|not_kept| GetReport { not_kept, ..report }))
     }

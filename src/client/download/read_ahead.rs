@@ -92,14 +92,17 @@ mod tests {
 
     #[test]
     fn sequential_reads_are_covered_once_and_within_the_window() {
-        let (mut ahead, mut requested, mut farthest) = (ReadAhead::new(0, MIB), 8 * KIB, 0);
+        let mut ahead = ReadAhead::new(0, MIB);
+        let mut requested = 8 * KIB;
+        let mut farthest = 0;
         for start in (0..8 * MIB).step_by(4 * KIB as usize) {
             let read = start..start + 4 * KIB;
             assert!(read.end <= requested);
             let more = ahead.after(&read);
             if !more.is_empty() {
                 assert_eq!(more.start, requested);
-                (requested, farthest) = (more.end, more.end - read.end);
+                requested = more.end;
+                farthest = more.end - read.end;
             }
         }
         assert!((MIB / 2..=MIB).contains(&farthest), "{farthest}");

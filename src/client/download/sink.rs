@@ -78,15 +78,17 @@ impl Sink for MemorySink {
     }
 
     async fn verify(&mut self, env: &Env, outboard: Bytes) -> Result<bool> {
-        let (bytes, part) = (std::mem::take(&mut self.buffer.bytes), self.part);
+        let bytes = std::mem::take(&mut self.buffer.bytes);
+        let part = self.part;
         let verify = move || {
             let mut verifier = RangeVerifier::new(part);
             verifier.update(&bytes[bytes.len().saturating_sub(part.len as usize)..]);
             (bytes, verifier.matches(&outboard))
         };
-        let (bytes, matches) = match part.len <= HASH_INLINE_BYTES_MAX {
-            true => verify(),
-            false => env.run_blocking(verify).await,
+        let (bytes, matches) = if part.len <= HASH_INLINE_BYTES_MAX {
+            verify()
+        } else {
+            env.run_blocking(verify).await
         };
         self.buffer.bytes = bytes;
         Ok(matches)
@@ -144,7 +146,8 @@ impl FileSink {
     }
 
     async fn flush(&mut self, env: &Env) -> Result<()> {
-        let (packets, region) = (std::mem::take(&mut self.pending), self.region.clone());
+        let packets = std::mem::take(&mut self.pending);
+        let region = self.region.clone();
         let mut state = std::mem::take(&mut self.state);
         self.pending_bytes = 0;
         let flushed = env.run_blocking(move || state.write(&packets, &region).map(|()| state));
@@ -201,7 +204,8 @@ impl WriteState {
             }
         }
         self.write_coalesced(region)?;
-        let (from, to) = (region.offset_of(start), region.offset_of(self.position));
+        let from = region.offset_of(start);
+        let to = region.offset_of(self.position);
         if from < to {
             region.file.finish_range(from, to);
         }
@@ -209,7 +213,8 @@ impl WriteState {
     }
 
     fn write_coalesced(&mut self, region: &Region) -> std::io::Result<()> {
-        let (start, bytes) = (self.position, &self.coalesced);
+        let start = self.position;
+        let bytes = &self.coalesced;
         if let Some(verifier) = &mut self.verifier {
             verifier.update(bytes);
         }

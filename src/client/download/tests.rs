@@ -27,7 +27,8 @@ use tokio::time::{Instant, timeout};
 
 async fn cluster_with(chunk_bytes: u64, data: &[u8]) -> (TestCluster, Client) {
     let cluster = TestCluster::with_chunk_bytes(1, chunk_bytes);
-    let (client, options) = (cluster.client(None).await, PutOptions::default());
+    let client = cluster.client(None).await;
+    let options = PutOptions::default();
     put(&client, data, "/d/f", &options).await.unwrap();
     cluster.counts();
     (cluster, client)
@@ -42,7 +43,8 @@ fn calls(cluster: &TestCluster, name: &str) -> u32 {
 async fn part_of_a_chunk_is_verified() {
     let data = bytes(16 * GROUP_BYTES, 1);
     let (cluster, client) = cluster_with(8 * GROUP_BYTES, &data).await;
-    let (start, end) = (5 * GROUP_BYTES + 1, 10 * GROUP_BYTES + 2);
+    let start = 5 * GROUP_BYTES + 1;
+    let end = 10 * GROUP_BYTES + 2;
     let options = GetOptions {
         range: Some((start, Some(end))),
         force: true,
@@ -194,7 +196,8 @@ async fn a_version_that_is_dropped_without_a_pin_has_expired_and_is_not_corrupt(
         state.shard.op(remove);
         state.shard.purge_all();
         state.shard.time += 2 * RELEASE_DELAY_MS;
-        let (rows, records) = (state.shard.keys(keys::RELEASED), 100);
+        let rows = state.shard.keys(keys::RELEASED);
+        let records = 100;
         let drop_released = MaintenanceTask::DropReleased { rows, records };
         state.shard.run_task(drop_released);
         state.chunks().clear();
@@ -246,11 +249,13 @@ impl Tree {
                 .fs()
                 .mkdir(path(&at), 0o700, false, &OpIds::Automatic);
             made.await.unwrap();
-            let (file, data) = (format!("{at}/f"), bytes(2 * CHUNK, u64::from(mode)));
+            let file = format!("{at}/f");
+            let data = bytes(2 * CHUNK, u64::from(mode));
             put(&client, &data, &file, &options).await.unwrap();
         }
         for (at, mode) in STORED {
-            let (at, attrs) = (format!("/d/t/{at}"), dfs_proto::AttrChanges::mode(mode));
+            let at = format!("/d/t/{at}");
+            let attrs = dfs_proto::AttrChanges::mode(mode);
             let changed = client.fs().set_attrs(path(&at), attrs, &OpIds::Automatic);
             changed.await.unwrap();
         }
@@ -271,7 +276,8 @@ impl Tree {
             force,
             ..GetOptions::default()
         };
-        let (from, to) = (path("/d/t"), self.local(""));
+        let from = path("/d/t");
+        let to = self.local("");
         self.client
             .files()
             .get_tree(from, &to, &options, &NoProgress)
@@ -305,10 +311,8 @@ async fn a_second_run_finishes_the_tree_and_keeps_what_is_there() {
     tree.cluster.state().chunks().insert(lost, kept);
     // The same size and time do not make a file a copy.
     let edited = std::fs::File::options().write(true).open(tree.local("f"));
-    let (edited, mtime) = (
-        edited.unwrap(),
-        tree.local("f").metadata().unwrap().modified(),
-    );
+    let edited = edited.unwrap();
+    let mtime = tree.local("f").metadata().unwrap().modified();
     std::os::unix::fs::FileExt::write_all_at(&edited, b"mine", 0).unwrap();
     edited.set_modified(mtime.unwrap()).unwrap();
 
@@ -337,9 +341,10 @@ async fn read_only_directories_are_restored_after_an_unfinished_get() {
         assert!(timeout(Duration::from_millis(500), &mut got).await.is_err());
         // Check the mode, because root could write to the directory anyway.
         assert_eq!(tree.modes(), [0o700, 0o777, 0o750, 0o500]);
-        match is_dropped {
-            true => drop(got),
-            false => assert_eq!(got.await.unwrap_err().code, Code::Unavailable),
+        if is_dropped {
+            drop(got)
+        } else {
+            assert_eq!(got.await.unwrap_err().code, Code::Unavailable)
         }
         // Let the tasks on the blocking pool finish first.
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -365,7 +370,8 @@ async fn a_directory_with_another_mode_keeps_it_and_is_counted() {
 async fn small_files_are_opened_in_batches() {
     let tree = Tree::new().await;
     for number in 0..200 {
-        let (at, options) = (format!("/d/t/shared/{number}"), PutOptions::default());
+        let at = format!("/d/t/shared/{number}");
+        let options = PutOptions::default();
         put(&tree.client, b"x", &at, &options).await.unwrap();
     }
     tree.cluster.counts();

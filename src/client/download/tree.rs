@@ -48,12 +48,13 @@ impl<'a> Files<'a> {
         options: &GetOptions,
         progress: &dyn Progress,
     ) -> Result<TreeReport> {
-        let root = match options.follow_links {
-            true => self.client.fs().follow_links(path, options.level).await?,
-            false => (
+        let root = if options.follow_links {
+            self.client.fs().follow_links(path, options.level).await?
+        } else {
+            (
                 path.clone(),
                 self.client.fs().stat(path, options.level).await?,
-            ),
+            )
         };
         self.get_found_tree(root, local, options, progress).await
     }
@@ -74,7 +75,8 @@ impl<'a> Files<'a> {
                     "a version or a range can be requested only for a single file",
                 ));
             }
-            let (local, jobs) = (local.to_owned(), options.jobs.max(1));
+            let local = local.to_owned();
+            let jobs = options.jobs.max(1);
             let target = self.client.env().run_blocking(move || Entry::at(&local));
             let tree = TreeGet::new(Download::new(self.client, options, progress).keeping_copies());
             let (path, info) = root;
@@ -122,7 +124,8 @@ impl<'a> TreeGet<'a> {
     /// Downloads remote files to local entries, and reports those that fail.
     pub(crate) async fn get_batch(&self, files: Vec<(DfsPath, Entry)>) -> Result<()> {
         let (paths, targets): (Vec<_>, Vec<_>) = files.into_iter().unzip();
-        let (mut local, mut paged) = (Vec::new(), Vec::new());
+        let mut local = Vec::new();
+        let mut paged = Vec::new();
         for (version, target) in self.open_all(paths).await?.into_iter().zip(targets) {
             let planned = match version {
                 Ok(version) => self.download.plan(version, target).await,
@@ -143,7 +146,8 @@ impl<'a> TreeGet<'a> {
     }
 
     async fn open_all(&self, paths: Vec<DfsPath>) -> Result<Vec<Result<OpenVersion>>> {
-        let (client, level) = (self.download.client, self.download.options.level);
+        let client = self.download.client;
+        let level = self.download.options.level;
         let files: Vec<_> = paths.into_iter().map(|path| (path, None)).collect();
         let mut opened = Vec::with_capacity(files.len());
         while opened.len() < files.len() {

@@ -48,7 +48,9 @@ impl<'a> Fs<'a> {
                 if dir.stats.junctions == 0 {
                     return Ok((info, Vec::new()));
                 }
-                let (mut stats, mut shards, mut denied) = (dir.stats, 0, Vec::new());
+                let mut stats = dir.stats;
+                let mut shards = 0;
+                let mut denied = Vec::new();
                 for root in self.child_shard_stats(path, level).await? {
                     match root {
                         Ok(root) => {
@@ -96,7 +98,8 @@ impl<'a> Fs<'a> {
         let mut responses = stream::iter(below)
             .map(fetch)
             .buffered(CONCURRENT_REQUESTS_MAX);
-        let (mut stats, mut unreadable) = (Vec::new(), Vec::new());
+        let mut stats = Vec::new();
+        let mut unreadable = Vec::new();
         while let Some((found, root)) = responses.next().await {
             let found = match found {
                 _ if unreadable.iter().any(|above| root.is_at_or_below(above)) => continue,

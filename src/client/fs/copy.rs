@@ -30,7 +30,7 @@ impl<'a> Files<'a> {
     ///
     /// # Errors
     /// `not_found` for a missing source, and `conflict` for a directory; otherwise as for
-    /// [`put_bytes`](Files::put_bytes).
+    /// [`put`](Files::put).
     pub fn copy(
         self,
         from: &'a DfsPath,
@@ -62,7 +62,7 @@ impl<'a> Files<'a> {
     ///
     /// # Errors
     /// `not_found` if there is no such version; `conflict` if another version is committed
-    /// meanwhile; otherwise as for [`put_bytes`](Files::put_bytes).
+    /// meanwhile; otherwise as for [`put`](Files::put).
     pub fn restore(
         self,
         path: &'a DfsPath,
@@ -98,7 +98,7 @@ impl<'a> Files<'a> {
     ///
     /// # Errors
     /// `not_found` or `conflict` if a source is missing or not a regular file; nothing is changed
-    /// then. Otherwise as for [`put_bytes`](Files::put_bytes).
+    /// then. Otherwise as for [`put`](Files::put).
     pub fn concat(
         self,
         sources: &'a [DfsPath],
@@ -186,7 +186,8 @@ impl Writer<'_> {
         precondition: Precondition,
         source: &OpenVersion,
     ) -> Result<PendingWrite> {
-        let (file, xattrs) = (&source.file, source.xattrs.clone());
+        let file = &source.file;
+        let xattrs = source.xattrs.clone();
         target.attrs = self.fidelity.of_remote(&file.attrs, file.kind(), xattrs);
         target.from = Some(source.path.clone());
         self.prepare_content(target, precondition, source).await

@@ -162,7 +162,8 @@ async fn copy_files(tree: &TreeWriter<'_>, files: Vec<Entry>) -> Result<()> {
             targets.push(tree.target(&file.to));
         }
     }
-    let (writer, mut writes) = (tree.writer, Vec::with_capacity(targets.len()));
+    let writer = tree.writer;
+    let mut writes = Vec::with_capacity(targets.len());
     let preconditions = writer.client.files().preconditions(&targets).await?;
     let mut opener = SourceOpener::new(writer.client, &sources);
     let mut bytes = 0;

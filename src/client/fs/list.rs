@@ -88,11 +88,11 @@ impl Pages {
                 return Ok(None);
             }
             let limit = self.remaining.min(PAGE_ENTRIES_MAX as u64);
-            let (limit, after) = (
-                u32::try_from(limit).unwrap_or(u32::MAX),
-                self.after.as_ref(),
-            );
-            let (client, path, options) = (&self.client, &self.path, &self.options);
+            let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+            let after = self.after.as_ref();
+            let client = &self.client;
+            let path = &self.path;
+            let options = &self.options;
             let page = match self.wants_cursor {
                 Some(recursive) => {
                     let request =
@@ -101,7 +101,8 @@ impl Pages {
                             .list_page_with_cursor(path, (after, limit), options, recursive);
                     let (page, validator, cursor) = Box::pin(request).await?;
                     self.validator = Some(validator);
-                    (self.cursor, self.wants_cursor) = (cursor, None);
+                    self.cursor = cursor;
+                    self.wants_cursor = None;
                     page
                 }
                 None => (client

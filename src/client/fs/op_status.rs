@@ -53,7 +53,8 @@ impl Ops<'_> {
         let Some(id) = ids.text().filter(|_| ids.has_steps()) else {
             return Ok(());
         };
-        let (step, digest) = (format!("#found {step}"), digest_of(found));
+        let step = format!("#found {step}");
+        let digest = digest_of(found);
         match self.rpc.record_marker(ids, &step, Some(digest)).await {
             Err(error) if error.is(Reason::OpIdReused) => {
                 let why = "an earlier run under this operation id found other entries, so the \
@@ -111,7 +112,8 @@ mod tests {
         let cluster = TestCluster::one();
         let client = cluster.client(None).await;
         cluster.set_latency(Duration::from_millis(500));
-        let (ids, start) = (OpIds::Generated("id".into()), Instant::now());
+        let ids = OpIds::Generated("id".into());
+        let start = Instant::now();
         client.ops().begin_tree(&ids, "begin /d").await.unwrap();
         assert_eq!(start.elapsed().as_secs(), 1);
         assert_eq!(client.ops().status("id").await.unwrap(), OpState::Started);

@@ -62,9 +62,10 @@ impl<'a> Fs<'a> {
         on_failure: &'a (dyn Fn(&Error) + Sync),
     ) -> BoxFuture<'a, Result<ChangeReport>> {
         Box::pin(async move {
-            let ids = match ids.has_steps() {
-                true => ids.part(digest_of(path)),
-                false => OpIds::Automatic,
+            let ids = if ids.has_steps() {
+                ids.part(digest_of(path))
+            } else {
+                OpIds::Automatic
             };
             let earlier = self
                 .client

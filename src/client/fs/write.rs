@@ -148,7 +148,8 @@ impl<'a> Fs<'a> {
         replace: Replacement,
         ids: &OpIds,
     ) -> Result<ChangeReport> {
-        let (from, to) = (from.clone(), to.clone());
+        let from = from.clone();
+        let to = to.clone();
         let op = Op::Rename { from, to, replace };
         self.change(op, ids).await
     }
@@ -192,7 +193,8 @@ impl<'a> Fs<'a> {
         reset: bool,
         ids: &OpIds,
     ) -> Result<ChangeReport> {
-        let (path, set) = (path.clone(), Box::new(set));
+        let path = path.clone();
+        let set = Box::new(set);
         self.change(Op::SetPolicy { path, set, reset }, ids).await
     }
 

@@ -226,7 +226,8 @@ impl FileHandle {
     }
 
     async fn plan(&self, attempt: &Attempt) -> Result<(Plan, Kind)> {
-        let (content, planner) = (&self.content, self.planner(attempt.compacted.clone()));
+        let content = &self.content;
+        let planner = self.planner(attempt.compacted.clone());
         let posix = self.options.posix;
         let Some(base) = self.version.as_ref().filter(|_| !content.is_replaced()) else {
             return Ok((planner.whole().await?, Kind::Content));
@@ -238,9 +239,10 @@ impl FileHandle {
         }
         // Edits of a small file that the handle has written would need a Resolve, and lose its hash.
         let is_at_hand = content.size() <= INLINE_BYTES_MAX && content.base_versions().is_empty();
-        let plan = match posix && (content.kept() == 0 || is_at_hand) {
-            true => planner.whole().await?,
-            false => planner.edits(base, attempt.as_one_edit).await?,
+        let plan = if posix && (content.kept() == 0 || is_at_hand) {
+            planner.whole().await?
+        } else {
+            planner.edits(base, attempt.as_one_edit).await?
         };
         Ok((plan, Kind::Content))
     }
@@ -261,10 +263,8 @@ impl FileHandle {
             (Kind::Append, Some(base)) => (&self.place, Precondition::Is(base.id)),
             (_, Some(base)) => (&self.place, Precondition::Matches(base)),
         };
-        let (creates, now) = (
-            precondition == Precondition::Absent,
-            place.client.env().clock.now(),
-        );
+        let creates = precondition == Precondition::Absent;
+        let now = place.client.env().clock.now();
         let is_recent =
             |(_, kept_at): &(ETag, Duration)| now.saturating_sub(*kept_at) < KEEP_ONE_EVERY;
         let own = self.own.filter(|own| !creates && is_recent(own));
@@ -297,9 +297,10 @@ impl FileHandle {
             attrs: self.attrs.clone(),
             discards: options.discards.is_some(),
         };
-        let op = match self.options.posix {
-            true => op.posix(options),
-            false => op,
+        let op = if self.options.posix {
+            op.posix(options)
+        } else {
+            op
         };
         let change = ChangeRequest {
             proofs,

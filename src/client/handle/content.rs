@@ -40,8 +40,10 @@ pub(super) struct Content {
 impl Content {
     /// Returns the unchanged content of a version.
     pub(super) fn of(version: &Arc<Version>, size: u64) -> Content {
-        let (mut base, source) = (Pieces::default(), ContentSource::Version(version.clone()));
-        let (at, len) = (0, size);
+        let mut base = Pieces::default();
+        let source = ContentSource::Version(version.clone());
+        let at = 0;
+        let len = size;
         base.put(0, Piece { source, at, len });
         Content::clean(base, size)
     }
@@ -210,15 +212,19 @@ impl Content {
         if size < self.size {
             self.base.remove(size..self.size);
             self.dirty.remove(size..self.size);
-            (self.kept, self.is_truncated) = (self.kept.min(size), true);
+            self.kept = self.kept.min(size);
+            self.is_truncated = true;
         }
-        (self.size, self.extended_to, self.appended_from) = (size, size, None);
+        self.size = size;
+        self.extended_to = size;
+        self.appended_from = None;
     }
 
     /// Empties the content for a new generation.
     pub(super) fn replace(&mut self) {
         self.resize(0);
-        (self.is_truncated, self.is_replaced) = (true, true);
+        self.is_truncated = true;
+        self.is_replaced = true;
     }
 
     /// Makes the changes part of the base, once they are committed.

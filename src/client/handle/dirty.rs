@@ -110,7 +110,8 @@ impl DirtyBuffers {
                 Pushed::Taken { at, len, is_full } => {
                     if is_full {
                         source.spill();
-                        (filling.buffer, filling.is_streaming) = (None, true);
+                        filling.buffer = None;
+                        filling.is_streaming = true;
                     }
                     let len = len as u64;
                     return Ok(Piece { source, at, len });
@@ -122,7 +123,8 @@ impl DirtyBuffers {
     }
 
     fn register(&self, buffer: Buffer) -> Arc<Buffer> {
-        let (buffer, mut buffers) = (Arc::new(buffer), self.0.buffers.lock());
+        let buffer = Arc::new(buffer);
+        let mut buffers = self.0.buffers.lock();
         if buffers.len() == buffers.capacity() {
             buffers.retain(|buffer| buffer.strong_count() > 0);
             let live = buffers.len();
@@ -143,7 +145,9 @@ impl DirtyBuffers {
     /// Spills buffers for as long as it is polled. Returns an error once every buffer has failed,
     /// or the cluster has been unavailable for `timeout`.
     async fn free_memory(&self, timeout: Duration) -> Error {
-        let (started, mut failed, mut last_error) = (Instant::now(), Vec::new(), None);
+        let started = Instant::now();
+        let mut failed = Vec::new();
+        let mut last_error = None;
         loop {
             let Some((buffer, spilling)) = self.start_spills(&failed) else {
                 match last_error {
@@ -168,7 +172,9 @@ impl DirtyBuffers {
     /// oldest spill. Small files thus stay in memory while a large one keeps the cluster busy.
     fn start_spills(&self, failed: &[Weak<Buffer>]) -> Option<(Weak<Buffer>, Spilling)> {
         let buffers = self.0.buffers.lock().clone();
-        let (mut oldest, mut spilling_bytes, mut others) = (None, 0, Vec::new());
+        let mut oldest = None;
+        let mut spilling_bytes = 0;
+        let mut others = Vec::new();
         for weak in buffers {
             let has_failed = failed.iter().any(|other| other.ptr_eq(&weak));
             let Some(buffer) = weak.upgrade().filter(|_| !has_failed) else {

@@ -132,7 +132,8 @@ impl FileHandle {
     fn start_at(&mut self, file: FileInfo, reader: Option<Arc<Reader>>) {
         let version = Version::new(file.etag(), &self.place, &self.options, reader);
         self.content = Content::of(&version, file.size);
-        (self.version, self.info) = (Some(version), Some(file));
+        self.version = Some(version);
+        self.info = Some(file);
     }
 
     /// Returns the path to which the handle commits.

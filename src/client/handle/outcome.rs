@@ -72,7 +72,9 @@ impl FileHandle {
                 return Ok(());
             }
             Kind::Copy(place) => {
-                (self.path, self.info, self.own) = (Arc::new(place.path()), None, None);
+                self.path = Arc::new(place.path());
+                self.info = None;
+                self.own = None;
                 self.place = place;
             }
             Kind::Content | Kind::Append => {}
@@ -83,15 +85,14 @@ impl FileHandle {
             None => self.content.mark_committed(),
         }
         let client = &self.place.client;
-        let (author, before) = (
-            client.rpc.with_hello(|hello| hello.user.0),
-            self.info.take(),
-        );
+        let author = client.rpc.with_hello(|hello| hello.user.0);
+        let before = self.info.take();
         self.info = reported.map(|it| written(before, (etag, author), &it, &sent.attrs));
         let kept_at = self.own.filter(|_| sent.discards).map(|(_, at)| at);
         self.own = Some((etag, kept_at.unwrap_or_else(|| client.env().clock.now())));
         self.has_foreign_changes |= is_interleaved;
-        (self.version, self.is_in_doubt) = (Some(version), false);
+        self.version = Some(version);
+        self.is_in_doubt = false;
         Ok(())
     }
 
@@ -153,8 +154,11 @@ fn written(
 }
 
 fn set_attrs(attrs: &mut Attrs, reported: &PosixAttrs, changes: &AttrChanges) {
-    (attrs.uid, attrs.gid, attrs.mode) = (reported.uid, reported.gid, reported.mode);
-    (attrs.ctime, attrs.mtime) = (reported.ctime, reported.mtime);
+    attrs.uid = reported.uid;
+    attrs.gid = reported.gid;
+    attrs.mode = reported.mode;
+    attrs.ctime = reported.ctime;
+    attrs.mtime = reported.mtime;
     if let Some(atime) = changes.atime {
         attrs.extensions.set(&AccessTime(atime));
     }

@@ -115,7 +115,8 @@ impl Place {
 
     /// Returns `len` spilled bytes from `at` on, in consecutive parts.
     pub(super) async fn read(&self, spilled: &Spilled, at: u64, len: u64) -> Result<Vec<Bytes>> {
-        let (mut parts, mut position) = (Vec::new(), at);
+        let mut parts = Vec::new();
+        let mut position = at;
         while position < at + len {
             let (chunk, start) = spilled.chunk_at(position);
             let end = u64::from(chunk.len).min(start + at + len - position);

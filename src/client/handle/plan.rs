@@ -91,7 +91,8 @@ impl Planner<'_> {
     /// `Reason::TooManyExtents` if only a single edit can hold them.
     pub(super) async fn edits(&self, base: &Version, as_one: bool) -> Result<Plan> {
         let content = self.content;
-        let (kept, size) = (content.kept(), content.size());
+        let kept = content.kept();
+        let size = content.size();
         let mut ranges = content.dirty_ranges();
         ranges.extend(Some(self.compacted.clone()).filter(|range| !range.is_empty()));
         if kept < content.base_size().max(size) {
@@ -143,7 +144,8 @@ impl Planner<'_> {
 
     /// Returns the extents of each range.
     async fn extents(&self, ranges: &[Range<u64>]) -> Result<Vec<Vec<Held>>> {
-        let (mut lists, mut runs) = (Vec::new(), Vec::new());
+        let mut lists = Vec::new();
+        let mut runs = Vec::new();
         for range in ranges {
             let items = self.items(range.clone()).await?;
             for item in &items {
@@ -270,7 +272,9 @@ pub(super) async fn fragmented(content: &Content, base: &Version) -> Result<Rang
     let version = &base.reader().await?.version;
     let extents = version.extents(end.saturating_sub(COMPACTED_BYTES_MAX)..end);
     let mut extents = extents.take(COMPACTED_EXTENTS_MAX);
-    let (mut short, mut saved, mut follows_short) = (None::<Range<u64>>, 0, false);
+    let mut short = None::<Range<u64>>;
+    let mut saved = 0;
+    let mut follows_short = false;
     while let Some(placed) = extents.try_next().await? {
         let extent = placed.extent.extent();
         let is_short = extent.bytes() < GROUP_BYTES && !matches!(extent, Extent::Hole(_));
@@ -286,9 +290,10 @@ pub(super) async fn fragmented(content: &Content, base: &Version) -> Result<Rang
 /// Returns the whole groups within these bytes of an extent, and where in the extent they start.
 fn whole_groups(extent: ChunkRange, bytes: Range<u64>) -> Option<(u64, Extent)> {
     let start = bytes.start.next_multiple_of(GROUP_BYTES);
-    let end = match bytes.end == u64::from(extent.len) {
-        true => bytes.end,
-        false => bytes.end - bytes.end % GROUP_BYTES,
+    let end = if bytes.end == u64::from(extent.len) {
+        bytes.end
+    } else {
+        bytes.end - bytes.end % GROUP_BYTES
     };
     Some((start, Extent::Chunk(extent).slice(start, end)?))
 }

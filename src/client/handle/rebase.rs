@@ -120,7 +120,9 @@ impl FileHandle {
             return Ok(self.keep_version(&file));
         }
         self.content.rebase(content);
-        (self.version, self.info, self.has_foreign_changes) = (Some(version), Some(file), true);
+        self.version = Some(version);
+        self.info = Some(file);
+        self.has_foreign_changes = true;
         Ok(Refreshed::Moved)
     }
 
@@ -162,7 +164,8 @@ async fn are_bases_equal(one: &Content, other: &Content, mut bytes: Range<u64>) 
                 .base_piece(bytes.start)
                 .first(bytes.end - bytes.start)
         };
-        let (one, other) = (piece(one), piece(other));
+        let one = piece(one);
+        let other = piece(other);
         let parts = (one.first_part().await?, other.first_part().await?);
         let mut len = parts.0.len.min(parts.1.len);
         if !parts.0.stored.is_same(&parts.1.stored) {

@@ -55,7 +55,8 @@ impl Version {
     }
 
     async fn resolve(&self) -> Result<Arc<Reader>> {
-        let (client, path) = (&self.place.client, self.place.path());
+        let client = &self.place.client;
+        let path = self.place.path();
         let resolve = |version| {
             let wanted = (path.clone(), version);
             client.rpc.resolve_shared(wanted, ReadLevel::Linearizable)

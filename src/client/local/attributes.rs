@@ -89,9 +89,10 @@ impl Attributes {
         };
         not_kept.owners += u64::from(self.owner.is_some() && !has_owner);
         not_kept.xattrs += u64::from(!self.apply_xattrs(inode)?);
-        let mode = match has_owner {
-            true => self.mode,
-            false => self.mode & !SET_ID_BITS | inherited & SET_ID_BITS,
+        let mode = if has_owner {
+            self.mode
+        } else {
+            self.mode & !SET_ID_BITS | inherited & SET_ID_BITS
         };
         not_kept.set_id_bits += u64::from(self.mode & !mode != 0);
         inode.set_mode(Mode::from(u32::from(mode)))?;
@@ -101,9 +102,10 @@ impl Attributes {
 
     /// Returns whether the entry has the right extended attributes now. May change its mode.
     fn apply_xattrs(&self, inode: Inode<'_>) -> io::Result<bool> {
-        let present = match self.removes_other_xattrs {
-            true => inode.xattr_names()?,
-            false => String::new(),
+        let present = if self.removes_other_xattrs {
+            inode.xattr_names()?
+        } else {
+            String::new()
         };
         let is_other = |name: &&str| !self.xattrs.0.contains_key(*name) && *name != SELINUX_LABEL;
         let others: Vec<_> = present.split_terminator('\0').filter(is_other).collect();
@@ -274,7 +276,8 @@ mod tests {
             eprintln!("SKIPPED: the file system has no extended attributes");
             return;
         }
-        let (inode, own) = (Inode::Open(&file), file.metadata().unwrap());
+        let inode = Inode::Open(&file);
+        let own = file.metadata().unwrap();
         // Read-only, which stops everyone but root from changing them.
         let mut all = Attributes::sample(0o444);
         all.owner = Some((Uid(own.uid()), Gid(own.gid())));

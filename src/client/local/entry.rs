@@ -98,7 +98,8 @@ impl Dir {
         if read_only.is_some() {
             return Ok(());
         }
-        let (change, file) = (ExitGuard::begin(), self.file.clone());
+        let change = ExitGuard::begin();
+        let file = self.file.clone();
         fs::fchmod(&file, Mode::from(mode | OWNER_RWX))?;
         let cleanup = change.undone_by(move || {
             let _ = fs::fchmod(&file, Mode::from(mode));
@@ -141,9 +142,10 @@ impl Entry {
 
     /// Returns the path for messages. It must not be used to reach the entry.
     pub(crate) fn path(&self) -> PathBuf {
-        match self.name == "." {
-            true => self.dir.path.clone(),
-            false => self.dir.path.join(&self.name),
+        if self.name == "." {
+            self.dir.path.clone()
+        } else {
+            self.dir.path.join(&self.name)
         }
     }
 
@@ -294,19 +296,22 @@ impl Entry {
     /// `exists` if the target exists and `force` is not set; `conflict` if it was inspected and has
     /// changed since.
     pub(super) fn rename_to(&self, target: &Entry, force: bool) -> Result<()> {
-        let (dir, from, to) = (&self.dir.file, &self.name, &target.name);
+        let dir = &self.dir.file;
+        let from = &self.name;
+        let to = &target.name;
         if target.expected.is_some() {
             target.ensure_unchanged()?;
         }
-        let renamed = match force || target.expected.is_some() {
-            true => fs::renameat(dir, from, dir, to),
-            false => match fs::renameat_with(dir, from, dir, to, RenameFlags::NOREPLACE) {
+        let renamed = if force || target.expected.is_some() {
+            fs::renameat(dir, from, dir, to)
+        } else {
+            match fs::renameat_with(dir, from, dir, to, RenameFlags::NOREPLACE) {
                 // The file system lacks `RENAME_NOREPLACE`. link(2) also fails if the name exists.
                 Err(Errno::INVAL | Errno::NOSYS) => {
                     self.move_by_link(fs::linkat(dir, from, dir, to, AtFlags::empty()), to)
                 }
                 renamed => renamed,
-            },
+            }
         };
         renamed.map_err(|e| match e {
             Errno::EXIST => exists(&target.path()),

@@ -44,9 +44,11 @@ enum Lifetime {
 impl PartFile {
     /// Creates an empty part file with the tag `random`.
     pub(crate) fn temporary(target: &Entry, random: u64) -> Result<PartFile> {
-        let (part, change) = (target.part(random), ExitGuard::begin());
+        let part = target.part(random);
+        let change = ExitGuard::begin();
         let file = Arc::new(SerialWriter::new(create(&part)?, target.path()));
-        let (entry, open) = (part.clone(), file.clone());
+        let entry = part.clone();
+        let open = file.clone();
         Ok(PartFile {
             file,
             target: target.clone(),

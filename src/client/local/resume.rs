@@ -82,7 +82,8 @@ impl DownloadState {
             if !entry.is(&file)? {
                 continue;
             }
-            let (stat, found) = (stat()?, read_header(&file));
+            let stat = stat()?;
+            let found = read_header(&file);
             let is_ours = !is_unrelated(&stat) && (found.is_some() || stat.st_size == 0);
             return Ok(is_ours.then_some(DownloadState { file, entry, found }));
         }

@@ -23,8 +23,10 @@ impl Entry {
         force: bool,
         random: u64,
     ) -> Result<Option<NotKept>> {
-        let (part, change) = (self.part(random), ExitGuard::begin());
-        let (dir, (file_type, device)) = (&part.dir.file, type_and_device(special));
+        let part = self.part(random);
+        let change = ExitGuard::begin();
+        let dir = &part.dir.file;
+        let (file_type, device) = type_and_device(special);
         let made = match special {
             Special::Symlink(target) => fs::symlinkat(&target[..], dir, &part.name),
             _ => fs::mknodat(dir, &part.name, file_type, Mode::from(0o600), device),
@@ -84,7 +86,8 @@ mod tests {
         std::fs::write(&file, "mine").unwrap();
         let state = |meta: std::fs::Metadata| (meta.mode(), meta.mtime());
         let before = state(file.metadata().unwrap());
-        let (entry, attributes) = (Entry::at(&name).unwrap(), Attributes::sample(0o751));
+        let entry = Entry::at(&name).unwrap();
+        let attributes = Attributes::sample(0o751);
         let link = Special::Symlink("file".into());
         entry.place_special(&link, &attributes, false, 1).unwrap();
         assert_eq!(name.symlink_metadata().unwrap().mtime(), -86_400);

@@ -114,7 +114,8 @@ impl<'a> Locks<'a> {
     /// `locked` if the lease has ended or is another user's.
     pub fn renew(self, token: &'a LockToken, ttl: Duration) -> BoxFuture<'a, Result<LockGuard>> {
         Box::pin(async move {
-            let (token, ttl_ms) = (token.clone(), millis(ttl));
+            let token = token.clone();
+            let ttl_ms = millis(ttl);
             let grant = self.send_lease_op(LeaseOp::Renew { token, ttl_ms }).await?;
             let grant = grant.ok_or_else(|| invalid_response("a lease"))?;
             self.guard(grant, ttl).await

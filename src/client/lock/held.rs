@@ -54,9 +54,10 @@ impl HeldLock {
                 Err(error) => return Err(error),
             }
         }
-        let needs_entries = match held.0.is_empty() {
-            true => Ok(true),
-            false => is_dir().await,
+        let needs_entries = if held.0.is_empty() {
+            Ok(true)
+        } else {
+            is_dir().await
         };
         let entries = match needs_entries {
             Ok(true) => lock(LockScope::Entries).await,
@@ -170,7 +171,8 @@ async fn await_lock_on_name(
             .await
             .is_ok()
         {
-            let (holder, remaining_ms) = (lock.holder, lock.remaining_ms);
+            let holder = lock.holder;
+            let remaining_ms = lock.remaining_ms;
             return Err(Reason::Locked {
                 holder,
                 remaining_ms,

@@ -134,7 +134,8 @@ impl Lease {
         if self.remaining().is_ok() {
             self.state.send_modify(|state| {
                 if grant.sent_at >= state.grant.sent_at {
-                    (state.grant, state.failure) = (grant, None);
+                    state.grant = grant;
+                    state.failure = None;
                 }
             });
         }
@@ -142,9 +143,10 @@ impl Lease {
 
     /// Records that the cluster has rejected the lease.
     pub(super) fn lose(&self, cause: &Error) {
-        let why = match cause.is(Reason::LeaseLost) {
-            true => "it has expired, or was released",
-            false => &cause.message,
+        let why = if cause.is(Reason::LeaseLost) {
+            "it has expired, or was released"
+        } else {
+            &cause.message
         };
         self.state.send_modify(|state| {
             (state.lost).get_or_insert_with(|| lost_error(&state.grant, why));

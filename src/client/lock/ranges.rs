@@ -119,7 +119,8 @@ impl RangeLocks {
     /// Returns another owner's lock that conflicts with this one, if any (`F_GETLK`).
     pub async fn query(&self, range: ByteRange, mode: RangeMode) -> Result<Option<LockInfo>> {
         let op = self.op(self.token(), range, Some(mode));
-        let (dir, path) = (op.dir(), op.path().clone());
+        let dir = op.dir();
+        let path = op.path().clone();
         let query = call::BlockingLock(op);
         let lock = self
             .locks()
@@ -215,7 +216,8 @@ impl RangeLocks {
             return Ok(());
         };
         lease.remaining()?;
-        let (grant, op) = (lease.grant(), |token| self.op(Some(token), range, mode));
+        let grant = lease.grant();
+        let op = |token| self.op(Some(token), range, mode);
         let note_loss = |error: &Error| {
             if error.is(Reason::LeaseLost) {
                 lease.lose(error);

@@ -43,8 +43,8 @@ impl<'a> Locks<'a> {
     /// Executes an operation. Returns the lease that the caller holds afterwards, if any.
     pub(super) fn send_lease_op(self, op: LeaseOp) -> BoxFuture<'a, Result<Option<Grant>>> {
         Box::pin(async move {
-            let (sent_at, sent_at_wall) =
-                (lease_clock(self.client), self.client.env().clock.wall());
+            let sent_at = lease_clock(self.client);
+            let sent_at_wall = self.client.env().clock.wall();
             // The operation names its own lease, and must not fail because another one is lost.
             let client = self.client.with_lock_tokens([]);
             let sent = client.rpc.send_one(Op::Lease(Box::new(op.clone()))).await;
@@ -69,7 +69,9 @@ impl<'a> Locks<'a> {
         grant: &Grant,
         build: impl Fn(LockToken) -> LeaseOp,
     ) -> Result<Option<Grant>> {
-        let (mut token, mut shard, mut moves) = (grant.token.clone(), grant.shard, 0);
+        let mut token = grant.token.clone();
+        let mut shard = grant.shard;
+        let mut moves = 0;
         loop {
             let error = match self.send_lease_op(build(token.clone())).await {
                 Err(error) => error,

@@ -81,7 +81,8 @@ impl Locks<'_> {
     ) -> Result<()> {
         loop {
             let op = op();
-            let (dir, path) = (op.dir(), op.path().clone());
+            let dir = op.dir();
+            let path = op.path().clone();
             let waited_ms = millis(self.client.env().clock.now().saturating_sub(arrived));
             let poll = call::WaitForLock { op, waited_ms };
             match self.query_lock(Destination::Path(&dir), poll).await {

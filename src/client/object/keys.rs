@@ -131,7 +131,8 @@ impl Objects<'_> {
             source,
             target,
         };
-        let (from, to) = (from.clone(), to.clone());
+        let from = from.clone();
+        let to = to.clone();
         // A rename between shards would delay the operations that shared its request.
         let renamed = self.rpc.send_one(Op::Rename { from, to, replace }).await?;
         Ok(renamed.etag)

@@ -51,10 +51,12 @@ impl Objects<'_> {
         label: u8,
     ) -> Result<UploadId> {
         let env = self.client.env();
-        let (mut id, now) = (env.rng.bytes16(), env.clock.wall().0.to_be_bytes());
+        let mut id = env.rng.bytes16();
+        let now = env.clock.wall().0.to_be_bytes();
         id[..ID_TIME_BYTES].copy_from_slice(&now[now.len() - ID_TIME_BYTES..]);
         id[id.len() - 1] = label;
-        let (path, id) = (path.clone(), UploadId(id));
+        let path = path.clone();
+        let id = UploadId(id);
         let create = MultipartRef { path, id }.op(MultipartStep::Create {
             bucket_depth: bucket.depth() as u16,
             xattrs,

@@ -74,7 +74,8 @@ impl Object {
     /// `conflict` unless the file is a regular one; `usage` if the range exceeds it. The stream fails
     /// like [`Files::cat`](crate::Files::cat).
     pub fn read(&self, range: Range<u64>) -> Result<ObjectStream> {
-        let (version, size) = (self.version.clone(), self.file().size);
+        let version = self.version.clone();
+        let size = self.file().size;
         version.ensure_regular()?;
         if range.start > range.end || range.end > size {
             let Range { start, end } = range;

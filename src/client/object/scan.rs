@@ -90,7 +90,8 @@ impl<'a> Objects<'a> {
     }
 
     async fn scan_shard(self, request: ScanRequest, level: ReadLevel) -> Result<ScanPage> {
-        let (bucket, start) = (request.bucket.clone(), request.start_dir());
+        let bucket = request.bucket.clone();
+        let start = request.start_dir();
         let (to, level) = self.rpc.read_destination(&start, level);
         let request = call::Scan(Box::new(ScanRequest { level, ..request }));
         let page = self.rpc.call(to, request).await;

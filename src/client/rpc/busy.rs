@@ -53,9 +53,10 @@ impl BusyWait<'_> {
             return true;
         }
         let last_transfer = *self.rpc.state.last_transfer.lock();
-        let (last, timeouts) = match same_user {
-            true => (last_transfer.max(Some(self.started)), BUSY_TIMEOUTS_MAX),
-            false => (last_transfer, 1),
+        let (last, timeouts) = if same_user {
+            (last_transfer.max(Some(self.started)), BUSY_TIMEOUTS_MAX)
+        } else {
+            (last_transfer, 1)
         };
         let wait_max = self.rpc.timeout().saturating_mul(timeouts);
         let extended =

@@ -140,12 +140,16 @@ impl Rpc {
         // Errors of a request for any node name no shard, even after a redirect to the first
         // shard's leader.
         let is_of_shard = !matches!(to, Destination::Any);
-        let (mut to, mut maybe_executed, mut last_error) = (to, false, None);
-        let (first_to, mut tried) = (to, Vec::new());
+        let mut to = to;
+        let mut maybe_executed = false;
+        let mut last_error = None;
+        let first_to = to;
+        let mut tried = Vec::new();
         loop {
-            let limit = match attempt_timeout > timeout {
-                true => attempt_timeout,
-                false => retry.attempt_timeout(attempt_timeout),
+            let limit = if attempt_timeout > timeout {
+                attempt_timeout
+            } else {
+                retry.attempt_timeout(attempt_timeout)
             };
             if let Some(moved) = self.retarget_read(to, &request) {
                 frame = self.encode_request(&moved);
@@ -188,9 +192,10 @@ impl Rpc {
                     leader => leader,
                 };
             }
-            let backoff = match Box::pin(self.path_changed_shard(to, recipient, &cause)).await {
-                true => Backoff::Immediate,
-                false => Box::pin(self.fail_over(recipient, &cause)).await,
+            let backoff = if Box::pin(self.path_changed_shard(to, recipient, &cause)).await {
+                Backoff::Immediate
+            } else {
+                Box::pin(self.fail_over(recipient, &cause)).await
             };
             if let Destination::Shard(shard) = to
                 && cause.code == Code::Redirect
@@ -236,7 +241,9 @@ impl Rpc {
         let (Destination::Path(path) | Destination::Replica(path)) = to else {
             return None;
         };
-        let (since, level, shard) = (request.since()?, request.level()?, self.shard_of(path));
+        let since = request.since()?;
+        let level = request.level()?;
+        let shard = self.shard_of(path);
         let moved = || {
             request
                 .clone()
@@ -281,7 +288,8 @@ impl Rpc {
             Destination::Replica(_) | Destination::Any | Destination::Node(_) => None,
         };
         let pool = self.pool();
-        let (first_read, mut leader) = (pool.first_reads.take(frame), None);
+        let first_read = pool.first_reads.take(frame);
+        let mut leader = None;
         if let Some(id) = shard {
             if let Err(error) = pool.ensure_quorum(id).await {
                 return (Recipient { node: None, shard }, Err(error));
@@ -386,9 +394,10 @@ impl Rpc {
             if cause.code == Code::Redirect {
                 pool.handle_redirect(node, None).await;
             }
-            return match pool.switch_away_from(node) {
-                true => Backoff::Immediate,
-                false => Backoff::Normal,
+            return if pool.switch_away_from(node) {
+                Backoff::Immediate
+            } else {
+                Backoff::Normal
             };
         };
         match cause.code {
@@ -399,9 +408,10 @@ impl Rpc {
         if leader.is_some_and(|leader| leader != node) {
             return Backoff::Immediate;
         }
-        match cause.code == Code::Busy || pool.only_node().is_some() {
-            true => Backoff::Normal,
-            false => Backoff::Quick,
+        if cause.code == Code::Busy || pool.only_node().is_some() {
+            Backoff::Normal
+        } else {
+            Backoff::Quick
         }
     }
 }
@@ -444,9 +454,10 @@ fn name_shard(known: &[(DfsPath, GroupId)], shard: Option<GroupId>, error: Error
     );
     match route {
         Some((at, shard)) if known.len() > 1 && error.code == Code::Unavailable => {
-            let message = match is_named {
-                true => error.message.clone(),
-                false => format!("shard {shard} ({at}) is not responding: {}", error.message),
+            let message = if is_named {
+                error.message.clone()
+            } else {
+                format!("shard {shard} ({at}) is not responding: {}", error.message)
             };
             Error { message, ..error }.hint("run `dfs status` for details")
         }

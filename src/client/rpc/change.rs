@@ -97,12 +97,14 @@ impl ChangeRequest {
 
     /// Fails with `usage` unless one request can hold the operations.
     pub(super) fn ensure_op_count(&self) -> Result<()> {
-        let (count, limit) = (self.ops.len(), Mutation::ops_max(self.atomic));
-        match (1..=limit).contains(&count) {
-            true => Ok(()),
-            false => Err(Error::usage(format!(
+        let count = self.ops.len();
+        let limit = Mutation::ops_max(self.atomic);
+        if (1..=limit).contains(&count) {
+            Ok(())
+        } else {
+            Err(Error::usage(format!(
                 "a request must have 1 to {limit} operations, not {count}"
-            ))),
+            )))
         }
     }
 

@@ -120,9 +120,10 @@ impl<'a> FanOut<'a> {
         {
             let error = error.clone();
             // The results of the other shards are dropped, so the outcome is unknown.
-            return Err(match some_known {
-                true => error.unknown_outcome(),
-                false => error,
+            return Err(if some_known {
+                error.unknown_outcome()
+            } else {
+                error
             });
         }
         let merged = self.results.into_iter().zip(self.failures);
@@ -157,7 +158,8 @@ impl Rpc {
             }
             let all: Vec<usize> = (0..change.ops.len()).collect();
             let targets = self.route_ops(change, &all);
-            let (first, is_supplied) = (targets[0], matches!(change.ids, OpIds::Given(_)));
+            let first = targets[0];
+            let is_supplied = matches!(change.ids, OpIds::Given(_));
             if is_supplied || targets.iter().any(|shard| *shard != first) {
                 return Box::pin(self.fan_out(FanOut::new(change), all)).await;
             }
@@ -348,7 +350,8 @@ mod tests {
 
     /// Returns the groups of shards that are called concurrently for these paths, in order.
     fn order(paths: &[(u64, &str)]) -> Vec<Vec<u64>> {
-        let (mut ops, mut by_shard) = (Vec::new(), OpsByShard::new());
+        let mut ops = Vec::new();
+        let mut by_shard = OpsByShard::new();
         for (shard, at) in paths {
             by_shard.entry(GroupId(*shard)).or_default().push(ops.len());
             let path = DfsPath::parse(at).unwrap();

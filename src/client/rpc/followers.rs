@@ -72,7 +72,8 @@ impl Rpc {
     /// Fetches the replicas of a shard if their list has expired. Keeps the old list, which may be
     /// empty, if no node sends one.
     async fn refresh_replicas(&self, shard: GroupId, limit: impl Fn() -> Duration) {
-        let (pool, now) = (self.pool(), self.env().clock.now());
+        let pool = self.pool();
+        let now = self.env().clock.now();
         if !pool.state.lock().replicas.begin_refresh(shard, now) {
             return;
         }

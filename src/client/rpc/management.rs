@@ -26,7 +26,8 @@ impl Rpc {
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
         let change = changes.then(|| self.state.in_flight.register(PendingChange::default()));
-        let (mut starts, mut maybe_executed) = (0, false);
+        let mut starts = 0;
+        let mut maybe_executed = false;
         let result = loop {
             let started = Instant::now();
             let error = match self.call_idempotent(to, request, attempt_timeout).await {

@@ -91,11 +91,12 @@ impl Rpc {
         let is_automatic = OpId::parse(text).is_some();
         let mut retried = false;
         loop {
-            let session_start = match is_automatic {
+            let session_start = if is_automatic {
                 // The start time of the id's session is unknown. With time 0, a shard that may have
                 // expired the session reports that instead of executing the request again.
-                true => Some(ShardTime(0)),
-                false => self.shard_time(shard).await?,
+                Some(ShardTime(0))
+            } else {
+                self.shard_time(shard).await?
             };
             let Some(session_start) = session_start else {
                 return Ok(None);
@@ -172,8 +173,11 @@ impl Rpc {
         let frame = self.encode_request(&to_wire(request, self.lock_tokens()));
         let transfer_time = Duration::from_secs(frame.bytes().len() as u64 / RATE_BYTES_MIN);
         let mut retry = Retry::within(self.timeout()).with_warning();
-        let (has_files, mut busy_wait) = (has_embedded_files(change), BusyWait::begin(self));
-        let (mut attempts, mut late_attempts, mut maybe_executed) = (0u32, 0, false);
+        let has_files = has_embedded_files(change);
+        let mut busy_wait = BusyWait::begin(self);
+        let mut attempts = 0u32;
+        let mut late_attempts = 0;
+        let mut maybe_executed = false;
         let first_sent = Instant::now();
         let is_overdue = || first_sent.elapsed() >= self.timeout();
         // The last error that a node returned.
@@ -185,7 +189,8 @@ impl Rpc {
             let (recipient, result) = attempt.await;
             // Transmission time does not count against the deadline. An attempt outlasts its limit
             // only while it moves, and one that got a response did not stall at all.
-            let (took, stalled) = (started.elapsed(), limit * u32::from(result.is_err()));
+            let took = started.elapsed();
+            let stalled = limit * u32::from(result.is_err());
             if took > limit && !transfer_time.is_zero() && late_attempts < LATE_ATTEMPTS_MAX {
                 late_attempts += 1;
                 retry.extend_deadline(took - stalled);
@@ -235,17 +240,16 @@ impl Rpc {
             // A node that is busy or redirects has not processed the request.
             let processed = cause.may_have_happened || !cause.code.is_retryable();
             attempts = attempts.saturating_add(u32::from(processed));
-            let last = match is_transient(&cause) {
-                true => {
-                    let backoff = Box::pin(self.fail_over(recipient, &cause)).await;
-                    match cause.code == Code::Redirect && !self.knows_shard(shard) {
-                        true if !maybe_executed => return Ok(None),
-                        // A shard that is gone never responds.
-                        true if !change.outcome_wait.is_zero() && is_overdue() => Err(cause),
-                        _ => retry.pause(&*self.env().rng, cause, backoff).await,
-                    }
+            let last = if is_transient(&cause) {
+                let backoff = Box::pin(self.fail_over(recipient, &cause)).await;
+                match cause.code == Code::Redirect && !self.knows_shard(shard) {
+                    true if !maybe_executed => return Ok(None),
+                    // A shard that is gone never responds.
+                    true if !change.outcome_wait.is_zero() && is_overdue() => Err(cause),
+                    _ => retry.pause(&*self.env().rng, cause, backoff).await,
                 }
-                false => Err(cause),
+            } else {
+                Err(cause)
             };
             last.map_err(|error| self.final_error(request, error, maybe_executed))?;
         }

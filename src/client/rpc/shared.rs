@@ -74,7 +74,8 @@ impl Rpc {
         op: Op,
         outcome_wait: Duration,
     ) -> Result<OpOutput> {
-        let (path, bytes) = (op.path().cloned(), codec::encoded_len(&op));
+        let path = op.path().cloned();
+        let bytes = codec::encoded_len(&op);
         let at_path = |error| path.iter().fold(error, Error::at);
         let change_of = move |ops| ChangeRequest {
             outcome_wait,
@@ -86,7 +87,8 @@ impl Rpc {
             && path.iter().all(|it| self.is_in_scope(it))
             && !self.involves_other_shards(&change.ops[0])
         {
-            let (rpc, shard) = (self.clone(), self.route_ops(&change, &[0])[0]);
+            let rpc = self.clone();
+            let shard = self.route_ops(&change, &[0])[0];
             // The batch follows no redirect: if another shard failed, the callers whose operations
             // this one has applied would get an error.
             let send = move |ops| {
@@ -264,7 +266,8 @@ impl Rpc {
         paths: Vec<DfsPath>,
         level: ReadLevel,
     ) -> Result<Vec<Result<EntryInfo>>> {
-        let (first, count) = (paths[0].clone(), paths.len());
+        let first = paths[0].clone();
+        let count = paths.len();
         let (to, level) = self.read_destination(&first, level);
         let response = self.call(to, call::StatMany { paths, level }).await;
         let infos = response.map_err(|error| error.at_first_of(&first, count))?;

@@ -95,9 +95,10 @@ impl Rpc {
 
     /// Records that a request of the command is about to go to another path than the command names.
     pub(crate) async fn record_moved(&self, ids: &OpIds) -> Result<()> {
-        match ids.has_steps() {
-            true => self.record_marker(ids, MOVED_STEP, None).await,
-            false => Ok(()),
+        if ids.has_steps() {
+            self.record_marker(ids, MOVED_STEP, None).await
+        } else {
+            Ok(())
         }
     }
 
@@ -114,7 +115,8 @@ impl Rpc {
         let OpIds::Given(text) = &change.ids else {
             return Ok(None);
         };
-        let (id, count) = (OpId::for_step(text, &change.step)?, change.ops.len());
+        let id = OpId::for_step(text, &change.step)?;
+        let count = change.ops.len();
         let paths = change.ops.iter().filter_map(|op| change.path_of(op));
         // The shard of its first operation has the entire reply to an atomic change.
         let paths = paths.take(if change.atomic { 1 } else { count });

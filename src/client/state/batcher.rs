@@ -182,10 +182,12 @@ mod tests {
         work: Duration,
         error: Option<Error>,
     ) -> (Vec<Vec<usize>>, Vec<bool>) {
-        let (env, batcher) = (&dfs_env::sim::env(1).0, &Batcher::default());
+        let env = &dfs_env::sim::env(1).0;
+        let batcher = &Batcher::default();
         let batches = Arc::new(Mutex::new(Vec::new()));
         let calls = starts.iter().enumerate().map(|(call, start)| {
-            let (batches, error) = (batches.clone(), error.clone());
+            let batches = batches.clone();
+            let error = error.clone();
             let send = move |calls: Vec<usize>| {
                 batches.lock().push(calls.clone());
                 let error = error.clone().filter(|_| calls.contains(&1));
@@ -215,7 +217,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stuck_batch_does_not_hold_up_the_next() {
-        let (work, started) = (Duration::from_secs(30), tokio::time::Instant::now());
+        let work = Duration::from_secs(30);
+        let started = tokio::time::Instant::now();
         run(&[0, 2], 1, work, None).await;
         assert!(started.elapsed() < work + 2 * TURN_WAIT_MAX);
     }

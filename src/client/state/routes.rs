@@ -43,7 +43,8 @@ impl Routes {
             .filter_map(|info| Some((DfsPath::parse(&info.prefix).ok()?, info.shard)))
             .collect();
         routes.sort_by(|a, b| {
-            let (a, b) = (a.0.as_str(), b.0.as_str());
+            let a = a.0.as_str();
+            let b = b.0.as_str();
             b.len().cmp(&a.len()).then_with(|| a.cmp(b))
         });
         let extra = routes.len().saturating_sub(ROUTES_MAX);
@@ -190,7 +191,8 @@ mod tests {
 
     #[test]
     fn confirmed_leader_takes_precedence_over_hints() {
-        let (mut routes, shard) = (Routes::default(), GroupId(1));
+        let mut routes = Routes::default();
+        let shard = GroupId(1);
         let mut reports = |by: u64, leader: Option<u64>| {
             let view = RouteInfo {
                 leader: leader.map(NodeId),

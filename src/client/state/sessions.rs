@@ -140,7 +140,8 @@ mod tests {
         /// Checks invariants 1 to 4 against a record of all leases.
         #[test]
         fn slots_are_never_shared_reused_or_stale(steps in steps()) {
-            let (rng, sessions) = (SeededRng::new(3), Sessions::default());
+            let rng = SeededRng::new(3);
+            let sessions = Sessions::default();
             let mut now = Duration::ZERO;
             let mut held: Vec<SlotLease> = Vec::new();
             let mut given = BTreeSet::new();
@@ -179,7 +180,8 @@ mod tests {
 
     #[test]
     fn more_concurrent_requests_than_slots_start_a_second_session() {
-        let (rng, sessions) = (SeededRng::new(1), Sessions::default());
+        let rng = SeededRng::new(1);
+        let sessions = Sessions::default();
         let leases: Vec<_> = (0..SESSION_SLOTS_MAX + 1)
             .map(|_| {
                 let time = Some(ShardTime(7));
@@ -192,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_new_session_needs_the_shards_time() {
-        let (rng, sessions) = (SeededRng::new(1), Sessions::default());
+        let rng = SeededRng::new(1);
+        let sessions = Sessions::default();
         assert!(sessions.lease(SHARD, None, Duration::ZERO, &rng).is_none());
         let time = Some(ShardTime(7));
         let lease = sessions.lease(SHARD, time, Duration::ZERO, &rng).unwrap();

@@ -141,9 +141,10 @@ impl Rules {
             return self.for_equal_content(source, target);
         }
         // A file that was only touched needs no new version, if finding that out is cheap.
-        match self.checksum || source.has_hash && target.has_hash {
-            true => Action::Verify,
-            false => Action::Copy,
+        if self.checksum || source.has_hash && target.has_hash {
+            Action::Verify
+        } else {
+            Action::Copy
         }
     }
 

@@ -27,9 +27,12 @@ impl Run<'_> {
     pub(super) async fn enter(&self, scope: &Scope, mut item: Item) -> Result<Vec<Task>> {
         let (listed, mut listings) =
             tokio::try_join!(self.list_local(&item), self.list_remote(&item))?;
-        let (mut local, mut rules) = (None, self.rules);
+        let mut local = None;
+        let mut rules = self.rules;
         if let Some((dir, names, time_step_ns)) = listed {
-            (local, listings.local, rules.time_step_ns) = (Some(dir), names.into(), time_step_ns);
+            local = Some(dir);
+            listings.local = names.into();
+            rules.time_step_ns = time_step_ns;
         }
         let (source, target) = item.states(self.direction);
         let is_new = !is_dir(target);
@@ -62,7 +65,8 @@ impl Run<'_> {
         let may_unlock = self.direction == Direction::Pull && !self.options.dry_run;
         let list = move || {
             let read = |dir: Arc<Dir>| {
-                let (names, time_step_ns) = (dir.names()?, dir.child(".".into()).time_step_ns());
+                let names = dir.names()?;
+                let time_step_ns = dir.child(".".into()).time_step_ns();
                 Ok(Some((dir, names, time_step_ns)))
             };
             match entry.open_dir().and_then(read) {
@@ -92,9 +96,10 @@ impl Run<'_> {
         }
         if dir.is_occupied.into_inner() {
             occupy(scope);
-            return match has_source {
-                true => Err(self.in_the_way(&dir.item)),
-                false => Ok(Vec::new()),
+            return if has_source {
+                Err(self.in_the_way(&dir.item))
+            } else {
+                Ok(Vec::new())
             };
         }
         let is_gone = self.remove(scope, slice::from_ref(&dir.item)).await?;
@@ -127,13 +132,15 @@ impl Run<'_> {
 
     /// Returns the error for a target that stays, although only one side is a directory.
     pub(super) fn in_the_way(&self, item: &Item) -> Error {
-        let message = match is_dir(item.states(self.direction).0) {
-            true => "it is not a directory, but the source is one",
-            false => "it is a directory, but the source is not",
+        let message = if is_dir(item.states(self.direction).0) {
+            "it is not a directory, but the source is one"
+        } else {
+            "it is a directory, but the source is not"
         };
-        let error = Error::new(Code::Conflict, message).hint(match self.options.delete {
-            true => "remove what is left in it",
-            false => "use --delete to replace it",
+        let error = Error::new(Code::Conflict, message).hint(if self.options.delete {
+            "remove what is left in it"
+        } else {
+            "use --delete to replace it"
         });
         error.at(item.target_name(self.direction))
     }

@@ -28,7 +28,8 @@ impl Run<'_> {
         let dir = scope.as_ref().expect("names come from a directory");
         let item = |name: Paired<EntryInfo>| (name.is_local, item_in(dir, name));
         let items: Vec<_> = names.into_iter().map(item).collect();
-        let (options, direction) = (self.options.clone(), self.direction);
+        let options = self.options.clone();
+        let direction = self.direction;
         let inspect_all = move || {
             let inspect = |(is_local, mut item): (bool, Item)| {
                 if !is_included(&mut item, is_local, direction, &options)? {

@@ -115,7 +115,8 @@ impl Item {
     /// Fetches the attributes of a directory whose shard did not respond to the listing, and with
     /// `archive` the extended attributes.
     pub(super) async fn complete(&mut self, client: &Client, archive: bool) -> Result<()> {
-        let (path, level) = (self.path.clone()?, ReadLevel::Linearizable);
+        let path = self.path.clone()?;
+        let level = ReadLevel::Linearizable;
         if self.remote.is_none() {
             let info = client.fs().stat(&path, level).await?;
             self.remote = Some(remote_state(&info).ok_or_else(|| Reason::DirReplaced.at(&path))?);

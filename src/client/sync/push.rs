@@ -51,7 +51,8 @@ impl<'a> Push<'a> {
         let client = self.writer.client;
         let (user, is_admin) = client.rpc.with_hello(|hello| (hello.user.0, hello.admin));
         let grant = |item: &Item| {
-            let (remote, path) = (item.remote.as_ref()?, item.path.as_ref().ok()?);
+            let remote = item.remote.as_ref()?;
+            let path = item.path.as_ref().ok()?;
             let set = match remote.kind {
                 Kind::Dir => OWNER_RIGHTS,
                 Kind::File => OWNER_WRITE,
@@ -67,12 +68,15 @@ impl<'a> Push<'a> {
     }
 
     pub(super) async fn set_attrs(&self, items: Vec<Item>) -> Result<Vec<Result<NotKept>>> {
-        let (fidelity, archive) = (self.writer.fidelity, self.writer.options.archive);
+        let fidelity = self.writer.fidelity;
+        let archive = self.writer.options.archive;
         let read = move || {
             let ops = items.iter().map(|item| set_attrs(item, fidelity, archive));
             ops.collect::<Vec<_>>()
         };
-        let (mut ops, mut not_kept, mut results) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ops = Vec::new();
+        let mut not_kept = Vec::new();
+        let mut results = Vec::new();
         for read in self.writer.client.env().run_blocking(read).await {
             match read {
                 Ok((op, lost)) => {
@@ -91,9 +95,10 @@ impl<'a> Push<'a> {
         let remove = |item: &Item| {
             Ok(Op::Remove {
                 path: item.path.clone()?,
-                what: match is_dir(item.remote.as_ref()) {
-                    true => Removal::EmptyDir,
-                    false => Removal::File,
+                what: if is_dir(item.remote.as_ref()) {
+                    Removal::EmptyDir
+                } else {
+                    Removal::File
                 },
                 precondition: match item.precondition() {
                     // The ETag is withheld, but removing a file needs no permission on it.
@@ -117,7 +122,8 @@ impl<'a> Push<'a> {
     /// Creates the directory, and makes `item` refer to it. One that another writer has just
     /// created is used as if it were empty: nothing in it is replaced or removed.
     pub(super) async fn make_dir(&self, item: &mut Item, mode: u16) -> Result<()> {
-        let (client, path) = (self.writer.client, item.path.clone()?);
+        let client = self.writer.client;
+        let path = item.path.clone()?;
         let mkdir = Op::Mkdir {
             path: path.clone(),
             parents: false,

@@ -59,7 +59,8 @@ impl<'a> Files<'a> {
                 report: Mutex::default(),
                 sole_failure: (!is_tree).then(Mutex::default),
             };
-            let (put, get) = (options.for_put(), options.for_get());
+            let put = options.for_put();
+            let get = options.for_get();
             let target = match direction {
                 Direction::Push => {
                     Target::Remote(Push::new(Writer::new(self.client, &put, &tally)))
@@ -79,9 +80,10 @@ impl<'a> Files<'a> {
                 tally: &tally,
                 hashing: tokio::sync::Mutex::default(),
             };
-            let tasks = match is_tree {
-                true => run.enter(&None, item).await?,
-                false => run.decide(&None, vec![item]).await?,
+            let tasks = if is_tree {
+                run.enter(&None, item).await?
+            } else {
+                run.decide(&None, vec![item]).await?
             };
             run.run_tasks(tasks).await?;
             let failure = tally.sole_failure.as_ref().and_then(|f| f.lock().take());
@@ -171,7 +173,9 @@ impl Roots<'_> {
             Err(error) if error.code == Code::NotFound => None,
             info => Some(info?).filter(|info| info.kind() != Kind::DeleteMarker),
         };
-        let (local, path, archive) = (local.to_owned(), remote.clone(), self.options.archive);
+        let local = local.to_owned();
+        let path = remote.clone();
+        let archive = self.options.archive;
         let inspect = move || {
             let mut item = Item::new(".".into(), Some(entry_at(&local)?), Ok(path), info);
             item.inspect()?;
@@ -195,7 +199,8 @@ impl Roots<'_> {
                 .rpc
                 .with_hello(|hello| ((hello.user.0, hello.group.0), hello.admin)),
             Direction::Pull => {
-                let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
+                let uid = rustix::process::geteuid();
+                let gid = rustix::process::getegid();
                 ((Uid(uid.as_raw()), Gid(gid.as_raw())), uid.is_root())
             }
         };
@@ -215,12 +220,13 @@ impl Roots<'_> {
 fn entry_at(path: &Path) -> Result<Entry> {
     let follows =
         path.as_os_str().as_bytes().ends_with(b"/") || path.as_os_str().as_bytes().ends_with(b"/.");
-    match follows && path.is_dir() && path.components().as_path().is_symlink() {
-        true => Entry::at(
+    if follows && path.is_dir() && path.components().as_path().is_symlink() {
+        Entry::at(
             &path
                 .canonicalize()
                 .map_err(|e| Error::io("open it", path, &e))?,
-        ),
-        false => Entry::at(path),
+        )
+    } else {
+        Entry::at(path)
     }
 }

@@ -31,16 +31,18 @@ impl State {
 
     /// Checks a ticket or proof. All expire when the key rotates.
     pub(super) fn verify<T>(&self, signed: &Signed<T>) -> Result<()> {
-        match signed.key_epoch == self.key_epoch && signed.expires > self.now() {
-            true => Ok(()),
-            false => Err(Reason::TicketExpired.into()),
+        if signed.key_epoch == self.key_epoch && signed.expires > self.now() {
+            Ok(())
+        } else {
+            Err(Reason::TicketExpired.into())
         }
     }
 
     pub(super) fn verify_range(&self, proof: &Proof, range: &ChunkRange) -> Result<()> {
-        match range.is_valid() && proof.right.contains(range) {
-            true => self.verify(proof),
-            false => Err(Reason::BadProof.into()),
+        if range.is_valid() && proof.right.contains(range) {
+            self.verify(proof)
+        } else {
+            Err(Reason::BadProof.into())
         }
     }
 
@@ -63,7 +65,8 @@ impl State {
 
     pub(super) fn extents(&self, ticket: &ReadTicket, offset: u64) -> Result<ExtentPage> {
         self.verify(ticket)?;
-        let (keyspace, expired) = (&self.shard.keyspace, Reason::VersionExpired);
+        let keyspace = &self.shard.keyspace;
+        let expired = Reason::VersionExpired;
         let pages = match ticket.right.pages {
             Pages::One(page) => vec![page],
             Pages::Index { id, .. } => read::page_index(keyspace, id)?.ok_or(expired)?.pages,
@@ -135,9 +138,10 @@ impl State {
                 node.chunks.remove(&hash);
             }
         }
-        match ranges.iter().all(|range| self.is_stored(&range.chunk.hash)) {
-            true => Ok(()),
-            false => Err(Error::new(Code::NotStored, "a chunk is on 0 of 1 nodes")),
+        if ranges.iter().all(|range| self.is_stored(&range.chunk.hash)) {
+            Ok(())
+        } else {
+            Err(Error::new(Code::NotStored, "a chunk is on 0 of 1 nodes"))
         }
     }
 

@@ -276,9 +276,10 @@ impl State {
             _ => ReadLevel::Linearizable,
         };
         let replica = level != ReadLevel::Linearizable && !self.without_replica.contains(&node);
-        match replica || self.leader == Some(node) {
-            true => Ok(()),
-            false => Err(Error::new(Code::Redirect, "another node is the leader")),
+        if replica || self.leader == Some(node) {
+            Ok(())
+        } else {
+            Err(Error::new(Code::Redirect, "another node is the leader"))
         }
     }
 
@@ -331,17 +332,16 @@ impl State {
             }
         }
         self.shard.time += 1;
-        let results = match self.second.is_some() {
-            true => self.apply_with_two_shards(shard, mutation)?,
-            false => {
-                let request = Request {
-                    mutation,
-                    user: self.shard.user.clone(),
-                    pinned_at: None,
-                    cross_shard: CrossShard::default(),
-                };
-                self.apply(vec![request], Vec::new()).requests.remove(0)
-            }
+        let results = if self.second.is_some() {
+            self.apply_with_two_shards(shard, mutation)?
+        } else {
+            let request = Request {
+                mutation,
+                user: self.shard.user.clone(),
+                pinned_at: None,
+                cross_shard: CrossShard::default(),
+            };
+            self.apply(vec![request], Vec::new()).requests.remove(0)
         };
         self.lose_reply()?;
         reserved.retain(|(index, _)| results[*index].is_ok());
@@ -410,7 +410,8 @@ impl State {
             return Err(Error::unavailable("no quorum"));
         }
         if shard == SECOND && second.merging {
-            (second.merging, second.root) = (false, None);
+            second.merging = false;
+            second.root = None;
             return Err(Error::new(Code::Busy, "it is being changed"));
         }
         if shard == SECOND && second.root.is_none() {
@@ -437,9 +438,10 @@ impl State {
     }
 
     fn hello(&self, node: NodeId) -> HelloResponse {
-        let time = match self.without_replica.contains(&node) {
-            true => ShardTime::UNKNOWN,
-            false => ShardTime(self.shard_of(node).time),
+        let time = if self.without_replica.contains(&node) {
+            ShardTime::UNKNOWN
+        } else {
+            ShardTime(self.shard_of(node).time)
         };
         let route = |prefix: &str, shard| RouteInfo {
             prefix: prefix.into(),

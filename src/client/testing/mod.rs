@@ -427,7 +427,8 @@ fn client_futures_are_send(
     mut pages: Pages,
 ) {
     fn assert_send<T: Send>(_: T) {}
-    let (put, get) = (PutOptions::default(), GetOptions::default());
+    let put = PutOptions::default();
+    let get = GetOptions::default();
     let local = std::path::Path::new("x");
     assert_send(Client::connect(env, connect));
     assert_send(client.fs().stat(path, ReadLevel::Stale));
@@ -446,7 +447,8 @@ fn client_futures_are_send(
             .put(Input::Reader(reader), path, &put, &NoProgress),
     );
     assert_send(client.files().put_tree(local, path, &put, &NoProgress));
-    let (direction, sync) = (crate::Direction::Push, crate::SyncOptions::default());
+    let direction = crate::Direction::Push;
+    let sync = crate::SyncOptions::default();
     assert_send(
         client
             .files()

@@ -130,7 +130,8 @@ impl TestTransport {
 impl Transport for TestTransport {
     fn call<'a>(&'a self, request: &'a Bytes, timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
         async move {
-            let (request_bytes, moving) = (request.len(), Arc::new(Mutex::new(Duration::ZERO)));
+            let request_bytes = request.len();
+            let moving = Arc::new(Mutex::new(Duration::ZERO));
             let served =
                 (self.clone()).serve(codec::decode(request)?, request_bytes, moving.clone());
             // A request that was sent is delivered even if the sender abandons it.
@@ -234,7 +235,9 @@ impl TestStream {
                 state.store_chunk(self.transport.node, hash, self.bytes.split().freeze())
             }
             Some(ClientRequest::GetChunk { proof, range }) => {
-                let (hash, offset, len) = (range.chunk.hash, range.offset, range.len);
+                let hash = range.chunk.hash;
+                let offset = range.offset;
+                let len = range.len;
                 state.verify_range(&proof, &range)?;
                 state.admit_chunk()?;
                 let chunk = state.read_chunk(self.transport.node, hash)?;
@@ -250,7 +253,8 @@ impl TestStream {
                     }
                     self.reset = true;
                 }
-                let (from, to) = (offset as usize, (offset + len) as usize);
+                let from = offset as usize;
+                let to = (offset + len) as usize;
                 self.bytes = BytesMut::from(&chunk[from..to]);
                 if state.faults.flipped > 0 {
                     state.faults.flipped -= 1;

@@ -186,12 +186,13 @@ async fn multi_shard_change_is_applied_once_across_a_merge() {
         }
         node.state().second = Some(second());
         let client = node.client(None).await;
-        node.state().second = Some(match is_merged {
-            true => SecondShard::default(),
-            false => SecondShard {
+        node.state().second = Some(if is_merged {
+            SecondShard::default()
+        } else {
+            SecondShard {
                 merging: true,
                 ..second()
-            },
+            }
         });
         let ops = ["/d/x", "/d/a/y"].map(|at| testing::remove(at, Removal::Tree));
         let removed = client
@@ -269,7 +270,8 @@ async fn put_that_fails_before_its_commit_has_a_known_outcome() {
     let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     node.faults(|faults| faults.lost_replies = u32::MAX);
-    let (data, to) = (vec![7; 3 * CHUNK as usize], path("/d/f"));
+    let data = vec![7; 3 * CHUNK as usize];
+    let to = path("/d/f");
     let put = client
         .files()
         .put_bytes(data.into(), to, &PutOptions::default())
@@ -307,7 +309,8 @@ async fn remainder_of_a_request_is_executed_under_its_id_after_a_merge() {
         if is_merged {
             let mut state = node.state();
             let second = state.second.as_mut().unwrap();
-            (second.no_quorum, second.root) = (false, None);
+            second.no_quorum = false;
+            second.root = None;
         }
         let removed = client.fs().change_many(ops.to_vec(), &given("job")).await;
         let removed = removed.unwrap();
@@ -410,7 +413,8 @@ async fn upload_cancelled_before_its_commit_leaves_nothing_in_flight() {
     let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     node.set_processing_time(Duration::from_secs(2));
-    let (data, options) = (bytes(3 * CHUNK, 1), PutOptions::default());
+    let data = bytes(3 * CHUNK, 1);
+    let options = PutOptions::default();
     let mut pipe = &data[..];
     let put = client.files().put(
         Input::Reader(&mut pipe),
@@ -469,12 +473,11 @@ async fn read_continues_after_its_ticket_is_rejected() {
     for is_local in [false, true] {
         node.faults(|faults| faults.chunks_until_new_key = Some(7));
         node.counts();
-        let read = match is_local {
-            false => cat(&client, "/d/f", &GetOptions::default()).await.unwrap(),
-            true => {
-                get(&client, "/d/f", &out).await.unwrap();
-                std::fs::read(&out).unwrap()
-            }
+        let read = if is_local {
+            get(&client, "/d/f", &out).await.unwrap();
+            std::fs::read(&out).unwrap()
+        } else {
+            cat(&client, "/d/f", &GetOptions::default()).await.unwrap()
         };
         assert!(read == data);
         assert_eq!(node.counts().calls["RenewTicket"], 1, "once for all chunks");
@@ -530,7 +533,8 @@ async fn overlapping_puts_with_one_id_create_one_version() {
 async fn put_twice(data: &[u8], overwrite: Overwrite) {
     for delay in (0..60).map(|step| Duration::from_micros(step * 500)) {
         let cluster = TestCluster::new(3).with_uploads();
-        let (one, two) = (cluster.client(None).await, cluster.client(None).await);
+        let one = cluster.client(None).await;
+        let two = cluster.client(None).await;
         let options = PutOptions {
             overwrite,
             ..with_op_id("again")
@@ -565,7 +569,8 @@ async fn each_file_of_a_tree_can_be_looked_up_by_its_id() {
     for (name, size) in [("inline", INLINE), ("large", 5 * CHUNK)] {
         std::fs::write(dir.path().join(name), bytes(size, 1)).unwrap();
     }
-    let (first, again) = (Ids::default(), Ids::default());
+    let first = Ids::default();
+    let again = Ids::default();
     for ids in [&first, &again] {
         let put = client
             .files()
@@ -579,7 +584,8 @@ async fn each_file_of_a_tree_can_be_looked_up_by_its_id() {
         }
     }
     let sorted = |ids: Ids| std::collections::BTreeSet::from_iter(ids.0.into_inner());
-    let (first, again) = (sorted(first), sorted(again));
+    let first = sorted(first);
+    let again = sorted(again);
     assert_eq!((first.len(), &first), (2, &again));
 }
 
@@ -601,7 +607,8 @@ async fn tree_put_resumes_under_the_id_of_its_root_directory() {
     let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
     let client = node.client(None).await;
-    let (local, to) = (tree(dir.path(), 40), path("/d/t"));
+    let local = tree(dir.path(), 40);
+    let to = path("/d/t");
     let first = PutOptions {
         root_op: OpIds::Given("job".into()),
         ..PutOptions::default()
@@ -646,7 +653,8 @@ async fn tree_get_resumes_in_the_directory_that_it_created() {
     let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
     let client = node.client(None).await;
-    let (local, from) = (tree(dir.path(), 5), path("/d/t"));
+    let local = tree(dir.path(), 5);
+    let from = path("/d/t");
     let options = PutOptions::default();
     let put = client
         .files()
@@ -694,10 +702,8 @@ async fn different_content_under_a_used_id_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let local = dir.path().join("local");
     for size in [INLINE, 5 * CHUNK] {
-        let (to, options) = (
-            path(&format!("/d/{size}")),
-            with_op_id(&format!("put-{size}")),
-        );
+        let to = path(&format!("/d/{size}"));
+        let options = with_op_id(&format!("put-{size}"));
         let mut longer = bytes(size, 1);
         longer.push(0);
         for (data, same) in [
@@ -736,9 +742,12 @@ async fn concurrent_puts_of_different_content_with_one_id_store_one() {
     for size in [INLINE, 3 * CHUNK] {
         for delay in (0..60).map(|step| Duration::from_micros(step * 500)) {
             let cluster = TestCluster::new(3).with_uploads();
-            let (one, two) = (cluster.client(None).await, cluster.client(None).await);
-            let (first, second) = (bytes(size, 1), bytes(size, 2));
-            let (options, to) = (with_op_id("both"), path("/d/f"));
+            let one = cluster.client(None).await;
+            let two = cluster.client(None).await;
+            let first = bytes(size, 1);
+            let second = bytes(size, 2);
+            let options = with_op_id("both");
+            let to = path("/d/f");
             let mut pipe = &second[..];
             let later = async {
                 tokio::time::sleep(delay).await;
@@ -764,7 +773,8 @@ async fn chunks_lost_before_the_commit_are_resent() {
     let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
     let client = node.client(None).await;
-    let (data, local) = (bytes(5 * CHUNK, 2), dir.path().join("local"));
+    let data = bytes(5 * CHUNK, 2);
+    let local = dir.path().join("local");
     std::fs::write(&local, &data).unwrap();
     node.faults(|faults| faults.chunks_lost = 3);
     let options = PutOptions::default();
@@ -779,7 +789,8 @@ async fn chunks_lost_before_the_commit_are_resent() {
 
     // Even from a pipe, because a chunk stays in memory until the shard refers to it.
     node.faults(|faults| faults.chunks_lost = 1);
-    let (data, options) = (bytes(5 * CHUNK, 3), PutOptions::default());
+    let data = bytes(5 * CHUNK, 3);
+    let options = PutOptions::default();
     let mut pipe = &data[..];
     let put = client.files().put(
         Input::Reader(&mut pipe),
@@ -799,7 +810,8 @@ async fn resumed_put_resends_chunks_lost_meanwhile() {
     let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
     let client = node.client(None).await;
-    let (data, local) = (bytes(20 * CHUNK, 3), dir.path().join("local"));
+    let data = bytes(20 * CHUNK, 3);
+    let local = dir.path().join("local");
     std::fs::write(&local, &data).unwrap();
     node.faults(|faults| faults.chunks_until_down = Some(10));
     let options = PutOptions::default();
@@ -822,9 +834,11 @@ async fn resumed_put_does_not_follow_a_renamed_directory() {
     let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
     let client = node.client(None).await;
-    let (data, local) = (bytes(20 * CHUNK, 3), dir.path().join("local"));
+    let data = bytes(20 * CHUNK, 3);
+    let local = dir.path().join("local");
     std::fs::write(&local, &data).unwrap();
-    let (ids, options) = (OpIds::Automatic, PutOptions::default());
+    let ids = OpIds::Automatic;
+    let options = PutOptions::default();
     mkdir(&client, "/d/a", &ids).await.unwrap();
     node.faults(|faults| faults.chunks_until_down = Some(10));
     let put = client

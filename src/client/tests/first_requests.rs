@@ -40,9 +40,11 @@ async fn exists(client: &Client, at: &str) -> bool {
 
 #[tokio::test(start_paused = true)]
 async fn an_announced_listing_takes_no_round_trip_of_its_own() {
-    let (cluster, dir) = (far(TestCluster::new(3)), path("/d"));
+    let cluster = far(TestCluster::new(3));
+    let dir = path("/d");
     for is_tree in [false, true] {
-        let (path, attrs) = (dir.clone(), true);
+        let path = dir.clone();
+        let attrs = true;
         let client = announcing(
             &cluster,
             1,
@@ -53,13 +55,11 @@ async fn an_announced_listing_takes_no_round_trip_of_its_own() {
             },
         )
         .await;
-        let (connected, options) = (
-            Instant::now(),
-            ListOptions {
-                attrs,
-                ..ListOptions::default()
-            },
-        );
+        let connected = Instant::now();
+        let options = ListOptions {
+            attrs,
+            ..ListOptions::default()
+        };
         if is_tree {
             let options = WalkOptions {
                 attrs,
@@ -113,13 +113,15 @@ async fn a_guess_and_a_small_get_take_no_round_trip_of_their_own() {
     assert_eq!(client.fs().guess_kind(path("/d")).await, Ok(Kind::Dir));
     assert_eq!(connected.elapsed(), Duration::ZERO);
 
-    let (file, dir) = (path("/d/f"), tempfile::tempdir().unwrap());
+    let file = path("/d/f");
+    let dir = tempfile::tempdir().unwrap();
     let options = PutOptions::default();
     let put = client.files().put_bytes(Bytes::from("x"), file, &options);
     put.await.unwrap();
     cluster.counts();
     let client = announcing(&cluster, 1, FirstRead::Open(file.clone(), None)).await;
-    let (local, options) = (dir.path().join("f"), GetOptions::default());
+    let local = dir.path().join("f");
+    let options = GetOptions::default();
     let get = client.files().get_file(file, &local, &options, &NoProgress);
     get.await.unwrap();
     assert_eq!(cluster.counts().calls["Resolve"], 1);
@@ -127,7 +129,8 @@ async fn a_guess_and_a_small_get_take_no_round_trip_of_their_own() {
 
 #[tokio::test(start_paused = true)]
 async fn the_next_client_dials_the_last_leader_first_unless_it_is_down() {
-    let (cluster, state) = (TestCluster::new(9), tempfile::tempdir().unwrap());
+    let cluster = TestCluster::new(9);
+    let state = tempfile::tempdir().unwrap();
     let connect = || cluster.client_at(&[3, 2], Some(state.path().into()));
     assert!(exists(&connect().await, "/d").await);
     cluster.counts();
@@ -144,7 +147,9 @@ async fn a_put_of_one_chunk_waits_only_for_its_reservation_and_its_commit() {
         let client = cluster.client(None).await;
         let mut data = vec![1; MIB as usize];
         data[0] = first_byte;
-        let (file, options, started) = (path("/d/f"), PutOptions::default(), Instant::now());
+        let file = path("/d/f");
+        let options = PutOptions::default();
+        let started = Instant::now();
         let put = client.files().put_bytes(data.into(), file, &options);
         put.await.unwrap();
         // The chunk itself takes no time here.

@@ -51,7 +51,8 @@ async fn run_mkdir_load(
     let acks = Mutex::new(Vec::new());
     let made = Mutex::new(BTreeSet::new());
     let task = |task: u32| {
-        let (acks, made) = (&acks, &made);
+        let acks = &acks;
+        let made = &made;
         async move {
             let mut count = 0;
             while Instant::now() < end {
@@ -68,7 +69,8 @@ async fn run_mkdir_load(
     assert_eq!(names(client).await, made.into_inner());
     cluster.state().shard.check();
     let calls = cluster.counts().calls;
-    let (hellos, sent) = (calls["Hello"], calls["Mutate"] as usize);
+    let hellos = calls["Hello"];
+    let sent = calls["Mutate"] as usize;
     assert!(
         hellos < 60 * changes,
         "all tasks share their leader lookups: {hellos}"
@@ -211,7 +213,8 @@ async fn changes_continue_through_repeated_leader_changes() {
     let end = Instant::now() + ms(10_000);
     let nemesis = async {
         for turn in 0..12u64 {
-            let (old, new) = (turn % 4 + 1, (turn + 1) % 4 + 1);
+            let old = turn % 4 + 1;
+            let new = (turn + 1) % 4 + 1;
             sleep(ms(300 + 37 * turn)).await;
             match turn % 4 {
                 // Leadership transfer.
@@ -469,7 +472,8 @@ async fn fsck_covers_a_shard_that_is_split_off_a_child_during_the_check() {
 
 #[tokio::test(start_paused = true)]
 async fn gc_covers_new_shards_and_skips_destroyed_ones() {
-    let (at, first) = (Some("/d/a"), GroupId::FIRST);
+    let at = Some("/d/a");
+    let first = GroupId::FIRST;
     for (before, now, cleaned) in [(at, None, vec![first]), (None, at, vec![SECOND, first])] {
         let cluster = TestCluster::new(1);
         cluster.state().shard.mkdir("/d/a");

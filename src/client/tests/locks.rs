@@ -27,7 +27,8 @@ async fn pass(cluster: &TestCluster, time: Duration) {
 #[tokio::test(start_paused = true)]
 async fn a_guard_outlasts_its_ttl_and_a_short_outage_and_is_released_when_dropped() {
     let cluster = TestCluster::new(3);
-    let (client, options) = (cluster.client(None).await, LockOptions::default());
+    let client = cluster.client(None).await;
+    let options = LockOptions::default();
     let guard = client
         .locks()
         .acquire(path("/d/f"), &options)
@@ -58,7 +59,8 @@ async fn a_guard_outlasts_its_ttl_and_a_short_outage_and_is_released_when_droppe
 #[tokio::test(start_paused = true)]
 async fn a_holder_in_a_minority_stops_before_its_lease_ends() {
     let cluster = TestCluster::new(3);
-    let (client, options) = (cluster.client(None).await, LockOptions::default());
+    let client = cluster.client(None).await;
+    let options = LockOptions::default();
     let asked = Instant::now();
     let guard = client
         .locks()
@@ -75,7 +77,8 @@ async fn a_holder_in_a_minority_stops_before_its_lease_ends() {
 #[tokio::test(start_paused = true)]
 async fn a_guard_reports_a_rejected_renewal_and_fences_its_client() {
     let cluster = TestCluster::one();
-    let (client, options) = (cluster.client(None).await, LockOptions::default());
+    let client = cluster.client(None).await;
+    let options = LockOptions::default();
     let guard = client
         .locks()
         .acquire(path("/d/f"), &options)
@@ -104,9 +107,10 @@ async fn a_first_range_that_is_in_doubt_is_not_kept_unnoticed() {
         assert!(error.may_have_happened);
         cluster.faults(|faults| faults.lost_replies = 0);
         other.try_lock(FIRST, Exclusive).await.unwrap_err();
-        match closes {
-            true => owner.unlock_all().await.unwrap(),
-            false => owner.try_lock(SECOND, Exclusive).await.unwrap(),
+        if closes {
+            owner.unlock_all().await.unwrap()
+        } else {
+            owner.try_lock(SECOND, Exclusive).await.unwrap()
         }
         other.try_lock(FIRST, Exclusive).await.unwrap();
     }
@@ -122,9 +126,10 @@ async fn an_unlock_that_is_in_doubt_loses_the_lease() {
             owner.try_lock(range, Exclusive).await.unwrap();
         }
         cluster.faults(|faults| faults.lost_replies = u32::MAX);
-        match is_cancelled {
-            true => assert!(owner.unlock(FIRST).now_or_never().is_none()),
-            false => assert!(owner.unlock(FIRST).await.is_err()),
+        if is_cancelled {
+            assert!(owner.unlock(FIRST).now_or_never().is_none())
+        } else {
+            assert!(owner.unlock(FIRST).await.is_err())
         }
         cluster.faults(|faults| faults.lost_replies = 0);
         let again = owner.try_lock(FIRST, Exclusive).await;

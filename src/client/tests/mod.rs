@@ -169,7 +169,8 @@ async fn multi_request_command_is_found_by_its_id() {
 #[tokio::test(start_paused = true)]
 async fn supplied_id_is_applied_once_across_clients() {
     let node = TestCluster::one().with_uploads();
-    let (one, two) = (node.client(None).await, node.client(None).await);
+    let one = node.client(None).await;
+    let two = node.client(None).await;
     let ids = OpIds::Given("backup-7".into());
     let first = one
         .fs()
@@ -300,7 +301,8 @@ async fn content_of_every_size_round_trips() {
 async fn files_with_an_unknown_size_are_stored_completely() {
     let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
-    let (local, options) = (Path::new("/proc/version"), PutOptions::default());
+    let local = Path::new("/proc/version");
+    let options = PutOptions::default();
     let content = std::fs::read(local).unwrap();
     let put = client
         .files()
@@ -353,7 +355,8 @@ async fn file_with_several_pages_round_trips() {
             .unwrap(),
         data
     );
-    let (start, end) = (1_023 * CHUNK + 9, 1_025 * CHUNK + 1);
+    let start = 1_023 * CHUNK + 9;
+    let end = 1_025 * CHUNK + 1;
     let options = GetOptions {
         range: Some((start, Some(end))),
         ..GetOptions::default()
@@ -422,9 +425,11 @@ async fn a_fifo_ends_with_its_first_writer() {
     let client = node.client(None).await;
     // Less than a chunk, and some chunks and a rest.
     for len in [CHUNK + 1, 9 * CHUNK + 1] {
-        let (data, next) = (bytes(len, 1), bytes(len, 2));
+        let data = bytes(len, 1);
+        let next = bytes(len, 2);
         let mut fifo = Fifo([data.clone(), next].map(Bytes::from).into());
-        let (to, options) = (format!("/d/{len}"), PutOptions::default());
+        let to = format!("/d/{len}");
+        let options = PutOptions::default();
         let put = client
             .files()
             .put(Input::Reader(&mut fifo), path(&to), &options, &NoProgress);
@@ -626,7 +631,8 @@ async fn tree_put_skips_the_part_file_of_an_interrupted_get() {
     let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(20 * CHUNK, 4);
-    let (options, progress) = (PutOptions::default(), RecordedProgress::default());
+    let options = PutOptions::default();
+    let progress = RecordedProgress::default();
     put(&client, &data, "/d/f", &options).await.unwrap();
     let dir = tempfile::tempdir().unwrap();
     interrupt_get(&node, &client, &data, dir.path()).await;
@@ -682,7 +688,8 @@ async fn tree_with_names_like_part_files_round_trips() {
     let client = node.client(None).await;
     let options = PutOptions::default();
     let dir = tempfile::tempdir().unwrap();
-    let (source, back) = (dir.path().join("source"), dir.path().join("back"));
+    let source = dir.path().join("source");
+    let back = dir.path().join("back");
     std::fs::create_dir(&source).unwrap();
     // The other files finish while the large one is still in flight.
     let names = [
@@ -758,7 +765,8 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
             std::fs::write(&self.0, bytes(30 * CHUNK + 1, 8)).unwrap();
         }
     }
-    let (options, touch) = (PutOptions::default(), Touch(local.clone()));
+    let options = PutOptions::default();
+    let touch = Touch(local.clone());
     let error = client
         .files()
         .put(Input::File(&local), path("/d/f"), &options, &touch)
@@ -785,9 +793,11 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
 #[tokio::test(start_paused = true)]
 async fn a_junction_does_not_get_the_attributes_of_what_has_replaced_it() {
     let node = TestCluster::one();
-    let (client, level) = (node.client(None).await, ReadLevel::Linearizable);
+    let client = node.client(None).await;
+    let level = ReadLevel::Linearizable;
     let present = client.fs().stat(path("/d"), level).await.unwrap();
-    let (name, kind) = (path("/d").name().unwrap(), present.kind());
+    let name = path("/d").name().unwrap();
+    let kind = present.kind();
     let former = dfs_core::types::FileId(present.id().0 + 1);
     let bare = |id| EntryInfo::Bare { id, kind };
     let mut entries = [(name.clone(), bare(present.id())), (name, bare(former))];

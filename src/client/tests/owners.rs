@@ -202,7 +202,8 @@ async fn get_succeeds_if_each_chunk_has_one_intact_copy() {
     for (index, hash) in hashes(&data).into_iter().enumerate() {
         let owners = cluster.owners(&hash);
         let mut state = cluster.state();
-        let (first, second) = (owners[index % 3], owners[(index + 1) % 3]);
+        let first = owners[index % 3];
+        let second = owners[(index + 1) % 3];
         state.node(first).corrupt.insert(hash);
         state.node(second).chunks.remove(&hash);
         if index % 7 == 0 {
@@ -336,7 +337,8 @@ async fn chunk_is_found_on_a_handoff_node() {
     for hash in hashes(&data) {
         let owners = cluster.owners(&hash);
         let other = (1..=4).find(|node| !owners.contains(node)).unwrap();
-        let (mut state, mut chunk) = (cluster.state(), None);
+        let mut state = cluster.state();
+        let mut chunk = None;
         for owner in owners {
             chunk = chunk.or(state.node(owner).chunks.remove(&hash));
         }

@@ -96,7 +96,8 @@ async fn a_client_may_wait_for_a_quorum_until_its_timeout() {
     let cluster = TestCluster::new(3);
     cluster.state().waits_for_quorum = true;
     lose_majority(&cluster);
-    let (client, started) = (cluster.client_at(&[3], None).await, Instant::now());
+    let client = cluster.client_at(&[3], None).await;
+    let started = Instant::now();
     let read = client.fs().stat(path("/d"), ReadLevel::Linearizable).await;
     assert!(read.is_err() && started.elapsed() > Duration::from_secs(8));
     let recovery = async {

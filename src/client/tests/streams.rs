@@ -37,7 +37,8 @@ fn target(at: &str) -> ObjectTarget {
 }
 
 fn attrs(seed: u8) -> ObjectAttrs {
-    let (md5, parts) = ([seed; 16], 0);
+    let md5 = [seed; 16];
+    let parts = 0;
     ObjectAttrs {
         xattrs: Xattrs([("user.seed".to_owned(), vec![seed].into())].into()),
         checksum: Some(S3Checksum { md5, parts }),
@@ -149,7 +150,8 @@ async fn a_body_is_verified_before_the_commit() {
         let failing = body(&data).chain(stream::iter([Err(Error::unavailable("cut off"))]));
         let put = put_body(&client, "/d/f", failing.boxed(), Some(size)).await;
         assert_eq!(put.unwrap_err().message, "cut off");
-        let (to, reject) = (target("/d/f"), || Err(Error::usage("bad digest")));
+        let to = target("/d/f");
+        let reject = || Err(Error::usage("bad digest"));
         let put = client.objects().put(&to, body(&data), None, reject).await;
         assert_eq!(put.unwrap_err().message, "bad digest");
         let missing = open(&client, "/d/f").await.unwrap_err();
@@ -193,7 +195,8 @@ async fn uploads_read_no_more_than_the_budget_ahead_of_the_cluster() {
     let received = Arc::new(AtomicU64::new(0));
     let names = Vec::from_iter((0..16).map(|number| format!("/d/f{number}")));
     let puts = names.iter().map(|name| {
-        let (received, frame) = (received.clone(), Bytes::from(bytes(64 * KIB, 1)));
+        let received = received.clone();
+        let frame = Bytes::from(bytes(64 * KIB, 1));
         let endless = stream::repeat_with(move || {
             received.fetch_add(64 * KIB, Ordering::Relaxed);
             Ok(frame.clone())
@@ -213,7 +216,8 @@ async fn a_stalled_sender_does_not_starve_others() {
         let (_cluster, client) = with_budget(4 * MIB, 0).await;
         let data = bytes(4 * MIB, 1);
         let (first, rest) = data.split_at(sent as usize);
-        let (first, rest) = (body(first), body(rest));
+        let first = body(first);
+        let rest = body(rest);
         let rest = stream::once(async move {
             sleep(Duration::from_secs(600)).await;
             rest
@@ -317,7 +321,8 @@ async fn a_copy_has_the_opened_version_and_moves_no_chunk() {
         3 * CHUNK,
         (PENDING_EXTENTS_MAX as u64 + 9) * CHUNK,
     ] {
-        let (from, data) = (format!("/d/from{size}"), vec![7; size as usize]);
+        let from = format!("/d/from{size}");
+        let data = vec![7; size as usize];
         let options = PutOptions::default();
         put(&client, &data, &from, &options).await.unwrap();
         let source = open(&client, &from).await.unwrap();

@@ -85,7 +85,8 @@ async fn bandwidth_limit_sets_the_duration() {
 async fn equal_content_makes_a_version_only_under_an_etag() {
     for len in [0, INLINE, CHUNK, LARGE] {
         let node = TestCluster::one();
-        let (client, data) = (node.client(None).await, bytes(len, 1));
+        let client = node.client(None).await;
+        let data = bytes(len, 1);
         let first = put(&client, &data, "/d/f", &overwriting()).await.unwrap();
         let again = put(&client, &data, "/d/f", &overwriting()).await.unwrap();
         assert_eq!(
@@ -143,7 +144,8 @@ async fn sparse_file_is_recognized_under_its_id_and_as_unchanged() {
 async fn append_happens_once_despite_lost_replies_and_repeated_ids() {
     for len in [10, LARGE] {
         let node = TestCluster::one();
-        let (client, data) = (node.client(None).await, bytes(len, 1));
+        let client = node.client(None).await;
+        let data = bytes(len, 1);
         let append = async |options| {
             client
                 .files()
@@ -167,7 +169,8 @@ async fn append_happens_once_despite_lost_replies_and_repeated_ids() {
 /// A future is copied whenever it is moved or boxed, so rare paths must be boxed on their own.
 #[tokio::test(start_paused = true)]
 async fn future_of_a_small_put_is_small() {
-    let (client, options) = (TestCluster::one().client(None).await, PutOptions::default());
+    let client = TestCluster::one().client(None).await;
+    let options = PutOptions::default();
     let writer = Writer::new(&client, &options, &NoProgress);
     let target = writer.replacing(path("/d/f"), Default::default());
     let size = size_of_val(&*writer.put_single(target, UploadSource::Memory("x".into())));
@@ -178,7 +181,8 @@ async fn future_of_a_small_put_is_small() {
 async fn copy_of_many_pages_moves_no_chunk_and_is_replayed_without_its_source() {
     let node = TestCluster::one();
     let client = node.client(None).await;
-    let (data, plain) = (bytes(300 * CHUNK, 1), PutOptions::default());
+    let data = bytes(300 * CHUNK, 1);
+    let plain = PutOptions::default();
     put(&client, &data, "/d/part", &plain).await.unwrap();
     node.counts();
     let parts = vec![path("/d/part").clone(); 15];
@@ -213,7 +217,8 @@ async fn copy_of_many_pages_moves_no_chunk_and_is_replayed_without_its_source() 
 async fn concat_packs_small_sources_and_a_missing_one_leaves_nothing() {
     let node = TestCluster::with_chunk_bytes(1, 1 << 20);
     let client = node.client(None).await;
-    let (data, plain) = (bytes(INLINE, 1), PutOptions::default());
+    let data = bytes(INLINE, 1);
+    let plain = PutOptions::default();
     put(&client, &data, "/d/part", &plain).await.unwrap();
     let mut parts: Vec<DfsPath> = vec![path("/d/part").clone(); 10_000];
     let joined = client

@@ -60,7 +60,8 @@ impl Gate {
 
 impl Drop for Transmission<'_> {
     fn drop(&mut self) {
-        let (took, kib) = (self.started.elapsed(), self.permit.num_permits());
+        let took = self.started.elapsed();
+        let kib = self.permit.num_permits();
         let mut limit_kib = self.gate.limit_kib.lock();
         if took < FAST {
             let more = kib.min(self.gate.limit_kib_max - *limit_kib);

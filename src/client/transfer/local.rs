@@ -107,9 +107,10 @@ impl LocalFile {
         }
         Ok(LocalSource::Regular(LocalFile {
             path: path.to_owned(),
-            data: match meta.len() > UNSCANNED_BYTES_MAX {
-                true => DataRuns::scan(&file, meta.len()),
-                false => DataRuns::dense(meta.len()),
+            data: if meta.len() > UNSCANNED_BYTES_MAX {
+                DataRuns::scan(&file, meta.len())
+            } else {
+                DataRuns::dense(meta.len())
             },
             meta,
             file,
@@ -224,7 +225,8 @@ mod tests {
     #[test]
     fn file_shorter_than_its_size_is_not_reported_as_changed() {
         let dir = tempfile::tempdir().unwrap();
-        let (short, path) = (dir.path().join("short"), dir.path().join("f"));
+        let short = dir.path().join("short");
+        let path = dir.path().join("f");
         std::fs::write(&short, b"0123").unwrap();
         std::fs::write(&path, b"0123456789").unwrap();
         let file = LocalFile {
@@ -262,7 +264,8 @@ mod tests {
     #[test]
     fn walked_file_that_became_a_link_or_a_fifo_is_not_read() {
         let dir = tempfile::tempdir().unwrap();
-        let (link, fifo) = (dir.path().join("link"), dir.path().join("fifo"));
+        let link = dir.path().join("link");
+        let fifo = dir.path().join("fifo");
         std::os::unix::fs::symlink("/etc/passwd", &link).unwrap();
         rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, 0o600.into()).unwrap();
         assert!(LocalFile::open_walked(&link, true).is_ok());

@@ -12,7 +12,8 @@ const ITEM_OVERHEAD_BYTES: u64 = 128;
 /// 2. Its size, including overhead, is at most `BATCH_BYTES_MAX`, unless it has a single item.
 /// 3. Each item is returned exactly once, in order.
 pub(crate) fn in_batches<T>(items: Vec<T>, bytes: impl Fn(&T) -> u64) -> Vec<Vec<T>> {
-    let (mut batches, mut total): (Vec<Vec<T>>, u64) = (Vec::new(), 0);
+    let mut batches: Vec<Vec<T>> = Vec::new();
+    let mut total: u64 = 0;
     for item in items {
         let cost = bytes(&item).saturating_add(ITEM_OVERHEAD_BYTES);
         total = total.saturating_add(cost);

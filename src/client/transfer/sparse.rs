@@ -32,7 +32,8 @@ impl DataRuns {
 
     /// Scans the first `size` bytes of a file. If its file system cannot tell, it has no holes.
     pub(crate) fn scan(file: &File, size: u64) -> DataRuns {
-        let (mut found, mut at) = (DataRuns::default(), 0);
+        let mut found = DataRuns::default();
+        let mut at = 0;
         while at < size {
             let start = match seek(file, SeekFrom::Data(at)) {
                 Ok(start) if start < size => start,
@@ -57,9 +58,10 @@ impl DataRuns {
 
     /// Adds the next run, together with the hole before it if that is small.
     fn add(&mut self, mut run: Range<u64>) {
-        let hole_bytes_min = match self.runs.len() < RUNS_WITH_SMALL_HOLES_MAX {
-            true => HOLE_BYTES_MIN,
-            false => LARGE_HOLE_BYTES_MIN,
+        let hole_bytes_min = if self.runs.len() < RUNS_WITH_SMALL_HOLES_MAX {
+            HOLE_BYTES_MIN
+        } else {
+            LARGE_HOLE_BYTES_MIN
         };
         let hole_bytes = run.start - self.runs.last().map_or(0, |last| last.end);
         if hole_bytes < hole_bytes_min {

@@ -35,7 +35,8 @@ pub(crate) struct Fidelity {
 
 impl Fidelity {
     pub(crate) fn new(client: &Client, options: &PutOptions) -> Fidelity {
-        let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
+        let uid = rustix::process::geteuid();
+        let gid = rustix::process::getegid();
         client.rpc.with_hello(|hello| Fidelity {
             archive: options.archive,
             is_admin: hello.admin,
@@ -66,9 +67,10 @@ impl Fidelity {
             path,
             is_link: stat.kind == Kind::Symlink,
         };
-        match self.archive {
-            true => self.add_xattrs(&mut copied, local.read()?),
-            false => copied.not_kept.xattrs = u64::from(local.exist()),
+        if self.archive {
+            self.add_xattrs(&mut copied, local.read()?)
+        } else {
+            copied.not_kept.xattrs = u64::from(local.exist());
         }
         Ok(copied)
     }
@@ -112,7 +114,8 @@ impl Fidelity {
         let mut copied = CopiedAttrs::default();
         let keeps_owner = self.archive && (self.is_admin || owner == self.caller);
         if keeps_owner {
-            (copied.changes.uid, copied.changes.gid) = (Some(owner.0), Some(owner.1));
+            copied.changes.uid = Some(owner.0);
+            copied.changes.gid = Some(owner.1);
         }
         copied.not_kept.owners = u64::from(!keeps_owner && owner != self.caller);
         // Under another owner, a set-id bit would grant that user's rights instead.
@@ -154,16 +157,18 @@ impl LocalXattrs<'_> {
 
     /// Writes the names, each followed by NUL, and returns their length.
     fn list(&self, names: &mut [u8]) -> rustix::io::Result<usize> {
-        match self.is_link {
-            true => rustix::fs::llistxattr(self.path, names),
-            false => rustix::fs::listxattr(self.path, names),
+        if self.is_link {
+            rustix::fs::llistxattr(self.path, names)
+        } else {
+            rustix::fs::listxattr(self.path, names)
         }
     }
 
     fn get(&self, name: &str, value: &mut [u8]) -> rustix::io::Result<usize> {
-        match self.is_link {
-            true => rustix::fs::lgetxattr(self.path, name, value),
-            false => rustix::fs::getxattr(self.path, name, value),
+        if self.is_link {
+            rustix::fs::lgetxattr(self.path, name, value)
+        } else {
+            rustix::fs::getxattr(self.path, name, value)
         }
     }
 
@@ -233,7 +238,8 @@ mod tests {
         };
         let all = ["user.a", "security.capability"];
         for (is_admin, kept) in [(true, &all[..]), (false, &all[..1])] {
-            let (fidelity, mut copied) = (ann(true, is_admin), CopiedAttrs::default());
+            let fidelity = ann(true, is_admin);
+            let mut copied = CopiedAttrs::default();
             fidelity.add_xattrs(&mut copied, xattrs(&all));
             let expected = XattrChange::Replace(xattrs(kept));
             assert_eq!(copied.changes.xattrs.as_deref(), Some(&expected));

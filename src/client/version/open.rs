@@ -200,7 +200,8 @@ impl Page {
         client.rpc.pool().learn_nodes(&page.nodes);
         let mut offset = page.offset;
         let place = |extent: LocatedExtent| {
-            let (start, stored) = (offset, extent.extent());
+            let start = offset;
+            let stored = extent.extent();
             offset = start.saturating_add(stored.bytes());
             let bytes = start..offset;
             (stored.is_valid() && offset <= size).then_some(PlacedExtent { bytes, extent })

@@ -47,14 +47,16 @@ impl Fs<'_> {
         request: WatchRequest,
         first: Option<NodeId>,
     ) -> Result<(Answer, NodeId)> {
-        let (pool, shard) = (self.rpc.pool(), request.shard);
+        let pool = self.rpc.pool();
+        let shard = request.shard;
         let limit = match request.query {
             WatchQuery::Poll { wait_ms, .. } => Duration::from_millis(wait_ms.into()),
             _ => Duration::ZERO,
         } + RESPONSE_TIMEOUT;
         let frame = self.rpc.encode_request(&ClientRequest::Watch(request));
         let mut target = first.or_else(|| pool.reachable_leader(shard));
-        let (mut tried, mut retry) = (Vec::new(), None);
+        let mut tried = Vec::new();
+        let mut retry = None;
         loop {
             let sent = self.send_to(&mut target, tried.last().copied(), &frame, limit);
             // A watch changes nothing.

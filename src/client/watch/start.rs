@@ -66,7 +66,8 @@ impl Fs<'_> {
         owner: Position,
         shards_max: usize,
     ) -> Result<Option<Cursor>> {
-        let (mut revisions, mut parents) = (BTreeMap::new(), Vec::new());
+        let mut revisions = BTreeMap::new();
+        let mut parents = Vec::new();
         let mut level = vec![(shard, owner)];
         while !level.is_empty() {
             let mut children = Vec::new();
@@ -163,7 +164,9 @@ impl Fs<'_> {
             path: path.clone(),
             recursive,
         };
-        let (tree, flat, point) = (scope(true), scope(false), Point::Revision(owner.revision));
+        let tree = scope(true);
+        let flat = scope(false);
+        let point = Point::Revision(owner.revision);
         if is_recursive {
             let cursor = self.cursor_below(&tree, shard, owner, usize::MAX);
             return within(REQUIRED_TIMEOUT, cursor).await;

@@ -162,7 +162,8 @@ impl Watch {
     /// Sends the questions that are not in flight. Returns when to call again for those that it has
     /// put off.
     fn ask(&mut self) -> Option<Instant> {
-        let (now, mut put_off) = (Instant::now(), None);
+        let now = Instant::now();
+        let mut put_off = None;
         for question in self.sequencer.questions() {
             if let Purpose::CatchUp(number) = question.purpose {
                 let known = self.round.filter(|(known, _)| *known == number);

@@ -100,9 +100,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             let keys = client.admin().call(admin::Keys { user }).await?;
             let now = cx.env.clock.wall();
             let documents = keys.iter().map(|key| KeyJson::new(key, now));
-            match cx.json() {
-                true => cx.out.json(&Vec::from_iter(documents)),
-                false => cx.out.text(table(&keys, now)),
+            if cx.json() {
+                cx.out.json(&Vec::from_iter(documents))
+            } else {
+                cx.out.text(table(&keys, now))
             }
         }
         Verb::Check {
@@ -128,7 +129,8 @@ async fn create(args: Create, cx: &Context) -> Outcome {
     if cx.json() {
         return cx.out.json(&KeyJson::with_secret(&key, &secret));
     }
-    let (id, secret) = (&key.id, secret.expose());
+    let id = &key.id;
+    let secret = secret.expose();
     (cx.out).line(format_args!("access key: {id}\nsecret key: {secret}"))?;
     cx.advise("save the secret key now; it is not shown again")
 }
@@ -140,9 +142,10 @@ async fn check(id: String, secret_file: &Path, cx: &Context) -> Outcome {
     let key = (holder.key).ok_or_else(|| Error::failed("the node did not describe the key"))?;
     // The node has just found that it has not expired.
     let now = key.created;
-    match cx.json() {
-        true => cx.out.json(&KeyJson::new(&key, now)),
-        false => cx.out.text(table(&[key], now)),
+    if cx.json() {
+        cx.out.json(&KeyJson::new(&key, now))
+    } else {
+        cx.out.text(table(&[key], now))
     }
 }
 

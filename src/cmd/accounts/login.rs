@@ -131,7 +131,8 @@ async fn find_home(cx: &Context, identity: &Identity) -> Result<Option<DfsPath>>
 async fn redeem(cx: &Context, nodes: &[String], token: &JoinToken) -> Outcome<Identity> {
     let key = KeyRequest::new(&*cx.env.rng)?;
     let enrollment = cx.in_flight.register(PendingChange::default());
-    let (what, timeout) = (JoinKind::User, Some(cx.timeout()));
+    let what = JoinKind::User;
+    let timeout = Some(cx.timeout());
     let enrolled = dfs_node::enroll(&cx.env, nodes, token, key, what, timeout).await;
     cx.in_flight.unregister(enrollment);
     let (credentials, joined) = enrolled?;

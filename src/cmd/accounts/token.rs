@@ -130,10 +130,8 @@ fn list(tokens: &[TokenInfo], cx: &Context) -> Outcome {
     }
     let mut table = Table::new(&["ID", "KIND", "USER", "EXPIRES", "STATE"]);
     for row in rows {
-        let (user, state) = (
-            row.user.unwrap_or("-"),
-            if row.used { "used" } else { "unused" },
-        );
+        let user = row.user.unwrap_or("-");
+        let state = if row.used { "used" } else { "unused" };
         table.row(vec![
             row.id,
             row.kind.into(),
@@ -146,7 +144,8 @@ fn list(tokens: &[TokenInfo], cx: &Context) -> Outcome {
 }
 
 async fn remove(id: u64, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
-    let (client, shown) = (cx.connect().await?, id_text(id));
+    let client = cx.connect().await?;
+    let shown = id_text(id);
     let tokens = client.admin().call(admin::Tokens).await?;
     if !tokens.iter().any(|token| token.id == id) {
         let error = Error::not_found(format!("there is no token {shown}, or it has expired"));
@@ -174,12 +173,11 @@ async fn create(args: Create, cx: &Context) -> Outcome {
     let request = admin::CreateToken { role, ttl_ms };
     let (token, addresses) = cx.connect().await?.admin().call(request).await?;
     let address_list = addresses.join(",");
-    let command = match for_node {
-        true => format!("dfs serve --data DIR --join {address_list} --token {token}"),
-        false => {
-            let address = addresses.first().map_or("HOST:PORT", String::as_str);
-            format!("dfs login {address} --token {token}")
-        }
+    let command = if for_node {
+        format!("dfs serve --data DIR --join {address_list} --token {token}")
+    } else {
+        let address = addresses.first().map_or("HOST:PORT", String::as_str);
+        format!("dfs login {address} --token {token}")
     };
     if cx.json() {
         return cx.out.json(&TokenJson {

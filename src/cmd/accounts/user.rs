@@ -155,7 +155,9 @@ fn ensure_removable(users: &[UserInfo], name: &str) -> Result<(), Error> {
 }
 
 async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
-    let (name, uid, groups) = (args.name, args.uid.map(Uid), args.groups);
+    let name = args.name;
+    let uid = args.uid.map(Uid);
+    let groups = args.groups;
     // An existing user gets a home whatever the user's groups are.
     let mut known = None;
     if args.home && uid.is_none() && groups.is_empty() {
@@ -167,9 +169,10 @@ async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
         Some(user) => user,
         None => client.admin().call(request).await?,
     };
-    let home = match args.home {
-        true => Some(home::create(client, &user).await?),
-        false => None,
+    let home = if args.home {
+        Some(home::create(client, &user).await?)
+    } else {
+        None
     };
     let home = home.as_ref().map(DfsPath::to_string);
     if cx.json() {
@@ -192,15 +195,17 @@ async fn list(client: &Client, cx: &Context) -> Outcome {
         user: UserJson(user),
         limits: RateLimitsJson(limits.get(&user.uid).unwrap_or(&unlimited)),
     });
-    match cx.json() {
-        true => cx.out.json(&rows.collect::<Vec<_>>()),
-        false => cx.out.text(table(rows)),
+    if cx.json() {
+        cx.out.json(&rows.collect::<Vec<_>>())
+    } else {
+        cx.out.text(table(rows))
     }
 }
 
 /// Returns the limits on requests and on bytes as text.
 pub(crate) fn limits_text(limits: RateLimits) -> [String; 2] {
-    let (requests, bytes) = (limits.requests_per_second, limits.bytes_per_second);
+    let requests = limits.requests_per_second;
+    let bytes = limits.bytes_per_second;
     let texts = [(requests, requests.to_string()), (bytes, exact_size(bytes))];
     texts.map(|(limit, text)| if limit == 0 { "unlimited".into() } else { text })
 }

@@ -85,9 +85,10 @@ async fn show(only: Option<Setting>, cx: &Context) -> Outcome {
     let info = client.admin().call(admin::Settings).await?;
     let chosen = Setting::ALL.into_iter();
     let chosen = chosen.filter(|setting| only.is_none_or(|only| only == *setting));
-    let policy = match chosen.clone().any(Setting::is_policy) {
-        true => root_policy(&client).await?,
-        false => Policy::default(),
+    let policy = if chosen.clone().any(Setting::is_policy) {
+        root_policy(&client).await?
+    } else {
+        Policy::default()
     };
     let rows: Vec<SettingRow> = chosen
         .map(|it| SettingRow::new(it, &info, &policy))
@@ -106,16 +107,18 @@ async fn change(
     confirm: &ConfirmFlags,
     cx: &Context,
 ) -> Outcome {
-    let (client, name) = (cx.connect().await?, setting.name());
+    let client = cx.connect().await?;
+    let name = setting.name();
     let text = value.map(|value| setting.format(value));
     let request = |dry_run| admin::SetSetting {
         name: name.into(),
         value: text.clone(),
         dry_run,
     };
-    let (info, policy) = match setting.is_policy() {
-        true => (SettingsInfo::default(), root_policy(&client).await?),
-        false => (client.admin().call(request(true)).await?, Policy::default()),
+    let (info, policy) = if setting.is_policy() {
+        (SettingsInfo::default(), root_policy(&client).await?)
+    } else {
+        (client.admin().call(request(true)).await?, Policy::default())
     };
     let (action, has_consequence) = SettingRow::new(setting, &info, &policy).describe_change(value);
     if (confirm.dry_run || has_consequence) && !confirm.allow(cx, &action).await? {
@@ -125,7 +128,8 @@ async fn change(
         // Only a whole policy can be replaced by one that lacks a field.
         let reset = value.is_none();
         let set = setting.with_value(if reset { policy } else { Policy::default() }, value);
-        let (root, ids) = (DfsPath::root(), OpIds::from_flag(None));
+        let root = DfsPath::root();
+        let ids = OpIds::from_flag(None);
         client.fs().set_policy(&root, set, reset, &ids).await?;
     } else {
         client.admin().call(request(false)).await?;

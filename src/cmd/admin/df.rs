@@ -40,9 +40,10 @@ pub async fn run(_: Args, cx: &Context) -> Outcome {
             print_note(problem);
         }
     }
-    match df.problems.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::Reported(Code::Partial)),
+    if df.problems.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::Reported(Code::Partial))
     }
 }
 
@@ -74,9 +75,10 @@ fn write_text(out: &mut dyn Write, df: &DfJson) -> io::Result<()> {
     ];
     write_rows(out, &usable)?;
     let Some(age) = df.counted_ms_ago.map(Duration::from_millis) else {
-        return match df.counting {
-            true => writeln!(out, "\nthe first count of what is stored is still running"),
-            false => Ok(()),
+        return if df.counting {
+            writeln!(out, "\nthe first count of what is stored is still running")
+        } else {
+            Ok(())
         };
     };
     writeln!(out)?;

@@ -88,7 +88,8 @@ async fn fetch(client: &Client, after: Option<u64>, limit: u32) -> Result<EventP
     let request = admin::Events(EventQuery { after, limit });
     let mut all = client.admin().call(request).await?;
     while all.has_more {
-        let (after, limit) = (Some(all.next), EVENT_PAGE_MAX);
+        let after = Some(all.next);
+        let limit = EVENT_PAGE_MAX;
         let request = admin::Events(EventQuery { after, limit });
         let mut page = client.admin().call(request).await?;
         all.stored.append(&mut page.stored);
@@ -106,7 +107,9 @@ fn print(cx: &Context, page: &EventPage) -> Outcome {
             cx.out.json(&event)?;
             continue;
         }
-        let (time, severity, code) = (Time::human(event.time), event.severity, event.code);
+        let time = Time::human(event.time);
+        let severity = event.severity;
+        let code = event.code;
         let message = Escaped::always(event.message);
         (cx.out).line(format_args!("{time}  {severity:<8}  {code:<24}  {message}"))?;
     }

@@ -35,7 +35,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .at(&path)
             .hint("the shard was split off a moment ago; try again")
     })?;
-    let (mut chunks, mut ring_epochs) = (Vec::new(), Vec::new());
+    let mut chunks = Vec::new();
+    let mut ring_epochs = Vec::new();
     if matches!(info, EntryInfo::File(_)) {
         chunks = client.admin().call(admin::Locate(path.clone())).await?;
     }

@@ -56,9 +56,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
     }
     let left = client.admin().gc(args.now).await?;
-    let freed = match args.now {
-        true => client.admin().freed_by_gc().await.ok().flatten(),
-        false => Some(0),
+    let freed = if args.now {
+        client.admin().freed_by_gc().await.ok().flatten()
+    } else {
+        Some(0)
     };
     let report = count(&client).await;
     let df = DfJson::new(&report);
@@ -100,15 +101,16 @@ fn write_text(out: &mut dyn Write, gc: &GcJson, now: bool) -> io::Result<()> {
     }
     let left = Count(gc.left, "deletion", "deletions");
     writeln!(out, "{left} left to purge")?;
-    let (released, unreferenced) = match now {
-        true => (
+    let (released, unreferenced) = if now {
+        (
             "freed in about a minute, unless it is being read",
             "written or reused just now; freed in about a minute",
-        ),
-        false => (
+        )
+    } else {
+        (
             "kept for 15 minutes, and while it is being read",
             "freed by the next GC cycle after 15 minutes without use",
-        ),
+        )
     };
     let mut waiting = vec![
         ("trash", gc.trash, "can still be undeleted"),

@@ -167,9 +167,10 @@ async fn drain(
     client: &Client,
     cx: &Context,
 ) -> Outcome {
-    let before = match wait {
-        true => Some(client.admin().call(admin::DrainProgress(node)).await?),
-        false => None,
+    let before = if wait {
+        Some(client.admin().call(admin::DrainProgress(node)).await?)
+    } else {
+        None
     };
     // Waiting for a drain that runs already changes nothing.
     let is_running = before.as_ref().is_some_and(|it| it.is_draining) && !confirm.dry_run;
@@ -231,9 +232,12 @@ async fn list(client: &Client, cx: &Context) -> Outcome {
     ]);
     for node in &nodes {
         let is_down = matches!(node.state.as_str(), "silent" | "offline" | "removed");
-        let current = |figure: String| match is_down || node.silent_ms.is_none() {
-            true => "-".to_owned(),
-            false => figure,
+        let current = |figure: String| {
+            if is_down || node.silent_ms.is_none() {
+                "-".to_owned()
+            } else {
+                figure
+            }
         };
         table.row(vec![
             node.node.to_string(),

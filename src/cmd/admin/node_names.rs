@@ -10,9 +10,10 @@ type Names = Vec<(NodeId, String, bool)>;
 
 /// Returns the ids of nodes. The cluster is asked only if one is given by name.
 pub async fn resolve_all(client: &Client, nodes: &[String]) -> Outcome<Vec<NodeId>> {
-    let names = match nodes.iter().all(|node| node.parse::<u64>().is_ok()) {
-        true => Names::new(),
-        false => client.admin().call(admin::Names).await?,
+    let names = if nodes.iter().all(|node| node.parse::<u64>().is_ok()) {
+        Names::new()
+    } else {
+        client.admin().call(admin::Names).await?
     };
     let found = nodes.iter().map(|node| find(&names, node));
     Ok(found.collect::<Result<_>>()?)

@@ -70,9 +70,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             confirm(cx, &planned).await?;
         }
     }
-    let request = match args.finish {
-        true => RecoveryRequest::Finish,
-        false => start(args.dry_run),
+    let request = if args.finish {
+        RecoveryRequest::Finish
+    } else {
+        start(args.dry_run)
     };
     let outcome = client.admin().call(admin::Recover(request)).await?;
     if cx.json() {

@@ -77,17 +77,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let computing = async { Outcome::Ok(computing.await?) };
     let ((), all) = tokio::try_join!(computing, showing)?;
-    match cx.json() {
-        true => cx.out.json(&all),
-        false => Ok(()),
-    }
+    if cx.json() { cx.out.json(&all) } else { Ok(()) }
 }
 
 fn show(cx: &Context, figure: &Figure) -> Outcome {
     let Figure { what, value, unit } = figure;
-    let value = match value.fract() == 0.0 || *value >= 1_000.0 {
-        true => format!("{value:.0}"),
-        false => format!("{value:.2}"),
+    let value = if value.fract() == 0.0 || *value >= 1_000.0 {
+        format!("{value:.0}")
+    } else {
+        format!("{value:.2}")
     };
     cx.out.line(format_args!("{what:<66} {value:>10} {unit}"))
 }

@@ -128,7 +128,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             client.admin().call(request).await?
         }
         Verb::Move { shard, to, confirm } => {
-            let (shard, to) = (GroupId(shard), resolve_all(&client, &to).await?);
+            let shard = GroupId(shard);
+            let to = resolve_all(&client, &to).await?;
             if confirm.shows_action() {
                 let action = describe_move(&client, shard, &to).await?;
                 if !confirm.allow(cx, &action).await? {
@@ -154,7 +155,8 @@ fn describe_merge(shards: &[GroupInfo], path: &DfsPath) -> Result<String> {
     } else if shard.entries > MERGED_ENTRIES_MAX {
         format!("the shard has more than {MERGED_ENTRIES_MAX} entries")
     } else {
-        let (id, entries) = (shard.group, Count(shard.entries, "entry", "entries"));
+        let id = shard.group;
+        let entries = Count(shard.entries, "entry", "entries");
         return Ok(format!(
             "merge shard {id} ({path}) into its parent, and rewrite its {entries} while requests \
              to it wait"

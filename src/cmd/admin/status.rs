@@ -50,9 +50,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         return cx.out.text(text);
     }
     let status = client.admin().status().await?;
-    let workers = match args.workers {
-        true => Some(workers::parse(&client.admin().metrics().await?)),
-        false => None,
+    let workers = if args.workers {
+        Some(workers::parse(&client.admin().metrics().await?))
+    } else {
+        None
     };
     let printed = if cx.json() {
         let status = StatusJson::new(&status);

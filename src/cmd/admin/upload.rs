@@ -109,9 +109,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     let uploads = client.admin().unfinished_uploads(&path).await?;
     let names = client.fs().all_account_names().await?;
-    match cx.json() {
-        true => cx.out.json(&documents(&uploads, &names, cx)),
-        false => cx.out.text(table(&uploads, &names)),
+    if cx.json() {
+        cx.out.json(&documents(&uploads, &names, cx))
+    } else {
+        cx.out.text(table(&uploads, &names))
     }
 }
 
@@ -136,7 +137,8 @@ async fn abort(args: Abort, cx: &Context) -> Outcome {
         let is_named = targets.is_empty() || targets.iter().any(|it| it.matches(upload));
         is_named && Duration::from_millis(upload.idle_ms) >= idle_min
     });
-    let (names, dry_run) = (client.fs().all_account_names().await?, args.confirm.dry_run);
+    let names = client.fs().all_account_names().await?;
+    let dry_run = args.confirm.dry_run;
     let mut items = Items::new(uploads.len(), cx);
     if !dry_run && !uploads.is_empty() {
         let action = format!("abort {}", summary(&uploads));
@@ -190,7 +192,8 @@ fn documents<'a>(
     names: &AccountNames,
     cx: &Context,
 ) -> Vec<UploadJson<'a>> {
-    let (now, text) = (cx.env.clock.wall().0, |at| Time::exact(at).to_string());
+    let now = cx.env.clock.wall().0;
+    let text = |at| Time::exact(at).to_string();
     let document = |it: &'a UnfinishedUpload| UploadJson {
         id: it.upload.id.to_string(),
         path: &it.path,

@@ -86,7 +86,8 @@ mod tests {
 
     fn file(size: u64, modified: i64) -> EntryInfo {
         let mut file = file_info();
-        (file.size, file.attrs.mtime) = (size, WallTime(modified).into());
+        file.size = size;
+        file.attrs.mtime = WallTime(modified).into();
         EntryInfo::File(file)
     }
 

@@ -33,7 +33,8 @@ impl Glob {
 
 /// Returns the only name that a pattern matches; `None` if it has a wildcard that is not escaped.
 pub fn unescape(text: &str) -> Option<String> {
-    let (mut name, mut chars) = (String::new(), text.chars());
+    let mut name = String::new();
+    let mut chars = text.chars();
     while let Some(c) = chars.next() {
         name.push(match c {
             '*' | '?' | '[' => return None,
@@ -66,7 +67,8 @@ fn translate_class(chars: &mut Chars) -> Option<String> {
     if negated {
         chars.next();
     }
-    let (mut bracket, mut ranges) = ("", String::new());
+    let mut bracket = "";
+    let mut ranges = String::new();
     for position in 0.. {
         let from = match chars.next()? {
             ']' if position > 0 => break,

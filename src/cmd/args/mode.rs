@@ -49,9 +49,10 @@ impl Mode {
     /// Returns the change for an entry. The arguments matter only if the mode is conditional.
     pub fn change(&self, mode: u16, is_dir: bool) -> ModeChange {
         self.0.iter().fold(ModeChange::default(), |all, step| {
-            let next = match is_dir || all.apply(mode) & EXECUTE_BITS != 0 {
-                true => step.executable,
-                false => step.plain,
+            let next = if is_dir || all.apply(mode) & EXECUTE_BITS != 0 {
+                step.executable
+            } else {
+                step.plain
             };
             ModeChange {
                 clear: all.clear | next.clear,

@@ -24,9 +24,10 @@ pub fn local_kind(local: &Path, recursive: bool, dereference: bool) -> Result<Lo
     if local == Path::new("-") {
         return Ok(LocalKind::Content);
     }
-    let meta = match recursive && !dereference {
-        true => std::fs::symlink_metadata(local),
-        false => std::fs::metadata(local),
+    let meta = if recursive && !dereference {
+        std::fs::symlink_metadata(local)
+    } else {
+        std::fs::metadata(local)
     };
     let meta = meta.map_err(|e| Error::io("read", local, &e).hint("specify a readable file"))?;
     match (meta.is_dir(), recursive) {

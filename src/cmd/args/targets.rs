@@ -95,7 +95,8 @@ fn plan<P>(
     join: impl Fn(&Name) -> Result<P>,
 ) -> Result<Plan<P>> {
     if !goes_into(target, sources)? {
-        let (paths, make_dir) = (vec![path], false);
+        let paths = vec![path];
+        let make_dir = false;
         return Ok(Plan { paths, make_dir });
     }
     ensure_distinct(target.typed, sources)?;
@@ -193,7 +194,8 @@ mod tests {
             ("/x", Dir, &["a", "a/"], Err(Code::Usage)),
             ("/x", Dir, &[""], Err(Code::Usage)),
         ] {
-            let (found_paths, expected) = (paths(typed, found, names), expected.map(String::from));
+            let found_paths = paths(typed, found, names);
+            let expected = expected.map(String::from);
             assert_eq!(found_paths, expected, "{names:?} to {typed} ({found:?})");
         }
     }

@@ -54,8 +54,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
     let sender = Sender::new(cx, &client, &args.op);
-    match args.recursive {
-        true => set_each(sender, &client, paths, true, |_| Some(attrs.clone())).await,
-        false => set_all(sender, paths, &attrs).await,
+    if args.recursive {
+        set_each(sender, &client, paths, true, |_| Some(attrs.clone())).await
+    } else {
+        set_all(sender, paths, &attrs).await
     }
 }

@@ -122,7 +122,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             op,
             path,
         } => {
-            let (path, set) = (DfsPath::parse(&path)?, Policy::from(fields));
+            let path = DfsPath::parse(&path)?;
+            let set = Policy::from(fields);
             if set == Policy::default() && !reset {
                 let error = Error::usage("no setting was given");
                 return Err(error.hint("`dfs policy set --help` lists them").into());
@@ -150,9 +151,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
                 .policies(&path, read.level())
                 .await?;
             let settings = effective_settings(&policies);
-            match cx.json() {
-                true => cx.out.json(&PolicyJson::new(&path, &settings)),
-                false => cx.out.text(render_policy(&settings)),
+            if cx.json() {
+                cx.out.json(&PolicyJson::new(&path, &settings))
+            } else {
+                cx.out.text(render_policy(&settings))
             }
         }
     }
@@ -183,9 +185,11 @@ fn parse_inline_size(text: &str) -> Result<u64> {
 
 fn parse_size_in(text: &str, range: RangeInclusive<u64>) -> Result<u64> {
     let size = parse_size(text)?;
-    let (least, most) = (exact_size(*range.start()), exact_size(*range.end()));
-    match range.contains(&size) {
-        true => Ok(size),
-        false => Err(Error::usage(format!("the size must be {least} to {most}"))),
+    let least = exact_size(*range.start());
+    let most = exact_size(*range.end());
+    if range.contains(&size) {
+        Ok(size)
+    } else {
+        Err(Error::usage(format!("the size must be {least} to {most}")))
     }
 }

@@ -27,7 +27,8 @@ pub async fn set_each(
     let change = |path, info: &EntryInfo| {
         choose(info).map(|attrs| set_attrs(path, Precondition::Is(info.id()), attrs))
     };
-    (sender.ignore_missing, sender.has_found_paths) = (true, true);
+    sender.ignore_missing = true;
+    sender.has_found_paths = true;
     sender.expect(paths.len());
     let infos = client
         .fs()

@@ -30,10 +30,8 @@ fn page(command: &Command, parents: &[&Command]) -> io::Result<(String, String)>
         arg.hide(hide)
     }));
     let name = page_name(command);
-    let (title, source) = (
-        name.to_uppercase(),
-        concat!("dfs ", env!("CARGO_PKG_VERSION")),
-    );
+    let title = name.to_uppercase();
+    let source = concat!("dfs ", env!("CARGO_PKG_VERSION"));
     let mut text = Vec::new();
     Roff::new()
         .control("TH", [&title, "1", "\"\"", source, "dfs manual"])
@@ -57,9 +55,10 @@ fn page(command: &Command, parents: &[&Command]) -> io::Result<(String, String)>
     }
     roff.control("SH", ["EXAMPLES"]);
     preformatted(&mut roff, &examples(command));
-    roff.extend([match is_main {
-        true => main_sections(),
-        false => see_also(parents),
+    roff.extend([if is_main {
+        main_sections()
+    } else {
+        see_also(parents)
     }]);
     roff.to_writer(&mut text)?;
     let text = escape_non_ascii(&String::from_utf8_lossy(&text));
@@ -154,9 +153,12 @@ fn preformatted(roff: &mut Roff, text: &str) {
 
 /// Writes other characters than ASCII as groff escapes, because groff does not read UTF-8.
 fn escape_non_ascii(text: &str) -> String {
-    let escape = |c: char| match c.is_ascii() {
-        true => c.to_string(),
-        false => format!("\\[u{:04X}]", u32::from(c)),
+    let escape = |c: char| {
+        if c.is_ascii() {
+            c.to_string()
+        } else {
+            format!("\\[u{:04X}]", u32::from(c))
+        }
     };
     text.chars().map(escape).collect()
 }

@@ -75,7 +75,8 @@ pub async fn run(
 fn start(command: &[OsString], held: &HeldLock) -> Result<Channel> {
     // If the supervisor dies, its children become those of this process.
     descendants::adopt_orphans()?;
-    let (mut tokens, own) = (parse_variable(env_var(TOKEN_VARIABLE))?, held.tokens());
+    let mut tokens = parse_variable(env_var(TOKEN_VARIABLE))?;
+    let own = held.tokens();
     tokens.retain(|outer| own.iter().all(|token| token.path != outer.path));
     let variables = [
         (
@@ -101,7 +102,8 @@ async fn follow(
     };
     loop {
         // In this order, a pause between two steps can only make the deadline earlier.
-        let (renewed, now) = (held.renewed(), boot_time());
+        let renewed = held.renewed();
+        let now = boot_time();
         let Ok(remaining) = held.remaining() else {
             // An expired deadline also keeps a command from starting.
             channel.send(&Instruction::RunUntil(deadline)).await;

@@ -106,7 +106,8 @@ fn parent_in(stat: &str) -> Option<i32> {
 
 /// Returns parents before their children, so that a shell cannot start its next command.
 fn descendants_of(top: i32, mut children: BTreeMap<i32, Vec<i32>>) -> Vec<i32> {
-    let (mut found, mut next) = (children.remove(&top).unwrap_or_default(), 0);
+    let mut found = children.remove(&top).unwrap_or_default();
+    let mut next = 0;
     while let Some(pid) = found.get(next).copied() {
         found.extend(children.remove(&pid).unwrap_or_default());
         next += 1;

@@ -162,7 +162,8 @@ pub fn main(args: &[OsString]) -> Result<()> {
 }
 
 async fn supervise(mut channel: Channel, mut command: Command) -> io::Result<()> {
-    let (mut signals, mut children) = (Signals::listen()?, signal(SignalKind::child())?);
+    let mut signals = Signals::listen()?;
+    let mut children = signal(SignalKind::child())?;
     // A terminal stops the entire process group, but the deadline must still be kept. Unlike an
     // ignored signal, a handled one has its default effect on COMMAND.
     let stops = [Signal::TSTP, Signal::TTIN, Signal::TTOU].into_iter();

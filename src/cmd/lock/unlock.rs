@@ -41,10 +41,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             HeldLock::unlock(&cx.connect().await?, &tokens).await?;
         }
     }
-    match cx.json() {
-        true => cx.out.json(&Unlocked {
+    if cx.json() {
+        cx.out.json(&Unlocked {
             path: path.as_str(),
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }

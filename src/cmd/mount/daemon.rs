@@ -50,9 +50,10 @@ pub fn start(args: &[OsString], quiet: bool) -> Outcome {
             _ => Error::failed(format!("the daemon ended before it was ready ({status})")).into(),
         });
     }
-    match quiet {
-        true => Ok(()),
-        false => io::stdout().write_all(&line).map_err(Failure::output),
+    if quiet {
+        Ok(())
+    } else {
+        io::stdout().write_all(&line).map_err(Failure::output)
     }
 }
 

@@ -61,9 +61,10 @@ impl<'a> Entry<'a> {
             return Ok(());
         };
         out.write_all(b" -> ")?;
-        match terminal {
-            true => write!(out, "{}", Escaped::always(&String::from_utf8_lossy(target))),
-            false => out.write_all(target),
+        if terminal {
+            write!(out, "{}", Escaped::always(&String::from_utf8_lossy(target)))
+        } else {
+            out.write_all(target)
         }
     }
 
@@ -86,7 +87,8 @@ impl<'a> Entry<'a> {
             EntryInfo::Bare { .. } => return Ok(()),
         };
         let mode = ModeString(self.info.kind(), attrs.mode);
-        let (owner, group) = (self.names.user(attrs.uid), self.names.group(attrs.gid));
+        let owner = self.names.user(attrs.uid);
+        let group = self.names.group(attrs.gid);
         write!(out, "{mode} {owner:<8} {group:<8} ")?;
         let width = if style.human { 8 } else { 14 };
         match self.device() {

@@ -76,9 +76,10 @@ pub fn render_error(error: &Error, json: bool) -> String {
     let with_hint = default_hint(error).map(|step| error.clone().hint(step));
     let error = with_hint.as_ref().unwrap_or(error);
     if !json {
-        let unknown_outcome_note = match error.may_have_happened {
-            true => "; it may have happened",
-            false => "",
+        let unknown_outcome_note = if error.may_have_happened {
+            "; it may have happened"
+        } else {
+            ""
         };
         // Names can come from other users, so escape terminal control characters.
         return format!(

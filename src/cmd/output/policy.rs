@@ -21,7 +21,9 @@ pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'
             from,
         }
     };
-    let (default, count, ms) = (Settings::default(), Unit::Count, Unit::Milliseconds);
+    let default = Settings::default();
+    let count = Unit::Count;
+    let ms = Unit::Milliseconds;
     vec![
         setting("keep-versions", count, default.keep_versions.into(), |p| {
             p.keep_versions.map(u64::from)
@@ -52,8 +54,10 @@ pub fn describe_change(
     let mut changed = policies.to_vec();
     changed.retain(|(dir, _)| !(reset && dir == path));
     changed.push((path.clone(), set));
-    let (before, after) = (effective_settings(policies), effective_settings(&changed));
-    let (mut changes, mut keeps_less) = (Vec::new(), false);
+    let before = effective_settings(policies);
+    let after = effective_settings(&changed);
+    let mut changes = Vec::new();
+    let mut keeps_less = false;
     for (old, new) in before
         .iter()
         .zip(&after)

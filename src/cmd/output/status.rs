@@ -99,7 +99,8 @@ fn subject_name(status: &ClusterStatus, check: &HealthCheck) -> Option<String> {
 fn render_in_full(status: &ClusterStatus, role: CheckRole) -> String {
     let mut text = String::new();
     for all in by_code(status, role) {
-        let (code, hint) = (safe(&all[0].code), safe(&all[0].hint));
+        let code = safe(&all[0].code);
+        let hint = safe(&all[0].hint);
         for check in all.iter().take(CHECKS_PER_CODE_MAX) {
             text += &format!("  [{code}] {}\n", safe(&check.message));
         }
@@ -146,7 +147,8 @@ fn render_nodes(nodes: &[NodeStatus]) -> String {
     }
     let states = states.iter();
     let states: Vec<String> = (states.map(|(it, count)| format!("{count} {}", safe(it)))).collect();
-    let (count, states) = (nodes.len(), states.join(", "));
+    let count = nodes.len();
+    let states = states.join(", ");
     format!("{table}{count} nodes ({states}); `dfs node ls` lists them all\n")
 }
 
@@ -257,8 +259,9 @@ fn safe(text: &str) -> String {
 }
 
 fn or_dash(text: &str) -> String {
-    match text.is_empty() {
-        true => "-".into(),
-        false => safe(text),
+    if text.is_empty() {
+        "-".into()
+    } else {
+        safe(text)
     }
 }

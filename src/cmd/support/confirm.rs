@@ -47,15 +47,14 @@ impl ConfirmFlags {
         let details = details.unwrap_or_default();
         if self.dry_run {
             let action_text = Escaped::always(action);
-            match cx.json() {
-                true => cx.out.json(&DryRunJson {
+            if cx.json() {
+                cx.out.json(&DryRunJson {
                     dry_run: true,
                     would: action,
                     impact: impact.map(ImpactJson),
-                })?,
-                false => {
-                    (cx.out).write(|out| write!(out, "dry run: would {action_text}\n{details}"))?
-                }
+                })?
+            } else {
+                (cx.out).write(|out| write!(out, "dry run: would {action_text}\n{details}"))?
             }
             return Ok(false);
         }

@@ -71,7 +71,8 @@ impl Context {
     /// Returns the operation id of a resumable command: the one given with `--op-id`, or a new one.
     /// Records it, so that an error that interrupts the command can name it.
     pub fn resumable_op(&self, op: &OpFlag) -> OpFlag {
-        let (given, is_generated) = (op.op_id.clone(), op.op_id.is_none());
+        let given = op.op_id.clone();
+        let is_generated = op.op_id.is_none();
         let id = given.unwrap_or_else(|| SessionId(self.env.rng.bytes16()).to_string());
         let id = self.resume_op_id.get_or_init(|| id).clone();
         OpFlag {
@@ -192,9 +193,10 @@ impl Context {
     /// Returns the options for connecting to the configured addresses with `identity`.
     pub fn connect_options(&self, identity: &Identity) -> Result<ConnectOptions> {
         let named = &self.config.client.cluster;
-        let endpoints = match named.is_empty() {
-            true => identity.addresses.clone(),
-            false => named.clone(),
+        let endpoints = if named.is_empty() {
+            identity.addresses.clone()
+        } else {
+            named.clone()
         };
         let tls = ClientTls::new(&identity.credentials)?;
         let mut options = ConnectOptions::new(endpoints, tls);

@@ -31,7 +31,8 @@ pub async fn find(client: &Client, user: &str, uid: Uid) -> Result<Option<DfsPat
 /// # Errors
 /// `exists` if the name is taken by anything else.
 pub async fn create(client: &Client, user: &UserInfo) -> Result<DfsPath> {
-    let (name, path) = (&user.name, path_of(&user.name)?);
+    let name = &user.name;
+    let path = path_of(&user.name)?;
     let mkdir = Op::Mkdir {
         path: path.clone(),
         parents: true,

@@ -92,13 +92,16 @@ impl Renewal {
 impl ExpiringIdentity {
     /// Logs a failed renewal. The next command tries again.
     fn log_failure(&self, error: &Error) {
-        let (path, days_left, why) = (self.path.display(), self.days_left, &error.message);
-        match days_left < WARN_BELOW_DAYS {
-            true => tracing::warn!(
+        let path = self.path.display();
+        let days_left = self.days_left;
+        let why = &error.message;
+        if days_left < WARN_BELOW_DAYS {
+            tracing::warn!(
                 "{path}: this identity expires in {days_left} days and could not be renewed \
                  ({why}); after it expires you need `dfs login` with a new token"
-            ),
-            false => tracing::debug!("{path}: not renewed ({why})"),
+            )
+        } else {
+            tracing::debug!("{path}: not renewed ({why})")
         }
     }
 }

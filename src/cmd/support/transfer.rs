@@ -20,10 +20,13 @@ pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
         return Ok(());
     }
     let path = Escaped::new(file.path.as_str(), cx.out.terminal);
-    let (version, etag) = (file.etag.version, file.etag);
+    let version = file.etag.version;
+    let etag = file.etag;
     let unchanged = if file.new_version { "" } else { " (unchanged)" };
-    let (size, sent) = (human_size(file.size), human_size(file.sent_bytes));
-    let (reused, lost) = (reused(file.reused_bytes), lost(file.not_kept));
+    let size = human_size(file.size);
+    let sent = human_size(file.sent_bytes);
+    let reused = reused(file.reused_bytes);
+    let lost = lost(file.not_kept);
     cx.out.line(format_args!(
         "{path} version {version}{unchanged}, {size}, sent {sent}{reused}, etag {etag}{lost}"
     ))
@@ -39,13 +42,15 @@ pub fn show_get(cx: &Context, file: &GetReport, text: bool) -> Outcome {
     };
     let local = local.display().to_string();
     let local = Escaped::new(&local, cx.out.terminal);
-    let (size, fetched) = (human_size(file.size), human_size(file.fetched_bytes));
+    let size = human_size(file.size);
+    let fetched = human_size(file.fetched_bytes);
     let what = match (GetJson::link_target(file), file.kind()) {
         (Some(to), _) => format!("symbolic link to {}", Escaped::new(&to, cx.out.terminal)),
         (None, Kind::File) => format!("{size}, fetched {fetched}{}", reused(file.kept_bytes)),
         (None, kind) => kind.noun().to_owned(),
     };
-    let (version, lost) = (file.etag.version, lost(file.not_kept));
+    let version = file.etag.version;
+    let lost = lost(file.not_kept);
     cx.out
         .line(format_args!("{local} version {version}, {what}{lost}"))
 }
@@ -65,13 +70,12 @@ pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
         Count(tree.special_files, "special file", "special files"),
     ];
     let others: String = nonzero(others).map(|count| format!(", {count}")).collect();
-    let (size, moved) = (human_size(tree.bytes), human_size(tree.transferred_bytes));
+    let size = human_size(tree.bytes);
+    let moved = human_size(tree.transferred_bytes);
     let target = Escaped::new(target, cx.out.terminal);
-    let (reused, lost, failed) = (
-        reused(tree.reused_bytes),
-        lost(tree.not_kept),
-        failed(tree.failed),
-    );
+    let reused = reused(tree.reused_bytes);
+    let lost = lost(tree.not_kept);
+    let failed = failed(tree.failed);
     cx.out.line(format_args!(
         "{target}: {files}, {dirs}{others}, {size}, transferred {moved}{reused}{lost}{failed}"
     ))
@@ -107,13 +111,16 @@ pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -
         Count(sync.conflicts, "conflict", "conflicts"),
     ];
     let others: String = nonzero(others).map(|count| format!(", {count}")).collect();
-    let sent = match dry_run {
-        true => " (dry run)".to_owned(),
-        false => format!(", transferred {}", human_size(sync.sent_bytes)),
+    let sent = if dry_run {
+        " (dry run)".to_owned()
+    } else {
+        format!(", transferred {}", human_size(sync.sent_bytes))
     };
     let target = Escaped::new(target, cx.out.terminal);
-    let (copied, unchanged) = (sync.copied, sync.unchanged);
-    let (lost, failed) = (lost(sync.not_kept), failed(sync.failed));
+    let copied = sync.copied;
+    let unchanged = sync.unchanged;
+    let lost = lost(sync.not_kept);
+    let failed = failed(sync.failed);
     cx.out.line(format_args!(
         "{target}: {copied} copied, {unchanged} unchanged{others}{sent}{lost}{failed}"
     ))

@@ -67,9 +67,10 @@ fn section(level: &str, verb: &Command) -> String {
         text += &format!("\n`{}`\n", usage.trim_start_matches("Usage: "));
     }
     for paragraph in paragraphs(verb) {
-        text += &match paragraph.starts_with(' ') {
-            true => format!("\n```text\n{paragraph}\n```\n"),
-            false => format!("\n{}\n", escape(&paragraph)),
+        text += &if paragraph.starts_with(' ') {
+            format!("\n```text\n{paragraph}\n```\n")
+        } else {
+            format!("\n{}\n", escape(&paragraph))
         };
     }
     if verb.has_subcommands() {

@@ -150,11 +150,14 @@ impl Setting {
         if range.contains(&value) || (can_be_off && value == 0) {
             return Ok(value);
         }
-        let (least, most) = (self.format(*range.start()), self.format(*range.end()));
-        let hint = match *range.end() >= COUNT_MAX {
-            true if can_be_off => format!("choose at least {least}, or 0 for no such splits"),
-            true => format!("choose at least {least}"),
-            false => format!("choose a value from {least} to {most}"),
+        let least = self.format(*range.start());
+        let most = self.format(*range.end());
+        let hint = if *range.end() < COUNT_MAX {
+            format!("choose a value from {least} to {most}")
+        } else if can_be_off {
+            format!("choose at least {least}, or 0 for no such splits")
+        } else {
+            format!("choose at least {least}")
         };
         let why = format!("{} is out of range ({reason})", self.format(value));
         Err(Error::usage(why).at(self.name()).hint(hint))
@@ -335,7 +338,8 @@ mod tests {
 
     #[test]
     fn the_cluster_overrides_a_node_and_merges_stay_below_splits() {
-        let (mut cluster, mut own) = (Values::default(), Values::default());
+        let mut cluster = Values::default();
+        let mut own = Values::default();
         own.set(Setting::SplitEntries, Some(5_000));
         cluster.set(Setting::MergeEntries, Some(5_000));
         let check = |cluster: &Values, changed| cluster.ensure_consistent(&own, changed).is_ok();

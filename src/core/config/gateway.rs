@@ -38,12 +38,15 @@ pub fn gateway_address(text: &str) -> Result<SocketAddr> {
 
 /// Parses a list of host names.
 pub(super) fn domains(text: &str) -> Result<Vec<String>> {
-    let parse = |domain: &str| match is_host(domain) && !domain.contains(':') {
-        true => Ok(domain.to_ascii_lowercase()),
-        false => Err(
-            Error::usage(format!("bad domain `{domain}` (not a host name)"))
-                .hint("write it as s3.example.com, without a scheme or port"),
-        ),
+    let parse = |domain: &str| {
+        if is_host(domain) && !domain.contains(':') {
+            Ok(domain.to_ascii_lowercase())
+        } else {
+            Err(
+                Error::usage(format!("bad domain `{domain}` (not a host name)"))
+                    .hint("write it as s3.example.com, without a scheme or port"),
+            )
+        }
     };
     items(text).map(parse).collect()
 }
@@ -53,12 +56,13 @@ pub(super) fn domains(text: &str) -> Result<Vec<String>> {
 pub(super) fn origins(text: &str) -> Result<Vec<String>> {
     let parse = |origin: &str| {
         let host = origin.split_once("://").map(|(_, host)| host);
-        match origin == "*" || (origin.is_ascii() && host.is_some_and(is_host)) {
-            true => Ok(origin.to_ascii_lowercase()),
-            false => Err(
+        if origin == "*" || (origin.is_ascii() && host.is_some_and(is_host)) {
+            Ok(origin.to_ascii_lowercase())
+        } else {
+            Err(
                 Error::usage(format!("bad origin `{origin}` (not SCHEME://HOST[:PORT])"))
                     .hint("write it as https://app.example.com, or * for all"),
-            ),
+            )
         }
     };
     items(text).map(parse).collect()

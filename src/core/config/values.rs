@@ -85,9 +85,10 @@ fn split_address(text: &str) -> Result<(String, u16), &'static str> {
         Some(inner) => (inner.split('%').next()).is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok()),
         None => !host.contains([':', '[', ']', '/']),
     };
-    match is_valid && !host.contains(char::is_whitespace) {
-        true => Ok((host.to_owned(), port)),
-        false => Err("not a host name or IP address"),
+    if is_valid && !host.contains(char::is_whitespace) {
+        Ok((host.to_owned(), port))
+    } else {
+        Err("not a host name or IP address")
     }
 }
 
@@ -107,12 +108,15 @@ pub fn value_text(value: &toml::Value) -> Result<String> {
 
 /// Parses a list of absolute paths, separated by commas.
 pub fn directories(text: &str) -> Result<Vec<std::path::PathBuf>> {
-    let parse = |path: &str| match path.starts_with('/') {
-        true => Ok(path.into()),
-        false => Err(
-            Error::usage(format!("bad directory `{path}` (not an absolute path)"))
-                .hint("write a list of absolute paths that contain no comma"),
-        ),
+    let parse = |path: &str| {
+        if path.starts_with('/') {
+            Ok(path.into())
+        } else {
+            Err(
+                Error::usage(format!("bad directory `{path}` (not an absolute path)"))
+                    .hint("write a list of absolute paths that contain no comma"),
+            )
+        }
     };
     let paths = text.split(',').map(str::trim);
     paths.filter(|path| !path.is_empty()).map(parse).collect()
@@ -124,7 +128,8 @@ pub fn size_between(text: &str, min: u64, max: u64) -> Result<u64> {
     if (min..=max).contains(&size) {
         return Ok(size);
     }
-    let (min, max) = (exact_size(min), exact_size(max));
+    let min = exact_size(min);
+    let max = exact_size(max);
     Err(
         Error::usage(format!("bad size `{text}` (not from {min} to {max})"))
             .hint("choose a size inside these bounds"),

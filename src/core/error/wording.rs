@@ -93,7 +93,8 @@ fn message(reason: Reason, path: Option<&str>) -> String {
             return format!("the directory {} does not exist", ancestor(path, depth));
         }
         R::AncestorNotDir { depth, kind } => {
-            let (ancestor, kind) = (ancestor(path, depth), kind.noun());
+            let ancestor = ancestor(path, depth);
+            let kind = kind.noun();
             return format!("{ancestor} is a {kind} (not a directory)");
         }
         R::NotDir { kind } => return format!("it is a {} (not a directory)", kind.noun()),
@@ -201,7 +202,8 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         }
         R::NoSuchLease => "no such lock (it has expired or was released, or it is another user's)",
         R::InvalidTtl => {
-            let (seconds, hours) = (LEASE_TTL_MS_MIN / 1_000, LEASE_TTL_MS_MAX / 3_600_000);
+            let seconds = LEASE_TTL_MS_MIN / 1_000;
+            let hours = LEASE_TTL_MS_MAX / 3_600_000;
             return format!("the TTL of a lock must be between {seconds}s and {hours}h");
         }
         R::TooManyLeases { max } => return format!("too many locks (the limit is {max})"),

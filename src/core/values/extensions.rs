@@ -46,9 +46,10 @@ impl Extensions {
 
     /// Like [`Self::set`], but removes a field that has its default value.
     pub fn set_or_remove<T: Extension + Default + PartialEq>(&mut self, field: &T) {
-        match *field == T::default() {
-            true => drop(self.0.remove(&T::TAG)),
-            false => self.set(field),
+        if *field == T::default() {
+            drop(self.0.remove(&T::TAG))
+        } else {
+            self.set(field)
         }
     }
 

@@ -71,7 +71,8 @@ impl ChunkRange {
     /// Returns whether the range is not empty, lies in its chunk, and consists of entire
     /// verification groups. Only then can it be verified without revealing the bytes next to it.
     pub fn is_valid(&self) -> bool {
-        let (end, chunk_len) = (self.end(), u64::from(self.chunk_len));
+        let end = self.end();
+        let chunk_len = u64::from(self.chunk_len);
         self.len > 0
             && end <= chunk_len
             && chunk_len <= CHUNK_BYTES_MAX

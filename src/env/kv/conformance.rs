@@ -274,7 +274,8 @@ fn commit(engine: &dyn KvEngine, model: &mut Model, changes: &[(Vec<u8>, Option<
 }
 
 fn run(backend: &dyn Backend, steps: &[Step]) {
-    let (mut engine, mut model) = (backend.open(), Model::new());
+    let mut engine = backend.open();
+    let mut model = Model::new();
     let mut open_readers: Vec<(Box<dyn KvRead>, Model)> = Vec::new();
     for step in steps {
         match step {

@@ -24,7 +24,8 @@ fn allocated(path: &Path) -> u64 {
 
 #[tokio::test]
 async fn zeroed_ranges_are_allocated() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), disk());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = disk();
     let path = dir.path().join("a");
     let file = create(&disk, &path).await;
     file.zero(0, 4 * MIB).await.unwrap();
@@ -35,7 +36,8 @@ async fn zeroed_ranges_are_allocated() {
 
 #[tokio::test]
 async fn allocate_reserves_disk_blocks() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), disk());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = disk();
     let path = dir.path().join("a");
     let file = create(&disk, &path).await;
     for end in [0, 2 * MIB] {
@@ -48,7 +50,8 @@ async fn allocate_reserves_disk_blocks() {
 
 #[tokio::test]
 async fn files_and_directories_are_private_to_their_owner() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), disk());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = disk();
     let inner = dir.path().join("x/y");
     disk.create_dir(&inner).await.unwrap();
     create(&disk, &inner.join("a")).await;
@@ -68,7 +71,8 @@ fn block(disk: &RealDisk) -> SyncSender<()> {
 
 #[tokio::test]
 async fn log_append_does_not_queue_behind_other_io() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), RealDisk::new(1, 1));
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RealDisk::new(1, 1);
     let log = create(&disk, &dir.path().join("log")).await;
     let release = block(&disk);
     let entry = vec![Bytes::from_static(b"entry")];
@@ -81,7 +85,8 @@ async fn log_append_does_not_queue_behind_other_io() {
 
 #[tokio::test]
 async fn dropping_the_future_does_not_cancel_the_write() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), RealDisk::new(1, 1));
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RealDisk::new(1, 1);
     let file = create(&disk, &dir.path().join("a")).await;
     let release = block(&disk);
     {
@@ -95,7 +100,8 @@ async fn dropping_the_future_does_not_cancel_the_write() {
 
 #[tokio::test]
 async fn many_concurrent_writes_all_complete() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), disk());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = disk();
     let file = create(&disk, &dir.path().join("a")).await;
     let writes = (0..2_000u64).map(|number| {
         let data = Bytes::from(number.to_le_bytes().to_vec());
@@ -117,7 +123,8 @@ fn aligned(len: usize, fill: u8) -> Bytes {
 
 #[tokio::test]
 async fn direct_and_buffered_writes_are_coherent() {
-    let (dir, disk) = (tempfile::tempdir().unwrap(), disk());
+    let dir = tempfile::tempdir().unwrap();
+    let disk = disk();
     let file = create(&disk, &dir.path().join("a")).await;
     let mut expected = Vec::new();
     let parts = [

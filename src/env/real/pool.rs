@@ -134,7 +134,8 @@ impl Shared {
 
     /// Waits for the next job. Returns `None` if the thread should exit.
     fn take(&self) -> Option<Job> {
-        let (mut state, mut has_timed_out) = (self.state.lock(), false);
+        let mut state = self.state.lock();
+        let mut has_timed_out = false;
         loop {
             if let Some(job) = state.queue.pop_front() {
                 drop(state);
@@ -199,7 +200,8 @@ mod tests {
         let barrier = Arc::new(Barrier::new(3));
         let (send, receive) = sync_channel(3);
         for _ in 0..3 {
-            let (barrier, send) = (barrier.clone(), send.clone());
+            let barrier = barrier.clone();
+            let send = send.clone();
             pool.submit(Box::new(move || {
                 barrier.wait();
                 send.send(std::thread::current().name().unwrap().to_string())

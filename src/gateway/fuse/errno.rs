@@ -15,10 +15,11 @@ static LAST_LOGGED: Mutex<Option<(Error, u64)>> = Mutex::new(None);
 
 /// Returns the error number that a local file system gives in the same situation.
 pub fn of(error: &Error) -> Errno {
-    match error.may_have_happened {
+    if error.may_have_happened {
         // An unknown outcome is EIO, because any other errno would claim that nothing has changed.
-        true => Errno::EIO,
-        false => (error.reason.and_then(of_reason)).unwrap_or_else(|| of_code(error.code)),
+        Errno::EIO
+    } else {
+        (error.reason.and_then(of_reason)).unwrap_or_else(|| of_code(error.code))
     }
 }
 

@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn the_reference_has_the_present_document() {
-        let (path, document) = ("../../../docs/reference/openapi.json", document());
+        let path = "../../../docs/reference/openapi.json";
+        let document = document();
         if std::env::var_os("DFS_BLESS").is_some() {
             std::fs::write(path, &document).unwrap();
         }

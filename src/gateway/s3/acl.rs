@@ -49,12 +49,15 @@ pub(crate) async fn describe(
         }),
         permission: Some(dto::Permission::from_static(permission)),
     };
-    let (owner, mut grants) = (cx.owner(uid), Vec::new());
+    let owner = cx.owner(uid);
+    let mut grants = Vec::new();
     if publisher(&cx.shared, subject, xattrs).await?.is_some() {
-        let (group, read) = (dto::Type::GROUP, dto::Permission::READ);
+        let group = dto::Type::GROUP;
+        let read = dto::Permission::READ;
         grants.push(grant(group, read, dto::Owner::default(), Some(ALL_USERS)));
     }
-    let (user, all) = (dto::Type::CANONICAL_USER, dto::Permission::FULL_CONTROL);
+    let user = dto::Type::CANONICAL_USER;
+    let all = dto::Permission::FULL_CONTROL;
     grants.push(grant(user, all, owner.clone(), None));
     Ok((owner, grants))
 }
@@ -96,9 +99,10 @@ fn is_public_policy(policy: &dto::AccessControlPolicy, owner: &str) -> Option<bo
 /// Publishes the listing of a bucket, or ends that.
 pub(crate) async fn set_on_bucket(cx: &Context, bucket: &DfsPath, is_public: bool) -> S3Result<()> {
     let id = cx.bucket_dir(bucket).await?.attrs.id;
-    let value = match is_public {
-        true => cx.sign(&Subject::bucket(id)),
-        false => Bytes::new(),
+    let value = if is_public {
+        cx.sign(&Subject::bucket(id))
+    } else {
+        Bytes::new()
     };
     let stored = cx.set_xattr(bucket, Precondition::Is(id), public::XATTR, value);
     stored.await.map_err(|error| to_s3(error, bucket))

@@ -129,7 +129,8 @@ impl Body {
     }
 
     fn wrong_length(&self) -> S3Error {
-        let (size, received) = (self.size, self.received);
+        let size = self.size;
+        let received = self.received;
         let how = if received > size { "longer" } else { "shorter" };
         s3_error!(
             IncompleteBody,
@@ -259,7 +260,8 @@ fn declared_size(headers: &HeaderMap) -> S3Result<u64> {
         Payload::UnsignedChunks | Payload::SignedChunks => "x-amz-decoded-content-length",
     };
     let number = |name| text(headers, name).and_then(|size| size.parse::<u64>().ok());
-    let (size, decoded) = (number(name), number("x-amz-decoded-content-length"));
+    let size = number(name);
+    let decoded = number("x-amz-decoded-content-length");
     // The framing of the chunks would be stored as content.
     if decoded.is_some() && decoded != size {
         return Err(s3_error!(

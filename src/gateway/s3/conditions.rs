@@ -213,7 +213,8 @@ mod tests {
     }
 
     fn status(pairs: &[(&'static str, &str)]) -> u16 {
-        let (etag, modified) = (dto::ETag::Strong("e".into()), date(MODIFIED.as_bytes()));
+        let etag = dto::ETag::Strong("e".into());
+        let modified = date(MODIFIED.as_bytes());
         match TARGET.check(&headers(pairs), &etag, &modified.unwrap()) {
             Ok(()) => 200,
             Err(Unmet::NotModified(_)) => 304,
@@ -232,10 +233,8 @@ mod tests {
 
     #[test]
     fn an_etag_overrides_a_time() {
-        let (stale, fresh) = (
-            ("if-unmodified-since", EARLIER),
-            ("if-modified-since", MODIFIED),
-        );
+        let stale = ("if-unmodified-since", EARLIER);
+        let fresh = ("if-modified-since", MODIFIED);
         assert_eq!(status(&[stale]), 412);
         assert_eq!(status(&[stale, ("if-match", "e")]), 200);
         assert_eq!(status(&[fresh]), 304);

@@ -249,9 +249,10 @@ impl Context {
         value: Bytes,
     ) -> dfs_client::Result<()> {
         let name = name.to_owned();
-        let change = match value.is_empty() {
-            true => XattrChange::Remove(name),
-            false => XattrChange::Set { name, value },
+        let change = if value.is_empty() {
+            XattrChange::Remove(name)
+        } else {
+            XattrChange::Set { name, value }
         };
         let op = Op::SetAttrs {
             path: path.clone(),

@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn a_failed_condition_is_412_and_a_file_in_the_way_is_409() {
-        let (current, kind) = (ETag::default(), Kind::File);
+        let current = ETag::default();
+        let kind = Kind::File;
         assert_eq!(name(Reason::FileExists { current }, "/s3/b/k").0, 412);
         assert_eq!(name(Reason::VersionMismatch { current }, "/s3/b/k").0, 412);
         let below_file = Reason::AncestorNotDir { depth: 3, kind };

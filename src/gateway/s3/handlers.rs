@@ -93,10 +93,11 @@ macro_rules! operations {
                 &self,
                 request: S3Request<dto::PutObjectInput>,
             ) -> S3Result<S3Response<dto::PutObjectOutput>> {
-                match guard::is_rename(&request.uri) {
-                    true => run(request, object::rename_object).await.map(S3Response::new),
-                    false => run(request, object::put_object).await,
-                }
+                if guard::is_rename(&request.uri) {
+run(request, object::rename_object).await.map(S3Response::new)
+} else {
+run(request, object::put_object).await
+}
             }
         }
     };

@@ -60,14 +60,15 @@ impl Key {
 
     /// Rejects a marker, for an operation that needs content.
     pub(crate) fn require_file(&self) -> S3Result<()> {
-        match self.is_marker {
-            false => Ok(()),
-            true => Err(s3_error!(
+        if self.is_marker {
+            Err(s3_error!(
                 InvalidArgument,
                 "{}/: a key that ends in `/` is a directory, and has no content; \
                  use another key",
                 printable(self.path.as_str())
-            )),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -127,7 +128,8 @@ mod tests {
 
     #[test]
     fn keys_that_a_tree_cannot_hold_are_rejected() {
-        let (long, deep) = ("x".repeat(256), ["x"; 300].join("/"));
+        let long = "x".repeat(256);
+        let deep = ["x"; 300].join("/");
         let keys = ["", "/", "/a", "a//b", "a//", "..", "a/../b", "./a"];
         for key in keys.into_iter().chain(["a/.snap", "a\0", &long, &deep]) {
             let error = parse(key).unwrap_err();
@@ -137,7 +139,8 @@ mod tests {
 
     #[test]
     fn a_trailing_slash_makes_a_marker() {
-        let (marker, file) = (parse("a/b/").unwrap(), parse("a/b").unwrap());
+        let marker = parse("a/b/").unwrap();
+        let file = parse("a/b").unwrap();
         assert!(marker.is_marker && !file.is_marker);
         assert_eq!(marker.path, file.path);
     }

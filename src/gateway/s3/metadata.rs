@@ -69,9 +69,10 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> S3Result<Xattrs> {
     let mut xattrs = Xattrs::default();
     let mut bytes = 0;
     for (name, value) in headers {
-        let value = match *name == CONTENT_ENCODING {
-            true => without_aws_chunked(value.as_bytes()),
-            false => Bytes::copy_from_slice(value.as_bytes()),
+        let value = if *name == CONTENT_ENCODING {
+            without_aws_chunked(value.as_bytes())
+        } else {
+            Bytes::copy_from_slice(value.as_bytes())
         };
         let name = name.as_str();
         let xattr = match name.strip_prefix(META_HEADER_PREFIX) {
@@ -153,7 +154,8 @@ pub(crate) fn retain_for_marker(xattrs: &mut Xattrs) {
 
 /// Records the checksum of the content whose ETag is `content`.
 pub(crate) fn set_checksum(xattrs: &mut Xattrs, checksum: &Checksum, content: S3Checksum) {
-    let (name, etag) = (checksum.algorithm.name(), etag::of_checksum(content));
+    let name = checksum.algorithm.name();
+    let etag = etag::of_checksum(content);
     let value = format!("{name} {} {}", checksum.text(), etag.value());
     xattrs.0.insert(CHECKSUM_XATTR.to_owned(), value.into());
 }

@@ -89,9 +89,10 @@ impl Handler {
             let value = HeaderValue::from_str(origin);
             value.map_err(|_| Error::usage(format!("bad origin {origin:?}")))
         };
-        let allowed = match origins.iter().any(|origin| origin == "*") {
-            true => AllowOrigin::any(),
-            false => AllowOrigin::list(origins.iter().map(parse).collect::<Result<Vec<_>>>()?),
+        let allowed = if origins.iter().any(|origin| origin == "*") {
+            AllowOrigin::any()
+        } else {
+            AllowOrigin::list(origins.iter().map(parse).collect::<Result<Vec<_>>>()?)
         };
         let cors = CorsLayer::new()
             .allow_origin(allowed)

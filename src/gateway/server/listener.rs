@@ -124,7 +124,8 @@ impl Listener {
                 has_unread_bytes: false.into(),
             };
             open.lock().insert(number, connection.closing.clone());
-            let (open, tls) = (open.clone(), self.tls.as_deref().map(Tls::acceptor));
+            let open = open.clone();
+            let tls = self.tls.as_deref().map(Tls::acceptor);
             let task = async move {
                 contain_panic(connection.serve(socket, tls)).await;
                 open.lock().remove(&number);

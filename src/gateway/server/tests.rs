@@ -46,7 +46,8 @@ async fn respond(mut request: Request<RequestBody>) -> Response<Full<Bytes>> {
 /// Returns the client's end of a new connection, and the semaphore that gets its permit back.
 fn connect(handler: Handler) -> (DuplexStream, Arc<Semaphore>) {
     let (client, server) = tokio::io::duplex(16 << 10);
-    let (env, permits) = (env(), Arc::new(Semaphore::new(1)));
+    let env = env();
+    let permits = Arc::new(Semaphore::new(1));
     let connection = Connection {
         env: env.clone(),
         handler,
@@ -159,7 +160,8 @@ async fn a_connection_ends_if_its_client_neither_asks_nor_reads() {
         (b"GET /large HTTP/1.1\r\n\r\n", WRITE_STALL_MAX),
     ];
     for (sent, limit) in cases {
-        let ((mut client, permits), started) = (connect(Handler::new(respond)), Instant::now());
+        let (mut client, permits) = connect(Handler::new(respond));
+        let started = Instant::now();
         client.write_all(sent).await.unwrap();
         let ended = timeout(limit + SECOND, permits.acquire()).await;
         assert!(ended.is_ok() && started.elapsed() >= limit, "{sent:?}");
@@ -206,7 +208,9 @@ async fn a_change_runs_to_its_end_after_its_client_has_vanished() {
 #[tokio::test]
 async fn the_listener_evicts_at_its_limit_survives_a_panic_and_finishes_requests_at_a_stop() {
     let listener = Listener::bind("127.0.0.1:0".parse().unwrap(), None, 2).unwrap();
-    let (address, env, stopping) = (listener.address(), env(), CancellationToken::new());
+    let address = listener.address();
+    let env = env();
+    let stopping = CancellationToken::new();
     let send = async |request: &[u8]| {
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(request).await.unwrap();
@@ -216,7 +220,8 @@ async fn the_listener_evicts_at_its_limit_survives_a_panic_and_finishes_requests
         let mut panicking = send(b"GET /panic HTTP/1.1\r\n\r\n").await;
         assert_eq!(response(&mut panicking).await, "");
 
-        let (mut silent, _partial) = (send(b"").await, send(b"GET / HT").await);
+        let mut silent = send(b"").await;
+        let _partial = send(b"GET / HT").await;
         let head = b"PUT /read HTTP/1.1\r\ncontent-length: 2\r\nexpect: 100-continue\r\n\r\n";
         let mut busy = send(head).await;
         assert_eq!(response(&mut silent).await, "");

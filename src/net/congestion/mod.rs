@@ -122,11 +122,13 @@ impl Signals {
     }
 
     fn record_ack(&mut self, round_trip: Duration, smoothed: Duration) {
-        (self.latest, self.smoothed) = (round_trip, smoothed);
+        self.latest = round_trip;
+        self.smoothed = smoothed;
         self.base = self.base.min(round_trip);
         self.packets += 1;
         if self.packets >= RECENT_PACKETS_MAX {
-            (self.packets, self.lost) = (self.packets / 2, self.lost / 2);
+            self.packets = self.packets / 2;
+            self.lost = self.lost / 2;
         }
     }
 
@@ -268,9 +270,10 @@ mod tests {
         let round_trip = Duration::from_millis(round_trip_ms);
         let mut seen = false;
         for packet in 1..=5_000u64 {
-            match packet.is_multiple_of(one_in) {
-                true => seen |= signals.record_loss(1),
-                false => signals.record_ack(round_trip, round_trip),
+            if packet.is_multiple_of(one_in) {
+                seen |= signals.record_loss(1);
+            } else {
+                signals.record_ack(round_trip, round_trip)
             }
         }
         seen

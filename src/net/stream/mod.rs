@@ -60,7 +60,8 @@ impl Stream {
     /// As [`RecvHalf::recv_frame`]; `unavailable` if there is no response.
     pub async fn recv_response(&mut self) -> Result<Bytes> {
         self.send.finish_request()?;
-        let (remote, limit) = (self.detector.remote, self.recv.stall_timeout);
+        let remote = self.detector.remote;
+        let limit = self.recv.stall_timeout;
         loop {
             self.wait_for_response().await.unwrap_or_else(|| {
                 let why = format!("no response from {remote} within {limit:.1?}");
@@ -76,12 +77,15 @@ impl Stream {
 
     /// Waits until the peer sends something. `None`: it has stalled.
     async fn wait_for_response(&mut self) -> Option<Result<()>> {
-        let (detector, limit) = (&self.detector, self.recv.stall_timeout);
-        let (plain, mut readable) = (limit / PLAIN_WAIT_DIVISOR, pin!(self.recv.readable()));
+        let detector = &self.detector;
+        let limit = self.recv.stall_timeout;
+        let plain = limit / PLAIN_WAIT_DIVISOR;
+        let mut readable = pin!(self.recv.readable());
         if let Ok(readable) = timeout(plain, &mut readable).await {
             return Some(readable);
         }
-        let (delivered, rest) = (self.send.delivered(), limit - plain);
+        let delivered = self.send.delivered();
+        let rest = limit - plain;
         // Boxed, so that the future of every request stays small.
         let slow = Box::pin(async move {
             let first = select(readable, Box::pin(delivered));

@@ -103,7 +103,9 @@ impl SendHalf {
             // Fails only if the direction has ended, which the write reports.
             let _ = self.stream.set_priority(BULK_PRIORITY);
         }
-        let (stream, detector, limit) = (&mut self.stream, &self.detector, self.stall_timeout);
+        let stream = &mut self.stream;
+        let detector = &self.detector;
+        let limit = self.stall_timeout;
         let sending = async {
             while parts.iter().any(|part| !part.is_empty()) {
                 match (detector.wait(Awaited::Space, limit, stream.write_chunks(parts))).await {
@@ -116,9 +118,10 @@ impl SendHalf {
             Some(Ok(()))
         };
         // The data waits in memory, so limit the total time that a slow reader can hold it.
-        let total = match self.is_inbound {
-            true => transfer_timeout_with(limit, bytes),
-            false => Duration::MAX,
+        let total = if self.is_inbound {
+            transfer_timeout_with(limit, bytes)
+        } else {
+            Duration::MAX
         };
         let sent = timeout(total, sending).await.ok().flatten();
         sent.unwrap_or_else(|| {

@@ -55,7 +55,8 @@ fn alice() -> Peer {
 
 #[tokio::test]
 async fn rejected_peer_receives_the_reason() {
-    let (ca, list) = (Ca::new(1), Arc::new(DenyList::default()));
+    let ca = Ca::new(1);
+    let list = Arc::new(DenyList::default());
     list.reject(node_peer(4), AdmissionError::NodeRemoved);
     list.reject(
         alice(),
@@ -91,7 +92,8 @@ async fn rejected_peer_receives_the_reason() {
 
 #[tokio::test]
 async fn recheck_closes_the_connection_of_a_removed_peer() {
-    let (ca, list) = (Ca::new(1), Arc::new(DenyList::default()));
+    let ca = Ca::new(1);
+    let list = Arc::new(DenyList::default());
     let server = server_with_admission(&ca.node(1), list.clone()).await;
     let user = ClientTls::new(&ca.user()).unwrap();
     let node = ClientTls::new(&ca.node(2)).unwrap();
@@ -124,7 +126,8 @@ async fn recheck_closes_the_connection_of_a_removed_peer() {
 
 #[tokio::test]
 async fn temporary_rejection_keeps_open_connections() {
-    let (ca, list) = (Ca::new(1), Arc::new(DenyList::default()));
+    let ca = Ca::new(1);
+    let list = Arc::new(DenyList::default());
     let server = server_with_admission(&ca.node(1), list.clone()).await;
     let user = ClientTls::new(&ca.user()).unwrap();
     let open = connect(&server, ALPN_CLIENT, &user).await.unwrap();
@@ -140,7 +143,8 @@ async fn temporary_rejection_keeps_open_connections() {
 
 #[tokio::test]
 async fn recheck_skips_closed_connections() {
-    let (ca, list) = (Ca::new(1), Arc::new(DenyList::default()));
+    let ca = Ca::new(1);
+    let list = Arc::new(DenyList::default());
     let server = server_with_admission(&ca.node(1), list.clone()).await;
     let user = ClientTls::new(&ca.user()).unwrap();
     let gone = connect(&server, ALPN_CLIENT, &user).await.unwrap();
@@ -196,7 +200,8 @@ async fn client_endpoint_has_nothing_to_renew_or_recheck() {
 async fn idle_connection_is_evicted_at_the_per_user_limit() {
     let ca = Ca::new(1);
     let server = server(&ca.node(1)).await;
-    let (endpoint, to) = (client().await, server.local_addr());
+    let endpoint = client().await;
+    let to = server.local_addr();
     let user = ClientTls::new(&ca.user()).unwrap();
     let mut open = Vec::new();
     for _ in 0..OPTIONS.connections_per_user_max() {
@@ -230,7 +235,8 @@ async fn idle_connection_is_evicted_at_the_per_user_limit() {
 async fn users_cannot_exhaust_the_connections_of_nodes_and_admins() {
     let ca = Ca::new(1);
     let server = server(&ca.node(1)).await;
-    let (endpoint, to) = (client().await, server.local_addr());
+    let endpoint = client().await;
+    let to = server.local_addr();
     let users = ["ann", "bob", "eve", "joe"].map(|name| {
         let issued = ca.issue(&format!("user:{name}:staff"), VALID);
         ClientTls::new(&issued).unwrap()
@@ -250,7 +256,8 @@ async fn users_cannot_exhaust_the_connections_of_nodes_and_admins() {
     assert!(error.message.contains("too many connections"), "{error}");
     let admin = ClientTls::new(&ca.issue("admin:root:staff", VALID)).unwrap();
     let node = ClientTls::new(&ca.node(2)).unwrap();
-    let (admin, node) = ((ALPN_CLIENT, &admin), (ALPN_NODE, &node));
+    let admin = (ALPN_CLIENT, &admin);
+    let node = (ALPN_NODE, &node);
     for (alpn, tls) in [admin; OPTIONS.admin_connections_min()]
         .into_iter()
         .chain([node; 8])

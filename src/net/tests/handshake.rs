@@ -48,7 +48,8 @@ async fn valid_peers_are_admitted_and_identified() {
 
 #[tokio::test]
 async fn a_client_of_another_cluster_is_denied() {
-    let (here, there) = (Ca::new(1), Ca::new(2));
+    let here = Ca::new(1);
+    let there = Ca::new(2);
     for credentials in [there.user(), there.node(2)] {
         let tls = ClientTls::new(&credentials).unwrap();
         let error = connect_error(&here, ALPN_CLIENT, &tls).await;
@@ -63,7 +64,8 @@ async fn a_client_of_another_cluster_is_denied() {
 #[tokio::test]
 async fn forged_client_that_trusts_the_server_is_denied() {
     // The cluster id is the same, so only the CA's signature differs.
-    let (here, forger) = (Ca::new(1), Ca::new(1));
+    let here = Ca::new(1);
+    let forger = Ca::new(1);
     let mut forged = forger.user();
     forged.ca = here.der().to_vec();
     let tls = ClientTls::new(&forged).unwrap();
@@ -74,7 +76,8 @@ async fn forged_client_that_trusts_the_server_is_denied() {
 
 #[tokio::test]
 async fn a_server_that_trusts_the_client_but_is_forged_is_denied() {
-    let (here, forger) = (Ca::new(1), Ca::new(1));
+    let here = Ca::new(1);
+    let forger = Ca::new(1);
     let mut forged = forger.node(1);
     forged.ca = here.der().to_vec();
     let server = server(&forged).await;
@@ -232,11 +235,13 @@ async fn port_in_use_and_invalid_remote_address_are_reported() {
 
 #[tokio::test]
 async fn certificates_issued_by_the_authority_are_trusted() {
-    let (rng, now) = (OsRng, WallTime(NOW * 1_000));
+    let rng = OsRng;
+    let now = WallTime(NOW * 1_000);
     let authority = Authority::create(&rng, ClusterId([5; 16]), Validity::days(now, CA_DAYS));
     let authority = authority.unwrap();
     let issue = |subject: &str, days| {
-        let (subject, addresses) = (Subject::parse(subject).unwrap(), ["127.0.0.1:1".to_owned()]);
+        let subject = Subject::parse(subject).unwrap();
+        let addresses = ["127.0.0.1:1".to_owned()];
         authority
             .issue(&rng, &subject, 77, Validity::days(now, days), &addresses)
             .unwrap()

@@ -43,7 +43,8 @@ async fn pin_finds_the_ca_which_is_sent_only_on_the_join_protocol() {
 
 #[tokio::test]
 async fn another_cluster_fails_the_pin_check() {
-    let (here, there) = (Ca::new(1), Ca::new(2));
+    let here = Ca::new(1);
+    let there = Ca::new(2);
     assert_wrong_pin(&join_server(&here, &there.node(1)).await.unwrap_err());
     // So does a cluster with the same id and another CA.
     assert_wrong_pin(&join_server(&here, &Ca::new(1).node(1)).await.unwrap_err());
@@ -95,7 +96,8 @@ async fn a_pin_is_for_joining_only() {
 async fn only_join_requests_are_rate_limited() {
     let ca = Ca::new(1);
     let server = server(&ca.node(1)).await;
-    let (one, two) = (client().await, client().await);
+    let one = client().await;
+    let two = client().await;
     let to = server.local_addr();
     let one = one
         .connect(to, ALPN_JOIN, &pinned(&ca), WAIT)

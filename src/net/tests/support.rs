@@ -189,7 +189,8 @@ async fn respond(incoming: Incoming) -> Result<()> {
             stream.send_frame(text.as_bytes()).await?;
         }
         b"sink" => {
-            let (mut length, mut hash) = (0, blake3::Hasher::new());
+            let mut length = 0;
+            let mut hash = blake3::Hasher::new();
             while let Some(part) = stream.recv_bytes(1 << 20).await? {
                 length += part.len();
                 hash.update(&part);

@@ -81,7 +81,8 @@ async fn bulk_download_is_complete_and_in_order() {
         .unwrap();
     stream.finish().unwrap();
     // Mix read sizes and methods: the rest of a partly read packet must come next.
-    let (mut received, mut packets) = (BytesMut::with_capacity(BULK), Vec::new());
+    let mut received = BytesMut::with_capacity(BULK);
+    let mut packets = Vec::new();
     for max in [1, 7, 100_000, 300_001, 65_536].into_iter().cycle() {
         let before = received.len();
         if let Some(part) = stream.recv_bytes(max).await.unwrap() {

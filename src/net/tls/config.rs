@@ -235,9 +235,10 @@ impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let mut protocols = hello.alpn().into_iter().flatten();
         let joining = protocols.next() == Some(ALPN_JOIN) && protocols.next().is_none();
-        Some(match joining {
-            true => self.joining.clone(),
-            false => self.plain.clone(),
+        Some(if joining {
+            self.joining.clone()
+        } else {
+            self.plain.clone()
         })
     }
 }

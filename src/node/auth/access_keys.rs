@@ -87,7 +87,8 @@ impl Auth {
         }
         self.cluster.catch_up_with_root().await?;
         let user = self.cluster.active_user(&name)?;
-        let (id, created) = (access_key_id(&new.nonce), self.env.clock.wall());
+        let id = access_key_id(&new.nonce);
+        let created = self.env.clock.wall();
         let cipher = self.access_key_cipher().await?;
         let key = Box::new(AccessKey {
             sealed_secret: cipher.seal_new_secret(&*self.env.rng, user.uid, &id).into(),

@@ -60,9 +60,10 @@ impl Worker for IdentityWorker {
 
     async fn wait(&mut self, auth: &Arc<Auth>) {
         let is_new = auth.env.clock.now() < self.started_at + KEK_EXPECTED_WITHIN;
-        let pause = match is_new || auth.needs_kek() {
-            true => KEK_POLL_INTERVAL,
-            false => POLL_INTERVAL,
+        let pause = if is_new || auth.needs_kek() {
+            KEK_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
         };
         tokio::time::sleep(pause).await;
     }

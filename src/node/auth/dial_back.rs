@@ -72,7 +72,8 @@ impl Auth {
             Ok(Err(error)) => error.message,
             Err(_) => format!("no response within {DIAL_TIMEOUT:?}"),
         };
-        let (id, own) = (self.local.id, endpoint.local_addr());
+        let id = self.local.id;
+        let own = endpoint.local_addr();
         let why =
             format!("node {id}, listening on {own}, cannot reach this node at {address} ({cause})");
         Err(Error::failed(why).hint(

@@ -65,7 +65,9 @@ async fn redeem_token(
         Some(within) => (began + within).saturating_sub(env.clock.now()),
         None => ATTEMPT_TIMEOUT,
     };
-    let (mut failures, mut outcome_unknown, mut rounds) = (Vec::new(), false, 0);
+    let mut failures = Vec::new();
+    let mut outcome_unknown = false;
+    let mut rounds = 0;
     while rounds == 0 || (!left().is_zero() && (within.is_some() || rounds < ROUNDS)) {
         if rounds > 0 {
             tokio::time::sleep(RETRY_DELAY.min(left())).await;
@@ -115,11 +117,12 @@ async fn redeem_token(
     ));
     let check =
         "check the address, that `dfs serve` is running there, and that UDP traffic reaches it";
-    Err(match outcome_unknown {
-        true => error.unknown_outcome().hint(format!(
+    Err(if outcome_unknown {
+        error.unknown_outcome().hint(format!(
             "{check}; if the token is already used, create another"
-        )),
-        false => error.hint(check),
+        ))
+    } else {
+        error.hint(check)
     })
 }
 

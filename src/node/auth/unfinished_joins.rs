@@ -32,7 +32,8 @@ impl Worker for UnfinishedJoinWorker {
     }
 
     async fn work(&mut self, auth: &Arc<Auth>, errors: &Errors) {
-        let (view, now) = (auth.cluster.view(), auth.env.clock.now());
+        let view = auth.cluster.view();
+        let now = auth.env.clock.now();
         let nodes = view.cluster.nodes.iter();
         let joining = nodes.filter(|info| info.state == NodeState::Joining);
         let since = |node| (node, self.joining.get(&node).copied().unwrap_or(now));

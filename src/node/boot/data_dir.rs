@@ -126,11 +126,12 @@ pub(crate) async fn ensure_upgradable(env: &Env, dir: &Path) -> Result<()> {
 
 /// Adds the remedy to a denied access to a local file.
 fn with_access_hint(error: Error) -> Error {
-    match error.code == Code::Denied && error.path.is_some() {
-        true => error.hint(
+    if error.code == Code::Denied && error.path.is_some() {
+        error.hint(
             "run the node as the user who owns the directory, or change its owner with `chown -R`",
-        ),
-        false => error,
+        )
+    } else {
+        error
     }
 }
 
@@ -471,7 +472,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_interrupted_join_retries_with_the_same_key() {
-        let (env, dir) = (real::env(Handle::current()), tempfile::tempdir().unwrap());
+        let env = real::env(Handle::current());
+        let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let [one, other] = [1, 2].map(|id| JoinToken::create(&*env.rng, id, b"a CA"));
         // Interrupted before the secret was written.

@@ -56,9 +56,10 @@ pub(super) fn exit_on_corruption(error: &Error) -> ! {
 pub(super) fn with_recovery_hint(dir: &Path, error: Error) -> Error {
     let meta = dir.join(META_DIR).display().to_string();
     let is_about_db = error.path.as_ref().is_none_or(|path| *path == meta);
-    match error.code == Code::Corrupt && is_about_db {
-        true => error.at(meta).hint(REJOIN_HINT),
-        false => error,
+    if error.code == Code::Corrupt && is_about_db {
+        error.at(meta).hint(REJOIN_HINT)
+    } else {
+        error
     }
 }
 

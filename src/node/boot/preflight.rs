@@ -14,7 +14,8 @@ use std::path::Path;
 /// # Errors
 /// `failed` if `/etc/fstab` has a file system for it that is not mounted.
 pub(super) fn check_mount(dir: &Path) -> Result<()> {
-    let (configured, mounted) = (mounts::configured(), mounts::mounted());
+    let configured = mounts::configured();
+    let mounted = mounts::mounted();
     let Some((at, kind)) = innermost(&mounted, dir) else {
         return Ok(());
     };
@@ -43,7 +44,8 @@ pub(super) async fn check_space(env: &Env, dir: &Path) -> Result<()> {
     if space.available >= LOW_SPACE_BYTES {
         return Ok(());
     }
-    let (free, needed) = (space.available / MIB, LOW_SPACE_BYTES / MIB);
+    let free = space.available / MIB;
+    let needed = LOW_SPACE_BYTES / MIB;
     let why = format!("only {free} MiB are free, and a node accepts no data below {needed} MiB");
     let hint = "free space, or name a directory on a larger disk with --data";
     Err(Error::new(Code::NoSpace, why).at(dir.display()).hint(hint))

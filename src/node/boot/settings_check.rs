@@ -111,7 +111,8 @@ impl Node {
     /// Warns if the node's capacity differs from the registered weight. The cluster keeps the
     /// registered weight, because a restart would otherwise undo `dfs node weight`.
     pub(super) fn warn_on_weight_mismatch(&self) {
-        let (id, given) = (self.local.id, self.local.weight);
+        let id = self.local.id;
+        let given = self.local.weight;
         match self.cluster.view().node(id).map(|info| info.weight) {
             Some(known) if known != given => tracing::warn!(
                 "this node's capacity corresponds to weight {given}, but node {id} keeps its \

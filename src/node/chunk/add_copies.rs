@@ -37,12 +37,11 @@ impl Chunks {
                 return;
             };
             let source = holders[at];
-            let copied = match node == self.local.id {
-                true => self.copy_from(source, hash, len).await,
-                false => {
-                    let request = call::CopyChunk { hash, len, source };
-                    self.cluster.peers().call(node, request, COPY_WAIT).await
-                }
+            let copied = if node == self.local.id {
+                self.copy_from(source, hash, len).await
+            } else {
+                let request = call::CopyChunk { hash, len, source };
+                self.cluster.peers().call(node, request, COPY_WAIT).await
             };
             match copied {
                 Ok(()) => holders.push(node),

@@ -113,7 +113,8 @@ impl Chunks {
         for (node, indexes) in indexes_by_node(acting_sets) {
             requests.push(self.ask(node, indexes, wanted, check));
         }
-        let (mut first_error, mut has_response) = (None, false);
+        let mut first_error = None;
+        let mut has_response = false;
         while let Some((_, indexes, held)) = requests.next().await {
             match held {
                 Ok(held) => {
@@ -177,7 +178,8 @@ impl Chunks {
         for chunk in &mut chunks {
             if !chunk.quorum.is_met(&chunk.holders) {
                 let lacking = chunk.lacking.clone();
-                let (quorum, holders) = (&chunk.quorum, &mut chunk.holders);
+                let quorum = &chunk.quorum;
+                let holders = &mut chunk.holders;
                 copying.push(self.add_copies(quorum, chunk.len, holders, lacking));
             }
         }
@@ -186,7 +188,8 @@ impl Chunks {
         let _ = tokio::time::timeout(COPY_WAIT, copying.count()).await;
         let mut shortfalls = Vec::with_capacity(chunks.len());
         for chunk in &chunks {
-            let (quorum, holders) = (&chunk.quorum, &chunk.holders);
+            let quorum = &chunk.quorum;
+            let holders = &chunk.holders;
             let owners = quorum.acting_set.iter();
             let lacking =
                 owners.filter(|node| chunk.lacking.contains(node) && !holders.contains(node));
@@ -197,10 +200,12 @@ impl Chunks {
                 self.repair_queue
                     .hint_missing(lacking.map(|node| (*node, quorum.hash)));
             }
-            shortfalls.push(match self.suffices(quorum, holders) {
-                true => None,
-                false if is_absent => Some("not stored".into()),
-                false => Some(quorum.describe_shortfall(holders)),
+            shortfalls.push(if self.suffices(quorum, holders) {
+                None
+            } else if is_absent {
+                Some("not stored".into())
+            } else {
+                Some(quorum.describe_shortfall(holders))
             });
         }
         Ok(shortfalls)
@@ -217,8 +222,11 @@ impl Chunks {
         let is_met = |chunk: &Confirmed<'_>| chunk.quorum.is_met(&chunk.holders);
         let acting_sets = chunks.iter().map(|chunk| chunk.quorum.acting_set.clone());
         let mut to_ask = indexes_by_node(acting_sets.collect());
-        let (mut requests, mut pending) = (FuturesUnordered::new(), Vec::new());
-        let (mut first_error, mut has_response, mut asked_handoff) = (None, false, false);
+        let mut requests = FuturesUnordered::new();
+        let mut pending = Vec::new();
+        let mut first_error = None;
+        let mut has_response = false;
+        let mut asked_handoff = false;
         while !chunks.iter().all(is_met) {
             for (node, indexes) in std::mem::take(&mut to_ask) {
                 pending.push(node);
@@ -237,17 +245,21 @@ impl Chunks {
                         Vec::new()
                     });
                     for (at, has) in indexes.into_iter().zip(held) {
-                        match has {
-                            true => chunks[at].holders.push(node),
-                            false => chunks[at].lacking.push(node),
+                        if has {
+                            chunks[at].holders.push(node)
+                        } else {
+                            chunks[at].lacking.push(node)
                         }
                     }
                 }
                 _ if !asked_handoff => {
                     asked_handoff = true;
-                    let nodes = chunks.iter().map(|chunk| match is_met(chunk) {
-                        true => Vec::new(),
-                        false => chunk.quorum.handoff_nodes(),
+                    let nodes = chunks.iter().map(|chunk| {
+                        if is_met(chunk) {
+                            Vec::new()
+                        } else {
+                            chunk.quorum.handoff_nodes()
+                        }
                     });
                     to_ask = indexes_by_node(nodes.collect());
                 }
@@ -376,7 +388,8 @@ fn indexes_by_node(nodes: Vec<Vec<NodeId>>) -> BTreeMap<NodeId, Vec<usize>> {
 pub(crate) fn referenced_chunks(ops: &[Op]) -> Result<BTreeMap<ChunkHash, u64>> {
     let mut wanted = BTreeMap::new();
     for range in ops.iter().flat_map(Op::chunks) {
-        let (hash, len) = (range.chunk.hash, u64::from(range.chunk_len));
+        let hash = range.chunk.hash;
+        let len = u64::from(range.chunk_len);
         if wanted.insert(hash, len).is_some_and(|other| other != len) {
             return Err(Error::usage(format!("chunk {hash} was given two lengths")));
         }

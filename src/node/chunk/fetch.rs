@@ -44,9 +44,12 @@ impl Chunks {
     ) -> std::result::Result<(), (Absence, Error)> {
         let mut absence = Absence::Temporary;
         let fetched = self.fetch_from_any(hash, len, &mut absence).await;
-        fetched.map_err(|error| match is_lost(&error) {
-            true => (Absence::Lost, error),
-            false => (absence, error),
+        fetched.map_err(|error| {
+            if is_lost(&error) {
+                (Absence::Lost, error)
+            } else {
+                (absence, error)
+            }
         })
     }
 
@@ -106,7 +109,8 @@ impl Chunks {
     }
 
     pub(super) async fn fetch_from(&self, node: NodeId, hash: ChunkHash, len: u32) -> Result<()> {
-        let (is_down, now) = (self.cluster.view().is_down(node), self.env.clock.now());
+        let is_down = self.cluster.view().is_down(node);
+        let now = self.env.clock.now();
         if is_down && self.repair_queue.was_recently_unreachable(node, now) {
             // The node may have the chunk, so this error must not mark it as lost.
             return Err(Error::unavailable(format!("node {node} is down")));

@@ -134,7 +134,8 @@ impl Chunks {
         mut copies: Copies,
         bytes: Option<&Bytes>,
     ) -> Result<u32> {
-        let (began, mut slow_at) = (self.env.clock.now(), None);
+        let began = self.env.clock.now();
+        let mut slow_at = None;
         let is_enough = loop {
             if quorum.is_met(&copies.holders) {
                 break true;
@@ -164,9 +165,10 @@ impl Chunks {
                 }
             }
         };
-        let result = match is_enough {
-            true => Ok(u32::try_from(copies.holders.len()).unwrap_or(u32::MAX)),
-            false => Err(shortfall_error(quorum, &copies)),
+        let result = if is_enough {
+            Ok(u32::try_from(copies.holders.len()).unwrap_or(u32::MAX))
+        } else {
+            Err(shortfall_error(quorum, &copies))
         };
         self.finish_in_background(quorum, copies);
         result
@@ -192,7 +194,9 @@ impl Chunks {
             .extended(&expected, &candidates)
             .split_off(expected.len())
         {
-            let (this, hash, bytes) = (self.clone(), quorum.hash, bytes.cloned());
+            let this = self.clone();
+            let hash = quorum.hash;
+            let bytes = bytes.cloned();
             let write = async move {
                 let stored = match bytes {
                     Some(bytes) => this.store_on(node, hash, &bytes).await,
@@ -211,7 +215,8 @@ impl Chunks {
         if copies.holders.is_empty() {
             return;
         }
-        let (hash, acting_set) = (quorum.hash, quorum.acting_set.clone());
+        let hash = quorum.hash;
+        let acting_set = quorum.acting_set.clone();
         let has_missed =
             |node: &&NodeId| !copies.holders.contains(node) && !copies.pending.contains(node);
         let missed = acting_set.iter().filter(has_missed);
@@ -220,7 +225,8 @@ impl Chunks {
         if copies.pending.is_empty() {
             return;
         }
-        let (this, mut writes) = (self.clone(), copies.writes);
+        let this = self.clone();
+        let mut writes = copies.writes;
         let rest = async move {
             while let Some((node, result)) = writes.next().await {
                 let Err(error) = result else { continue };
@@ -246,7 +252,8 @@ fn shortfall_error(quorum: &Quorum<'_>, copies: &Copies) -> Error {
         Some(error) => format!(" ({})", error.message),
         None => String::new(),
     };
-    let (hash, shortfall) = (quorum.hash, quorum.describe_shortfall(&copies.holders));
+    let hash = quorum.hash;
+    let shortfall = quorum.describe_shortfall(&copies.holders);
     Error::unavailable(format!("chunk {hash} is {shortfall}{why}"))
         .hint("try again, or require fewer copies with --ack")
 }

@@ -323,7 +323,8 @@ mod tests {
     #[tokio::test]
     async fn a_pinned_chunk_is_kept_and_its_grace_starts_at_release() {
         let (pins, clock) = table();
-        let (one, two) = (pins.pin(HASH).await, pins.pin(HASH).await);
+        let one = pins.pin(HASH).await;
+        let two = pins.pin(HASH).await;
         clock.advance(10 * GRACE);
         drop(one);
         assert!(
@@ -417,11 +418,13 @@ mod tests {
             (state >> 20) % below
         };
         let mut last = [pins.start(); 8];
-        let (mut young, mut old) = (0, 0);
+        let mut young = 0;
+        let mut old = 0;
         for _ in 0..20_000 {
             let most = [10, 10, 100, 2_000][random(4) as usize];
             clock.advance(GRACE * random(most) as u32);
-            let (chunk, now) = (random(8) as usize, clock.now());
+            let chunk = random(8) as usize;
+            let now = clock.now();
             let hash = same_bucket_hash(chunk as u8);
             if random(2) == 0 {
                 drop(pins.pin(hash).await);
@@ -447,7 +450,8 @@ mod tests {
 
     #[test]
     fn a_position_set_is_exact_both_sparse_and_dense() {
-        let (mut positions, mut put) = (PositionSet::default(), BTreeSet::new());
+        let mut positions = PositionSet::default();
+        let mut put = BTreeSet::new();
         for number in 0..10_000_u32 {
             // Distinct positions in no particular order.
             let position = (number * 40_503) as u16;

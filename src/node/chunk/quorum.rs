@@ -34,7 +34,8 @@ impl<'v> Quorum<'v> {
     /// Computes the requirements. A node without contact to the root group cannot trust which nodes
     /// are offline, so `--ack all` then needs all copies.
     pub fn new(view: &'v ClusterState, hash: ChunkHash, ack: Ack, has_root_contact: bool) -> Self {
-        let (ring, acting_set) = (view.rings.newest(), view.acting_set(&hash));
+        let ring = view.rings.newest();
+        let acting_set = view.acting_set(&hash);
         let wanted = match ack {
             Ack::One => 1,
             Ack::Quorum => view.tolerance.copies(),
@@ -109,7 +110,8 @@ impl<'v> Quorum<'v> {
 
     /// Describes why these copies are not enough, to follow "chunk HASH is".
     pub fn describe_shortfall(&self, holders: &[NodeId]) -> String {
-        let (count, needed) = (holders.len(), self.copies);
+        let count = holders.len();
+        let needed = self.copies;
         match self.level {
             _ if count < needed => format!("durable on {count} of the {needed} required nodes"),
             Some(level) if !self.is_spread(holders) => format!("durable in only one {level}"),
@@ -175,7 +177,8 @@ mod tests {
     fn acknowledged_copies_span_two_zones_and_hosts() {
         for layout in ["a a a b b c c", "@1 @1 @1 @2 @2", "a@1 a@1 a@1 a@2 a@2"] {
             let view = test_state(test_nodes(layout), &[]);
-            let (together, all) = (ids(&[1, 2, 3]), view.rings.newest().nodes());
+            let together = ids(&[1, 2, 3]);
+            let all = view.rings.newest().nodes();
             for quorum in quorums(&view, Ack::Quorum) {
                 assert!(!quorum.is_met_without(&together, &|_| false), "{layout}");
                 let extended = quorum.extended(&together, all);

@@ -42,7 +42,8 @@ impl Chunks {
         if !range.is_valid() {
             return Err(Reason::Invalid(Invalid::Extent).into());
         }
-        let (hash, len) = (range.chunk.hash, range.len);
+        let hash = range.chunk.hash;
+        let len = range.len;
         self.storage.chunk_store().ensure_readable(hash).await?;
         let outboard = self.storage.chunk_store().outboard(range).await;
         let outboard = outboard.inspect_err(|error| self.queue_unreadable_chunk(hash, error))?;
@@ -59,7 +60,8 @@ impl Chunks {
     ) -> Result<Option<Code>> {
         let failed =
             |error| codec::encode(&ClientResponse::Failed(local_failure_as_unavailable(error)));
-        let (head, bytes) = (codec::encode(head), (range.offset.into(), range.len.into()));
+        let head = codec::encode(head);
+        let bytes = (range.offset.into(), range.len.into());
         self.send_range(range.chunk.hash, bytes, head, failed, stream)
             .await
     }
@@ -162,9 +164,10 @@ async fn send_rejection(stream: &mut Stream, code: Code, why: &[u8]) -> Result<O
 /// `busy` if the peer leaves too much data unread for too long.
 async fn wait_for_budget(stream: &mut Stream, bytes: u64) -> Result<usize> {
     // A small chunk is read in full, a large one in pieces.
-    let buffered = match bytes < PACK_CHUNK_BYTES_MAX {
-        true => bytes as usize,
-        false => PIECE_BYTES,
+    let buffered = if bytes < PACK_CHUNK_BYTES_MAX {
+        bytes as usize
+    } else {
+        PIECE_BYTES
     };
     let full_size = stream.charge_response_with_reserve(buffered, RESERVED_EIGHTHS, Duration::ZERO);
     if full_size.await.is_ok() {
@@ -236,10 +239,11 @@ impl PieceReader {
                 let len = (*end - *at).min(piece_bytes_max as u64);
                 let bytes = store.read(*hash, *at, len).await?;
                 *at += len;
-                Ok(Some(match len < PIECE_BYTES as u64 {
+                Ok(Some(if len < PIECE_BYTES as u64 {
                     // Copy, or the piece would keep the buffer of the entire small chunk alive.
-                    true => Bytes::copy_from_slice(&bytes),
-                    false => bytes,
+                    Bytes::copy_from_slice(&bytes)
+                } else {
+                    bytes
                 }))
             }
         }
@@ -265,11 +269,13 @@ mod tests {
             let mut writer = store.begin(hash, len as u64).await.unwrap();
             writer.write(bytes.clone()).await.unwrap();
             writer.finish().await.unwrap();
-            let (large, small) = (PIECE_BYTES, SMALL_PIECE_BYTES);
+            let large = PIECE_BYTES;
+            let small = SMALL_PIECE_BYTES;
             for (from, piece_bytes_max) in [(0, large), (0, small), (7, large), (7, small)] {
                 let range = (from as u64, (len - from) as u64);
                 let opened = PieceReader::open(&store, hash, range, piece_bytes_max).await;
-                let (mut pieces, mut received) = (opened.unwrap(), Vec::new());
+                let mut pieces = opened.unwrap();
+                let mut received = Vec::new();
                 while let Some(piece) = pieces.next(piece_bytes_max).await.unwrap() {
                     assert!(piece.len() <= piece_bytes_max);
                     received.extend_from_slice(&piece);

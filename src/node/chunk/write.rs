@@ -91,7 +91,8 @@ impl Chunks {
         if chunk.chunk.redundancy != Redundancy::DEFAULT {
             return Err(Error::usage("only the default redundancy is supported"));
         }
-        let (hash, len) = (chunk.chunk.hash, chunk.chunk_len);
+        let hash = chunk.chunk.hash;
+        let len = chunk.chunk_len;
         let permit = caller
             .acquire_write_permit(len, &self.admin_permits)
             .await?;
@@ -127,10 +128,8 @@ impl Chunks {
         for forward in forwards {
             forward.add_to(&mut writes);
         }
-        let (link, durable) = (
-            self.cluster.peers().link(),
-            self.await_quorum(&quorum, writes, None),
-        );
+        let link = self.cluster.peers().link();
+        let durable = self.await_quorum(&quorum, writes, None);
         stream.report_progress(&link, Box::pin(durable)).await
     }
 
@@ -150,7 +149,8 @@ impl Chunks {
         let len = u32::try_from(bytes.len())
             .map_err(|_| Error::usage("the chunk is larger than 4 GiB"))?;
         let view = self.cluster.view();
-        let (quorum, epoch) = (self.quorum(&view, hash, ack), view.newest_epoch());
+        let quorum = self.quorum(&view, hash, ack);
+        let epoch = view.newest_epoch();
         let targets = self.write_targets(&quorum, None);
         if targets.is_empty() {
             return Err(Error::unavailable("no node is available to store chunks"));
@@ -172,9 +172,10 @@ impl Chunks {
         if targets.contains(&self.local.id) {
             // If the other nodes suffice, give up early, so that content does not pile up behind a
             // slow local disk.
-            let admit_timeout = match targets.len() > quorum.copies {
-                true => STALL_TIMEOUT,
-                false => SYNC_TIMEOUT,
+            let admit_timeout = if targets.len() > quorum.copies {
+                STALL_TIMEOUT
+            } else {
+                SYNC_TIMEOUT
             };
             let local = self.start_local_write(hash, bytes.clone(), admit_timeout);
             local.add_to(&mut writes);
@@ -345,9 +346,12 @@ async fn receive_bytes(
     stream: &mut Stream,
     (peers, forwards, needed): (&Peers, &mut [CopyWrite], usize),
 ) -> Result<()> {
-    let (len, mut got, started) = (len as usize, 0, Instant::now());
+    let len = len as usize;
+    let mut got = 0;
+    let started = Instant::now();
     let is_far = |forward: &CopyWrite| peers.round_trip(forward.node) > FAR_BEYOND;
-    let (is_far, link) = (forwards.iter().any(is_far), peers.link());
+    let is_far = forwards.iter().any(is_far);
+    let link = peers.link();
     let lag_max = peers.with_round_trips(STALL_TIMEOUT);
     while got < len {
         // Enforce a minimum rate, because the writer holds memory and a write permit of the store.
@@ -355,9 +359,10 @@ async fn receive_bytes(
             let error = format!("a chunk arrives too slowly ({got} of {len} bytes so far)");
             return Err(Error::unavailable(error).hint("try again"));
         }
-        let slice_bytes = match is_far && got < SLICE_BYTES {
-            true => FIRST_SLICES_BYTES,
-            false => SLICE_BYTES,
+        let slice_bytes = if is_far && got < SLICE_BYTES {
+            FIRST_SLICES_BYTES
+        } else {
+            SLICE_BYTES
         };
         let wanted = (len - got).min(slice_bytes - got % slice_bytes);
         let Some(slice) = receive_slice(stream, wanted).await? else {
@@ -383,7 +388,8 @@ async fn receive_bytes(
 /// Receives `wanted` bytes, or those that arrive within `SLICE_TIME_MAX`. Returns `None` if the stream
 /// ends first.
 async fn receive_slice(stream: &mut Stream, wanted: usize) -> Result<Option<Bytes>> {
-    let (mut slice, due) = (aligned_buffer(wanted), Instant::now() + SLICE_TIME_MAX);
+    let mut slice = aligned_buffer(wanted);
+    let due = Instant::now() + SLICE_TIME_MAX;
     loop {
         let missing = wanted - slice.len();
         if stream.recv_into(&mut slice, missing).await? == 0 {

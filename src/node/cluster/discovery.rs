@@ -38,9 +38,10 @@ impl Cluster {
             return Ok(());
         };
         let newest = root.read(|view| Ok(dfs_root::cluster(view)?.view))?;
-        match newest > self.view().cluster.version {
-            true => self.install_view(root.cluster_view()?).await,
-            false => Ok(()),
+        if newest > self.view().cluster.version {
+            self.install_view(root.cluster_view()?).await
+        } else {
+            Ok(())
         }
     }
 
@@ -49,9 +50,10 @@ impl Cluster {
     pub(crate) async fn fetch_view(&self, reported: u64) -> Result<()> {
         self.refresh_view_from_replica().await?;
         // The local replica may lag, indefinitely if it was removed without being notified.
-        match self.view().cluster.version >= reported {
-            true => Ok(()),
-            false => self.fetch_view_from_leader().await,
+        if self.view().cluster.version >= reported {
+            Ok(())
+        } else {
+            self.fetch_view_from_leader().await
         }
     }
 

@@ -253,9 +253,10 @@ pub(crate) fn unknown_location(group: GroupId) -> GroupLocation {
 
 /// Names a group in a message. A prefix that is no path has its parentheses already.
 pub fn group_name(group: GroupId, prefix: &str) -> String {
-    match prefix.starts_with('/') {
-        true => format!("group {group} ({prefix})"),
-        false => format!("group {group} {prefix}"),
+    if prefix.starts_with('/') {
+        format!("group {group} ({prefix})")
+    } else {
+        format!("group {group} {prefix}")
     }
 }
 

@@ -15,7 +15,8 @@ use parking_lot::{MappedMutexGuard, MutexGuard};
 impl Cluster {
     /// Returns the heartbeats that this node has received in its current term as root leader.
     pub(crate) fn liveness(&self, root: &RootGroup) -> MappedMutexGuard<'_, Liveness> {
-        let (term, now) = (root.raft.status().term, self.env.clock.now());
+        let term = root.raft.status().term;
+        let now = self.env.clock.now();
         MutexGuard::map(self.liveness.lock(), |liveness| liveness.in_term(term, now))
     }
 
@@ -60,7 +61,8 @@ impl Cluster {
         if from == self.local.id || !wall_clock.read().is_agreed {
             wall_clock.update();
         }
-        let (now, reported) = (self.env.clock.now(), heartbeat.location_cursor);
+        let now = self.env.clock.now();
+        let reported = heartbeat.location_cursor;
         let mut liveness = self.liveness(root);
         // A heartbeat starts to age only after the round trips that the next one may need.
         liveness.record(from, heartbeat, self.peers.with_round_trips(now));

@@ -65,7 +65,8 @@ impl Cluster {
             new.ensure_consistent(own, setting)?;
         }
         if !dry_run {
-            let (old, new) = (StoredSettings(before.cluster.clone()), StoredSettings(new));
+            let old = StoredSettings(before.cluster.clone());
+            let new = StoredSettings(new);
             self.root_command(RootCommand::SetSettings { old, new })
                 .await?;
         }

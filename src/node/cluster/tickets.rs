@@ -100,9 +100,10 @@ impl Signer {
     /// As [`Self::authenticate`]; `Reason::TicketExpired`.
     pub fn verify<T: Right>(&self, signed: &Signed<T>) -> Result<()> {
         self.authenticate(signed)?;
-        match self.now < signed.expires {
-            true => Ok(()),
-            false => Err(Reason::TicketExpired.into()),
+        if self.now < signed.expires {
+            Ok(())
+        } else {
+            Err(Reason::TicketExpired.into())
         }
     }
 
@@ -111,9 +112,10 @@ impl Signer {
     /// # Errors
     /// As [`Self::verify`]; `Reason::BadProof` if the proof is for other bytes.
     pub fn verify_range(&self, proof: &Proof, range: &ChunkRange) -> Result<()> {
-        match proof.right.contains(range) {
-            true => self.verify(proof),
-            false => Err(Reason::BadProof.into()),
+        if proof.right.contains(range) {
+            self.verify(proof)
+        } else {
+            Err(Reason::BadProof.into())
         }
     }
 
@@ -131,9 +133,10 @@ impl Signer {
             return Err(Error::new(Code::Busy, why).hint("try again"));
         };
         let expected = self.mac(key, &signed.right, signed.expires);
-        match constant_time_eq(expected, signed.mac) {
-            true => Ok(()),
-            false => Err(Reason::BadProof.into()),
+        if constant_time_eq(expected, signed.mac) {
+            Ok(())
+        } else {
+            Err(Reason::BadProof.into())
         }
     }
 
@@ -186,7 +189,8 @@ mod tests {
     #[test]
     fn a_proof_grants_only_its_range_to_only_its_user() {
         let tickets = with_keys(&[4]);
-        let (ann, bob) = (tickets.signer(ANN, NOW), tickets.signer(Uid(6), NOW));
+        let ann = tickets.signer(ANN, NOW);
+        let bob = tickets.signer(Uid(6), NOW);
         let proof = ann.sign(groups(1, 2)).unwrap();
         ann.verify_range(&proof, &groups(1, 2)).unwrap();
         ann.verify_range(&proof, &groups(2, 1)).unwrap();

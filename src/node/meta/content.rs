@@ -115,9 +115,10 @@ impl Meta {
         release: bool,
     ) -> Result<ClientResponse> {
         let signer = self.cluster.signer(caller.uid);
-        match release {
-            true => signer.authenticate(ticket)?,
-            false => signer.verify(ticket)?,
+        if release {
+            signer.authenticate(ticket)?
+        } else {
+            signer.verify(ticket)?
         }
         self.pin_everywhere(call::PinVersion {
             origin: ticket.right.origin,
@@ -150,7 +151,8 @@ impl Meta {
         extents: impl IntoIterator<Item = Extent>,
     ) -> Result<ExtentPage> {
         let view = self.cluster.view();
-        let (mut located, mut all_owners) = (Vec::new(), Vec::new());
+        let mut located = Vec::new();
+        let mut all_owners = Vec::new();
         for extent in extents {
             located.push(match extent {
                 Extent::Hole(bytes) => LocatedExtent::Hole(bytes),
@@ -180,11 +182,13 @@ fn resolve_first(
     files: &[Wanted],
     as_owner: bool,
 ) -> Result<Vec<Result<ResolvedContent>>> {
-    let (mut found, mut bytes) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     for (path, version) in files {
-        let content = match as_owner {
-            true => view.resolve_as_owner(path, *version),
-            false => view.resolve(path, *version),
+        let content = if as_owner {
+            view.resolve_as_owner(path, *version)
+        } else {
+            view.resolve(path, *version)
         };
         let content = match content {
             Err(error) if error.code == Code::Corrupt => return Err(error),

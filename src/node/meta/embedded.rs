@@ -53,7 +53,8 @@ impl Meta {
             .buffer_unordered(WRITE_CONCURRENCY)
             .try_collect::<()>();
         let peers = self.cluster.peers();
-        let (link, limit) = (peers.link(), peers.with_round_trips(STORE_TIMEOUT));
+        let link = peers.link();
+        let limit = peers.with_round_trips(STORE_TIMEOUT);
         link.timeout(limit, stored).await.unwrap_or_else(|| {
             let why = format!("the content was not stored within {STORE_TIMEOUT:.1?}");
             Err(Error::unavailable(why).hint("try again"))
@@ -80,9 +81,10 @@ pub(super) fn cut_embedded(shard: &Group, ops: &mut [Op]) -> Result<EmbeddedChun
         chunks: EmbeddedChunks::new(),
     };
     ops.try_for_each(|op| cutter.cut_op(op)).map_err(|error| {
-        match error.is(Reason::HashMismatch) {
-            true => error,
-            false => shard.handle_read_error(error),
+        if error.is(Reason::HashMismatch) {
+            error
+        } else {
+            shard.handle_read_error(error)
         }
     })?;
     Ok(cutter.chunks)
@@ -108,11 +110,12 @@ impl Cutter<'_> {
                     return Ok(());
                 };
                 let settings = self.settings_of(&Target::Path(op.path.clone()))?;
-                match size_of_data(&put.data) <= settings.inline_bytes
+                if size_of_data(&put.data) <= settings.inline_bytes
                     || self.cut_whole(&mut put.data, put.hash, &settings)
                 {
-                    true => Ok(()),
-                    false => Err(Reason::HashMismatch.at(&op.path)),
+                    Ok(())
+                } else {
+                    Err(Reason::HashMismatch.at(&op.path))
                 }
             }
             // A small part is nearly always all of its object.

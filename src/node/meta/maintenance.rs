@@ -217,7 +217,8 @@ impl ShardMaintenance {
         if now >= self.next_expiry_at {
             self.next_expiry_at = now + EXPIRY_INTERVAL;
             if !trim_history(throttle, shard, &header).await? {
-                (self.next_expiry_at, more) = (now, true);
+                self.next_expiry_at = now;
+                more = true;
             }
             let waiting = self.sweeps.iter().filter(|sweep| sweep.next_due.is_some());
             let lag_max = waiting.map(|sweep| match sweep.rows {
@@ -235,7 +236,8 @@ impl ShardMaintenance {
         if now >= self.next_version_scan_at {
             self.next_version_scan_at = now + VERSION_SCAN_INTERVAL;
             if !self.expire_versions(throttle, shard).await? {
-                (self.next_version_scan_at, more) = (now, true);
+                self.next_version_scan_at = now;
+                more = true;
             }
         }
         Ok(more)
@@ -255,7 +257,8 @@ impl ShardMaintenance {
                     Expiring::Uploads | Expiring::Pins => false,
                 };
         }
-        (self.last_applied, self.last_deletion) = (applied, header.next_deletion);
+        self.last_applied = applied;
+        self.last_deletion = header.next_deletion;
         self.last_fence = header.fence;
     }
 
@@ -320,7 +323,8 @@ impl ShardMaintenance {
 /// Drops old session slots and changelog rows; runs once a minute. Proposes nothing if nothing can
 /// expire. Returns false if work remains.
 async fn trim_history(throttle: &ScanThrottle, shard: &Group, header: &Header) -> Result<bool> {
-    let (now, deadline) = (shard.proposer.time(), throttle.now() + TIME_SLICE);
+    let now = shard.proposer.time();
+    let deadline = throttle.now() + TIME_SLICE;
     let oldest = read_stale(shard, oldest_slot_minute).await?;
     let old = oldest.is_some_and(|minute| minute * 60_000 + SESSION_HORIZON_MS < now.0);
     let mut finished = true;

@@ -151,9 +151,10 @@ impl Meta {
         let shard = origin.shard;
         let step = async {
             self.cluster.ensure_quorum(shard)?;
-            match self.replicas.leads(shard) {
-                true => local(origin).await,
-                false => self.cluster.call_leader(shard, remote, SHARD_TIMEOUT).await,
+            if self.replicas.leads(shard) {
+                local(origin).await
+            } else {
+                self.cluster.call_leader(shard, remote, SHARD_TIMEOUT).await
             }
         };
         let unreachable = || Error::from(Reason::ShardUnreachable { shard });
@@ -192,7 +193,8 @@ async fn search<T, F: Future<Output = Result<SearchStep<T>>>>(
     origin: Origin,
     ask: impl Fn(Origin) -> F,
 ) -> Result<Option<(GroupId, T)>> {
-    let (mut pending, mut failed) = (VecDeque::from([origin]), None);
+    let mut pending = VecDeque::from([origin]);
+    let mut failed = None;
     while let Some(origin) = pending.pop_front() {
         match ask(origin).await {
             Ok(SearchStep {

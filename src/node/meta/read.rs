@@ -33,9 +33,10 @@ impl Meta {
             && let Err(error) = self.cluster.ensure_quorum(shard.id)
         {
             // A child shard without a local replica may own the path, and have a quorum.
-            return Err(match self.cluster.shard_id_for_path(path) == shard.id {
-                true => error,
-                false => Reason::WrongShard.at(path),
+            return Err(if self.cluster.shard_id_for_path(path) == shard.id {
+                error
+            } else {
+                Reason::WrongShard.at(path)
             });
         }
         Ok(shard)
@@ -128,7 +129,8 @@ impl Meta {
         caller: &Caller,
         request: ScanRequest,
     ) -> Result<ClientResponse> {
-        let (start, level) = (request.start_dir(), request.level);
+        let start = request.start_dir();
+        let level = request.level;
         let shard = self.shard_to_read(&start, level)?;
         shard.load.record(1, |_| Some(start.clone()));
         let user = caller.principal();

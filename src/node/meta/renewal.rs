@@ -25,9 +25,10 @@ impl Meta {
         ticket: &ReadTicket,
     ) -> Result<ClientResponse> {
         let signer = self.cluster.signer(caller.uid);
-        let renewed = match caller.admin {
-            true => (signer.authenticate(ticket)).and_then(|()| signer.sign(ticket.right)),
-            false => signer.verify(ticket).map(|()| *ticket),
+        let renewed = if caller.admin {
+            (signer.authenticate(ticket)).and_then(|()| signer.sign(ticket.right))
+        } else {
+            signer.verify(ticket).map(|()| *ticket)
         };
         renewed.map(ClientResponse::ReadTicket)
     }
@@ -52,13 +53,15 @@ impl Meta {
         if has_expired && file.seen.is_none() {
             return Err(Reason::OpenFileLost.into());
         }
-        let (read, renewal) = (signer.sign(file.content)?, signer.sign(file)?);
+        let read = signer.sign(file.content)?;
+        let renewal = signer.sign(file)?;
         Ok(ClientResponse::ReadRenewed(read, Box::new(renewal)))
     }
 
     /// Finds an open file and checks that the user may read it.
     async fn trace(&self, user: &Principal, file: OpenFile) -> Result<OpenFile> {
-        let (mut trace, mut untried) = (Trace::new(file), None::<BTreeSet<GroupId>>);
+        let mut trace = Trace::new(file);
+        let mut untried = None::<BTreeSet<GroupId>>;
         for _ in 0..TRACE_STEPS_MAX {
             let by_path = || self.cluster.shard_id_for_path(&trace.file.path);
             let shard = trace.shard().unwrap_or_else(by_path);
@@ -124,7 +127,8 @@ impl Meta {
     }
 
     async fn trace_here(&self, shard: GroupId, user: &Principal, trace: Trace) -> Result<Traced> {
-        let (shard, user) = (self.replicas.shard(shard)?, user.clone());
+        let shard = self.replicas.shard(shard)?;
+        let user = user.clone();
         if !shard.machine.has_state() {
             return Err(Error::unavailable("this node's replica is behind"));
         }

@@ -24,7 +24,8 @@ impl Meta {
         let mut search = Search::new(id, last_known);
         while let Some(probe) = search.next_probe() {
             let by_path = || self.cluster.shard_id_for_path(probe.path());
-            let (shard, user) = (probe.shard().unwrap_or_else(by_path), caller.principal());
+            let shard = probe.shard().unwrap_or_else(by_path);
+            let user = caller.principal();
             let query = Query::Locate { user, probe };
             match self.coordinator.send_query(shard, query).await? {
                 Ok(Response::Locate(probed)) => search.record(probed),

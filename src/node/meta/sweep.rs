@@ -92,7 +92,9 @@ impl Sweep {
         deadline: Duration,
     ) -> Result<bool> {
         loop {
-            let (rows, from, time) = (self.rows, self.from.clone(), shard.proposer.time());
+            let rows = self.rows;
+            let from = self.from.clone();
+            let time = shard.proposer.time();
             let began = throttle.now();
             let due = read_stale(shard, move |view| rows.find_due(view, from, time)).await?;
             self.scan_time += throttle.now().saturating_sub(began);

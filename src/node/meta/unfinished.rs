@@ -25,7 +25,8 @@ impl Meta {
         let _permit = caller.acquire_read_permit().await;
         let shard = self.replicas.shard(shard)?;
         let user = (!caller.admin).then_some(caller.uid);
-        let (filter, time) = (UploadFilter { under, user }, shard.proposer.time());
+        let filter = UploadFilter { under, user };
+        let time = shard.proposer.time();
         let list = move |view: &dyn KeyspaceRead| {
             read::unfinished_uploads(view, &filter, from.as_ref(), time)
         };

@@ -18,7 +18,8 @@ impl Meta {
         shard: GroupId,
         upload: UploadRef,
     ) -> Result<ClientResponse> {
-        let (shard, id) = (self.replicas.shard(shard)?, upload.id);
+        let shard = self.replicas.shard(shard)?;
+        let id = upload.id;
         let read = move |view: &dyn KeyspaceRead| read::upload(view, &upload);
         let found = shard.read_names(ReadLevel::Linearizable, read).await?;
         if found.user != caller.uid {
@@ -54,7 +55,8 @@ impl Meta {
         shard: GroupId,
         chunks: Vec<ChunkId>,
     ) -> Result<ClientResponse> {
-        let (shard, user) = (self.replicas.shard(shard)?, caller.uid);
+        let shard = self.replicas.shard(shard)?;
+        let user = caller.uid;
         let queried = chunks.clone();
         let read = move |view: &ReadView| read::known_chunks(view, user, &queried);
         let lengths = shard.read(ReadLevel::Linearizable, read).await?;

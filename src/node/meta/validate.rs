@@ -110,7 +110,8 @@ pub(super) fn verify_proofs(
     ops: &[Op],
     proofs: &[Proof],
 ) -> Result<()> {
-    let (mut proofs, mut signer) = (proofs.iter(), None);
+    let mut proofs = proofs.iter();
+    let mut signer = None;
     for range in ops.iter().flat_map(Op::chunks) {
         let signer = signer.get_or_insert_with(|| cluster.signer(caller.uid));
         signer.verify_range(proofs.next().ok_or(Reason::BadProof)?, range)?;

@@ -51,7 +51,8 @@ impl Meta {
         };
         Ok(ClientResponse::Watch(match served {
             Err(error) if error.code == Code::Redirect => {
-                let (view, others) = (self.cluster.view(), self.other_replicas(id));
+                let view = self.cluster.view();
+                let others = self.other_replicas(id);
                 let addresses = others.iter().filter_map(|node| view.address(*node));
                 WatchResponse::Elsewhere(addresses.collect())
             }
@@ -101,13 +102,17 @@ impl Meta {
         after: Revision,
         wait: Duration,
     ) -> Result<ChangePage> {
-        let (watchers, clock) = (&shard.machine.watchers, &self.env.clock);
+        let watchers = &shard.machine.watchers;
+        let clock = &self.env.clock;
         let accounts = || self.cluster.view().cluster.version;
-        let (deadline, identified) = (clock.now() + wait, accounts());
+        let deadline = clock.now() + wait;
+        let identified = accounts();
         let asker = Arc::new((caller.principal(), scope));
-        let (mut upto, mut was_woken) = (after, false);
+        let mut upto = after;
+        let mut was_woken = false;
         loop {
-            let (waiter, shared) = (watchers.register(&asker.1), asker.clone());
+            let waiter = watchers.register(&asker.1);
+            let shared = asker.clone();
             let read = move |view: &ReadView| watch::changes(view, &shared.0, &shared.1, upto);
             let mut page = match shard.read(ReadLevel::Stale, read).await {
                 Err(error) if is_behind(&error) => return Err(Reason::WrongShard.into()),
@@ -126,7 +131,8 @@ impl Meta {
             upto = page.upto.max(unaffected);
             // The user may have lost a group meanwhile.
             if !was_woken || clock.now() >= deadline || accounts() != identified {
-                (page.upto, page.is_complete) = (upto, !was_woken);
+                page.upto = upto;
+                page.is_complete = !was_woken;
                 return Ok(page);
             }
         }
@@ -158,7 +164,8 @@ impl Meta {
     ) -> Result<ClientResponse> {
         let shard = self.shard_to_read(&path, level)?;
         shard.load.record(1, |_| Some(path.clone()));
-        let (user, recursive) = (caller.principal(), true);
+        let user = caller.principal();
+        let recursive = true;
         let scope = WatchScope { path, recursive };
         let read = move |view: &dyn KeyspaceRead| {
             let query = ListQuery {
@@ -207,11 +214,13 @@ async fn read_when_decided<T: Send + 'static>(
     shard: &Group,
     read: impl Fn(&ReadView) -> Result<T> + Send + Sync + 'static,
 ) -> Result<T> {
-    let (read, mut awaited) = (Arc::new(read), None::<BTreeSet<TxnId>>);
+    let read = Arc::new(read);
+    let mut awaited = None::<BTreeSet<TxnId>>;
     let deadline = Instant::now() + DECISION_WAIT;
     loop {
         let changed = shard.machine.next_change(deadline);
-        let (read, earlier) = (read.clone(), awaited.take());
+        let read = read.clone();
+        let earlier = awaited.take();
         let attempt = move |view: &ReadView| {
             let mut open = watch::in_doubt(view)?;
             open.retain(|txn| earlier.as_ref().is_none_or(|it| it.contains(txn)));

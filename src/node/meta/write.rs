@@ -212,13 +212,15 @@ impl Meta {
         let mut stored_under = None;
         if !embedded.is_empty() {
             stored_under = Some(self.cluster.view().newest_epoch());
-            let (time, started) = (shard.proposer.time(), self.env.clock.now());
+            let time = shard.proposer.time();
+            let started = self.env.clock.now();
             let lengths = (embedded.iter()).map(|(hash, data)| (*hash, data.len() as u64));
             let lengths = Vec::from_iter(lengths);
             self.store_embedded(shard, embedded, ack).await?;
-            match self.env.clock.now().saturating_sub(started) < CONFIRM_EMBEDDED_AFTER {
-                true => request.pinned_at = Some(time),
-                false => to_confirm.extend(lengths),
+            if self.env.clock.now().saturating_sub(started) < CONFIRM_EMBEDDED_AFTER {
+                request.pinned_at = Some(time);
+            } else {
+                to_confirm.extend(lengths)
             }
         }
         Ok(Attempt {
@@ -244,9 +246,10 @@ impl Meta {
         // An operation on an object rarely removes a child shard, so it is first proposed without
         // preparation. If it does remove one, the state machine has it retried.
         let is_on_object = |op: &Op| op.is_on_object() || *op == Op::Skip;
-        let preparation = match !is_retry && request.mutation.ops.iter().all(is_on_object) {
-            true => Ok(None),
-            false => self.coordinator.prepare_cross_shard(shard, request).await,
+        let preparation = if !is_retry && request.mutation.ops.iter().all(is_on_object) {
+            Ok(None)
+        } else {
+            self.coordinator.prepare_cross_shard(shard, request).await
         };
         let preparation = match preparation {
             Err(error) if error.code == Code::Busy => return Ok(Err(error)),

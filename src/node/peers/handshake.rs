@@ -76,9 +76,10 @@ impl Peers {
     /// `denied` if the incarnation is superseded.
     fn validate_incarnation(&self, node: NodeId, incarnation: Incarnation) -> Result<()> {
         let known = self.newest_incarnation(node);
-        match incarnation == known || incarnation.start > known.start {
-            true => Ok(()),
-            false => Err(superseded_error(node, incarnation, known)),
+        if incarnation == known || incarnation.start > known.start {
+            Ok(())
+        } else {
+            Err(superseded_error(node, incarnation, known))
         }
     }
 
@@ -162,17 +163,18 @@ impl Peers {
 }
 
 fn superseded_error(node: NodeId, incarnation: Incarnation, newest: Incarnation) -> Error {
-    let why = match incarnation.start == newest.start {
-        true => format!(
+    let why = if incarnation.start == newest.start {
+        format!(
             "node {node} was also started from another copy of its data directory (both were \
              started {} times)",
             incarnation.start
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "node {node} was started {} times, but this start is number {}: its data directory \
              is an old copy",
             newest.start, incarnation.start
-        ),
+        )
     };
     Error::new(Code::Denied, why).hint("use the newest copy, or join again with an empty directory")
 }

@@ -172,7 +172,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn time_in_which_this_node_did_not_run_is_not_silence() {
-        let (limit, pause) = (10 * PROBE_STEP, Duration::from_secs(5));
+        let limit = 10 * PROBE_STEP;
+        let pause = Duration::from_secs(5);
         let began = Instant::now();
         assert_eq!(wait_for_change(|| false, limit).await, None);
         assert_eq!(began.elapsed(), limit);

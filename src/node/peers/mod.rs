@@ -472,12 +472,11 @@ pub(crate) async fn reply_frame(
     frame: Vec<u8>,
     too_long: impl FnOnce(Error) -> Vec<u8>,
 ) -> Result<()> {
-    let frame = match frame.len() > FRAME_BYTES_MAX {
-        true => {
-            let error = Error::usage(format!("the response is too large ({} bytes)", frame.len()));
-            too_long(error.hint("request less at a time"))
-        }
-        false => frame,
+    let frame = if frame.len() > FRAME_BYTES_MAX {
+        let error = Error::usage(format!("the response is too large ({} bytes)", frame.len()));
+        too_long(error.hint("request less at a time"))
+    } else {
+        frame
     };
     stream.send_frame_vectored(&[frame.into()]).await?;
     stream.finish()

@@ -70,9 +70,10 @@ impl ShardState {
         entries: u64,
         now: Duration,
     ) -> Option<Trigger> {
-        self.busy_checks = match thresholds.rate > 0 && rate >= thresholds.rate {
-            true => self.busy_checks + 1,
-            false => 0,
+        self.busy_checks = if thresholds.rate > 0 && rate >= thresholds.rate {
+            self.busy_checks + 1
+        } else {
+            0
         };
         self.idle_since = match rate {
             0 => self.idle_since.or(Some(now)),
@@ -133,11 +134,12 @@ impl Worker for AutosplitWorker {
                 let now = placement.env.clock.now();
                 // Retry a quick, retryable failure at the next check: the leader or the load may
                 // have changed. Back off after a slow one, because it may have blocked the shard.
-                state.cooldown_until =
-                    match error.code.is_retryable() && now < began + CHECK_INTERVAL {
-                        true => Duration::ZERO,
-                        false => now + COOLDOWN,
-                    };
+                state.cooldown_until = if error.code.is_retryable() && now < began + CHECK_INTERVAL
+                {
+                    Duration::ZERO
+                } else {
+                    now + COOLDOWN
+                };
             }
         }
     }
@@ -183,7 +185,8 @@ impl Placement {
             state.unsplittable_entries = entries;
             return Ok(());
         };
-        let (rate, id) = (shard.load.rate(now), shard.id);
+        let rate = shard.load.rate(now);
+        let id = shard.id;
         match self
             .coordinator
             .split_as_leader(shard.id, path.clone(), ADMIN_UID)

@@ -234,7 +234,8 @@ impl BalancePlanner<'_> {
         }
         let by_load = most_loaded_first(&loads);
         // Compare without dividing, because the mean may be less than one.
-        let (all, nodes) = (loads.values().sum::<u64>(), loads.len() as u64);
+        let all = loads.values().sum::<u64>();
+        let nodes = loads.len() as u64;
         let free = by_load.iter().filter(|(node, load)| {
             constraints.can_be_target(MoveKind::Replica, *node)
                 && (!leaders_moving || load * nodes < all)
@@ -584,7 +585,8 @@ mod tests {
         let moves = world.moves();
         assert_eq!(moves.len(), 1);
         assert_eq!((moves[0].kind, moves[0].to), (MoveKind::Replica, NodeId(4)));
-        let (mut constraints, until) = (MoveConstraints::default(), Duration::from_secs(60));
+        let mut constraints = MoveConstraints::default();
+        let until = Duration::from_secs(60);
         constraints.exclude(NodeId(4), until);
         assert_eq!(world.moves_with(&constraints), []);
         constraints.set_faulty(BTreeSet::new(), until);

@@ -58,7 +58,8 @@ impl Worker for BalanceWorker {
         };
         for step in moves {
             constraints.lock().begin(&step);
-            let (this, constraints) = (placement.clone(), constraints.clone());
+            let this = placement.clone();
+            let constraints = constraints.clone();
             let errors = errors.clone();
             let task = async move {
                 match this.execute_balancing_move(step).await {
@@ -99,7 +100,8 @@ impl Placement {
 
     /// Returns the nodes whose last heartbeat reported a full disk or another fault.
     fn faulty_nodes(&self, root: &RootGroup) -> BTreeSet<NodeId> {
-        let (view, now) = (self.cluster.view(), self.env.clock.now());
+        let view = self.cluster.view();
+        let now = self.env.clock.now();
         let liveness = self.cluster.liveness(root);
         let faulty = view.members().filter(|info| {
             let last = liveness.last(info.node, now);

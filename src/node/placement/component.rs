@@ -63,7 +63,8 @@ impl Placement {
 
     /// Returns the thresholds for automatically splitting the shards that this node leads.
     pub(super) fn split_thresholds(&self) -> SplitThresholds {
-        let (view, own) = (self.cluster.view(), self.split_thresholds);
+        let view = self.cluster.view();
+        let own = self.split_thresholds;
         let set = |setting| view.settings.get(setting);
         SplitThresholds {
             entries: set(Setting::SplitEntries).unwrap_or(own.entries),

@@ -251,11 +251,10 @@ fn tolerance_warning(view: &ClusterState, node: NodeId) -> &'static str {
     let mut others = view.cluster.nodes.clone();
     others.retain(|info| info.node != node);
     let after = view.tolerance_with(&others);
-    match view.tolerance.voters() == FIVE_VOTERS && after.voters() < FIVE_VOTERS {
-        true => {
-            "; until another node joins, the cluster tolerates at most one failure instead of two"
-        }
-        false => "",
+    if view.tolerance.voters() == FIVE_VOTERS && after.voters() < FIVE_VOTERS {
+        "; until another node joins, the cluster tolerates at most one failure instead of two"
+    } else {
+        ""
     }
 }
 

@@ -54,7 +54,8 @@ impl Worker for RaftSnapshotSpaceWorker {
             self.checked.clear();
         }
         for (group, running) in placement.replicas.all() {
-            let (raft, machine) = (running.raft(), running.machine());
+            let raft = running.raft();
+            let machine = running.machine();
             let build = machine.take_build_outcome();
             if build.is_none() && !machine.lacks_snapshot_space() {
                 continue;

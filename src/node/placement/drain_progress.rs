@@ -21,7 +21,8 @@ impl Placement {
         let found = members.into_iter().find(|member| member.node == node);
         let member = found.filter(|member| member.state != "removed");
         let member = member.ok_or_else(|| no_node(node))?;
-        let (heartbeats, view) = (self.status.last_heartbeats().await?, self.cluster.view());
+        let heartbeats = self.status.last_heartbeats().await?;
+        let view = self.cluster.view();
         let others = heartbeats.iter().filter(|(from, ..)| *from != node);
         let copied =
             others.filter_map(|(from, _, it)| Some((*from, it.repair.as_ref()?.copied_bytes)));

@@ -131,9 +131,12 @@ impl Placement {
         let wanted = nodes
             .iter()
             .filter(|node| node.state == NodeState::Member && node.weight > 0)
-            .filter(|node| match in_ring(node.node) {
-                true => liveness.unresponsive_for(node.node, now) < RING_EVICTION_AFTER,
-                false => online.contains(&node.node),
+            .filter(|node| {
+                if in_ring(node.node) {
+                    liveness.unresponsive_for(node.node, now) < RING_EVICTION_AFTER
+                } else {
+                    online.contains(&node.node)
+                }
             });
         // A node whose chunk disks have all failed cannot restore its copies, so others must.
         let has_disk = |node: &&NodeInfo| {

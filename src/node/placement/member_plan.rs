@@ -385,7 +385,8 @@ mod tests {
         /// Asserts that a majority of the voters responds.
         fn assert_majority(&self) {
             let voters = self.replicas.iter().filter(|r| r.is_voter);
-            let (mut all, mut live) = (0, 0);
+            let mut all = 0;
+            let mut live = 0;
             for voter in voters {
                 all += 1;
                 let responds = !self.forgotten.contains(&voter.id);
@@ -640,7 +641,8 @@ mod tests {
         let mut world = TestCluster::new(&[""; 3]);
         assert_eq!(world.converge(), [1, 2, 3]);
         let on = |world: &TestCluster, id| world.replicas.iter().position(|r| r.node == NodeId(id));
-        let (corrupt, gone) = (on(&world, 2).unwrap(), on(&world, 3).unwrap());
+        let corrupt = on(&world, 2).unwrap();
+        let gone = on(&world, 3).unwrap();
         world.replicas[corrupt].broken = true;
         // The replica is not running, but its node is online.
         world.forgotten.insert(world.replicas[gone].id);
@@ -724,7 +726,8 @@ mod tests {
         assert_eq!(world.converge(), [1, 2, 3]);
         let learner = world.replicas.iter_mut().find(|one| one.node == NodeId(3));
         let learner = learner.unwrap();
-        (learner.is_voter, learner.can_vote) = (false, false);
+        learner.is_voter = false;
+        learner.can_vote = false;
         let learner = learner.id;
         world.excluded = [NodeId(3)].into();
         assert_eq!(world.next(), None, "there is no other node");

@@ -198,10 +198,8 @@ impl Placement {
         let progress = raft.progress()?;
         let status = raft.status();
         let view = self.cluster.view();
-        let (broken, reverted) = (
-            self.cluster.broken_replicas(group),
-            raft.reverted_replicas(),
-        );
+        let broken = self.cluster.broken_replicas(group);
+        let reverted = raft.reverted_replicas();
         let responsive = raft.responsive_replicas();
         let now = self.env.clock.now();
         let cannot_vote = self.nodes_without_kek(group);
@@ -350,14 +348,15 @@ impl Placement {
         gone: &BTreeSet<ReplicaId>,
     ) {
         for replica in replicas.iter().filter(|replica| gone.contains(&replica.id)) {
-            let (this, to, id) = (self.clone(), replica.node, replica.id);
+            let this = self.clone();
+            let to = replica.node;
+            let id = replica.id;
             let notify = async move {
-                let logged = match to == this.local.id {
-                    true => this.replicas.remove(group, id).await,
-                    false => {
-                        let request = call::RemoveReplica { group, replica: id };
-                        this.cluster.peers().call(to, request, STEP_TIMEOUT).await
-                    }
+                let logged = if to == this.local.id {
+                    this.replicas.remove(group, id).await
+                } else {
+                    let request = call::RemoveReplica { group, replica: id };
+                    this.cluster.peers().call(to, request, STEP_TIMEOUT).await
                 };
                 if let Err(error) = logged {
                     tracing::debug!(
@@ -425,16 +424,15 @@ impl Placement {
         }
         checked_at.insert(group, now);
         let request = call::IsMember { group, replica };
-        match self
+        if self
             .cluster
             .call_leader(group, request, STEP_TIMEOUT)
             .await?
         {
-            true => Ok(()),
-            false => {
-                tracing::warn!(%group, %replica, "this replica was removed");
-                self.replicas.remove(group, replica).await
-            }
+            Ok(())
+        } else {
+            tracing::warn!(%group, %replica, "this replica was removed");
+            self.replicas.remove(group, replica).await
         }
     }
 }
@@ -470,7 +468,8 @@ mod tests {
             let found = members_without_kek(&[founder, second], &[learner], has_kek);
             found.into_iter().map(|node| node.0).collect()
         };
-        let (yes, no) = (Some(true), Some(false));
+        let yes = Some(true);
+        let no = Some(false);
         assert_eq!(who([yes, yes, no]), [3]);
         assert_eq!(who([yes, yes, yes]), [0; 0]);
         assert_eq!(who([no, yes, None]), [1, 3]);

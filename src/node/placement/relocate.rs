@@ -102,7 +102,8 @@ impl Placement {
     }
 
     fn ensure_relocation_targets(&self, nodes: &BTreeSet<NodeId>) -> Result<()> {
-        let (view, online) = (self.cluster.view(), self.cluster.online_nodes());
+        let view = self.cluster.view();
+        let online = self.cluster.online_nodes();
         let voters = view.tolerance.voters().max(THREE_VOTERS);
         if nodes.len() > voters {
             return Err(Error::usage(format!(

@@ -45,12 +45,13 @@ impl Placement {
     pub(crate) async fn remove_replica(&self, group: GroupId, replica: ReplicaId) -> Result<()> {
         let call = call::IsMember { group, replica };
         let timeout = dfs_core::limits::REQUEST_TIMEOUT;
-        match self.cluster.call_leader(group, call, timeout).await? {
-            false => self.replicas.remove(group, replica).await,
-            true => Err(Error::new(
+        if self.cluster.call_leader(group, call, timeout).await? {
+            Err(Error::new(
                 Code::Conflict,
                 format!("replica {replica} is a member of group {group}"),
-            )),
+            ))
+        } else {
+            self.replicas.remove(group, replica).await
         }
     }
 }

@@ -123,7 +123,8 @@ impl Recovery {
         let mut known = self.cluster.ban();
         let (survey, failures) = loop {
             let view = self.cluster.view().cluster.version;
-            let (probe, moved) = (lost.clone(), BTreeSet::new());
+            let probe = lost.clone();
+            let moved = BTreeSet::new();
             let questions = Questions { view, probe, moved };
             let (survey, failures) = self.survey(&(lost | &known.lost), questions).await?;
             let before = known.clone();
@@ -166,7 +167,8 @@ impl Recovery {
         nodes.retain(|node| !lost.contains(node));
         let ask = |node: NodeId| self.send(node, Request::Survey(questions.clone()));
         let calls: Vec<_> = nodes.iter().copied().map(ask).collect();
-        let (mut survey, mut failures) = (Survey::default(), Vec::new());
+        let mut survey = Survey::default();
+        let mut failures = Vec::new();
         for (node, response) in nodes.iter().zip(join_all(calls).await) {
             match response.and_then(|it| it.ok_or_else(|| Error::failed("an empty response"))) {
                 Ok(report) => {
@@ -203,8 +205,10 @@ impl Recovery {
         outcome: &mut RecoveryOutcome,
         may_force: bool,
     ) -> Result<()> {
-        let (mut previous, mut moved) = (None, BTreeSet::new());
-        let (mut steps, mut progress_at) = (0, self.env.clock.now());
+        let mut previous = None;
+        let mut moved = BTreeSet::new();
+        let mut steps = 0;
+        let mut progress_at = self.env.clock.now();
         let mut obstacle = "the shards keep changing".to_owned();
         while steps < STEPS_MAX && self.env.clock.now().saturating_sub(progress_at) < STALLED_AFTER
         {

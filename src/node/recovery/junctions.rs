@@ -43,7 +43,8 @@ fn is_attached(shards: &Shards<'_>, group: GroupId) -> bool {
 /// Walks down from `/` as far as parents and children agree. Returns the repairs where they do not,
 /// and the shards reached.
 fn repair_links(shards: &Shards<'_>, parents: &Parents<'_>) -> (Repairs, BTreeSet<GroupId>) {
-    let (mut repairs, mut reached) = (Vec::new(), BTreeSet::new());
+    let mut repairs = Vec::new();
+    let mut reached = BTreeSet::new();
     let mut pending = vec![GroupId::FIRST];
     while let Some(parent) = pending.pop() {
         let Some(shard) = shards.get(&parent).filter(|_| reached.insert(parent)) else {
@@ -108,7 +109,9 @@ fn adopt_unreachable(
     let mut repairs = Vec::new();
     for (shard, it) in unreachable.clone() {
         if !parents.contains_key(shard) {
-            let (shard, root, id) = (*shard, it.root, it.id);
+            let shard = *shard;
+            let root = it.root;
+            let id = it.id;
             repairs.push((GroupId::FIRST, RecoveryStep::Adopt { shard, root, id }));
         }
     }

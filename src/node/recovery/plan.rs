@@ -83,7 +83,8 @@ fn recover_root(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step
 }
 
 fn recover_shards(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step> {
-    let (groups, shards) = (survey.surviving_shards(), survey.shards());
+    let groups = survey.surviving_shards();
+    let shards = survey.shards();
     let without_quorum = groups.iter().filter(|group| !survey.has_quorum(**group));
     let without_quorum = without_quorum.map(|group| (*group, RecoverySource::Replica));
     if let Some(step) = force(survey, incarnation, without_quorum.collect()) {
@@ -101,7 +102,8 @@ fn recover_shards(survey: &Survey, incarnation: ClusterIncarnation) -> Option<St
 }
 
 fn restart_missing_shards(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step> {
-    let (mut restart, mut destroy) = (Vec::new(), Vec::new());
+    let mut restart = Vec::new();
+    let mut destroy = Vec::new();
     for (group, junction) in survey.missing_shards() {
         match junction.and_then(|(parent, junction)| Some((parent, junction.root, junction.id?))) {
             None if group != GroupId::FIRST => destroy.push(group),

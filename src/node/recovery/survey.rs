@@ -118,7 +118,8 @@ impl Survey {
 
     /// Describes the groups that have no quorum.
     pub fn without_quorum(&self) -> Vec<RecoveredGroup> {
-        let (shards, missing) = (self.shards(), self.missing_shards());
+        let shards = self.shards();
+        let missing = self.missing_shards();
         let mut groups = self.surviving_shards();
         groups.insert(GroupId::ROOT);
         groups.retain(|group| !self.has_quorum(*group));
@@ -150,7 +151,8 @@ impl Survey {
 
     /// Returns the highest replica id and the highest group id that any survivor knows of.
     pub fn highest_ids(&self) -> (ReplicaId, GroupId) {
-        let (mut replica, mut group) = (ReplicaId(0), GroupId::FIRST);
+        let mut replica = ReplicaId(0);
+        let mut group = GroupId::FIRST;
         for report in self.nodes.values() {
             let present = report.replicas.iter().flat_map(|(group, it)| {
                 let voters = it.voter_sets.iter().flatten().map(|voter| voter.0);
@@ -158,7 +160,8 @@ impl Survey {
             });
             let removed = report.tombstones.iter().map(|(group, id)| (*group, *id));
             for (of, id) in present.chain(removed) {
-                (replica, group) = (replica.max(id), group.max(of));
+                replica = replica.max(id);
+                group = group.max(of);
             }
         }
         let missing = self.missing_shards().into_keys();

@@ -37,7 +37,8 @@ impl Recovery {
 
     /// Executes a request in a task of its own, so that a driver that goes away cannot interrupt it.
     pub(super) async fn execute(self: &Arc<Self>, request: Request) -> Result<Option<NodeSurvey>> {
-        let (this, (send, receive)) = (self.clone(), oneshot::channel());
+        let this = self.clone();
+        let (send, receive) = oneshot::channel();
         // The receiver may have stopped waiting.
         let task = async move { drop(send.send(this.dispatch(request).await)) };
         self.env.spawn.spawn("recovery step", Box::pin(task));

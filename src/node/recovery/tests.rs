@@ -201,7 +201,8 @@ fn an_export_is_salvaged_only_while_no_transaction_is_in_doubt() {
     }
     assert_eq!(next_step(&survey, &ban()), Step::Done);
     let shard = first_shard(&mut survey);
-    (shard.exports, shard.in_doubt) = (vec![(MoveId(5), "key".into())], vec![FIRST]);
+    shard.exports = vec![(MoveId(5), "key".into())];
+    shard.in_doubt = vec![FIRST];
     assert!(matches!(next_step(&survey, &ban()), Step::Wait(_)));
     first_shard(&mut survey).in_doubt.clear();
     let salvage = (FIRST, RecoveryStep::SalvageExport("key".into()));
@@ -258,7 +259,8 @@ proptest! {
             shards.insert(GroupId(group), ShardSurvey { link, ..ShardSurvey::default() });
         }
         for (parent, child, state) in attached {
-            let (parent, child) = (GroupId(parent), GroupId(child));
+            let parent = GroupId(parent);
+            let child = GroupId(child);
             let junctions = &mut shards.get_mut(&parent).unwrap().junctions;
             if parent != child && junctions.iter().all(|it| it.shard != child) {
                 junctions.push(junction(parent, child, state));
@@ -283,7 +285,8 @@ proptest! {
                 }
             }
         }
-        let (mut pending, mut reached) = (vec![(FIRST, true)], BTreeSet::new());
+        let mut pending = vec![(FIRST, true)];
+        let mut reached = BTreeSet::new();
         while let Some((group, has_path)) = pending.pop() {
             prop_assert!(reached.insert(group), "shard {} is attached twice", group);
             prop_assert!(has_path || has_removals);

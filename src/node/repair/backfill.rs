@@ -127,7 +127,8 @@ impl Worker for BackfillWorker {
         if let Some(before) = self.unfinished.as_mut()
             && reach.is_better_than(std::mem::replace(before, reach))
         {
-            (self.next, self.backoff) = (now, ScanBackoff::default());
+            self.next = now;
+            self.backoff = ScanBackoff::default();
         }
         if !topology_changed && now < self.next && !self.sample.has_improved(repair).await {
             return;
@@ -182,11 +183,13 @@ impl MissingSample {
 impl Repair {
     /// Runs one backfill scan. Fails if it cannot be completed under the given topology.
     async fn run_backfill_scan(&self, topology: &ScanTopology) -> Result<BackfillScan> {
-        let (mut scan, began) = (BackfillScan::default(), self.env.clock.now());
+        let mut scan = BackfillScan::default();
+        let began = self.env.clock.now();
         let mut failed = None;
         // List a shard's children only after its references, so that a concurrent split is not
         // missed.
-        let (mut pending, mut visited) = (vec![GroupId::FIRST], BTreeSet::new());
+        let mut pending = vec![GroupId::FIRST];
+        let mut visited = BTreeSet::new();
         while let Some(group) = pending.pop() {
             // A shard that has just moved is listed by both parents.
             if !visited.insert(group) {
@@ -249,9 +252,10 @@ impl Repair {
         if self.backfill.lock().disk_changes != self.storage.chunk_store().changes() {
             return Err(Error::new(Code::Busy, "a disk has failed or was replaced"));
         }
-        match ScanTopology::of(&self.cluster.view()) == *topology {
-            true => Ok(()),
-            false => Err(Error::new(Code::Busy, "the ring has changed")),
+        if ScanTopology::of(&self.cluster.view()) == *topology {
+            Ok(())
+        } else {
+            Err(Error::new(Code::Busy, "the ring has changed"))
         }
     }
 

@@ -76,7 +76,8 @@ impl Repair {
 
     /// Returns the backfill progress, for display to operators.
     pub(crate) fn backfill_info(&self) -> RepairInfo {
-        let (now, disks) = (self.env.clock.now(), self.storage.chunk_store().changes());
+        let now = self.env.clock.now();
+        let disks = self.storage.chunk_store().changes();
         self.backfill.info(self.local.id, now, disks)
     }
 

@@ -145,7 +145,8 @@ impl ReferenceSource for Repair {
         Box::pin(async move {
             let mut referenced = vec![false; hashes.len()];
             let began = self.env.clock.now();
-            let (mut pending, mut visited) = (vec![GroupId::FIRST], BTreeSet::new());
+            let mut pending = vec![GroupId::FIRST];
+            let mut visited = BTreeSet::new();
             let mut queries = FuturesUnordered::new();
             loop {
                 while queries.len() < SHARD_CONCURRENCY
@@ -212,14 +213,13 @@ impl Repair {
     ) -> Result<Vec<bool>> {
         let asked = hashes.len();
         let leads = self.replicas.leads(group);
-        let response = match leads {
-            true => self.check_chunks_referenced(group, hashes).await?,
-            false => {
-                let request = call::Referenced { group, hashes };
-                self.cluster
-                    .call_leader(group, request, REQUEST_TIMEOUT)
-                    .await?
-            }
+        let response = if leads {
+            self.check_chunks_referenced(group, hashes).await?
+        } else {
+            let request = call::Referenced { group, hashes };
+            self.cluster
+                .call_leader(group, request, REQUEST_TIMEOUT)
+                .await?
         };
         ensure_result_count(&response, asked)?;
         Ok(response)
@@ -240,7 +240,8 @@ impl GcCycle<'_> {
     /// Scans all chunks, starting at `from` and wrapping around. After an error, `from` is the hash
     /// to resume at.
     async fn run(&self, from: &mut ChunkHash) -> Result<GcStats> {
-        let (first, mut end) = (*from, None);
+        let first = *from;
+        let mut end = None;
         let mut stats = GcStats::default();
         let mut next = Some(first);
         while let Some(start) = next {
@@ -250,7 +251,8 @@ impl GcCycle<'_> {
             let last = page.last().filter(|_| page.len() >= PAGE_CHUNKS);
             next = last.and_then(|(hash, _)| chunks::next_hash(*hash));
             if next.is_none() && end.is_none() {
-                (next, end) = (Some(FIRST_HASH), Some(first));
+                next = Some(FIRST_HASH);
+                end = Some(first);
             }
             stats.scanned += page.len() as u64;
             let mut pauses = RETRY_DELAYS_SECONDS.into_iter();
@@ -323,10 +325,11 @@ fn log_cycle(mode: GcMode, result: &Result<GcStats>) {
 /// Returns the pause after a cycle of the given duration.
 fn pause_after_cycle(took: Duration, interrupted: bool) -> Duration {
     let pause = took.saturating_mul(PAUSE_FACTOR);
-    match interrupted {
+    if interrupted {
         // An interrupted cycle resumes sooner.
-        true => pause.clamp(RESUME_AFTER_MIN, RESUME_AFTER_MAX),
-        false => pause.clamp(PAUSE_MIN, PAUSE_MAX),
+        pause.clamp(RESUME_AFTER_MIN, RESUME_AFTER_MAX)
+    } else {
+        pause.clamp(PAUSE_MIN, PAUSE_MAX)
     }
 }
 
@@ -359,9 +362,10 @@ impl Worker for GcWorker {
     async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
         let now = repair.env.clock.now();
         let again = repair.gc.take_due(now);
-        let mode = match again {
-            true => GcMode::Immediate,
-            false => GcMode::Normal,
+        let mode = if again {
+            GcMode::Immediate
+        } else {
+            GcMode::Normal
         };
         let pause = pause_after_cycle(self.took, self.interrupted);
         if !again && now.saturating_sub(self.ended) < pause {
@@ -369,7 +373,8 @@ impl Worker for GcWorker {
         }
         let done = repair.run_gc_cycle(mode).await;
         self.ended = repair.env.clock.now();
-        (self.took, self.interrupted) = (self.ended.saturating_sub(now), done.is_err());
+        self.took = self.ended.saturating_sub(now);
+        self.interrupted = done.is_err();
         match done {
             Ok(_) => {}
             // The queue is full of user requests, or a group has no leader right now.

@@ -58,9 +58,10 @@ impl Repair {
                     tracing::debug!(%hash, %error, "cannot replace a corrupt or missing copy");
                     // While a scan has chunks missing, the owners may keep queuing each other.
                     let is_first = self.backfill.lock().missing == 0;
-                    match is_first && is_lost(&error) {
-                        true => self.schedule_suspect_check(hash, now + LOSS_CHECK_DELAY),
-                        false => self.schedule_suspect_recheck(hash),
+                    if is_first && is_lost(&error) {
+                        self.schedule_suspect_check(hash, now + LOSS_CHECK_DELAY)
+                    } else {
+                        self.schedule_suspect_recheck(hash)
                     }
                 }
             }
@@ -75,10 +76,11 @@ impl Repair {
 
     fn schedule_suspect_check(&self, hash: ChunkHash, at: Duration) {
         let mut suspects = self.suspect_chunks.lock();
-        match suspects.len() < QUEUE_LEN_MAX {
-            true => drop(suspects.insert(hash, at)),
+        if suspects.len() < QUEUE_LEN_MAX {
+            drop(suspects.insert(hash, at))
+        } else {
             // A scan will find the chunk if it is referenced.
-            false => self.chunks.repair_queue().request_scan(),
+            self.chunks.repair_queue().request_scan()
         }
     }
 
@@ -179,13 +181,12 @@ impl Repair {
                 continue;
             }
             let peers = self.cluster.peers();
-            let sent = match hashes.len() > HINT_HASHES_MAX {
-                true => peers.call(node, call::RepairNow, HINT_TIMEOUT).await,
-                false => {
-                    peers
-                        .call(node, call::Missing { hashes }, HINT_TIMEOUT)
-                        .await
-                }
+            let sent = if hashes.len() > HINT_HASHES_MAX {
+                peers.call(node, call::RepairNow, HINT_TIMEOUT).await
+            } else {
+                peers
+                    .call(node, call::Missing { hashes }, HINT_TIMEOUT)
+                    .await
             };
             if sent.is_err() && !self.cluster.view().is_down(node) {
                 let again = missed.into_iter().map(|hash| (node, hash));

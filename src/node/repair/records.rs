@@ -243,7 +243,8 @@ impl Repair {
     ) -> Result<usize> {
         let store = self.storage.meta_store().clone();
         let find = move || store.corrupt_records(group, REPAIRED_RECORDS_MAX);
-        let (mut others, mut repaired) = (others.to_vec(), 0);
+        let mut others = others.to_vec();
+        let mut repaired = 0;
         for corrupt in self.env.run_blocking(find).await? {
             let done = self.repair_record((group, replica), &mut others, &corrupt);
             repaired += usize::from(done.await?);

@@ -85,9 +85,10 @@ impl DistinctChunks {
     }
 
     pub fn count(&self) -> u64 {
-        match self.has_seen_repetition {
-            true => ((self.sample.len() as u64) << self.level).min(self.listed),
-            false => self.listed,
+        if self.has_seen_repetition {
+            ((self.sample.len() as u64) << self.level).min(self.listed)
+        } else {
+            self.listed
         }
     }
 }
@@ -164,7 +165,8 @@ impl ScanBackoff {
     pub fn after_scan(&mut self, scan: &BackfillScan, topology_changed: bool) -> Duration {
         let left = (scan.missing, scan.lost);
         let changed = topology_changed || scan.moved > 0 || left != self.last_counts;
-        (self.last_counts, self.failure_delay) = (left, Duration::ZERO);
+        self.last_counts = left;
+        self.failure_delay = Duration::ZERO;
         let delay = match (changed, scan.missing) {
             (true, _) => RESCAN_DELAY,
             (false, 0) => self.delay * CLEAN_BACKOFF_FACTOR,
@@ -176,9 +178,10 @@ impl ScanBackoff {
 
     /// Returns the delay after a failed scan.
     pub fn after_failure(&mut self, topology_changed: bool) -> Duration {
-        self.failure_delay = match topology_changed {
-            true => FAILED_SCAN_DELAY,
-            false => (self.failure_delay * 2).clamp(FAILED_SCAN_DELAY, FAILED_SCAN_DELAY_MAX),
+        self.failure_delay = if topology_changed {
+            FAILED_SCAN_DELAY
+        } else {
+            (self.failure_delay * 2).clamp(FAILED_SCAN_DELAY, FAILED_SCAN_DELAY_MAX)
         };
         self.failure_delay
     }
@@ -194,9 +197,10 @@ mod tests {
             ..BackfillScan::default()
         };
         for number in 0..missing {
-            let absence = match number < lost {
-                true => Absence::Lost,
-                false => Absence::Temporary,
+            let absence = if number < lost {
+                Absence::Lost
+            } else {
+                Absence::Temporary
             };
             scan.record_missing(ChunkHash::of(&number.to_le_bytes()), 9, absence);
         }

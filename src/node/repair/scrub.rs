@@ -148,7 +148,8 @@ impl Worker for ScrubWorker {
             let mut progress = scrub.progress.lock();
             progress.running = true;
             if self.checkpoint.state.next_chunk.is_none() {
-                (progress.verified, progress.corrupt) = (0, 0);
+                progress.verified = 0;
+                progress.corrupt = 0;
             }
         }
         match repair.scrub_all(&mut self.checkpoint, requested).await {

@@ -50,9 +50,10 @@ impl Node {
             }
             AccountRequest::CheckKey { id, secret } => {
                 let (expected, holder) = self.auth.open_access_key(&id).await?;
-                match secret == expected {
-                    true => Ok(AccountResponse::Caller(self.describe(&holder).into())),
-                    false => Err(invalid_key()),
+                if secret == expected {
+                    Ok(AccountResponse::Caller(self.describe(&holder).into()))
+                } else {
+                    Err(invalid_key())
                 }
             }
         }

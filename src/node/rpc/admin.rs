@@ -108,13 +108,14 @@ impl Node {
             }
             AdminRequest::MoveShard { shard, to, first } => {
                 let nodes = to.into_iter().collect();
-                match self
+                if self
                     .placement
                     .relocate_replicas(shard, &nodes, first)
                     .await?
                 {
-                    true => Ok(AdminResponse::Done(format!("shard {shard} has moved"))),
-                    false => Ok(AdminResponse::Moving),
+                    Ok(AdminResponse::Done(format!("shard {shard} has moved")))
+                } else {
+                    Ok(AdminResponse::Moving)
                 }
             }
             AdminRequest::Recover(request) => {
@@ -297,7 +298,8 @@ impl Node {
                     .await;
                 (node, response)
             });
-        let (mut reported, mut unresponsive) = (vec![own], Vec::new());
+        let mut reported = vec![own];
+        let mut unresponsive = Vec::new();
         for (node, response) in join_all(calls).await {
             match response {
                 Ok(view) => reported.push(view),

@@ -50,7 +50,8 @@ impl Service for NodeService {
 async fn serve_any(node: Arc<Node>, incoming: Incoming) -> Result<()> {
     match (incoming.alpn, &incoming.peer) {
         (ALPN_NODE, Peer::Node { id, .. }) => {
-            let (from, mut stream) = (*id, incoming.stream);
+            let from = *id;
+            let mut stream = incoming.stream;
             Box::pin(peer::serve(node, from, &mut stream)).await
         }
         (ALPN_JOIN, _) => {
@@ -124,7 +125,8 @@ impl Node {
                 Box::pin(self.meta.resolve(caller, files, level, false)).await
             }
             ClientRequest::ResolveAsOwner { path, version } => {
-                let (files, level) = (vec![(path, version)], ReadLevel::Linearizable);
+                let files = vec![(path, version)];
+                let level = ReadLevel::Linearizable;
                 Box::pin(self.meta.resolve(caller, files, level, true)).await
             }
             ClientRequest::Locate { id, path } => {

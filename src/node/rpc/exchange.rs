@@ -30,7 +30,8 @@ type ClientVersion = OnceLock<FeatureLevel>;
 /// The futures of large handlers are boxed. Otherwise every stream would allocate, and move, as
 /// much memory as the largest of them.
 pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()> {
-    let (stream, from) = (&mut incoming.stream, (&incoming.peer, incoming.remote));
+    let stream = &mut incoming.stream;
+    let from = (&incoming.peer, incoming.remote);
     let (call, audited, key) = {
         let count = |error: &Error| node.status.metrics().record_unread(error.code);
         let Some(frame) = stream.recv_frame().await.inspect_err(count)? else {
@@ -43,7 +44,8 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
             Err(error) => return reject(stream, error, &incoming.version).await,
         }
     };
-    let (started, mut sample) = (node.env.clock.now(), Sample::of(&call));
+    let started = node.env.clock.now();
+    let mut sample = Sample::of(&call);
     let record = |sample, failure| {
         let took = node.env.clock.now().saturating_sub(started);
         node.status.metrics().record(sample, took, failure);
@@ -266,9 +268,10 @@ impl Node {
         response.unwrap_or_else(|error| {
             bill.waive_bytes();
             let error = self.cluster.peers().error_for_caller(error);
-            match is_admin_request {
-                true => ClientResponse::Failed(error),
-                false => ClientResponse::Failed(local_failure_as_unavailable(error)),
+            if is_admin_request {
+                ClientResponse::Failed(error)
+            } else {
+                ClientResponse::Failed(local_failure_as_unavailable(error))
             }
         })
     }

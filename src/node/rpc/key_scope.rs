@@ -98,23 +98,26 @@ fn ensure_op_in_prefix(scope: &KeyScope, op: &Op) -> Result<()> {
 }
 
 fn ensure_in_prefix(scope: &KeyScope, path: &DfsPath) -> Result<()> {
-    match path.is_at_or_below(&scope.prefix) {
-        true => Ok(()),
-        false => Err(outside_prefix(scope).at(path)),
+    if path.is_at_or_below(&scope.prefix) {
+        Ok(())
+    } else {
+        Err(outside_prefix(scope).at(path))
     }
 }
 
 fn ensure_no_prefix(scope: &KeyScope) -> Result<()> {
-    match scope.prefix.is_root() {
-        true => Ok(()),
-        false => Err(outside_prefix(scope)),
+    if scope.prefix.is_root() {
+        Ok(())
+    } else {
+        Err(outside_prefix(scope))
     }
 }
 
 fn ensure_writable(scope: &KeyScope) -> Result<()> {
-    match scope.read_only {
-        true => Err(denied("the access key is read-only")),
-        false => Ok(()),
+    if scope.read_only {
+        Err(denied("the access key is read-only"))
+    } else {
+        Ok(())
     }
 }
 

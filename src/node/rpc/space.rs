@@ -16,9 +16,10 @@ impl Node {
         match request {
             SpaceRequest::Report(detail) => {
                 let sees_all = (caller.key.as_ref()).is_none_or(|key| key.scope.prefix.is_root());
-                let detail = match caller.admin && sees_all {
-                    true => detail,
-                    false => Detail::Capacity,
+                let detail = if caller.admin && sees_all {
+                    detail
+                } else {
+                    Detail::Capacity
                 };
                 let report = self.report_space(detail).await;
                 Ok(SpaceResponse::Report(Box::new(report)))

@@ -34,9 +34,10 @@ enum Visibility {
 
 impl Visibility {
     fn of(deleted: &Deleted) -> Visibility {
-        match deleted.is_hidden() {
-            true => Visibility::Hidden,
-            false => Visibility::InTrash,
+        if deleted.is_hidden() {
+            Visibility::Hidden
+        } else {
+            Visibility::InTrash
         }
     }
 }
@@ -116,8 +117,10 @@ fn place_of(view: &dyn KeyspaceRead, file: &Affected) -> Result<Option<(String, 
     if !is_own(view, root, file.dir)? {
         return Ok(None);
     }
-    let (mut names, mut visibility) = (vec![file.name.to_string()], file.visibility);
-    let (mut at, mut visited) = (file.dir, BTreeSet::new());
+    let mut names = vec![file.name.to_string()];
+    let mut visibility = file.visibility;
+    let mut at = file.dir;
+    let mut visited = BTreeSet::new();
     while at != root && visited.insert(at) {
         let record = view.get(&keys::dir(at))?;
         let record = record.map(|it| decode::<DirRecord>(&it)).transpose()?;

@@ -45,7 +45,8 @@ impl Status {
     /// Runs all parts of a check.
     #[cfg(test)]
     pub(crate) async fn fsck(&self, path: DfsPath, chunks: bool) -> Result<dfs_proto::FsckReport> {
-        let (mut all, mut from) = (FsckPart::default(), None);
+        let mut all = FsckPart::default();
+        let mut from = None;
         loop {
             let (found, next) = self.run_fsck_part(&path, chunks, from).await?;
             all.add(found);
@@ -83,9 +84,10 @@ impl Status {
                 let exists = move |view: &ReadView| dfs_shard::read::stat(view, &target);
                 shard.read(ReadLevel::Linearizable, exists).await?;
                 self.fsck_records(shard.id, chunks, &mut found).await?;
-                Some(match chunks {
-                    true => FsckCursor::Chunks(self.initial_fsck_cursors()),
-                    false => FIRST_REFERENCE,
+                Some(if chunks {
+                    FsckCursor::Chunks(self.initial_fsck_cursors())
+                } else {
+                    FIRST_REFERENCE
                 })
             }
             Some(FsckCursor::References(from)) => {
@@ -95,9 +97,10 @@ impl Status {
             }
             Some(FsckCursor::Chunks(nodes)) => {
                 let left = self.fsck_chunk_bytes(nodes, &mut found).await;
-                Some(match left.is_empty() {
-                    true => FIRST_REFERENCE,
-                    false => FsckCursor::Chunks(left),
+                Some(if left.is_empty() {
+                    FIRST_REFERENCE
+                } else {
+                    FsckCursor::Chunks(left)
                 })
             }
         };
@@ -112,7 +115,8 @@ impl Status {
         self.repair
             .check_follower_records(&own, shard, &mut report)
             .await;
-        (report.chunks, report.chunk_bytes) = (0, 0);
+        report.chunks = 0;
+        report.chunk_bytes = 0;
         found.add(FsckPart { report, omitted: 0 });
         for (node, _, heartbeat) in &self.last_heartbeats().await? {
             if !chunks {
@@ -139,7 +143,8 @@ impl Status {
         found: &mut FsckPart,
     ) -> Result<Option<ChunkHash>> {
         let end = self.env.clock.now() + PART_DURATION;
-        let (mut problems, mut missing) = (Vec::new(), 0);
+        let mut problems = Vec::new();
+        let mut missing = 0;
         let next = 'pages: loop {
             let machine = self.replicas.shard(shard)?.machine.clone();
             let read =
@@ -194,7 +199,8 @@ impl Status {
                 let missed = acting_set.iter().map(|node| (*node, hash));
                 self.chunks.repair_queue().hint_missing(missed);
             }
-            let (copies, nodes) = (counts.copies, counts.acting_set_size);
+            let copies = counts.copies;
+            let nodes = counts.acting_set_size;
             let state = match (copies, counts.unresponsive) {
                 (0, 0) => "missing".to_owned(),
                 (_, 0) => format!("on {copies} of {nodes} nodes"),
@@ -318,7 +324,8 @@ impl Status {
 }
 
 fn describe_version(file: &LostFile) -> String {
-    let (path, version) = (&file.path, file.version);
+    let path = &file.path;
+    let version = file.version;
     match file.state {
         VersionState::Current => format!("{path}: version {version}"),
         VersionState::Old => format!("{path}: old version {version}"),

@@ -111,7 +111,8 @@ impl Status {
         let sent_ms = wall_clock.uptime_ms();
         let mut handled = None;
         if let Some(root) = self.replicas.leading_root() {
-            let (id, own) = (self.local.id, heartbeat.clone());
+            let id = self.local.id;
+            let own = heartbeat.clone();
             handled = Some(self.cluster.handle_node_heartbeat(&root, id, own).await);
         }
         // A leader that has handed over learns of its successor only if that can reach it.

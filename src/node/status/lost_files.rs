@@ -36,7 +36,8 @@ impl Worker for LostFilesWorker {
     }
 
     async fn work(&mut self, status: &Arc<Status>, errors: &Errors) {
-        let (chunks, began) = (status.repair.lost_chunks(), status.env.clock.now());
+        let chunks = status.repair.lost_chunks();
+        let began = status.env.clock.now();
         // The last result is kept: one timeout makes a scan miss a loss that the next finds again.
         if chunks.is_empty() || began < self.not_before {
             return;

@@ -73,13 +73,17 @@ impl MonitorWorker {
     /// Evaluates and publishes the health, if that is this node's task.
     async fn evaluate(&self, status: &Arc<Status>) -> Result<Option<Arc<ClusterStatus>>> {
         let leads = || status.replicas.leading_root().is_some();
-        let result = match leads() || self.is_in_outage() {
-            true => status.cluster_status().await.map(Some),
-            false => Ok(None),
+        let result = if leads() || self.is_in_outage() {
+            status.cluster_status().await.map(Some)
+        } else {
+            Ok(None)
         };
-        let is_valid = |health: &ClusterStatus| match is_without_root(health) {
-            true => self.is_in_outage() && status.cluster.is_cut_off(),
-            false => leads(),
+        let is_valid = |health: &ClusterStatus| {
+            if is_without_root(health) {
+                self.is_in_outage() && status.cluster.is_cut_off()
+            } else {
+                leads()
+            }
         };
         let result = result.map(|health| health.filter(is_valid).map(Arc::new));
         let expires = status.env.clock.now() + HEALTH_AGE_MAX;
@@ -91,7 +95,8 @@ impl MonitorWorker {
     /// Logs the changes that an evaluation shows, and adds them to the pending events.
     fn report(&mut self, status: &Arc<Status>, health: &ClusterStatus) -> Result<()> {
         let clock = &status.env.clock;
-        let (now, time) = (clock.now(), clock.wall());
+        let now = clock.now();
+        let time = clock.wall();
         let is_outage = is_without_root(health);
         if !is_outage && self.reports_from.is_none_or(|from| now < from) {
             return Ok(());
@@ -148,9 +153,10 @@ impl Worker for MonitorWorker {
     const NAME: &'static str = "health monitor";
 
     async fn wait(&mut self, status: &Arc<Status>) {
-        let intervals = match self.is_in_outage() {
-            true => 1 + status.cluster.view().members().count() / NODES_PER_INTERVAL,
-            false => 1,
+        let intervals = if self.is_in_outage() {
+            1 + status.cluster.view().members().count() / NODES_PER_INTERVAL
+        } else {
+            1
         };
         let interval = INTERVAL * u32::try_from(intervals).unwrap_or(u32::MAX);
         let due = status.env.clock.now() + interval;
@@ -179,7 +185,8 @@ impl Worker for MonitorWorker {
 }
 
 fn log(event: &ClusterEvent) {
-    let (code, message) = (event.code.as_str(), &event.message);
+    let code = event.code.as_str();
+    let message = &event.message;
     let subject = Some(event.subject.as_str()).filter(|it| !it.is_empty());
     match event.severity {
         EventSeverity::Info => {
@@ -218,7 +225,8 @@ impl Status {
             Ok(page) => return Ok(page),
             Err(error) => error,
         };
-        let (node, why) = (self.local.id, cause.message);
+        let node = self.local.id;
+        let why = cause.message;
         let mut page = self.local_events(query)?;
         page.next = page.next.max(query.after.unwrap_or(0));
         page.note = Some(format!(

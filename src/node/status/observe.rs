@@ -97,7 +97,8 @@ impl Status {
 
     /// Asks all nodes that are not known to be down.
     async fn observe_directly(&self, root_error: Error) -> Observed {
-        let (view, mut down) = (self.cluster.view(), self.cluster.peers().down());
+        let view = self.cluster.view();
+        let mut down = self.cluster.peers().down();
         let members = view.members().map(|info| info.node);
         let asked: Vec<NodeId> = members.filter(|it| !down.contains(it)).collect();
         let mut heartbeats = vec![(self.local.id, 0, self.build_heartbeat().await)];
@@ -125,7 +126,8 @@ impl Status {
         &self,
         mut heartbeats: Vec<LastHeartbeat>,
     ) -> (Vec<LastHeartbeat>, BTreeSet<NodeId>) {
-        let (view, known_down) = (self.cluster.view(), self.cluster.peers().down());
+        let view = self.cluster.view();
+        let known_down = self.cluster.peers().down();
         let members: Vec<NodeId> = view.members().map(|info| info.node).collect();
         let ages = ages_of(&heartbeats);
         let is_overdue = |node: &NodeId| match ages.get(node) {
@@ -134,7 +136,8 @@ impl Status {
         };
         let overdue: Vec<NodeId> = members.iter().copied().filter(is_overdue).collect();
         let pings: Vec<_> = overdue.iter().map(|node| self.responds(*node)).collect();
-        let (mut silent, mut unknown) = (BTreeSet::new(), Vec::new());
+        let mut silent = BTreeSet::new();
+        let mut unknown = Vec::new();
         for (node, responds) in overdue.into_iter().zip(join_all(pings).await) {
             if !responds {
                 silent.insert(node);
@@ -254,8 +257,10 @@ fn refresh(
     }
     location.term = location.term.max(replica.term);
     location.applied = location.applied.max(replica.applied);
-    (location.entries, location.bytes) = (replica.entries, replica.bytes);
-    (location.deletions, location.rate) = (replica.deletions, replica.rate);
+    location.entries = replica.entries;
+    location.bytes = replica.bytes;
+    location.deletions = replica.deletions;
+    location.rate = replica.rate;
 }
 
 #[cfg(test)]

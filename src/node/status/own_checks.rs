@@ -16,7 +16,8 @@ use std::time::Duration;
 impl Status {
     /// Samples this node's counters, and returns the extensions of its heartbeat.
     pub(super) fn heartbeat_extensions(&self) -> Extensions {
-        let (node, now) = (self.local.id, self.env.clock.now());
+        let node = self.local.id;
+        let now = self.env.clock.now();
         let check = |(code, what): (&str, String)| HealthCheck {
             code: code.into(),
             subject: format!("node {node}"),
@@ -83,9 +84,10 @@ impl Status {
         let in_doubt = self.coordinator.in_doubt_warnings().into_iter();
         problems.extend(in_doubt.map(|what| ("transaction_in_doubt", what)));
         for disk in self.storage.chunk_store().reports() {
-            let code = match disk.has_failed {
-                true => "disk_failed",
-                false => "disk_draining",
+            let code = if disk.has_failed {
+                "disk_failed"
+            } else {
+                "disk_draining"
             };
             problems.extend(disk.warning.map(|what| (code, what)));
         }
@@ -140,7 +142,8 @@ impl Status {
     }
 
     fn certificate_checks(&self) -> Vec<HealthCheck> {
-        let (credentials, now) = (self.auth.identity().credentials(), self.env.clock.wall());
+        let credentials = self.auth.identity().credentials();
+        let now = self.env.clock.wall();
         // Both certificates were parsed when the node started.
         let own = credentials.certificate_info().ok();
         let own = own.and_then(|it| certificates::check_node(self.local.id, it.not_after, now));
@@ -151,7 +154,8 @@ impl Status {
 
     /// Returns the voters on other online nodes of the groups that this node leads.
     fn followers(&self) -> Vec<Follower> {
-        let (view, mut followers) = (self.cluster.view(), Vec::new());
+        let view = self.cluster.view();
+        let mut followers = Vec::new();
         for (group, running) in self.replicas.all() {
             let raft = running.raft();
             let Some(progress) = raft.progress().filter(|_| raft.is_leader()) else {

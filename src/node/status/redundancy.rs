@@ -87,10 +87,8 @@ impl Redundancy<'_> {
             let Some(host) = host_of(&info.address) else {
                 continue;
             };
-            let (first, node) = (
-                *first_on.entry(host.clone()).or_insert(info.node),
-                info.node,
-            );
+            let first = *first_on.entry(host.clone()).or_insert(info.node);
+            let node = info.node;
             if !view.domains.is_shared(Level::Host, first, node) {
                 warnings.push(format!(
                     "nodes {first} and {node} are on the same host ({host}) but in different zones \

@@ -35,7 +35,8 @@ impl Status {
                 ..ReplicaReport::default()
             };
             if is_leader {
-                (replica.voters, replica.learners) = (status.voters, status.learners);
+                replica.voters = status.voters;
+                replica.learners = status.learners;
                 replica.stable_voter_ids = status.stable_voters;
             }
             // Without the root group, `dfs status` takes them from any replica.
@@ -97,7 +98,8 @@ impl Status {
         let known = self.shard_stats.lock().get(&group).copied();
         if let Some(known) = known.filter(|known| known.at == at) {
             replica.deletions = known.deletions;
-            (replica.entries, replica.bytes) = (known.entries, known.bytes);
+            replica.entries = known.entries;
+            replica.bytes = known.bytes;
             return;
         }
         let machine = shard.machine.clone();
@@ -122,7 +124,8 @@ impl Status {
         };
         if let Ok((deletions, stats)) = counted.map_err(|e| shard.handle_read_error(e)) {
             replica.deletions = deletions;
-            (replica.entries, replica.bytes) = (stats.entries, stats.bytes);
+            replica.entries = stats.entries;
+            replica.bytes = stats.bytes;
             let counted = CachedShardStats {
                 at,
                 deletions,
@@ -137,7 +140,8 @@ impl Status {
     /// the node dropped one for a successor that never became a member, or it never applied the
     /// split that creates one, because it installed a later Raft snapshot of the parent.
     fn missing_replicas(&self) -> Vec<(GroupId, ReplicaId)> {
-        let (view, now) = (self.cluster.view(), self.env.clock.now());
+        let view = self.cluster.view();
+        let now = self.env.clock.now();
         let mut uninitialized = self.uninitialized.lock();
         let before = std::mem::take(&mut *uninitialized);
         let mut missing = Vec::new();
@@ -170,8 +174,8 @@ impl Status {
             }
         }
         for (group, running) in self.replicas.all() {
-            let (members, reverted) =
-                (running.raft().members(), running.raft().reverted_replicas());
+            let members = running.raft().members();
+            let reverted = running.raft().reverted_replicas();
             for (replica, node) in members.voters.iter().chain(&members.learners) {
                 if reverted.contains(replica) {
                     corruption.push(format!(

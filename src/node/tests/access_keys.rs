@@ -50,7 +50,9 @@ async fn is_denied(node: &Node, caller: &Caller, request: ClientRequest) -> bool
 }
 
 async fn add_carol(process: &TestProcess) -> Caller {
-    let (name, uid, groups) = ("carol".to_owned(), None, Vec::new());
+    let name = "carol".to_owned();
+    let uid = None;
+    let groups = Vec::new();
     let carol = Peer::User {
         name: name.clone(),
         group: name.clone(),
@@ -66,7 +68,8 @@ async fn add_carol(process: &TestProcess) -> Caller {
 fn a_key_stands_for_its_user_until_it_expires_or_is_removed() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
-        let (node, carol) = (&process.node, add_carol(&process).await);
+        let node = &process.node;
+        let carol = add_carol(&process).await;
         let open = async |id: &str| node.auth.open_access_key(id).await;
         let (id, secret) = create(node, &carol, new_key(1, "/")).await.unwrap();
         let retried = create(node, &carol, new_key(1, "/")).await.unwrap();
@@ -194,7 +197,8 @@ fn the_holder_of_a_key_stays_within_its_scope() {
 fn a_key_has_no_rights_that_its_creator_or_its_user_lacks() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
-        let (node, carol) = (&process.node, add_carol(&process).await);
+        let node = &process.node;
+        let carol = add_carol(&process).await;
         let for_user = |nonce, name: &str| NewKey {
             user: Some(name.into()),
             ..new_key(nonce, "/")
@@ -217,7 +221,8 @@ fn a_key_has_no_rights_that_its_creator_or_its_user_lacks() {
 fn a_user_cannot_flood_the_root_group_with_changes_of_keys() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(9)).await.unwrap();
-        let (node, mut carol) = (&process.node, add_carol(&process).await);
+        let node = &process.node;
+        let mut carol = add_carol(&process).await;
         carol.account = Some(Default::default());
         let changes = (0..30).map(|nonce| {
             let change = match nonce % 2 {

@@ -24,7 +24,8 @@ fn user(name: &str) -> Peer {
 fn a_new_user_is_known_at_once_and_stays_known_without_the_root_group() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
-        let (cluster, root) = (&process.node.cluster, process.root());
+        let cluster = &process.node.cluster;
+        let root = process.root();
         for name in ["carol", "dave"] {
             let uid = (name == "carol").then_some(Uid(1_000));
             let groups = vec!["staff".into(), "dev".into()];
@@ -65,7 +66,8 @@ fn a_new_user_is_known_at_once_and_stays_known_without_the_root_group() {
 fn cluster_time_follows_the_highest_count_that_a_node_hears() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
-        let (node, hour) = (&process.node, 3_600_000);
+        let node = &process.node;
+        let hour = 3_600_000;
         let handshake = |time| {
             let request = HandshakeRequest {
                 time,
@@ -98,7 +100,8 @@ fn after_an_hour_without_the_root_group_only_administrators_are_served_and_chang
     run(async {
         // No worker runs, so the registration has sent the only heartbeat.
         let process = TestProcess::start(&SimDisk::new(9)).await.unwrap();
-        let (node, admin) = (process.node.clone(), Caller::first_admin());
+        let node = process.node.clone();
+        let admin = Caller::first_admin();
         let user = Caller {
             admin: false,
             ..admin.clone()

@@ -50,7 +50,8 @@ fn content_over_the_inline_limit_is_cut_into_chunks() {
             (INLINE_BYTES + 1, 2),
             (3 * CHUNK_BYTES, 3),
         ] {
-            let (at, data) = (format!("/{len}"), sample(len as u64, len));
+            let at = format!("/{len}");
+            let data = sample(len as u64, len);
             ann.change(embedded(&at, &data)).await;
             let opened = ann.open(&at).await;
             assert_eq!(opened.file.chunks(), chunks, "{len} bytes");
@@ -110,7 +111,8 @@ fn a_node_without_the_first_shard_follows_the_policy_of_the_root_directory() {
         assert!(replicas.local_shard(GroupId::FIRST).is_none());
         for (at, len, chunks) in [("/a/b/0", 100, 0), ("/a/b/1", 101, 1), ("/a/b/2", 8_193, 2)] {
             let effect = ann.change(embedded(at, &sample(1, len))).await.effect;
-            let (size, new_version) = (len as u64, true);
+            let size = len as u64;
+            let new_version = true;
             assert_eq!(
                 effect,
                 Effect::Written {
@@ -220,7 +222,8 @@ async fn accept_chunk(mut stream: Stream) -> Result<()> {
 
 /// Adds two chunk-storing peers on loopback. They run until the returned endpoints are dropped.
 async fn add_fast_peers(process: &TestProcess) -> Vec<Endpoint> {
-    let (env, (_, kek, ca)) = (&process.node.env, test_credentials());
+    let env = &process.node.env;
+    let (_, kek, ca) = test_credentials();
     // The certificates become valid later than the simulated clock starts.
     process.handles.clock.skew_wall(365 * 24 * 3_600_000);
     let authority = kek.open(CLUSTER, &ca.encrypted).unwrap();

@@ -22,7 +22,8 @@ fn fsck_does_not_pin_the_chunks_that_it_counts() {
         let done = send(&process, &request).await.unwrap();
         assert!(done[0].is_ok(), "{done:?}");
         tokio::time::sleep(2 * MINUTE).await;
-        let (pins, clock) = (&process.node.chunks.pins(), &process.node.env.clock);
+        let pins = &process.node.chunks.pins();
+        let clock = &process.node.env.clock;
         let is_old = || pins.is_old(&hash, clock.now(), MINUTE);
         assert!(is_old());
         let report = process

@@ -43,9 +43,12 @@ fn a_node_registers_the_address_of_a_network_that_comes_up_late() {
         let process = TestProcess::start(&SimDisk::new(9)).await.unwrap();
         let clock = process.node.env.clock.clone();
         let up = clock.now() + Duration::from_secs(60);
-        let route = |_: SocketAddr| match clock.now() >= up {
-            true => Some(IpAddr::from([10, 0, 0, 7])),
-            false => Some(IpAddr::from([192, 168, 3, 7])),
+        let route = |_: SocketAddr| {
+            if clock.now() >= up {
+                Some(IpAddr::from([10, 0, 0, 7]))
+            } else {
+                Some(IpAddr::from([192, 168, 3, 7]))
+            }
         };
         let listen = "0.0.0.0:7440".parse().unwrap();
         let others = vec!["10.0.0.1:7440".to_owned()];
@@ -117,7 +120,8 @@ async fn create_token(process: &TestProcess) -> JoinToken {
 fn a_node_that_never_starts_is_no_member_and_is_removed() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(8)).await.unwrap();
-        let (node, token) = (&process.node, create_token(&process).await);
+        let node = &process.node;
+        let token = create_token(&process).await;
         let key = KeyRequest::new(&*node.env.rng).unwrap();
         join(&process, &token, &key, env!("CARGO_PKG_VERSION")).await;
         node.status

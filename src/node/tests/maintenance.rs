@@ -30,7 +30,8 @@ fn a_purge_yields_at_its_deadline_and_resumes() {
         }
         let shard = process.shard();
         let left = || read::deletions(&shard.machine.view().unwrap()).unwrap();
-        let (mut round, mut counts) = (Sweep::new(Expiring::Deletions { now: true }), vec![left()]);
+        let mut round = Sweep::new(Expiring::Deletions { now: true });
+        let mut counts = vec![left()];
         // The deadline has already passed when each slice starts.
         let end = Duration::ZERO;
         let throttle = process.node.cluster.scan_throttle();

@@ -37,7 +37,8 @@ fn a_commit_is_not_executed_before_its_chunks_are_stored() {
 }
 
 async fn is_confirmed(process: &TestProcess, data: &[u8]) -> bool {
-    let (node, caller) = (&process.node, ann());
+    let node = &process.node;
+    let caller = ann();
     let range = ChunkRange::entire(ChunkHash::of(data), data.len() as u32);
     let proof = node.cluster.signer(caller.uid).sign(range).unwrap();
     let confirmed = node
@@ -98,7 +99,8 @@ fn a_full_node_defers_its_backfill_scan_until_it_has_space() {
 async fn install_three_zone_view(process: &TestProcess) {
     let mut cluster = process.node.cluster.view().cluster.clone();
     cluster.version += 1;
-    let (info, ring) = (cluster.nodes[0].clone(), &mut cluster.epochs[0]);
+    let info = cluster.nodes[0].clone();
+    let ring = &mut cluster.epochs[0];
     let member = ring.members[0].clone();
     ring.members = (1..=12)
         .map(|node| RingMember {
@@ -188,7 +190,8 @@ fn a_node_that_is_down_is_not_dialled_for_each_chunk() {
                 .await
                 .unwrap_err()
         };
-        let (dialled, skipped) = (fetch().await, fetch().await);
+        let dialled = fetch().await;
+        let skipped = fetch().await;
         // The offline node may have the chunk, so it is not reported as lost.
         let codes = [dialled.code, skipped.code];
         assert_eq!(codes, [Code::Unavailable; 2], "{dialled}, {skipped}");

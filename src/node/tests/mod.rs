@@ -131,7 +131,8 @@ fn small_chunks() -> ChunkOptions {
 /// fatal error stops the node's tasks instead of the process.
 fn options(fatal: &Fatal, handles: &SimHandles, accept_lost_tail: bool) -> CoreOptions {
     let report = |fatal: &Fatal| {
-        let (fatal, handles) = (fatal.clone(), handles.clone());
+        let fatal = fatal.clone();
+        let handles = handles.clone();
         move |what: &str, error: &dyn std::fmt::Display| {
             fatal.lock().push(format!("{what}: {error}"));
             // After a power loss the tasks cannot write anyway.
@@ -140,7 +141,9 @@ fn options(fatal: &Fatal, handles: &SimHandles, accept_lost_tail: bool) -> CoreO
             }
         }
     };
-    let (log, meta, chunks) = (report(fatal), report(fatal), report(fatal));
+    let log = report(fatal);
+    let meta = report(fatal);
+    let chunks = report(fatal);
     CoreOptions {
         wal: WalOptions {
             segment_bytes: SEGMENT_BYTES,
@@ -183,7 +186,8 @@ impl Stores {
 
     async fn open_with(disk: &SimDisk, accept_lost_tail: bool) -> Result<Stores> {
         let (env, handles) = sim::env_on(11, disk.clone());
-        let (dir, marker) = (Path::new(DIR), Path::new("/node/node"));
+        let dir = Path::new(DIR);
+        let marker = Path::new("/node/node");
         let failed = |e: std::io::Error| Error::io("make", marker, &e);
         let first = !env.disk.exists(dir).await.map_err(failed)?
             || !env.disk.exists(marker).await.map_err(failed)?;

@@ -234,7 +234,8 @@ async fn a_superseded_node_is_treated_as_unavailable() {
     let caller = TestPeer::new(&env, &certificates, CALLER, 1).await;
     let old = TestPeer::new(&env, &certificates, MOVED, 2).await;
     old.register_with(&caller);
-    let (start, nonce) = (3, 7);
+    let start = 3;
+    let nonce = 7;
     caller
         .peers
         .record_incarnation(MOVED, Incarnation { start, nonce });

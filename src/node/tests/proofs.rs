@@ -36,7 +36,8 @@ fn a_write_needs_a_valid_proof_for_each_range() {
         for chunk in &chunks {
             put_chunk(&ann.process, chunk).await.unwrap();
         }
-        let (user, second) = (ann.caller.uid, entire(&chunks[1]));
+        let user = ann.caller.uid;
+        let second = entire(&chunks[1]);
         let expired = prove(&ann.process, user, second);
         ann.process
             .node
@@ -144,7 +145,8 @@ fn a_user_gets_proofs_by_reading_a_file_or_for_chunks_of_their_own() {
 
 /// Serves the node on loopback, and connects to it as the first administrator.
 async fn connect(process: &TestProcess) -> (Connection, [Endpoint; 2]) {
-    let (env, (own, kek, ca)) = (&process.node.env, test_credentials());
+    let env = &process.node.env;
+    let (own, kek, ca) = test_credentials();
     // The certificates become valid later than the simulated clock starts.
     process.handles.clock.skew_wall(365 * 24 * 3_600_000);
     let authority = kek.open(CLUSTER, &ca.encrypted).unwrap();
@@ -157,8 +159,10 @@ async fn connect(process: &TestProcess) -> (Connection, [Endpoint; 2]) {
     let parts = ServerParts::new(ServerTls::new(own).unwrap(), service);
     let listen = "127.0.0.1:0".parse().unwrap();
     let bind = |parts| Endpoint::bind_with_options(env, listen, parts, EndpointOptions::small());
-    let (server, client) = (bind(Some(parts)).await.unwrap(), bind(None).await.unwrap());
-    let (tls, timeout) = (ClientTls::new(&user).unwrap(), Duration::from_secs(10));
+    let server = bind(Some(parts)).await.unwrap();
+    let client = bind(None).await.unwrap();
+    let tls = ClientTls::new(&user).unwrap();
+    let timeout = Duration::from_secs(10);
     let connection = client
         .connect(server.local_addr(), ALPN_CLIENT, &tls, timeout)
         .await;
@@ -183,7 +187,10 @@ async fn only_sending_all_bytes_of_a_chunk_gives_the_right_to_read_it() {
     put_chunk(&process, &bytes).await.unwrap();
     let put = async |user, bytes| {
         let ticket = process.node.cluster.signer(user).sign(UploadId([1; 16]));
-        let (ticket, chunk, len, ack) = (ticket.unwrap(), range.chunk, range.len, Ack::All);
+        let ticket = ticket.unwrap();
+        let chunk = range.chunk;
+        let len = range.len;
+        let ack = Ack::All;
         exchange(
             &connection,
             ClientRequest::PutChunk {
@@ -215,7 +222,8 @@ async fn only_sending_all_bytes_of_a_chunk_gives_the_right_to_read_it() {
     let ClientResponse::PutChunk { proof, .. } = put(Uid(0), bytes).await else {
         panic!("not stored");
     };
-    let (len, outboard) = (range.len, Bytes::new());
+    let len = range.len;
+    let outboard = Bytes::new();
     assert_eq!(
         get(proof, range).await,
         ClientResponse::Chunk { len, outboard }

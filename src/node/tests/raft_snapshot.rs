@@ -113,7 +113,8 @@ async fn install(disk: &SimDisk) -> bool {
 /// Returns the keyspaces that have records, and whether any keyspace has pending work.
 fn keyspaces(stores: &Stores) -> (BTreeSet<u32>, bool) {
     let engine = stores.handles.engine(&Path::new(DIR).join("meta"));
-    let (mut found, mut waiting) = (BTreeSet::new(), false);
+    let mut found = BTreeSet::new();
+    let mut waiting = false;
     let mut visit = |key: &[u8], _: &[u8]| {
         let keyspace = u32::from_be_bytes(key[..4].try_into().unwrap());
         found.insert(keyspace);
@@ -135,14 +136,16 @@ fn raft_snapshot_installation_is_atomic_across_power_cuts() {
     let (old, old_mark, new, new_mark) = run(async {
         let before = prepared.if_crashed(0);
         let stores = Stores::open(&before).await.unwrap();
-        let (old, old_mark) = (dump(&stores), replica(&stores).applied);
+        let old = dump(&stores);
+        let old_mark = replica(&stores).applied;
         assert!(install(&twin).await);
         let stores = Stores::open(&twin.if_crashed(0)).await.unwrap();
         (old, old_mark, dump(&stores), replica(&stores).applied)
     });
     assert!(new.entries.len() > old.entries.len() + 1_000 && new_mark.position > old_mark.position);
     let operations = twin.mutations();
-    let (mut kept, mut replaced) = (0, 0);
+    let mut kept = 0;
+    let mut replaced = 0;
     for at in 1..=operations {
         let disk = prepared.if_crashed(0);
         disk.crash_at(at);
@@ -254,7 +257,8 @@ fn the_state_machine_builds_and_installs_raft_snapshots() {
         assert_eq!(built.mark, machine.applied());
         let bytes = disk.contents(&built.file).unwrap();
         let expected = TreeDump::of(&machine.view().unwrap());
-        let (file, mark) = (built.file.clone(), built.mark.clone());
+        let file = built.file.clone();
+        let mark = built.mark.clone();
         drop(built);
         while disk.exists(&file).await.unwrap() {
             tokio::task::yield_now().await;

@@ -20,7 +20,8 @@ fn a_user_can_renew_until_removed() {
         let request = Bytes::copy_from_slice(request.request_der());
         let bob = Subject::user("bob", "staff", false).unwrap();
         let renew = |subject: &Subject| {
-            let (subject, request) = (subject.clone(), request.clone());
+            let subject = subject.clone();
+            let request = request.clone();
             async move { node.auth.renew_user_certificate(&subject, request).await }
         };
         let rejected = renew(&bob).await.unwrap_err();

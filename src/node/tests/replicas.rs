@@ -59,7 +59,8 @@ fn a_replica_starts_after_saving_the_replica_list_ran_out_of_space() {
             error: FaultError::NoSpace,
             ..Fault::once(OpKind::Create, "/replicas")
         });
-        let (groups, group) = (&process.node.replicas, GroupId(77));
+        let groups = &process.node.replicas;
+        let group = GroupId(77);
         let rejected = groups.create(group, NEW, None).await.unwrap_err();
         assert_eq!(rejected.code, Code::NoSpace, "{rejected}");
         assert_eq!(groups.local_replica_id(group), Some(NEW));

@@ -14,7 +14,8 @@ use tokio::time::{Instant, sleep};
 fn a_read_waits_a_bounded_time_for_the_requested_index() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(6)).await.unwrap();
-        let (node, shard) = (&process.node, process.shard());
+        let node = &process.node;
+        let shard = process.shard();
         let now = shard.machine.applied_index().unwrap();
         let ahead = ShardIndex {
             index: LogIndex(now.index.0 + 1),

@@ -29,7 +29,8 @@ struct Read {
 impl Read {
     /// Creates the file and opens it. Each of its pages has a chunk of its own.
     async fn start(ann: &mut User) -> Read {
-        let (first, last) = (sample(1, 100), sample(2, 200));
+        let first = sample(1, 100);
+        let last = sample(2, 200);
         for chunk in [&first, &last] {
             put_chunk(&ann.process, chunk).await.unwrap();
         }
@@ -43,7 +44,8 @@ impl Read {
     }
 
     async fn try_pin(&self, ann: &User, release: bool) -> Result<ClientResponse> {
-        let (ticket, pin) = (self.ticket, PinId([1; 16]));
+        let ticket = self.ticket;
+        let pin = PinId([1; 16]);
         ann.call(ClientRequest::Pin {
             ticket,
             pin,
@@ -55,7 +57,8 @@ impl Read {
     async fn finish(&self, ann: &User) -> Result<()> {
         let mut read = Vec::new();
         while read.len() < self.content.len() {
-            let (ticket, offset) = (self.ticket, read.len() as u64);
+            let ticket = self.ticket;
+            let offset = read.len() as u64;
             let response = ann.call(ClientRequest::Extents { ticket, offset }).await?;
             let ClientResponse::Extents(page) = response else {
                 panic!("{response:?}");
@@ -281,11 +284,13 @@ fn the_directory_of_an_upload_is_found_after_splits_and_renames() {
         ann.change(rename("/a/d", "/b/e")).await;
         let find = ClientRequest::FindDir { origin, dir };
         let found = ann.call(find.clone()).await.unwrap();
-        let (shard, path) = (ann.shard_of(&path("/b/e")), path("/b/e"));
+        let shard = ann.shard_of(&path("/b/e"));
+        let path = path("/b/e");
         assert_eq!(found, ClientResponse::Dir { shard, path });
 
         let name = Name::parse("f").unwrap();
-        let (entry, id) = (EntryRef { dir, name }, UploadId([1; 16]));
+        let entry = EntryRef { dir, name };
+        let id = UploadId([1; 16]);
         let renew = ClientRequest::UploadTicket(UploadRef { entry, id });
         let moved = ann.call_shard(origin.shard, renew.clone()).await;
         assert_eq!(moved.unwrap_err().code, Code::Redirect);
@@ -411,7 +416,8 @@ fn no_right_outlives_the_ticket_once_permission_is_gone() {
         let (mut read, renewal) = opened_by_bob(&mut ann).await;
         ann.change(chmod(FILE, 0o600)).await;
         let owner = std::mem::replace(&mut ann.caller, bob());
-        let (ticket, offset) = (read.ticket, 0);
+        let ticket = read.ticket;
+        let offset = 0;
         let node = ann.process.node.clone();
         let clock = node.cluster.peers().clock();
         clock.advance_to(ShardTime(ticket.expires.0 - 60_000));
@@ -425,7 +431,8 @@ fn no_right_outlives_the_ticket_once_permission_is_gone() {
             panic!("not a chunk");
         };
         assert_eq!(proof.expires, ticket.expires);
-        let (proofs, ack) = (vec![proof], Ack::All);
+        let proofs = vec![proof];
+        let ack = Ack::All;
         let confirmed = ann.call(ClientRequest::Confirm { proofs, ack }).await;
         assert_eq!(
             confirmed.unwrap(),
@@ -461,7 +468,8 @@ fn resolving_many_files_stops_when_the_response_is_large() {
         ann.change(replace(FILE, vec![Extent::Inline(content)]))
             .await;
         let mut files = vec![(path(FILE), None); BATCH_ITEMS_MAX];
-        (files[1].0, files[2].0) = (path("/a/missing"), path("/b/f"));
+        files[1].0 = path("/a/missing");
+        files[2].0 = path("/b/f");
         let level = ReadLevel::Linearizable;
         let response = ann
             .call(ClientRequest::Resolve { files, level })

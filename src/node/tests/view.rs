@@ -15,7 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 fn root_group_changes_reach_the_view_without_a_heartbeat() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
-        let (node, root) = (process.node.clone(), process.root());
+        let node = process.node.clone();
+        let root = process.root();
         let watcher = Runner::default().run::<discovery::RootViewWorker>(&node.cluster);
         node.env.spawn.spawn("root group's view", watcher);
         for weight in [5, 9] {

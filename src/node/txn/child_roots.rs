@@ -46,9 +46,10 @@ impl Coordinator {
             keys = self.count_keys(request, &mut asked).await?;
         }
         self.check_child_roots(request, known, asked).await?;
-        match keys.is_empty() {
-            true => frozen,
-            false => Err(Obstacle::NotEmpty(keys)),
+        if keys.is_empty() {
+            frozen
+        } else {
+            Err(Obstacle::NotEmpty(keys))
         }
     }
 
@@ -83,9 +84,10 @@ impl Coordinator {
                 let Response::Root(origin, stats) = response?.map_err(must_retry)? else {
                     return Err(unexpected_response());
                 };
-                let is_in_use = match is_bucket {
-                    true => !is_top && origin != DirOrigin::Implicit,
-                    false => !stats.is_replaceable(origin),
+                let is_in_use = if is_bucket {
+                    !is_top && origin != DirOrigin::Implicit
+                } else {
+                    !stats.is_replaceable(origin)
                 };
                 entries += stats.visible_entries().max(is_in_use.into());
             }
@@ -110,10 +112,8 @@ impl Coordinator {
         let ops = &request.mutation.ops;
         let purges = (ops.iter()).any(|op| matches!(op.plain(), Op::Remove { purge: true, .. }));
         let queries = unlinked.into_iter().map(|reattachment| async move {
-            let (child, root) = (
-                reattachment.shard,
-                reattachment.from.as_ref().map(|it| it.prefix()),
-            );
+            let child = reattachment.shard;
+            let root = reattachment.from.as_ref().map(|it| it.prefix());
             let query = Query::MayReattach {
                 user: request.user.clone(),
                 is_purge: purges && reattachment.to.is_none(),
@@ -130,9 +130,10 @@ impl Coordinator {
             let denial = cause(ops, known, &root, reason).ok_or_else(|| reason.at(&root))?;
             found.extend([denial]);
         }
-        match found.is_empty() {
-            true => Ok(()),
-            false => Err(Obstacle::Denied(found)),
+        if found.is_empty() {
+            Ok(())
+        } else {
+            Err(Obstacle::Denied(found))
         }
     }
 }
@@ -189,7 +190,8 @@ mod tests {
 
     #[test]
     fn a_removed_shard_with_an_invalid_path_is_an_error() {
-        let (parent, dirs) = (GroupId::FIRST, Vec::new());
+        let parent = GroupId::FIRST;
+        let dirs = Vec::new();
         let mut reattachments = [Reattachment {
             shard: GroupId(2),
             from: Some(ParentLink { parent, dirs }),

@@ -86,7 +86,8 @@ impl Coordinator {
         if self.is_shard_destroyed(shard).await? {
             return Ok(true);
         }
-        let (mut all, mut visited) = (vec![shard], 0);
+        let mut all = vec![shard];
+        let mut visited = 0;
         while let Some(child) = all.get(visited).copied() {
             if self.send_query(child, Query::HasPins).await? != Ok(Response::HasPins(false)) {
                 return Ok(false);
@@ -127,9 +128,10 @@ impl Coordinator {
 /// Returns until when a shard that was `removed` is kept in any case (rules 2 and 3). `early` is the
 /// time of the last `dfs gc --now`.
 fn kept_until(removed: ShardTime, early: ShardTime) -> ShardTime {
-    let delay_ms = match removed < early {
-        true => RELEASE_DELAY_MIN_MS,
-        false => RELEASE_DELAY_MS,
+    let delay_ms = if removed < early {
+        RELEASE_DELAY_MIN_MS
+    } else {
+        RELEASE_DELAY_MS
     };
     removed.plus_ms(delay_ms.max(EXPORT_RETENTION_MS))
 }

@@ -166,7 +166,8 @@ impl Coordinator {
         if committed.is_empty() {
             return;
         }
-        let (this, shard) = (self.clone(), shard.clone());
+        let this = self.clone();
+        let shard = shard.clone();
         let forget = async move {
             // Best effort: updating the root group now gives clients the new routes sooner.
             let this = &this;

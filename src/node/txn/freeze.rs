@@ -39,7 +39,8 @@ impl Coordinator {
                 let frozen = self.freeze(shard.id, user, reattachment, TxnStep::Freeze);
                 (top, frozen.await)
             });
-            let (mut not_empty, mut failed) = (BTreeMap::new(), None);
+            let mut not_empty = BTreeMap::new();
+            let mut failed = None;
             for (top, result) in join_bounded(freezes.collect()).await {
                 match result {
                     Ok((frozen, children)) => {
@@ -171,7 +172,8 @@ mod tests {
             name: Name::parse(name).unwrap(),
             inode: Inode(2),
         };
-        let (parent, dirs) = (GroupId::FIRST, vec![step; depth]);
+        let parent = GroupId::FIRST;
+        let dirs = vec![step; depth];
         Some(ParentLink { parent, dirs })
     }
 

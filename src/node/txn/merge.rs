@@ -91,7 +91,8 @@ impl Coordinator {
         }: Participant,
         renumbering: &mut Renumbering,
     ) -> Result<(Staging, Revision)> {
-        let (mut cursor, names_max) = (Cursor::default(), self.limits.merged_names_max as u64);
+        let mut cursor = Cursor::default();
+        let names_max = self.limits.merged_names_max as u64;
         let copied = loop {
             let query = Query::MergeTree {
                 txn,

@@ -111,7 +111,8 @@ impl Coordinator {
                 (indexes, response.await)
             }
         });
-        let (mut pending, mut failed) = (prepares.collect::<FuturesUnordered<_>>(), Ok(()));
+        let mut pending = prepares.collect::<FuturesUnordered<_>>();
+        let mut failed = Ok(());
         // Register each at once: others may take much longer, and it will soon ask for the decision.
         while let Some((indexes, response)) = pending.next().await {
             match response.and_then(|output| output.map_err(must_retry)) {

@@ -122,7 +122,8 @@ impl Plan {
         let Op::Rename { from, to, replace } = op.plain() else {
             return None;
         };
-        let (from_dir, to_dir) = (from.parent()?, to.parent()?);
+        let from_dir = from.parent()?;
+        let to_dir = to.parent()?;
         let target = shard_of(&to_dir);
         // The source rejects these by their paths alone.
         let contains_other =
@@ -158,16 +159,18 @@ impl Plan {
     /// Rejects a batch that spans too many shards.
     pub fn ensure_within_limit(&self, mutation: &Mutation) -> Result<()> {
         let shards = self.roots.len() as u32;
-        match mutation.atomic && shards as usize > ATOMIC_BATCH_SHARDS_MAX {
-            true => Err(Reason::TooManyShards { shards }.into()),
-            false => Ok(()),
+        if mutation.atomic && shards as usize > ATOMIC_BATCH_SHARDS_MAX {
+            Err(Reason::TooManyShards { shards }.into())
+        } else {
+            Ok(())
         }
     }
 
     /// Fails if an operation changes an entry that a later one renames to another shard.
     pub fn ensure_independent(&self, ops: &[Op]) -> Result<(), Obstacle> {
         // The paths that earlier operations have changed, and those whose subtrees they have moved.
-        let (mut changed, mut moved) = (BTreeSet::new(), BTreeSet::new());
+        let mut changed = BTreeSet::new();
+        let mut moved = BTreeSet::new();
         let mut seen = 0;
         for rename in &self.renames {
             for op in &ops[seen..rename.index] {

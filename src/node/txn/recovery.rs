@@ -56,7 +56,8 @@ impl Worker for RecoveryWorker {
             if recovery.empty_at_index == shard.raft.applied() {
                 continue;
             }
-            let (this, errors) = (coordinator.clone(), errors.clone());
+            let this = coordinator.clone();
+            let errors = errors.clone();
             let work = async move {
                 if let Err(error) = recovery.resolve_all(&this, &shard).await {
                     tracing::debug!(
@@ -120,7 +121,8 @@ impl TxnRecovery {
         let mut unresponsive: BTreeSet<GroupId> = BTreeSet::new();
         for (txn, transaction) in all {
             let since = *self.first_seen.entry(txn).or_insert(now);
-            let (age, other) = (now.saturating_sub(since), transaction.peer_shard());
+            let age = now.saturating_sub(since);
+            let other = transaction.peer_shard();
             if age < delay {
                 continue;
             }

@@ -58,12 +58,13 @@ impl Coordinator {
             }
         };
         // A retry gets its cached reply, whatever the tree looks like now.
-        match error.code != Code::Busy && matches!(shard.cached_reply(request).await, Ok(Some(_))) {
-            true => Ok(Some((
+        if error.code != Code::Busy && matches!(shard.cached_reply(request).await, Ok(Some(_))) {
+            Ok(Some((
                 PreparedTxns::of(&request.mutation),
                 shard.proposer.time(),
-            ))),
-            false => Err(error),
+            )))
+        } else {
+            Err(error)
         }
     }
 
@@ -87,7 +88,8 @@ impl Coordinator {
         let mut router = self.cluster.path_router();
         let mut plan = Plan::new(shard.id, mutation, |dir| router.shard_for(dir)).without(denials);
         if !mutation.atomic && !plan.renames.is_empty() {
-            let (tried, now) = (request.clone(), shard.proposer.time());
+            let tried = request.clone();
+            let now = shard.proposer.time();
             let read = move |view: &ReadView| trial::forbidden_ops(view, &tried, now);
             let forbidden = shard.read(ReadLevel::Stale, read).await?;
             plan.renames.retain(|it| !forbidden.contains(&it.index));

@@ -78,7 +78,8 @@ impl Coordinator {
             return Err(error.at(&path));
         };
         // Follow redirects: this node may not know of recent splits of ancestor directories.
-        let (mut redirects, mut outcome_unknown) = (0, false);
+        let mut redirects = 0;
+        let mut outcome_unknown = false;
         let until = self.env.clock.now() + BUSY_RETRY_TIMEOUT;
         loop {
             let group = self.cluster.shard_id_for_path(&above);
@@ -133,14 +134,13 @@ impl Coordinator {
         shard.read(ReadLevel::Linearizable, query).await?;
         let new = self.allocate_shard_ids(&shard.raft, user).await?;
         let nodes: Vec<NodeId> = new.voters.iter().map(|(_, node)| *node).collect();
-        let (new_group, target) = (new.group, path.clone());
+        let new_group = new.group;
+        let target = path.clone();
         let query = move |view: &ReadView| split::plan(view, &target, new_group);
         let reattachments = shard.read(ReadLevel::Stale, query).await?;
         let leadership = shard.proposer.leadership();
-        let (digest, mut prepared) = (
-            Reattachment::digest(&reattachments),
-            PreparedTxns::default(),
-        );
+        let digest = Reattachment::digest(&reattachments);
+        let mut prepared = PreparedTxns::default();
         let frozen = self.freeze_trees(&shard, user, reattachments, &mut prepared);
         let frozen = frozen.await.map_err(|obstacle| match obstacle {
             Obstacle::Failed(error) => error,

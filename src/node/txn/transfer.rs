@@ -82,7 +82,8 @@ impl Coordinator {
             staged: Mutex::default(),
         };
         // After a failure start no more, but wait for those in flight, so that they are discarded.
-        let (stopped, mut failed) = (AtomicBool::new(false), Ok(()));
+        let stopped = AtomicBool::new(false);
+        let mut failed = Ok(());
         let mut pending = stream::iter(plan.renames.clone())
             .take_while(|_| std::future::ready(!stopped.load(Ordering::Relaxed)))
             .map(|rename| async move { (rename.index, transfers.halves(&rename).await) })
@@ -128,9 +129,10 @@ impl Coordinator {
 impl Transfers<'_> {
     /// Copies the entries of one rename, and returns what each shard must execute of it.
     async fn halves(&self, rename: &CrossRename) -> Result<Vec<(GroupId, Option<Move>)>> {
-        let sent = match self.is_source_denied(rename).await? {
-            true => None,
-            false => self.send(rename, false).await?,
+        let sent = if self.is_source_denied(rename).await? {
+            None
+        } else {
+            self.send(rename, false).await?
         };
         let Some(sent) = sent else {
             // The source shard rejects the plain operation, or has the request prepared again.
@@ -179,11 +181,13 @@ impl Transfers<'_> {
     /// Sends the source of a rename to the target shard or, with `back`, the target of an exchange
     /// to the source shard. Returns `None` if there is no such entry.
     async fn send(&self, rename: &CrossRename, back: bool) -> Result<Option<Sent>> {
-        let (owner, path, receiver) = match back {
-            false => (rename.source, &rename.from, rename.target),
-            true => (rename.target, &rename.to, rename.source),
+        let (owner, path, receiver) = if back {
+            (rename.target, &rename.to, rename.source)
+        } else {
+            (rename.source, &rename.from, rename.target)
         };
-        let (mut renumbering, mut resume) = (Renumbering::default(), None);
+        let mut renumbering = Renumbering::default();
+        let mut resume = None;
         loop {
             let is_first = resume.is_none();
             let Some(export) = self.export(owner, path, resume.take()).await? else {
@@ -285,7 +289,8 @@ impl Transfers<'_> {
         if self.atomic && rename.index > 0 {
             return Ok(None);
         }
-        let (to, replace) = (rename.to.clone(), rename.replace);
+        let to = rename.to.clone();
+        let replace = rename.replace;
         let query = match self.restricted.cloned() {
             None => Query::Accepts { kind, to, replace },
             Some(user) => Query::AcceptsFrom {

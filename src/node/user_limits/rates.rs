@@ -58,10 +58,12 @@ impl Cost {
             | ClientRequest::RenewTicket(_)
             | ClientRequest::RenewRead(_) => (0, 0, 1),
             ClientRequest::Mutate { mutation, .. } => {
-                let (ops, count) = (&mutation.ops, mutation.ops.len().max(1) as u64);
-                match ops.iter().all(is_renewal) {
-                    true => (0, 0, count),
-                    false => (count, ops.iter().map(embedded_bytes).sum(), 0),
+                let ops = &mutation.ops;
+                let count = mutation.ops.len().max(1) as u64;
+                if ops.iter().all(is_renewal) {
+                    (0, 0, count)
+                } else {
+                    (count, ops.iter().map(embedded_bytes).sum(), 0)
                 }
             }
             ClientRequest::PutChunk { len, .. } => (1, u64::from(*len), 0),
@@ -128,9 +130,10 @@ impl Bucket {
     }
 
     fn admits(&self, tokens: u64, now: Instant) -> bool {
-        let queue_max = match tokens <= self.installment() {
-            true => QUEUE_MAX,
-            false => LARGE_QUEUE_MAX,
+        let queue_max = if tokens <= self.installment() {
+            QUEUE_MAX
+        } else {
+            LARGE_QUEUE_MAX
         };
         self.rate == 0 || tokens == 0 || self.tokens.delay(now) <= queue_max
     }
@@ -138,7 +141,8 @@ impl Bucket {
     /// Takes the next installments of a debt, as long as the previous one is paid for.
     fn collect(&mut self, debt: &mut Debt, now: Instant) {
         if self.rate == 0 {
-            (debt.tokens, debt.paid_at) = (0, now);
+            debt.tokens = 0;
+            debt.paid_at = now;
         }
         self.tokens.set_rate(self.rate);
         while debt.tokens > 0 && debt.paid_at <= now {
@@ -176,7 +180,8 @@ impl Rates {
             0 => 0,
             rate => rate.max(RENEWALS_PER_SECOND_MIN),
         };
-        let (now, mut buckets) = (Instant::now(), self.0.lock());
+        let now = Instant::now();
+        let mut buckets = self.0.lock();
         let [requests, bytes, renewals] = &mut *buckets;
         requests.rate = limits.requests_per_second;
         bytes.rate = limits.bytes_per_second;
@@ -367,7 +372,8 @@ mod tests {
 
     #[test]
     fn only_a_request_of_nothing_but_renewals_counts_as_one() {
-        let (path, scope) = (DfsPath::root(), LockScope::Entries);
+        let path = DfsPath::root();
+        let scope = LockScope::Entries;
         let token = LockToken {
             path: path.clone(),
             target: LeaseTarget::Lock {

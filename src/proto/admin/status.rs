@@ -242,7 +242,8 @@ pub struct LostFile {
 
 impl fmt::Display for LostFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (path, version) = (&self.path, self.version);
+        let path = &self.path;
+        let version = self.version;
         match self.state {
             VersionState::Current => write!(f, "{path} (version {version})"),
             VersionState::Old => write!(f, "{path} (old version {version})"),

@@ -42,9 +42,10 @@ pub struct Mutation {
 impl Mutation {
     /// Returns the maximum number of operations in a request.
     pub fn ops_max(atomic: bool) -> usize {
-        match atomic {
-            true => ATOMIC_BATCH_OPS_MAX,
-            false => BATCH_ITEMS_MAX,
+        if atomic {
+            ATOMIC_BATCH_OPS_MAX
+        } else {
+            BATCH_ITEMS_MAX
         }
     }
 }
@@ -153,7 +154,8 @@ impl From<ObjectOp> for Op {
 impl Op {
     /// Wraps this operation in an [`Op::Posix`].
     pub fn posix(self, options: PosixOptions) -> Op {
-        let (op, options) = (Box::new(self), Box::new(options));
+        let op = Box::new(self);
+        let options = Box::new(options);
         Op::Posix { op, options }
     }
 

@@ -327,9 +327,10 @@ pub struct FsckPart {
 impl FsckPart {
     /// Lists a problem, or only counts it if the list is full.
     pub fn add_problem(&mut self, problem: String) {
-        match self.report.problems.len() < PROBLEMS_MAX {
-            true => self.report.problems.push(problem),
-            false => self.omitted += 1,
+        if self.report.problems.len() < PROBLEMS_MAX {
+            self.report.problems.push(problem)
+        } else {
+            self.omitted += 1;
         }
     }
 
@@ -344,7 +345,8 @@ impl FsckPart {
     }
 
     fn merge(&mut self, more: FsckPart, problems_max: usize) {
-        let (all, report) = (&mut self.report, more.report);
+        let all = &mut self.report;
+        let report = more.report;
         all.dirs += report.dirs;
         all.files += report.files;
         all.versions += report.versions;

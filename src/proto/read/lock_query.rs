@@ -75,10 +75,12 @@ mod tests {
 
     #[test]
     fn golden_bytes_of_the_queries_and_their_responses() {
-        let (path, id) = (DfsPath::parse("/a").unwrap(), LeaseId([9; 16]));
+        let path = DfsPath::parse("/a").unwrap();
+        let id = LeaseId([9; 16]);
         let scope = LockScope::Entries;
         let op = LeaseOp::ForceRelease { path, scope };
-        let (shard, file) = (GroupId(3), FileId(4));
+        let shard = GroupId(3);
+        let file = FileId(4);
         let locate = encode(&LockQuery::Locate { shard, file, id });
         assert_eq!((&locate[..4], &locate[4..]), (&[2, 3, 3, 4][..], &id.0[..]));
         assert_eq!(
@@ -89,7 +91,8 @@ mod tests {
         let wait = LockQuery::Wait { op, waited_ms: 7 };
         assert_eq!(encode(&wait), b"\x02\x00\x04\x02/a\x01\x07");
 
-        let (dir, top) = (DfsPath::parse("/a").unwrap(), DfsPath::root());
+        let dir = DfsPath::parse("/a").unwrap();
+        let top = DfsPath::root();
         assert_eq!(
             encode(&LockQuery::Below { dir, top }),
             b"\x02\x04\x02/a\x01/"

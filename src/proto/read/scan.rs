@@ -63,9 +63,10 @@ impl ScanRequest {
 
     /// Returns the deepest directory that the position names. It need not exist.
     pub fn start_dir(&self) -> DfsPath {
-        match self.from.starts_with(self.prefix.as_bytes()) {
-            true => self.dir_of(&self.from),
-            false => self.top_dir(),
+        if self.from.starts_with(self.prefix.as_bytes()) {
+            self.dir_of(&self.from)
+        } else {
+            self.top_dir()
         }
     }
 
@@ -148,7 +149,8 @@ mod tests {
         };
         let bytes = b"\x02\x02/b\x01p\x01/\x03pq\x00\x09\x00";
         assert_eq!(encode(&request), bytes);
-        let (key, entry) = ("p/".into(), ScanEntry::CommonPrefix);
+        let key = "p/".into();
+        let entry = ScanEntry::CommonPrefix;
         let page = ScanPage {
             items: vec![ScanItem { key, entry }],
             next: Some(position_after_prefix("p/")),

@@ -126,7 +126,8 @@ impl Sequencer {
             let error = positions.into_values().find_map(Result::err);
             return Err(error.unwrap_or_else(|| ended(WatchEnd::Foreign)));
         };
-        let (mut pending, mut needed) = (vec![owner], BTreeMap::new());
+        let mut pending = vec![owner];
+        let mut needed = BTreeMap::new();
         while let Some(shard) = pending.pop() {
             let found = positions.remove(&shard).zip(cursor.revisions().get(&shard));
             let (position, revision) = found.ok_or_else(|| ended(WatchEnd::Incomplete))?;
@@ -169,7 +170,9 @@ impl Sequencer {
 
     /// Returns all that is needed now, including what has been asked already.
     pub fn questions(&self) -> Vec<Question> {
-        let (mut questions, mut idle, mut is_blocked) = (Vec::new(), Vec::new(), false);
+        let mut questions = Vec::new();
+        let mut idle = Vec::new();
+        let mut is_blocked = false;
         for &shard in self.streams.keys() {
             match self.state(shard) {
                 State::Idle => idle.push(shard),
@@ -250,9 +253,10 @@ impl Sequencer {
 
     fn state(&self, shard: GroupId) -> State {
         let Some(head) = self.head(shard) else {
-            return match self.streams[&shard].is_gone {
-                true => State::Blocked,
-                false => State::Idle,
+            return if self.streams[&shard].is_gone {
+                State::Blocked
+            } else {
+                State::Idle
             };
         };
         match head.boundary {
@@ -316,14 +320,17 @@ impl Sequencer {
                 pending.extend(&start.children);
             }
         }
-        match questions.is_empty() {
-            true => State::Ready(Step { heads, ..step }),
-            false => State::Asking(questions),
+        if questions.is_empty() {
+            State::Ready(Step { heads, ..step })
+        } else {
+            State::Asking(questions)
         }
     }
 
     fn next_step(&mut self) -> Result<Option<Step>> {
-        let (mut blocked, mut idle, mut is_asking) = (Vec::new(), Vec::new(), false);
+        let mut blocked = Vec::new();
+        let mut idle = Vec::new();
+        let mut is_asking = false;
         for &shard in self.streams.keys() {
             match self.state(shard) {
                 State::Ready(step) => return Ok(Some(step)),

@@ -226,7 +226,8 @@ impl TryFrom<AppendRequest> for AppendEntriesRequest<Types> {
                     position.index
                 )));
             }
-            (index, first) = (position.index.0, false);
+            index = position.index.0;
+            first = false;
         }
         Ok(AppendEntriesRequest {
             vote: append.vote.into(),

@@ -135,7 +135,9 @@ impl RaftGroup {
             () = silent => "its node is silent",
         };
         if is_overdue() {
-            let (group, leader, waited) = (self.group, last.leader, last.at.elapsed());
+            let group = self.group;
+            let leader = last.leader;
+            let waited = last.at.elapsed();
             tracing::debug!(%group, %leader, ?waited, "giving up the leader: {cause}");
             self.election.lock().give_up_leader(last, Instant::now());
         }

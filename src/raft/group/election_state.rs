@@ -60,14 +60,16 @@ impl ElectionState {
 
     /// Follows a leader. Returns whether the replica had none.
     pub(super) fn follow(&mut self, contact: Contact) -> bool {
-        (self.supported, self.pre_voting) = (None, false);
+        self.supported = None;
+        self.pre_voting = false;
         self.contact.replace(contact).is_none()
     }
 
     /// Gives the leader up and campaigns at once, unless there was a message after `last`.
     pub(super) fn give_up_leader(&mut self, last: Contact, now: Instant) {
         if self.contact == Some(last) {
-            (self.contact, self.campaign_at) = (None, now);
+            self.contact = None;
+            self.campaign_at = now;
         }
     }
 
@@ -83,7 +85,8 @@ impl ElectionState {
 
     /// Ends any pre-vote round, and sets the time of the next one.
     pub(super) fn set_campaign_at(&mut self, at: Instant) {
-        (self.campaign_at, self.pre_voting) = (at, false);
+        self.campaign_at = at;
+        self.pre_voting = false;
     }
 
     /// Starts a pre-vote round if one is due.

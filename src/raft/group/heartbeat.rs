@@ -120,9 +120,10 @@ impl Heartbeats {
     }
 
     async fn step_down_if_removed(&mut self, replica: &RaftGroup) {
-        self.removed_for = match replica.is_member(replica.replica) {
-            true => 0,
-            false => self.removed_for.saturating_add(1),
+        self.removed_for = if replica.is_member(replica.replica) {
+            0
+        } else {
+            self.removed_for.saturating_add(1)
         };
         if self.removed_for >= REMOVED_LEADER_HEARTBEATS {
             // An error means that the replica has stopped.
@@ -137,9 +138,10 @@ impl RaftGroup {
     /// Returns the interval at which a follower can expect heartbeats. Its leader also counts reads
     /// as activity, and so may send them more often.
     pub(super) fn heartbeat_interval(&self) -> Duration {
-        match self.idle_ms() > IDLE_MS {
-            true => 2 * HEARTBEAT_INTERVAL,
-            false => HEARTBEAT_INTERVAL,
+        if self.idle_ms() > IDLE_MS {
+            2 * HEARTBEAT_INTERVAL
+        } else {
+            HEARTBEAT_INTERVAL
         }
     }
 

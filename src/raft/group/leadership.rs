@@ -35,10 +35,12 @@ impl RaftGroup {
         let started = self.clock.now();
         // A proposal may wait long behind large entries on a slow link, so count from the last
         // progress.
-        let (mut applied, mut applied_at) = (None, started);
+        let mut applied = None;
+        let mut applied_at = started;
         loop {
             sleep(PROPOSAL_POLL_INTERVAL).await;
-            let (now, latest) = (self.clock.now(), self.applied());
+            let now = self.clock.now();
+            let latest = self.applied();
             if applied.replace(latest).is_some_and(|index| index != latest) {
                 applied_at = now;
             }
@@ -124,9 +126,10 @@ impl RaftGroup {
                         return Ok(());
                     }
                     let elected = server.borrow_and_update().state == ServerState::Leader;
-                    let changed = match elected {
-                        true => metrics.changed().await,
-                        false => server.changed().await,
+                    let changed = if elected {
+                        metrics.changed().await
+                    } else {
+                        server.changed().await
                     };
                     changed.map_err(|_| error::stopped())?;
                 }

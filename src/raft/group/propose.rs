@@ -152,7 +152,8 @@ mod tests {
         let cluster = Cluster::start(3, 141).await;
         let leader = cluster.leader().await;
         cluster.propose(leader, "a").await.unwrap();
-        let (slow, gone) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        let slow = leader % 3 + 1;
+        let gone = (leader + 1) % 3 + 1;
         cluster.network.isolate(gone);
         let sync = Duration::from_millis(1_800);
         cluster.replicas[&slow].log.set_sync_latency(sync);

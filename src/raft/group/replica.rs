@@ -170,9 +170,10 @@ impl RaftGroup {
     /// Returns the time since the last contact with a leader, or since the start if there was none.
     /// Zero on the leader.
     pub fn since_leader_contact(&self) -> Duration {
-        match self.is_leader() {
-            true => Duration::ZERO,
-            false => self.since_following(),
+        if self.is_leader() {
+            Duration::ZERO
+        } else {
+            self.since_following()
         }
     }
 

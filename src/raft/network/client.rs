@@ -221,9 +221,10 @@ impl ReplicaClient {
         let message = self.envelope(request).encode();
         let call = (self.factory.transport).call(self.route, mode, message, timeout);
         let timeout = with_round_trips(timeout, self.factory.delay(self.route.node));
-        let reply = match has_entries {
-            true => Ok(call.await),
-            false => tokio::time::timeout(timeout, call).await,
+        let reply = if has_entries {
+            Ok(call.await)
+        } else {
+            tokio::time::timeout(timeout, call).await
         };
         let reply = match reply {
             Ok(Ok(reply)) => reply,
@@ -300,7 +301,8 @@ impl ReplicaClient {
                 );
                 self.factory.progress_tracker.record_reverted(to);
                 if !std::mem::replace(&mut self.reported, true) {
-                    let (durable, previous) = (display_log_id(durable), display_log_id(previous));
+                    let durable = display_log_id(durable);
+                    let previous = display_log_id(previous);
                     tracing::error!(%durable, %previous, "{text}");
                 }
                 return Err(Unreachable::from_string(text).into());
@@ -364,7 +366,8 @@ impl RaftNetworkV2<Types> for ReplicaClient {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        let (client, every) = (&*self, VOTE_TIMEOUT);
+        let client = &*self;
+        let every = VOTE_TIMEOUT;
         let pending = client.factory.votes.begin(client.route.to, &request);
         let send = || client.call(Request::Vote(request.clone().into()), every);
         match pending.retry(every, send).await? {

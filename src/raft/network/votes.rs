@@ -137,7 +137,8 @@ mod tests {
             let term = cluster.group(old).term();
             // The higher id wins if both campaign at once.
             let others = [old % 3 + 1, (old + 1) % 3 + 1];
-            let (quick, slow) = (others[0].max(others[1]), others[0].min(others[1]));
+            let quick = others[0].max(others[1]);
+            let slow = others[0].min(others[1]);
             let sync = Duration::from_millis(sync);
             cluster.replicas[&slow].log.set_sync_latency(sync);
             cluster.network.isolate(old);

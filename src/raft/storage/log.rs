@@ -379,7 +379,8 @@ mod tests {
 
     #[tokio::test]
     async fn truncation_is_deferred_until_the_snapshot_is_installed() {
-        let (store, installing) = (filled().await, Installing::default());
+        let store = filled().await;
+        let installing = Installing::default();
         let mut log = GroupLog::new(store.clone(), GROUP, installing.clone());
         let guard = installing.begin(LogIndex(8));
         log.truncate_after(log_id_if_any(at(3, 4))).await.unwrap();

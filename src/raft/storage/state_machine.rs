@@ -164,7 +164,8 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
         let installed = installed.map_err(io::Error::other)?;
         let at = log_id_if_any(installed.position);
         if at != meta.last_log_id {
-            let (at, expected) = (display_log_id(at), display_log_id(meta.last_log_id));
+            let at = display_log_id(at);
+            let expected = display_log_id(meta.last_log_id);
             return Err(io::Error::other(format!(
                 "the installed Raft snapshot is at {at}, not {expected}"
             )));

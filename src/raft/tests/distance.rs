@@ -65,7 +65,8 @@ async fn a_read_does_not_wait_for_a_periodic_heartbeat() {
 async fn frequent_reads_do_not_silence_a_distant_follower() {
     let cluster = Cluster::start(3, 3).await;
     let leader = cluster.leader().await;
-    let (far, group) = (leader % 3 + 1, cluster.group(leader));
+    let far = leader % 3 + 1;
+    let group = cluster.group(leader);
     cluster.network.set_distance(far, 200);
     cluster.propose(leader, "a").await.unwrap();
     for _ in 0..400 {
@@ -80,7 +81,8 @@ async fn leadership_is_transferred_over_a_long_distance() {
     let cluster = distant_group(3, 200, 1).await;
     let leader = cluster.leader().await;
     cluster.propose(leader, "a").await.unwrap();
-    let (term, target) = (cluster.group(leader).term(), leader % 3 + 1);
+    let term = cluster.group(leader).term();
+    let target = leader % 3 + 1;
     let transfer = cluster.group(leader).transfer_leader(ReplicaId(target));
     transfer.await.unwrap();
     let elected = cluster.group(target).wait_leader(Duration::from_secs(2));

@@ -234,7 +234,8 @@ async fn invalid_membership_changes_return_the_right_error_codes() {
     (1..=4)
         .filter(|id| *id != leader)
         .for_each(|id| cluster.network.isolate(id));
-    let (one, two) = (ids(&[1, 2, 3, 4]), ids(&[1, 2, 3]));
+    let one = ids(&[1, 2, 3, 4]);
+    let two = ids(&[1, 2, 3]);
     let (slow, rejected) = tokio::join!(group.change_voters(&one), async {
         sleep(Duration::from_millis(50)).await;
         let rejected = group.change_voters(&two).await;
@@ -252,7 +253,8 @@ async fn voters_cannot_change_while_they_are_pinned() {
     cluster.add_empty(4).await;
     cluster.add_learner_and_catch_up(4).await;
     let group = cluster.group(cluster.leader().await).clone();
-    let (old, next) = ([1, 2, 3].map(node), ids(&[1, 2, 3, 4]));
+    let old = [1, 2, 3].map(node);
+    let next = ids(&[1, 2, 3, 4]);
     let kept = group.pin_voters(&old).unwrap();
     drop(group.pin_voters(&old).unwrap());
     let rejected = group.change_voters(&next).await.unwrap_err();

@@ -139,7 +139,8 @@ async fn slow_replica_rejects_entries_but_still_receives_heartbeats() {
 #[tokio::test(start_paused = true)]
 async fn log_is_purged_even_if_registering_each_flush_times_out() {
     let cluster = Cluster::start(1, 13).await;
-    let (group, state) = (cluster.group(1), &cluster.replicas[&1].state);
+    let group = cluster.group(1);
+    let state = &cluster.replicas[&1].state;
     group.wait_leader(LONG).await.unwrap();
     cluster.propose(1, "a").await.unwrap();
     // The log has the leader's no-op entry and these three commands.

@@ -138,7 +138,8 @@ impl LogStore for ModelLog {
             return Ok(());
         }
         if !inner.sync_latency.is_zero() {
-            let (sync, log) = (inner.sync_latency, self.inner.clone());
+            let sync = inner.sync_latency;
+            let log = self.inner.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(sync).await;
                 {
@@ -222,7 +223,8 @@ impl LogStore for ModelLog {
     ) -> BoxFuture<'_, Result<Vec<LogEntry>>> {
         Box::pin(async move {
             let inner = self.inner.lock();
-            let (mut out, mut bytes) = (Vec::new(), 0);
+            let mut out = Vec::new();
+            let mut bytes = 0;
             for index in from.0..to.0 {
                 let entry = inner.entries.get(&index);
                 let entry = entry.ok_or_else(|| Error::corrupt(format!("no entry {index}")))?;

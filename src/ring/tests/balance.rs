@@ -170,7 +170,8 @@ fn base_change_moves_about_half_unless_nodes_equal_copies() {
     };
     for (nodes, least, most) in [(3, 0.0, 0.0), (20, 0.3, 0.6)] {
         let epoch = Epoch::first(equal(nodes, 0)).unwrap();
-        let (old, new) = (Ring::build(&epoch), Ring::build(&twice(&epoch)));
+        let old = Ring::build(&epoch);
+        let new = Ring::build(&twice(&epoch));
         let movement = compute_movement(&old.unwrap(), &new.unwrap(), 3);
         println!("another base, {nodes} nodes: {:.3} copied", movement.copied);
         assert!(
@@ -185,7 +186,8 @@ fn base_change_moves_about_half_unless_nodes_equal_copies() {
 fn the_first_nodes_of_a_cluster_get_copies_until_there_are_enough() {
     let one = Epoch::first(equal(1, 0)).unwrap();
     let two = one.next(equal(2, 0)).unwrap();
-    let (one, two) = (Ring::build(&one).unwrap(), Ring::build(&two).unwrap());
+    let one = Ring::build(&one).unwrap();
+    let two = Ring::build(&two).unwrap();
     let movement = compute_movement(&one, &two, 3);
     assert_eq!(movement.changed, 1.0);
     // Each chunk gains a second copy, and the first node loses nothing.

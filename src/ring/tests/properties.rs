@@ -147,7 +147,8 @@ proptest! {
         let mut without = with.clone();
         // Keep the base: changing it would move nearly everything.
         let gone = without.members.remove(leaves.index(members.len())).node;
-        let (with, without) = (with_few_tokens(with), with_few_tokens(without));
+        let with = with_few_tokens(with);
+        let without = with_few_tokens(without);
         let joined = compute_movement(&without, &with, copies);
         for node in &joined.nodes {
             prop_assert!(node.node == gone || node.gained == 0.0, "{joined:?}");
@@ -167,7 +168,8 @@ proptest! {
         let mut turned = members.clone();
         turned.rotate_left(turn % members.len());
         turned.reverse();
-        let (one, other) = (small_ring(&members), small_ring(&turned));
+        let one = small_ring(&members);
+        let other = small_ring(&turned);
         prop_assert_eq!(&one.tokens, &other.tokens);
         prop_assert_eq!(one.owners(&chunk(number), 3), other.owners(&chunk(number), 3));
     }

@@ -11,7 +11,8 @@ fn names(names: &[&str]) -> Vec<String> {
 fn with_users() -> Records {
     let mut records = Records::bootstrapped();
     for (name, groups) in [("ann", names(&["staff", "dev"])), ("bob", Vec::new())] {
-        let (name, uid) = (name.into(), None);
+        let name = name.into();
+        let uid = None;
         records.user_after(RootCommand::AddUser(NewUser { name, uid, groups }));
     }
     records
@@ -22,7 +23,8 @@ fn account(records: &Records, name: &str) -> UserAccount {
 }
 
 fn add_group(records: &mut Records, name: &str, gid: Option<u32>) -> Result<Gid, Code> {
-    let (name, gid) = (name.into(), gid.map(Gid));
+    let name = name.into();
+    let gid = gid.map(Gid);
     match records.apply_now(RootCommand::AddGroup { name, gid }) {
         Ok(RootOutput::Group(gid)) => Ok(gid),
         other => Err(other.unwrap_err().code),
@@ -54,7 +56,8 @@ fn access_key(id: &str, parent: Option<&str>) -> AccessKey {
 }
 
 fn add_key(records: &mut Records, user: &str, key: AccessKey) -> Result<AccessKey, Code> {
-    let (user, key) = (user.into(), Box::new(key));
+    let user = user.into();
+    let key = Box::new(key);
     match records.apply_now(RootCommand::AddAccessKey { user, key }) {
         Ok(RootOutput::AccessKey(key)) => Ok(*key),
         other => Err(other.unwrap_err().code),
@@ -72,7 +75,8 @@ fn a_change_of_a_user_touches_only_what_it_names_and_reaches_the_view() {
     add_group(&mut records, "ops", None).unwrap();
     let before = records.version();
     let moved = set_ann(|it| {
-        (it.add_groups, it.remove_groups) = (names(&["ops", "staff"]), names(&["dev"]));
+        it.add_groups = names(&["ops", "staff"]);
+        it.remove_groups = names(&["dev"]);
         it.requests_per_second = Some(5);
     });
     for _ in 0..2 {
@@ -80,7 +84,8 @@ fn a_change_of_a_user_touches_only_what_it_names_and_reaches_the_view() {
         assert_eq!(records.version(), before + 1);
     }
     let user = records.user_after(set_ann(|it| {
-        (it.groups, it.bytes_per_second) = (names(&["dev", "bob", "bob"]), Some(7));
+        it.groups = names(&["dev", "bob", "bob"]);
+        it.bytes_per_second = Some(7);
     }));
     assert_eq!((&*user.group, user.groups), ("dev", names(&["bob"])));
     let limits = RateLimits {
@@ -111,7 +116,8 @@ fn a_change_of_a_user_touches_only_what_it_names_and_reaches_the_view() {
 #[test]
 fn a_removed_group_loses_its_members_and_its_gid_is_not_assigned_again() {
     let mut records = with_users();
-    let (ann, mut lagging) = (account(&records, "ann"), with_users());
+    let ann = account(&records, "ann");
+    let mut lagging = with_users();
     let primary = records.apply_now(RootCommand::RemoveGroup(ann.gid));
     assert_eq!(primary.unwrap_err().code, Code::Conflict);
     for _ in 0..2 {
@@ -236,8 +242,10 @@ fn the_encoding_of_these_commands_and_fields_is_stable() {
     let mut records = with_users();
     let commands = vec![
         set_ann(|it| {
-            (it.groups, it.add_groups) = (names(&["dev"]), names(&["staff"]));
-            (it.remove_groups, it.bytes_per_second) = (names(&["bob"]), Some(300));
+            it.groups = names(&["dev"]);
+            it.add_groups = names(&["staff"]);
+            it.remove_groups = names(&["bob"]);
+            it.bytes_per_second = Some(300);
         }),
         RootCommand::AddGroup {
             name: "ops".into(),

@@ -25,7 +25,8 @@ fn append(after: u64, records: Vec<EventRecord>) -> RootCommand {
 #[test]
 fn a_repeated_append_stores_nothing_and_no_append_changes_the_view() {
     let mut records = Records::bootstrapped();
-    let (version, key) = (records.version(), FactKey::Leader(GroupId(1)));
+    let version = records.version();
+    let key = FactKey::Leader(GroupId(1));
     let first = append(0, vec![record(vec![(key.clone(), Some(Fact::Term(2)))])]);
     records.apply_now(first.clone()).unwrap();
     assert_eq!(records.apply_now(first).unwrap_err().code, Code::Conflict);
@@ -41,7 +42,8 @@ fn a_repeated_append_stores_nothing_and_no_append_changes_the_view() {
 #[test]
 fn the_newest_events_are_kept_and_read_in_pages() {
     let mut records = Records::bootstrapped();
-    let (rows, last) = (records.0.len() as u64, EVENTS_KEPT + 5);
+    let rows = records.0.len() as u64;
+    let last = EVENTS_KEPT + 5;
     let all = vec![record(Vec::new()); last as usize];
     records.apply_now(append(0, all)).unwrap();
     assert_eq!(records.0.len() as u64, rows + EVENTS_KEPT + 1);
@@ -59,8 +61,10 @@ fn the_newest_events_are_kept_and_read_in_pages() {
 
 #[test]
 fn event_encoding_is_stable() {
-    let (code, subject) = ("node_down".into(), "node 3".into());
-    let (severity, since) = (EventSeverity::Critical, WallTime(5));
+    let code = "node_down".into();
+    let subject = "node 3".into();
+    let severity = EventSeverity::Critical;
+    let since = WallTime(5);
     let check = Fact::Check { severity, since };
     let version = Fact::Version("0.19.0".into());
     let facts = vec![

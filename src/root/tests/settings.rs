@@ -13,7 +13,8 @@ fn offline_after(ms: Option<u64>) -> StoredSettings {
 }
 
 fn change(old: Option<u64>, new: Option<u64>) -> RootCommand {
-    let (old, new) = (offline_after(old), offline_after(new));
+    let old = offline_after(old);
+    let new = offline_after(new);
     RootCommand::SetSettings { old, new }
 }
 
@@ -38,7 +39,8 @@ fn settings_reach_the_view_once_and_only_from_the_values_that_were_checked() {
 
 #[test]
 fn a_recovery_restores_settings_that_only_a_cached_view_has() {
-    let (mut lost, mut survivor) = (Records::bootstrapped(), Records::bootstrapped());
+    let mut lost = Records::bootstrapped();
+    let mut survivor = Records::bootstrapped();
     lost.apply_now(change(None, Some(9_000))).unwrap();
     let rollback = crate::Rollback {
         view: view(&lost).unwrap(),

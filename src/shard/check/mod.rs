@@ -158,7 +158,8 @@ impl Check<'_> {
             let mut tables = tables.iter();
             return tables.try_for_each(|table| self.scan_prefix(&keys::table(*table), &mut visit));
         }
-        let (view, mut subtree) = (self.view, SubtreeIter::new(self.root));
+        let view = self.view;
+        let mut subtree = SubtreeIter::new(self.root);
         while let Some((key, value)) = subtree.next(view)? {
             if tables.contains(&key[0]) {
                 visit(self, &key, &value)?;

@@ -76,9 +76,10 @@ impl Check<'_> {
     pub(super) fn junction_log(&mut self, header: &Header) -> Result<()> {
         let kept = header.changes_trimmed.0.saturating_add(1)..=header.revision.0;
         self.scan_prefix(&keys::table(keys::JUNCTION_LOG), |this, key, value| {
-            match key.starts_with(&keys::OWN_JUNCTIONS) {
-                true => drop(this.decoded::<OwnJunction>("junction log", value)),
-                false => drop(this.decoded::<ChildJunction>("junction log", value)),
+            if key.starts_with(&keys::OWN_JUNCTIONS) {
+                drop(this.decoded::<OwnJunction>("junction log", value))
+            } else {
+                drop(this.decoded::<ChildJunction>("junction log", value))
             }
             if !keys::number_at(key, 2).is_some_and(|revision| kept.contains(&revision)) {
                 this.problem("a row of the junction log has no change row".to_owned());
@@ -88,7 +89,8 @@ impl Check<'_> {
     }
 
     pub(super) fn pins(&mut self, header: &Header) -> Result<()> {
-        let (mut stored, mut counted) = (Vec::new(), BTreeMap::<Uid, u64>::new());
+        let mut stored = Vec::new();
+        let mut counted = BTreeMap::<Uid, u64>::new();
         let first_pin = keys::first_pin();
         self.scan_prefix(&keys::table(keys::PINS), |this, key, value| {
             if *key < first_pin[..] {

@@ -141,7 +141,8 @@ impl Check<'_> {
                 added
             }
             Err(error) => {
-                let (at, why) = (dir.inode, error.message);
+                let at = dir.inode;
+                let why = error.message;
                 self.problem(format!(
                     "a row of directory {at} in table {}: {why}",
                     key[0]
@@ -225,7 +226,9 @@ impl Check<'_> {
 
     /// Compares the stored and the computed values of a directory whose records have all been read.
     fn verify_dir(&mut self, dir: &Dir) {
-        let (inode, stored, computed) = (dir.inode, dir.stored, dir.computed);
+        let inode = dir.inode;
+        let stored = dir.stored;
+        let computed = dir.computed;
         // A sum that wrapped before state machine version 6 has lost its carry.
         if computed.stats != stored.stats || computed.bytes_high < stored.bytes_high {
             self.problem(format!(

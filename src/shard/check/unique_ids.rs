@@ -32,7 +32,8 @@ impl SeenIds {
             self.beyond = Some(self.beyond.map_or(number, |least| least.min(number)));
             return true;
         }
-        let (word, bit) = ((at / 64) as usize, 1 << (at % 64));
+        let word = (at / 64) as usize;
+        let bit = 1 << (at % 64);
         if word >= self.bits.len() {
             self.bits.resize(word + 1, 0);
         }

@@ -51,7 +51,8 @@ fn take_due(batch: &mut WriteBatch<'_>, key: &Bytes, now: bool) -> Result<Option
     let Some(mut raw) = changeable_row(batch, keys::DELETED, key)? else {
         return Ok(None);
     };
-    let (mut row, time): (Deleted, _) = (decode(&raw)?, batch.header().time);
+    let mut row: Deleted = decode(&raw)?;
+    let time = batch.header().time;
     if row.due > time {
         if !now || row.is_hidden() {
             return Ok(None);

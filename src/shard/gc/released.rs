@@ -16,7 +16,8 @@ pub(crate) fn drop_released(
     records: u32,
 ) -> Result<MaintenanceProgress> {
     let own = keys::rows_of(keys::RELEASED, batch.header().root);
-    let (mut budget, time) = (Budget::new(records), batch.header().time);
+    let mut budget = Budget::new(records);
+    let time = batch.header().time;
     for key in rows.iter().filter(|key| key.starts_with(&own)) {
         let Some(raw) = batch.get(key)? else {
             continue;

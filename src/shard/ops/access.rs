@@ -150,7 +150,8 @@ pub(crate) fn unlink_dir(
             Permissions::from(&step.ok_or(Reason::IsRoot)?.within)
         }
     };
-    let (user, attrs) = (caller.user, &batch.dir(inode)?.attrs);
+    let user = caller.user;
+    let attrs = &batch.dir(inode)?.attrs;
     ensure(
         caller,
         user.may(parent, WRITE),
@@ -357,8 +358,9 @@ fn permissions(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<Option<Permi
 }
 
 fn ensure(caller: &Caller<'_>, is_allowed: bool, denial: Reason) -> StepResult<()> {
-    match is_allowed || !caller.checked {
-        true => Ok(()),
-        false => reject(denial),
+    if is_allowed || !caller.checked {
+        Ok(())
+    } else {
+        reject(denial)
     }
 }

@@ -57,10 +57,7 @@ pub(crate) fn set_policy(
     if !caller.user.owns(&record.attrs) {
         return reject(Reason::OnlyOwnerSetsPolicy);
     }
-    record.policy = match reset {
-        true => *set,
-        false => set.or(&record.policy),
-    };
+    record.policy = if reset { *set } else { set.or(&record.policy) };
     let is_changed = change_dir(batch, caller, location, inode, record)?;
     Ok(found.entry.output(effect(is_changed)))
 }
@@ -130,16 +127,13 @@ fn find_subject(
     path: &DfsPath,
     precondition: Precondition,
 ) -> StepResult<(Option<EntryLocation>, StoredEntry)> {
-    let (location, found) = match resolve::is_own_root(batch, path)? {
-        true => {
-            access::search_above(batch, caller)?;
-            (None, Some(StoredEntry::of(resolve::root_entry(batch)?)))
-        }
-        false => {
-            let location = access::locate(batch, caller, path)?.ok_or(Reason::WrongShard)?;
-            let found = resolve::find(batch, location.parent, &location.name)?;
-            (Some(location), found)
-        }
+    let (location, found) = if resolve::is_own_root(batch, path)? {
+        access::search_above(batch, caller)?;
+        (None, Some(StoredEntry::of(resolve::root_entry(batch)?)))
+    } else {
+        let location = access::locate(batch, caller, path)?.ok_or(Reason::WrongShard)?;
+        let found = resolve::find(batch, location.parent, &location.name)?;
+        (Some(location), found)
     };
     let found = access::existing(caller, precondition, found)?;
     match found.entry {
@@ -150,8 +144,9 @@ fn find_subject(
 
 /// Returns the effect of a change that may have left everything as it was.
 pub(crate) fn effect(is_changed: bool) -> Effect {
-    match is_changed {
-        true => Effect::Changed,
-        false => Effect::Unchanged,
+    if is_changed {
+        Effect::Changed
+    } else {
+        Effect::Unchanged
     }
 }

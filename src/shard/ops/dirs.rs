@@ -30,19 +30,18 @@ pub(crate) fn mkdir(
     let Some(name) = path.name() else {
         return reject(Reason::DirExists);
     };
-    let location = match parents {
-        false => access::target(batch, caller, path)?,
-        true => {
-            let walked = resolve::walk_to_parent(batch, path, |batch, missing, _| {
-                let attrs = AttrChanges::default();
-                create(batch, caller, missing, &attrs, DirOrigin::Plain).map(|dir| dir.inode())
-            });
-            let dir = walked.map_err(|error| access::unless_hidden(batch, caller, path, error))?;
-            ensure_no_intent(batch, dir.inode, &name)?;
-            let location = EntryLocation::new(dir, name);
-            access::search(caller, &location)?;
-            location
-        }
+    let location = if parents {
+        let walked = resolve::walk_to_parent(batch, path, |batch, missing, _| {
+            let attrs = AttrChanges::default();
+            create(batch, caller, missing, &attrs, DirOrigin::Plain).map(|dir| dir.inode())
+        });
+        let dir = walked.map_err(|error| access::unless_hidden(batch, caller, path, error))?;
+        ensure_no_intent(batch, dir.inode, &name)?;
+        let location = EntryLocation::new(dir, name);
+        access::search(caller, &location)?;
+        location
+    } else {
+        access::target(batch, caller, path)?
     };
     let found = resolve::find(batch, location.parent, &location.name)?.map(|found| found.entry);
     if let Some(dir) = &found

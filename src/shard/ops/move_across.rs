@@ -78,7 +78,8 @@ pub(crate) fn commit(
     batch: &mut WriteBatch<'_>,
     request: &Request,
 ) -> Result<Result<(), Rejection>> {
-    let (prepared, mutation) = (&request.cross_shard, &request.mutation);
+    let prepared = &request.cross_shard;
+    let mutation = &request.mutation;
     let reattachments = junctions::reattachments(batch)?;
     if Reattachment::digest(&reattachments) != prepared.reattachments {
         return Ok(Err(OUTDATED.into()));
@@ -259,7 +260,8 @@ fn add_child_row(batch: &mut WriteBatch<'_>, location: &EntryLocation, arrived: 
 /// directory is hidden in the root's trash; purging it there releases its pages, so its readers can
 /// finish.
 fn retain(batch: &mut WriteBatch<'_>, name: &Name, entry: Entry) -> StepResult<()> {
-    let (root, at) = (batch.header().root, batch.header().time);
+    let root = batch.header().root;
+    let at = batch.header().time;
     if let Entry::Junction { shard, .. } = entry {
         batch.delete(keys::child_shard(shard));
         let key = keys::transaction(TxnId(batch.next_id()?));

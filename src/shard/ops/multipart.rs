@@ -73,7 +73,8 @@ pub(crate) fn apply(
             uploads::release(batch, found.stored, None)?;
         }
     }
-    let (etag, effect) = (ETag::default(), Effect::Unchanged);
+    let etag = ETag::default();
+    let effect = Effect::Unchanged;
     Ok(OpOutput { etag, effect })
 }
 
@@ -107,9 +108,10 @@ fn create(
     uploads::find_writable(batch, caller, &location, (Precondition::Any, Kind::File))?;
     let key = MultipartKeys::new(location.parent, &location.name, op.upload).upload();
     if let Some(stored) = get(batch, key.clone())? {
-        return match stored.row.user == caller.user.uid {
-            true => Ok(()),
-            false => reject(Reason::OtherUsersUpload),
+        return if stored.row.user == caller.user.uid {
+            Ok(())
+        } else {
+            reject(Reason::OtherUsersUpload)
         };
     }
     let row = Upload {
@@ -200,7 +202,8 @@ fn join_parts(
     uploads::remove_rows(batch, &parts, None)?;
     let pages = parts.iter().filter_map(|part| part.row.pages);
     let is_packed = pages.map(|pages| pages.chunks().max(1)).sum::<u64>() <= PACKED_CHUNKS_MAX;
-    let (mut draft, mut named) = (Draft::default(), named.iter().peekable());
+    let mut draft = Draft::default();
+    let mut named = named.iter().peekable();
     for part in parts {
         let info = part.row.part_info(&part.key)?;
         if named
@@ -210,9 +213,10 @@ fn join_parts(
             uploads::release_pages(batch, &part.row)?;
             continue;
         }
-        draft.append(match is_packed {
-            true => records.take(batch, &part.row)?,
-            false => records.take_unopened(batch, &part.row)?,
+        draft.append(if is_packed {
+            records.take(batch, &part.row)?
+        } else {
+            records.take_unopened(batch, &part.row)?
         })?;
     }
     match named.next() {

@@ -42,9 +42,12 @@ pub(crate) fn ensure_dir_fits(
 ) -> StepResult<()> {
     // Check the depth or the length only if the move increases it, because the tree was within the
     // limits before.
-    let spare = |max: usize, from: usize, to: usize| match to > from {
-        true => max.saturating_sub(to) as u16,
-        false => u16::MAX,
+    let spare = |max: usize, from: usize, to: usize| {
+        if to > from {
+            max.saturating_sub(to) as u16
+        } else {
+            u16::MAX
+        }
     };
     let depth = |path: &str| path.matches('/').count();
     let spare = Reach {
@@ -61,7 +64,8 @@ pub(crate) fn ensure_dir_fits(
             if table == keys::UPLOADS && !batch.header().has_isolation() {
                 continue;
             }
-            let (prefix, limit) = (keys::rows_of(table, dir), batch.names_left() + 1);
+            let prefix = keys::rows_of(table, dir);
+            let limit = batch.names_left() + 1;
             let rows = batch.collect(&prefix, &prefix, limit)?;
             let charged = batch.charge_names(rows.len());
             for (key, row) in rows {

@@ -44,12 +44,11 @@ pub(crate) fn pin(
         batch.header_mut().pins += 1;
         batch.put(keys::pin_count(user), encode(&(held + 1)));
     }
-    match holder.is_none_or(|holder| holder == user) {
-        true => {
-            let expires = batch.header().time.plus_ms(PIN_TTL_MS);
-            batch.put(key, encode(&Pin { user, expires }));
-        }
-        false => progress.more = true,
+    if holder.is_none_or(|holder| holder == user) {
+        let expires = batch.header().time.plus_ms(PIN_TTL_MS);
+        batch.put(key, encode(&Pin { user, expires }));
+    } else {
+        progress.more = true;
     }
     Ok(progress)
 }

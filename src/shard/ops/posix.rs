@@ -131,9 +131,10 @@ fn ensure_ids(
         ),
         Err(corrupt) => return Err(corrupt),
     };
-    match is_stale {
-        true => reject(Reason::StalePath),
-        false => Ok(()),
+    if is_stale {
+        reject(Reason::StalePath)
+    } else {
+        Ok(())
     }
 }
 

@@ -41,9 +41,10 @@ pub(crate) fn remove(
         (kind, Removal::EmptyDir) => return reject(Reason::NotDir { kind }),
         _ => {}
     }
-    let trash_ms = match purge {
-        true => 0,
-        false => trash::keep_ms(batch, &location, &found.entry)?,
+    let trash_ms = if purge {
+        0
+    } else {
+        trash::keep_ms(batch, &location, &found.entry)?
     };
     discard(batch, caller, &location, found, trash_ms)
 }

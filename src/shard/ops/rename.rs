@@ -108,9 +108,10 @@ pub(crate) fn validate_paths(from: &DfsPath, to: &DfsPath, replace: Replacement)
     }
     let is_nested =
         to.is_at_or_below(from) || replace == Replacement::Exchange && from.is_at_or_below(to);
-    match is_nested && from != to {
-        true => reject(Reason::BelowItself),
-        false => Ok(()),
+    if is_nested && from != to {
+        reject(Reason::BelowItself)
+    } else {
+        Ok(())
     }
 }
 
@@ -155,9 +156,10 @@ pub(crate) fn authorize_source(
     changes_parent: bool,
 ) -> StepResult<()> {
     access::unlink(batch, caller, location, entry)?;
-    match changes_parent {
-        true => access::reparent(batch, caller, entry),
-        false => Ok(()),
+    if changes_parent {
+        access::reparent(batch, caller, entry)
+    } else {
+        Ok(())
     }
 }
 

@@ -49,7 +49,8 @@ pub(crate) fn reserve_at(
     location: &EntryLocation,
     id: UploadId,
 ) -> StepResult<OpOutput> {
-    let (stored, settings) = (find(batch, caller, location, id)?, location.settings());
+    let stored = find(batch, caller, location, id)?;
+    let settings = location.settings();
     let row = match &stored {
         Some(stored) => stored.row.clone(),
         None => Upload {
@@ -234,9 +235,10 @@ fn find(
         return Ok(None);
     };
     let row: Upload = decode(&raw)?;
-    match row.user == caller.user.uid {
-        true => Ok(Some(StoredUpload { key, raw, row })),
-        false => reject(Reason::OtherUsersUpload),
+    if row.user == caller.user.uid {
+        Ok(Some(StoredUpload { key, raw, row }))
+    } else {
+        reject(Reason::OtherUsersUpload)
     }
 }
 

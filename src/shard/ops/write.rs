@@ -202,13 +202,14 @@ impl Writer<'_> {
     /// Returns the attribute changes that apply. As with the mode of open(2), another user's file
     /// keeps its owner and mode; it gets only what describes the new content.
     fn changes(&self) -> Cow<'_, AttrChanges> {
-        match self.is_foreign() && !self.takes_over() {
-            false => Cow::Borrowed(self.attrs),
-            true => Cow::Owned(AttrChanges {
+        if self.is_foreign() && !self.takes_over() {
+            Cow::Owned(AttrChanges {
                 mtime: self.attrs.mtime,
                 xattrs: self.attrs.xattrs.clone(),
                 ..AttrChanges::default()
-            }),
+            })
+        } else {
+            Cow::Borrowed(self.attrs)
         }
     }
 
@@ -348,7 +349,8 @@ impl Writer<'_> {
 
     /// Returns the attributes of the new version before the write's own changes.
     fn base_attrs(&self, inode: Inode) -> Attrs {
-        let (kind, parent) = (self.kind, self.location.parent_permissions().mode);
+        let kind = self.kind;
+        let parent = self.location.parent_permissions().mode;
         let default_mode = match kind {
             Kind::Symlink => 0o777,
             // A user who may remove an object may write its next version.
@@ -362,12 +364,14 @@ impl Writer<'_> {
             return attrs;
         };
         let mut attrs = current.attrs.clone();
-        (attrs.ctime, attrs.mtime) = (self.caller.wall, self.caller.wall);
+        attrs.ctime = self.caller.wall;
+        attrs.mtime = self.caller.wall;
         attrs.extensions.clear_content_fields();
         // A file that replaces a link must not inherit its mode, which lets all users write.
-        attrs.mode = match current.kind() == kind {
-            true => attrs.mode & !SET_ID_BITS,
-            false => default_mode,
+        attrs.mode = if current.kind() == kind {
+            attrs.mode & !SET_ID_BITS
+        } else {
+            default_mode
         };
         attrs
     }
@@ -390,7 +394,8 @@ impl Writer<'_> {
         };
         versions::pass_on_gaps((*old_versions, &mut old.file), new);
         versions::put_old(batch, *inode, &old);
-        let (mut count, settings) = (old_versions + 1, self.location.settings());
+        let mut count = old_versions + 1;
+        let settings = self.location.settings();
         if let Some(discarded) = self.discarded(batch, *inode, new)? {
             *new = versions::erase(batch, *inode, (count, &*new), &discarded)?;
             count -= 1;
@@ -411,7 +416,8 @@ impl Writer<'_> {
             return Ok(None);
         };
         let may_go = |OldVersion { file, unseen, .. }: &OldVersion| {
-            let (now, then) = (self.caller.wall.wall_time(), file.committed().wall_time());
+            let now = self.caller.wall.wall_time();
+            let then = file.committed().wall_time();
             let is_recent = now.0.saturating_sub(then.0) < DISCARD_AGE_MS_MAX;
             let is_own = file.etag() == etag && file.author == self.caller.user.uid;
             let lives_on = file.content == Content::Empty || file.generation() == new.generation();

@@ -20,7 +20,8 @@ pub fn changes_due(
 ) -> Result<Option<Revision>> {
     let header = header(view)?;
     let mut left = header.changes_bytes;
-    let (mut due, mut scanned) = (None, 0);
+    let mut due = None;
+    let mut scanned = 0;
     let end = keys::after(&keys::table(keys::CHANGES));
     let start = keys::change(header.changes_trimmed.next());
     view.scan(&start, end.as_deref(), &mut |key, value| {

@@ -52,7 +52,8 @@ impl UserView<'_> {
                 return Err(Reason::NoReadPermission.at(path));
             }
         }
-        let (mut extents, mut stored) = (Vec::new(), None);
+        let mut extents = Vec::new();
+        let mut stored = None;
         match &file.content {
             Content::Inline(id) => extents.push(Extent::Inline(blobs::get(view, *id)?)),
             Content::Paged(paged) => {
@@ -149,9 +150,10 @@ impl UserView<'_> {
             LookupResult::File { file, .. } => file.attrs,
             LookupResult::Junction { .. } => return Err(Reason::WrongShard.at(path)),
         };
-        match user.may(&attrs, READ) {
-            true => visible_xattrs(self.view, user, attrs.xattrs),
-            false => Err(Reason::NoReadPermission.at(path)),
+        if user.may(&attrs, READ) {
+            visible_xattrs(self.view, user, attrs.xattrs)
+        } else {
+            Err(Reason::NoReadPermission.at(path))
         }
     }
 }
@@ -201,7 +203,8 @@ pub fn page_extents(view: &dyn KeyspaceRead, id: PageId) -> Result<Option<Vec<Ex
 /// `corrupt` for a corrupt record.
 pub fn splits_after(view: &dyn KeyspaceRead, revision: Revision) -> Result<Vec<GroupId>> {
     let from = keys::successor(&keys::split(revision));
-    let (end, mut shards) = (keys::after(&keys::table(keys::SPLITS)), Vec::new());
+    let end = keys::after(&keys::table(keys::SPLITS));
+    let mut shards = Vec::new();
     view.scan(&from, end.as_deref(), &mut |_, shard| {
         shards.push(decode(shard)?);
         Ok(true)
@@ -218,7 +221,8 @@ fn without_users(page: Page) -> Vec<Extent> {
 /// # Errors
 /// `WrongShard` unless its directory has a path in this shard; `NoSuchUpload`.
 pub fn upload(view: &dyn KeyspaceRead, upload: &UploadRef) -> Result<Upload> {
-    let (dir, name) = (upload.entry.dir, &upload.entry.name);
+    let dir = upload.entry.dir;
+    let name = &upload.entry.name;
     dir_path(view, dir)?.ok_or(Reason::WrongShard)?;
     let row = view.get(&keys::upload(dir, name, upload.id))?;
     decode(&row.ok_or(Reason::NoSuchUpload)?)

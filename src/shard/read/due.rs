@@ -47,9 +47,10 @@ impl Scan {
 
     /// Notes a row and when it is due. Returns whether the scan may go on.
     fn add(&mut self, key: &[u8], at: ShardTime) -> bool {
-        match at <= self.time {
-            true => self.due.found.push(Bytes::copy_from_slice(key)),
-            false => self.due.next_due = Some(self.due.next_due.map_or(at, |first| first.min(at))),
+        if at <= self.time {
+            self.due.found.push(Bytes::copy_from_slice(key))
+        } else {
+            self.due.next_due = Some(self.due.next_due.map_or(at, |first| first.min(at)));
         }
         self.rows_left -= 1;
         if self.rows_left == 0 {
@@ -67,8 +68,10 @@ impl Scan {
         from: Option<Bytes>,
         due_time: impl Fn(&[u8]) -> Result<ShardTime>,
     ) -> Result<Due> {
-        let (table, root) = (keys::table(table), header(view)?.root);
-        let (end, mut next) = (keys::after(&table), from.or(Some(table)));
+        let table = keys::table(table);
+        let root = header(view)?.root;
+        let end = keys::after(&table);
+        let mut next = from.or(Some(table));
         while self.rows_left > 0
             && let Some(from) = next.take()
         {
@@ -124,7 +127,8 @@ pub fn dirs_due(view: &dyn KeyspaceRead, from: Option<Bytes>, scan_limit: usize)
     if dir_record(view, header.root)?.stats.implicit_dirs == 0 {
         return Ok(Due::default());
     }
-    let (now, never) = (ShardTime(0), ShardTime(u64::MAX));
+    let now = ShardTime(0);
+    let never = ShardTime(u64::MAX);
     let empty = Scan::new(now, scan_limit).dir_rows(view, keys::DIRS, from, |row| {
         let DirRecord { origin, stats, .. } = decode(row)?;
         let is_empty = stats.entries == 0 && stats.is_replaceable(origin);
@@ -157,7 +161,8 @@ pub fn released_due(
     time: ShardTime,
     scan_limit: usize,
 ) -> Result<Due> {
-    let (header, mut scan) = (header(view)?, Scan::new(time, scan_limit));
+    let header = header(view)?;
+    let mut scan = Scan::new(time, scan_limit);
     let own = keys::rows_of(keys::RELEASED, header.root);
     let end = keys::after(&own);
     view.scan(&from.unwrap_or(own), end.as_deref(), &mut |key, row| {
@@ -197,7 +202,8 @@ pub fn leases_due(
 ) -> Result<Due> {
     let mut scan = Scan::new(time, scan_limit);
     for table in leases::TABLES.map(keys::table) {
-        let (start, end) = (from.as_ref().unwrap_or(&table), keys::after(&table));
+        let start = from.as_ref().unwrap_or(&table);
+        let end = keys::after(&table);
         if scan.rows_left > 0 && start.first() <= table.first() {
             view.scan(start.max(&table), end.as_deref(), &mut |key, row| {
                 Ok(scan.add(key, LeaseRow::decode(key, row)?.expires()))
@@ -234,11 +240,13 @@ impl VersionsWalk {
         if stack.is_empty() {
             return Ok(None);
         }
-        let (mut found, mut scanned) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut scanned = 0;
         while scanned < scan_limit
             && let Some((dir, from)) = stack.pop()
         {
-            let (end, mut settings) = (keys::after(&open(dir).1), None);
+            let end = keys::after(&open(dir).1);
+            let mut settings = None;
             view.scan(&from, end.as_deref(), &mut |key, row| {
                 let entry: Entry = decode(row)?;
                 if has_expired_version(view, dir, &entry, &mut settings, time)? {

@@ -106,7 +106,8 @@ impl UserView<'_> {
             None => prefix.clone(),
         };
         let mut page: Vec<(Name, Entry)> = Vec::new();
-        let (mut bytes, mut more) = (0, false);
+        let mut bytes = 0;
+        let mut more = false;
         view.scan(&from, keys::after(&prefix).as_deref(), &mut |key, value| {
             more = page.len() == limit || bytes >= PAGE_BYTES_MAX;
             if !more {
@@ -137,7 +138,8 @@ impl UserView<'_> {
     /// [`list`](Self::list).
     pub fn validator(&self, path: &DfsPath, attrs: bool) -> Result<DirTag> {
         let (_, record, user) = self.readable_dir(path)?;
-        let (id, version) = (record.attrs.id, record.version);
+        let id = record.attrs.id;
+        let version = record.version;
         let tree = tree_tag(self.view, user, &record)?.filter(|_| attrs);
         Ok(tree.unwrap_or(DirTag { id, version }))
     }
@@ -211,7 +213,8 @@ fn tree_tag(view: &dyn KeyspaceRead, user: &Principal, dir: &DirRecord) -> Resul
     );
     let hash = ChunkHash::of(&codec::encode(&state)).0;
     let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"));
-    let (id, version) = (dir.attrs.id, DirVersion(hash | (1 << 63)));
+    let id = dir.attrs.id;
+    let version = DirVersion(hash | (1 << 63));
     Ok(Some(DirTag { id, version }))
 }
 

@@ -244,7 +244,8 @@ impl Prober<'_> {
 
     /// Reads some rows, from `upto` back, for leads.
     fn search_back(&self, path: &DfsPath, upto: Option<Revision>) -> Result<Probed> {
-        let (shard, trimmed) = (self.header.group, self.header.changes_trimmed);
+        let shard = self.header.group;
+        let trimmed = self.header.changes_trimmed;
         let rows = upto.map_or(FIRST_ROWS_MAX, |_| STEP_ROWS_MAX);
         let upto = upto.map_or(self.header.revision, |it| it.min(self.header.revision));
         let mut after = Revision(upto.0.saturating_sub(rows)).max(trimmed);
@@ -274,9 +275,10 @@ impl Prober<'_> {
             }
         }
         // The parent has the rows from before this shard was split off.
-        let earlier = match after > trimmed {
-            true => Some(When::Before(shard, Some(after))),
-            false => (self.link.as_ref()).map(|link| When::Before(link.parent, None)),
+        let earlier = if after > trimmed {
+            Some(When::Before(shard, Some(after)))
+        } else {
+            (self.link.as_ref()).map(|link| When::Before(link.parent, None))
         };
         (probed.leads).extend(earlier.map(|when| when.at(path.clone())));
         Ok(probed)
@@ -364,9 +366,10 @@ impl Prober<'_> {
 
     /// In a row, only a path in another shard is absolute.
     fn moved_to(&self, to: &str, rest: &str) -> Option<Fate> {
-        match to.starts_with('/') {
-            true => DfsPath::parse(&[to, rest].concat()).ok().map(Fate::Left),
-            false => self.absolute(to, rest).map(Fate::Moved),
+        if to.starts_with('/') {
+            DfsPath::parse(&[to, rest].concat()).ok().map(Fate::Left)
+        } else {
+            self.absolute(to, rest).map(Fate::Moved)
         }
     }
 

@@ -62,7 +62,8 @@ impl UserView<'_> {
             parts: Vec::new(),
             more: false,
         };
-        let (from, to) = (rows.part(after.saturating_add(1)), rows.upload());
+        let from = rows.part(after.saturating_add(1));
+        let to = rows.upload();
         self.view.scan(&from, Some(&to), &mut |key, row| {
             page.more = page.parts.len() == usize::from(limit);
             if !page.more {
@@ -121,7 +122,8 @@ impl UserView<'_> {
     }
 
     fn first_upload_row(&self, from: &[u8]) -> Result<Option<(Bytes, Bytes)>> {
-        let (end, mut first) = ([keys::UPLOADS + 1], None);
+        let end = [keys::UPLOADS + 1];
+        let mut first = None;
         if from < &end[..] {
             self.view.scan(from, Some(&end), &mut |key, row| {
                 first = Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(row)));

@@ -204,7 +204,8 @@ pub(super) fn file_info(user: &Principal, mut file: FileInfo) -> FileInfo {
         file.content_hash = None;
         file.attrs.extensions.clear_content_fields();
         if !user.may_see_etag(&file.attrs) {
-            (file.version, file.attr_changes) = (FileVersion(0), 0);
+            file.version = FileVersion(0);
+            file.attr_changes = 0;
             file.attrs.extensions.take::<Generation>();
         }
     }

@@ -14,7 +14,8 @@ impl UserView<'_> {
     /// Returns the directories from `/` down to a path that set any field, each with its own policy.
     /// Errors as [`lookup`](Self::lookup).
     pub fn policies(&self, path: &DfsPath) -> Result<Vec<(DfsPath, Policy)>> {
-        let (view, mut own) = (self.view, Vec::new());
+        let view = self.view;
+        let mut own = Vec::new();
         if let LookupResult::Junction { .. } = self.walk(path, |dir| own.push(dir))? {
             return Err(Reason::WrongShard.at(path));
         }

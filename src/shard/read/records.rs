@@ -49,9 +49,10 @@ pub fn stats(view: &dyn KeyspaceRead) -> Result<RecursiveStats> {
 /// # Errors
 /// `corrupt` for a corrupt record.
 pub fn deletions(view: &dyn KeyspaceRead) -> Result<u64> {
-    match is_reconciled(view)? {
-        true => Ok(header(view)?.deletions),
-        false => Ok(0),
+    if is_reconciled(view)? {
+        Ok(header(view)?.deletions)
+    } else {
+        Ok(0)
     }
 }
 

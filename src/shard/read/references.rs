@@ -28,7 +28,8 @@ pub fn known_chunks(
     let known = |chunk: &ChunkId| {
         let from = keys::reference(chunk, PageId(0));
         let to = keys::reference(chunk, PageId(u64::MAX));
-        let (mut len, mut scanned) = (None, 0);
+        let mut len = None;
+        let mut scanned = 0;
         view.scan(&from, Some(&to), &mut |_, row| {
             let reference: Reference = decode(row)?;
             len = (reference.known_to == Some(user)).then_some(reference.len);
@@ -93,12 +94,15 @@ pub fn are_referenced(view: &dyn KeyspaceRead, hashes: &[ChunkHash]) -> Result<V
     order.sort_unstable_by_key(|index| hashes[*index]);
     // Probe a range of hashes at once: first one, then twice as many each time that none is
     // referenced.
-    let (mut at, mut reach) = (0, 1);
+    let mut at = 0;
+    let mut reach = 1;
     while at < order.len() {
         let range_end = (at + reach).min(order.len());
-        let (first, last) = (hashes[order[at]], hashes[order[range_end - 1]]);
+        let first = hashes[order[at]];
+        let last = hashes[order[range_end - 1]];
         let Some(next) = first_referenced(view, &first, &last)? else {
-            (at, reach) = (range_end, reach * 2);
+            at = range_end;
+            reach = reach * 2;
             continue;
         };
         at += order[at..].partition_point(|index| hashes[*index] < next);
@@ -117,7 +121,8 @@ fn first_referenced(
     from: &ChunkHash,
     last: &ChunkHash,
 ) -> Result<Option<ChunkHash>> {
-    let (from, last) = (keys::references_of(from), keys::references_of(last));
+    let from = keys::references_of(from);
+    let last = keys::references_of(last);
     let mut found = None;
     view.scan(&from, keys::after(&last).as_deref(), &mut |key, _| {
         found = Some(chunk_of(key)?);

@@ -92,8 +92,10 @@ impl SpaceWalkStep<'_> {
     /// Counts a directory's rows in one table, up to a subdirectory or the end of the budget. Puts
     /// what remains of the directory back in the cursor.
     fn scan_table(&mut self, dir: OpenDir, cursor: &mut WalkCursor) -> Result<()> {
-        let (inode, is_trash) = (keys::inode_of(&dir.from)?, dir.is_trash);
-        let (view, table) = (self.view, dir.from[0]);
+        let inode = keys::inode_of(&dir.from)?;
+        let is_trash = dir.is_trash;
+        let view = self.view;
+        let table = dir.from[0];
         let next_table = match table {
             keys::ENTRIES => Some(keys::DELETED),
             keys::DELETED => Some(keys::UPLOADS),
@@ -101,13 +103,15 @@ impl SpaceWalkStep<'_> {
             _ => None,
         };
         let mut from = next_table.map(|table| keys::rows_of(table, inode));
-        let (pages_done, mut subdir) = (std::mem::take(&mut cursor.pages_done), None);
+        let pages_done = std::mem::take(&mut cursor.pages_done);
+        let mut subdir = None;
         let end = keys::after(&keys::rows_of(table, inode));
         view.scan(&dir.from, end.as_deref(), &mut |key, row| {
             let mut held = self.held_by(key, row, is_trash)?;
             let skipped = if key == &dir.from[..] { pages_done } else { 0 };
             if let Some(done) = self.count(&held, skipped)? {
-                (from, cursor.pages_done) = (Some(Bytes::copy_from_slice(key)), done);
+                from = Some(Bytes::copy_from_slice(key));
+                cursor.pages_done = done;
                 return Ok(false);
             }
             subdir = held.subdir.take();
@@ -151,7 +155,8 @@ impl SpaceWalkStep<'_> {
                 old_versions,
                 file,
             } => {
-                let (live, old) = (Holder::Live, Holder::Version);
+                let live = Holder::Live;
+                let old = Holder::Version;
                 let mut newer = BTreeSet::new();
                 self.add_version(&mut held, &file, trash_or(is_trash, live), &mut newer)?;
                 for number in versions::numbers(old_versions, &file).rev() {
@@ -179,9 +184,10 @@ impl SpaceWalkStep<'_> {
             Content::Paged(paged) => {
                 for page in pages::list(self.view, paged)? {
                     let data = page.bytes.saturating_sub(page.hole_bytes);
-                    match newer.insert(page.id) {
-                        true => held.pages.push((page.id, holder)),
-                        false => held.shared += data,
+                    if newer.insert(page.id) {
+                        held.pages.push((page.id, holder))
+                    } else {
+                        held.shared += data;
                     }
                 }
             }
@@ -238,7 +244,8 @@ mod tests {
         let hash = |number: u32| ChunkHash::of(&number.to_be_bytes());
         let chunks = numbers.map(|it| Extent::Chunk(ChunkRange::entire(hash(it), 100_000)));
         let extents = chunks.chain([Extent::Hole(1 << 30)]).collect();
-        let (staged, hash) = (None, None);
+        let staged = None;
+        let hash = None;
         let data = Data { staged, extents };
         shard.op(write(
             at,
@@ -249,7 +256,9 @@ mod tests {
 
     /// Returns the extents and the inline bytes of each holder, and the number of steps.
     fn walk(shard: &TestShard, budget: usize) -> ([u64; 5], [u64; 5], usize) {
-        let (mut extents, mut inline, mut steps) = ([0; 5], [0; 5], 0);
+        let mut extents = [0; 5];
+        let mut inline = [0; 5];
+        let mut steps = 0;
         let mut next = Some(WalkCursor::default());
         while let Some(cursor) = next {
             let page = walk_space(&shard.keyspace, cursor, Sampling::ALL, budget).unwrap();
@@ -257,7 +266,8 @@ mod tests {
                 extents[holder as usize] += 1;
             }
             (0..5).for_each(|holder| inline[holder] += page.inline[holder]);
-            (next, steps) = (page.next, steps + 1);
+            next = page.next;
+            steps = steps + 1;
         }
         (extents, inline, steps)
     }

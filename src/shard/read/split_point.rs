@@ -42,7 +42,8 @@ pub fn nearest_half<D: Clone>(
     root: D,
     mut dirs_in: impl FnMut(&D) -> Result<Vec<(D, u64)>>,
 ) -> Result<Option<D>> {
-    let (mut at, mut best): (D, Option<(u64, D)>) = (root, None);
+    let mut at: D = root;
+    let mut best: Option<(u64, D)> = None;
     loop {
         let dirs = dirs_in(&at)?;
         for (dir, entries) in &dirs {

@@ -102,7 +102,8 @@ impl Trace {
     /// Starts the search for the file's arrival again, in this shard.
     pub fn in_shard(mut self, shard: GroupId) -> Trace {
         if let Some(arrival) = &mut self.arrival {
-            (arrival.shard, arrival.upto) = (Some(shard), None);
+            arrival.shard = Some(shard);
+            arrival.upto = None;
         }
         self
     }
@@ -110,7 +111,8 @@ impl Trace {
     /// Goes on after [`Trace::shard`] was destroyed: it may have been merged into its parent.
     pub fn without_shard(mut self) -> Trace {
         if let Some(arrival) = &mut self.arrival {
-            (arrival.shard, arrival.upto) = (None, None);
+            arrival.shard = None;
+            arrival.upto = None;
             return self;
         }
         self.arrival = Some(Arrival {
@@ -125,16 +127,20 @@ impl Trace {
     }
 
     fn removed(mut self) -> Result<Traced> {
-        (self.file.seen, self.arrival) = (None, None);
-        match self.has_changed {
-            true => Err(Reason::ReadRevoked.into()),
-            false => Ok(Traced::Next(self)),
+        self.file.seen = None;
+        self.arrival = None;
+        if self.has_changed {
+            Err(Reason::ReadRevoked.into())
+        } else {
+            Ok(Traced::Next(self))
         }
     }
 
     fn departed(mut self, of: Arrived, to: &str, rest: &str, wall: Timestamp) -> Result<Trace> {
-        (self.file.path, self.file.seen) = (joined(to, rest)?, None);
-        let (rest, upto) = (rest.to_owned(), None);
+        self.file.path = joined(to, rest)?;
+        self.file.seen = None;
+        let rest = rest.to_owned();
+        let upto = None;
         self.arrival = Some(Arrival {
             of,
             shard: None,
@@ -167,7 +173,8 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
         // An ancestor in another shard may have been renamed.
         let below = trace.file.path.names().skip(seen.root_depth.into());
         let below: String = below.map(|name| format!("/{name}")).collect();
-        (trace.file.path, seen.root_depth) = (joined(&prefix, &below)?, now.root_depth);
+        trace.file.path = joined(&prefix, &below)?;
+        seen.root_depth = now.root_depth;
     }
     match lookup(view, &trace.file.path) {
         Ok(LookupResult::File { inode, file, .. }) if file.attrs.id == trace.file.id => {
@@ -177,9 +184,10 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
             let is_readable = old.is_none_or(|old| user.may(&old.file.attrs, READ));
             revoke_if_denied(UserView::new(view, user).readable_file(&trace.file.path))?;
             trace.file.seen = Some(now);
-            return match is_readable {
-                true => Ok(Traced::Allowed(trace.file)),
-                false => Err(Reason::ReadRevoked.into()),
+            return if is_readable {
+                Ok(Traced::Allowed(trace.file))
+            } else {
+                Err(Reason::ReadRevoked.into())
             };
         }
         Err(error) if matches!(error.code, Code::Corrupt | Code::Busy) => return Err(error),
@@ -329,7 +337,8 @@ pub(super) fn rows_after(
     after: Revision,
     upto: Revision,
 ) -> Result<Vec<(Revision, ChangeRow)>> {
-    let (from, to) = (keys::change(after.next()), keys::change(upto.next()));
+    let from = keys::change(after.next());
+    let to = keys::change(upto.next());
     let mut rows = Vec::new();
     if after < upto {
         view.scan(&from, Some(&to), &mut |key, row| {
@@ -354,7 +363,8 @@ fn joined(ancestor: &str, rest: &str) -> Result<DfsPath> {
 /// this shard.
 pub fn may_find_dir(view: &dyn KeyspaceRead, user: &Principal, dir: Inode) -> Result<bool> {
     let path = dir_path(view, dir)?.ok_or(Reason::PreparationOutdated)?;
-    let (uploads, mut has_upload) = (keys::rows_of(keys::UPLOADS, dir), false);
+    let uploads = keys::rows_of(keys::UPLOADS, dir);
+    let mut has_upload = false;
     view.scan(&uploads, keys::after(&uploads).as_deref(), &mut |_, row| {
         has_upload = decode::<Upload>(row)?.user == user.uid;
         Ok(!has_upload)
@@ -367,8 +377,9 @@ pub fn may_find_dir(view: &dyn KeyspaceRead, user: &Principal, dir: Inode) -> Re
         at = dir_record(view, at.parent)?;
         is_allowed &= user.may(&at.attrs, wanted);
     }
-    match has_upload && !is_allowed {
-        true => Err(Reason::NoParentWritePermission.into()),
-        false => Ok(is_allowed),
+    if has_upload && !is_allowed {
+        Err(Reason::NoParentWritePermission.into())
+    } else {
+        Ok(is_allowed)
     }
 }

@@ -40,8 +40,11 @@ pub fn unfinished_uploads(
     from: Option<&Bytes>,
     time: ShardTime,
 ) -> Result<UploadPage> {
-    let (table, mut page) = (keys::table(keys::UPLOADS), UploadPage::default());
-    let (end, mut scanned, mut part_bytes) = ([keys::UPLOADS + 1], 0, 0);
+    let table = keys::table(keys::UPLOADS);
+    let mut page = UploadPage::default();
+    let end = [keys::UPLOADS + 1];
+    let mut scanned = 0;
+    let mut part_bytes = 0;
     let from = from.filter(|from| from.starts_with(&table));
     let metered = Metered::new(view);
     if stats(view)?.uploads > 0 {
@@ -109,7 +112,8 @@ fn describe(
     row: &Upload,
     time: ShardTime,
 ) -> Result<Option<UnfinishedUpload>> {
-    let (dir, name) = (keys::inode_of(key)?, keys::name_of(key)?);
+    let dir = keys::inode_of(key)?;
+    let name = keys::name_of(key)?;
     let Some(parent) = dir_path(view, dir)? else {
         return Ok(None);
     };

@@ -185,7 +185,8 @@ pub fn deletions_of(dir: Inode, name: &Name) -> Bytes {
 /// Returns the key of content that the shard with this root released at a time. `number` makes the
 /// key unique.
 pub fn released(root: Inode, at: ShardTime, number: u64) -> Bytes {
-    let (root, at) = (root.0.to_be_bytes(), at.0.to_be_bytes());
+    let root = root.0.to_be_bytes();
+    let at = at.0.to_be_bytes();
     build(RELEASED, &[&root, &at, &number.to_be_bytes()])
 }
 
@@ -196,7 +197,8 @@ pub fn session_slot(session: SessionId, slot: SessionSlot) -> Bytes {
 
 /// Returns a session slot's key in the age index; `minute` is that of its last use.
 pub fn session_slot_by_age(minute: u64, session: SessionId, slot: SessionSlot) -> Bytes {
-    let (minute, slot) = (minute.to_be_bytes(), slot.0.to_be_bytes());
+    let minute = minute.to_be_bytes();
+    let slot = slot.0.to_be_bytes();
     build(SESSION_SLOTS_BY_AGE, &[&minute, &session.0, &slot])
 }
 
@@ -221,7 +223,8 @@ pub fn own_junction(revision: Revision) -> Bytes {
 /// Returns the key of a row of the junction log about a child shard. At one revision, the loss of a
 /// path sorts before the gain of one.
 pub fn child_junction(revision: Revision, shard: GroupId, is_attached: bool) -> Bytes {
-    let (revision, shard) = (revision.0.to_be_bytes(), shard.0.to_be_bytes());
+    let revision = revision.0.to_be_bytes();
+    let shard = shard.0.to_be_bytes();
     let last = [u8::from(is_attached)];
     build(
         JUNCTION_LOG,

@@ -102,9 +102,10 @@ impl TxnStep {
     /// Returns the step that prepares operations. Without tokens it is the one that every build
     /// knows.
     pub fn prepare(prepare: Box<Prepare>, tokens: Vec<LockToken>) -> TxnStep {
-        match tokens.is_empty() {
-            true => TxnStep::Prepare(prepare),
-            false => TxnStep::PrepareWithTokens(prepare, tokens),
+        if tokens.is_empty() {
+            TxnStep::Prepare(prepare)
+        } else {
+            TxnStep::PrepareWithTokens(prepare, tokens)
         }
     }
 }

@@ -62,7 +62,8 @@ pub(crate) fn authorize(
     if !caller.checked {
         return Ok(());
     }
-    let (is_owner, sets_mode) = (caller.user.owns(attrs), sets_mode(changes));
+    let is_owner = caller.user.owns(attrs);
+    let sets_mode = sets_mode(changes);
     let sets_time = changes.mtime.is_some() || changes.atime.is_some();
     let is_touch = sets_time && is_foreign_touch(caller, attrs);
     if !is_owner && (sets_mode || sets_owner(changes) || sets_time && !is_touch) {
@@ -202,7 +203,8 @@ fn change_owner(user: &Principal, attrs: &mut Attrs, changes: &AttrChanges) -> S
     if !(user.admin || uid.is_none() && is_own_gid) {
         return reject(Reason::OnlyAdminGivesAway);
     }
-    (attrs.uid, attrs.gid) = (uid.unwrap_or(attrs.uid), gid.unwrap_or(attrs.gid));
+    attrs.uid = uid.unwrap_or(attrs.uid);
+    attrs.gid = gid.unwrap_or(attrs.gid);
     Ok(())
 }
 

@@ -44,8 +44,9 @@ pub(crate) fn put_xattrs(
     batch: &mut WriteBatch<'_>,
     xattrs: &Xattrs,
 ) -> StepResult<Option<BlobId>> {
-    match xattrs.0.is_empty() {
-        true => Ok(None),
-        false => add(batch, encode(xattrs)).map(Some),
+    if xattrs.0.is_empty() {
+        Ok(None)
+    } else {
+        add(batch, encode(xattrs)).map(Some)
     }
 }

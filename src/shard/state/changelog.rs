@@ -32,7 +32,8 @@ pub(crate) fn record(
     location: &EntryLocation,
     change: LoggedChange,
 ) -> Stamp {
-    let (guards, moved) = (guards(location.restricted_dirs()), None);
+    let guards = guards(location.restricted_dirs());
+    let moved = None;
     let details = ChangeDetails { guards, moved };
     write(batch, caller, (id, location.path()), change, details)
 }
@@ -45,7 +46,8 @@ pub(crate) fn record_move(
     location: &EntryLocation,
     (change, moved): (LoggedChange, Moved),
 ) -> Stamp {
-    let (guards, moved) = (guards(location.restricted_dirs()), Some(moved));
+    let guards = guards(location.restricted_dirs());
+    let moved = Some(moved);
     let details = ChangeDetails { guards, moved };
     write(batch, caller, (id, location.path()), change, details)
 }
@@ -129,7 +131,8 @@ pub(crate) fn trim(
 /// Returns the row after the trimmed ones, which must exist.
 fn oldest_row(batch: &WriteBatch<'_>) -> Result<(Revision, Bytes)> {
     let trimmed = batch.header().changes_trimmed;
-    let (table, from) = (keys::table(keys::CHANGES), keys::change(trimmed.next()));
+    let table = keys::table(keys::CHANGES);
+    let from = keys::change(trimmed.next());
     if let Some(row) = batch.get(&from)? {
         return Ok((trimmed.next(), row));
     }

@@ -54,7 +54,8 @@ impl DirDelta {
             Some(file) => {
                 delta.newest.mtime = file.attrs.mtime.max(delta.newest.mtime);
                 if file.kind() == Kind::File {
-                    (delta.stats.files, delta.stats.bytes) = (1, file.size);
+                    delta.stats.files = 1;
+                    delta.stats.bytes = file.size;
                 }
             }
             None => delta.stats.junctions = 1,
@@ -117,8 +118,10 @@ pub(crate) fn attrs_hash(inode: Inode, record: &mut DirRecord) -> u64 {
     let fields = record.attrs.extensions.take::<SubtreeFields>();
     let key = keys::dir(inode);
     let hash = codec::with_encoded(record, |bytes| record_hash(&key, bytes));
-    (record.stats, record.newest) = (stats, newest);
-    (record.reach, record.checksum) = (reach, checksum);
+    record.stats = stats;
+    record.newest = newest;
+    record.reach = reach;
+    record.checksum = checksum;
     if let Some(fields) = fields {
         record.attrs.extensions.set(&fields);
     }

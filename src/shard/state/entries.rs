@@ -27,7 +27,8 @@ pub(crate) fn set(
     old: Option<&StoredEntry>,
     new: Option<&Entry>,
 ) -> Result<()> {
-    let (dir, name) = (location.parent, &location.name);
+    let dir = location.parent;
+    let name = &location.name;
     let old_raw = old.map(|old| &old.raw);
     let hash = checksum::replace(batch, keys::entry(dir, name), old_raw, new.map(encode));
     let mut delta = DirDelta::checksum(hash);
@@ -84,7 +85,8 @@ pub(crate) fn create_dir(
     record.newest = newest(stamp, record.attrs.mtime);
     record.reach = Reach::default();
     record.attrs.extensions.take::<SubtreeFields>();
-    (record.stats, record.checksum) = (RecursiveStats::default(), 0);
+    record.stats = RecursiveStats::default();
+    record.checksum = 0;
     let hash = batch.set_dir(inode, Some(record))?;
     batch.apply_delta(inode, DirDelta::checksum(hash))
 }
@@ -98,7 +100,8 @@ pub(crate) fn update_dir(
     mut record: DirRecord,
 ) -> Result<()> {
     let before = batch.dir(inode)?;
-    let (left, inherited) = (DirDelta::of_dir(before), before.inherited());
+    let left = DirDelta::of_dir(before);
+    let inherited = before.inherited();
     if record.inherited() != inherited {
         batch.clear_path_cache();
     }

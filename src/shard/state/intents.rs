@@ -20,17 +20,19 @@ pub(crate) fn ensure_no_intent(
     parent: Inode,
     name: &Name,
 ) -> StepResult<()> {
-    match batch.has_intents() && batch.get(&keys::intent(parent, name))?.is_some() {
-        true => reject(Reason::NameLocked),
-        false => Ok(()),
+    if batch.has_intents() && batch.get(&keys::intent(parent, name))?.is_some() {
+        reject(Reason::NameLocked)
+    } else {
+        Ok(())
     }
 }
 
 /// Rejects a directory that has an intent anywhere below it.
 pub(crate) fn ensure_no_intent_below(batch: &mut WriteBatch<'_>, dir: Inode) -> StepResult<()> {
-    match batch.has_intents() && batch.intent_dirs()?.contains(&dir) {
-        true => reject(Reason::NameLocked),
-        false => Ok(()),
+    if batch.has_intents() && batch.intent_dirs()?.contains(&dir) {
+        reject(Reason::NameLocked)
+    } else {
+        Ok(())
     }
 }
 
@@ -100,9 +102,10 @@ fn decode_attach_state(frozen: Option<Bytes>) -> Result<AttachState> {
 
 /// Reads the shard's attach state from its freeze intent.
 pub(crate) fn attach_state(batch: &WriteBatch<'_>) -> Result<AttachState> {
-    match batch.has_intents() {
-        true => decode_attach_state(batch.get(&keys::freeze_intent())?),
-        false => Ok(AttachState::Attached),
+    if batch.has_intents() {
+        decode_attach_state(batch.get(&keys::freeze_intent())?)
+    } else {
+        Ok(AttachState::Attached)
     }
 }
 

@@ -59,7 +59,8 @@ pub(crate) fn require_empty(batch: &mut WriteBatch<'_>, shard: GroupId) -> StepR
 fn note_link(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<()> {
     let link = link_of(batch, shard)?;
     if let Some(link) = &link {
-        let (prefix, until) = (link.prefix(), batch.header().time);
+        let prefix = link.prefix();
+        let until = batch.header().time;
         let former = FormerChild {
             shard,
             prefix,
@@ -74,7 +75,8 @@ fn note_link(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<()> {
 /// Records where a child shard was attached, so that [`lookup`](crate::txn::lookup) still finds its
 /// replies. Drops more expired rows than it adds.
 pub(crate) fn add_former_child(batch: &mut WriteBatch<'_>, former: &FormerChild) -> Result<()> {
-    let (table, now) = (keys::table(keys::FORMER_CHILDREN), batch.header().time);
+    let table = keys::table(keys::FORMER_CHILDREN);
+    let now = batch.header().time;
     for (key, row) in batch.collect(&table, &table, 2)? {
         if now.since(decode::<FormerChild>(&row)?.until) > SESSION_HORIZON_MS {
             batch.delete(key);
@@ -91,7 +93,8 @@ pub(crate) fn add_former_child(batch: &mut WriteBatch<'_>, former: &FormerChild)
 
 /// Returns the attached child shards with their present paths.
 pub(crate) fn attached_children(batch: &mut WriteBatch<'_>) -> Result<Vec<FormerChild>> {
-    let (mut children, until) = (Vec::new(), batch.header().time);
+    let mut children = Vec::new();
+    let until = batch.header().time;
     for (shard, _) in child_rows(batch)? {
         children.extend(link_of(batch, shard)?.map(|link| FormerChild {
             shard,
@@ -129,7 +132,8 @@ pub(crate) fn link_of(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<Opti
     let Some(child) = child_row(batch, shard)? else {
         return Ok(None);
     };
-    let (root, parent) = (batch.header().root, batch.header().group);
+    let root = batch.header().root;
+    let parent = batch.header().group;
     let Some(steps) = steps_to_child(batch, root, shard, &child)? else {
         return Ok(None);
     };
@@ -152,12 +156,13 @@ pub(crate) fn children_under(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<V
         }
         Ok(())
     })?;
-    match found.len() as u64 == junctions {
-        true => Ok(found),
-        false => Err(corrupt_record(format!(
+    if found.len() as u64 == junctions {
+        Ok(found)
+    } else {
+        Err(corrupt_record(format!(
             "directory {dir} counts {junctions} shards below it, not {}",
             found.len()
-        ))),
+        )))
     }
 }
 
@@ -174,7 +179,9 @@ fn steps_to_child(
     if batch.header().has_isolation() && batch.get(&keys::to_destroy(shard))?.is_some() {
         return Ok(None);
     }
-    let (mut dir, mut name, mut inode) = (child.dir, child.name.clone(), child.root);
+    let mut dir = child.dir;
+    let mut name = child.name.clone();
+    let mut inode = child.root;
     let mut steps = Vec::new();
     while steps.len() < WALK_MAX {
         match resolve::find(batch, dir, &name)?.map(|found| found.entry) {

@@ -51,10 +51,12 @@ impl Principal {
     /// has all rights.
     pub fn may(&self, on: impl Into<Permissions>, wanted: u16) -> bool {
         let on = on.into();
-        let shift = match on.uid == self.uid {
-            true => 6,
-            false if self.is_member(on.gid) => 3,
-            false => 0,
+        let shift = if on.uid == self.uid {
+            6
+        } else if self.is_member(on.gid) {
+            3
+        } else {
+            0
         };
         self.admin || (on.mode >> shift) & wanted == wanted
     }
@@ -82,9 +84,10 @@ impl Principal {
     /// `NoSearchPermission`.
     pub fn search(&self, dir: impl Into<Permissions>, depth: usize) -> Result<(), Reason> {
         let depth = u16::try_from(depth).unwrap_or(u16::MAX);
-        match self.may(dir, SEARCH) {
-            true => Ok(()),
-            false => Err(Reason::NoSearchPermission { depth }),
+        if self.may(dir, SEARCH) {
+            Ok(())
+        } else {
+            Err(Reason::NoSearchPermission { depth })
         }
     }
 

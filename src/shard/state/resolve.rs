@@ -152,9 +152,10 @@ pub(crate) fn target_entry(
     check_name(&entry.name)?;
     let location = EntryLocation::new(dir, entry.name.clone());
     // The path goes into a change row, and here no request bounds it.
-    match batch.prefix()?.len() + location.path().len() < PATH_BYTES_MAX {
-        true => Ok(location),
-        false => reject(Reason::PathTooLong),
+    if batch.prefix()?.len() + location.path().len() < PATH_BYTES_MAX {
+        Ok(location)
+    } else {
+        reject(Reason::PathTooLong)
     }
 }
 
@@ -205,7 +206,8 @@ pub(crate) fn walk_to_parent(
 /// Resolves the shard's root, whose ancestors' attributes are in the parent link.
 pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
     let inode = batch.header().root;
-    let (link, record) = (batch.parent_link()?, batch.dir(inode)?);
+    let link = batch.parent_link()?;
+    let record = batch.dir(inode)?;
     let above = link.as_ref().map_or(&[][..], |link| &link.dirs);
     let permissions = Permissions::from(&record.attrs);
     let dirs = above.iter().map(|step| Permissions::from(&step.within));
@@ -292,10 +294,12 @@ pub(crate) type Steps = Vec<(Name, Inode)>;
 /// its parent's entry no longer refers to.
 pub(crate) fn steps_to(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Result<Steps, Inode>> {
     let root = batch.header().root;
-    let (mut steps, mut at) = (Vec::new(), dir);
+    let mut steps = Vec::new();
+    let mut at = dir;
     while at != root {
         let record = batch.dir(at)?;
-        let (parent, name) = (record.parent, record.name.clone());
+        let parent = record.parent;
+        let name = record.name.clone();
         let name = name.ok_or_else(|| corrupt_record(format!("directory {at} has no name")))?;
         match find(batch, parent, &name)?.map(|found| found.entry) {
             Some(Entry::Dir { inode, .. }) if inode == at => steps.push((name, at)),

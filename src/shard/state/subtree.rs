@@ -243,9 +243,10 @@ impl SubtreeIter {
             return Ok(());
         }
         let number = versions::number_after(from, &current).min(current.version);
-        let next = match number == current.version {
-            true => Some(FileInfo::clone(&current)),
-            false => versions::find(view, inode, number)?.map(|next| next.file),
+        let next = if number == current.version {
+            Some(FileInfo::clone(&current))
+        } else {
+            versions::find(view, inode, number)?.map(|next| next.file)
         };
         self.0.push(Task::Versions {
             inode,

@@ -87,7 +87,8 @@ pub(crate) fn is_held(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name) -> Re
 }
 
 fn has_intent_above(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name) -> Result<bool> {
-    let (mut at, mut name) = (dir, name.clone());
+    let mut at = dir;
+    let mut name = name.clone();
     for _ in 0..WALK_MAX {
         if batch.get(&keys::intent(at, &name))?.is_some() {
             return Ok(true);

@@ -97,7 +97,8 @@ pub(crate) fn take(batch: &mut WriteBatch<'_>, found: &StoredDeletion) -> Result
 
 /// Returns whether a directory has a row, even one that is due.
 pub(crate) fn has_rows(view: &dyn KeyspaceRead, dir: Inode) -> Result<bool> {
-    let (prefix, mut found) = (keys::rows_of(keys::DELETED, dir), false);
+    let prefix = keys::rows_of(keys::DELETED, dir);
+    let mut found = false;
     view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, _| {
         found = true;
         Ok(false)
@@ -118,7 +119,8 @@ pub(crate) fn newest(
     batch.scan(&from, keys::after(&prefix).as_deref(), &mut |key, raw| {
         let row: Deleted = decode(raw)?;
         if row.due > now && !row.is_hidden() {
-            let (key, raw) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(raw));
+            let key = Bytes::copy_from_slice(key);
+            let raw = Bytes::copy_from_slice(raw);
             found = Some(StoredDeletion { key, raw, row });
         }
         Ok(found.is_none())

@@ -63,12 +63,15 @@ pub(crate) fn numbers(
     old_versions: u32,
     current: &FileInfo,
 ) -> impl DoubleEndedIterator<Item = FileVersion> + use<> {
-    let (mut runs, mut left, mut end) = (Vec::new(), u64::from(old_versions), current.version.0);
+    let mut runs = Vec::new();
+    let mut left = u64::from(old_versions);
+    let mut end = current.version.0;
     for (gap_start, gap_end) in gaps(current).into_iter().rev() {
         if gap_start < end {
             let count = end.saturating_sub(gap_end).min(left);
             runs.push(end - count..end);
-            (left, end) = (left - count, gap_start);
+            left = left - count;
+            end = gap_start;
         }
     }
     let oldest = end.saturating_sub(left)..end;
@@ -115,9 +118,12 @@ pub(crate) fn erase(
 ) -> Result<FileInfo> {
     let mut kept = Vec::from_iter(numbers(old_versions, current).chain([current.version]));
     kept.retain(|number| *number != erased.version);
-    let read = |number: &FileVersion| match *number == current.version {
-        true => Ok(current.clone()),
-        false => old(batch, inode, *number).map(|old| old.file),
+    let read = |number: &FileVersion| {
+        if *number == current.version {
+            Ok(current.clone())
+        } else {
+            old(batch, inode, *number).map(|old| old.file)
+        }
     };
     let (older, newer) = kept.split_at(kept.partition_point(|number| *number < erased.version));
     let previous = older.last().map(read).transpose()?;

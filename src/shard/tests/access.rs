@@ -273,7 +273,8 @@ fn replacing_a_link_is_removing_it_and_creating_another() {
 #[test]
 fn etag_of_a_private_file_is_neither_shown_nor_confirmed() {
     let mut shard = of_ann(&[("/f", 0o600), ("/g", 0o644)]);
-    let (etag, other) = (shard.etag("/f"), shard.etag("/g"));
+    let etag = shard.etag("/f");
+    let other = shard.etag("/g");
     for op in [
         mkdir("/f"),
         put("/f", "", Absent),
@@ -309,7 +310,8 @@ fn etag_of_a_private_file_is_neither_shown_nor_confirmed() {
 #[test]
 fn user_who_may_only_write_cannot_test_a_guess_of_the_content() {
     let mut shard = of_ann(&[("/f", 0o622), ("/g", 0o666)]);
-    let (md5, parts) = ([0; 16], 0);
+    let md5 = [0; 16];
+    let parts = 0;
     let guess = check("/f", MatchesS3(S3Checksum { md5, parts }));
     shard.rejected_with(guess, Reason::NoReadPermission);
     for (at, is_new) in [("/f", true), ("/g", false)] {

@@ -33,7 +33,8 @@ pub(super) fn xattr(at: &str, change: XattrChange) -> Op {
 }
 
 pub(super) fn set_xattr(at: &str, name: &str, bytes: usize) -> Op {
-    let (name, value) = (name.into(), Bytes::from(vec![1; bytes]));
+    let name = name.into();
+    let value = Bytes::from(vec![1; bytes]);
     xattr(at, XattrChange::Set { name, value })
 }
 
@@ -50,7 +51,8 @@ fn trash_for(ms: u64) -> Policy {
 #[test]
 fn attributes_change_in_place_and_keep_the_etag() {
     let mut shard = shard_with(&["/d/", "/d/f"]);
-    let (etag, long_ago) = (shard.etag("/d/f"), Timestamp::new(-5, 7).unwrap());
+    let etag = shard.etag("/d/f");
+    let long_ago = Timestamp::new(-5, 7).unwrap();
     let changes = AttrChanges {
         mode: ModeChange {
             clear: 0o044,
@@ -63,7 +65,8 @@ fn attributes_change_in_place_and_keep_the_etag() {
     shard.user = admin();
     for (at, mode) in [("/d/f", 0o700), ("/d", 0o711), ("/", 0o733)] {
         shard.time += 1;
-        let (op, now) = (set_attrs(at, changes.clone()), shard.wall());
+        let op = set_attrs(at, changes.clone());
+        let now = shard.wall();
         assert_eq!(shard.op(op.clone()).effect, Effect::Changed);
         let before = shard.visible();
         shard.time += 1;
@@ -248,14 +251,16 @@ fn child_shard_inherits_through_its_parent_link() {
     let mut within = batch.dir(Inode::ROOT).unwrap().inherited();
     let dirs = [("a", 10), ("b", 20)].map(|(name, ms)| {
         within.policy = trash_for(ms);
-        let (name, inode) = (Name::parse(name).unwrap(), Inode::ROOT);
+        let name = Name::parse(name).unwrap();
+        let inode = Inode::ROOT;
         PathStep {
             within,
             name,
             inode,
         }
     });
-    let (parent, dirs) = (GroupId(9), dirs.into());
+    let parent = GroupId(9);
+    let dirs = dirs.into();
     let link = encode(&ParentLink { parent, dirs });
     shard.keyspace.0.insert(keys::parent_link(), link);
     let policies = read::policies(&shard.keyspace, &path("/a/b/f")).unwrap();

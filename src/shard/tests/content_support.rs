@@ -125,7 +125,8 @@ impl TestShard {
     /// leader would have selected.
     pub(super) fn drop_released(&mut self) {
         let due = read::released_due(&self.keyspace, None, ShardTime(self.time), usize::MAX);
-        let (due, rows) = (due.unwrap().found, self.keys(keys::RELEASED));
+        let due = due.unwrap().found;
+        let rows = self.keys(keys::RELEASED);
         let task = MaintenanceTask::DropReleased {
             rows: rows.clone(),
             records: 1_000,

@@ -37,7 +37,8 @@ fn valid_shard() -> TestShard {
     shard.op(append("/d/big", data(chunks(0..1))));
     shard.op(append("/d/indexed", data(chunks(1..3))));
     shard.op(append("/d/indexed", data(chunks(3..4))));
-    let (name, value) = ("user.a".to_owned(), "1".into());
+    let name = "user.a".to_owned();
+    let value = "1".into();
     let xattr = AttrChanges {
         xattrs: Some(Box::new(XattrChange::Set { name, value })),
         ..AttrChanges::default()
@@ -63,7 +64,8 @@ fn name(text: &str) -> Name {
 }
 
 fn entry_key(shard: &TestShard, at: &str) -> Bytes {
-    let (parent, name) = (path(at).parent().unwrap(), path(at).name().unwrap());
+    let parent = path(at).parent().unwrap();
+    let name = path(at).name().unwrap();
     keys::entry(shard.inode(parent.as_str()), &name)
 }
 
@@ -185,7 +187,8 @@ fn unreachable_directory_is_reported() {
 #[test]
 fn detached_directory_cycle_is_reported() {
     let shard = valid_shard();
-    let (top, sub) = (shard.inode("/d"), shard.inode("/d/sub"));
+    let top = shard.inode("/d");
+    let sub = shard.inode("/d/sub");
     let mut cyclic = changed(&shard, keys::dir(top), |dir: &mut DirRecord| {
         dir.parent = sub
     });
@@ -198,17 +201,16 @@ fn detached_directory_cycle_is_reported() {
 #[test]
 fn records_of_a_missing_owner_are_reported() {
     let shard = valid_shard();
-    let (inode, blob) = (shard.inode("/d/f"), inline_blob(&shard, "/d/f"));
+    let inode = shard.inode("/d/f");
+    let blob = inline_blob(&shard, "/d/f");
     let versions = format!("old versions of file {inode} are unreachable");
     let blob = format!("records of blob {blob} are unreachable");
     assert_among_problems(
         without(&shard, &entry_key(&shard, "/d/f")),
         &[&versions, &blob],
     );
-    let (big, upload) = (
-        entry_key(&shard, "/d/big"),
-        shard.keys(keys::UPLOADS).remove(0),
-    );
+    let big = entry_key(&shard, "/d/big");
+    let upload = shard.keys(keys::UPLOADS).remove(0);
     for owner in [big, upload, shard.keys(keys::RELEASED).remove(0)] {
         assert_problems(
             without(&shard, &owner),
@@ -358,7 +360,8 @@ fn id_that_would_be_allocated_again_is_reported() {
     let mut shard = valid_shard();
     let page = shard.page_ids("/d/big")[0];
     shard.edit_header(|header| {
-        let (next, end) = (page.0, page.0 + 1);
+        let next = page.0;
+        let end = page.0 + 1;
         header.next_ids = Some(IdRange { next, end });
     });
     assert_problems(shard, &[&format!("id {page} is in use")]);
@@ -377,7 +380,8 @@ fn file_linked_twice_is_reported() {
 #[test]
 fn directory_linked_twice_is_reported() {
     let mut shard = valid_shard();
-    let (parent, sub) = (shard.inode("/d"), shard.inode("/d/sub"));
+    let parent = shard.inode("/d");
+    let sub = shard.inode("/d/sub");
     let link = shard.keyspace.0[&entry_key(&shard, "/d/sub")].clone();
     shard.keyspace.0.insert(entry_key(&shard, "/e/sub"), link);
     let misplaced = format!("directory {sub} records parent {parent}");
@@ -402,7 +406,8 @@ fn content_with_two_owners_is_reported() {
     for (at, table) in [("/d/f", "blob"), ("/d/big", "page")] {
         let owner = shard.file(at);
         let twice = changed_file(&shard, "/d/empty", |file| {
-            (file.size, file.content) = (owner.size, owner.content);
+            file.size = owner.size;
+            file.content = owner.content;
         });
         assert_among_problems(twice, &[&format!("records of {table}"), "have two owners"]);
     }

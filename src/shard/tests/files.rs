@@ -35,7 +35,8 @@ fn with(mut op: Op, change: impl FnOnce(&mut Write)) -> Op {
 }
 
 fn xattr(value: &'static str) -> AttrChanges {
-    let (name, value) = ("user.a".to_owned(), Bytes::from(value));
+    let name = "user.a".to_owned();
+    let value = Bytes::from(value);
     AttrChanges {
         xattrs: Some(Box::new(XattrChange::Set { name, value })),
         ..AttrChanges::default()
@@ -77,7 +78,8 @@ fn only_appends_need_no_version() {
     let mut shard = TestShard::default();
     let id = shard.op(append("/f", text("a"))).etag.id;
     for unseen in [Precondition::Any, Precondition::Is(id)] {
-        let (offset, data) = (1_000, text("x"));
+        let offset = 1_000;
+        let data = text("x");
         for op in [
             put("/f", "x", unseen),
             link("/f", b"x", unseen),
@@ -177,7 +179,8 @@ fn new_version_keeps_the_attributes_but_not_the_set_id_bits() {
         (first.attrs.mode, first.attrs.mtime.seconds()),
         (0o6750, -5)
     );
-    (shard.time, shard.user) = (9, admin());
+    shard.time = 9;
+    shard.user = admin();
     shard.overwrite("/f", "22");
     let second = shard.file("/f");
     assert_eq!(
@@ -301,7 +304,8 @@ fn equal_content_makes_no_new_version_but_sets_the_attributes() {
         let first = shard.op(same.clone()).etag;
         let mut is_new = |op| {
             let output = shard.op(with(op, |write| {
-                (write.precondition, write.skip_if_equal) = (Precondition::Matches(first), true);
+                write.precondition = Precondition::Matches(first);
+                write.skip_if_equal = true;
                 write.attrs = AttrChanges::mode(0o600);
             }));
             assert_eq!(

@@ -40,7 +40,8 @@ pub fn set_range(
 }
 
 pub fn renew(token: &LockToken) -> Op {
-    let (token, ttl_ms) = (token.clone(), TTL);
+    let token = token.clone();
+    let ttl_ms = TTL;
     lease(LeaseOp::Renew { token, ttl_ms })
 }
 

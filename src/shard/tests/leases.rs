@@ -205,7 +205,8 @@ fn locking_needs_write_permission_and_forcing_an_administrator() {
     shard.rejected_with(in_dir, Reason::NoParentWritePermission);
     let token = shard.hold(acquire("/d/f", NAME, 1));
 
-    let (path, scope) = (path("/d/f"), NAME);
+    let path = path("/d/f");
+    let scope = NAME;
     let force = lease(LeaseOp::ForceRelease { path, scope });
     shard.user = ann();
     shard.rejected_with(force.clone(), Reason::OnlyAdminForcesUnlock);

@@ -17,7 +17,8 @@ use dfs_proto::{AttrChanges, Removal, XattrChange};
 
 /// Builds a tree with every kind of record.
 fn tree(shard: &mut TestShard) {
-    let (name, value) = ("user.a".to_owned(), "1".into());
+    let name = "user.a".to_owned();
+    let value = "1".into();
     let xattr = AttrChanges {
         xattrs: Some(Box::new(XattrChange::Set { name, value })),
         ..AttrChanges::default()
@@ -147,7 +148,8 @@ fn tasks_ignore_keys_of_other_tables() {
             .cloned();
         all.chain([keys::table(table), "".into()]).collect()
     };
-    let (records, now) = (100, true);
+    let records = 100;
+    let now = true;
     let rows = others(keys::DELETED);
     let tasks = vec![
         MaintenanceTask::Purge { rows, records, now },
@@ -164,7 +166,8 @@ fn tasks_ignore_keys_of_other_tables() {
 
 /// Returns the files that a walk finds when it scans one entry at a time.
 fn past_retention(shard: &TestShard) -> Vec<(Inode, Name)> {
-    let (mut walk, time) = (read::VersionsWalk::new(), ShardTime(shard.time));
+    let mut walk = read::VersionsWalk::new();
+    let time = ShardTime(shard.time);
     let steps = std::iter::from_fn(|| walk.next(&shard.keyspace, time, 1).unwrap());
     steps.flatten().collect()
 }
@@ -191,7 +194,8 @@ fn retention_by_age_follows_each_directory_and_needs_no_further_write() {
     shard.time += KEEP_FOR_MS_DEFAULT - 1;
     assert_eq!(past_retention(&shard), []);
     shard.time += 1;
-    let (found, listing) = (past_retention(&shard), shard.dir("/d").tag());
+    let found = past_retention(&shard);
+    let listing = shard.dir("/d").tag();
     assert_eq!(found.len(), 4);
     let done = shard.run_task(MaintenanceTask::DropVersions(found));
     assert_eq!((done.dropped, done.more), (6, false));

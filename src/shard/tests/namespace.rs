@@ -16,9 +16,10 @@ use dfs_proto::{AttrChanges, Effect, EntryRef, Op, Rejection, Removal, Target};
 pub(super) fn shard_with(entries: &[&str]) -> TestShard {
     let mut shard = TestShard::default();
     for at in entries {
-        match at.ends_with('/') {
-            true => shard.op(mkdir_all(at)),
-            false => shard.put(at, at, Precondition::Absent),
+        if at.ends_with('/') {
+            shard.op(mkdir_all(at))
+        } else {
+            shard.put(at, at, Precondition::Absent)
         };
     }
     shard
@@ -46,7 +47,8 @@ fn last_change(shard: &TestShard) -> ChangeRow {
 fn mkdir_names_the_ancestor_that_is_in_the_way() {
     let mut shard = shard_with(&["/a/", "/a/f"]);
     shard.rejected_with(mkdir("/a/b/c/d"), Reason::NoSuchAncestor { depth: 2 });
-    let (depth, kind) = (2, Kind::File);
+    let depth = 2;
+    let kind = Kind::File;
     shard.rejected_with(mkdir("/a/f/g"), Reason::AncestorNotDir { depth, kind });
     shard.rejected_with(
         mkdir_all("/a/f/g/h"),
@@ -97,10 +99,8 @@ fn snapshot_directory_name_is_reserved() {
 #[test]
 fn removals_respect_kinds() {
     let mut shard = shard_with(&["/d/e/", "/f"]);
-    let (not_dir, not_empty) = (
-        Reason::NotDir { kind: Kind::File },
-        Reason::NotEmpty { entries: 1 },
-    );
+    let not_dir = Reason::NotDir { kind: Kind::File };
+    let not_empty = Reason::NotEmpty { entries: 1 };
     shard.rejected_with(remove("/d", Removal::File), Reason::IsDir);
     shard.rejected_with(remove("/f", Removal::EmptyDir), not_dir);
     shard.rejected_with(remove("/d", Removal::EmptyDir), not_empty);
@@ -196,7 +196,8 @@ fn undelete_within_a_request_restores_the_latest_removal() {
         away("/one"),
         back(),
     ];
-    let (mut at_once, mut one_by_one) = (TestShard::default(), TestShard::default());
+    let mut at_once = TestShard::default();
+    let mut one_by_one = TestShard::default();
     let request = at_once.request(ops.clone());
     let mut results = at_once.send(request);
     let each: Vec<_> = ops.into_iter().map(|op| one_by_one.try_op(op)).collect();
@@ -220,11 +221,13 @@ fn rename_moves_trees_and_rejects_cycles() {
     shard.rejected_with(never("/a", "/x/y"), Reason::NoSuchAncestor { depth: 1 });
     let onto_parent = rename("/a/b", "/a", Replacement::Posix);
     shard.rejected_with(onto_parent, Reason::NotEmpty { entries: 2 });
-    let (dir, file) = (shard.dir("/a/b"), shard.file("/a/b/f"));
+    let dir = shard.dir("/a/b");
+    let file = shard.file("/a/b/f");
     shard.op(never("/a/b", "/c/d"));
     assert_eq!((shard.dir("/c/d"), shard.file("/c/d/f")), (dir, file));
     let row = last_change(&shard);
-    let (from, replaced) = ("a/b".into(), None);
+    let from = "a/b".into();
+    let replaced = None;
     assert_eq!(
         (&*row.path, row.change),
         ("c/d", LoggedChange::Renamed { from, replaced })
@@ -284,7 +287,8 @@ fn exchange_swaps_entries_of_any_kinds() {
     tree.attrs.ctime = shard.wall();
     file.attrs.ctime = shard.wall();
     file.attr_changes += 1;
-    let (with, other) = ("a/tree".into(), file.attrs.id);
+    let with = "a/tree".into();
+    let other = file.attrs.id;
     assert_eq!(
         last_change(&shard).change,
         LoggedChange::Exchanged { with, other }
@@ -319,7 +323,8 @@ fn condition_never_matches_another_file_at_the_same_path() {
         shard.send(request);
         let current = shard.etag("/f");
         assert_eq!(current.version, seen.version);
-        let (matches, is) = (Precondition::Matches(seen), Precondition::Is(seen.id));
+        let matches = Precondition::Matches(seen);
+        let is = Precondition::Is(seen.id);
         let chmod = Op::SetAttrs {
             path: path("/f"),
             precondition: matches,
@@ -398,7 +403,8 @@ fn directory_is_found_by_its_inode_until_it_is_removed() {
 fn name_is_not_created_by_inode_at_a_path_that_is_too_long() {
     let half = format!("/{}", "x".repeat(255)).repeat(8);
     let mut shard = shard_with(&[&format!("/a{half}/"), &format!("{half}/")]);
-    let (dir, name) = (shard.inode(&format!("/a{half}")), Name::parse("f").unwrap());
+    let dir = shard.inode(&format!("/a{half}"));
+    let name = Name::parse("f").unwrap();
     let mut op = put("/f", "x", Precondition::Supersede);
     if let Op::Write(write) = &mut op {
         write.target = Target::Entry(EntryRef { dir, name });
@@ -422,7 +428,8 @@ fn shard_continues_in_its_next_range_of_ids() {
         shard.send(request.clone()),
         [Err(Reason::OutOfIds.into()); 2]
     );
-    let (first, second) = (IdRange { next: 10, end: 12 }, IdRange { next: 20, end: 22 });
+    let first = IdRange { next: 10, end: 12 };
+    let second = IdRange { next: 20, end: 22 };
     shard.run_task(MaintenanceTask::AddIds(first));
     shard.run_task(MaintenanceTask::AddIds(second));
     let results = shard.send(request).into_iter();

@@ -122,7 +122,8 @@ fn cost(shard: &mut TestShard, op: Op) -> usize {
     let command = shard.proposal(vec![request], Vec::new());
     let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
     apply(&mut batch, &command).unwrap().requests[0][0].unwrap();
-    let (bytes, changes) = (batch.bytes(), batch.finish());
+    let bytes = batch.bytes();
+    let changes = batch.finish();
     shard.keyspace.write(changes);
     bytes
 }
@@ -135,7 +136,8 @@ fn cost_of_an_append_stays_flat() {
         .map(|number| cost(&mut shard, append("/f", data(chunks(number..number + 1)))))
         .collect();
     let mean = |costs: &[usize]| costs.iter().sum::<usize>() / costs.len();
-    let (first, last) = (mean(&costs[..1_024]), mean(&costs[3_072..]));
+    let first = mean(&costs[..1_024]);
+    let last = mean(&costs[3_072..]);
     assert!(
         last < first + first / 4,
         "{first} bytes at first, then {last}"

@@ -39,7 +39,8 @@ fn nothing_happens_in_a_directory_that_has_taken_the_name() {
     let mut shard = TestShard::default();
     let dir = shard.mkdir("/d").etag.id;
     let ops = |at: &str| {
-        let (file, other) = (format!("{at}/f"), format!("{at}/g"));
+        let file = format!("{at}/f");
+        let other = format!("{at}/g");
         [
             mkdir(&format!("{at}/sub")),
             put(&file, "x", Absent),
@@ -94,7 +95,8 @@ fn the_result_has_the_attributes_that_a_stat_shows() {
     let chmod = set_attrs("/d/f", AttrChanges::mode(0o644));
     for op in [put("/d/f", "x", Absent), add_line("/d/f"), chmod] {
         shard.time += 1;
-        let (effect, file) = (shard.op(posix(op)).effect, shard.file("/d/f"));
+        let effect = shard.op(posix(op)).effect;
+        let file = shard.file("/d/f");
         let attrs = PosixAttrs::new(&file.attrs, file.size, file.generation());
         assert_eq!((effect, attrs.ctime), (Effect::Attrs(attrs), shard.wall()));
     }
@@ -130,10 +132,8 @@ fn the_commits_of_two_writers_do_not_push_out_the_history() {
     let mut shard = keeping(3);
     shard.op(replace("/f", data(chunks(0..300)), Absent));
     let edit = |shard: &TestShard, number: u64| {
-        let (offset, data) = (
-            number * 29 * CHUNK,
-            data(chunks(1_000 + number..1_001 + number)),
-        );
+        let offset = number * 29 * CHUNK;
+        let data = data(chunks(1_000 + number..1_001 + number));
         shard.edit("/f", vec![Edit::Write { offset, data }])
     };
     let mut last = [0, 1].map(|number| shard.op(edit(&shard, number)).etag);
@@ -152,7 +152,8 @@ fn the_commits_of_two_writers_do_not_push_out_the_history() {
 fn a_discarded_version_stays_readable_for_a_while() {
     let mut shard = keeping(3);
     let first = shard.op(replace("/f", data(chunks(0..1)), Absent)).etag;
-    let (offset, data) = (0, data(chunks(1..2)));
+    let offset = 0;
+    let data = data(chunks(1..2));
     let edit = shard.edit("/f", vec![Edit::Write { offset, data }]);
     shard.op(discarding(first, edit));
     shard.drop_released();
@@ -186,7 +187,8 @@ fn only_a_recent_version_of_the_caller_that_was_not_replaced_is_discarded() {
         (ann(), 0, discarding(empty, add_line("/f"))),
     ] {
         let mut shard = start.clone();
-        (shard.user, shard.time) = (user, shard.time + later_ms);
+        shard.user = user;
+        shard.time = shard.time + later_ms;
         shard.op(op.clone());
         assert_eq!(shard.kept_versions("/f"), [3, 2], "{op:?}");
     }
@@ -204,7 +206,9 @@ fn only_the_owner_overrides_the_mode() {
         shard.user = ann();
         shard.op(posix(op));
     }
-    let (ann, bob, at) = (ann(), bob(), path("/f"));
+    let ann = ann();
+    let bob = bob();
+    let at = path("/f");
     let [owner, other] = [&ann, &bob].map(|user| UserView::new(&shard.keyspace, user));
     assert!(owner.resolve(&at, None).is_err());
     let denied = other.resolve_as_owner(&at, None).unwrap_err();
@@ -230,7 +234,8 @@ fn a_writer_may_touch_a_file_but_not_choose_its_time() {
     shard.rejected_with(touch.clone(), Reason::NoWritePermission);
     shard.user = ann();
     shard.op(set_attrs("/f", AttrChanges::mode(0o666)));
-    (shard.user, shard.time) = (bob(), 9);
+    shard.user = bob();
+    shard.time = 9;
     shard.rejected_with(posix(set_attrs("/f", times)), Reason::NotOwner);
     shard.op(touch);
     assert_eq!(shard.file("/f").attrs.mtime, shard.wall());

@@ -120,7 +120,8 @@ proptest! {
             let found = blocker(&shard.keyspace, &ann(), &op, ShardTime(0)).unwrap();
             prop_assert_eq!(found.is_none(), is_free);
             if let Some(Held::Range(range, held)) = found.map(|it| it.held) {
-                let (first, end) = (range.start as usize, range.end as usize);
+                let first = range.start as usize;
+                let end = range.end as usize;
                 let is_whole_run = |bytes: &[Option<RangeMode>; BYTES]| {
                     bytes[first..end].iter().all(|it| *it == Some(held))
                         && (first == 0 || bytes[first - 1] != Some(held))

@@ -54,7 +54,8 @@ fn every_read_needs_search_permission_and_does_not_tell_what_exists() {
 fn the_hash_needs_read_permission_and_the_etag_any_right_to_the_file() {
     let mut shard = shard();
     shard.put("/s", "secret", Precondition::Absent);
-    let (at, attrs) = (path("/s"), true);
+    let at = path("/s");
+    let attrs = true;
     for (mode, has_hash, has_etag) in [(0o644, true, true), (0o622, false, true), (0, false, false)]
     {
         chmod(&mut shard, "/s", mode);
@@ -112,14 +113,16 @@ fn replacing_a_closed_file_by_a_link_does_not_open_its_old_versions() {
     chmod(&mut shard, "/d/e/f", 0o600);
     let link = Body::Special(Special::Symlink("x".into()));
     let link = write("/d/e/f", link, Precondition::Supersede);
-    (shard.user, open.user) = (bob(), bob());
+    shard.user = bob();
+    open.user = bob();
     shard.rejected_with(link.clone(), Reason::NoReadPermission);
     open.op(link);
 }
 
 #[test]
 fn trusted_attributes_are_neither_shown_nor_confirmed_nor_lost() {
-    let (mut shard, at) = (shard(), "/d/e/f");
+    let mut shard = shard();
+    let at = "/d/e/f";
     shard.user = admin();
     shard.op(set_xattr(at, "trusted.a", 1));
     let all = read::xattrs(&shard.keyspace, &path(at)).unwrap();
@@ -229,7 +232,8 @@ fn a_read_survives_a_removal_unless_that_hides_a_change_of_mode() {
     for removal in removals {
         let mut shard = shard();
         shard.put("/other", "", Precondition::Absent);
-        let (file, mut closed) = (open(&shard), shard.clone());
+        let file = open(&shard);
+        let mut closed = shard.clone();
         shard.op(removal.clone());
         shard.purge_all();
         let removed = renew(&shard, &file).unwrap();

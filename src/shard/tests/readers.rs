@@ -27,7 +27,8 @@ fn read_all(shard: &TestShard, version: &VersionRef) -> Option<Vec<Extent>> {
         Pages::One(page) => vec![page],
         Pages::Index { id, .. } => read::page_index(&shard.keyspace, id).unwrap()?.pages,
     };
-    let (mut extents, mut offset) = (Vec::new(), 0);
+    let mut extents = Vec::new();
+    let mut offset = 0;
     while let Some((start, page)) = read::page_at(&list, offset + 1) {
         assert_eq!(start, offset);
         extents.extend(read::page_extents(&shard.keyspace, page.id).unwrap()?);

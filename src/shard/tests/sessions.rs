@@ -203,7 +203,8 @@ fn session_slots_expire_oldest_first_within_the_task_limit() {
 /// Builds a request in its own session, which has just made its first contact with the shard.
 fn new_session_request(shard: &mut TestShard, id: u8, ops: Vec<Op>) -> Request {
     edited(&shard.request(ops), |it| {
-        (it.session, it.seq) = (SessionId([id; 16]), OpSeq(1));
+        it.session = SessionId([id; 16]);
+        it.seq = OpSeq(1);
         it.first_contact = ShardTime(shard.time);
     })
 }
@@ -308,12 +309,16 @@ fn merged_reply_has_each_result_from_the_shard_that_executed_the_operation() {
         results: reasons.map(|it| OpResult::Err(it.into())).into(),
         user: Uid(4),
     };
-    let (here, there, redirect) = (Reason::IsDir, Reason::DirExists, Reason::WrongShard);
-    let (local, child) = (row([here, redirect]), row([redirect, there]));
+    let here = Reason::IsDir;
+    let there = Reason::DirExists;
+    let redirect = Reason::WrongShard;
+    let local = row([here, redirect]);
+    let child = row([redirect, there]);
     assert_eq!(merge_replies(&local, &child), Some(row([here, there])));
     assert_eq!(merge_replies(&row([here, here]), &child), None);
     // Of an atomic batch, this shard has executed nothing.
-    let (skipped, executed) = (row([redirect, Reason::NotExecuted]), row([there, there]));
+    let skipped = row([redirect, Reason::NotExecuted]);
+    let executed = row([there, there]);
     assert_eq!(merge_replies(&skipped, &executed).as_ref(), Some(&executed));
     let other_user = SessionSlotRow {
         user: Uid(5),

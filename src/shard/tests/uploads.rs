@@ -117,7 +117,8 @@ fn hash_of_a_single_staged_chunk_is_verified() {
     let upload = shard.start_upload("/f", 1);
     shard.op(stage(&upload, 0, chunks(0..1)));
     let claim = |number| {
-        let (data, hash) = (staged(&upload, 1), Some(hash(number)));
+        let data = staged(&upload, 1);
+        let hash = Some(hash(number));
         write("/f", Body::Replace { data, hash }, Precondition::Absent)
     };
     shard.rejected_with(claim(1), Reason::HashMismatch);
@@ -157,7 +158,8 @@ fn upload_of_equal_content_is_released_at_once() {
             skip_if_equal: true,
             ..commit(&upload, staged(&upload, 300))
         })));
-        let (size, chunks) = (300 * CHUNK, 300);
+        let size = 300 * CHUNK;
+        let chunks = 300;
         assert_eq!(
             output.effect,
             Effect::Written {

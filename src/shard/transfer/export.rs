@@ -135,7 +135,8 @@ impl Exporter<'_> {
                 return Ok(false);
             }
             // A deletion that was partly exported may have become due since.
-            (self.cursor.versions, self.cursor.pages) = (0, 0);
+            self.cursor.versions = 0;
+            self.cursor.pages = 0;
             self.cursor.dirs[level - 1].1 = keys::successor(&key);
         }
         Ok(true)
@@ -214,7 +215,8 @@ impl Exporter<'_> {
                     if !self.next_version(&link, *inode, file)? {
                         return Ok(false);
                     }
-                    (self.cursor.versions, self.cursor.pages) = (self.cursor.versions + 1, 0);
+                    self.cursor.versions = self.cursor.versions + 1;
+                    self.cursor.pages = 0;
                 }
                 self.cursor.versions = 0;
                 self.range_locks(link, entry)?;

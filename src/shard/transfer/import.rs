@@ -116,7 +116,8 @@ impl Importer<'_> {
         let slot = self.slot(batch, &dir.link)?;
         let inode = Inode(self.allocate(batch, dir.inode.0)?);
         let mut record = dir.record.clone();
-        (record.parent, record.name) = (slot.dir, Some(slot.name.clone()));
+        record.parent = slot.dir;
+        record.name = Some(slot.name.clone());
         if let Some(id) = &mut record.attrs.xattrs {
             *id = self.blob(batch, *id, dir.xattrs.clone().ok_or(MALFORMED)?)?;
         }
@@ -193,7 +194,8 @@ impl Importer<'_> {
         let dir = Inode(self.lookup(dir.0)?);
         let stats_until = Some(hidden_ancestor(batch, dir)?);
         lease.expires = self.local_time(batch, lease.expires);
-        let (key, row) = (keys::lock(dir, name), encode(&lease));
+        let key = keys::lock(dir, name);
+        let row = encode(&lease);
         Ok(leases::set(batch, key, Some(row), stats_until)?)
     }
 

@@ -34,7 +34,8 @@ pub(super) fn name() -> Name {
 /// Creates an empty staging.
 pub(super) fn create(batch: &mut WriteBatch<'_>) -> StepResult<Staging> {
     let inode = batch.next_inode()?;
-    let (id, never) = (FileId(inode.0), Timestamp::default());
+    let id = FileId(inode.0);
+    let never = Timestamp::default();
     let record = DirRecord {
         parent: batch.header().root,
         name: Some(name()),
@@ -60,7 +61,8 @@ pub(super) fn create(batch: &mut WriteBatch<'_>) -> StepResult<Staging> {
     };
     create_dir(batch, inode, record)?;
     let header = batch.header();
-    let (root, staging) = (header.root, Staging(header.next_deletion));
+    let root = header.root;
+    let staging = Staging(header.next_deletion);
     let row = Deleted {
         entry: Entry::Dir { inode, id },
         at: header.time,
@@ -99,14 +101,16 @@ pub(super) fn open(batch: &WriteBatch<'_>, staging: Staging) -> StepResult<Store
 
 /// Returns whether one of the shard's own directories is part of a staged tree.
 pub(crate) fn contains(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<bool> {
-    let (root, mut top) = (batch.header().root, dir);
+    let root = batch.header().root;
+    let mut top = dir;
     while top != root && batch.dir(top)?.parent != root {
         top = batch.dir(top)?.parent;
     }
     if top == root || batch.dir(top)?.name != Some(name()) {
         return Ok(false);
     }
-    let (prefix, mut is_staged) = (keys::deletions_of(root, &name()), false);
+    let prefix = keys::deletions_of(root, &name());
+    let mut is_staged = false;
     batch.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, row| {
         let row: Deleted = decode(row)?;
         is_staged = row.is_hidden() && row.entry.inode() == top;
@@ -164,7 +168,8 @@ impl LoosePages {
     /// Returns the row of a staging that was created at `created`.
     pub fn of(batch: &WriteBatch<'_>, staging: Staging, created: ShardTime) -> LoosePages {
         // Other rows are numbered by an id, which is never that high.
-        let (at, number) = (created.plus_ms(STAGING_TTL_MS), !staging.0);
+        let at = created.plus_ms(STAGING_TTL_MS);
+        let number = !staging.0;
         let key = keys::released(batch.header().root, at, number);
         LoosePages { key }
     }

@@ -79,7 +79,8 @@ pub(super) fn freeze(
         was_removed: link.is_none(),
     });
     batch.put(keys::transaction(txn), encode(&frozen));
-    let (shard, fence) = (batch.header().group, batch.header().fence);
+    let shard = batch.header().group;
+    let fence = batch.header().fence;
     let participant = Participant { shard, txn, fence };
     Ok(TxnOutput::Frozen {
         participant,
@@ -104,9 +105,10 @@ pub(super) fn finish(
         Some(_) => frozen.to.is_none(),
         None => frozen.was_removed,
     };
-    match is_removed {
-        true => batch.put_intent(keys::freeze_intent(), encode(&REMOVED_TXN)),
-        false => batch.delete(keys::freeze_intent()),
+    if is_removed {
+        batch.put_intent(keys::freeze_intent(), encode(&REMOVED_TXN))
+    } else {
+        batch.delete(keys::freeze_intent())
     }
     batch.set_reattached();
     let Some(txn) = commit_id else {

@@ -128,7 +128,9 @@ pub(super) fn export_slots(
         horizon: evicted::horizon_of(view, &header)?,
         ..SessionSlots::default()
     };
-    let (mut rows, mut bytes, mut next) = (0, 0, None);
+    let mut rows = 0;
+    let mut bytes = 0;
+    let mut next = None;
     for table in [keys::SESSION_SLOTS, keys::FORMER_CHILDREN].map(keys::table) {
         if next.is_some()
             || from
@@ -144,7 +146,8 @@ pub(super) fn export_slots(
                 next = Some(Bytes::copy_from_slice(key));
                 return Ok(false);
             }
-            (rows, bytes) = (rows + 1, bytes + row.len());
+            rows = rows + 1;
+            bytes = bytes + row.len();
             add_row(&mut piece, key, row).map(|()| true)
         })?;
     }

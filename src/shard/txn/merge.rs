@@ -89,9 +89,10 @@ pub fn has_children(view: &dyn KeyspaceRead) -> Result<bool> {
 
 pub(super) fn ensure_frozen_by(view: &dyn KeyspaceRead, txn: TxnId) -> StepResult<()> {
     let intent = view.get(&keys::freeze_intent())?;
-    match intent.map(|row| decode::<TxnId>(&row)).transpose()? == Some(txn) {
-        true => Ok(()),
-        false => reject(Reason::PreparationOutdated),
+    if intent.map(|row| decode::<TxnId>(&row)).transpose()? == Some(txn) {
+        Ok(())
+    } else {
+        reject(Reason::PreparationOutdated)
     }
 }
 
@@ -115,7 +116,8 @@ pub(super) fn export_tree(
     }
     let root = read::dir_record(view, header.root)?;
     let name = root.name.ok_or(Reason::IsRoot)?;
-    let (inode, id) = (header.root, root.attrs.id);
+    let inode = header.root;
+    let id = root.attrs.id;
     let limits = TreeLimits {
         names: names_max,
         piece_bytes,

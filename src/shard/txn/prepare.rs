@@ -61,7 +61,8 @@ pub(super) fn prepare(
     }
     ensure_attached(batch)?;
     let txn = TxnId(batch.next_id()?);
-    let (ids, next_ids) = (batch.header().ids, batch.header().next_ids);
+    let ids = batch.header().ids;
+    let next_ids = batch.header().next_ids;
     let caller = Caller {
         tokens,
         ..Caller::new(&request.user, wall).checked()
@@ -93,7 +94,8 @@ pub(super) fn prepare(
         batch.put(keys::transaction(txn), row);
         let header = batch.header_mut();
         (header.ids, header.next_ids) = left;
-        let (shard, fence) = (header.group, header.fence);
+        let shard = header.group;
+        let fence = header.fence;
         participant = Some(Participant { shard, txn, fence });
     }
     Ok(TxnOutput::Prepared {
@@ -212,7 +214,9 @@ pub(super) fn finish(
     };
     let header = batch.header_mut();
     let present = (header.time, header.ids, header.next_ids);
-    (header.time, header.ids, header.next_ids) = (prepared.time, prepared.ids, prepared.next_ids);
+    header.time = prepared.time;
+    header.ids = prepared.ids;
+    header.next_ids = prepared.next_ids;
     let replayed = batch.without_intents(|batch| replay(batch, prepared, id));
     let header = batch.header_mut();
     (header.time, header.ids, header.next_ids) = present;

@@ -76,7 +76,8 @@ pub(super) fn apply(
     wall: Timestamp,
 ) -> StepResult<()> {
     let admin = Principal::default();
-    let (caller, before) = (&Caller::new(&admin, wall), batch.header().revision);
+    let caller = &Caller::new(&admin, wall);
+    let before = batch.header().revision;
     match step {
         RecoveryStep::Raise { incarnation, ids } => Ok(raise(batch, caller, *incarnation, *ids)?),
         RecoveryStep::Relink { from, to } => relink(batch, caller, from, to),
@@ -129,13 +130,15 @@ fn skip_lost_entries(
     gap: u64,
 ) -> Result<()> {
     let header = batch.header_mut();
-    (header.ids.next, header.next_ids) = (header.ids.end, None);
+    header.ids.next = header.ids.end;
+    header.next_ids = None;
     header.fence = header.fence.saturating_add(gap);
     header.next_deletion += gap;
     // A session from before may have had replies that are lost, so its outcome is unknown.
     header.time = header.time.plus_ms(1);
     header.session_horizon = header.time;
-    let (after, root) = (header.revision, header.root);
+    let after = header.revision;
+    let root = header.root;
     header.revision.0 += gap;
     batch.add_ids(ids);
     let id = batch.dir(root)?.attrs.id;
@@ -239,7 +242,8 @@ fn salvage_export(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, key: &Bytes) 
         return reject(OUTDATED);
     }
     let raw = batch.get(key)?.ok_or(OUTDATED)?;
-    let (key, row): (_, Deleted) = (key.clone(), decode(&raw)?);
+    let key = key.clone();
+    let row: Deleted = decode(&raw)?;
     if !is_export(&row) {
         return reject(OUTDATED);
     }
@@ -314,9 +318,11 @@ fn create_private_dir(
 ) -> StepResult<Inode> {
     let inode = batch.next_inode()?;
     let mut record = entries::new_dir(caller, inode);
-    (record.parent, record.name) = (location.parent, Some(location.name.clone()));
+    record.parent = location.parent;
+    record.name = Some(location.name.clone());
     record.attrs.mode = 0o700;
-    let (id, created) = (record.attrs.id, LoggedChange::Created(Kind::Dir));
+    let id = record.attrs.id;
+    let created = LoggedChange::Created(Kind::Dir);
     let stamp = changelog::record(batch, caller, id, location, created);
     entries::create_dir(batch, stamp, inode, record)?;
     entries::set(

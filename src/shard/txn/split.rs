@@ -89,9 +89,10 @@ fn validate(
     // Intents stay in this shard, so none may be below the directory.
     ensure_no_intent_below(batch, inode)?;
     let children = junctions::child_rows_below(batch, inode)?;
-    match children.iter().all(|(_, child)| child.reconciled) {
-        true => Ok((location, found)),
-        false => reject(Reason::Unreconciled),
+    if children.iter().all(|(_, child)| child.reconciled) {
+        Ok((location, found))
+    } else {
+        reject(Reason::Unreconciled)
     }
 }
 
@@ -128,7 +129,8 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
         return Ok(found.entry.output(Effect::Unchanged));
     }
     let (location, found) = validate(batch, &request.path)?;
-    let (inode, id) = (found.entry.inode(), found.entry.id());
+    let inode = found.entry.inode();
+    let id = found.entry.id();
     let handed_over = reattachments(batch, inode, shard)?;
     if Reattachment::digest(&handed_over) != request.reattachments {
         return reject(Reason::PreparationOutdated);
@@ -147,7 +149,8 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     caller.txn = request.frozen.first().map(|first| first.txn);
     let stamp = changelog::record(batch, &caller, id, &location, LoggedChange::Split(shard));
     batch.put(keys::split(stamp.revision), encode(&shard));
-    let (revision, path) = (stamp.revision, request.path.as_str());
+    let revision = stamp.revision;
+    let path = request.path.as_str();
     junction_log::record_child(batch, revision, shard, path, JunctionChange::Attached)?;
     for reattachment in &handed_over {
         let path = reattachment
@@ -299,7 +302,8 @@ pub fn inherited_counters(view: &dyn KeyspaceRead) -> Result<(u64, u64)> {
         return Err(Reason::Unreconciled.into());
     }
     let header = read::header(view)?;
-    let (mut content_checksum, mut deletions) = (0u64, 0u64);
+    let mut content_checksum = 0u64;
+    let mut deletions = 0u64;
     let mut records = SubtreeIter::new(header.root);
     while let Some((key, value)) = records.next(view)? {
         deletions += u64::from(key[0] == keys::DELETED);

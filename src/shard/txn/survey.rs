@@ -88,7 +88,8 @@ pub fn survey(view: &dyn KeyspaceRead, moved: &BTreeSet<MoveId>) -> Result<Shard
 }
 
 fn child_junctions(view: &dyn KeyspaceRead) -> Result<Vec<JunctionSurvey>> {
-    let (mut batch, mut found) = (WriteBatch::new(view)?, Vec::new());
+    let mut batch = WriteBatch::new(view)?;
+    let mut found = Vec::new();
     for shard in read::child_shards(view)? {
         let Some(child) = junctions::child_row(&batch, shard)? else {
             continue;
@@ -120,7 +121,8 @@ pub(super) fn is_export(row: &Deleted) -> bool {
 }
 
 fn exports(view: &dyn KeyspaceRead, header: &Header) -> Result<Vec<(MoveId, Bytes)>> {
-    let (prefix, mut found) = (keys::rows_of(keys::DELETED, header.root), Vec::new());
+    let prefix = keys::rows_of(keys::DELETED, header.root);
+    let mut found = Vec::new();
     // A hidden row has the time of the change row that names its transaction.
     let mut unmatched = BTreeMap::new();
     view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, row| {

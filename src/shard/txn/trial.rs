@@ -112,7 +112,8 @@ pub fn forbidden_ops(
     batch.start_trial_budget();
     batch.advance_time(now);
     let tokens = tokens_of(&request.mutation).unwrap_or_default();
-    let (caller, mut forbidden) = (caller_of(request, &tokens), BTreeSet::new());
+    let caller = caller_of(request, &tokens);
+    let mut forbidden = BTreeSet::new();
     move_across::begin(&mut batch, request);
     batch.attempt_all(|batch| {
         for (at, op) in request.mutation.ops.iter().enumerate() {

@@ -56,7 +56,8 @@ impl<'a> Watcher<'a> {
         if let Some(moved) = &details.moved {
             return self.describe_move(row, moved, here, item);
         }
-        let (relation, id) = (here.relation, row.id);
+        let relation = here.relation;
+        let id = row.id;
         match row.change {
             LoggedChange::Created(kind) => {
                 let has_entries = false;
@@ -82,7 +83,8 @@ impl<'a> Watcher<'a> {
     }
 
     fn describe_move(&self, row: &ChangeRow, moved: &Moved, here: End, item: &mut Item) {
-        let (id, kind) = (row.id, moved.kind);
+        let id = row.id;
+        let kind = moved.kind;
         let (is_source, exchanged) = match row.change {
             LoggedChange::MovedOut { .. } => (true, None),
             LoggedChange::Exchanged { other, .. } => (false, Some(other)),
@@ -154,11 +156,13 @@ impl<'a> Watcher<'a> {
         };
         let relation = self.scope.relation(&path);
         let is_covered = matches!(relation, Relation::Same | Relation::Inside);
-        let shown = match is_covered && guards.iter().all(|guard| self.may_pass(guard)) {
-            true if path.is_empty() => Some(DfsPath::root()),
+        let shown = if !(is_covered && guards.iter().all(|guard| self.may_pass(guard))) {
+            None
+        } else if path.is_empty() {
+            Some(DfsPath::root())
+        } else {
             // Before state machine version 6, a file could be committed beyond the depth limit.
-            true => DfsPath::try_from(path).ok(),
-            false => None,
+            DfsPath::try_from(path).ok()
         };
         End { relation, shown }
     }
@@ -173,9 +177,10 @@ impl<'a> Watcher<'a> {
             mode,
         }: &Guard,
     ) -> bool {
-        let wanted = match usize::from(depth) < self.depth {
-            true => SEARCH,
-            false => READ | SEARCH,
+        let wanted = if usize::from(depth) < self.depth {
+            SEARCH
+        } else {
+            READ | SEARCH
         };
         self.user.may(Permissions { uid, gid, mode }, wanted)
     }

@@ -57,8 +57,10 @@ pub fn changes(
         .revision
         .min(Revision(after.0.saturating_add(ROWS_MAX)));
     let mut moves = moves(view, scope, &prefix, (after, last))?;
-    let (from, to) = (keys::change(after.next()), keys::change(last.next()));
-    let (mut bytes, mut moved) = (0, None);
+    let from = keys::change(after.next());
+    let to = keys::change(last.next());
+    let mut bytes = 0;
+    let mut moved = None;
     view.scan(&from, Some(&to[..]), &mut |key, value| {
         let revision = page.upto.next();
         if keys::number_at(key, 1) != Some(revision.0) {

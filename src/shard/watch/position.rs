@@ -115,10 +115,12 @@ pub(super) fn authorize(
     }
     let names: Vec<Name> = scope.path.names().collect();
     let enter = |dir: Permissions, depth: usize| {
-        let allowed = match depth < names.len() {
-            true => user.search(dir, depth),
-            false if user.may(dir, READ) => user.search(dir, depth),
-            false => Err(Reason::NoReadPermission),
+        let allowed = if depth < names.len() {
+            user.search(dir, depth)
+        } else if user.may(dir, READ) {
+            user.search(dir, depth)
+        } else {
+            Err(Reason::NoReadPermission)
         };
         allowed.map_err(|why| why.at(&scope.path))
     };
@@ -129,7 +131,8 @@ pub(super) fn authorize(
             return Ok(WatchedEntry::Elsewhere);
         }
     }
-    let (mut dir, mut depth) = (header.root, above.len());
+    let mut dir = header.root;
+    let mut depth = above.len();
     loop {
         let record = dir_record(view, dir)?;
         enter(Permissions::from(&record.attrs), depth)?;

@@ -92,9 +92,10 @@ impl Bucket {
 
     fn with(&self, key: Key, versions: Vec<ContentId>) -> Bucket {
         let mut next = self.clone();
-        match versions.is_empty() {
-            true => next.0.remove(key),
-            false => next.0.insert(key, versions),
+        if versions.is_empty() {
+            next.0.remove(key)
+        } else {
+            next.0.insert(key, versions)
         };
         next
     }

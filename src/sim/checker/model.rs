@@ -95,7 +95,8 @@ impl Directory {
                     .then(|| self.with(name, None))
             }
             Operation::Rename { from, to, replace } => {
-                let (moved, there) = (self.item(from)?, self.item(to));
+                let moved = self.item(from)?;
+                let there = self.item(to);
                 let same_kind = |there| (there == &Item::Dir) == (moved == &Item::Dir);
                 let (allowed, left) = match replace {
                     Replace::Never => (there.is_none(), None),

@@ -382,13 +382,14 @@ impl ReferenceDir {
                     }
                 }
             },
-            Operation::Mkdir { name } => match self.names.contains_key(&name) {
-                true => rejected(Code::Exists),
-                false => {
+            Operation::Mkdir { name } => {
+                if self.names.contains_key(&name) {
+                    rejected(Code::Exists)
+                } else {
                     self.names.insert(name, None);
                     Response::Done
                 }
-            },
+            }
             Operation::Rmdir { name } => match self.names.get(&name) {
                 None => rejected(Code::NotFound),
                 Some(Some(_)) => rejected(Code::Conflict),
@@ -427,11 +428,13 @@ fn history(steps: &[GeneratedStep]) -> Vec<Event> {
         };
         // Space the linearization points apart, so that no two coincide.
         let moment = 1_000 + u64::from(number) * 20;
-        let (invoked, returned) = (moment - steps.before - 1, moment + steps.after + 1);
+        let invoked = moment - steps.before - 1;
+        let returned = moment + steps.after + 1;
         let response = reference.execute(op);
-        let outcome = match steps.response_lost {
-            true => Outcome::Unknown,
-            false => Outcome::Responded(response),
+        let outcome = if steps.response_lost {
+            Outcome::Unknown
+        } else {
+            Outcome::Responded(response)
         };
         events.push(event(op, invoked, returned, outcome));
     }
@@ -478,7 +481,9 @@ proptest! {
     fn a_lost_mutation_is_detected(steps in any_steps(), pick in any::<prop::sample::Index>()) {
         let mut steps = steps;
         for one in &mut steps {
-            (one.before, one.after, one.response_lost) = (0, 0, false);
+            one.before = 0;
+            one.after = 0;
+            one.response_lost = false;
         }
         let lost = pick.index(steps.len());
         let mut reference = ReferenceDir::default();

@@ -221,13 +221,16 @@ impl SimCluster {
             at: address_of(node.host.id, PORT),
             power: node.host.disk.clone(),
         };
-        let (state, initialized) = (node.state.clone(), node.initialized.clone());
+        let state = node.state.clone();
+        let initialized = node.initialized.clone();
         let bootstraps = first && node.bootstraps;
         if first && !bootstraps {
             *node.credentials.lock() = None;
         }
         let credentials = node.credentials.clone();
-        let (config, cluster, ca) = (self.config.clone(), self.cluster, self.ca.clone());
+        let config = self.config.clone();
+        let cluster = self.cluster;
+        let ca = self.ca.clone();
         let chunk_dirs = CHUNK_DIRS.iter().filter(|_| config.has_chunk_disks);
         let chunk_dirs: Vec<_> = chunk_dirs.map(Into::into).collect();
         let join_config = JoinConfig {

@@ -68,7 +68,8 @@ impl Connector {
     /// Opens an authenticated connection that can carry arbitrary bytes.
     pub async fn connection(&self, endpoint: &Endpoint, to: usize) -> Result<Connection> {
         let timeout = Duration::from_secs(2);
-        let (to, tls) = (address_of(to, PORT), &self.options.tls);
+        let to = address_of(to, PORT);
+        let tls = &self.options.tls;
         endpoint.connect(to, ALPN_CLIENT, tls, timeout).await
     }
 }

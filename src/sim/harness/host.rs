@@ -82,7 +82,8 @@ pub struct ProcessContext {
 impl ProcessContext {
     /// Returns a callback that exits the process with a reason.
     pub fn exit_callback(&self) -> Arc<dyn Fn(&str) + Send + Sync> {
-        let (exit, handles) = (self.exit.clone(), self.handles.clone());
+        let exit = self.exit.clone();
+        let handles = self.handles.clone();
         Arc::new(move |why| exit.exit(why, &handles))
     }
 }

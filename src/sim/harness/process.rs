@@ -63,7 +63,8 @@ pub async fn run_node(
 ) -> Result<SimNode> {
     let first = !*initialized.lock();
     let disk = &process.env.disk;
-    let (dir, marker) = (Path::new(DIR), Path::new(MARKER));
+    let dir = Path::new(DIR);
+    let marker = Path::new(MARKER);
     let failed = |e: std::io::Error| Error::io("create", marker, &e);
     if first {
         disk.create_dir(dir).await.map_err(failed)?;

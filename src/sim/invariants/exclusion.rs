@@ -28,7 +28,8 @@ async fn read(client: &Client, log: usize) -> Result<Vec<Option<u64>>> {
         // No lock is ever taken at the second path, so it is at the first.
         _ => {}
     }
-    let (mut bytes, options) = (Vec::new(), GetOptions::default());
+    let mut bytes = Vec::new();
+    let options = GetOptions::default();
     (client
         .files()
         .cat(&path(LOGS[log][0]), &mut bytes, &options, &NoProgress))

@@ -51,7 +51,8 @@ async fn problems(client: &Client, up: &[NodeId]) -> Vec<String> {
             problems.extend(untruths(&status, up, &[]))
         }
         Ok(status) => {
-            let (health, reasons) = (status.health().as_str(), status.reasons().join("; "));
+            let health = status.health().as_str();
+            let reasons = status.reasons().join("; ");
             problems.push(format!("{health}: {reasons}"));
         }
         Err(error) => problems.push(format!("status failed: {error}")),
@@ -63,7 +64,8 @@ async fn problems(client: &Client, up: &[NodeId]) -> Vec<String> {
 pub fn untruths(status: &ClusterStatus, up: &[NodeId], down: &[NodeId]) -> Vec<String> {
     let mut untruths = Vec::new();
     for node in &status.nodes {
-        let (id, state) = (node.node, &node.state);
+        let id = node.node;
+        let state = &node.state;
         let has_space = node.current_usage().is_some_and(|it| it.disk_total > 0);
         if up.contains(&id) && !has_space {
             untruths.push(format!("node {id} is up, but is {state} and has no space"));
@@ -76,7 +78,8 @@ pub fn untruths(status: &ClusterStatus, up: &[NodeId], down: &[NodeId]) -> Vec<S
             untruths.push(format!("node {id} is {state}, but is shown as a leader"));
         }
     }
-    let (ring, voters) = (status.ring, status.nodes.len().min(3));
+    let ring = status.ring;
+    let voters = status.nodes.len().min(3);
     let is_whole = status.nodes.iter().all(|node| !node.is_down)
         && (status.groups.iter()).all(|it| it.leader.is_some() && it.replicas.len() >= voters)
         && (ring.under_replicated, ring.lost) == (0, 0)

@@ -12,7 +12,8 @@ const UNDECIDED_ONE_IN: usize = 10;
 /// Checks all histories. Returns the number of undecided ones and of operations with unknown
 /// outcome.
 pub fn check(run: &mut Run) -> (usize, usize) {
-    let (directories, mut buckets) = (run.recorder.histories(), Vec::new());
+    let directories = run.recorder.histories();
+    let mut buckets = Vec::new();
     if let Some(objects) = &run.objects {
         buckets.extend(objects.lock().buckets.iter().map(|it| it.events.clone()));
     }
@@ -24,7 +25,8 @@ pub fn check(run: &mut Run) -> (usize, usize) {
 type History<M> = Vec<Event<<M as Model>::Op, <M as Model>::Response>>;
 
 fn check_all<M: Model>(run: &mut Run, kind: &str, histories: &[History<M>]) -> (usize, usize) {
-    let (mut undecided, mut unknown) = (0, 0);
+    let mut undecided = 0;
+    let mut unknown = 0;
     for (number, events) in histories.iter().enumerate() {
         let outcomes = events.iter().map(|event| &event.outcome);
         unknown += outcomes.filter(|it| **it == Outcome::Unknown).count();

@@ -37,7 +37,8 @@ fn problems(run: &mut Run) -> Vec<String> {
     let done = Arc::new(Mutex::new(None));
     let result = done.clone();
     let task = move |connector: Connector| async move {
-        let (client, mut problems) = (connector.connect().await, Vec::new());
+        let client = connector.connect().await;
+        let mut problems = Vec::new();
         for (shard, link) in links {
             let problem = compare(&client, &link).await;
             let problem = problem.unwrap_or_else(|error| Some(error.to_string()));
@@ -55,7 +56,8 @@ fn problems(run: &mut Run) -> Vec<String> {
 
 /// Returns the first difference between a link and the directories on its path.
 async fn compare(client: &Client, link: &ParentLink) -> Result<Option<String>> {
-    let (mut dir, level) = (DfsPath::root(), ReadLevel::Linearizable);
+    let mut dir = DfsPath::root();
+    let level = ReadLevel::Linearizable;
     for step in &link.dirs {
         let info = client.fs().stat(&dir, level).await?;
         let own = client.fs().policies(&dir, level).await?.pop();

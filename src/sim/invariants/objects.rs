@@ -9,7 +9,8 @@ pub fn check(run: &mut Run) {
     let Some(objects) = run.objects.clone() else {
         return;
     };
-    let (number, recorder) = (run.hosts.reader_client(), run.recorder.clone());
+    let number = run.hosts.reader_client();
+    let recorder = run.recorder.clone();
     let read = run.task("objects", move |client| async move {
         let worker = ObjectWorker {
             client,

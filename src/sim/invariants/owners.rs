@@ -6,7 +6,8 @@ use dfs_node::testing::ReplicaState;
 
 pub fn check(run: &mut Run, statuses: &[ReplicaState]) {
     for ReplicaState { node, status, .. } in statuses {
-        let (group, replica) = (status.group, status.replica);
+        let group = status.group;
+        let replica = status.replica;
         let owner = *run.owners.entry((group, replica)).or_insert(*node);
         if owner != *node {
             let text = format!(

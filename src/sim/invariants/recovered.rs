@@ -17,7 +17,8 @@ pub type Files = BTreeMap<DfsPath, (ETag, Result<ChunkHash>)>;
 
 /// Reads all regular files.
 pub async fn read_files(client: &Client) -> Result<Files> {
-    let (mut pending, mut found) = (vec![DfsPath::root()], Vec::new());
+    let mut pending = vec![DfsPath::root()];
+    let mut found = Vec::new();
     while let Some(dir) = pending.pop() {
         let options = ListOptions {
             attrs: true,
@@ -32,7 +33,8 @@ pub async fn read_files(client: &Client) -> Result<Files> {
         }
     }
     let read = |(file, etag): (DfsPath, ETag)| async move {
-        let (mut bytes, options) = (Vec::new(), GetOptions::default());
+        let mut bytes = Vec::new();
+        let options = GetOptions::default();
         let done = client
             .files()
             .cat(&file, &mut bytes, &options, &NoProgress)
@@ -53,10 +55,12 @@ pub async fn check_kept(
     before: &Files,
     may_be_lost: bool,
 ) -> Result<Vec<String>> {
-    let (now, mut violations) = (read_files(client).await?, Vec::new());
-    let problems = match may_be_lost {
-        true => client.admin().fsck(&DfsPath::root(), false).await?.problems,
-        false => Vec::new(),
+    let now = read_files(client).await?;
+    let mut violations = Vec::new();
+    let problems = if may_be_lost {
+        client.admin().fsck(&DfsPath::root(), false).await?.problems
+    } else {
+        Vec::new()
     };
     // Other problems are of chunks too, as long as the survivors are still copying them.
     let of_records = problems.iter().filter(|text| !text.contains(": chunk "));
@@ -95,7 +99,8 @@ pub async fn check_kept(
 /// Creates one file and overwrites another in each directory of the workload. Compares their ETags
 /// with those that were issued before.
 pub async fn check_new(client: &Client, issued: &Issued) -> Result<Vec<String>> {
-    let (issued, mut violations) = (issued.0.lock().clone(), Vec::new());
+    let issued = issued.0.lock().clone();
+    let mut violations = Vec::new();
     let ids: BTreeSet<_> = issued.iter().map(|etag| etag.id).collect();
     for dir in witnesses::dirs() {
         let new = witnesses::write(client, &path(&format!("{dir}/recovered")), 0).await?;

@@ -98,7 +98,8 @@ async fn check_counters(client: &dfs_client::Client) -> Result<Option<String>> {
     let mut values = Vec::new();
     for file in counter_files() {
         let value = read_counter(client, &file).await?;
-        let (mut read, options) = (Vec::new(), GetOptions::default());
+        let mut read = Vec::new();
+        let options = GetOptions::default();
         if value > 0 {
             client
                 .files()
@@ -135,7 +136,8 @@ async fn check_item(client: &dfs_client::Client, item: &ExpectedItem) -> Result<
     };
     for (below, bytes) in item.files.iter().filter(|_| item.exists) {
         let file = path(&format!("{at}{below}"));
-        let (mut read, options) = (Vec::new(), GetOptions::default());
+        let mut read = Vec::new();
+        let options = GetOptions::default();
         client
             .files()
             .cat(&file, &mut read, &options, &NoProgress)

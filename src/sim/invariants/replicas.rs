@@ -47,7 +47,8 @@ fn compare_replicas(run: &mut Run) -> bool {
             indexes.entry(group).or_default().insert(index);
             let first = *known.entry((group, index)).or_insert((node, hash));
             if first.1 != hash {
-                let (a, b) = (first.0, node);
+                let a = first.0;
+                let b = node;
                 let text = format!("group {group} at {index} differs on nodes {a} and {b}");
                 run.violations.push(text);
             }

@@ -16,9 +16,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Sends datagrams from an unbound port: random bytes, some with a QUIC header.
 pub fn send_datagrams(network: &Network, from: HostId, to: HostId, count: usize, rng: &mut StdRng) {
     for _ in 0..count {
-        let bytes = match rng.random() {
-            true => noise(rng),
-            false => quic_noise(rng),
+        let bytes = if rng.random() {
+            noise(rng)
+        } else {
+            quic_noise(rng)
         };
         network.send(address_of(from, 666), address_of(to, PORT), &bytes);
     }

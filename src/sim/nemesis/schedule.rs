@@ -153,9 +153,10 @@ impl ScheduleBuilder {
     fn random_host(&mut self) -> HostId {
         let nodes = self.size.nodes + self.joined;
         let host = self.rng.random_range(0..nodes + self.size.clients);
-        match host < nodes {
-            true => host,
-            false => host - nodes + self.size.node_hosts(),
+        if host < nodes {
+            host
+        } else {
+            host - nodes + self.size.node_hosts()
         }
     }
 
@@ -193,7 +194,8 @@ impl ScheduleBuilder {
                 self.add_crash(kind, at)
             }
             FaultKind::MuteKill => {
-                let (node, hosts) = (self.random_node(), self.host_count());
+                let node = self.random_node();
+                let hosts = self.host_count();
                 let others = (0..hosts).filter(|host| *host != node).collect();
                 let mute = self.random_millis(1, 80);
                 // Sometimes longer than the client timeout.
@@ -315,7 +317,8 @@ impl ScheduleBuilder {
             | FaultKind::DoubleLoss
             | FaultKind::HungDisk
             | FaultKind::ChunkDiskLoss => {
-                let (host, hosts) = (self.random_host(), self.host_count());
+                let host = self.random_host();
+                let hosts = self.host_count();
                 for action in site::actions(kind, (host, hosts), self.size.nodes, &mut self.rng) {
                     self.push(at, action);
                 }
@@ -328,10 +331,8 @@ impl ScheduleBuilder {
                 }
             }
             FaultKind::ClockStrobe => {
-                let (node, ms) = (
-                    self.random_node(),
-                    self.rng.random_range(-3_600_000..3_600_000),
-                );
+                let node = self.random_node();
+                let ms = self.rng.random_range(-3_600_000..3_600_000);
                 let every = self.random_millis(10, 200);
                 for turn in 0..40 {
                     let ms = if turn % 2 == 0 { ms } else { 0 };
@@ -441,7 +442,8 @@ impl ScheduleBuilder {
     }
 
     fn add_partial_partition(&mut self, at: Duration) {
-        let (one, other) = (self.random_node(), self.random_node());
+        let one = self.random_node();
+        let other = self.random_node();
         let cut = |from, to| FaultAction::Partition {
             from: vec![from],
             to: vec![to],

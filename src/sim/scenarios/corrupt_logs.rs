@@ -20,7 +20,8 @@ fn find_in_log(cluster: &mut SimCluster, node: usize, file: usize) -> (PathBuf, 
         if path.extension().is_none_or(|extension| extension != "wal") {
             continue;
         }
-        let (bytes, text) = (disk.contents(&path).unwrap(), text(file));
+        let bytes = disk.contents(&path).unwrap();
+        let text = text(file);
         let mut windows = bytes.windows(text.len());
         if let Some(at) = windows.position(|window| window == text.as_bytes()) {
             return (path, at as u64);

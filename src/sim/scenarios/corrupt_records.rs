@@ -25,7 +25,8 @@ fn open_engine(cluster: &mut SimCluster, node: usize) -> ModelEngine {
 
 /// Returns the keys whose values contain a file's content, each with the offset in the value.
 fn find_records(engine: &ModelEngine, file: usize) -> Vec<(Vec<u8>, usize)> {
-    let (text, mut found) = (text(file), Vec::new());
+    let text = text(file);
+    let mut found = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {
         let mut windows = value.windows(text.len());
         let at = windows.position(|window| window == text.as_bytes());
@@ -61,7 +62,8 @@ fn is_intact(cluster: &mut SimCluster, file: usize) -> bool {
     (0..NODES).all(|node| {
         let engine = open_engine(cluster, node);
         let view = engine.begin_read().unwrap();
-        let (text, mut found) = (text(file), false);
+        let text = text(file);
+        let mut found = false;
         let mut visit = |_: &[u8], value: &[u8]| {
             found = value.windows(text.len()).any(|at| at == text.as_bytes());
             !found
@@ -177,7 +179,8 @@ fn a_corrupt_replica_accepts_no_entries_on_a_full_disk() {
     cluster.node(1).fill_up(SCARCE_SPACE_BYTES / 2);
     run_client(&mut cluster, |connector| async move {
         let client = connector.connect().await;
-        let (options, mut written) = (PutOptions::default(), 0);
+        let options = PutOptions::default();
+        let mut written = 0;
         // Write until the node notices that it is full. The group then has no quorum.
         loop {
             let path = DfsPath::parse(&format!("/late{written}")).unwrap();

@@ -21,7 +21,8 @@ fn write_and_read(cluster: &mut SimCluster, round: usize) {
     run_client(cluster, |connector| async move {
         let client = connector.connect().await;
         for len in [100, 10_000] {
-            let (path, content) = (format!("/{round}-{len}"), noise(round, len));
+            let path = format!("/{round}-{len}");
+            let content = noise(round, len);
             write_file(&client, &path, content.clone()).await;
             assert_eq!(read_file(&client, &path).await.unwrap(), content);
         }
@@ -35,7 +36,8 @@ fn a_far_and_lossy_cluster_forms_serves_and_fails_over() {
         ..SimConfig::lan(21, NODES)
     });
     cluster.world.network.update_faults(|faults| {
-        (faults.loss, faults.mtu) = (20, Some(1_280));
+        faults.loss = 20;
+        faults.mtu = Some(1_280);
         faults.jitter = Duration::from_millis(20);
     });
     form(&mut cluster);
@@ -73,7 +75,8 @@ fn a_put_over_one_megabit_sends_its_payload_once() {
     const LEN: usize = 2 << 20;
     let mut cluster = SimCluster::new(&SimConfig::lan(23, NODES));
     form(&mut cluster);
-    let (host, network) = (cluster.client(0).id, cluster.world.network.clone());
+    let host = cluster.client(0).id;
+    let network = cluster.world.network.clone();
     network.update_faults(|faults| {
         faults
             .limits

@@ -88,7 +88,8 @@ where
 pub(crate) async fn put(connector: Connector, files: std::ops::Range<usize>) {
     let client = connector.connect().await;
     for file in files {
-        let (path, options) = (path(file), PutOptions::default());
+        let path = path(file);
+        let options = PutOptions::default();
         let content = Bytes::from(text(file));
         client
             .files()
@@ -101,7 +102,8 @@ pub(crate) async fn put(connector: Connector, files: std::ops::Range<usize>) {
 pub(crate) async fn read(connector: Connector, files: std::ops::Range<usize>) {
     let client = connector.connect().await;
     for file in files {
-        let (path, mut bytes) = (path(file), Vec::new());
+        let path = path(file);
+        let mut bytes = Vec::new();
         let options = GetOptions::default();
         let reading = client.files().cat(&path, &mut bytes, &options, &NoProgress);
         reading.await.unwrap();
@@ -137,7 +139,8 @@ pub(crate) fn noise(seed: usize, len: usize) -> Bytes {
 
 /// Stores a file, and asserts that this succeeds.
 pub(crate) async fn write_file(client: &Client, path: &str, content: Bytes) -> PutReport {
-    let (path, options) = (DfsPath::parse(path).unwrap(), PutOptions::default());
+    let path = DfsPath::parse(path).unwrap();
+    let options = PutOptions::default();
     client
         .files()
         .put_bytes(content, &path, &options)
@@ -147,7 +150,8 @@ pub(crate) async fn write_file(client: &Client, path: &str, content: Bytes) -> P
 
 /// Returns the content of a file.
 pub(crate) async fn read_file(client: &Client, path: &str) -> Result<Bytes> {
-    let (path, mut bytes) = (DfsPath::parse(path)?, Vec::new());
+    let path = DfsPath::parse(path)?;
+    let mut bytes = Vec::new();
     let options = GetOptions::default();
     client
         .files()

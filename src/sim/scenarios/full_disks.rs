@@ -84,7 +84,8 @@ async fn put_all(connector: Connector) {
 async fn read_all(connector: Connector) {
     let client = connector.connect().await;
     for file in 0..FILES {
-        let (path, mut bytes) = (path(file), Vec::new());
+        let path = path(file);
+        let mut bytes = Vec::new();
         let options = GetOptions::default();
         let reading = client.files().cat(&path, &mut bytes, &options, &NoProgress);
         reading.await.unwrap();
@@ -113,7 +114,9 @@ fn with_full(nodes: Range<usize>) -> SimCluster {
 #[test]
 fn a_chunk_with_too_few_copies_is_not_acknowledged_by_reference() {
     run_client(&mut with_full(2..5), |connector| async move {
-        let (client, from, to) = (connector.connect().await, path(0), path(1));
+        let client = connector.connect().await;
+        let from = path(0);
+        let to = path(1);
         let [one, quorum] = [Ack::One, Ack::Quorum].map(|ack| PutOptions {
             ack,
             ..PutOptions::default()

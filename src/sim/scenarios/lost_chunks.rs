@@ -122,7 +122,8 @@ fn a_lost_chunk_blocks_neither_epoch_closing_nor_excess_deletion() {
             // Three copies of each file but the first.
             let copied = sum(|info| info.copied);
             let complete = sum(|info| info.wanted - info.missing) == 3 * (FILES as u64 - 1);
-            let (lost, excess) = (sum(|info| info.lost), sum(|info| info.excess));
+            let lost = sum(|info| info.lost);
+            let excess = sum(|info| info.excess);
             let all = infos.len() == NODES + 1 && copied > 0 && complete;
             all && lost == 3 && excess == 0 && epochs.len() == 1
         })

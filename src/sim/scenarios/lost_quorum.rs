@@ -23,7 +23,8 @@ const FILES: [(&str, usize); 3] = [("/small", 100), ("/large", 10_000), ("/shard
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 async fn write_files(connector: Connector) {
-    let (client, shard) = (connector.connect().await, DfsPath::parse("/shard").unwrap());
+    let client = connector.connect().await;
+    let shard = DfsPath::parse("/shard").unwrap();
     let made = client.fs().mkdir(&shard, 0o755, false, &OpIds::Automatic);
     made.await.unwrap();
     client.admin().call(admin::SplitShard(shard)).await.unwrap();

@@ -38,7 +38,8 @@ impl Appends {
     /// Appends until the run stops.
     pub async fn work(self, client: Client, recorder: Recorder, seed: u64) {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (log, options) = (log(), PutOptions::default());
+        let log = log();
+        let options = PutOptions::default();
         while !recorder.is_stopping() {
             let (number, latest) = {
                 let mut all = self.0.lock();
@@ -66,7 +67,8 @@ impl Appends {
 
     /// Compares the log with the outcomes.
     pub async fn check(&self, client: &Client, recorder: &Recorder) {
-        let (mut bytes, options) = (Vec::new(), GetOptions::default());
+        let mut bytes = Vec::new();
+        let options = GetOptions::default();
         match client
             .files()
             .cat(&log(), &mut bytes, &options, &NoProgress)
@@ -77,7 +79,8 @@ impl Appends {
             }
             _ => {}
         }
-        let (mut ends, mut end) = (BTreeMap::new(), 0);
+        let mut ends = BTreeMap::new();
+        let mut end = 0;
         for line in String::from_utf8_lossy(&bytes).lines() {
             recorder.checked("appends");
             end += line.len() as u64 + 1;

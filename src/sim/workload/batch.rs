@@ -50,13 +50,15 @@ pub async fn work(client: Client, recorder: Recorder, seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
     while !recorder.is_stopping() {
         // Ignore failures; the next step tries again.
-        let _ = match rng.random_ratio(1, 2) {
-            true => write(&client, &recorder, &mut rng).await,
-            false => read(&client, &recorder, &mut rng).await,
+        let _ = if rng.random_ratio(1, 2) {
+            write(&client, &recorder, &mut rng).await
+        } else {
+            read(&client, &recorder, &mut rng).await
         };
-        let longest = match recorder.is_slow() {
-            true => SLOW_PAUSE_MAX_MS,
-            false => PAUSE_MAX_MS,
+        let longest = if recorder.is_slow() {
+            SLOW_PAUSE_MAX_MS
+        } else {
+            PAUSE_MAX_MS
         };
         let pause = rng.random_range(0..longest);
         tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -71,7 +73,8 @@ async fn write(client: &Client, recorder: &Recorder, rng: &mut StdRng) -> Result
             .await?;
     }
     let len = [1, INLINE_BYTES, 2 * CHUNK_BYTES][rng.random_range(0..3)] as usize;
-    let (mut ops, mut values) = (Vec::new(), Vec::new());
+    let mut ops = Vec::new();
+    let mut values = Vec::new();
     for to in counter_files() {
         let etag = read_etag(client, &to).await?;
         let value = etag.map_or(0, |etag| etag.version.0);

@@ -18,9 +18,10 @@ pub fn bytes_of(content: ContentId, len: usize) -> Bytes {
         let size = BLOCK.min(len - out.len());
         let last = out.len() + size == len;
         let mixed = content.wrapping_mul(31).wrapping_add(block);
-        let key = match !last && mixed.is_multiple_of(3) {
-            true => (u32::MAX, mixed % SHARED_BLOCKS),
-            false => (content, block),
+        let key = if !last && mixed.is_multiple_of(3) {
+            (u32::MAX, mixed % SHARED_BLOCKS)
+        } else {
+            (content, block)
         };
         let start = out.len();
         out.resize(start + size, 0);

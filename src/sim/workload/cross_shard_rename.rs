@@ -138,9 +138,10 @@ async fn put(client: &Client, dir: &DfsPath, item: &RenameItem) -> Result<(), Er
 
 /// Sleeps for up to `longest_ms`, or longer in the quiet phase.
 pub async fn pause(rng: &mut StdRng, recorder: &Recorder, longest_ms: u64) {
-    let longest = match recorder.is_slow() {
-        true => SLOW_PAUSE_MAX_MS,
-        false => longest_ms,
+    let longest = if recorder.is_slow() {
+        SLOW_PAUSE_MAX_MS
+    } else {
+        longest_ms
     };
     let pause = rng.random_range(0..longest);
     tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -191,7 +192,8 @@ async fn rename_loop(
             }
         }
         let next = (at + rng.random_range(1..PARENT_DIRS)) % PARENT_DIRS;
-        let (from, to) = (path_in_dir(at), path_in_dir(next));
+        let from = path_in_dir(at);
+        let to = path_in_dir(next);
         let ids = &OpIds::Automatic;
         let moving = client.fs().rename(&from, &to, Replacement::Never, ids);
         let failure = match check_atomic_rename(client, recorder, (&from, &to), moving).await {

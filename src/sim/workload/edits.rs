@@ -145,7 +145,8 @@ impl Editor<'_> {
     }
 
     async fn run(&mut self) -> Result<()> {
-        let (client, options) = (self.client, PutOptions::default());
+        let client = self.client;
+        let options = PutOptions::default();
         for dir in parent_dirs().iter().chain(&self.dirs) {
             client.fs().mkdir(dir, 0o755, true, IDS).await?;
         }
@@ -221,7 +222,8 @@ impl Editor<'_> {
             posix: true,
             ..HandleOptions::default()
         };
-        let (size, mut writes) = (self.bytes.len(), Vec::new());
+        let size = self.bytes.len();
+        let mut writes = Vec::new();
         for half in [Some(0..size / 2), Some(size / 2..size), None, None] {
             let mut handle = self.client.files().open(&self.file(), &options).await?;
             let mut data = self.some_bytes();
@@ -272,7 +274,8 @@ impl Editor<'_> {
 
     async fn set_xattr(&mut self) -> Result<()> {
         let before = self.stat(&self.file()).await?;
-        let (name, value) = ("user.note".to_owned(), random_bytes(self.rng, 40));
+        let name = "user.note".to_owned();
+        let value = random_bytes(self.rng, 40);
         self.xattr = Some(value.clone());
         let change = XattrChange::Set { name, value };
         self.client
@@ -289,9 +292,12 @@ impl Editor<'_> {
 
     /// Appends from a pipe, and moves the directory once the upload has been reserved.
     async fn append_while_moving(&mut self) -> Result<()> {
-        let (head, tail) = (random_bytes(self.rng, 2 * CHUNK_BYTES), self.some_bytes());
+        let head = random_bytes(self.rng, 2 * CHUNK_BYTES);
+        let tail = self.some_bytes();
         let (mut writer, mut reader) = tokio::io::duplex(1 << 10);
-        let (client, file, options) = (self.client, self.file(), PutOptions::default());
+        let client = self.client;
+        let file = self.file();
+        let options = PutOptions::default();
         let append = async move {
             client
                 .files()
@@ -340,8 +346,11 @@ impl Editor<'_> {
 
     /// Reads everything back.
     async fn verify(&self) -> Result<()> {
-        let (client, file, level) = (self.client, self.file(), ReadLevel::Linearizable);
-        let (mut bytes, options) = (Vec::new(), GetOptions::default());
+        let client = self.client;
+        let file = self.file();
+        let level = ReadLevel::Linearizable;
+        let mut bytes = Vec::new();
+        let options = GetOptions::default();
         let read = client
             .files()
             .cat(&file, &mut bytes, &options, &NoProgress)

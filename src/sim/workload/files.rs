@@ -82,9 +82,10 @@ impl Worker {
                 // Ignore the result. GC must have no visible effect either way.
                 let _ = self.client.admin().gc(true).await;
             }
-            let longest = match self.recorder.is_slow() {
-                true => SLOW_PAUSE_MAX_MS,
-                false => PAUSE_MAX_MS,
+            let longest = if self.recorder.is_slow() {
+                SLOW_PAUSE_MAX_MS
+            } else {
+                PAUSE_MAX_MS
             };
             let pause = self.rng.random_range(0..longest);
             tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -178,13 +179,15 @@ impl Worker {
         };
         let chunked = self.rng.random_range(0..10) < 4;
         let inline = INLINE_BYTES as usize;
-        let len = match chunked {
-            false => self.rng.random_range(8..=inline),
+        let len = if chunked {
             // Either one embedded chunk, or usually several chunks.
-            true => match self.rng.random() {
-                true => self.rng.random_range(inline + 1..=CHUNK_BYTES as usize),
-                false => self.rng.random_range(inline + 1..20 * inline),
-            },
+            if self.rng.random() {
+                self.rng.random_range(inline + 1..=CHUNK_BYTES as usize)
+            } else {
+                self.rng.random_range(inline + 1..20 * inline)
+            }
+        } else {
+            self.rng.random_range(8..=inline)
         };
         let (content, bytes) = self.recorder.new_content(len);
         let op = Operation::Put {
@@ -259,7 +262,8 @@ impl Worker {
                     Replace::Matching(tag) => Replacement::Matching(etag(tag)),
                     Replace::Exchange => Replacement::Exchange,
                 };
-                let (from, to) = (at(from), at(to));
+                let from = at(from);
+                let to = at(to);
                 let renaming = client.fs().rename(&from, &to, replace, ids);
                 renaming.await.map(|_| Response::Done)
             }
@@ -336,14 +340,16 @@ impl Worker {
         let mut sources = Vec::new();
         for (dir, part) in [FAR, ""].into_iter().zip(content.chunks(part_bytes)) {
             let source = path(&format!("{dir}/part{number}"));
-            let (part, options) = (content.slice_ref(part), PutOptions::default());
+            let part = content.slice_ref(part);
+            let options = PutOptions::default();
             let stored = client.files().put_bytes(part, &source, &options).await;
             stored.map_err(|error| Error::unavailable(format!("{source}: {:?}", error.code)))?;
             sources.push(source);
         }
-        let written = match concat {
-            true => client.files().concat(&sources, to, options).await,
-            false => client.files().copy(&sources[0], None, to, options).await,
+        let written = if concat {
+            client.files().concat(&sources, to, options).await
+        } else {
+            client.files().copy(&sources[0], None, to, options).await
         };
         for source in &sources {
             // Ignore errors: the file may stay.

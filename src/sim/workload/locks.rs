@@ -147,10 +147,8 @@ pub async fn move_log(client: &Client, log: usize, from: usize) -> Result<()> {
 async fn append(client: &Client, log: usize, token: Option<&LockToken>) -> Result<()> {
     let fence = token.map_or(String::new(), |token| token.fence.to_string());
     let line = format!("{fence:<width$}\n", width = LINE_BYTES - 1);
-    let (client, options) = (
-        client.with_lock_tokens(token.cloned()),
-        PutOptions::default(),
-    );
+    let client = client.with_lock_tokens(token.cloned());
+    let options = PutOptions::default();
     let to = path_of(log, token);
     (client
         .files()
@@ -185,9 +183,10 @@ impl Locks {
         let rng = &mut StdRng::seed_from_u64(seed);
         while !self.recorder.is_stopping() {
             let log = [0, 0, 1, ADVISORY, ADVISORY][rng.random_range(0..5)];
-            let done = match log != ADVISORY && rng.random_ratio(1, 3) {
-                true => self.write_without_token(&client, log).await,
-                false => self.hold(&client, rng, log).await,
+            let done = if log != ADVISORY && rng.random_ratio(1, 3) {
+                self.write_without_token(&client, log).await
+            } else {
+                self.hold(&client, rng, log).await
             };
             if log != ADVISORY && done.as_ref().is_err_and(|it| it.code == Code::NotFound) {
                 // The client that has moved the directory away may have died.
@@ -217,9 +216,10 @@ impl Locks {
                 }
             } else if log == ADVISORY {
                 let is_home = stat(&client, &path(LOGS[log][0])).await.is_ok();
-                match self.excuse(move_log(&client, log, usize::from(!is_home)).await) {
-                    true => "renames under a lease",
-                    false => continue,
+                if self.excuse(move_log(&client, log, usize::from(!is_home)).await) {
+                    "renames under a lease"
+                } else {
+                    continue;
                 }
             } else {
                 if self.excuse(move_log(&client, log, 0).await) {
@@ -301,7 +301,8 @@ impl Locks {
             let (at, file) = find(client, log).await?;
             let locks = client.locks().ranges(&at, file.attrs.id, options.ttl);
             let end = start + u64::from(u8::MAX) + 1;
-            let (range, give_up) = (ByteRange { start, end }, sleep(options.wait));
+            let range = ByteRange { start, end };
+            let give_up = sleep(options.wait);
             locks.lock(range, RangeMode::Exclusive, give_up).await?;
             Guard::Range(locks)
         } else {
@@ -311,7 +312,8 @@ impl Locks {
             };
             Guard::Lock(client.locks().acquire(&path(subject), options).await?)
         };
-        let (fence, at) = (guard.token().fence, LOGS[log][0]);
+        let fence = guard.token().fence;
+        let at = LOGS[log][0];
         if fence <= earlier {
             let text = format!("fences: {at} got the fence {fence} after {earlier}");
             self.recorder.violation(text);
@@ -329,7 +331,8 @@ impl Locks {
             ttl: Duration::from_millis(rng.random_range(1_000..2_000)),
             wait: Duration::from_millis([0, 500, 3_000][rng.random_range(0..3)]),
         };
-        let (start, was_held) = (rng.random::<u8>().into(), self.active_hold(log).is_some());
+        let start = rng.random::<u8>().into();
+        let was_held = self.active_hold(log).is_some();
         let guard = self.acquire(client, log, &options, start).await?;
         if !guard.is_valid() {
             return Ok(());
@@ -347,10 +350,8 @@ impl Locks {
             });
             holds.len() - 1
         };
-        let (writing, sampling) = (
-            self.write(client, rng, (log, hold), &guard),
-            self.sample((log, hold), &guard),
-        );
+        let writing = self.write(client, rng, (log, hold), &guard);
+        let sampling = self.sample((log, hold), &guard);
         // A holder that has lost its lease goes on writing.
         let written = tokio::select! {
             biased;
@@ -359,7 +360,8 @@ impl Locks {
         };
         self.excuse(written);
         self.logs.lock()[log].holds[hold].is_active = false;
-        let (token, is_silent) = (guard.token(), rng.random_ratio(1, SILENT_ONE_IN));
+        let token = guard.token();
+        let is_silent = rng.random_ratio(1, SILENT_ONE_IN);
         let rejected = match guard {
             Guard::Lock(lock) if is_silent => {
                 lock.detach();
@@ -410,7 +412,8 @@ impl Locks {
         while self.clocks_agree && guard.is_valid() {
             let ended_by = self.logs.lock()[log].holds[hold].ended_by;
             if let Some(what) = ended_by {
-                let (at, fence) = (LOGS[log][0], guard.token().fence);
+                let at = LOGS[log][0];
+                let fence = guard.token().fence;
                 let text = format!("exclusion: the guard {fence} of {at} is valid after {what}");
                 return self.recorder.violation(text);
             }

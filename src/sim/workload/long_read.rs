@@ -60,7 +60,9 @@ async fn create_and_open(
             .mkdir(dir, 0o755, true, &OpIds::Automatic)
             .await?;
     }
-    let (file, options, mut bytes) = (file_in(dir), PutOptions::default(), Vec::new());
+    let file = file_in(dir);
+    let options = PutOptions::default();
+    let mut bytes = Vec::new();
     for chunks in APPENDED_CHUNKS {
         let data = random_bytes(rng, chunks * CHUNK_BYTES);
         bytes.extend_from_slice(&data);

@@ -47,7 +47,8 @@ impl Mirror {
     }
 
     pub fn apply(&mut self, event: &WatchEvent) -> Fits<()> {
-        let (at, id) = (&event.path, event.id);
+        let at = &event.path;
+        let id = event.id;
         match &event.kind {
             EventKind::Create { kind, has_entries } => self.create(event, *kind, *has_entries)?,
             EventKind::Update { version } => {
@@ -155,7 +156,9 @@ fn any_repeated_or_missing_event_is_detected() {
     let has_entries = false;
     let create = |kind| EventKind::Create { kind, has_entries };
     let update = |version| EventKind::Update { version };
-    let (from, kind, exchange) = (path("/d"), Kind::Dir, false);
+    let from = path("/d");
+    let kind = Kind::Dir;
+    let exchange = false;
     let rename = EventKind::Rename {
         from,
         kind,
@@ -180,7 +183,8 @@ fn any_repeated_or_missing_event_is_detected() {
     });
     let entries = [("/", 1, None), ("/e", 2, None), ("/e/f", 3, Some(3))];
     let entries = entries.map(|(at, id, it)| (path(at), (FileId(id), it.map(FileVersion))));
-    let (start, end) = (Tree::from([entries[0].clone()]), Tree::from(entries));
+    let start = Tree::from([entries[0].clone()]);
+    let end = Tree::from(entries);
     let is_accepted = |events: &[WatchEvent]| {
         let mut mirror = Mirror::new(&DfsPath::root(), &start);
         events.iter().all(|it| mirror.apply(it).is_ok()) && mirror.difference(&end).is_none()

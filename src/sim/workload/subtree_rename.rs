@@ -142,7 +142,8 @@ async fn rename_loop(
             all.set_exists(subtree, true);
             all.record_change(subtree);
         }
-        let (from, to) = (&names[current], &names[1 - current]);
+        let from = &names[current];
+        let to = &names[1 - current];
         let ids = &OpIds::Automatic;
         let renaming = client.fs().rename(from, to, Replacement::Never, ids);
         match check_atomic_rename(client, recorder, (from, to), renaming).await {
@@ -175,9 +176,10 @@ async fn rename_loop(
                 }
             }
         }
-        let longest = match recorder.is_slow() {
-            true => SLOW_PAUSE_MAX_MS,
-            false => PAUSE_MAX_MS,
+        let longest = if recorder.is_slow() {
+            SLOW_PAUSE_MAX_MS
+        } else {
+            PAUSE_MAX_MS
         };
         let pause = rng.random_range(0..longest);
         tokio::time::sleep(Duration::from_millis(pause)).await;

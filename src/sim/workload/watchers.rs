@@ -127,9 +127,10 @@ impl Watcher {
 
     async fn follow(&self, client: &Client, rng: &mut StdRng) -> Result<()> {
         let mut watch = self.resume(client).await?;
-        let longest = match self.recorder.is_slow() {
-            true => SLOW_WATCH_MAX_MS,
-            false => WATCH_MAX_MS,
+        let longest = if self.recorder.is_slow() {
+            SLOW_WATCH_MAX_MS
+        } else {
+            WATCH_MAX_MS
         };
         let life = Duration::from_millis(rng.random_range(0..longest));
         let applying = async {
@@ -165,7 +166,8 @@ impl Watcher {
             attrs: true,
             ..ListOptions::default()
         };
-        let (top, is_recursive) = (&self.top, self.top.is_root());
+        let top = &self.top;
+        let is_recursive = self.top.is_root();
         let pages = client.fs().list(top, options()).with_cursor(is_recursive);
         let first = pages.all().await?;
         let cursor = first.cursor.clone().filter(|_| first.one_point_in_time);

@@ -87,7 +87,8 @@ async fn toggle_shard(client: &Client, at: DfsPath, split: bool) {
 
 /// Moves one item and changes its surroundings, until a move has an unknown outcome.
 pub async fn work(client: Client, issued: Issued, item: usize, seed: u64) {
-    let (mut rng, mut at) = (StdRng::seed_from_u64(seed), item);
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut at = item;
     for step in 0.. {
         match rng.random_range(0..30) {
             0 => toggle_shard(&client, dir(at), rng.random()).await,
@@ -103,7 +104,8 @@ pub async fn work(client: Client, issued: Issued, item: usize, seed: u64) {
             }
             _ => {
                 let next = at + rng.random_range(1..DIRS);
-                let (from, to) = (item_in(item, at), item_in(item, next));
+                let from = item_in(item, at);
+                let to = item_in(item, next);
                 let moving = client
                     .fs()
                     .rename(&from, &to, Replacement::Never, &OpIds::Automatic);

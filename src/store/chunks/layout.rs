@@ -132,7 +132,8 @@ impl Tombstone {
         if slot.len() != TOMBSTONE_BYTES as usize {
             return Tombstone::Corrupt;
         }
-        let (unit, crc) = (u32_at(slot, 0), u32_at(slot, 4));
+        let unit = u32_at(slot, 0);
+        let crc = u32_at(slot, 4);
         if unit == 0 && crc == 0 {
             Tombstone::Free
         } else if crc != tombstone_crc(pack, unit) {

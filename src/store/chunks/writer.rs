@@ -171,9 +171,10 @@ impl ChunkWriter {
     }
 
     async fn finish_small(&mut self) -> Result<()> {
-        let data = match self.buffer.is_empty() {
-            true => std::mem::take(&mut self.single_part),
-            false => std::mem::take(&mut self.buffer).freeze(),
+        let data = if self.buffer.is_empty() {
+            std::mem::take(&mut self.single_part)
+        } else {
+            std::mem::take(&mut self.buffer).freeze()
         };
         let core = &self.store.core;
         self.ensure_hash_matches(hash_of(&core.env, data.clone()).await)?;

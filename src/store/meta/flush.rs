@@ -54,7 +54,8 @@ impl MetaStore {
                 .await;
         }
         let engine = self.engine.clone();
-        let (memtable, records) = (job.memtable.clone(), job.replicas.clone());
+        let memtable = job.memtable.clone();
+        let records = job.replicas.clone();
         let committed = env
             .run_blocking(move || {
                 let memtable = memtable.read();

@@ -69,7 +69,8 @@ impl Index {
     pub fn search(&self, arena: &Arena, key: &[u8]) -> Result<Position, Position> {
         let is_at_or_before = |leaf: &Leaf| compare(&leaf.fence, key).is_le();
         let leaf = self.leaves[1..].partition_point(is_at_or_before);
-        let (entries, prefix_len) = (&self.leaves[leaf].entries, self.leaves[leaf].prefix_len);
+        let entries = &self.leaves[leaf].entries;
+        let prefix_len = self.leaves[leaf].prefix_len;
         let abbreviated = abbreviate(key, prefix_len);
         let order = |entry: &Entry| {
             let in_full = || compare(&arena.key(entry.address)[prefix_len..], &key[prefix_len..]);
@@ -159,7 +160,8 @@ fn compare(mut one: &[u8], mut other: &[u8]) -> Ordering {
         if left.0 != right.0 {
             return u64::from_be_bytes(*left.0).cmp(&u64::from_be_bytes(*right.0));
         }
-        (one, other) = (left.1, right.1);
+        one = left.1;
+        other = right.1;
     }
     one.iter().cmp(other)
 }
@@ -183,7 +185,8 @@ mod tests {
 
         #[test]
         fn index_behaves_like_an_ordered_set(keys in vec(key(), 0..5_000)) {
-            let (mut arena, mut index) = (Arena::default(), Index::default());
+            let mut arena = Arena::default();
+            let mut index = Index::default();
             let mut model = BTreeSet::new();
             for key in keys.iter().map(Vec::as_slice) {
                 let found = index.search(&arena, key);

@@ -224,7 +224,8 @@ impl MetaStore {
             .map(|other| other.keyspaces)
             .collect();
         let used = |keyspace| others.iter().any(|keyspaces| keyspaces.uses(keyspace));
-        let (mut ops, mut parts) = (Vec::new(), Vec::new());
+        let mut ops = Vec::new();
+        let mut parts = Vec::new();
         for keyspace in keyspaces.distinct() {
             if !used(keyspace) {
                 ops.push(put(keyspace, KeyspaceState::Removing));

@@ -81,7 +81,8 @@ impl MetaStore {
     /// Gives the stopped replica of a group a new id. Durable after the next flush.
     pub fn change_replica_id(&self, group: GroupId, new: ReplicaId) {
         if let Some(replica) = self.state.write().replicas.get_mut(&group) {
-            (replica.current.replica, replica.dirty) = (new, true);
+            replica.current.replica = new;
+            replica.dirty = true;
         }
     }
 

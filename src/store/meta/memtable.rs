@@ -106,7 +106,8 @@ impl Memtable {
             .map(|at| self.arena.get(at))
             .take_while(|newest| newest.key < to)
             .filter_map(|newest| self.as_of(newest, sequence));
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         for record in visible {
             found.push(record);
             bytes += record.payload_bytes();
@@ -138,7 +139,8 @@ mod tests {
 
     /// Reads everything in steps, as a scan does.
     fn scan(memtable: &Memtable, sequence: u64) -> Model {
-        let (mut all, mut from) = (Model::new(), (Bytes::new(), false));
+        let mut all = Model::new();
+        let mut from = (Bytes::new(), false);
         loop {
             let (found, more) = memtable.range((&from.0, from.1), &[0xff], sequence, 500);
             for (key, value) in found {
@@ -166,8 +168,10 @@ mod tests {
         fn views_keep_their_state_across_leaves_and_blocks(
             changes in proptest::collection::vec(change(), 1..3_000),
         ) {
-            let (mut memtable, mut model) = (Memtable::default(), Model::new());
-            let (mut views, mut states) = (BTreeMap::new(), BTreeMap::new());
+            let mut memtable = Memtable::default();
+            let mut model = Model::new();
+            let mut views = BTreeMap::new();
+            let mut states = BTreeMap::new();
             for (sequence, (key, length, then)) in (1u64..).zip(changes) {
                 let key = &key.to_be_bytes()[..];
                 let value = length.map(|length| vec![sequence as u8; length]);

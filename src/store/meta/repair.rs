@@ -53,7 +53,8 @@ impl MetaStore {
         let mut found = Vec::new();
         let keyspaces = record.keyspaces;
         for keyspace in keyspaces.distinct() {
-            let (start, end) = (engine_key(keyspace, &[]), engine_key(keyspace.next(), &[]));
+            let start = engine_key(keyspace, &[]);
+            let end = engine_key(keyspace.next(), &[]);
             self.engine
                 .begin_read()?
                 .scan(&start, Some(&end), &mut |full, stored| {

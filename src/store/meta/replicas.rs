@@ -110,7 +110,8 @@ impl ReplicaKeyspaces {
         if self.tree == self.own {
             return vec![(engine_key(self.own, from), end(self.own, to))];
         }
-        let (first, after_tree) = ([TREE_TABLES.start], [TREE_TABLES.end]);
+        let first = [TREE_TABLES.start];
+        let after_tree = [TREE_TABLES.end];
         let parts = [
             (self.own, &[][..], Some(&first[..])),
             (self.tree, &first[..], Some(&after_tree[..])),
@@ -137,7 +138,8 @@ fn key(table: u8, group: GroupId) -> Vec<u8> {
 
 /// Returns the operations that store a replica record.
 pub(super) fn put(replica: &ReplicaRecord) -> [KvOp; 2] {
-    let (group, keyspaces) = (replica.group, replica.keyspaces);
+    let group = replica.group;
+    let keyspaces = replica.keyspaces;
     let stored = StoredReplica {
         group,
         replica: replica.replica,
@@ -145,9 +147,10 @@ pub(super) fn put(replica: &ReplicaRecord) -> [KvOp; 2] {
         applied: replica.applied.clone(),
     };
     let tree = key(TREES, group);
-    let tree_op = match keyspaces.tree == keyspaces.own {
-        true => node_rows::delete(&tree),
-        false => node_rows::put(&tree, &codec::encode(&keyspaces.tree)),
+    let tree_op = if keyspaces.tree == keyspaces.own {
+        node_rows::delete(&tree)
+    } else {
+        node_rows::put(&tree, &codec::encode(&keyspaces.tree))
     };
     [
         node_rows::put(&key(REPLICAS, group), &codec::encode(&stored)),

@@ -144,7 +144,8 @@ pub async fn build_shared(
         if records == 0 {
             break;
         }
-        (view, left) = (returned_view, rest);
+        view = returned_view;
+        left = rest;
         if checked_step != size.bytes / SPACE_CHECK_BYTES {
             checked_step = size.bytes / SPACE_CHECK_BYTES;
             ensure_free_space(env, path).await?;
@@ -153,7 +154,8 @@ pub async fn build_shared(
         bytes.put_u32_le(u32::try_from(body.len()).expect("a frame is bounded"));
         bytes.unsplit(body.split());
         chain = append_checksum(&mut bytes, chain);
-        (size.frames, size.records) = (size.frames + 1, size.records + records);
+        size.frames = size.frames + 1;
+        size.records = size.records + records;
         let len = bytes.len() as u64;
         file.write_at(size.bytes, vec![bytes.freeze()])
             .await
@@ -269,7 +271,8 @@ impl RaftSnapshotReader {
         let fixed = MAGIC.len() + 1 + 4;
         let head = read(&*file, path, 0, fixed).await?;
         let (magic, mut rest) = head.split_at(MAGIC.len());
-        let (format, len) = (rest.get_u8(), rest.get_u32_le() as usize);
+        let format = rest.get_u8();
+        let len = rest.get_u32_le() as usize;
         if magic != MAGIC || len > META_BYTES_MAX {
             return Err(corruption_error(path, 0, "not a snapshot file"));
         }
@@ -280,7 +283,8 @@ impl RaftSnapshotReader {
         let full_head = read(&*file, path, 0, fixed + len + 8).await?;
         let chain = check(path, 0, &full_head, 0)?;
         let meta = codec::decode(&full_head[fixed..fixed + len])?;
-        let (offset, size) = (full_head.len() as u64, RaftSnapshotSize::default());
+        let offset = full_head.len() as u64;
+        let size = RaftSnapshotSize::default();
         Ok(RaftSnapshotReader {
             file,
             path: path.to_owned(),
@@ -334,7 +338,8 @@ fn records(mut body: Bytes) -> Option<Vec<RaftSnapshotRecord>> {
         if body.len() < 6 {
             return None;
         }
-        let (key, value) = (body.get_u16_le() as usize, body.get_u32_le() as usize);
+        let key = body.get_u16_le() as usize;
+        let value = body.get_u32_le() as usize;
         if key == 0 || body.len() < key.checked_add(value)? {
             return None;
         }

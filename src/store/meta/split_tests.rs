@@ -110,14 +110,13 @@ async fn subtree_without_a_local_replica_is_removed() {
     let (env, _handles) = dfs_env::sim::env(1);
     for removed_before in [false, true] {
         let (_, meta) = parent();
-        let replica = match removed_before {
-            true => {
-                meta.write_tombstone(&env, GroupId(2), ReplicaId(4))
-                    .await
-                    .unwrap();
-                Some(4)
-            }
-            false => None,
+        let replica = if removed_before {
+            meta.write_tombstone(&env, GroupId(2), ReplicaId(4))
+                .await
+                .unwrap();
+            Some(4)
+        } else {
+            None
         };
         split(&meta, split_child(2, replica));
         assert!(meta.replica(GroupId(2)).is_none());

@@ -293,7 +293,8 @@ impl MetaStore {
         removed: Option<ReplicaId>,
     ) {
         state.shared.insert(parent.tree);
-        let (group, root) = (child.group, child.root);
+        let group = child.group;
+        let root = child.root;
         let replica = match child.replica {
             Some(_) if state.replicas.contains_key(&group) || state.changing.contains(&group) => {
                 None
@@ -396,7 +397,8 @@ impl MetaStore {
     /// Returns true if a memtable holds changes to the keyspace.
     pub(super) fn has_unflushed_in(&self, keyspace: Keyspace) -> bool {
         let state = self.state.read();
-        let (start, end) = (engine_key(keyspace, &[]), engine_key(keyspace.next(), &[]));
+        let start = engine_key(keyspace, &[]);
+        let end = engine_key(keyspace.next(), &[]);
         let has_changes = |memtable: &SharedMemtable| {
             !memtable
                 .read()

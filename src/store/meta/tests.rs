@@ -161,7 +161,9 @@ proptest! {
         let engine = Arc::new(MapEngine::default());
         let mut meta = store(engine.clone());
         meta.add_replica(replica(1, 1), vec![]);
-        let (mut now, mut flushed, mut index) = (Map::new(), Map::new(), 1);
+        let mut now = Map::new();
+        let mut flushed = Map::new();
+        let mut index = 1;
         // The flush in progress: its job, the state that it froze, and the applied index.
         let mut job = None;
         let mut views: Vec<(ReadView, Map)> = Vec::new();

@@ -157,7 +157,8 @@ impl MergeIterator<'_> {
 
     /// Takes the next entry, if its key is below `bound`.
     fn next_below(&mut self, bound: Option<&[u8]>) -> Option<(Bytes, Option<Bytes>)> {
-        let (sequence, end) = (self.sequence, self.end);
+        let sequence = self.sequence;
+        let end = self.end;
         self.cursors
             .iter_mut()
             .for_each(|cursor| cursor.fill(sequence, end));
@@ -174,7 +175,8 @@ impl MergeIterator<'_> {
     /// Takes the newest version of `key`, if a memtable has one. All lower keys must have been
     /// taken.
     fn take(&mut self, key: &[u8]) -> Option<Option<Bytes>> {
-        let (sequence, end) = (self.sequence, self.end);
+        let sequence = self.sequence;
+        let end = self.end;
         let mut newest = None;
         for cursor in &mut self.cursors {
             cursor.fill(sequence, end);
@@ -210,7 +212,8 @@ impl<'a> Cursor<'a> {
 
     fn fill(&mut self, sequence: u64, end: &[u8]) {
         if self.buffered.is_empty() && self.more {
-            let (from, skip_first) = (&self.from.0, self.from.1);
+            let from = &self.from.0;
+            let skip_first = self.from.1;
             let (found, more) =
                 self.memtable
                     .read()

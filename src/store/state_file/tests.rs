@@ -43,7 +43,8 @@ fn unhex(text: &str) -> Bytes {
 }
 
 async fn empty_dir() -> (SimDisk, &'static Path) {
-    let (disk, dir) = (SimDisk::new(1), Path::new("/node"));
+    let disk = SimDisk::new(1);
+    let dir = Path::new("/node");
     disk.create_dir(dir).await.unwrap();
     (disk, dir)
 }
@@ -123,7 +124,8 @@ async fn quarantine_file_has_its_pinned_bytes_and_is_ignored_if_corrupt() {
         let index = handles.engine(&dir.join("index"));
         ChunkStore::open(env, dir, index).await.unwrap()
     };
-    let (store, hash) = (open().await, ChunkHash::of(b"abc"));
+    let store = open().await;
+    let hash = ChunkHash::of(b"abc");
     let mut writer = store.begin(hash, 3).await.unwrap();
     writer.write(Bytes::from_static(b"abc")).await.unwrap();
     writer.finish().await.unwrap();
@@ -150,7 +152,8 @@ async fn salt_file_has_its_pinned_bytes_and_is_rewritten_if_corrupt() {
     }
     let (mut env, handles) = sim::env(1);
     env.rng = Arc::new(Constant);
-    let (dir, path) = (Path::new("/log"), Path::new("/log/salt"));
+    let dir = Path::new("/log");
+    let path = Path::new("/log/salt");
     for _ in 0..2 {
         Wal::open(env.clone(), dir).await.unwrap().close().await;
         assert_eq!(handles.disk.contents(path), Some(unhex(SALT)));

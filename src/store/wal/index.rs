@@ -209,7 +209,9 @@ impl Entries {
             if self.last_index() == last.index && self.last() != last {
                 match self.metas.back_mut() {
                     Some(meta) if !meta.identified => {
-                        (meta.term, meta.leader, meta.identified) = (last.term, last.leader, true);
+                        meta.term = last.term;
+                        meta.leader = last.leader;
+                        meta.identified = true;
                     }
                     // Both the truncation record and the entries appended after it are lost.
                     _ => {
@@ -252,7 +254,9 @@ impl Entries {
             let after = self.metas.get(at + run).map(|s| (s.term, s.leader));
             for meta in self.metas.range_mut(at..at + run) {
                 if let Some((term, leader)) = after.filter(|_| before == after) {
-                    (meta.term, meta.leader, meta.identified) = (term, leader, true);
+                    meta.term = term;
+                    meta.leader = leader;
+                    meta.identified = true;
                 }
             }
             at += run;

@@ -141,9 +141,10 @@ async fn fetch(
                     of == segment && *base <= offset && record.end() <= base + bytes.len() as u64
                 });
                 if !covered {
-                    let end = match one_by_one {
-                        true => record.end(),
-                        false => span_end(&plan[at..], *segment),
+                    let end = if one_by_one {
+                        record.end()
+                    } else {
+                        span_end(&plan[at..], *segment)
                     };
                     let len = usize::try_from(end - offset).unwrap_or(usize::MAX);
                     let bytes = match file.read_at(offset, len).await {

@@ -112,7 +112,9 @@ impl Preallocator {
             }
             *stage = Stage::Preparing;
         }
-        let (preallocator, disk, dir) = (self.clone(), env.disk.clone(), dir.to_path_buf());
+        let preallocator = self.clone();
+        let disk = env.disk.clone();
+        let dir = dir.to_path_buf();
         let task = async move {
             let prepared = preallocator.preallocate(disk.as_ref(), &dir, bytes).await;
             *preallocator.stage.lock() = match prepared {

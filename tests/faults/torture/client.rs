@@ -93,9 +93,10 @@ impl Client {
     }
 
     fn any_name(&mut self) -> String {
-        let prefix = match self.driver.rng.percent(50) {
-            true => SUBDIR_PREFIX,
-            false => "",
+        let prefix = if self.driver.rng.percent(50) {
+            SUBDIR_PREFIX
+        } else {
+            ""
         };
         format!("{prefix}f{}", self.driver.rng.below(NAMES))
     }
@@ -122,7 +123,8 @@ impl Client {
     /// Puts a file without a version. It must succeed if the name is free and be rejected
     /// otherwise.
     fn put_new(&mut self) {
-        let (name, seed) = (self.any_name(), self.next_content());
+        let name = self.any_name();
+        let seed = self.next_content();
         let outcome = self.put(&self.path(&name), &[]);
         match (&outcome, self.files.all.contains_key(&name)) {
             (Outcome::Done(done), false) => self.record_write(&name, done, vec![seed]),
@@ -144,7 +146,8 @@ impl Client {
         let Some((name, old)) = self.any_file() else {
             return;
         };
-        let (etag, seed) = (self.current_or_stale_etag(&old), self.next_content());
+        let etag = self.current_or_stale_etag(&old);
+        let seed = self.next_content();
         let outcome = self.put(&self.path(&name), &["--if-match", &etag]);
         match (&outcome, etag == old.etag) {
             (Outcome::Done(done), true) => self.record_write(&name, done, vec![seed]),
@@ -198,7 +201,8 @@ impl Client {
         let Some(((one, first), (other, second))) = files.filter(|(a, b)| a.0 != b.0) else {
             return;
         };
-        let (from, to) = (self.path(&one), self.path(&other));
+        let from = self.path(&one);
+        let to = self.path(&other);
         match self.driver.mutate(&["mv", "--exchange", &from, &to]) {
             Outcome::Done(_) => self.files.all.extend([(one, second), (other, first)]),
             outcome => self.fail(&format!("exchange of {one} and {other}: {outcome:?}")),
@@ -209,7 +213,8 @@ impl Client {
         let Some((name, old)) = self.any_file() else {
             return;
         };
-        let (etag, path) = (self.current_or_stale_etag(&old), self.path(&name));
+        let etag = self.current_or_stale_etag(&old);
+        let path = self.path(&name);
         let outcome = self.driver.mutate(&["rm", "--if-match", &etag, &path]);
         match (&outcome, etag == old.etag) {
             (Outcome::Done(_), true) => {
@@ -229,7 +234,8 @@ impl Client {
         if to == name {
             return;
         }
-        let (from, target) = (self.path(&name), self.path(&to));
+        let from = self.path(&name);
+        let target = self.path(&to);
         let outcome = self.driver.mutate(&["mv", &from, &target]);
         match (&outcome, self.files.all.contains_key(&to)) {
             (Outcome::Done(_), false) => {
@@ -246,7 +252,8 @@ impl Client {
         let from = self.path(SUBDIR_PREFIX);
         self.files.subdir_index = 1 - self.files.subdir_index;
         let to = self.path(SUBDIR_PREFIX);
-        let (from, to) = (from.trim_end_matches('/'), to.trim_end_matches('/'));
+        let from = from.trim_end_matches('/');
+        let to = to.trim_end_matches('/');
         let outcome = self.driver.mutate(&["mv", from, to]);
         if !matches!(outcome, Outcome::Done(_)) {
             self.fail(&format!("mv of {from} to {to}: {outcome:?}"));
@@ -262,7 +269,9 @@ impl Client {
             return;
         }
         let mut any = || files.swap_remove(self.driver.rng.below(files.len() as u64) as usize);
-        let (overwritten, removed, renamed) = (any(), any(), any());
+        let overwritten = any();
+        let removed = any();
+        let renamed = any();
         let etag = self.current_or_stale_etag(&overwritten.1);
         let expect_rejection = etag != overwritten.1.etag;
         let seed = self.next_content();
@@ -294,9 +303,10 @@ impl Client {
 
     fn list(&mut self) {
         let in_subdir = self.driver.rng.percent(50);
-        let dir = match in_subdir {
-            true => self.path(SUBDIR_PREFIX),
-            false => self.path(""),
+        let dir = if in_subdir {
+            self.path(SUBDIR_PREFIX)
+        } else {
+            self.path("")
         };
         let response = self.driver.query(&["ls", dir.trim_end_matches('/')]);
         let listing = response.unwrap_or_else(|code| self.fail(&format!("ls: {code}")));
@@ -331,7 +341,8 @@ impl Client {
             Err(code) if code == "not_found" => Value::Null,
             Err(code) => self.fail(&format!("stat of {path}: {code}")),
         };
-        let (version, seed) = (stat["version"].as_u64().unwrap_or(0), self.next_content());
+        let version = stat["version"].as_u64().unwrap_or(0);
+        let seed = self.next_content();
         let how: &[&str] = match stat["etag"].as_str() {
             None => &[],
             Some(etag) => &["--if-match", etag],
@@ -383,7 +394,8 @@ impl Client {
     }
 
     fn fail(&self, what: &str) -> ! {
-        let (number, home) = (self.number, self.driver.home().display().to_string());
+        let number = self.number;
+        let home = self.driver.home().display().to_string();
         panic!("client {number}: {what}\nits journal: {home}/journal-c{number}.txt");
     }
 }

@@ -103,10 +103,8 @@ impl Driver {
                 let _ = child.kill();
             }
             let output = child.wait_with_output().unwrap();
-            let (out, err) = (
-                String::from_utf8_lossy(&output.stdout).into_owned(),
-                String::from_utf8_lossy(&output.stderr).into_owned(),
-            );
+            let out = String::from_utf8_lossy(&output.stdout).into_owned();
+            let err = String::from_utf8_lossy(&output.stderr).into_owned();
             let known = match output.status.code() {
                 Some(0) => Some(Outcome::Done(
                     serde_json::from_str(out.lines().last().unwrap_or("null")).unwrap(),
@@ -143,7 +141,8 @@ impl Driver {
     }
 
     fn assert_before_deadline(&self, started: Instant, args: &[&str], stderr: &str) {
-        let (name, home) = (&self.name, self.target.home.display());
+        let name = &self.name;
+        let home = self.target.home.display();
         assert!(
             started.elapsed() < OUTCOME_TIMEOUT,
             "{name}: {args:?} has had no result for {OUTCOME_TIMEOUT:?}: {stderr}\nits journal: \

@@ -210,7 +210,8 @@ fn torture() {
         if checked.status == 0 {
             break;
         }
-        let (output, why) = (&checked.stdout, &checked.stderr);
+        let output = &checked.stdout;
+        let why = &checked.stderr;
         assert!(
             Instant::now() < deadline,
             "corruption was never repaired: {output}{why}"

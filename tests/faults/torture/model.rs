@@ -82,9 +82,10 @@ impl Files {
     /// `in_subdir` is set.
     pub fn listing(&self, in_subdir: bool) -> BTreeMap<String, Listed> {
         let shown = |(name, known): (&String, &ExpectedFile)| {
-            let name = match in_subdir {
-                true => name.strip_prefix(SUBDIR_PREFIX)?,
-                false => Some(&**name).filter(|name| !name.starts_with(SUBDIR_PREFIX))?,
+            let name = if in_subdir {
+                name.strip_prefix(SUBDIR_PREFIX)?
+            } else {
+                Some(&**name).filter(|name| !name.starts_with(SUBDIR_PREFIX))?
             };
             let listed = Listed {
                 version: known.version,

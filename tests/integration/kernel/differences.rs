@@ -124,7 +124,8 @@ pub fn find(case: &Case) -> Option<&'static Difference> {
 
 /// Returns the errors of Linux and of dfs, if both failed.
 fn errors(case: &Case) -> Option<(Failure, Failure)> {
-    let (linux, dfs) = (&case.linux.verdict, &case.dfs.verdict);
+    let linux = &case.linux.verdict;
+    let dfs = &case.dfs.verdict;
     Some((*linux.as_ref().err()?, *dfs.as_ref().err()?))
 }
 

@@ -121,13 +121,16 @@ fn execute(path: &str, call: &Call) -> io::Result<String> {
 /// Executes the operations that the standard library lacks.
 fn execute_raw(path: &str, call: &Call) -> io::Result<String> {
     let c = |text: &str| CString::new(text).unwrap();
-    let (path, here, mut buffer) = (c(path), libc::AT_FDCWD, [0u8; 64]);
+    let path = c(path);
+    let here = libc::AT_FDCWD;
+    let mut buffer = [0u8; 64];
     let path = path.as_ptr();
     // SAFETY: each string ends in NUL and outlives its call, and each buffer has the given length.
     let result = unsafe {
         match call {
             Call::Rename(to, replace) => {
-                let (to, call) = (c(to), libc::SYS_renameat2);
+                let to = c(to);
+                let call = libc::SYS_renameat2;
                 let flags = match replace {
                     Replacement::Never => libc::RENAME_NOREPLACE,
                     Replacement::Exchange => libc::RENAME_EXCHANGE,
@@ -144,7 +147,8 @@ fn execute_raw(path: &str, call: &Call) -> io::Result<String> {
                 libc::utimensat(here, path, times.as_ptr(), libc::AT_SYMLINK_NOFOLLOW).into()
             }
             Call::GetXattr(name) => {
-                let (name, into) = (c(name), buffer.as_mut_ptr().cast());
+                let name = c(name);
+                let into = buffer.as_mut_ptr().cast();
                 libc::lgetxattr(path, name.as_ptr(), into, buffer.len()) as libc::c_long
             }
             Call::SetXattr(name, value) => {
@@ -187,7 +191,8 @@ pub fn lstat(path: &str) -> io::Result<Entry> {
 
 /// Returns everything below a directory.
 pub fn tree(top: &str) -> BTreeMap<String, Entry> {
-    let (mut tree, mut dirs) = (BTreeMap::new(), vec![top.to_owned()]);
+    let mut tree = BTreeMap::new();
+    let mut dirs = vec![top.to_owned()];
     while let Some(dir) = dirs.pop() {
         for name in names(&dir).unwrap() {
             let path = format!("{dir}/{name}");

@@ -65,10 +65,8 @@ fn start_cluster() -> Cluster {
         let mut add = vec!["user", "add", name];
         add.extend(groups.iter().flat_map(|group| ["--group", group]));
         cluster.dfs(&add).ok();
-        let (token, address) = (
-            cluster.token(&["--user", name]),
-            &cluster.members[0].address,
-        );
+        let token = cluster.token(&["--user", name]);
+        let address = &cluster.members[0].address;
         let login = ["login", address, "--token", &token, "--identity", name];
         cluster.dfs(&login).ok();
     }
@@ -85,7 +83,8 @@ async fn connect(cluster: &Cluster, identity: &Path) -> Client {
 async fn compare(cluster: &Cluster, seeds: Range<u64>) {
     let admin = connect(cluster, &cluster.members[0].data.join("admin.dfs")).await;
     let names = admin.fs().all_account_names().await.unwrap();
-    let (uid, gids) = (0, vec![0]);
+    let uid = 0;
+    let gids = vec![0];
     let mut users = vec![(User { uid, gids }, admin)];
     for (name, groups) in USERS {
         let uid = names.uid(name).unwrap().0;
@@ -151,7 +150,8 @@ impl<'a> Tree<'a> {
     async fn run_listed(&mut self) {
         let top = self.top.clone();
         let rename = |to: &str| Call::Rename(format!("{top}{to}"), Replacement::Never);
-        let (root, ann) = (0, 1);
+        let root = 0;
+        let ann = 1;
         for (user, path, call) in [
             (root, "", Call::Mkdir(0o1777)),
             (root, "/f", Call::Create(0o6666)),
@@ -184,9 +184,10 @@ impl<'a> Tree<'a> {
         self.step(0, self.top.clone(), Call::Mkdir(mode)).await;
         for number in 0..ENTRIES {
             let path = self.new_path();
-            let create = match number < ENTRIES / 2 {
-                true => Call::Mkdir(0o755),
-                false => Call::Overwrite(path.clone()),
+            let create = if number < ENTRIES / 2 {
+                Call::Mkdir(0o755)
+            } else {
+                Call::Overwrite(path.clone())
             };
             let chown = Call::Chown(Some(self.uid()), Some(self.gid()));
             for call in [create, chown, Call::Chmod(self.mode())] {
@@ -236,7 +237,8 @@ impl<'a> Tree<'a> {
         if self.has_diverged || is_link && call.follows_links() {
             return;
         }
-        let ((user, client), admin) = (&self.users[user], &self.users[0].1);
+        let (user, client) = &self.users[user];
+        let admin = &self.users[0].1;
         let may_reach = |path: &String| linux::run(user, path, &Call::Stat) != Err(Failure::Denied);
         let is_reachable = paths.iter().flatten().all(may_reach);
         let linux = Outcome {
@@ -253,7 +255,8 @@ impl<'a> Tree<'a> {
                 *entry = remote::lstat(admin, path).await;
             }
         }
-        let (mut source_alone, mut has_shard_root) = (None, false);
+        let mut source_alone = None;
+        let mut has_shard_root = false;
         if linux.verdict.is_err() && dfs.verdict.is_err() && linux.verdict != dfs.verdict {
             let dir_of = |path| Path::new(path).parent();
             if matches!(&call, Call::Rename(to, _) if dir_of(to) != dir_of(&path)) {
@@ -281,7 +284,8 @@ impl<'a> Tree<'a> {
     }
 
     fn check(&mut self, case: &Case) {
-        let (tally, Case { linux, dfs, .. }) = (&mut *self.tally, case);
+        let tally = &mut *self.tally;
+        let Case { linux, dfs, .. } = case;
         tally.operations += 1;
         match dfs.verdict {
             Ok(_) if !case.user.is_root() => tally.allowed.insert(case.call.name()),
@@ -309,7 +313,9 @@ impl<'a> Tree<'a> {
     }
 
     fn operation(&mut self, number: usize) -> (String, Call) {
-        let (text, file, dir) = (number.to_string(), Some(Kind::File), Some(Kind::Dir));
+        let text = number.to_string();
+        let file = Some(Kind::File);
+        let dir = Some(Kind::Dir);
         let xattr = self.pick(&["user.a", "user.a", "user.a", "trusted.a"]);
         let (path, call) = match self.rng.random_range(0..22) {
             0 => (self.existing(None), Call::Stat),
@@ -328,15 +334,17 @@ impl<'a> Tree<'a> {
                     Replacement::Posix,
                     Replacement::Exchange,
                 ];
-                let (to, replace) = match self.rng.random() {
-                    true => (self.new_path(), self.pick(&ways[..2])),
-                    false => (self.any_path(), self.pick(&ways)),
+                let (to, replace) = if self.rng.random() {
+                    (self.new_path(), self.pick(&ways[..2]))
+                } else {
+                    (self.any_path(), self.pick(&ways))
                 };
                 (self.existing(None), Call::Rename(to, replace))
             }
             14 | 15 => (self.existing(None), Call::Chmod(self.mode())),
             16 | 17 => {
-                let (uid, gid) = (Some(self.uid()), Some(self.gid()));
+                let uid = Some(self.uid());
+                let gid = Some(self.gid());
                 let (uid, gid) = self.pick(&[(uid, gid), (uid, None), (None, gid), (None, gid)]);
                 (self.existing(None), Call::Chown(uid, gid))
             }
@@ -351,9 +359,10 @@ impl<'a> Tree<'a> {
                 (self.existing(None), self.pick(&calls))
             }
         };
-        match self.rng.random_bool(0.15) {
-            true => (self.any_path(), call),
-            false => (path, call),
+        if self.rng.random_bool(0.15) {
+            (self.any_path(), call)
+        } else {
+            (path, call)
         }
     }
 

@@ -106,7 +106,9 @@ pub struct Entry {
 
 impl std::fmt::Debug for Entry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (kind, mode, size) = (self.kind, self.mode, self.size);
+        let kind = self.kind;
+        let mode = self.mode;
+        let size = self.size;
         write!(f, "{kind:?} {}:{} {mode:04o} {size}B", self.uid, self.gid)
     }
 }

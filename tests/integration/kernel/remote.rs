@@ -98,7 +98,8 @@ fn op(path: DfsPath, call: &Call) -> Op {
     let mut attrs = AttrChanges::default();
     match call.clone() {
         Call::Create(mode) => {
-            let (data, hash) = (Data::default(), None);
+            let data = Data::default();
+            let hash = None;
             return create(AttrChanges::mode(mode), Body::Replace { data, hash });
         }
         Call::Symlink => {
@@ -115,14 +116,16 @@ fn op(path: DfsPath, call: &Call) -> Op {
         Call::Unlink => return remove(Removal::File),
         Call::Rmdir => return remove(Removal::EmptyDir),
         Call::Rename(to, replace) => {
-            let (from, to) = (path, absolute(&to));
+            let from = path;
+            let to = absolute(&to);
             return Op::Rename { from, to, replace };
         }
         Call::Chmod(mode) => attrs = AttrChanges::mode(mode),
         Call::Chown(uid, gid) => (attrs.uid, attrs.gid) = (uid.map(Uid), gid.map(Gid)),
         Call::Utimes => attrs.mtime = Timestamp::new(SOME_TIME, 0),
         Call::SetXattr(name, value) => {
-            let (name, value) = (name.into(), value.into());
+            let name = name.into();
+            let value = value.into();
             attrs.xattrs = Some(Box::new(XattrChange::Set { name, value }));
         }
         Call::RemoveXattr(name) => attrs.xattrs = Some(Box::new(XattrChange::Remove(name.into()))),
@@ -161,7 +164,8 @@ pub async fn lstat(admin: &Client, path: &str) -> Option<Entry> {
 
 /// Returns everything below a directory.
 pub async fn tree(admin: &Client, top: &str) -> BTreeMap<String, Entry> {
-    let (mut tree, mut dirs) = (BTreeMap::new(), vec![top.to_owned()]);
+    let mut tree = BTreeMap::new();
+    let mut dirs = vec![top.to_owned()];
     while let Some(dir) = dirs.pop() {
         let options = ListOptions {
             attrs: true,
@@ -174,7 +178,8 @@ pub async fn tree(admin: &Client, top: &str) -> BTreeMap<String, Entry> {
             .await
             .unwrap();
         for (name, info) in listing.entries {
-            let (path, entry) = (format!("{dir}/{}", name.as_str()), entry(&info));
+            let path = format!("{dir}/{}", name.as_str());
+            let entry = entry(&info);
             dirs.extend((entry.kind == Kind::Dir).then(|| path.clone()));
             tree.insert(path, entry);
         }

@@ -46,7 +46,8 @@ fn doctor_finds_a_low_limit_and_a_dead_node_and_needs_no_quorum() {
         rlim_cur: 900,
         rlim_max: 900,
     };
-    let (pid, unused) = (cluster.pid(1) as i32, std::ptr::null_mut());
+    let pid = cluster.pid(1) as i32;
+    let unused = std::ptr::null_mut();
     // SAFETY: the call only reads `limit`.
     assert_eq!(
         unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limit, unused) },
@@ -65,10 +66,8 @@ fn doctor_finds_a_low_limit_and_a_dead_node_and_needs_no_quorum() {
         ],
     );
 
-    let (address, token) = (
-        &cluster.members[0].address,
-        cluster.token(&["--user", "ann"]),
-    );
+    let address = &cluster.members[0].address;
+    let token = cluster.token(&["--user", "ann"]);
     cluster
         .dfs(&["login", address, "--token", &token, "--identity", "ann.dfs"])
         .ok();

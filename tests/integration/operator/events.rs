@@ -49,9 +49,11 @@ impl Drop for KillOnDrop {
 fn the_death_and_return_of_the_root_leader_are_each_logged_and_stored_once() {
     let mut cluster = Cluster::start_with(3, &[("DFS_LOG_FORMAT", "json")]);
     until_event(&cluster, ("log_started", ""), true);
-    let (leader, followed) = (cluster.leader(0), cluster.path("followed"));
+    let leader = cluster.leader(0);
+    let followed = cluster.path("followed");
     let subject = format!("node {}", cluster.members[leader].id);
-    let (down, back) = (("node_down", &*subject), ("node_down_cleared", &*subject));
+    let down = ("node_down", &*subject);
+    let back = ("node_down_cleared", &*subject);
     let mut follow = cluster.command_at(leader, &["--json", "events", "--follow"]);
     follow.stdout(File::create(&followed).unwrap());
     let _follow = KillOnDrop(follow.spawn().unwrap());
@@ -86,7 +88,8 @@ fn the_death_and_return_of_the_root_leader_are_each_logged_and_stored_once() {
 fn a_lost_quorum_is_logged_by_each_survivor_and_stored_once() {
     let mut cluster = Cluster::start_with(5, &[("DFS_LOG_FORMAT", "json")]);
     until_event(&cluster, ("log_started", ""), true);
-    let (lost, regained) = (("no_quorum", "shard 0"), ("no_quorum_cleared", "shard 0"));
+    let lost = ("no_quorum", "shard 0");
+    let regained = ("no_quorum_cleared", "shard 0");
     let logged = |cluster: &Cluster, node| count(&json_lines(&cluster.log(node)), "event", lost);
     (0..3).for_each(|node| cluster.kill(node));
     until(HEALTHY_WITHIN, "both survivors log the loss", || {

@@ -114,7 +114,8 @@ fn a_node_tells_systemd_when_it_serves_and_when_it_stops() {
     let mut command = node.command(&["serve", "--listen", "127.0.0.1:0", "--data"]);
     command.arg(data).env("NOTIFY_SOCKET", node.path("notify"));
     let mut child = (command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()).unwrap();
-    let (starting, ready) = (receive(), receive());
+    let starting = receive();
+    let ready = receive();
     // SAFETY: sends a signal to a child that has not been waited for.
     unsafe { libc::kill(child.id() as i32, libc::SIGTERM) };
     let stopping = receive();

@@ -27,10 +27,8 @@ fn dfs(cluster: &Cluster, line: &str) -> CommandResult {
 fn start(nodes: usize) -> Cluster {
     let cluster = Cluster::start_with(nodes, &[("DFS_CHUNK_SIZE", "1MiB")]);
     for user in ["ann", "bob"] {
-        let (token, at) = (
-            cluster.token(&["--user", user]),
-            &cluster.members[0].address,
-        );
+        let token = cluster.token(&["--user", user]);
+        let at = &cluster.members[0].address;
         let login = format!("login {at} --token {token} --identity {user}");
         dfs(&cluster, &login).ok();
     }
@@ -142,7 +140,8 @@ fn the_parts_add_up_to_what_the_nodes_store() {
     abandon_upload(&cluster, "/shard/native");
     start_multipart(&cluster, "/shard/parts");
 
-    let (live, uploads) = (4 * MIB + 128 * KIB + 100, NATIVE_BYTES + PART_BYTES);
+    let live = 4 * MIB + 128 * KIB + 100;
+    let uploads = NATIVE_BYTES + PART_BYTES;
     let stored = live + 2 * MIB + 500 * KIB + uploads + 300 * KIB;
     let expected = json!({
         "live": live, "versions": 2 * MIB, "trash": 500 * KIB, "uploads": uploads,

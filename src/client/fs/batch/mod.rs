@@ -273,8 +273,9 @@ impl<'a> Batch<'a> {
         write: &FileWrite<'a>,
         source: Option<&OpenVersion>,
     ) -> Result<PendingWrite, BatchError> {
-        let (writer, precondition, mut target) =
-            (self.writer, write.precondition, write.target.clone());
+        let writer = self.writer;
+        let precondition = write.precondition;
+        let mut target = write.target.clone();
         let prepare = async {
             let mut source = match (write.op.content(), source) {
                 (None, Some(old)) => {
@@ -345,7 +346,8 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// `usage` if the id was used for another request.
     async fn earlier_result(&self) -> Result<Option<Result<Applied, BatchError>>> {
-        let (client, ids) = (self.writer.client, &self.writer.options.op);
+        let client = self.writer.client;
+        let ids = &self.writer.options.op;
         let first = self.ops[0].path().cloned().unwrap_or_else(DfsPath::root);
         // The request begins with the check of a source, if it has any.
         let sources = self.ops.iter().filter_map(source_of).map(|(path, _)| path);

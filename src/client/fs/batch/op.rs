@@ -244,7 +244,8 @@ impl<'a> Independent<'a> {
                 mode: written_mode,
                 ..
             } if path == *from && version.is_none() => {
-                (*content, *mode) = (written.clone(), mode.or(*written_mode));
+                *content = written.clone();
+                *mode = mode.or(*written_mode);
             }
             _ => {
                 let error = Error::usage("an earlier operation changes the source").at(from);
@@ -325,12 +326,14 @@ mod tests {
     }
 
     fn cp(from: &str, to: &str) -> BatchOp {
-        let (from, version) = (path(from), None);
+        let from = path(from);
+        let version = None;
         put(to, BatchContent::Copy { from, version })
     }
 
     fn rename(from: &str, to: &str, replace: Replacement) -> BatchOp {
-        let (from, to) = (path(from), path(to));
+        let from = path(from);
+        let to = path(to);
         BatchOp::Plain(Op::Rename { from, to, replace })
     }
 
@@ -356,7 +359,8 @@ mod tests {
     }
 
     fn check(at: &str) -> BatchOp {
-        let (path, precondition) = (path(at), Precondition::Any);
+        let path = path(at);
+        let precondition = Precondition::Any;
         BatchOp::Plain(Op::Check { path, precondition })
     }
 

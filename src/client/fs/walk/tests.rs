@@ -4,7 +4,7 @@ use super::prefetch::PAGE_AGE_MAX;
 use super::*;
 use crate::testing::TestCluster;
 use crate::tests::{path, put};
-use crate::{Excludes, GetOptions, NoProgress, PutOptions};
+use crate::{Client, Excludes, GetOptions, NoProgress, PutOptions};
 use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{FileId, Precondition};
 use dfs_proto::Removal;
@@ -173,7 +173,8 @@ async fn large_trees_are_read_ahead_within_the_bound() {
         let start = Instant::now();
         let dirs = walk(start_walk(&client), Duration::ZERO).await;
         assert!(dirs.is_sorted() && dirs.len() == count);
-        let (requests, trips) = (listings(&cluster), round_trips(start));
+        let requests = listings(&cluster);
+        let trips = round_trips(start);
         assert!(requests < count * 5 / 4 && trips < 60, "{requests} {trips}");
     }
 }
@@ -245,10 +246,12 @@ async fn a_slow_walk_reads_less_far_ahead() {
 #[tokio::test(start_paused = true)]
 async fn downloads_and_copies_of_a_tree_do_not_wait_for_each_directory() {
     let (_cluster, client) = cluster_with(&[5, 5]).await;
-    let (from, options) = (path("/d/t"), PutOptions::default());
+    let from = path("/d/t");
+    let options = PutOptions::default();
     let file = put(&client, b"x", "/d/t/0004/0004/f", &options);
     file.await.unwrap();
-    let (local, get) = (tempfile::tempdir().unwrap(), GetOptions::default());
+    let local = tempfile::tempdir().unwrap();
+    let get = GetOptions::default();
     let start = Instant::now();
     let got = client
         .files()

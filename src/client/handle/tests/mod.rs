@@ -25,7 +25,8 @@ const DIRTY_BYTES: u64 = 8 * GROUP_BYTES;
 /// Returns a cluster in which `/d/f` has this content.
 async fn cluster_with(data: &[u8]) -> (TestCluster, Client) {
     let cluster = TestCluster::with_chunk_bytes(1, CHUNK);
-    let (client, options) = (cluster.client(None).await, PutOptions::default());
+    let client = cluster.client(None).await;
+    let options = PutOptions::default();
     put(&client, data, "/d/f", &options).await.unwrap();
     cluster.counts();
     (cluster, client)
@@ -109,7 +110,8 @@ async fn run_model(posix: bool, size: u64, steps: Vec<Step>) {
     let noise = bytes(16 * GROUP_BYTES, 1);
     let mut model = noise[..size as usize].to_vec();
     let (_cluster, client) = cluster_with(&model).await;
-    let (options, mut committed) = (options(posix), model.clone());
+    let options = options(posix);
+    let mut committed = model.clone();
     let mut file = client.files().open(path("/d/f"), &options).await.unwrap();
     for (number, step) in steps.into_iter().chain([Step::Commit]).enumerate() {
         let data = |len: u64| &noise[1 + 7 * number..][..len as usize];
@@ -178,7 +180,8 @@ proptest! {
 async fn a_random_read_fetches_one_group_once_for_all_handles() {
     let data = bytes(4 * CHUNK, 1);
     let (cluster, client) = cluster_with(&data).await;
-    let (options, at) = (HandleOptions::default(), CHUNK + GROUP_BYTES + 5);
+    let options = HandleOptions::default();
+    let at = CHUNK + GROUP_BYTES + 5;
     for _ in 0..2 {
         let file = client.files().open(path("/d/f"), &options).await.unwrap();
         let read = file.read_at(at, 9).await.unwrap();
@@ -214,7 +217,8 @@ async fn sequential_reads_find_their_data_fetched_ahead() {
 async fn a_conflict_loses_neither_writer_s_content() {
     let mut mine = bytes(4 * CHUNK, 1);
     let (_cluster, client) = cluster_with(&mine).await;
-    let (mut winner, mut loser) = (open(&client).await, open(&client).await);
+    let mut winner = open(&client).await;
+    let mut loser = open(&client).await;
     winner.truncate(3).await.unwrap();
     let current = winner.commit().await.unwrap();
     // Enough to spill.
@@ -303,7 +307,8 @@ async fn a_dropped_handle_releases_what_it_has_spilled() {
 #[tokio::test(start_paused = true)]
 async fn idle_handles_give_their_memory_to_a_writer() {
     let (_cluster, client) = cluster_with(b"").await;
-    let (options, mut files) = (options(false), Vec::new());
+    let options = options(false);
+    let mut files = Vec::new();
     for number in 0..20 {
         let mut file = client
             .files()
@@ -322,7 +327,8 @@ async fn idle_handles_give_their_memory_to_a_writer() {
 #[tokio::test(start_paused = true)]
 async fn a_write_that_finds_no_memory_fails_whole_and_loses_no_earlier_one() {
     let (cluster, client) = cluster_with(b"").await;
-    let (mut file, data) = (open(&client).await, bytes(3 * DIRTY_BYTES / 4, 1));
+    let mut file = open(&client).await;
+    let data = bytes(3 * DIRTY_BYTES / 4, 1);
     cluster.faults(|faults| faults.full = true);
     file.append(&data).await.unwrap();
     let error = file.append(&bytes(DIRTY_BYTES, 2)).await.unwrap_err();
@@ -397,7 +403,8 @@ async fn holes_are_found_before_and_after_a_commit() {
 #[tokio::test(start_paused = true)]
 async fn a_copy_of_inline_content_counts_against_the_budget() {
     let (_cluster, client) = cluster_with(b"text").await;
-    let (slice, options) = (open(&client).await.slice(1, 9), options(false));
+    let slice = open(&client).await.slice(1, 9);
+    let options = options(false);
     let mut copy = client.files().create(path("/d/copy"), &options);
     copy.copy_from(0, slice).await.unwrap();
     assert!(options.dirty.used_bytes() > 0);

@@ -101,7 +101,8 @@ async fn run_two_writers(steps: Vec<(usize, Step)>) {
         .into_iter()
         .chain([(0, Step::Commit), (1, Step::Commit)]);
     for (number, (writer, step)) in steps.enumerate() {
-        let (file, pending) = (&mut files[writer], &mut pending[writer]);
+        let file = &mut files[writer];
+        let pending = &mut pending[writer];
         let data = |len: u64| &noise[1 + 7 * number..][..len as usize];
         let with_pending = |model: &[u8]| {
             let mut model = model.to_vec();
@@ -151,7 +152,8 @@ async fn writers_of_the_same_byte_conflict() {
     // Within the content, and beyond its end.
     for offset in [GROUP_BYTES, 2 * CHUNK] {
         let (_cluster, client) = cluster_with(&vec![1; CHUNK as usize]).await;
-        let (mut winner, mut loser) = (open(&client).await, open(&client).await);
+        let mut winner = open(&client).await;
+        let mut loser = open(&client).await;
         winner.write_at(offset, b"abc").await.unwrap();
         loser.write_at(offset + 2, b"xyz").await.unwrap();
         winner.commit().await.unwrap();
@@ -167,7 +169,8 @@ async fn writers_of_the_same_byte_conflict() {
 #[tokio::test(start_paused = true)]
 async fn a_truncating_writer_is_never_rebased() {
     let (_cluster, client) = cluster_with(b"abcdef").await;
-    let (mut winner, mut loser) = (open(&client).await, open(&client).await);
+    let mut winner = open(&client).await;
+    let mut loser = open(&client).await;
     winner.append(b"g").await.unwrap();
     winner.commit().await.unwrap();
     loser.truncate(3).await.unwrap();
@@ -178,7 +181,8 @@ async fn a_truncating_writer_is_never_rebased() {
 #[tokio::test(start_paused = true)]
 async fn generations_are_never_mixed() {
     let (_cluster, client) = cluster_with(b"abc").await;
-    let (mut reader, mut writer) = (open(&client).await, open(&client).await);
+    let mut reader = open(&client).await;
+    let mut writer = open(&client).await;
     writer.write_at(0, b"A").await.unwrap();
     overwrite(&client, b"axyz").await;
     assert!(is_conflict(&writer.commit().await.unwrap_err()));
@@ -194,7 +198,8 @@ async fn generations_are_never_mixed() {
 #[tokio::test(start_paused = true)]
 async fn a_handle_does_not_go_back_to_a_version_before_its_commit() {
     let (_cluster, client) = cluster_with(b"a").await;
-    let (mut file, earlier) = (open(&client).await, open(&client).await);
+    let mut file = open(&client).await;
+    let earlier = open(&client).await;
     file.append(b"b").await.unwrap();
     file.commit().await.unwrap();
     let refreshed = follow(&client, &mut file, earlier).await;
@@ -249,7 +254,8 @@ async fn a_new_file_costs_two_changes_and_its_attributes_are_exact() {
     let counts = cluster.counts();
     assert_eq!((counts.requests, counts.calls.get("Resolve")), (2, None));
 
-    let (own, real) = (file.info().unwrap(), stat(&client, "/d/new").await);
+    let own = file.info().unwrap();
+    let real = stat(&client, "/d/new").await;
     assert_eq!((own.etag(), own.size), (real.etag(), 4));
     let times = |file: &FileInfo| (file.attrs.created, file.attrs.ctime, file.attrs.mtime);
     assert_eq!(
@@ -280,7 +286,8 @@ async fn a_log_does_not_get_an_extent_for_each_append() {
     let (_cluster, client) = cluster_with(&model).await;
     let mut files = [open(&client).await, open(&client).await];
     for number in 0..130 {
-        let (file, record) = (&mut files[number % 2], [number as u8; 200]);
+        let file = &mut files[number % 2];
+        let record = [number as u8; 200];
         file.append(&record).await.unwrap();
         file.commit().await.unwrap();
         model.extend(record);
@@ -310,7 +317,9 @@ async fn a_commit_never_goes_to_a_file_that_has_taken_the_name() {
 #[tokio::test(start_paused = true)]
 async fn a_file_stays_usable_after_it_is_removed_with_its_directory() {
     let (_cluster, client) = cluster_with(b"").await;
-    let (mut model, dir, at) = (bytes(CHUNK, 1), path("/d/tmp"), "/d/tmp/f");
+    let mut model = bytes(CHUNK, 1);
+    let dir = path("/d/tmp");
+    let at = "/d/tmp/f";
     client.fs().mkdir(dir, 0o755, false, IDS).await.unwrap();
     put(&client, &model, at, &PutOptions::default())
         .await
@@ -333,9 +342,11 @@ async fn a_file_stays_usable_after_it_is_removed_with_its_directory() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_commits_and_stats_share_requests() {
     let (cluster, client) = cluster_with(b"").await;
-    let (client, options) = (&client, &options(true));
+    let client = &client;
+    let options = &options(true);
     let create = |number: u64| async move {
-        let (own, dir) = (path(&format!("/d/{number}")), path("/d"));
+        let own = path(&format!("/d/{number}"));
+        let dir = path("/d");
         let etag = client.files().create(own, options).commit().await.unwrap();
         let found = client.rpc.stat_shared(vec![dir.clone(), own.clone()]).await;
         assert_eq!(found.unwrap()[1].as_ref().unwrap().id(), etag.id);

@@ -227,7 +227,8 @@ mod tests {
                 .unwrap(),
             None
         );
-        let (full, rest) = (200_000, (400_000, 100_000, true));
+        let full = 200_000;
+        let rest = (400_000, 100_000, true);
         let expected = [(0, full, false), (200_000, full, false), rest];
         assert_eq!(parts(&mut source, 200_000).await, expected);
     }

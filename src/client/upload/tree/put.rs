@@ -107,7 +107,8 @@ impl<'a> TreePut<'a> {
 
     /// Returns the entries among the results of a walk, and reports the others.
     fn entries_of(&self, batch: Vec<Walked>) -> Result<Vec<Item>> {
-        let (writer, mut items) = (self.tree.writer, Vec::with_capacity(batch.len()));
+        let writer = self.tree.writer;
+        let mut items = Vec::with_capacity(batch.len());
         for walked in batch {
             match walked {
                 Walked::Entry(entry) => items.push((entry, writer.options.overwrite)),
@@ -148,7 +149,8 @@ impl<'a> TreePut<'a> {
         let is_dir = |(entry, _): &Item| entry.stat.kind == Kind::Dir;
         let (dirs, files): (Vec<Item>, Vec<Item>) = batch.into_iter().partition(is_dir);
         self.make_dirs(dirs).await?;
-        let (mut units, mut small) = (Vec::new(), Vec::new());
+        let mut units = Vec::new();
+        let mut small = Vec::new();
         for item in files {
             let entry = &item.0;
             if !self.tree.admits(&entry.remote, entry.stat.kind)? {
@@ -198,7 +200,8 @@ impl<'a> TreePut<'a> {
         let memory = writer.uploader.memory.acquire(bytes).await;
         let targets: Vec<WriteTarget> = items.iter().map(|item| self.target_of(item)).collect();
         let preconditions = writer.client.files().preconditions(&targets).await?;
-        let (fidelity, follow) = (writer.fidelity, writer.options.follow_links);
+        let fidelity = writer.fidelity;
+        let follow = writer.options.follow_links;
         let read = move || {
             let all = items.into_iter().zip(targets).zip(preconditions);
             let read = all.map(|((item, target), precondition)| {
@@ -207,7 +210,8 @@ impl<'a> TreePut<'a> {
             });
             read.collect::<Vec<Result<_>>>()
         };
-        let (mut writes, mut others) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut others = Vec::new();
         for read in self.env().run_blocking(read).await {
             match read {
                 Ok(Ok(write)) => writes.push(write),
@@ -230,8 +234,11 @@ impl<'a> TreePut<'a> {
     }
 
     async fn put_large(&self, item: Item) -> Result<()> {
-        let (writer, mut target) = (self.tree.writer, self.target_of(&item));
-        let (entry, fidelity, follow) = (item.0, writer.fidelity, writer.options.follow_links);
+        let writer = self.tree.writer;
+        let mut target = self.target_of(&item);
+        let entry = item.0;
+        let fidelity = writer.fidelity;
+        let follow = writer.options.follow_links;
         let open = move || {
             let opened = entry.open(follow)?;
             let (source, mut attrs) = UploadSource::local(opened, &entry.local, &fidelity)?;
@@ -264,9 +271,10 @@ impl<'a> TreePut<'a> {
         let Some(file) = file.filter(|file| Some(file.size) == source.size()) else {
             return Ok(false);
         };
-        let hash = match source.has_holes() {
-            true => None,
-            false => source.identity(self.env()).await.ok(),
+        let hash = if source.has_holes() {
+            None
+        } else {
+            source.identity(self.env()).await.ok()
         };
         let content = ContentSummary {
             size: file.size,

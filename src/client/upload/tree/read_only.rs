@@ -39,7 +39,8 @@ impl Writer<'_> {
         let mut rounds = BTreeMap::<_, Vec<Op>>::new();
         for rights in all {
             let round = (rights.bits & OWNER_SEARCH != 0).then(|| Reverse(rights.path.depth()));
-            let (clear, set) = (rights.bits, 0);
+            let clear = rights.bits;
+            let set = 0;
             let op = chmod(rights.path, rights.precondition, ModeChange { clear, set });
             rounds.entry(round).or_default().push(op);
         }

@@ -92,7 +92,8 @@ impl<'a> TreeWriter<'a> {
     /// # Errors
     /// `usage` for `Overwrite::IfMatch`.
     pub(crate) async fn begin(writer: &'a Writer<'a>, root: &DfsPath) -> Result<TreeWriter<'a>> {
-        let (client, options) = (writer.client, writer.options);
+        let client = writer.client;
+        let options = writer.options;
         if matches!(options.overwrite, Overwrite::IfMatch(_)) {
             let why = "an ETag names one file, and cannot apply to a tree";
             return Err(Error::usage(why).hint("use --if-match with single files"));
@@ -161,7 +162,8 @@ impl<'a> TreeWriter<'a> {
             .rpc
             .stat_many(&paths, ReadLevel::Linearizable)
             .await?;
-        let (clear, set) = (0, OWNER_RIGHTS);
+        let clear = 0;
+        let set = OWNER_RIGHTS;
         let grant = |(path, stat): (DfsPath, Result<EntryInfo>)| match stat {
             Ok(EntryInfo::Dir(dir)) if dir.attrs.mode & set != set => {
                 let precondition = Precondition::Is(dir.attrs.id);
@@ -245,9 +247,10 @@ impl<'a> TreeWriter<'a> {
         let Writer {
             client, options, ..
         } = self.writer;
-        match self.is_first_run() {
-            true => Ok(steps.iter().map(|_| None).collect()),
-            false => client.files().earlier_replies(&options.op, steps).await,
+        if self.is_first_run() {
+            Ok(steps.iter().map(|_| None).collect())
+        } else {
+            client.files().earlier_replies(&options.op, steps).await
         }
     }
 
@@ -273,13 +276,15 @@ impl<'a> TreeWriter<'a> {
             .map(|write| write.target.path.clone())
             .collect();
         let mut written = self.written_earlier(&paths).await?.into_iter();
-        let (mut batched, mut single) = (Vec::new(), Vec::new());
+        let mut batched = Vec::new();
+        let mut single = Vec::new();
         let steps = writes.iter().map(|it| (it.target.step(), &it.target.path));
         let replies = self.earlier_replies(&Vec::from_iter(steps)).await?;
         for (write, reply) in writes.into_iter().zip(replies) {
             let earlier = written.next().flatten();
             if let Some(reply) = reply {
-                let (target, hash) = (&write.target, write.summary.hash);
+                let target = &write.target;
+                let hash = write.summary.hash;
                 let done = self.writer.replay(target, reply, write.digest, hash);
                 self.record(
                     kind_of(&write),
@@ -294,9 +299,10 @@ impl<'a> TreeWriter<'a> {
                 write.chunks.abort().await;
                 continue;
             }
-            match self.writer.options.op == OpIds::Automatic && !write.has_upload() {
-                true => batched.push(write),
-                false => single.push(self.commit_single(write).boxed()),
+            if self.writer.options.op == OpIds::Automatic && !write.has_upload() {
+                batched.push(write)
+            } else {
+                single.push(self.commit_single(write).boxed())
             }
         }
         for batch in in_batches(batched, PendingWrite::cost) {
@@ -307,7 +313,8 @@ impl<'a> TreeWriter<'a> {
     }
 
     async fn commit_single(&self, write: PendingWrite) -> Result<()> {
-        let (kind, path) = (kind_of(&write), write.target.path.clone());
+        let kind = kind_of(&write);
+        let path = write.target.path.clone();
         let done = self.writer.commit(write).await;
         self.record(kind, done.map_err(|error| error.at(path)))
     }
@@ -354,7 +361,8 @@ impl<'a> TreeWriter<'a> {
         file: &FileInfo,
         content: ContentSummary,
     ) -> Result<bool> {
-        let (wanted, attrs) = (&target.attrs.changes, &file.attrs);
+        let wanted = &target.attrs.changes;
+        let attrs = &file.attrs;
         let has_attrs = wanted.mode.apply(attrs.mode) == attrs.mode
             && wanted.mtime.is_none_or(|mtime| mtime == attrs.mtime);
         let Some(id) = self.writer.options.op.text().filter(|_| has_attrs) else {
@@ -419,17 +427,19 @@ impl<'a> TreeWriter<'a> {
         let ops = std::mem::take(&mut *self.last_ops.lock());
         // A later run may add the entries that have failed, and must then set the times again.
         let is_complete = self.report.lock().failed == 0;
-        let mut results = match is_complete {
-            true => self.send_dir_ops("finish", ops).await?,
-            false => self.writer.send_unnamed(ops).await?,
+        let mut results = if is_complete {
+            self.send_dir_ops("finish", ops).await?
+        } else {
+            self.writer.send_unnamed(ops).await?
         };
         let temporary = std::mem::take(&mut *self.temporary.lock());
         results.extend(self.writer.revoke(temporary).await?);
         for error in results.into_iter().filter_map(Result::err) {
             // Without `archive`, merging into another user's directory leaves it as it is.
-            match error.is(Reason::NotOwner) && !self.writer.options.archive {
-                true => self.writer.progress.note(&error.to_string()),
-                false => self.fail(error)?,
+            if error.is(Reason::NotOwner) && !self.writer.options.archive {
+                self.writer.progress.note(&error.to_string())
+            } else {
+                self.fail(error)?
             }
         }
         Ok(self.report.lock().clone())
@@ -438,7 +448,8 @@ impl<'a> TreeWriter<'a> {
     /// Sends operations on directories, parents first. Under a supplied id each is a step, which is
     /// named by `verb` and its path.
     async fn send_dir_ops(&self, verb: &str, ops: Vec<Op>) -> Result<Vec<Result<OpOutput>>> {
-        let (client, ids) = (self.writer.client, &self.writer.options.op);
+        let client = self.writer.client;
+        let ids = &self.writer.options.op;
         if *ids == OpIds::Automatic {
             return self.writer.send_unnamed(ops).await;
         }
@@ -446,7 +457,8 @@ impl<'a> TreeWriter<'a> {
         let names: Vec<String> = paths.iter().map(|at| format!("{verb} {at}")).collect();
         let steps = names.iter().map(String::as_str).zip(paths.iter().copied());
         let replies = self.earlier_replies(&Vec::from_iter(steps)).await?;
-        let (mut results, mut by_depth) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut results = BTreeMap::new();
+        let mut by_depth = BTreeMap::<_, Vec<_>>::new();
         for (index, (op, reply)) in ops.iter().zip(replies).enumerate() {
             let digest = digest_of(&names[index]);
             if let Some(reply) = reply {

@@ -35,9 +35,10 @@ impl EarlierReply {
 
     /// Returns the results. Fails with `usage` unless the request had this digest.
     pub(crate) fn results(self, digest: u64) -> Result<Vec<OpResult>> {
-        match self.stored.digest == digest {
-            true => Ok(self.stored.results),
-            false => Err(Reason::OpIdReused.into()),
+        if self.stored.digest == digest {
+            Ok(self.stored.results)
+        } else {
+            Err(Reason::OpIdReused.into())
         }
     }
 
@@ -139,7 +140,8 @@ impl Writer<'_> {
         digest: u64,
         hash: Option<ChunkHash>,
     ) -> Result<PutReport> {
-        let (id, result) = (reply.id, reply.result(digest)?);
+        let id = reply.id;
+        let result = reply.result(digest)?;
         let done = result.map_err(|rejection| rejection.reason.at(&target.path))?;
         let mut content = ContentSummary {
             hash,

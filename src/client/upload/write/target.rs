@@ -124,13 +124,13 @@ impl Files<'_> {
             .iter()
             .filter(|target| target.placement.precondition().is_none());
         let paths: Vec<DfsPath> = unknown.map(|target| target.path.clone()).collect();
-        let mut stats = match paths.is_empty() {
-            true => Vec::new().into_iter(),
-            false => self
-                .rpc
+        let mut stats = if paths.is_empty() {
+            Vec::new().into_iter()
+        } else {
+            self.rpc
                 .stat_many(&paths, ReadLevel::Linearizable)
                 .await?
-                .into_iter(),
+                .into_iter()
         };
         let of = |target: &WriteTarget| match target.placement.precondition() {
             Some(precondition) => Ok(precondition),

@@ -50,7 +50,8 @@ pub struct Access {
 /// Starts all nodes, and returns once any one of three or more may fail.
 pub async fn start(env: &Env, directory: &Directory, nodes: &mut [Node]) -> Outcome<Access> {
     let identity = nodes[0].data().join("admin.dfs");
-    let (count, is_new) = (nodes.len(), !nodes[0].is_member());
+    let count = nodes.len();
+    let is_new = !nodes[0].is_member();
     let (mut old, mut new): (Vec<_>, Vec<_>) = nodes.iter_mut().partition(|it| it.is_member());
     if is_new {
         old.push(new.remove(0));
@@ -68,9 +69,10 @@ pub async fn start(env: &Env, directory: &Directory, nodes: &mut [Node]) -> Outc
         Ok(start_nodes(&mut [node], &running, Some(&token)).await?)
     });
     let samples = async {
-        match is_new {
-            true => store_samples(&client).await,
-            false => Ok(()),
+        if is_new {
+            store_samples(&client).await
+        } else {
+            Ok(())
         }
     };
     tokio::try_join!(try_join_all(joins), samples)?;

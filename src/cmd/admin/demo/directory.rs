@@ -129,7 +129,8 @@ fn new_temporary_path(env: &Env) -> PathBuf {
         None => "/tmp".into(),
     };
     for entry in std::fs::read_dir(&parent).into_iter().flatten().flatten() {
-        let (path, user) = (entry.path(), rustix::process::geteuid().as_raw());
+        let path = entry.path();
+        let user = rustix::process::geteuid().as_raw();
         if entry
             .file_name()
             .to_string_lossy()

@@ -112,10 +112,11 @@ async fn serve(
 /// Restarts a node whenever it exits. Returns if it cannot start, as when it has been removed.
 async fn supervise(cx: &Context, node: &mut Node, all: &[SocketAddr], delay: Duration) -> Outcome {
     let announce = |node: &Node, event: &str, text: String| {
-        match cx.json() {
-            true => cx.out.json(&welcome::node_json(node).event(event))?,
-            false if cx.quiet() => {}
-            false => print_note(format_args!("node {} ({}) {text}", node.id, node.name)),
+        if cx.json() {
+            cx.out.json(&welcome::node_json(node).event(event))?
+        } else if cx.quiet() {
+        } else {
+            print_note(format_args!("node {} ({}) {text}", node.id, node.name))
         }
         cx.out.flush()
     };
@@ -136,7 +137,8 @@ async fn supervise(cx: &Context, node: &mut Node, all: &[SocketAddr], delay: Dur
         if let Err(error) = start_nodes(&mut [node], &others, None).await {
             return announce(node, "failed", format!("stays down: {error}"));
         }
-        let (pid, http) = (node.pid().unwrap_or_default(), node.addresses.http);
+        let pid = node.pid().unwrap_or_default();
+        let http = node.addresses.http;
         announce(
             node,
             "up",

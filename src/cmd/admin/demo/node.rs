@@ -82,7 +82,8 @@ impl Node {
         }
         let log = std::fs::read_to_string(self.log()).unwrap_or_default();
         let last = log.lines().last().unwrap_or("it logged nothing");
-        let (name, cause) = (self.name, last.trim_start_matches("dfs: "));
+        let name = self.name;
+        let cause = last.trim_start_matches("dfs: ");
         Err(Error::failed(format!(
             "cannot start the node {name}: {cause}"
         )))
@@ -126,9 +127,10 @@ impl Node {
         // The signal comes when the spawning thread ends, and that is the main thread.
         let die_with_parent = move || {
             rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-            match getppid() == Some(parent) {
-                true => Ok(()),
-                false => Err(io::Error::from(io::ErrorKind::Interrupted)),
+            if getppid() == Some(parent) {
+                Ok(())
+            } else {
+                Err(io::Error::from(io::ErrorKind::Interrupted))
             }
         };
         // SAFETY: the closure makes two system calls, and neither allocates nor locks.
@@ -218,7 +220,8 @@ fn move_to_free_ports(nodes: &mut [&mut Node]) -> bool {
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let bound = |socket: &io::Result<TcpListener>| socket.as_ref().ok()?.local_addr().ok();
     // The sockets stay open until the end, so that no two nodes get the same port.
-    let (mut sockets, mut has_moved) = (Vec::new(), false);
+    let mut sockets = Vec::new();
+    let mut has_moved = false;
     for node in nodes {
         let wanted = node.addresses;
         // A socket binds the first of its addresses that is free.

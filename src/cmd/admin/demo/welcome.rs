@@ -54,7 +54,8 @@ pub fn text(demo: &DemoReadyJson<'_>, bin: Option<&str>, restart_after: Duration
         ]);
     }
     // The user is sent to one node and kills another.
-    let (first, last) = (&demo.nodes[0], &demo.nodes[demo.nodes.len() - 1]);
+    let first = &demo.nodes[0];
+    let last = &demo.nodes[demo.nodes.len() - 1];
     let DemoReadyJson {
         data,
         cluster,
@@ -62,7 +63,9 @@ pub fn text(demo: &DemoReadyJson<'_>, bin: Option<&str>, restart_after: Duration
         secret_key,
         ..
     } = demo;
-    let (console, s3, identity) = (&last.console, last.addresses.s3, quote(&demo.identity));
+    let console = &last.console;
+    let s3 = last.addresses.s3;
+    let identity = quote(&demo.identity);
     let path = bin.map(|bin| format!("  export PATH={}:\"$PATH\"\n", quote(bin)));
     let path = path.unwrap_or_default();
     let failure = match demo.nodes.len() {
@@ -74,10 +77,7 @@ pub fn text(demo: &DemoReadyJson<'_>, bin: Option<&str>, restart_after: Duration
             first.pid.unwrap_or_default(),
         ),
     };
-    let fate = match demo.temporary {
-        true => "removes",
-        false => "keeps",
-    };
+    let fate = if demo.temporary { "removes" } else { "keeps" };
     format!(
         "{table}
 Open the console at {console} and log in:
@@ -105,8 +105,9 @@ ready"
 /// Quotes a word for a POSIX shell, if it needs that.
 fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    match word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
+    if word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }

@@ -155,9 +155,10 @@ fn hint_of(error: &Error) -> &str {
 }
 
 fn mtu(from: &str, to: &str, datagram_bytes: u16) -> Finding {
-    let level = match datagram_bytes < DATAGRAM_BYTES_USUAL {
-        true => Level::Warning,
-        false => Level::Ok,
+    let level = if datagram_bytes < DATAGRAM_BYTES_USUAL {
+        Level::Warning
+    } else {
+        Level::Ok
     };
     let message = format!("datagrams to {to} carry about {datagram_bytes} bytes");
     let hint = "small packets slow down transfers; find the link with `tracepath ADDRESS`, and \
@@ -332,7 +333,8 @@ mod tests {
     #[test]
     fn a_node_that_is_down_is_reported_once() {
         let found = faults(|all| {
-            (all[2].reach, all[2].measured) = (Reach::PortClosed, None);
+            all[2].reach = Reach::PortClosed;
+            all[2].measured = None;
             facts(&mut all[0]).links[1].1 = Reach::PortClosed;
             facts(&mut all[1]).links[1].1 = Reach::PortClosed;
         });

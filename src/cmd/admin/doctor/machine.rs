@@ -31,7 +31,8 @@ const LOCAL_DISK_HINT: &str = "move the directory to ext4 or XFS on a local disk
 /// Evaluates the validity period of the client's certificate.
 pub fn identity(user: &str, (from, until): (WallTime, WallTime), now: WallTime) -> Finding {
     let span = |time: WallTime| Duration::from_millis(time.0.abs_diff(now.0));
-    let (early, left) = (human_duration(span(from)), human_duration(span(until)));
+    let early = human_duration(span(from));
+    let left = human_duration(span(until));
     let (level, state, hint) = if now.0 < from.0 {
         let hint = "this machine's clock is behind; correct it, and turn on NTP";
         (
@@ -45,9 +46,10 @@ pub fn identity(user: &str, (from, until): (WallTime, WallTime), now: WallTime) 
     } else {
         let hint =
             "any other command renews it if the file is writable and the cluster has a quorum";
-        let level = match span(until) < EXPIRY_WARNING {
-            true => Level::Warning,
-            false => Level::Ok,
+        let level = if span(until) < EXPIRY_WARNING {
+            Level::Warning
+        } else {
+            Level::Ok
         };
         (level, format!("expires in {left}"), hint)
     };
@@ -56,8 +58,10 @@ pub fn identity(user: &str, (from, until): (WallTime, WallTime), now: WallTime) 
 
 /// Evaluates the socket buffers, which matter to clients and nodes.
 pub fn buffers(subject: &str, facts: &MachineFacts) -> Option<Finding> {
-    let (got, wanted) = (facts.socket_buffer_bytes?, SOCKET_BUFFER_BYTES as u64);
-    let (got_text, wanted_text) = (human_size(got), human_size(wanted));
+    let got = facts.socket_buffer_bytes?;
+    let wanted = SOCKET_BUFFER_BYTES as u64;
+    let got_text = human_size(got);
+    let wanted_text = human_size(wanted);
     if got >= wanted {
         return Some(Check::Buffers.ok(subject, format!("the socket buffers hold {got_text}")));
     }
@@ -73,9 +77,10 @@ pub fn buffers(subject: &str, facts: &MachineFacts) -> Option<Finding> {
 pub fn for_node(subject: &str, facts: &MachineFacts) -> Vec<Finding> {
     let mut findings = limits(subject, facts);
     findings.extend(facts.memory_bytes.map(|bytes| {
-        let level = match bytes < MEMORY_BYTES_MIN {
-            true => Level::Warning,
-            false => Level::Ok,
+        let level = if bytes < MEMORY_BYTES_MIN {
+            Level::Warning
+        } else {
+            Level::Ok
         };
         let hint = "give a node at least 1GiB, or it may be killed under load";
         Check::Memory.finding(
@@ -108,17 +113,19 @@ pub fn for_node(subject: &str, facts: &MachineFacts) -> Vec<Finding> {
 fn limits(subject: &str, facts: &MachineFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut add = |is_problem: bool, message: String, hint: &str| {
-        let level = match is_problem {
-            true => Level::Problem,
-            false => Level::Warning,
+        let level = if is_problem {
+            Level::Problem
+        } else {
+            Level::Warning
         };
         findings.push(Check::Limits.finding(level, subject, message, hint));
     };
     if let Some(files) = facts.open_files.filter(|files| *files < OPEN_FILES_AMPLE) {
         let is_problem = files < OPEN_FILES_MIN;
-        let effect = match is_problem {
-            true => "too few for a node",
-            false => "which limits S3 and HTTP connections",
+        let effect = if is_problem {
+            "too few for a node"
+        } else {
+            "which limits S3 and HTTP connections"
         };
         let hint = "start the node with `ulimit -n 65536`, or LimitNOFILE=65536 for systemd";
         add(
@@ -161,7 +168,8 @@ fn file_system(subject: &str, path: &str, facts: &DirectoryFacts) -> Option<Find
 }
 
 fn space(subject: &str, path: &str, facts: &DirectoryFacts) -> Finding {
-    let (total, free) = (facts.total_bytes, facts.available_bytes);
+    let total = facts.total_bytes;
+    let free = facts.available_bytes;
     let (level, effect) = if free < LOW_SPACE_BYTES {
         (Level::Problem, ", too little to accept data")
     } else if total.saturating_sub(free) > total / 100 * USED_WARNING_PERCENT {

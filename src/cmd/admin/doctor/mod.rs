@@ -119,9 +119,10 @@ async fn check_here(
     let _ = limits::raise_open_files();
     let directories = Vec::from_iter(data.as_deref().and_then(nearest_existing));
     let facts = dfs_node::measure_machine(&cx.env, endpoint, directories).await;
-    let mut findings = match is_node {
-        true => machine::for_node(HERE, &facts),
-        false => Vec::new(),
+    let mut findings = if is_node {
+        machine::for_node(HERE, &facts)
+    } else {
+        Vec::new()
     };
     if !is_named {
         // The machine may be only a client.

@@ -85,7 +85,8 @@ async fn visit(
             if hello.admin {
                 visit.measured = Some(measure(cx, &connection, hello.node).await);
             }
-            (visit.node, visit.hello) = (Some(hello.node), Some(hello));
+            visit.node = Some(hello.node);
+            visit.hello = Some(hello);
         }
         Err(error) => visit.reach = Reach::Failed(error),
     }

@@ -47,8 +47,9 @@ pub async fn ok_to_stop(args: StopArgs, client: &Client, cx: &Context) -> Outcom
         let details = render_impact(impact, "moves after `offline_after`");
         cx.out.text(details)?;
     }
-    match ok_to_stop {
-        true => Ok(()),
-        false => Err(Failure::Reported(Code::Unavailable)),
+    if ok_to_stop {
+        Ok(())
+    } else {
+        Err(Failure::Reported(Code::Unavailable))
     }
 }

@@ -26,14 +26,17 @@ pub async fn until_drained(
     before: &DrainProgress,
 ) -> Outcome {
     let _ = (cx.interrupt_hint).set("the drain continues; `dfs node undrain` cancels it");
-    let (bar, mut tracker) = (bar(cx, before.stored_bytes), Tracker::new(before));
+    let bar = bar(cx, before.stored_bytes);
+    let mut tracker = Tracker::new(before);
     let say = |text: String| {
         if !cx.quiet() && !cx.json() {
             bar.suspend(|| print_note(text));
         }
     };
     let started = cx.env.clock.now();
-    let (mut moved_at, mut line_at, mut shown) = (started, started, Vec::new());
+    let mut moved_at = started;
+    let mut line_at = started;
+    let mut shown = Vec::new();
     let outcome = loop {
         let polled = client.admin().call(admin::DrainProgress(node)).await;
         let now = cx.env.clock.now();
@@ -57,7 +60,8 @@ pub async fn until_drained(
         let left = format!("{} left", Count(tracker.replicas, "replica", "replicas"));
         let copied = tracker.copied.min(before.stored_bytes);
         if !cx.shows_progress() && now >= line_at {
-            let (copied, total) = (human_size(copied), human_size(before.stored_bytes));
+            let copied = human_size(copied);
+            let total = human_size(before.stored_bytes);
             say(format!(
                 "draining node {node}: {copied} of about {total} copied, {left}"
             ));

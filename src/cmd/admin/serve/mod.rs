@@ -131,9 +131,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .into());
     }
     // DFS_TOKEN may be meant for another command.
-    let token = match args.join.is_empty() {
-        true => None,
-        false => args.token.read(cx).await?,
+    let token = if args.join.is_empty() {
+        None
+    } else {
+        args.token.read(cx).await?
     };
     let config = ServerConfig {
         token,
@@ -190,9 +191,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
     ServerConfig {
         data: args.data.or(settings.data),
-        chunks: match args.chunks.is_empty() {
-            true => settings.chunks,
-            false => args.chunks,
+        chunks: if args.chunks.is_empty() {
+            settings.chunks
+        } else {
+            args.chunks
         },
         listen: args.listen.or(settings.listen),
         advertise: args.advertise.or(settings.advertise),
@@ -217,7 +219,9 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
 /// Prints the ready line, which the parent process waits for. A closed standard output does not
 /// stop the node.
 fn show_ready(cx: &Context, ready: &NodeReadyJson) {
-    let (node, listen, cluster) = (ready.node, ready.listen, ready.cluster);
+    let node = ready.node;
+    let listen = ready.listen;
+    let cluster = ready.cluster;
     let [http, s3] = [("http", ready.http), ("s3", ready.s3)]
         .map(|(name, at)| at.map(|at| format!(" {name}={at}")).unwrap_or_default());
     let line = format!("ready node={node} listen={listen} cluster={cluster}{http}{s3}");

@@ -142,7 +142,8 @@ fn a_control_character_in_a_lost_path_is_escaped() {
 #[test]
 fn the_json_has_null_for_old_and_unknown_figures() {
     let mut status = status();
-    (status.groups[1].term, status.groups[1].leader) = (0, None);
+    status.groups[1].term = 0;
+    status.groups[1].leader = None;
     let json = serde_json::to_value(StatusJson::new(&status)).unwrap();
     assert_eq!(json["health"], "red");
     assert_eq!(json["reasons"], json!(["data is lost"]));

@@ -41,7 +41,8 @@ fn parse_sample(line: &str) -> Option<(&str, BTreeMap<&str, String>, u64)> {
             return Some((metric, labels, value.parse().ok()?));
         }
         let (label, quoted) = rest.trim_start_matches(',').split_once("=\"")?;
-        let (mut chars, mut text) = (quoted.chars(), String::new());
+        let mut chars = quoted.chars();
+        let mut text = String::new();
         loop {
             text.push(match chars.next()? {
                 '"' => break,

@@ -41,9 +41,12 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         return cx.out.json(&VersionsJson::new(&path, &versions, &names));
     }
     for (index, file) in versions.iter().enumerate() {
-        let (version, state, size) = (file.version.0, version_state(index), file.size);
+        let version = file.version.0;
+        let state = version_state(index);
+        let size = file.size;
         let committed = Time::human(file.committed().wall_time());
-        let (author, etag) = (names.user(file.author), file.etag());
+        let author = names.user(file.author);
+        let etag = file.etag();
         cx.out.line(format_args!(
             "{version:>6} {state:<8} {size:>14} {committed} {author:<8} {etag}"
         ))?;

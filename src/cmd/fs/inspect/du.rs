@@ -46,10 +46,12 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let (paths, level) = (parse_paths(&args.paths)?, args.read.level());
+    let paths = parse_paths(&args.paths)?;
+    let level = args.read.level();
     let client = cx.connect().await?;
     let paths = expand_all(cx, &client, &paths, level).await?;
-    let (mut items, mut denials) = (Items::new(paths.len(), cx), Denials::new(cx.json()));
+    let mut items = Items::new(paths.len(), cx);
+    let mut denials = Denials::new(cx.json());
     for part in paths.chunks(BATCH_ITEMS_MAX) {
         for (path, info) in part.iter().zip(client.fs().stat_many(part, level).await?) {
             let total = match info {

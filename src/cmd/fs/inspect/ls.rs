@@ -104,7 +104,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let is_whole = options.after.is_none() && args.limit.is_none() && args.if_none_match.is_none();
     // A JSON document starts with another request, which also returns the revision.
     let first = first_to_read(&paths, options.level).filter(|_| is_whole && !cx.json());
-    let (attrs, is_tree) = (options.attrs, args.recursive);
+    let attrs = options.attrs;
+    let is_tree = args.recursive;
     let first = first.map(|path| FirstRead::List {
         path,
         attrs,
@@ -142,8 +143,10 @@ impl Ls<'_> {
     }
 
     async fn several(&self, paths: &[DfsPath]) -> Outcome {
-        let (mut items, mut dirs) = (Items::new(paths.len(), self.cx), Vec::new());
-        let (mut files, mut separator) = (self.listing(), "");
+        let mut items = Items::new(paths.len(), self.cx);
+        let mut dirs = Vec::new();
+        let mut files = self.listing();
+        let mut separator = "";
         let infos = self
             .client
             .fs()
@@ -174,7 +177,9 @@ impl Ls<'_> {
     }
 
     async fn directory(&self, path: &DfsPath) -> Outcome {
-        let (client, options, listing) = (self.client, self.options.clone(), self.listing());
+        let client = self.client;
+        let options = self.options.clone();
+        let listing = self.listing();
         if let Some(known) = self.args.if_none_match
             && client
                 .fs()

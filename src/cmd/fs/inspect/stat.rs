@@ -44,7 +44,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let (paths, level) = (parse_paths(&args.paths)?, args.read.level());
+    let paths = parse_paths(&args.paths)?;
+    let level = args.read.level();
     let first = first_to_read(&paths, level).filter(|_| args.if_none_match.is_none());
     let reads = |path| [FirstRead::Locks(lock_scopes(&path)), FirstRead::Stat(path)];
     let reads = first.into_iter().flat_map(reads).collect();
@@ -56,7 +57,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             return not_modified(cx, path, known);
         }
     }
-    let (mut items, mut names) = (Items::new(paths.len(), cx), client.fs().account_names());
+    let mut items = Items::new(paths.len(), cx);
+    let mut names = client.fs().account_names();
     for part in paths.chunks(BATCH_ITEMS_MAX) {
         let locks = locks_on(&client, &mut names, part, level, cx.env.clock.wall());
         let (infos, locks) = futures::future::join(client.fs().stat_many(part, level), locks).await;
@@ -104,14 +106,14 @@ async fn is_current(
 }
 
 fn show(cx: &Context, path: &DfsPath, entry: Entry<'_>, lock: Option<ShownLock>) -> Outcome {
-    match cx.json() {
-        true => cx
-            .out
-            .json(&StatJson::new(path, entry.info, entry.names, lock)),
-        false => (cx.out).write(|out| {
+    if cx.json() {
+        cx.out
+            .json(&StatJson::new(path, entry.info, entry.names, lock))
+    } else {
+        (cx.out).write(|out| {
             write_entry(out, path, entry, cx.out.terminal)?;
             lock.map_or(Ok(()), |lock| writeln!(out, "  locked: {lock}"))
-        }),
+        })
     }
 }
 
@@ -140,7 +142,8 @@ fn write_entry(
             }
         }
         EntryInfo::Dir(dir) => {
-            let (entries, bytes) = (dir.stats.entries, dir.stats.bytes);
+            let entries = dir.stats.entries;
+            let bytes = dir.stats.bytes;
             let size = human_size(bytes);
             if dir.is_readable() {
                 writeln!(out, "contains: {entries} entries, {bytes} bytes ({size})")?;
@@ -164,7 +167,8 @@ fn write_version(out: &mut dyn Write, file: &FileInfo) -> io::Result<()> {
 }
 
 fn write_attrs(out: &mut dyn Write, entry: Entry<'_>, attrs: &Attrs) -> io::Result<()> {
-    let (owner, group) = (entry.names.user(attrs.uid), entry.names.group(attrs.gid));
+    let owner = entry.names.user(attrs.uid);
+    let group = entry.names.group(attrs.gid);
     let letters = ModeString(entry.info.kind(), attrs.mode);
     writeln!(
         out,
@@ -183,7 +187,8 @@ mod tests {
     use crate::output::entry::tests::{dir, link, names};
 
     fn text(info: &EntryInfo) -> String {
-        let (mut out, names) = (Vec::new(), &names());
+        let mut out = Vec::new();
+        let names = &names();
         let path = DfsPath::parse("/a").unwrap();
         write_entry(&mut out, &path, Entry { info, names }, false).unwrap();
         String::from_utf8(out).unwrap()

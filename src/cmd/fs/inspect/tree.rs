@@ -32,7 +32,8 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
-    let (client, level) = (cx.connect().await?, args.read.level());
+    let client = cx.connect().await?;
+    let level = args.read.level();
     let options = WalkOptions {
         attrs: true,
         level,

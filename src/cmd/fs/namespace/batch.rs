@@ -73,7 +73,8 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let file = args.file.clone();
     let text = cx.env.run_blocking(move || read(&file)).await?;
-    let (mut line_numbers, mut lines) = (Vec::new(), Vec::new());
+    let mut line_numbers = Vec::new();
+    let mut lines = Vec::new();
     for (index, line) in text.lines().enumerate() {
         if !line.trim().is_empty() {
             line_numbers.push(index + 1);
@@ -81,9 +82,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
     }
     let client = cx.connect().await?;
-    let names = match lines.iter().any(|line| matches!(line, Line::Chown { .. })) {
-        true => client.fs().all_account_names().await?,
-        false => client.fs().account_names(),
+    let names = if lines.iter().any(|line| matches!(line, Line::Chown { .. })) {
+        client.fs().all_account_names().await?
+    } else {
+        client.fs().account_names()
     };
     let resolve =
         |(line, number): (Line, &usize)| line.into_op(&names).map_err(|e| at_line(*number, e));
@@ -142,16 +144,15 @@ fn rejection_error(rejection: BatchError, line_numbers: &[usize]) -> Error {
     if let Some(other) = rejection.conflicts_with {
         error.message = format!("{}; see line {}", error.message, number(other));
     }
-    match error.may_have_happened {
-        true => error,
-        false => {
-            let done = "no operation of the batch was applied";
-            // Drop the other hints: they refer to single commands and their flags.
-            let applies = error.reason.is_some_and(has_hint_for_batches);
-            let hint = error.hint.take().filter(|_| applies);
-            let hint = hint.map(|hint| format!("{done}; {hint}"));
-            replace_hint(error, hint.as_deref().unwrap_or(done))
-        }
+    if error.may_have_happened {
+        error
+    } else {
+        let done = "no operation of the batch was applied";
+        // Drop the other hints: they refer to single commands and their flags.
+        let applies = error.reason.is_some_and(has_hint_for_batches);
+        let hint = error.hint.take().filter(|_| applies);
+        let hint = hint.map(|hint| format!("{done}; {hint}"));
+        replace_hint(error, hint.as_deref().unwrap_or(done))
     }
 }
 

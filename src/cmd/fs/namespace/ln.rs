@@ -45,7 +45,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .hint("use ln -s, or `dfs cp` for a copy that shares its data")
             .into());
     }
-    let (path, target) = (DfsPath::parse(&args.path)?, args.target.into_vec());
+    let path = DfsPath::parse(&args.path)?;
+    let target = args.target.into_vec();
     let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
     let created = client
         .fs()
@@ -55,8 +56,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 fn hint(error: Error) -> Error {
-    match error.code == Code::Exists || error.reason == Some(Reason::IsDir) {
-        true => replace_hint(error, "give the full path of the link, which must be free"),
-        false => error,
+    if error.code == Code::Exists || error.reason == Some(Reason::IsDir) {
+        replace_hint(error, "give the full path of the link, which must be free")
+    } else {
+        error
     }
 }

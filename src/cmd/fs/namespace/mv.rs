@@ -62,7 +62,8 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (sources, typed) = operands::split(args.paths.clone(), "DST")?;
-    let (sources, to) = (parse_paths(&sources)?, DfsPath::parse(&typed)?);
+    let sources = parse_paths(&sources)?;
+    let to = DfsPath::parse(&typed)?;
     let replace = match args.if_match.etag {
         Some(etag) => Replacement::Matching(etag),
         None if args.exchange => Replacement::Exchange,
@@ -78,9 +79,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         let error = Error::usage("--exchange and -T take exactly two paths");
         return Err(error.hint("name one source").into());
     }
-    let targets = match is_exact || !goes_into(&client, &sources, &typed, &args.op).await? {
-        true => vec![to.clone()],
-        false => names_in(&to, &sources)?,
+    let targets = if is_exact || !goes_into(&client, &sources, &typed, &args.op).await? {
+        vec![to.clone()]
+    } else {
+        names_in(&to, &sources)?
     };
     let mut sender = Sender::new(cx, &client, &args.op);
     sender.hint = hint;
@@ -96,7 +98,8 @@ async fn goes_into(client: &Client, sources: &[DfsPath], typed: &str, op: &OpFla
     let to = DfsPath::parse(typed)?;
     let stat = async |path: &DfsPath| client.fs().stat(path, ReadLevel::Linearizable).await;
     let kind_of = async |path: &DfsPath| stat(path).await.map(|info| info.kind());
-    let (is_single, has_slash) = (sources.len() == 1, typed.ends_with('/'));
+    let is_single = sources.len() == 1;
+    let has_slash = typed.ends_with('/');
     // An earlier run may have made DST what it is now. Its result tells what it took DST for.
     if let OpState::Applied(results) = client.ops().status_at(&op.single(), &sources[..1]).await? {
         let ([Ok(moved)], Ok(there)) = (&results[..], stat(&to).await) else {

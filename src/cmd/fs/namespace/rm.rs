@@ -61,7 +61,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let (paths, etag) = (parse_paths(&args.paths)?, args.if_match.etag);
+    let paths = parse_paths(&args.paths)?;
+    let etag = args.if_match.etag;
     let client = cx.connect_to_change(&args.op.lock, &paths).await?;
     let is_drastic = args.recursive && args.purge && !args.force;
     if args.confirm.dry_run || (is_drastic && args.confirm.shows_action()) {
@@ -86,7 +87,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 /// Says what the command would remove. It does not check permissions or conditions.
 async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<String> {
-    let (mut found, mut entries, mut bytes, mut shards) = (Vec::new(), 0, 0, 0);
+    let mut found = Vec::new();
+    let mut entries = 0;
+    let mut bytes = 0;
+    let mut shards = 0;
     let infos = client
         .fs()
         .stat_many(paths, ReadLevel::Linearizable)
@@ -121,9 +125,10 @@ async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<St
             Count(shards, "child shard", "child shards")
         );
     }
-    Ok(match args.purge {
-        true => format!("erase {what} ({size}) for good, with all old versions"),
-        false => format!("remove {what} ({size})"),
+    Ok(if args.purge {
+        format!("erase {what} ({size}) for good, with all old versions")
+    } else {
+        format!("remove {what} ({size})")
     })
 }
 

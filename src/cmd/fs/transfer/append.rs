@@ -52,10 +52,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         bytes_per_second: args.rate.bwlimit,
         ..PutOptions::default()
     };
-    let (client, bar) = (
-        cx.connect_to_change(&args.op.lock, [&to]).await?,
-        Bar::new(cx, false),
-    );
+    let client = cx.connect_to_change(&args.op.lock, [&to]).await?;
+    let bar = Bar::new(cx, false);
     let mut stdin = tokio::io::stdin();
     let input = if args.local == Path::new("-") {
         Input::Reader(&mut stdin)

@@ -36,7 +36,8 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (sources, typed) = operands::split(args.paths, "DST")?;
-    let (sources, to) = (parse_paths(&sources)?, DfsPath::parse(&typed)?);
+    let sources = parse_paths(&sources)?;
+    let to = DfsPath::parse(&typed)?;
     let options = PutOptions {
         overwrite: args.condition.overwrite(1)?,
         op: args.op.single(),

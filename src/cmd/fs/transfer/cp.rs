@@ -52,10 +52,12 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (froms, typed) = operands::split(args.paths.clone(), "DST")?;
-    let (froms, to) = (parse_paths(&froms)?, DfsPath::parse(&typed)?);
-    let root = match args.recursive {
-        true => cx.resumable_op(&args.op),
-        false => args.op.clone(),
+    let froms = parse_paths(&froms)?;
+    let to = DfsPath::parse(&typed)?;
+    let root = if args.recursive {
+        cx.resumable_op(&args.op)
+    } else {
+        args.op.clone()
     };
     let client = cx.connect_to_change(&args.op.lock, [&to]).await?;
     let froms = expand_sources(cx, &client, &froms, &root.single()).await?;
@@ -74,10 +76,12 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let steps = async {
         let mut items = Items::new(count, cx);
         for (index, (from, to)) in froms.iter().zip(&plan.paths).enumerate() {
-            (options.op, options.root_op) = (args.op.nth(index, count), root.nth(index, count));
-            items.record(match sources[index].is_dir {
-                true => copy_tree(cx, &client, from, to, &options).await,
-                false => copy_file(cx, &client, from, to, &options).await,
+            options.op = args.op.nth(index, count);
+            options.root_op = root.nth(index, count);
+            items.record(if sources[index].is_dir {
+                copy_tree(cx, &client, from, to, &options).await
+            } else {
+                copy_file(cx, &client, from, to, &options).await
             })?;
         }
         items.finish()
@@ -146,9 +150,10 @@ fn is_worth_a_line(cx: &Context, not_kept: NotKept) -> bool {
 }
 
 fn hint(error: Error, from: &DfsPath) -> Error {
-    match error.is(Reason::IsDir) && error.path.as_deref() == Some(from.as_str()) {
-        true => replace_hint(error, "use cp -r to copy a directory"),
-        false => error,
+    if error.is(Reason::IsDir) && error.path.as_deref() == Some(from.as_str()) {
+        replace_hint(error, "use cp -r to copy a directory")
+    } else {
+        error
     }
 }
 

@@ -86,7 +86,8 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     if local == Path::new("-") {
         return cat::write_all_files(cx, &client, &paths, &options).await;
     }
-    let (mut sources, mut first_root) = (Vec::new(), None);
+    let mut sources = Vec::new();
+    let mut first_root = None;
     for path in &paths {
         let is_dir = args.recursive
             && match look_up(&client, path, &options).await {
@@ -102,7 +103,8 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
         let name = path.name();
         sources.push(SourceOperand { name, is_dir });
     }
-    let (typed, found) = (&local.to_string_lossy(), probe(&local)?);
+    let typed = &local.to_string_lossy();
+    let found = probe(&local)?;
     let plan = targets::local(Target { typed, found }, &local, &sources)?;
     if plan.make_dir {
         // A mistyped source must not leave a directory behind.
@@ -112,9 +114,10 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     }
     let mut items = Items::new(paths.len(), cx);
     for ((path, source), local) in paths.iter().zip(sources).zip(&plan.paths) {
-        items.record(match source.is_dir {
-            true => get_tree(cx, &client, (path, first_root.take()), local, &options).await,
-            false => get_file(cx, &client, path, local, &options).await,
+        items.record(if source.is_dir {
+            get_tree(cx, &client, (path, first_root.take()), local, &options).await
+        } else {
+            get_file(cx, &client, path, local, &options).await
         })?;
     }
     items.finish()
@@ -157,9 +160,10 @@ async fn get_file(
 }
 
 async fn look_up(client: &Client, path: &DfsPath, options: &GetOptions) -> Result<ResolvedSource> {
-    match options.follow_links {
-        true => client.fs().follow_links(path, options.level).await,
-        false => Ok((path.clone(), client.fs().stat(path, options.level).await?)),
+    if options.follow_links {
+        client.fs().follow_links(path, options.level).await
+    } else {
+        Ok((path.clone(), client.fs().stat(path, options.level).await?))
     }
 }
 
@@ -195,8 +199,9 @@ fn options(args: &Args, cx: &Context) -> Result<GetOptions> {
 }
 
 fn hint(error: Error) -> Error {
-    match error.is(Reason::IsDir) {
-        true => replace_hint(error, "use get -r to download a directory"),
-        false => error,
+    if error.is(Reason::IsDir) {
+        replace_hint(error, "use get -r to download a directory")
+    } else {
+        error
     }
 }

@@ -74,7 +74,8 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (locals, target) = operands::split(args.paths.clone(), "REMOTE")?;
     let typed = operands::remote_text(&target)?;
-    let (to, count) = (DfsPath::parse(typed)?, locals.len());
+    let to = DfsPath::parse(typed)?;
+    let count = locals.len();
     let mut options = options(&args, cx, count)?;
     let kind = |local: &Path| local_kind(local, args.recursive, args.tree.dereference);
     let locals = locals.into_iter().map(PathBuf::from);
@@ -107,9 +108,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
     // The files of a tree share requests, which a fixed id does not allow. A generated id therefore
     // covers only its start.
-    let root = match args.recursive {
-        true => cx.resumable_op(&args.op),
-        false => args.op.clone(),
+    let root = if args.recursive {
+        cx.resumable_op(&args.op)
+    } else {
+        args.op.clone()
     };
     if let [(local, Ok(LocalKind::Content))] = &locals[..] {
         options.root_op = root.single();
@@ -124,7 +126,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let steps = async {
         let mut items = Items::new(count, cx);
         for (index, ((local, kind), path)) in locals.iter().zip(&plan.paths).enumerate() {
-            (options.op, options.root_op) = (args.op.nth(index, count), root.nth(index, count));
+            options.op = args.op.nth(index, count);
+            options.root_op = root.nth(index, count);
             items.record(match kind {
                 Ok(LocalKind::Content) => put_file(cx, &client, local, path, &options).await,
                 Ok(_) => put_tree(cx, &client, local, path, &options).await,
@@ -176,7 +179,8 @@ async fn put_file(
     options: &PutOptions,
 ) -> Outcome {
     // Use the resumable id, so that a second run finds that this file was uploaded.
-    let (bar, mut options) = (Bar::new(cx, false), options.clone());
+    let bar = Bar::new(cx, false);
+    let mut options = options.clone();
     options.op = options.root_op.clone();
     let mut stdin = tokio::io::stdin();
     let input = if local == Path::new("-") {

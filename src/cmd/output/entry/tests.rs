@@ -86,7 +86,8 @@ pub(crate) fn dir() -> EntryInfo {
 }
 
 fn line(name: &str, info: &EntryInfo, style: LineStyle) -> String {
-    let (mut out, names) = (Vec::new(), &names());
+    let mut out = Vec::new();
+    let names = &names();
     Entry { info, names }
         .write_line(&mut out, name, style)
         .unwrap();
@@ -94,7 +95,8 @@ fn line(name: &str, info: &EntryInfo, style: LineStyle) -> String {
 }
 
 fn json(path: &str, info: &EntryInfo) -> String {
-    let (path, names) = (DfsPath::parse(path).unwrap(), &names());
+    let path = DfsPath::parse(path).unwrap();
+    let names = &names();
     serde_json::to_string(&Entry { info, names }.json(&path)).unwrap()
 }
 
@@ -151,7 +153,8 @@ fn links_and_devices_show_what_they_refer_to() {
 fn any_time_and_any_owner_can_be_shown() {
     for seconds in [i64::MIN, -1, i64::MAX] {
         let mut file = file_info();
-        (file.attrs.mtime, file.attrs.uid) = (Timestamp::new(seconds, 7).unwrap(), Uid(1_234));
+        file.attrs.mtime = Timestamp::new(seconds, 7).unwrap();
+        file.attrs.uid = Uid(1_234);
         let info = EntryInfo::File(file);
         let exact = i128::from(seconds) * 1_000_000_000 + 7;
         assert!(json("/a", &info).contains(&format!("\"modified_ns\":{exact},")));

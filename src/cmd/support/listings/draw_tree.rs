@@ -33,9 +33,10 @@ impl TreeRenderer {
 
     /// Writes the root.
     pub fn begin(&self, out: &mut dyn Write, path: &DfsPath, info: &EntryInfo) -> io::Result<()> {
-        match self.json {
-            true => open_directory(out, path, self.named(info)),
-            false => writeln!(out, "{}", Escaped::new(path.as_str(), self.terminal)),
+        if self.json {
+            open_directory(out, path, self.named(info))
+        } else {
+            writeln!(out, "{}", Escaped::new(path.as_str(), self.terminal))
         }
     }
 
@@ -74,9 +75,10 @@ impl TreeRenderer {
         }
         self.needs_comma = visit.info.kind() != Kind::Dir;
         let entry = self.named(&visit.info);
-        match self.needs_comma {
-            true => Ok(serde_json::to_writer(out, &entry.json(&visit.path))?),
-            false => open_directory(out, &visit.path, entry),
+        if self.needs_comma {
+            Ok(serde_json::to_writer(out, &entry.json(&visit.path))?)
+        } else {
+            open_directory(out, &visit.path, entry)
         }
     }
 

@@ -65,9 +65,10 @@ impl<'a> Listing<'a> {
     /// Starts to read a directory, with its revision if the output has a place for that.
     pub fn pages(&self, path: &DfsPath, options: ListOptions, recursive: bool) -> Pages {
         let pages = self.client.fs().list(path, options);
-        match self.has_trailer() {
-            true => pages.with_cursor(recursive),
-            false => pages,
+        if self.has_trailer() {
+            pages.with_cursor(recursive)
+        } else {
+            pages
         }
     }
 
@@ -112,7 +113,8 @@ impl<'a> Listing<'a> {
     pub async fn entry(&mut self, label: &str, path: &DfsPath, info: &EntryInfo) -> Outcome {
         learn_names(&mut self.names, self.client, info).await?;
         let names = &self.names;
-        let (entry, out) = (Entry { info, names }, &self.cx.out);
+        let entry = Entry { info, names };
+        let out = &self.cx.out;
         self.entries += 1;
         match self.format {
             ListingFormat::Lines => out.write(|out| entry.write_line(out, label, self.style)),
@@ -133,7 +135,8 @@ impl<'a> Listing<'a> {
     /// Ends the listing, with `trailer` as the last fields of a JSON document.
     /// Another listing may follow.
     pub fn close(&mut self, trailer: &impl Serialize) -> Outcome {
-        (self.is_open, self.entries) = (false, 0);
+        self.is_open = false;
+        self.entries = 0;
         if !matches!(self.format, ListingFormat::Document) {
             return Ok(());
         }

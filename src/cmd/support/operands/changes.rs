@@ -128,7 +128,8 @@ impl<'a> Sender<'a> {
             return Ok(());
         }
         let paths = Vec::from_iter(self.pending.iter().filter_map(target_of));
-        let (ids, step) = (self.ids(), format!("part {}", self.parts_sent));
+        let ids = self.ids();
+        let step = format!("part {}", self.parts_sent);
         self.client.ops().bind(&ids, &step, &(paths, is_last)).await
     }
 

@@ -26,13 +26,15 @@ pub async fn expand_all(
     }
     let mut all = Vec::with_capacity(paths.len());
     for path in paths {
-        let matches = match has_pattern(path) {
-            true => expand(client, path, level).await?,
-            false => Vec::new(),
+        let matches = if has_pattern(path) {
+            expand(client, path, level).await?
+        } else {
+            Vec::new()
         };
-        match matches.is_empty() {
-            true => all.push(without_escapes(path)?),
-            false => all.extend(matches),
+        if matches.is_empty() {
+            all.push(without_escapes(path)?)
+        } else {
+            all.extend(matches)
         }
     }
     Ok(all)
@@ -108,9 +110,11 @@ fn without_escapes(path: &DfsPath) -> Result<DfsPath> {
 async fn expand(client: &Client, path: &DfsPath, level: ReadLevel) -> Result<Vec<DfsPath>> {
     let mut found = vec![DfsPath::root()];
     for (index, name) in path.names().enumerate() {
-        let (glob, is_last) = (pattern(&name), index + 1 == path.depth());
+        let glob = pattern(&name);
+        let is_last = index + 1 == path.depth();
         let literals: Result<Vec<_>> = found.iter().map(|dir| dir.join(&name)).collect();
-        let (dirs, literals) = (std::mem::take(&mut found), literals?);
+        let dirs = std::mem::take(&mut found);
+        let literals = literals?;
         if glob.is_none() && !is_last {
             // The next component shows whether these exist.
             found = literals;
@@ -147,7 +151,8 @@ async fn list_matching(
         level,
         ..ListOptions::default()
     };
-    let (mut pages, mut found) = (client.fs().list(dir, options), Vec::new());
+    let mut pages = client.fs().list(dir, options);
+    let mut found = Vec::new();
     loop {
         let page = match pages.next_page().await {
             Ok(Some(page)) => page,

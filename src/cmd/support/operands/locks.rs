@@ -30,7 +30,8 @@ async fn hint_for_lock_below(cx: &Context, client: &Client, dir: &DfsPath) -> Re
         let hint = "try again; if the lock is where you may not list, ask an administrator";
         return Ok(hint.to_owned());
     };
-    let (mut names, group) = (client.fs().account_names(), client.who_am_i().group.0);
+    let mut names = client.fs().account_names();
+    let group = client.who_am_i().group.0;
     names.learn(client, lock.holder, group).await?;
     let scope = match lock.held {
         Held::Lock(scope) => scope,

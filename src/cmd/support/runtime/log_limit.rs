@@ -58,7 +58,8 @@ impl<F> RateLimited<F> {
                 let _ = write!(subject, "{value:?} ");
             }
         });
-        let (mut budgets, now) = (self.budgets.lock(), Instant::now());
+        let mut budgets = self.budgets.lock();
+        let now = Instant::now();
         if budgets.len() >= KINDS_MAX {
             budgets.clear();
         }

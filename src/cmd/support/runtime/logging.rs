@@ -28,9 +28,10 @@ fn default_filter(serving: bool, quiet: bool, verbose: u8, json: bool) -> String
         (true, _, 1) | (false, _, 2) => "debug",
         _ => "trace",
     };
-    let libraries = match serving {
-        true => "warn,openraft=error,openraft::raft::raft_inner=off,s3s=off",
-        false => "error",
+    let libraries = if serving {
+        "warn,openraft=error,openraft::raft::raft_inner=off,s3s=off"
+    } else {
+        "error"
     };
     format!("dfs={level},{libraries}")
 }

@@ -27,9 +27,10 @@ async fn wait_for_signal(kind: SignalKind) {
 
 /// Installs a handler, unless the process runs under `nohup` and must outlive its terminal.
 fn listen_for(kind: SignalKind) -> io::Result<Option<Signal>> {
-    match kind == SignalKind::hangup() && is_ignored(&proc_status(), kind) {
-        true => Ok(None),
-        false => signal(kind).map(Some),
+    if kind == SignalKind::hangup() && is_ignored(&proc_status(), kind) {
+        Ok(None)
+    } else {
+        signal(kind).map(Some)
     }
 }
 

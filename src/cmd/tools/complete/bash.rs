@@ -28,7 +28,9 @@ pub fn parse(before: &str, replaced: &str, after: &str) -> (Line, Insertion) {
 
 /// Returns the words, of which the last may be empty, and the quote that is still open.
 fn split(text: &str) -> (Vec<String>, Option<char>) {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
         if quote.is_none() && c.is_ascii_whitespace() {

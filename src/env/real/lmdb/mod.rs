@@ -172,7 +172,8 @@ impl KvEngine for LmdbEngine {
             ),
             error => read_error(&error),
         });
-        let (db, path) = (self.db, self.path.clone());
+        let db = self.db;
+        let path = self.path.clone();
         match txn {
             Ok((txn, _reader)) => Ok(Box::new(LmdbRead {
                 txn,
@@ -194,9 +195,10 @@ impl KvEngine for LmdbEngine {
             Ok(result) => return result,
             Err(error) => error,
         };
-        let error = match is_short_write(&error, &self.path) {
-            true => io::Error::from(io::ErrorKind::StorageFull).into(),
-            false => error,
+        let error = if is_short_write(&error, &self.path) {
+            io::Error::from(io::ErrorKind::StorageFull).into()
+        } else {
+            error
         };
         if is_full(&error) && self.can_still_write() {
             return Err(
@@ -387,7 +389,8 @@ fn can_parse_pages(path: &Path) -> bool {
 
 /// Validates all pages before LMDB uses them, if a memory fault killed the previous process.
 fn validate_after_fault(path: &Path) -> Result<()> {
-    let (fault, data) = (path.join(FAULT_MARKER), path.join(DATA_FILE));
+    let fault = path.join(FAULT_MARKER);
+    let data = path.join(DATA_FILE);
     if !fault.exists() || !data.exists() {
         return Ok(());
     }

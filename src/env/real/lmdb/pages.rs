@@ -96,7 +96,8 @@ pub(super) struct PageSet {
 impl PageSet {
     /// Adds a page. Returns false if it is out of range or in the set already.
     fn insert(&mut self, page: u64) -> bool {
-        let (word, bit) = (self.bits.get_mut((page / 64) as usize), 1 << (page % 64));
+        let word = self.bits.get_mut((page / 64) as usize);
+        let bit = 1 << (page % 64);
         word.is_some_and(|word| std::mem::replace(word, *word | bit) & bit == 0)
     }
 
@@ -116,7 +117,8 @@ impl PageSet {
 /// Any I/O error; `InvalidData` if the meta page of `last` or its free list is corrupt.
 pub(super) fn free_pages(file: File, oldest: u64, last: u64) -> io::Result<PageSet> {
     let corrupt = |what| io::Error::new(io::ErrorKind::InvalidData, format!("corrupt: {what}"));
-    let (len, mut retries_left) = (file.metadata()?.len(), READ_RETRIES);
+    let len = file.metadata()?.len();
+    let mut retries_left = READ_RETRIES;
     // The other meta page will not do: its free list has pages that `last` has used again.
     let newest = newest_meta(&file, &mut retries_left).filter(|it| it.transaction == last);
     let newest = newest.ok_or_else(|| corrupt("the newest meta page".to_owned()))?;
@@ -260,12 +262,14 @@ impl<F: FileExt> PageWalk<F> {
         };
         let mut page = vec![0; self.page_bytes];
         while let Some((number, depth)) = left.pop() {
-            let found = match self.read(number, &mut page)? {
-                true if depth > 1 => child_pages(&page).map(|children| {
+            let found = if !self.read(number, &mut page)? {
+                None
+            } else if depth > 1 {
+                child_pages(&page).map(|children| {
                     left.extend(children.into_iter().map(|child| (child, depth - 1)));
-                }),
-                true => self.check_leaf(&page, tree.holds_page_lists)?,
-                false => None,
+                })
+            } else {
+                self.check_leaf(&page, tree.holds_page_lists)?
             };
             if found.is_none() {
                 return Ok(Some(format!("page {number}")));
@@ -422,7 +426,8 @@ struct Node<'a> {
 /// Returns the nodes of a page, or `None` if the page is of another kind or a node is out of
 /// bounds.
 fn nodes(page: &[u8], kind: u16) -> Option<Vec<Node<'_>>> {
-    let (lower, upper) = (u16_at(page, 12)? as usize, u16_at(page, 14)? as usize);
+    let lower = u16_at(page, 12)? as usize;
+    let upper = u16_at(page, 14)? as usize;
     let is_kind = u16_at(page, 10)? == kind;
     if !is_kind || lower < HEADER_BYTES || lower > upper || upper > page.len() {
         return None;

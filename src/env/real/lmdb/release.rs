@@ -49,7 +49,8 @@ impl Readers {
     ) -> heed::Result<(RoTxn<'static, WithoutTls>, Reader)> {
         let mut open = self.0.lock();
         let txn = env.clone().static_read_txn()?;
-        let (all, transaction) = (self.clone(), txn.id() as u64);
+        let all = self.clone();
+        let transaction = txn.id() as u64;
         *open.entry(transaction).or_default() += 1;
         Ok((txn, Reader { all, transaction }))
     }
@@ -95,7 +96,8 @@ pub(super) fn release(env: &Env<WithoutTls>, readers: &Readers, data: &Path) -> 
 fn punch_batch(file: &File, free: &pages::PageSet, mut from: u64) -> io::Result<Option<u64>> {
     // Part of a block cannot be freed.
     let block = file.metadata()?.blksize().max(free.page_bytes);
-    let (mut holes, mut bytes) = (0, 0);
+    let mut holes = 0;
+    let mut bytes = 0;
     while let Some(run) = free.next_run(from) {
         if holes >= BATCH_HOLES_MAX || bytes >= BATCH_BYTES_MAX {
             return Ok(Some(from));
@@ -111,7 +113,8 @@ fn punch_batch(file: &File, free: &pages::PageSet, mut from: u64) -> io::Result<
         if len > 0 {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             fallocate(file, flags, start, len)?;
-            (holes, bytes) = (holes + 1, bytes + len);
+            holes = holes + 1;
+            bytes = bytes + len;
         }
     }
     Ok(None)
@@ -285,7 +288,8 @@ mod tests {
         fn a_release_changes_nothing_that_can_be_read(steps in prop::collection::vec(step(), 1..40)) {
             let dir = tempfile::tempdir().unwrap();
             let mut engine = LmdbEngine::open(dir.path(), MAP_BYTES).unwrap();
-            let (mut model, mut readers) = (Model::new(), Vec::new());
+            let mut model = Model::new();
+            let mut readers = Vec::new();
             for (round, step) in (1..).zip(steps) {
                 match step {
                     Step::Commit(first, count, len) => {

@@ -29,7 +29,8 @@ impl Content {
         if len == 0 {
             return 0;
         }
-        let (first, last) = (offset / PAGE_BYTES, (offset + len - 1) / PAGE_BYTES);
+        let first = offset / PAGE_BYTES;
+        let last = (offset + len - 1) / PAGE_BYTES;
         let present = self.pages.range(first..=last).count() as u64;
         (last - first + 1 - present) * PAGE_BYTES
     }
@@ -188,7 +189,8 @@ mod tests {
         fn content_behaves_like_a_byte_vector(
             steps in proptest::collection::vec(step(), 0..20),
         ) {
-            let (mut content, mut model) = (Content::default(), Vec::new());
+            let mut content = Content::default();
+            let mut model = Vec::new();
             for step in steps {
                 apply_to_model(&mut model, &step);
                 match step {

@@ -131,9 +131,10 @@ impl FaultPlan {
         let touched = |(file, bad): &(PathBuf, Range<u64>)| {
             file == path && bad.start < end && offset < bad.end
         };
-        match self.unreadable.iter().any(touched) {
-            true => Err(FaultError::Eio.into()),
-            false => Ok(()),
+        if self.unreadable.iter().any(touched) {
+            Err(FaultError::Eio.into())
+        } else {
+            Ok(())
         }
     }
 

@@ -336,7 +336,8 @@ fn a_bad_sector_fails_the_reads_that_touch_it() {
 #[test]
 fn faults_affect_only_matching_operations() {
     let disk = SimDisk::new(1);
-    let (a, b) = (create(&disk, "a"), create(&disk, "b"));
+    let a = create(&disk, "a");
+    let b = create(&disk, "b");
     disk.add_fault(Fault {
         after: 1,
         times: 2,
@@ -365,7 +366,8 @@ fn faults_affect_only_matching_operations() {
 fn full_disk_accepts_writes_to_allocated_or_freed_space() {
     let disk = SimDisk::new(1);
     disk.set_limit(Some(64 << 10));
-    let (a, b) = (create(&disk, "a"), create(&disk, "b"));
+    let a = create(&disk, "a");
+    let b = create(&disk, "b");
     now(a.zero(0, 40 << 10)).unwrap();
     write(&b, 0, vec![1; 20 << 10]).unwrap();
     let space = now(disk.space(root())).unwrap();

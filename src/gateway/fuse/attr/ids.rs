@@ -33,9 +33,10 @@ impl Ids {
     pub fn new(own: (Uid, Gid), local: (u32, u32), rights: Rights, kernel_checks: bool) -> Ids {
         // Do not swap ids if an administrator's mount serves all local users: the swap would give
         // one of them root's files.
-        let local = match kernel_checks && rights.admin {
-            true => (own.0.0, own.1.0),
-            false => local,
+        let local = if kernel_checks && rights.admin {
+            (own.0.0, own.1.0)
+        } else {
+            local
         };
         Ids {
             kernel_checks,
@@ -103,15 +104,18 @@ impl Ids {
 
     /// Returns whether the identity has all rights in `mask`: `R_OK`, `W_OK` and `X_OK`.
     pub fn may(&self, stat: &Stat, mask: i32) -> bool {
-        let (wanted, rights) = ((mask & 0o7) as u16, self.rights.read());
+        let wanted = (mask & 0o7) as u16;
+        let rights = self.rights.read();
         if rights.admin {
             // Like root, an administrator executes only what some user may execute.
             return mask & libc::X_OK == 0 || stat.kind == Kind::Dir || stat.mode & 0o111 != 0;
         }
-        let shift = match stat.uid == self.own.0 {
-            true => 6,
-            false if rights.groups.contains(&stat.gid) => 3,
-            false => 0,
+        let shift = if stat.uid == self.own.0 {
+            6
+        } else if rights.groups.contains(&stat.gid) {
+            3
+        } else {
+            0
         };
         (stat.mode >> shift) & wanted == wanted
     }
@@ -179,7 +183,8 @@ mod tests {
 
     #[test]
     fn only_the_first_class_that_fits_counts() {
-        let (user, admin) = (ids(false, false), ids(true, false));
+        let user = ids(false, false);
+        let admin = ids(true, false);
         assert!(!user.may(&file(70, 72, 0o066), libc::R_OK));
         assert!(user.may(&file(5, 72, 0o060), libc::R_OK | libc::W_OK));
         assert!(!user.may(&file(5, 72, 0o046), libc::R_OK | libc::W_OK));

@@ -130,10 +130,14 @@ impl Stat {
         let Effect::Attrs(attrs) = output.effect else {
             return false;
         };
-        (self.mode, self.uid, self.gid) = (attrs.mode, attrs.uid, attrs.gid);
-        (self.mtime, self.ctime) = (attrs.mtime, attrs.ctime);
+        self.mode = attrs.mode;
+        self.uid = attrs.uid;
+        self.gid = attrs.gid;
+        self.mtime = attrs.mtime;
+        self.ctime = attrs.ctime;
         if self.kind != Kind::Dir {
-            (self.size, self.generation) = (attrs.size, attrs.generation);
+            self.size = attrs.size;
+            self.generation = attrs.generation;
             self.version = output.etag.version.0;
         }
         true
@@ -211,9 +215,10 @@ pub(super) fn timestamp(time: SystemTime) -> Timestamp {
 
 fn system_time(time: Timestamp) -> SystemTime {
     let seconds = Duration::from_secs(time.seconds().unsigned_abs());
-    let whole = match time.seconds() < 0 {
-        true => UNIX_EPOCH.checked_sub(seconds),
-        false => UNIX_EPOCH.checked_add(seconds),
+    let whole = if time.seconds() < 0 {
+        UNIX_EPOCH.checked_sub(seconds)
+    } else {
+        UNIX_EPOCH.checked_add(seconds)
     };
     let nanos = Duration::from_nanos(time.nanos().into());
     (whole.and_then(|whole| whole.checked_add(nanos))).unwrap_or(UNIX_EPOCH)
@@ -235,7 +240,8 @@ mod tests {
 
     #[test]
     fn device_numbers_have_the_encoding_of_linux() {
-        let (major, minor) = (0xabc, 0x12345);
+        let major = 0xabc;
+        let minor = 0x12345;
         let mut stat = Stat::bare(FileId(2), Kind::CharDevice);
         stat.set_special(&Special::CharDevice(Device { major, minor }));
         assert_eq!(u64::from(stat.rdev), libc::makedev(major, minor));

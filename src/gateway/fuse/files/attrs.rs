@@ -303,9 +303,10 @@ impl Files {
             }
             contents.push(content);
         }
-        let removed = match files.is_empty() {
-            true => request.await?,
-            false => self.bounded(request).await?,
+        let removed = if files.is_empty() {
+            request.await?
+        } else {
+            self.bounded(request).await?
         };
         files.iter().for_each(|file| self.mark_unlinked(file));
         Ok(removed)

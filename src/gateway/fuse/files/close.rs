@@ -71,7 +71,8 @@ impl Files {
         ) else {
             return false;
         };
-        let (pids, inodes) = ([of.opener, caller.pid], [of.file.id.0, of.file.inode]);
+        let pids = [of.opener, caller.pid];
+        let inodes = [of.file.id.0, of.file.inode];
         let is_writing = move |pid| process::is_writing(pid, inodes, name.as_str());
         let asked = (self.inodes.env).run_blocking(move || pids.into_iter().any(is_writing));
         timeout(PROC_TIMEOUT, asked).await.unwrap_or(false)
@@ -107,9 +108,10 @@ impl Files {
         let file = &descriptor.file;
         // The owners of `flock` and open file description locks end here.
         let owners = file.owners.using(Some(fh));
-        let releasing = match owners.is_empty() {
-            true => None,
-            false => Some(file.owners.releasing.read().await),
+        let releasing = if owners.is_empty() {
+            None
+        } else {
+            Some(file.owners.releasing.read().await)
         };
         let is_last = self.leave(&descriptor);
         for owner in owners {

@@ -96,7 +96,8 @@ impl Files {
         self.inodes.retire(file.inode);
         let mut view = file.view.lock();
         if view.home == Home::File {
-            (view.home, view.dirty_since) = (Home::Unlinked, None);
+            view.home = Home::Unlinked;
+            view.dirty_since = None;
         }
     }
 
@@ -109,7 +110,8 @@ impl Files {
                 content.tokens.push(token);
             }
         }
-        let (started, dirty_since) = (self.clock(), file.view.lock().dirty_since);
+        let started = self.clock();
+        let dirty_since = file.view.lock().dirty_since;
         let is_recent = dirty_since.is_some_and(|since| started < since + CONCURRENT_WITHIN);
         let may_repeat = is_recent && content.is_unsaved && content.handle.size() == 0;
         let mut sent = self.bounded(self.send_once(file, content)).await;

@@ -128,19 +128,21 @@ impl Files {
     /// administrator can always give it the file's owner and group.
     fn attrs_of_copy(&self, file: &OpenFile) -> AttrChanges {
         let stat = file.view.lock().stat.clone();
-        match self.inodes.ids.is_admin() {
-            true => AttrChanges {
+        if self.inodes.ids.is_admin() {
+            AttrChanges {
                 uid: Some(stat.uid),
                 gid: Some(stat.gid),
                 ..AttrChanges::mode(stat.mode & 0o777)
-            },
-            false => AttrChanges::mode(0o600),
+            }
+        } else {
+            AttrChanges::mode(0o600)
         }
     }
 
     fn name_of_copy(&self, path: &DfsPath, number: u32, bytes_max: usize) -> String {
         let system = rustix::system::uname();
-        let (host, name) = (system.nodename().to_string_lossy(), path.name());
+        let host = system.nodename().to_string_lossy();
+        let name = path.name();
         let name = name.as_ref().map_or("", Name::as_str);
         copy_name(name, &host, self.inodes.now().seconds(), number, bytes_max)
     }
@@ -156,10 +158,12 @@ impl Files {
             let name = self.name_of_copy(&path, 1, NAME_BYTES_MAX - 32);
             dir.join("conflicts").join(format!("{name}-{}", file.inode))
         });
-        let (copy, handle) = (copy.clone(), &content.handle);
+        let copy = copy.clone();
+        let handle = &content.handle;
         let mut partial = copy.clone().into_os_string();
         partial.push(PARTIAL);
-        let (partial, size) = (PathBuf::from(partial), handle.size());
+        let partial = PathBuf::from(partial);
+        let size = handle.size();
         let local = self.on_disk(&partial, move |path| create(path, size));
         let mut local = LocalCopy {
             file: Arc::new(local.await?),
@@ -170,7 +174,8 @@ impl Files {
         };
 
         // Save the changed bytes first, because they exist nowhere else.
-        let (changed, mut start) = (handle.dirty_ranges(), 0);
+        let changed = handle.dirty_ranges();
+        let mut start = 0;
         for bytes in &changed {
             let mut rest = bytes.clone();
             while !rest.is_empty() {
@@ -280,9 +285,10 @@ fn create(path: &Path, size: u64) -> std::io::Result<File> {
 /// Fails before a copy fills the local disk: a file in the cluster can be far larger than that.
 fn ensure_space(file: &File) -> std::io::Result<()> {
     let disk = rustix::fs::fstatvfs(file)?;
-    match disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
-        true => Err(std::io::ErrorKind::StorageFull.into()),
-        false => Ok(()),
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
+        Err(std::io::ErrorKind::StorageFull.into())
+    } else {
+        Ok(())
     }
 }
 

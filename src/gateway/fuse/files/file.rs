@@ -112,7 +112,8 @@ impl Content {
     }
 
     pub(super) fn mark_committed(&mut self) {
-        (self.is_unsaved, self.is_replacing) = (false, false);
+        self.is_unsaved = false;
+        self.is_replacing = false;
         self.appended_from = None;
         self.tokens.clear();
     }
@@ -171,7 +172,8 @@ impl View {
 
     /// Records that the cluster has newer attributes.
     pub(super) fn expire(&mut self, now: Duration) {
-        (self.checked, self.outdated_at) = (None, now);
+        self.checked = None;
+        self.outdated_at = now;
     }
 
     /// Makes all descriptors stale, because another writer's generation has replaced theirs.

@@ -36,7 +36,8 @@ impl Files {
 
     /// Opens the newest version at a path, also of a file that the identity may only write.
     pub(super) async fn open_at(&self, path: &DfsPath) -> dfs_client::Result<FileHandle> {
-        let (client, options) = (&self.inodes.client, &self.handle_options);
+        let client = &self.inodes.client;
+        let options = &self.handle_options;
         let denied = match client.files().open(path, options).await {
             Err(error) if error.is(Reason::NoReadPermission) => error,
             opened => return opened,
@@ -56,9 +57,10 @@ impl Files {
     pub(super) async fn open_by_id(&self, id: FileId) -> dfs_client::Result<FileHandle> {
         let open = |path: DfsPath| async move {
             let handle = self.open_at(&path).await?;
-            match stat_of(&handle)?.id == id {
-                true => Ok(handle),
-                false => Err(Reason::StalePath.at(&path)),
+            if stat_of(&handle)?.id == id {
+                Ok(handle)
+            } else {
+                Err(Reason::StalePath.at(&path))
             }
         };
         self.bounded(self.inodes.with_path(id, open)).await
@@ -200,7 +202,8 @@ impl Files {
             newest.replace().await?;
             newest.set_attrs(content.handle.staged_attrs().clone());
             newest.set_attrs(modified_at(self.inodes.now()));
-            (content.handle, content.is_replacing) = (newest, true);
+            content.handle = newest;
+            content.is_replacing = true;
             file.view.lock().load(&content.handle, self.inodes.now());
         }
         Ok(())
@@ -218,7 +221,8 @@ impl Files {
         content: &mut Content,
         how: Follow,
     ) -> dfs_client::Result<Refreshed> {
-        let (started, cache_started) = (self.clock(), self.inodes.start());
+        let started = self.clock();
+        let cache_started = self.inodes.start();
         let newest = match self.open_by_id(file.id).await {
             Err(error) if error.code == Code::NotFound => {
                 file.view.lock().is_gone = true;

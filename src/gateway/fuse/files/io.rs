@@ -93,9 +93,10 @@ impl Files {
         // For an append, the kernel's offset is a size that it has cached.
         let size = content.handle.size();
         let is_misplaced = appends && offset != size;
-        let change = match appends {
-            true => ContentChange::Append(&data),
-            false => ContentChange::Write(offset, &data),
+        let change = if appends {
+            ContentChange::Append(&data)
+        } else {
+            ContentChange::Write(offset, &data)
         };
         let bypasses_pages = {
             let mut view = file.view.lock();
@@ -181,7 +182,8 @@ impl Files {
         offset_out: u64,
         len: u64,
     ) -> Result<u64> {
-        let (source, target) = (self.descriptor(fh_in)?, self.descriptor(fh_out)?);
+        let source = self.descriptor(fh_in)?;
+        let target = self.descriptor(fh_out)?;
         self.follow_if_due(&source.file).await?;
         let slice = self.readable(&source).await?.handle.slice(offset_in, len);
         let copied = slice.len();
@@ -203,7 +205,8 @@ impl Files {
         content: &mut Content,
         change: ContentChange<'_>,
     ) -> Result<()> {
-        let (size, handle) = (content.handle.size(), &mut content.handle);
+        let size = content.handle.size();
+        let handle = &mut content.handle;
         let is_void = match change {
             ContentChange::Resize(new) => new == size,
             // Truncating an empty file is no change. Many machines open a lock file with `O_TRUNC`

@@ -38,7 +38,9 @@ impl Files {
     /// Returns a lock that would block this one. The pid is 0 for a lock of another machine.
     pub async fn getlk(&self, fh: u64, lock: Lock) -> Result<Option<Lock>> {
         let descriptor = self.descriptor(fh)?;
-        let (file, owner, range) = (&descriptor.file, Owner::Fcntl(lock.owner), range_of(&lock)?);
+        let file = &descriptor.file;
+        let owner = Owner::Fcntl(lock.owner);
+        let range = range_of(&lock)?;
         let Some(mode) = lock.mode else {
             // `F_OFD_GETLK` with `F_UNLCK` asks for the owner's own lock.
             let mut own = file.owners.held_by(owner).into_iter();
@@ -70,7 +72,8 @@ impl Files {
 
     /// Takes or releases an `fcntl` lock.
     pub async fn setlk(&self, c: &Caller, fh: u64, lock: Lock, wait: bool) -> Result<()> {
-        let (owner, range) = (Owner::Fcntl(lock.owner), range_of(&lock)?);
+        let owner = Owner::Fcntl(lock.owner);
+        let range = range_of(&lock)?;
         self.set(c, fh, owner, range, lock, wait).await
     }
 
@@ -140,7 +143,8 @@ impl Files {
         wanted: Locked,
         wait: bool,
     ) -> Result<()> {
-        let (file, owner) = (&*descriptor.file, wanted.owner);
+        let file = &*descriptor.file;
+        let owner = wanted.owner;
         {
             // With `open(O_TRUNC)` and then a lock, the truncation must not hit the current holder.
             let mut content = file.content.lock().await;
@@ -156,10 +160,11 @@ impl Files {
                 return lock_locally(caller, file, wanted, wait).await;
             }
             let Err(errno) = self.acquire(caller, file, &lease, wanted, wait).await else {
-                match file.owners.granted(wanted, &lease) {
-                    true => break,
+                if file.owners.granted(wanted, &lease) {
+                    break;
+                } else {
                     // Dropping the lease releases it.
-                    false => continue,
+                    continue;
                 }
             };
             // Wait for a concurrent unlink, which holds this lock until it has its response.
@@ -212,9 +217,10 @@ impl Files {
         let files = self.files_of(file.id);
         let (committed, _contents) = self.commit_before_unlock(file, &files).await;
         let is_local = file.view.lock().home == Home::Unlinked;
-        let unlocked = match is_local {
-            true => Ok(()),
-            false => self.bounded(lease.unlock(range)).await,
+        let unlocked = if is_local {
+            Ok(())
+        } else {
+            self.bounded(lease.unlock(range)).await
         };
         match (&unlocked, ends_lease) {
             (Ok(()), _) => file.owners.unlock(owner, range),
@@ -227,9 +233,10 @@ impl Files {
 
     /// Commits the file and releases all locks of an owner, as when it closes the file.
     pub(super) async fn unlock_all(&self, file: &OpenFile, owner: Owner) -> Result<()> {
-        let files = match file.owners.held_by(owner).is_empty() {
-            true => Vec::new(),
-            false => self.files_of(file.id),
+        let files = if file.owners.held_by(owner).is_empty() {
+            Vec::new()
+        } else {
+            self.files_of(file.id)
         };
         let (committed, contents) = self.commit_before_unlock(file, &files).await;
         let lease = file.owners.remove(owner);
@@ -262,7 +269,8 @@ impl Files {
         file: &OpenFile,
         files: &'a [Arc<OpenFile>],
     ) -> (Result<()>, Vec<MutexGuard<'a, Content>>) {
-        let (mut own, mut contents) = (Ok(()), Vec::new());
+        let mut own = Ok(());
+        let mut contents = Vec::new();
         for each in files {
             let mut content = each.content.lock().await;
             // The failure of another node id is logged, and reaches its own descriptors.
@@ -342,7 +350,8 @@ fn errno_of(error: &Error) -> Errno {
 }
 
 fn range_of(lock: &Lock) -> Result<ByteRange> {
-    let (start, end) = (lock.start, lock.end.min(FCNTL_END - 1) + 1);
+    let start = lock.start;
+    let end = lock.end.min(FCNTL_END - 1) + 1;
     let range = (start < end).then_some(ByteRange { start, end });
     range.ok_or(Errno::EINVAL)
 }

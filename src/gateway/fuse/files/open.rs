@@ -97,22 +97,27 @@ impl Files {
             return Err(Errno::ESTALE);
         }
         let size = file.view.lock().stat.size;
-        match needs_lookup(size.min(stat.size)) {
-            true => Err(self.retry(caller, inode, self.inodes.place(id), Some((stat, None)))),
-            false => Ok(file),
+        if needs_lookup(size.min(stat.size)) {
+            Err(self.retry(caller, inode, self.inodes.place(id), Some((stat, None))))
+        } else {
+            Ok(file)
         }
     }
 
     /// Opens what the inode's name leads to. Fails with ESTALE unless the inode can show that.
     async fn open_by_name(&self, caller: &Caller, inode: u64) -> Result<Newest> {
         let id = self.inodes.file_id(inode);
-        let (place, path) = (self.inodes.place(id), self.inodes.path_by_name(id));
+        let place = self.inodes.place(id);
+        let path = self.inodes.path_by_name(id);
         let opened = self.newest(async { self.open_at(&path?).await });
         let (errno, newest) = match opened.await {
-            Ok(newest) if newest.stat.id == id => match self.inodes.inode_of(id) == inode {
-                true => return Ok(newest),
-                false => (Errno::ESTALE, Some(newest)),
-            },
+            Ok(newest) if newest.stat.id == id => {
+                if self.inodes.inode_of(id) == inode {
+                    return Ok(newest);
+                } else {
+                    (Errno::ESTALE, Some(newest))
+                }
+            }
             Ok(other) => {
                 let path = other.handle.path().clone();
                 let errno = self
@@ -157,7 +162,8 @@ impl Files {
         if !self.inodes.ids.kernel_checks || caller.uid == 0 {
             return true;
         }
-        let (attr, wanted) = (self.inodes.ids.file_attr(stat), access_mask(flags) as u16);
+        let attr = self.inodes.ids.file_attr(stat);
+        let wanted = access_mask(flags) as u16;
         let granted = match (attr.uid == caller.uid, attr.gid == caller.gid) {
             (true, _) => attr.perm >> 6,
             (false, true) => attr.perm >> 3,
@@ -171,7 +177,8 @@ impl Files {
         &self,
         open: impl Future<Output = dfs_client::Result<FileHandle>>,
     ) -> dfs_client::Result<Newest> {
-        let (asked, started) = (self.clock(), self.inodes.start());
+        let asked = self.clock();
+        let started = self.inodes.start();
         let handle = open.await?;
         let stat = stat_of(&handle)?;
         self.inodes.learn(started, stat.clone());
@@ -185,9 +192,10 @@ impl Files {
     /// Checks the identity's rights. The cluster lets an owner read and write whatever the mode, and
     /// would reject another writer only at its commit.
     fn check_access(&self, stat: &Stat, flags: OpenFlags) -> Result<()> {
-        match self.inodes.ids.may(stat, access_mask(flags)) {
-            true => Ok(()),
-            false => Err(Errno::EACCES),
+        if self.inodes.ids.may(stat, access_mask(flags)) {
+            Ok(())
+        } else {
+            Err(Errno::EACCES)
         }
     }
 
@@ -221,7 +229,8 @@ impl Files {
         reserved: Use,
         flags: OpenFlags,
     ) -> Result<Opened> {
-        let (access, truncates) = (flags.0 & libc::O_ACCMODE, flags.0 & libc::O_TRUNC != 0);
+        let access = flags.0 & libc::O_ACCMODE;
+        let truncates = flags.0 & libc::O_TRUNC != 0;
         let can_write = access != libc::O_RDONLY || truncates;
         // Bypass the page cache. Pages are of no use to a descriptor that cannot read, and wrong
         // for one that appends.
@@ -285,7 +294,8 @@ impl Files {
         mode: u32,
         flags: OpenFlags,
     ) -> Result<(Entry, Opened)> {
-        let (parent, name) = (self.inodes.file_id(parent), errno::name(name)?);
+        let parent = self.inodes.file_id(parent);
+        let name = errno::name(name)?;
         let attrs = self.inodes.for_new(caller, parent, Some(mode)).await;
         let attrs = attrs.map_err(|error| errno::report("create", &error))?;
         let create = |path: DfsPath| {
@@ -349,9 +359,10 @@ impl Files {
         };
         self.check_access(&newest.stat, flags)?;
         // The kernel checks no permission on a file that it takes for newly created.
-        match self.is_surely_allowed(caller, &newest.stat, flags) {
-            true => Ok(Some(newest)),
-            false => Err(Errno::ESTALE),
+        if self.is_surely_allowed(caller, &newest.stat, flags) {
+            Ok(Some(newest))
+        } else {
+            Err(Errno::ESTALE)
         }
     }
 
@@ -368,7 +379,8 @@ impl Files {
         if is_new {
             flags.0 &= !libc::O_TRUNC;
         }
-        let (stat, ttl) = (newest.stat.clone(), Duration::ZERO);
+        let stat = newest.stat.clone();
+        let ttl = Duration::ZERO;
         let mut entry = self.inodes.entry(parent, name, &Known { stat, ttl });
         let inode = entry.attr.ino.0;
         let opened = async {

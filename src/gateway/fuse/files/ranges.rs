@@ -92,7 +92,8 @@ mod tests {
             let mut ranges = Ranges::default();
             let mut model = [[None; BYTES]; 3];
             for (who, start, len, mode) in steps {
-                let (owner, end) = (Owner::Fcntl(who as u64), BYTES.min(start + len));
+                let owner = Owner::Fcntl(who as u64);
+                let end = BYTES.min(start + len);
                 let range = ByteRange { start: start as u64, end: end as u64 };
                 let mode = [None, Some(RangeMode::Shared), Some(RangeMode::Exclusive)][mode];
                 match mode {

@@ -133,7 +133,8 @@ impl Files {
     }
 
     pub(super) fn reserve(&self, id: FileId, inode: u64) -> Use {
-        let (slots, key) = (self.slots.clone(), (id, inode));
+        let slots = self.slots.clone();
+        let key = (id, inode);
         slots.lock().entry(key).or_default().uses += 1;
         Use { slots, key }
     }
@@ -241,9 +242,10 @@ impl Descriptor {
     /// Fails with ESTALE if the file has left this descriptor's generation.
     pub(super) fn ensure_current(&self) -> Result<()> {
         let view = self.file.view.lock();
-        match self.epoch.load(Ordering::Relaxed) == view.epoch {
-            true => Ok(()),
-            false => Err(Errno::ESTALE),
+        if self.epoch.load(Ordering::Relaxed) == view.epoch {
+            Ok(())
+        } else {
+            Err(Errno::ESTALE)
         }
     }
 }

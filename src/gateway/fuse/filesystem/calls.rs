@@ -118,7 +118,8 @@ impl fuser::Filesystem for Filesystem {
         _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>, _: Option<BsdFileFlags>,
         _kill_suid_gid: bool, reply: ReplyAttr,
     ) {
-        let (mode, handle) = (mode.map(|mode| mode & PERMISSIONS), fh.map(|fh| fh.0));
+        let mode = mode.map(|mode| mode & PERMISSIONS);
+        let handle = fh.map(|fh| fh.0);
         let changes = SetAttr { mode, uid, gid, size, atime, mtime, handle };
         let abandon = if size.is_some() { OnExit } else { OnStop };
         self.0.serve(req, abandon, reply, |fs, c| async move {
@@ -166,7 +167,8 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner,
         reply: ReplyEntry,
     ) {
-        let (name, target) = (name.to_owned(), target.to_owned());
+        let name = name.to_owned();
+        let target = target.to_owned();
         self.0.serve(req, OnStop, reply, |fs, c| async move {
             fs.namespace.symlink(&c, parent.0, &name, &target).await
         });
@@ -197,7 +199,8 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, parent: INodeNo, name: &OsStr, new_parent: INodeNo, new_name: &OsStr,
         flags: RenameFlags, _: Option<Owner>, reply: ReplyEmpty,
     ) {
-        let (name, new_name) = (name.to_owned(), new_name.to_owned());
+        let name = name.to_owned();
+        let new_name = new_name.to_owned();
         self.0.serve(req, OnStop, reply, |fs, c| async move {
             fs.namespace.rename(&c, parent.0, &name, new_parent.0, &new_name, flags).await
         });
@@ -243,7 +246,8 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, inode: INodeNo, name: &OsStr, value: &[u8], flags: i32, _position: u32,
         reply: ReplyEmpty,
     ) {
-        let (name, value) = (name.to_owned(), value.to_vec());
+        let name = name.to_owned();
+        let value = value.to_vec();
         self.0.serve(req, OnStop, reply, |fs, _| async move {
             fs.namespace.setxattr(inode.0, &name, &value, flags).await
         });
@@ -260,7 +264,9 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, flags: i32,
         _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
     ) {
-        let (name, mode, flags) = (name.to_owned(), mode & PERMISSIONS, OpenFlags(flags));
+        let name = name.to_owned();
+        let mode = mode & PERMISSIONS;
+        let flags = OpenFlags(flags);
         self.0.serve(req, OnStop, reply, |fs, c| async move {
             fs.files.create(&c, parent.0, &name, mode, flags).await
         });
@@ -368,7 +374,8 @@ impl fuser::Filesystem for Filesystem {
         wait: bool, reply: ReplyEmpty,
     ) {
         self.0.serve(req, lock_abandon(kind), reply, |fs, c| async move {
-            let (start, end) = (0, i64::MAX as u64);
+            let start = 0;
+            let end = i64::MAX as u64;
             let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };
             fs.files.flock(&c, fh.0, lock, wait).await
         });

@@ -95,8 +95,10 @@ reply!(ReplyStatx, Attr, |reply, it| {
 
 reply!(ReplyStatfs, Statfs, |reply, it| {
     let blocks = |bytes| bytes / u64::from(BLOCK_BYTES);
-    let (total, free) = (blocks(it.total_bytes), blocks(it.free_bytes));
-    let (unit, name) = (BLOCK_BYTES, NAME_BYTES_MAX as u32);
+    let total = blocks(it.total_bytes);
+    let free = blocks(it.free_bytes);
+    let unit = BLOCK_BYTES;
+    let name = NAME_BYTES_MAX as u32;
     reply.statfs(total, free, free, it.files, it.free_files, unit, name, unit);
 });
 
@@ -136,8 +138,10 @@ reply!(
     ReplyCreate,
     (Entry, Opened),
     |reply, (it, opened)| {
-        let (generation, handle) = (Generation(it.generation), FileHandle(opened.handle));
-        let (attr_ttl, entry_ttl) = (&it.attr_ttl, &it.entry_ttl);
+        let generation = Generation(it.generation);
+        let handle = FileHandle(opened.handle);
+        let attr_ttl = &it.attr_ttl;
+        let entry_ttl = &it.entry_ttl;
         reply.created_with_ttls(
             attr_ttl,
             entry_ttl,
@@ -206,11 +210,13 @@ impl ReplyEntries {
 
     /// Adds an entry, after which the listing continues at `offset`. Returns `false` if it does not fit.
     pub fn add(&self, offset: u64, name: &OsStr, entry: &Entry) -> bool {
-        let (attr, generation) = (&entry.attr, Generation(entry.generation));
+        let attr = &entry.attr;
+        let generation = Generation(entry.generation);
         let is_full = match &mut *self.0.lock() {
             Some(Entries::Plain(reply)) => reply.add(attr.ino, offset, attr.kind, name),
             Some(Entries::Plus(reply)) => {
-                let (attr_ttl, entry_ttl) = (&entry.attr_ttl, &entry.entry_ttl);
+                let attr_ttl = &entry.attr_ttl;
+                let entry_ttl = &entry.entry_ttl;
                 reply.add_with_ttls(
                     attr.ino, offset, name, attr_ttl, entry_ttl, attr, generation,
                 )

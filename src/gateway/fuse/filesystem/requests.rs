@@ -130,9 +130,10 @@ impl Requests {
 
     /// Replaces the EINTR of a lock wait that `close` has ended. The caller has received no signal.
     fn explain(&self, errno: Errno) -> Errno {
-        match errno == Errno::EINTR && self.is_closed.load(Ordering::SeqCst) {
-            true => Errno::ENOTCONN,
-            false => errno,
+        if errno == Errno::EINTR && self.is_closed.load(Ordering::SeqCst) {
+            Errno::ENOTCONN
+        } else {
+            errno
         }
     }
 

@@ -89,7 +89,8 @@ impl Cache {
     /// Returns the attributes of a file, however old they are.
     pub fn attrs(&self, id: FileId, now: Duration) -> Option<Known> {
         let (stat, at) = self.attrs.get(&id)?;
-        let (stat, ttl) = (stat.clone(), self.ttl(*at, now));
+        let stat = stat.clone();
+        let ttl = self.ttl(*at, now);
         Some(Known { stat, ttl })
     }
 
@@ -152,7 +153,8 @@ impl Cache {
         let is_superseded = self.changed_since(Subject::Attrs(stat.id), at)
             || (self.attrs.get(&stat.id)).is_some_and(|(_, cached)| *cached > at);
         if is_superseded {
-            let (cached, ttl) = (self.attrs(stat.id, now), Duration::ZERO);
+            let cached = self.attrs(stat.id, now);
+            let ttl = Duration::ZERO;
             return (cached.filter(|known| !known.ttl.is_zero())).unwrap_or(Known { stat, ttl });
         }
         self.attrs.insert(stat.id, (stat.clone(), at));
@@ -169,9 +171,10 @@ impl Cache {
         at: Duration,
         now: Duration,
     ) -> LookedUp {
-        let entry_ttl = match self.name_changed(dir, name, at) {
-            true => Duration::ZERO,
-            false => self.ttl(at, now),
+        let entry_ttl = if self.name_changed(dir, name, at) {
+            Duration::ZERO
+        } else {
+            self.ttl(at, now)
         };
         let known = self.learn(stat, at, now);
         LookedUp { known, entry_ttl }
@@ -188,7 +191,8 @@ impl Cache {
         let stat = entry.stat.clone();
         match stat.kind {
             _ if entry.is_bare => {
-                let (cached, ttl) = (self.attrs(stat.id, now), Duration::ZERO);
+                let cached = self.attrs(stat.id, now);
+                let ttl = Duration::ZERO;
                 let known = cached.unwrap_or(Known { stat, ttl });
                 let entry_ttl = ttl;
                 LookedUp { known, entry_ttl }

@@ -101,9 +101,10 @@ impl Inodes {
         dir: FileId,
         mode: Option<u32>,
     ) -> Result<AttrChanges> {
-        let parent = match self.ids.kernel_checks {
-            true => Some(self.stat(dir).await?.stat),
-            false => None,
+        let parent = if self.ids.kernel_checks {
+            Some(self.stat(dir).await?.stat)
+        } else {
+            None
         };
         Ok(self.ids.for_new(caller, parent.as_ref(), mode))
     }
@@ -219,9 +220,10 @@ impl Inodes {
                 }
                 page => page?,
             };
-            match page.dir.id == dir {
-                true => Ok((page, read_at)),
-                false => Err(Reason::StalePath.at(&path)),
+            if page.dir.id == dir {
+                Ok((page, read_at))
+            } else {
+                Err(Reason::StalePath.at(&path))
             }
         };
         let (page, read_at) = self.with_entry(dir, request).await?;
@@ -319,7 +321,8 @@ impl Inodes {
 
 async fn rights(client: &Client) -> Result<Rights> {
     let me = client.admin().call(admin::WhoAmI).await?;
-    let (admin, mut groups) = (me.admin, vec![me.gid]);
+    let admin = me.admin;
+    let mut groups = vec![me.gid];
     if !me.groups.is_empty() {
         let names = client.fs().all_account_names().await?;
         groups.extend(me.groups.iter().filter_map(|group| names.gid(group)));

@@ -192,7 +192,8 @@ pub(super) mod tests {
 
     #[test]
     fn only_consecutive_pages_of_one_version_are_joined() {
-        let (mut listings, at) = (Listings::new(), Duration::ZERO);
+        let mut listings = Listings::new();
+        let at = Duration::ZERO;
         listings.insert(DIR, &page(None, &["a", "c"], 5, at));
         listings.insert(DIR, &page(Some("d"), &["e"], 5, at));
         listings.insert(DIR, &page(Some("c"), &["e"], 4, at));
@@ -207,7 +208,8 @@ pub(super) mod tests {
 
     #[test]
     fn the_same_version_renews_a_listing_and_a_newer_one_drops_it() {
-        let (mut listings, later) = (Listings::new(), Duration::from_secs(9));
+        let mut listings = Listings::new();
+        let later = Duration::from_secs(9);
         listings.insert(DIR, &page(None, &["z"], 5, Duration::ZERO));
         listings.validate(DIR, 5, later);
         listings.validate(DIR, 4, 2 * later);

@@ -44,7 +44,8 @@ impl Follow<'_> {
         if self.attempts >= ATTEMPTS_MAX {
             return Err(self.lost("it keeps being renamed"));
         }
-        let (inodes, id) = (self.inodes, self.id);
+        let inodes = self.inodes;
+        let id = self.id;
         let _renames = inodes.pause_renames().await;
         if inodes.path(id)? == self.path {
             match Box::pin(inodes.client.fs().locate(id, &self.path)).await? {
@@ -180,9 +181,10 @@ impl Inodes {
     pub fn path_by_name(&self, id: FileId) -> Result<DfsPath> {
         self.locked(|state, now| {
             let path = state.table.path(id)?;
-            match state.table.take_displaced(id, now) {
-                true => Err(Reason::StalePath.at(&path)),
-                false => Ok(path),
+            if state.table.take_displaced(id, now) {
+                Err(Reason::StalePath.at(&path))
+            } else {
+                Ok(path)
             }
         })
     }

@@ -62,10 +62,12 @@ impl Inodes {
         ids: Ids,
         root_stat: Stat,
     ) -> Inodes {
-        let (root, now) = (root_stat.id, env.clock.now());
-        let max_age = match options.strict {
-            true => Duration::ZERO,
-            false => MAX_AGE,
+        let root = root_stat.id;
+        let now = env.clock.now();
+        let max_age = if options.strict {
+            Duration::ZERO
+        } else {
+            MAX_AGE
         };
         let state = State {
             table: Table::new(root, options.root.clone()),
@@ -155,7 +157,8 @@ impl Inodes {
 
     /// Returns the reply to a GETATTR or SETATTR. `st_ino` is the file id, whatever the node id.
     pub fn attr(&self, known: &Known) -> Attr {
-        let (attr, ttl) = (self.ids.file_attr(&known.stat), known.ttl);
+        let attr = self.ids.file_attr(&known.stat);
+        let ttl = known.ttl;
         Attr { attr, ttl }
     }
 
@@ -185,7 +188,8 @@ impl Inodes {
         self.expire_in_kernel(previous);
         if inode != id.0 {
             // fuser sends one number as both node id and `st_ino`. The next GETATTR corrects that.
-            (entry.attr.ino, entry.attr_ttl) = (INodeNo(inode), Duration::ZERO);
+            entry.attr.ino = INodeNo(inode);
+            entry.attr_ttl = Duration::ZERO;
         }
         entry
     }
@@ -277,9 +281,10 @@ impl Inodes {
             state
                 .cache
                 .change(stat.id, exact.then(|| stat.clone()), now);
-            let ttl = match exact {
-                true => state.cache.ttl(now, now),
-                false => Duration::ZERO,
+            let ttl = if exact {
+                state.cache.ttl(now, now)
+            } else {
+                Duration::ZERO
             };
             Known { stat, ttl }
         })
@@ -340,7 +345,8 @@ impl State {
         match time {
             Some(time) => self.cache.amend(dir, now, |stat| {
                 if stat.ctime <= time {
-                    (stat.mtime, stat.ctime) = (time, time);
+                    stat.mtime = time;
+                    stat.ctime = time;
                 }
             }),
             None => self.cache.change(dir, None, now),

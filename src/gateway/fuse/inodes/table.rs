@@ -75,9 +75,10 @@ impl Table {
     }
 
     pub fn inode_of(&self, id: FileId) -> u64 {
-        match id == self.root {
-            true => ROOT_INODE,
-            false => self.current.get(&id).copied().unwrap_or(id.0),
+        if id == self.root {
+            ROOT_INODE
+        } else {
+            self.current.get(&id).copied().unwrap_or(id.0)
         }
     }
 
@@ -151,7 +152,8 @@ impl Table {
             if let Some(alias) = self.current.remove(&id) {
                 self.aliases.remove(&alias);
             }
-            (id, references) = (parent, 1);
+            id = parent;
+            references = 1;
         }
     }
 
@@ -212,13 +214,15 @@ impl Table {
         ids: &[FileId],
         until: Duration,
     ) -> Option<Vec<Place>> {
-        let root_depth = match self.root == FileId::ROOT {
-            true => 0,
-            false => 1 + ids.iter().position(|id| *id == self.root)?,
+        let root_depth = if self.root == FileId::ROOT {
+            0
+        } else {
+            1 + ids.iter().position(|id| *id == self.root)?
         };
         let mut ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
         self.root_path = ancestors.find(|above| above.depth() == root_depth)?;
-        let (mut parent, mut left) = (self.root, Vec::new());
+        let mut parent = self.root;
+        let mut left = Vec::new();
         let former = Vec::from_iter(ids.iter().map(|id| self.path(*id).ok()));
         for ((id, name), former) in ids.iter().zip(path.names()).zip(former).skip(root_depth) {
             if let Some(previous) = self.acquire(*id, parent, &name) {
@@ -247,7 +251,8 @@ impl Table {
             return None;
         }
         self.displaced.retain(|_, (_, until)| now < *until);
-        let (mut id, mut names) = (id, Vec::new());
+        let mut id = id;
+        let mut names = Vec::new();
         loop {
             if let Some((former, _)) = self.displaced.get(&id) {
                 let join = |path: DfsPath, name| path.join(name).ok();
@@ -391,7 +396,9 @@ mod tests {
             let mut table = Table::new(ROOT, path("/m"));
             let mut lookups: Vec<u64> = Vec::new();
             for (action, id, other) in steps {
-                let (id, other, new_name) = (FileId(id), FileId(other), name("n"));
+                let id = FileId(id);
+                let other = FileId(other);
+                let new_name = name("n");
                 match action {
                     0 | 1 if id != other => lookups.push(table.enter(id, other, &new_name).0),
                     2 => drop(table.relink(id, other, &new_name)),

@@ -46,9 +46,10 @@ impl Caller {
     /// # Errors
     /// EINTR if the call was abandoned.
     pub fn ensure_waiting(&self) -> Result<(), Errno> {
-        match self.is_abandoned.load(Ordering::SeqCst) {
-            true => Err(Errno::EINTR),
-            false => Ok(()),
+        if self.is_abandoned.load(Ordering::SeqCst) {
+            Err(Errno::EINTR)
+        } else {
+            Ok(())
         }
     }
 

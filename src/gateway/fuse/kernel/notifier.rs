@@ -105,7 +105,8 @@ impl Notifier {
     /// nothing, and the name expires within a second.
     pub fn expire_entry(&self, parent: u64, name: &OsStr) {
         if let Some(attached) = self.0.get() {
-            let (notifier, name) = (self.clone(), name.to_owned());
+            let notifier = self.clone();
+            let name = name.to_owned();
             let expire =
                 move |kernel: &fuser::Notifier| kernel.expire_entry(INodeNo(parent), &name);
             let send = move || _ = notifier.send(parent, expire);

@@ -115,7 +115,8 @@ impl Namespace {
         if !self.inodes.options.copy_links {
             return Err(Errno::EPERM);
         }
-        let (id, dir) = (self.inodes.file_id(inode), self.inodes.file_id(parent));
+        let id = self.inodes.file_id(inode);
+        let dir = self.inodes.file_id(parent);
         let name = errno::name(name)?;
         self.files.commit(id).await?;
         let stat = self.known("link", inode, None).await?.stat;
@@ -149,7 +150,8 @@ impl Namespace {
         mode: Option<u32>,
         new: New,
     ) -> Result<Entry> {
-        let (dir, name) = (self.inodes.file_id(parent), errno::name(name)?);
+        let dir = self.inodes.file_id(parent);
+        let name = errno::name(name)?;
         let attrs = self.inodes.for_new(caller, dir, mode).await;
         let attrs = attrs.map_err(|error| errno::report(call, &error))?;
         let created = self.send(dir, &name, attrs, new).await;
@@ -178,7 +180,8 @@ impl Namespace {
         if !stat.set(&output) {
             return Err(no_attrs());
         }
-        (stat.created, stat.atime) = (stat.ctime, stat.ctime);
+        stat.created = stat.ctime;
+        stat.atime = stat.ctime;
         Ok(stat)
     }
 
@@ -223,12 +226,14 @@ impl Namespace {
         name: &Name,
         attrs: AttrChanges,
     ) -> dfs_client::Result<Stat> {
-        let (client, options) = (&self.inodes.client, &HandleOptions::default());
+        let client = &self.inodes.client;
+        let options = &HandleOptions::default();
         let open = |path: DfsPath| async move {
             let source = client.files().open(&path, options).await?;
-            match source.etag().is_some_and(|etag| etag.id == id) {
-                true => Ok(source),
-                false => Err(Reason::StalePath.at(&path)),
+            if source.etag().is_some_and(|etag| etag.id == id) {
+                Ok(source)
+            } else {
+                Err(Reason::StalePath.at(&path))
             }
         };
         let source: &FileHandle = &self.inodes.with_entry(id, open).await?;

@@ -21,7 +21,8 @@ impl Namespace {
         let dir = self.inodes.file_id(parent);
         let found = match self.files.retried(caller, dir, &name) {
             Some(stat) => {
-                let (ttl, entry_ttl) = (Duration::ZERO, Duration::ZERO);
+                let ttl = Duration::ZERO;
+                let entry_ttl = Duration::ZERO;
                 let known = Known { stat, ttl };
                 LookedUp { known, entry_ttl }
             }
@@ -55,9 +56,10 @@ impl Namespace {
     /// Checks the identity's rights, for access(2) and chdir(2). With `--allow-other` the kernel does.
     pub async fn access(&self, inode: u64, mask: i32) -> Result<()> {
         let stat = self.known("access", inode, None).await?.stat;
-        match self.inodes.ids.may(&stat, mask) {
-            true => Ok(()),
-            false => Err(Errno::EACCES),
+        if self.inodes.ids.may(&stat, mask) {
+            Ok(())
+        } else {
+            Err(Errno::EACCES)
         }
     }
 

@@ -41,7 +41,8 @@ mod tests {
     #[test]
     fn recent_offsets_are_exact_and_earlier_ones_are_sparse() {
         let name = |offset: u64| Name::parse(&offset.to_string()).unwrap();
-        let (mut offsets, end) = (Offsets::default(), 3 * RECENT_NAMES);
+        let mut offsets = Offsets::default();
+        let end = 3 * RECENT_NAMES;
         for offset in FIRST_ENTRY + 1..=end {
             offsets.record(offset, &name(offset));
         }

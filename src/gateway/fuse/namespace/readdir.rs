@@ -35,7 +35,8 @@ struct Current {
 impl Namespace {
     /// Opens a directory. Always asks the cluster, which also validates a cached listing.
     pub async fn opendir(&self, inode: u64) -> Result<Opened> {
-        let (inodes, opened) = (&self.inodes, self.inodes.start());
+        let inodes = &self.inodes;
+        let opened = self.inodes.start();
         let id = inodes.file_id(inode);
         // The kernel lists a directory as empty once it has removed it.
         if !inodes.is_removed(id) {
@@ -76,7 +77,8 @@ impl Namespace {
     ) -> Result<()> {
         let dir = self.dirs.lock().get(&handle).cloned();
         let (_, dir) = dir.ok_or(Errno::EBADF)?;
-        let (id, mut dir) = (self.inodes.file_id(inode), dir.lock().await);
+        let id = self.inodes.file_id(inode);
+        let mut dir = dir.lock().await;
         if offset == 0 && dir.was_read {
             *dir = OpenDir::default();
             dir.opened = self.inodes.start();
@@ -92,7 +94,8 @@ impl Namespace {
             let entries = current.page.after(after.as_ref());
             let skipped = offset.saturating_sub(position).min(entries.len() as u64);
             if let Some(last) = entries[..skipped as usize].last() {
-                (position, after) = (position + skipped, Some(last.name.clone()));
+                position = position + skipped;
+                after = Some(last.name.clone());
             }
             if skipped == 0 || !current.page.more && position < offset {
                 break current;
@@ -108,9 +111,10 @@ impl Namespace {
                 break;
             }
             let found = self.inodes.listed(id, (&page, validated), listed);
-            let entry = match plus {
-                true => self.entry(id, &listed.name, found).await,
-                false => self.inodes.uncounted_entry(&found),
+            let entry = if plus {
+                self.entry(id, &listed.name, found).await
+            } else {
+                self.inodes.uncounted_entry(&found)
             };
             position += 1;
             if !add(position, OsStr::new(listed.name.as_str()), &entry) {
@@ -128,8 +132,10 @@ impl Namespace {
         let dots = [(1, ".", id), (FIRST_ENTRY, "..", parent)].into_iter();
         (dots.filter(|(next, ..)| offset < *next)).all(|(next, name, id)| {
             // The kernel uses only their numbers and types, and counts no lookup.
-            let (stat, ttl) = (Stat::bare(id, Kind::Dir), Duration::ZERO);
-            let (known, entry_ttl) = (Known { stat, ttl }, ttl);
+            let stat = Stat::bare(id, Kind::Dir);
+            let ttl = Duration::ZERO;
+            let known = Known { stat, ttl };
+            let entry_ttl = ttl;
             let entry = self.inodes.uncounted_entry(&LookedUp { known, entry_ttl });
             add(next, OsStr::new(name), &entry)
         })

@@ -108,9 +108,10 @@ impl Namespace {
         // The kernel has not checked whether the caller may replace a file that has appeared since.
         let must_stay_free =
             replace == Replacement::Posix && to.id.is_none() && self.checks_each_entry(to.dir);
-        let replace = match must_stay_free {
-            true => Replacement::Never,
-            false => replace,
+        let replace = if must_stay_free {
+            Replacement::Never
+        } else {
+            replace
         };
         for attempt in 0..ATTEMPTS_MAX {
             let dirs = [from.dir, to.dir].map(|dir| self.inodes.path_by_name(dir));
@@ -202,7 +203,8 @@ impl Namespace {
 
     /// Returns a name with the file that the kernel has seen there.
     async fn expected(&self, call: &str, parent: u64, name: &OsStr) -> Result<Expected> {
-        let (dir, name) = (self.inodes.file_id(parent), errno::name(name)?);
+        let dir = self.inodes.file_id(parent);
+        let name = errno::name(name)?;
         let id = self.inodes.child(dir, &name).await;
         let id = id.map_err(|error| errno::report(call, &error))?;
         Ok(Expected { dir, name, id })

@@ -23,10 +23,11 @@ impl Namespace {
         let amended = inodes.amend(id, |stat| {
             let is_same_version = stat.kind == Kind::Dir || stat.version == output.etag.version.0;
             is_exact = is_same_version && stat.set(&output);
-            stat.atime = match touch {
+            stat.atime = if touch {
                 // The cluster may have used its own clock.
-                true => stat.mtime,
-                false => changes.atime.unwrap_or(stat.atime),
+                stat.mtime
+            } else {
+                changes.atime.unwrap_or(stat.atime)
             };
         });
         let known = match amended.filter(|_| is_exact) {

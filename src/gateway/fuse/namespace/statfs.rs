@@ -34,7 +34,8 @@ impl Namespace {
         let Ok(in_flight) = self.capacity_request.clone().try_lock_owned() else {
             return;
         };
-        let (inodes, latest) = (self.inodes.clone(), self.capacity.clone());
+        let inodes = self.inodes.clone();
+        let latest = self.capacity.clone();
         let task = async move {
             match inodes.client.fs().capacity().await {
                 Ok(capacity) => *latest.lock() = Some((capacity, inodes.start())),

@@ -122,8 +122,9 @@ impl Namespace {
 /// Rejects the names of ACLs and SELinux labels. The cluster would store them but not enforce them, and
 /// `cp -p` sets the mode only if it cannot set an ACL.
 fn supported(name: &str) -> Result<&str> {
-    match name.starts_with("system.") || name == "security.selinux" {
-        true => Err(Errno::EOPNOTSUPP),
-        false => Ok(name),
+    if name.starts_with("system.") || name == "security.selinux" {
+        Err(Errno::EOPNOTSUPP)
+    } else {
+        Ok(name)
     }
 }

@@ -42,7 +42,8 @@ impl Mount {
     /// # Errors
     /// The root is missing, no directory or not accessible.
     pub async fn new(client: Client, env: Env, options: MountOptions) -> Result<Mount> {
-        let (options, notifier) = (Arc::new(options), Notifier::default());
+        let options = Arc::new(options);
+        let notifier = Notifier::default();
         let client = client.with_owner_override();
         let inodes = Inodes::new(client, env.clone(), options.clone(), notifier.clone()).await?;
         let files = Files::new(inodes.clone());
@@ -90,7 +91,8 @@ impl Mount {
 
     async fn attach(&self, point: &MountPoint) -> Result<(Session<Filesystem>, Mounted)> {
         let filesystem = Filesystem(self.requests.clone());
-        let (point, config) = (point.clone(), config(&self.options));
+        let point = point.clone();
+        let config = config(&self.options);
         let attach = move || {
             let session = Session::new(filesystem, point.path(), &config);
             let session = session.map_err(|e| cannot_mount(&point, &e))?;
@@ -132,9 +134,10 @@ impl Mount {
 /// and once a connection has ended, that one may also have its device number.
 fn detach_own(point: &MountPoint, own: &Mounted, device: &OwnedFd) -> Result<()> {
     let is_listed = point.mounted()?.as_ref() == Some(own);
-    match is_listed && (is_connected(device) || point.is_dead()) {
-        true => point.detach(),
-        false => Ok(()),
+    if is_listed && (is_connected(device) || point.is_dead()) {
+        point.detach()
+    } else {
+        Ok(())
     }
 }
 
@@ -168,9 +171,10 @@ fn config(options: &MountOptions) -> Config {
     ];
     let chosen = optional.into_iter().filter(|(is_chosen, _)| *is_chosen);
     config.mount_options.extend(chosen.map(|(_, it)| it));
-    config.acl = match options.allow_other {
-        true => SessionACL::All,
-        false => SessionACL::Owner,
+    config.acl = if options.allow_other {
+        SessionACL::All
+    } else {
+        SessionACL::Owner
     };
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     config.n_threads = Some((processors / 2).clamp(1, SESSION_THREADS_MAX));

@@ -31,7 +31,8 @@ impl MountPoint {
     /// `not_found` if the directory is missing; `exists` if a FUSE file system is mounted on it; `usage`
     /// if it is no directory or contains the state directory; `failed` or `denied` without FUSE.
     pub async fn prepare(env: &Env, path: &Path, options: &MountOptions) -> Result<MountPoint> {
-        let (given, state_dir) = (path.to_owned(), options.state_dir.clone());
+        let given = path.to_owned();
+        let state_dir = options.state_dir.clone();
         let checks = env.run_blocking(move || {
             check_device()?;
             let point = MountPoint(canonical(&given)?);
@@ -78,9 +79,10 @@ impl MountPoint {
         let mut helper = Command::new("fusermount3");
         let output = helper.args(["-u", "-z", "--"]).arg(&self.0).output()?;
         let complaint = String::from_utf8_lossy(&output.stderr);
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(io::Error::other(complaint.trim())),
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(io::Error::other(complaint.trim()))
         }
     }
 

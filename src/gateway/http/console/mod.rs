@@ -59,9 +59,10 @@ fn respond(name: &str, content: &'static str, etag: &str, request: &HeaderMap) -
     let known = headers::text(request, "If-None-Match").ok().flatten();
     let is_current = known.is_some_and(|list| weak_tags(&list).any(|tag| tag == etag));
     let common = (HEADERS, [(ETAG, quoted(etag))], Extension(OwnFile));
-    match is_current {
-        true => (StatusCode::NOT_MODIFIED, common).into_response(),
-        false => (common, [(CONTENT_TYPE, media_type(name))], content).into_response(),
+    if is_current {
+        (StatusCode::NOT_MODIFIED, common).into_response()
+    } else {
+        (common, [(CONTENT_TYPE, media_type(name))], content).into_response()
     }
 }
 

@@ -110,7 +110,8 @@ impl<T: DeserializeOwned> JsonBody<T> {
         if limit > JSON_BYTES_MAX {
             return Err(too_large());
         }
-        let (mut text, mut share) = (Vec::new(), None);
+        let mut text = Vec::new();
+        let mut share = None;
         while let Some(bytes) = content.next().await {
             let bytes = bytes.map_err(|error| content.explain(error.into()))?;
             let length = (text.len() + bytes.len()) as u64;
@@ -138,7 +139,9 @@ impl<T: DeserializeOwned> JsonBody<T> {
 
 /// Counts the bytes outside strings that a value can follow.
 fn separators(json: &[u8]) -> usize {
-    let (mut count, mut is_in_string, mut bytes) = (0, false, json.iter());
+    let mut count = 0;
+    let mut is_in_string = false;
+    let mut bytes = json.iter();
     while let Some(byte) = bytes.next() {
         match (byte, is_in_string) {
             (b'"', _) => is_in_string = !is_in_string,

@@ -29,9 +29,10 @@ pub(crate) fn select(header: &str, size: u64) -> Selection {
         (None, Some(suffix)) if first.is_empty() => size.saturating_sub(suffix)..size,
         _ => return Selection::All,
     };
-    match range.is_empty() {
-        true => Selection::Unsatisfiable,
-        false => Selection::Part(range),
+    if range.is_empty() {
+        Selection::Unsatisfiable
+    } else {
+        Selection::Part(range)
     }
 }
 

@@ -44,9 +44,10 @@ pub(super) async fn run_batch(
     let body = JsonBody::<Batch>::read(content, &caller.0).await?;
     let operations = body.value.operations;
     let needs_names = (operations.iter()).any(|op| matches!(op, Operation::Chown { .. }));
-    let names = match needs_names {
-        true => caller.client().fs().all_account_names().await?,
-        false => caller.client().fs().account_names(),
+    let names = if needs_names {
+        caller.client().fs().all_account_names().await?
+    } else {
+        caller.client().fs().account_names()
     };
     let ops = validate(operations, &names)?;
     let paths = (ops.iter()).flat_map(|op| op.path().into_iter().chain(op.from()));

@@ -78,7 +78,8 @@ pub(super) async fn list_dir(
     Params(query): Params<ListQuery>,
     headers: HeaderMap,
 ) -> Reply {
-    let (client, options) = (caller.client(), query.options(&path)?);
+    let client = caller.client();
+    let options = query.options(&path)?;
     let known = headers::text(&headers, "If-None-Match")?;
     let known = known.and_then(|list| weak_tags(&list).find_map(DirTag::parse));
     if let Some(known) = known
@@ -91,7 +92,8 @@ pub(super) async fn list_dir(
     }
     let pages = client.fs().list(&path, options);
     let listing = pages.with_cursor(query.recursive_revision).all().await?;
-    let (mut names, mut paths) = (client.fs().account_names(), Vec::<DfsPath>::new());
+    let mut names = client.fs().account_names();
+    let mut paths = Vec::<DfsPath>::new();
     for (name, info) in &listing.entries {
         learn_names(&mut names, client, info).await?;
         paths.push(path.join(name)?);
@@ -189,7 +191,8 @@ pub(super) async fn delete_dir(
     mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
-    let (client, ids) = (caller.changing(&mut change, [&path])?, &change.ids);
+    let client = caller.changing(&mut change, [&path])?;
+    let ids = &change.ids;
     let first_failure = OnceLock::new();
     let removed = if recursive {
         let on_failure = |error: &Error| {

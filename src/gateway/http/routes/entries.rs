@@ -30,8 +30,10 @@ pub(super) async fn stat(
     TreePath(path): TreePath,
     Params(query): Params<ReadQuery>,
 ) -> Reply {
-    let (client, level) = (caller.client(), read_level(query.read.as_deref())?);
-    let (mut names, now) = (client.fs().account_names(), gateway.env().clock.wall());
+    let client = caller.client();
+    let level = read_level(query.read.as_deref())?;
+    let mut names = client.fs().account_names();
+    let now = gateway.env().clock.wall();
     let locks = locks_on(client, &mut names, std::slice::from_ref(&path), level, now);
     let (info, locks) = futures::future::join(client.fs().stat(&path, level), locks).await;
     let info = client.fs().with_child_shards(&path, info?, level).await?;
@@ -79,7 +81,8 @@ pub(super) async fn rename(
 ) -> Reply {
     let body = JsonBody::<Rename>::read(content, &caller.0).await?;
     let rename = body.value;
-    let (from, to) = (DfsPath::parse(&rename.from)?, DfsPath::parse(&rename.to)?);
+    let from = DfsPath::parse(&rename.from)?;
+    let to = DfsPath::parse(&rename.to)?;
     let replace = match (
         replacement(rename.if_match, rename.overwrite)?,
         rename.exchange,

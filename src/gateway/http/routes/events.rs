@@ -33,7 +33,8 @@ pub(super) struct EventsQuery {
     responses((status = 200, description = "The events.", body = ClusterEventsJson)),
 )]
 pub(super) async fn list_events(caller: Caller, Params(query): Params<EventsQuery>) -> Reply {
-    let (after, limit) = (query.after, query.limit.unwrap_or(LIMIT_DEFAULT));
+    let after = query.after;
+    let limit = query.limit.unwrap_or(LIMIT_DEFAULT);
     if !(1..=EVENT_PAGE_MAX).contains(&limit) {
         let error = Error::usage(format!("bad limit (1 to {EVENT_PAGE_MAX})"));
         return Err(error.hint("get more events with `after`").into());

@@ -93,7 +93,8 @@ pub(super) async fn read_response(
     conditions: &Conditions,
     headers: &HeaderMap,
 ) -> Reply {
-    let (etag, size) = (object.file().etag(), object.file().size);
+    let etag = object.file().etag();
+    let size = object.file().size;
     if conditions.is_not_modified(path, etag)? {
         return Ok(not_modified(etag));
     }
@@ -133,9 +134,10 @@ pub(super) async fn head_file(
 ) -> Reply {
     let object = open(&caller, &path, query).await?;
     let etag = object.file().etag();
-    Ok(match conditions.is_not_modified(&path, etag)? {
-        true => not_modified(etag),
-        false => content_response(&path, &object, None, Body::empty()),
+    Ok(if conditions.is_not_modified(&path, etag)? {
+        not_modified(etag)
+    } else {
+        content_response(&path, &object, None, Body::empty())
     })
 }
 
@@ -175,7 +177,8 @@ fn content_response(
     range: Option<Range<u64>>,
     body: Body,
 ) -> Response {
-    let (etag, size) = (object.file().etag(), object.file().size);
+    let etag = object.file().etag();
+    let size = object.file().size;
     let name = utf8_percent_encode(base_name(path), ENCODED);
     let length = range.as_ref().map_or(size, |range| range.end - range.start);
     let headers = [

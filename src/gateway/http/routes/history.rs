@@ -26,7 +26,8 @@ pub(super) async fn list_versions(
     TreePath(path): TreePath,
     Params(query): Params<ReadQuery>,
 ) -> Reply {
-    let (client, level) = (caller.client(), read_level(query.read.as_deref())?);
+    let client = caller.client();
+    let level = read_level(query.read.as_deref())?;
     let versions = client.fs().versions(&path, level).await?;
     let mut names = client.fs().account_names();
     for file in &versions {

@@ -105,7 +105,8 @@ pub(super) async fn download(
             .audit_rejection(token.access_key(), peer.remote);
         return Err(invalid_link());
     };
-    let (version, level) = (Some(etag.version), ReadLevel::Linearizable);
+    let version = Some(etag.version);
+    let level = ReadLevel::Linearizable;
     let object = files::open_version(&caller, &path, version, level).await?;
     if object.file().etag() != etag {
         let error = Error::not_found("another file has replaced the linked one").at(&path);

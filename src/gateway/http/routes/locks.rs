@@ -52,8 +52,10 @@ pub(super) async fn lock(
 ) -> Reply {
     // A token is a secret, so no stored reply has it.
     headers::reject(&headers, &["Idempotency-Key"])?;
-    let (ttl, wait) = (ttl(query.ttl.as_deref())?, wait(query.wait.as_deref())?);
-    let (closed, stopping) = (peer.closed.clone(), gateway.stopping().clone());
+    let ttl = ttl(query.ttl.as_deref())?;
+    let wait = wait(query.wait.as_deref())?;
+    let closed = peer.closed.clone();
+    let stopping = gateway.stopping().clone();
     let give_up = async move {
         if !wait.is_zero() {
             tokio::select! {

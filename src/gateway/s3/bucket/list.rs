@@ -71,7 +71,8 @@ async fn list(
         attrs: true,
         ..ListOptions::default()
     };
-    let (mut pages, mut buckets) = (cx.fs().list(directory, options), Vec::new());
+    let mut pages = cx.fs().list(directory, options);
+    let mut buckets = Vec::new();
     while buckets.len() < count {
         let Some(page) = unless_missing(pages.next_page().await)?.flatten() else {
             break;

@@ -103,9 +103,10 @@ pub(crate) async fn get_bucket_tagging(
     cx.bucket_dir(&bucket).await?;
     let xattrs = cx.fs().xattrs(&bucket, LEVEL).await;
     let tag_set = tags::of(&xattrs.map_err(|error| to_s3(error, &bucket))?);
-    match tag_set.is_empty() {
-        true => Err(s3_error!(NoSuchTagSet, "{bucket}: the bucket has no tags")),
-        false => Ok(dto::GetBucketTaggingOutput { tag_set }),
+    if tag_set.is_empty() {
+        Err(s3_error!(NoSuchTagSet, "{bucket}: the bucket has no tags"))
+    } else {
+        Ok(dto::GetBucketTaggingOutput { tag_set })
     }
 }
 

@@ -172,7 +172,8 @@ mod tests {
     }
 
     fn pass(body: &[u8], piece: usize, is_signed: bool) -> S3Result<Vec<u8>> {
-        let (mut chunks, mut out) = (Chunks::new(is_signed), VecDeque::new());
+        let mut chunks = Chunks::new(is_signed);
+        let mut out = VecDeque::new();
         for piece in body.chunks(piece) {
             chunks.push(Bytes::copy_from_slice(piece), &mut out)?;
         }

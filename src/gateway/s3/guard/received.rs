@@ -61,9 +61,10 @@ pub(crate) async fn admit(
             XmlChecks::of(&head.method, &query, &headers)
         }
     };
-    let mut body = match body.is_end_stream() {
-        true => s3s::Body::empty(),
-        false => s3s::Body::http_body(Received {
+    let mut body = if body.is_end_stream() {
+        s3s::Body::empty()
+    } else {
+        s3s::Body::http_body(Received {
             body,
             chunks: (payload != Payload::Plain)
                 .then(|| Chunks::new(payload == Payload::SignedChunks)),
@@ -72,7 +73,7 @@ pub(crate) async fn admit(
             ready: VecDeque::new(),
             reserving: None,
             exchange: exchange.clone(),
-        }),
+        })
     };
     if payload == Payload::Plain && head.headers.contains_key(TRANSFER_ENCODING) {
         // The operation is not known yet.

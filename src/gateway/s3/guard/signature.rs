@@ -29,7 +29,8 @@ pub(super) fn covers_query(headers: &HeaderMap, query: &Query<'_>) -> bool {
 
 /// Checks a request against the rules of the way in which it is signed, if it is.
 pub(super) fn check(headers: &HeaderMap, query: &Query<'_>, now_seconds: i64) -> S3Result<()> {
-    let (is_url_v2, is_url_v4) = (query.has("Signature"), query.has("X-Amz-Signature"));
+    let is_url_v2 = query.has("Signature");
+    let is_url_v4 = query.has("X-Amz-Signature");
     let in_headers = headers.get_all(AUTHORIZATION).iter().count();
     if in_headers + usize::from(is_url_v2) + usize::from(is_url_v4) > 1 {
         return Err(s3_error!(

@@ -48,9 +48,12 @@ impl Encoding {
     /// Encodes as little as possible, for the `Prefix` that ListObjects echoes. botocore decodes
     /// every field of that response but this one; see `findings/botocore-list-prefix.sh`.
     pub fn apply_sparingly(self, text: &str) -> String {
-        let encode = |part: &str| match self == Encoding::Url && part.is_ascii() {
-            true => utf8_percent_encode(part, UNSAFE).to_string(),
-            false => part.to_owned(),
+        let encode = |part: &str| {
+            if self == Encoding::Url && part.is_ascii() {
+                utf8_percent_encode(part, UNSAFE).to_string()
+            } else {
+                part.to_owned()
+            }
         };
         // One character at a time, because the encoder escapes all that are not ASCII.
         text.split_inclusive(|_| true).map(encode).collect()

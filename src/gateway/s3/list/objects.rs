@@ -103,7 +103,8 @@ fn show(
     items: Vec<ScanItem>,
     with_owner: bool,
 ) -> (Vec<Object>, Vec<CommonPrefix>) {
-    let (mut objects, mut prefixes) = (Vec::with_capacity(items.len()), Vec::new());
+    let mut objects = Vec::with_capacity(items.len());
+    let mut prefixes = Vec::new();
     for ScanItem { key, entry } in items {
         match Summary::of(&entry) {
             None => prefixes.push(query.common_prefix(key)),

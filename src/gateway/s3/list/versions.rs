@@ -62,7 +62,8 @@ pub(crate) async fn list_object_versions(
     let last = rows.last().filter(|_| is_truncated);
     let next_key_marker = last.map(|row| query.encoding.apply(row.item.key.clone()));
     let next_version_id_marker = last.and_then(Row::version_id);
-    let (mut versions, mut prefixes) = (Vec::new(), Vec::new());
+    let mut versions = Vec::new();
+    let mut prefixes = Vec::new();
     for row in rows {
         match Summary::of(&row.item.entry) {
             None => prefixes.push(query.common_prefix(row.item.key)),
@@ -165,7 +166,8 @@ async fn kept_versions(cx: &Context, query: &Query, key: &str) -> S3Result<Vec<R
     };
     let rows = files.into_iter().filter(is_object).enumerate();
     let rows = rows.map(|(index, file)| {
-        let (key, old_versions) = (key.to_owned(), 0);
+        let key = key.to_owned();
+        let old_versions = 0;
         let entry = ScanEntry::Object { file, old_versions };
         Row {
             item: ScanItem { key, entry },

@@ -37,7 +37,8 @@ pub(crate) async fn complete_multipart_upload(
     cx: Context,
     req: S3Request<CompleteMultipartUploadInput>,
 ) -> S3Result<CompleteMultipartUploadOutput> {
-    let (input, headers) = (req.input, &req.headers);
+    let input = req.input;
+    let headers = &req.headers;
     let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
     let listed = input.multipart_upload.as_ref();
     let named = named_parts(
@@ -130,11 +131,13 @@ async fn completed_earlier(
     error: Error,
 ) -> S3Result<Completed> {
     if error.is(Reason::NoSuchMultipartUpload) {
-        let (path, id) = (&target.upload.path, target.upload.id);
+        let path = &target.upload.path;
+        let id = target.upload.id;
         let opened = cx.objects().open(path, None, LEVEL);
         match opened.await {
             Ok(object) => {
-                let (file, fields) = (object.file(), &object.file().attrs.extensions);
+                let file = object.file();
+                let fields = &object.file().attrs.extensions;
                 if fields.get() == Some(MultipartUpload(id)) && fields.get() == Some(content) {
                     return Ok(Completed {
                         version: file.etag(),
@@ -172,9 +175,10 @@ fn named_parts(listed: &[CompletedPart]) -> S3Result<Vec<Named<'_>>> {
         let md5 = md5.ok_or_else(|| invalid_part(number, "ETag"))?.md5;
         named.push(Named { number, md5, xml });
     }
-    match named.is_empty() {
-        true => Err(malformed()),
-        false => Ok(named),
+    if named.is_empty() {
+        Err(malformed())
+    } else {
+        Ok(named)
     }
 }
 

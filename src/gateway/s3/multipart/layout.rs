@@ -51,7 +51,8 @@ pub(super) fn record(xattrs: &mut Xattrs, content: S3Checksum, parts: &[StoredPa
     let mut algorithm = checksums.clone().next().map(|first| first.algorithm);
     let mut digests: Vec<u8> = checksums.flat_map(|sum| &sum.digest).copied().collect();
     if runs.len() + digests.len() > WITH_DIGESTS_BYTES_MAX {
-        (algorithm, digests) = (None, Vec::new());
+        algorithm = None;
+        digests = Vec::new();
     }
     let value = [&content.md5[..], &[number_of(algorithm)], &runs, &digests].concat();
     xattrs.0.insert(XATTR.to_owned(), value.into());
@@ -64,7 +65,8 @@ pub(super) fn record(xattrs: &mut Xattrs, content: S3Checksum, parts: &[StoredPa
 fn decode(value: &[u8], content: S3Checksum, size: u64) -> Option<Vec<StoredPart>> {
     let count = usize::from(content.parts);
     let (algorithm, mut rest) = value.strip_prefix(&content.md5[..])?.split_first()?;
-    let (mut sizes, mut left) = (Vec::new(), size);
+    let mut sizes = Vec::new();
+    let mut left = size;
     while sizes.len() < count.min(PARTS_MAX) {
         let head = take_varint(&mut rest)?;
         let repeats = match head % 2 {
@@ -133,7 +135,8 @@ mod tests {
     }
 
     fn recorded(parts: &[StoredPart]) -> (Vec<u8>, S3Checksum) {
-        let (mut xattrs, md5) = (Xattrs::default(), [7; 16]);
+        let mut xattrs = Xattrs::default();
+        let md5 = [7; 16];
         let content = S3Checksum {
             md5,
             parts: parts.len() as u16,

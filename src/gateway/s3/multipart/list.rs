@@ -74,10 +74,12 @@ pub(crate) async fn list_multipart_uploads(
         is_truncated: false,
     };
     page.fill(&cx, &bucket).await?;
-    let (is_truncated, items) = (page.is_truncated && limit > 0, page.items);
+    let is_truncated = page.is_truncated && limit > 0;
+    let items = page.items;
     let next = items.keys().next_back().filter(|_| is_truncated).cloned();
     let (next_key, next_id) = next.unzip();
-    let (mut uploads, mut prefixes) = (Vec::new(), Vec::new());
+    let mut uploads = Vec::new();
+    let mut prefixes = Vec::new();
     for ((key, id), upload) in items {
         let key = Some(encoding.apply(key));
         let Some(upload) = upload else {
@@ -185,7 +187,8 @@ fn bounded(name: &str, value: Option<i32>, max: u16) -> S3Result<Option<u16>> {
 }
 
 fn part(info: &PartInfo) -> dto::Part {
-    let (md5, checksum) = (info.digests.md5, scheme::decode(&info.digests.checksum));
+    let md5 = info.digests.md5;
+    let checksum = scheme::decode(&info.digests.checksum);
     let mut part = dto::Part {
         part_number: Some(info.number.into()),
         size: Some(info.size as i64),

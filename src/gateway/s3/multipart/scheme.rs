@@ -70,9 +70,10 @@ impl Scheme {
 
     /// Returns the value of `x-amz-checksum-type`.
     pub fn kind(self) -> dto::ChecksumType {
-        dto::ChecksumType::from_static(match self.is_composite {
-            true => dto::ChecksumType::COMPOSITE,
-            false => dto::ChecksumType::FULL_OBJECT,
+        dto::ChecksumType::from_static(if self.is_composite {
+            dto::ChecksumType::COMPOSITE
+        } else {
+            dto::ChecksumType::FULL_OBJECT
         })
     }
 
@@ -158,12 +159,14 @@ impl Crc {
     /// Returns x^(8 · bytes), by repeated squaring.
     fn shift(self, mut bytes: u64) -> u64 {
         let one = 1_u64 << (self.bits - 1);
-        let (mut result, mut power) = (one, one >> 8);
+        let mut result = one;
+        let mut power = one >> 8;
         while bytes > 0 {
             if bytes & 1 == 1 {
                 result = self.multiply(result, power);
             }
-            (power, bytes) = (self.multiply(power, power), bytes >> 1);
+            power = self.multiply(power, power);
+            bytes = bytes >> 1;
         }
         result
     }

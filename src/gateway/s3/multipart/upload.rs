@@ -40,7 +40,8 @@ pub(crate) async fn create_multipart_upload(
             ));
         }
     };
-    let (mut xattrs, label) = (metadata::from_request(&req.headers)?, Scheme::label(scheme));
+    let mut xattrs = metadata::from_request(&req.headers)?;
+    let label = Scheme::label(scheme);
     if public::is_requested(&req.headers) {
         // Complete replaces it with a signature, once the ETag is known.
         let wanted = public::PUBLIC_READ.into();
@@ -71,7 +72,8 @@ pub(crate) async fn upload_part(
     let algorithm = target.scheme().map(|scheme| scheme.algorithm);
     let (body, verdict) =
         body::verified(input.body, &req.headers, req.trailing_headers, algorithm)?;
-    let (size, finish) = (body.size(), || verdict.digests().map(|it| stored(&it)));
+    let size = body.size();
+    let finish = || verdict.digests().map(|it| stored(&it));
     let uploaded = cx
         .objects()
         .upload_part(&target.upload, number, (body, size), finish);
@@ -105,7 +107,8 @@ pub(crate) async fn upload_part_copy(
 
     let algorithm = target.scheme().map(|scheme| scheme.algorithm);
     let checks = Checks::new(&HeaderMap::new(), algorithm)?;
-    let (checks, mut digests) = (Mutex::new(Some(checks)), None);
+    let checks = Mutex::new(Some(checks));
+    let mut digests = None;
     let size = range.end - range.start;
     let body = source.read(range).map_err(|error| from.read_error(error))?;
     // The upload fails, and is aborted, once the client has gone.

@@ -46,7 +46,8 @@ pub(crate) async fn get_object_attributes(
         (etag::of_marker(), 0)
     } else {
         let object = cx.open(&key, version).await?;
-        let (file, xattrs) = (object.file(), object.xattrs());
+        let file = object.file();
+        let xattrs = object.xattrs();
         conditions::TARGET.check_file(&req.headers, file)?;
         output.last_modified = Some(etag::time(file.committed()));
         if wanted.contains(&Attribute::CHECKSUM) {
@@ -97,10 +98,8 @@ fn page(
     after: Option<i32>,
     max: Option<i32>,
 ) -> dto::GetObjectAttributesParts {
-    let (after, max) = (
-        after.unwrap_or(0),
-        max.unwrap_or(PARTS_MAX).clamp(0, PARTS_MAX),
-    );
+    let after = after.unwrap_or(0);
+    let max = max.unwrap_or(PARTS_MAX).clamp(0, PARTS_MAX);
     let mut rest = parts.iter().filter(|part| i32::from(part.number) > after);
     let describe = |part: &StoredPart| {
         let mut fields = dto::ObjectPart::default();

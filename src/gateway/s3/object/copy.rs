@@ -16,7 +16,8 @@ pub(crate) async fn copy_object(
     cx: Context,
     req: S3Request<dto::CopyObjectInput>,
 ) -> S3Result<dto::CopyObjectOutput> {
-    let (input, headers) = (req.input, &req.headers);
+    let input = req.input;
+    let headers = &req.headers;
     let key = cx.key(&input.bucket, &input.key)?;
     let (from, version) = cx.source(headers).await?;
     let precondition = conditions::for_write(headers)?;
@@ -66,9 +67,10 @@ pub(crate) async fn copy_object(
     let target = ObjectTarget {
         bucket: key.bucket.clone(),
         path: key.path.clone(),
-        precondition: match is_guarded {
-            true => Precondition::Matches(source.file().etag()),
-            false => precondition,
+        precondition: if is_guarded {
+            Precondition::Matches(source.file().etag())
+        } else {
+            precondition
         },
     };
     let content = attrs.checksum;
@@ -127,7 +129,8 @@ async fn rehash(
     algorithm: Option<Algorithm>,
     attrs: &mut ObjectAttrs,
 ) -> S3Result<Option<Checksum>> {
-    let (none, failed) = (HeaderMap::new(), |error| from.read_error(error));
+    let none = HeaderMap::new();
+    let failed = |error| from.read_error(error);
     let mut checks = Checks::new(&none, algorithm)?;
     let mut content = source.read(0..source.file().size).map_err(failed)?;
     while let Some(bytes) = content.try_next().await.map_err(failed)? {

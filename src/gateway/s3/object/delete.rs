@@ -25,14 +25,15 @@ impl Expected {
         let size_holds = self
             .size
             .is_none_or(|wanted| u64::try_from(wanted) == Ok(size));
-        match size_holds
+        if size_holds
             && self
                 .modified
                 .as_ref()
                 .is_none_or(|wanted| wanted == modified)
         {
-            true => Ok(()),
-            false => Err(unexpected()),
+            Ok(())
+        } else {
+            Err(unexpected())
         }
     }
 }
@@ -69,7 +70,8 @@ pub(crate) async fn delete_objects(
     cx: Context,
     req: S3Request<dto::DeleteObjectsInput>,
 ) -> S3Result<dto::DeleteObjectsOutput> {
-    let (bucket, dto::Delete { objects, quiet }) = (req.input.bucket, req.input.delete);
+    let bucket = req.input.bucket;
+    let dto::Delete { objects, quiet } = req.input.delete;
     if !(1..=KEYS_MAX).contains(&objects.len()) {
         return Err(s3_error!(
             MalformedXML,
@@ -93,9 +95,11 @@ pub(crate) async fn delete_objects(
         )
     });
     let results = join_all(deletions.collect::<Vec<_>>()).await;
-    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    let mut deleted = Vec::new();
+    let mut errors = Vec::new();
     for (object, result) in objects.into_iter().zip(results) {
-        let (key, version_id) = (Some(object.key), object.version_id);
+        let key = Some(object.key);
+        let version_id = object.version_id;
         match result {
             Ok(()) if quiet == Some(true) => {}
             Ok(()) => deleted.push(dto::DeletedObject {

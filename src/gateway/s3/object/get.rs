@@ -169,7 +169,8 @@ async fn answer(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
 
 /// Returns the answer for the whole object.
 async fn find(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
-    let (key, version) = (&query.key, etag::parse_version_id(query.version_id)?);
+    let key = &query.key;
+    let version = etag::parse_version_id(query.version_id)?;
     if key.is_marker {
         let marker = cx.open_marker(key, version).await?;
         return Ok(Answer {
@@ -180,10 +181,11 @@ async fn find(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
             headers: metadata::to_marker_headers(&marker.xattrs),
         });
     }
-    let object = match query.is_head {
+    let object = if query.is_head {
         // The response has no body to name what is missing.
-        true => cx.open_key(key, version).await?,
-        false => cx.open(key, version).await?,
+        cx.open_key(key, version).await?
+    } else {
+        cx.open(key, version).await?
     };
     let file = object.file();
     let has_md5 = file.attrs.extensions.contains::<S3Checksum>();

@@ -17,7 +17,8 @@ pub(crate) async fn rename_object(
     cx: Context,
     req: S3Request<dto::PutObjectInput>,
 ) -> S3Result<dto::PutObjectOutput> {
-    let (bucket, headers) = (&req.input.bucket, &req.headers);
+    let bucket = &req.input.bucket;
+    let headers = &req.headers;
     let source = headers.get("x-amz-rename-source");
     let source = source.and_then(|value| percent_decode(value.as_bytes()).decode_utf8().ok());
     let Some(source) = source else {

@@ -149,7 +149,8 @@ impl Event {
             AdmissionError::NodeLost => Reason::NodeLost.into(),
             AdmissionError::Unavailable(_) => return None,
         };
-        let (actor, action) = (Actor::new(peer, None), Action::new("connect"));
+        let actor = Actor::new(peer, None);
+        let action = Action::new("connect");
         Some(Event::new(actor, action, Some(&error)))
     }
 }

@@ -37,9 +37,10 @@ pub(super) struct Batch {
 
 impl Queue {
     pub(super) fn push(&mut self, event: &Event, time: WallTime) {
-        match self.text.len() < QUEUED_BYTES_MAX {
-            true => self.text += &line(time, event),
-            false => self.lost += 1,
+        if self.text.len() < QUEUED_BYTES_MAX {
+            self.text += &line(time, event);
+        } else {
+            self.lost += 1;
         }
     }
 

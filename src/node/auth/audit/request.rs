@@ -29,9 +29,10 @@ pub(crate) enum Audited {
 
 impl Audited {
     pub(crate) fn new(frame: Bytes, request: &ClientRequest) -> Audited {
-        match frame.len() > KEPT_FRAME_BYTES_MAX || may_be_act(request) {
-            true => Audited::Actions(actions(request)),
-            false => Audited::Frame(frame),
+        if frame.len() > KEPT_FRAME_BYTES_MAX || may_be_act(request) {
+            Audited::Actions(actions(request))
+        } else {
+            Audited::Frame(frame)
         }
     }
 
@@ -162,7 +163,8 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Space(SpaceRequest::Freed) => named("gc"),
         R::Space(SpaceRequest::Uploads { under, .. }) => named("upload ls").at(under),
         R::Space(SpaceRequest::Abort { upload, .. }) => {
-            let (id, name) = (upload.id.to_string(), upload.entry.name.as_str());
+            let id = upload.id.to_string();
+            let name = upload.entry.name.as_str();
             Action::act("upload abort", json!({"upload": id, "name": name}))
         }
         R::Stat { path, .. } | R::StatUnless { path, .. } => named("stat").at(path),
@@ -276,7 +278,8 @@ fn control(request: &dfs_proto::ControlRequest) -> Action {
 /// Requests that change something are acts. The others are recorded only if they are denied.
 fn administration(request: &AdminRequest) -> Action {
     use AdminRequest as R;
-    let (act, named) = (Action::act, Action::new);
+    let act = Action::act;
+    let named = Action::new;
     match request {
         R::CreateToken { role, ttl_ms } => match role {
             TokenRole::Node => act("token create", json!({"node": true, "ttl_ms": ttl_ms})),

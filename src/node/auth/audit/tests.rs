@@ -100,7 +100,8 @@ async fn a_failed_write_is_reported_once_the_disk_works_again() {
 #[tokio::test(start_paused = true)]
 async fn files_are_rotated_and_a_torn_line_does_not_spoil_the_next() {
     let (env, host) = sim::env(1);
-    let (dir, path) = (Path::new("/audit"), Path::new("/audit/a"));
+    let dir = Path::new("/audit");
+    let path = Path::new("/audit/a");
     let append = async |text| file::append(&*env.disk, dir, "a", text).await.unwrap();
     let contents = |name| host.disk.contents(&dir.join(name)).unwrap();
     append("torn".to_owned()).await;

@@ -60,12 +60,11 @@ impl Worker for ProbeWorker {
     async fn work(&mut self, cluster: &Arc<Cluster>, errors: &Errors) {
         cluster.save_view_if_due();
         let is_cut_off = cluster.is_cut_off();
-        let all = match is_cut_off {
-            true => Vec::from_iter(cluster.peers.addresses().into_iter().map(|it| it.node)),
-            false => {
-                *cluster.reports.lock() = Reports::default();
-                cluster.missing_voters()
-            }
+        let all = if is_cut_off {
+            Vec::from_iter(cluster.peers.addresses().into_iter().map(|it| it.node))
+        } else {
+            *cluster.reports.lock() = Reports::default();
+            cluster.missing_voters()
         };
         let reports = cluster.probe(self.select(&all)).await;
         let failed = reports.iter().filter(|(_, report)| report.is_err());
@@ -166,7 +165,8 @@ impl Cluster {
             if !running.machine().has_state() {
                 continue;
             }
-            let (status, last) = (running.raft().status(), view.location(group));
+            let status = running.raft().status();
+            let last = view.location(group);
             let last = last.cloned().unwrap_or_else(|| unknown_location(group));
             let prefix = match running.machine().prefix() {
                 _ if GroupId::BUILTIN.contains(&group) => last.prefix.clone(),

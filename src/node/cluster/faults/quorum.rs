@@ -75,7 +75,8 @@ impl Cluster {
     /// For a group of which no node has reported a replica: if all nodes that respond have
     /// reported, its voters are among the others.
     fn lost_with_all_replicas(&self, down: &BTreeSet<NodeId>) -> Option<LostQuorum> {
-        let (view, reports) = (self.view(), self.reports.lock());
+        let view = self.view();
+        let reports = self.reports.lock();
         let mut members = view.members().map(|info| info.node);
         let all_known = members.all(|node| down.contains(&node) || reports.has_reported(node));
         all_known.then(|| LostQuorum {
@@ -93,7 +94,8 @@ pub(crate) fn count_voters(
     stable: &[ReplicaId],
     down: &BTreeSet<NodeId>,
 ) -> Option<LostQuorum> {
-    let (mut lost, mut survivors) = (Vec::new(), Vec::new());
+    let mut lost = Vec::new();
+    let mut survivors = Vec::new();
     for (replica, node) in voters {
         if !down.contains(node) {
             survivors.push(*node);

@@ -56,7 +56,8 @@ impl Cluster {
 
     /// Returns whether a follower has tried to reach this root leader, and none has succeeded.
     async fn is_unreachable_for_followers(&self, root: &RootGroup) -> bool {
-        let (voters, down) = (root.raft.status().voters, self.peers.down());
+        let voters = root.raft.status().voters;
+        let down = self.peers.down();
         let mut has_failed = false;
         for (_, node) in voters {
             if node == self.local.id || down.contains(&node) {

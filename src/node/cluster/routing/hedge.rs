@@ -27,7 +27,8 @@ pub(super) async fn first_response<T, A: Future<Output = Result<T>>>(
     send: impl Fn(NodeId) -> A,
     none: Error,
 ) -> Result<(NodeId, Result<T>)> {
-    let (mut left, mut last) = (candidates.into_iter(), none);
+    let mut left = candidates.into_iter();
+    let mut last = none;
     let mut pending = FuturesUnordered::new();
     let mut more = 1;
     loop {

@@ -81,7 +81,8 @@ impl Cluster {
 
     /// Returns the last known leaders of a group and then its voters, with duplicates.
     fn likely_leaders(&self, group: GroupId) -> Vec<NodeId> {
-        let (raft, location) = (self.replicas.raft(group), self.location(group));
+        let raft = self.replicas.raft(group);
+        let location = self.location(group);
         let mut nodes = Vec::from_iter(raft.as_deref().and_then(last_known_leader));
         if group == GroupId::ROOT {
             nodes.extend(*self.root_hint.lock());
@@ -97,7 +98,8 @@ impl Cluster {
 
     /// Removes this node and duplicates, and moves the nodes that are down to the end.
     fn in_calling_order(&self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
-        let (mut seen, down) = (BTreeSet::from([self.local.id]), self.peers.down());
+        let mut seen = BTreeSet::from([self.local.id]);
+        let down = self.peers.down();
         nodes.retain(|node| seen.insert(*node));
         nodes.sort_by_key(|node| down.contains(node));
         nodes

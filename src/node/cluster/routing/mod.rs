@@ -70,7 +70,8 @@ impl Cluster {
 
     /// Returns the routes to all shards that this node knows.
     pub(crate) fn routes(&self) -> Vec<RouteInfo> {
-        let (all, down) = (self.known_shards().into_iter(), self.peers.down());
+        let all = self.known_shards().into_iter();
+        let down = self.peers.down();
         let routes = all.filter_map(|shard| self.route(shard, &down));
         routes.take(ROUTES_MAX).collect()
     }
@@ -90,9 +91,12 @@ impl Cluster {
         let leader = located.and_then(|location| location.leader);
         let no_quorum = self.lost_quorum(shard, down);
         // A replica remembers its last leader, even itself, until another is elected.
-        let may_lead = |node: &NodeId| match *node == self.local.id {
-            true => no_quorum.is_none(),
-            false => !down.contains(node),
+        let may_lead = |node: &NodeId| {
+            if *node == self.local.id {
+                no_quorum.is_none()
+            } else {
+                !down.contains(node)
+            }
         };
         Some(RouteInfo {
             prefix,

@@ -70,14 +70,16 @@ impl Tolerance {
         } else {
             level.filter(lacks_places).map(Limit::Domains)
         };
-        let voters = match ids.len() >= FIVE_VOTERS && limit.is_none() {
-            true => FIVE_VOTERS,
-            false => THREE_VOTERS,
+        let voters = if ids.len() >= FIVE_VOTERS && limit.is_none() {
+            FIVE_VOTERS
+        } else {
+            THREE_VOTERS
         };
         let storing = members.filter(|info| info.weight > 0).count();
-        let failures = match storing >= FIVE_VOTERS {
-            true => voters / 2,
-            false => 1,
+        let failures = if storing >= FIVE_VOTERS {
+            voters / 2
+        } else {
+            1
         };
         Tolerance {
             voters: voters.min(ids.len()),

@@ -102,10 +102,7 @@ pub struct LocationLog {
 impl LocationLog {
     /// Compares the current locations of all groups with the log, and appends the differences.
     pub fn update(&mut self, term: u64, locations: Vec<GroupLocation>) {
-        let round = match self.term == term {
-            true => self.round + 1,
-            false => 0,
-        };
+        let round = if self.term == term { self.round + 1 } else { 0 };
         if self.term != term || self.destroyed > DESTROYED_MAX {
             *self = LocationLog {
                 term,
@@ -233,7 +230,8 @@ mod tests {
 
     #[test]
     fn a_delta_contains_only_changes() {
-        let (mut leader, mut node) = (LocationLog::default(), LocationCache::default());
+        let mut leader = LocationLog::default();
+        let mut node = LocationCache::default();
         leader.update(
             1,
             vec![
@@ -255,7 +253,8 @@ mod tests {
 
     #[test]
     fn a_large_delta_is_split_across_responses() {
-        let (mut leader, mut node) = (LocationLog::default(), LocationCache::default());
+        let mut leader = LocationLog::default();
+        let mut node = LocationCache::default();
         let all: BTreeMap<u64, u64> = (1..=2_500).map(|group| (group, 7)).collect();
         leader.update(
             1,
@@ -273,7 +272,8 @@ mod tests {
 
     #[test]
     fn a_stale_delta_is_ignored() {
-        let (mut leader, mut node) = (LocationLog::default(), LocationCache::default());
+        let mut leader = LocationLog::default();
+        let mut node = LocationCache::default();
         leader.update(1, vec![group_location(1, 1, 1)]);
         let late = leader.since(node.cursor());
         leader.update(1, vec![group_location(1, 2, 1)]);
@@ -284,7 +284,8 @@ mod tests {
 
     #[test]
     fn too_many_destroyed_groups_start_a_new_round() {
-        let (mut leader, mut node) = (LocationLog::default(), LocationCache::default());
+        let mut leader = LocationLog::default();
+        let mut node = LocationCache::default();
         leader.update(
             1,
             (0..=DESTROYED_MAX as u64)
@@ -307,7 +308,9 @@ mod tests {
         fn the_cache_converges_to_the_leaders_locations(
             steps in prop::collection::vec((0..8u64, 0..4u64, 0..3u64, any::<bool>()), 1..60),
         ) {
-            let (mut term, mut leader, mut node) = (1, LocationLog::default(), LocationCache::default());
+            let mut term = 1;
+            let mut leader = LocationLog::default();
+            let mut node = LocationCache::default();
             let mut all = BTreeMap::new();
             for (group, applied, what, received) in steps {
                 match (what, applied) {

@@ -213,7 +213,8 @@ impl ViewCache {
 
     /// Records that the root leader has no newer view.
     pub fn confirm(&self, env: &Env) {
-        let (mut freshness, now) = (self.freshness.lock(), uptime(env));
+        let mut freshness = self.freshness.lock();
+        let now = uptime(env);
         if freshness.trusted_until + SAVE_INTERVAL <= now + USERS_TRUSTED_FOR
             || freshness.times.confirmed.is_none()
         {
@@ -238,7 +239,8 @@ impl ViewCache {
 
     /// Saves the view with the current cluster time, if that is due.
     pub fn save_if_due(&self, env: &Env, time: ShardTime) {
-        let (mut freshness, now) = (self.freshness.lock(), env.clock.now());
+        let mut freshness = self.freshness.lock();
+        let now = env.clock.now();
         freshness.times.cluster = time;
         if now >= freshness.save_at && freshness.times.confirmed.is_some() {
             freshness.save_at = now + SAVE_INTERVAL;
@@ -279,9 +281,10 @@ impl ViewCache {
             return Ok(false);
         }
         let known = self.current();
-        let rings = match known.cluster.epochs == new.epochs {
-            true => known.rings.clone(),
-            false => rings(&new)?,
+        let rings = if known.cluster.epochs == new.epochs {
+            known.rings.clone()
+        } else {
+            rings(&new)?
         };
         let domains = Arc::new(Domains::of(&new.nodes));
         let settings = settings(&new);
@@ -316,7 +319,9 @@ impl ViewCache {
         if is_writing {
             return;
         }
-        let (spawn, env, path) = (env.spawn.clone(), env.clone(), self.path.clone());
+        let spawn = env.spawn.clone();
+        let env = env.clone();
+        let path = self.path.clone();
         let pending_save = self.pending_save.clone();
         let next = move || pending_save.lock().take();
         let task = async move {
@@ -513,7 +518,8 @@ mod tests {
         let old = initial(ClusterId([3; 16]), Bytes::new(), &[]);
         let views = ViewCache::new(old.clone(), dir).unwrap();
         let tickets = Tickets::default();
-        let (slow, second) = (Duration::from_secs(60), Duration::from_secs(1));
+        let slow = Duration::from_secs(60);
+        let second = Duration::from_secs(1);
         handles.disk.set_sync_latency(slow);
         for version in 1..10 {
             let new = ClusterView {

@@ -222,7 +222,8 @@ mod tests {
 
     #[test]
     fn waiters_keep_their_order_and_a_newcomer_comes_last() {
-        let ([a, b, new], mut queue) = ([1, 2, 3].map(|n| name(n, "/f")), Queue::default());
+        let [a, b, new] = [1, 2, 3].map(|n| name(n, "/f"));
+        let mut queue = Queue::default();
         for (waiter, at) in [(&a, 0), (&b, 0), (&b, 1), (&a, 2)] {
             enter(&mut queue, waiter, 0, at);
         }
@@ -236,7 +237,8 @@ mod tests {
 
     #[test]
     fn a_waiter_that_stops_asking_blocks_no_other() {
-        let ([dead, b], mut queue) = ([1, 2].map(|n| name(n, "/f")), Queue::default());
+        let [dead, b] = [1, 2].map(|n| name(n, "/f"));
+        let mut queue = Queue::default();
         enter(&mut queue, &dead, 0, 0);
         enter(&mut queue, &b, 0, 2);
         assert_eq!([2, 3].map(|at| ahead(&queue, &b, at)), [Some(1), None]);
@@ -245,7 +247,8 @@ mod tests {
 
     #[test]
     fn a_leader_that_has_just_started_restores_the_order() {
-        let ([a, b], mut queue) = ([1, 2].map(|n| name(n, "/f")), Queue::default());
+        let [a, b] = [1, 2].map(|n| name(n, "/f"));
+        let mut queue = Queue::default();
         enter(&mut queue, &b, 50_000, 0);
         // The first request of `a` was retried for a long time.
         enter(&mut queue, &a, 40_000, 0);
@@ -257,7 +260,8 @@ mod tests {
     fn only_conflicting_claims_wait_for_each_other() {
         let range =
             |file, start, end, mode| Claim::Range(FileId(file), ByteRange { start, end }, mode);
-        let (shared, exclusive) = (RangeMode::Shared, RangeMode::Exclusive);
+        let shared = RangeMode::Shared;
+        let exclusive = RangeMode::Exclusive;
         let entries = || lock("/d", LockScope::Entries);
         for (first, second, conflict) in [
             (entries(), entries(), true),
@@ -288,7 +292,8 @@ mod tests {
         let mut queue = Queue::<()>::default();
         let mut enter = |user, number: usize| {
             let mut waiter = name(0, "/f");
-            (waiter.user, waiter.id) = (Uid(user), LeaseId((number as u128).to_le_bytes()));
+            waiter.user = Uid(user);
+            waiter.id = LeaseId((number as u128).to_le_bytes());
             queue.enter(&waiter, 0, (Duration::ZERO, SECOND)).is_ok()
         };
         for user in 0..4 {

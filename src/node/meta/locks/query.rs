@@ -23,7 +23,8 @@ impl Meta {
             return Ok(ClientResponse::Locks(Vec::new()));
         };
         let shard = self.shard_to_read(&scope.dir_of(path), level)?;
-        let (user, now) = (caller.principal(), shard_time(&shard));
+        let user = caller.principal();
+        let now = shard_time(&shard);
         let read = move |view: &dyn KeyspaceRead| {
             let mut found = Vec::with_capacity(paths.len());
             for (path, scope) in &paths {
@@ -49,7 +50,8 @@ impl Meta {
         top: DfsPath,
     ) -> Result<Option<(DfsPath, LockInfo)>> {
         let shard = self.shard_to_read(dir, ReadLevel::Linearizable)?;
-        let (user, now) = (caller.principal(), shard_time(&shard));
+        let user = caller.principal();
+        let now = shard_time(&shard);
         let read = move |view: &dyn KeyspaceRead| leases::lock_below(view, &user, &top, now);
         let found = shard.read_names(ReadLevel::Linearizable, read).await?;
         Ok(found.map(|(path, lease)| (path, lock_info(lease, now))))
@@ -64,7 +66,8 @@ impl Meta {
     ) -> Result<Option<FileLocation>> {
         self.cluster.ensure_quorum(shard)?;
         let shard = self.replicas.shard(shard)?;
-        let (user, now) = (caller.uid, shard_time(&shard));
+        let user = caller.uid;
+        let now = shard_time(&shard);
         let read = move |view: &dyn KeyspaceRead| leases::locate_file(view, user, file, id, now);
         shard.read_names(ReadLevel::Linearizable, read).await
     }
@@ -79,7 +82,8 @@ pub(super) async fn blocker(
     caller: &Caller,
     op: LeaseOp,
 ) -> Result<Option<LockInfo>> {
-    let (user, now) = (caller.principal(), shard_time(shard));
+    let user = caller.principal();
+    let now = shard_time(shard);
     let read = move |view: &dyn KeyspaceRead| leases::blocker(view, &user, &op, now);
     let lease = shard.read_names(ReadLevel::Linearizable, read).await?;
     Ok(lease.map(|lease| lock_info(lease, now)))

@@ -76,7 +76,8 @@ impl Meta {
     ) -> Result<LockResponse> {
         // This read comes first: a user who may not take the lock must not hold up others.
         let is_holder = is_holder(shard, caller, op).await?;
-        let (waiters, clock) = (&self.lock_waiters, &self.env.clock);
+        let waiters = &self.lock_waiters;
+        let clock = &self.env.clock;
         let now = clock.now();
         let end = now + POLL_DURATION;
         let woken = waiters.enter(shard.id, contender, waited_ms, (now, end + WAITER_GRACE))?;

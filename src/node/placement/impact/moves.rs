@@ -77,7 +77,9 @@ fn ring_after(survey: &Survey, change: &TopologyChange) -> Result<Ring> {
 /// Returns the number and the bytes of the cluster's chunks, each counted once.
 fn distinct_chunks(survey: &Survey, ring: &Ring) -> (f64, f64) {
     let copies = COPIES.min(ring.nodes().len()) as f64;
-    let (mut chunks, mut bytes, mut covered) = (0.0, 0.0, 0.0);
+    let mut chunks = 0.0;
+    let mut bytes = 0.0;
+    let mut covered = 0.0;
     for share in ring.shares(COPIES) {
         if let Some(heartbeat) = survey.last_known(share.node) {
             chunks += heartbeat.chunks as f64;
@@ -85,9 +87,10 @@ fn distinct_chunks(survey: &Survey, ring: &Ring) -> (f64, f64) {
             covered += share.share * copies;
         }
     }
-    match covered > 0.0 {
-        true => (chunks / covered, bytes / covered),
-        false => (0.0, 0.0),
+    if covered > 0.0 {
+        (chunks / covered, bytes / covered)
+    } else {
+        (0.0, 0.0)
     }
 }
 
@@ -105,7 +108,9 @@ fn replica_moves(
     for (_, node) in survey.locations.iter().flat_map(|it| &it.voters) {
         *loads.entry(*node).or_default() += 1;
     }
-    let (mut gained, mut spare, none) = (BTreeMap::new(), usize::MAX, BTreeSet::new());
+    let mut gained = BTreeMap::new();
+    let mut spare = usize::MAX;
+    let none = BTreeSet::new();
     for location in &survey.locations {
         let had: BTreeSet<NodeId> = location.voters.iter().map(|(_, node)| *node).collect();
         let has_quorum = had.intersection(&online).count() * 2 > had.len();

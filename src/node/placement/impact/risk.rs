@@ -47,10 +47,12 @@ pub(super) fn assess(survey: &Survey, ring: &Ring, absent: &[NodeId]) -> Risk {
 
 /// Applies rule 1. Returns how many more voters every group can lose.
 fn assess_groups(survey: &Survey, absent: &[NodeId], risk: &mut Risk) -> usize {
-    let (mut spare, mut reasons) = (usize::MAX, Vec::new());
+    let mut spare = usize::MAX;
+    let mut reasons = Vec::new();
     for location in &survey.locations {
         let name = group_name(location.group, &location.prefix);
-        let (mut working, mut faults) = (Vec::new(), String::new());
+        let mut working = Vec::new();
+        let mut faults = String::new();
         for voter in location.voters.iter().filter(|it| !absent.contains(&it.1)) {
             match voter_fault(survey, location, *voter) {
                 None => working.push(voter.1),
@@ -62,7 +64,8 @@ fn assess_groups(survey: &Survey, absent: &[NodeId], risk: &mut Risk) -> usize {
             faults += "; the others cannot reach each other (see `dfs doctor`)";
         }
         let working = connected;
-        let (voters, needed) = (location.voters.len(), location.voters.len() / 2 + 1);
+        let voters = location.voters.len();
+        let needed = location.voters.len() / 2 + 1;
         spare = spare.min(usize::saturating_sub(working, needed));
         let mut running = location
             .voters
@@ -120,7 +123,8 @@ fn voter_fault(
 fn assess_chunks(survey: &Survey, ring: &Ring, absent: &[NodeId], risk: &mut Risk) -> usize {
     let is_left = |node: &&NodeId| survey.live.contains_key(*node) && !absent.contains(node);
     let offline_for = offline_for(survey);
-    let (mut incomplete, mut reasons) = (BTreeSet::new(), Vec::new());
+    let mut incomplete = BTreeSet::new();
+    let mut reasons = Vec::new();
     for node in ring.nodes().iter().filter(is_left) {
         if let Some(fault) = copies_fault(survey, &survey.live[node], offline_for) {
             incomplete.insert(*node);
@@ -128,7 +132,10 @@ fn assess_chunks(survey: &Survey, ring: &Ring, absent: &[NodeId], risk: &mut Ris
         }
     }
     let acknowledged = acknowledged_copies(survey);
-    let (mut no_copy, mut one_copy, mut uncertain, mut fewest) = (0.0, 0.0, 0.0, COPIES);
+    let mut no_copy = 0.0;
+    let mut one_copy = 0.0;
+    let mut uncertain = 0.0;
+    let mut fewest = COPIES;
     ring.for_each_range(COPIES, |share, owners| {
         let left = owners.iter().filter(is_left);
         let complete = left.clone().filter(|node| !incomplete.contains(*node));
@@ -143,7 +150,8 @@ fn assess_chunks(survey: &Survey, ring: &Ring, absent: &[NodeId], risk: &mut Ris
             0.0
         };
     });
-    (risk.no_copy_ppm, risk.one_copy_ppm) = (millionths(no_copy), millionths(one_copy));
+    risk.no_copy_ppm = millionths(no_copy);
+    risk.one_copy_ppm = millionths(one_copy);
     // Nodes that store no chunks change nothing about them.
     if absent.iter().any(|node| stores_chunks(survey, *node)) {
         if survey.live.values().any(has_unavailable_chunks) {
@@ -219,7 +227,8 @@ fn assess_writes(survey: &Survey, absent: &[NodeId], risk: &mut Risk) -> usize {
         !absent.contains(node) && heartbeat.is_some_and(|it| !rejects_chunks(it))
     };
     let writable: Vec<NodeId> = all.iter().copied().filter(takes_chunks).collect();
-    let (left, needed) = (writable.len(), acknowledged_copies(survey));
+    let left = writable.len();
+    let needed = acknowledged_copies(survey);
     let placed: Vec<NodeId> = all
         .iter()
         .copied()

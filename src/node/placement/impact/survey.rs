@@ -169,8 +169,9 @@ fn select(view: &ClusterState, selection: &NodeSelection) -> Result<Vec<NodeId>>
         }
         nodes.extend(inside.iter().map(|info| info.node));
     }
-    match nodes.is_empty() {
-        true => Err(Error::usage("no node was named").hint("name a node, a zone or a rack")),
-        false => Ok(nodes.into_iter().collect()),
+    if nodes.is_empty() {
+        Err(Error::usage("no node was named").hint("name a node, a zone or a rack"))
+    } else {
+        Ok(nodes.into_iter().collect())
     }
 }

@@ -193,11 +193,13 @@ fn a_drain_moves_what_the_node_has_and_tells_whether_it_fits() {
     let receivers: Vec<_> = receivers
         .map(|it| (it.node.0, it.replicas, it.fits))
         .collect();
-    let (yes, no) = (Some(true), Some(false));
+    let yes = Some(true);
+    let no = Some(false);
     assert_eq!(receivers, [(2, 0, yes), (3, 0, yes), (4, 2, no)]);
     // A quarter of a small disk is free, but that is the space that a node never uses.
     let small = survey.live.get_mut(&NodeId(4)).unwrap();
-    (small.disk_total, small.disk_available) = (3 << 30, 768 << 20);
+    small.disk_total = 3 << 30;
+    small.disk_available = 768 << 20;
     let moves = moves_of(&survey, &NodeChange::Drain(NodeId(1)));
     assert_eq!(moves.receivers[2].fits, no);
 }

@@ -196,7 +196,8 @@ impl ReferenceSource for Fixture {
 /// Drops the released pages whose delay has passed.
 fn drop_released(shard: &mut TestShard) {
     let due = read::released_due(&shard.keyspace, None, ShardTime(shard.time), 100);
-    let (rows, records) = (due.unwrap().found, 1_000);
+    let rows = due.unwrap().found;
+    let records = 1_000;
     shard.run_task(MaintenanceTask::DropReleased { rows, records });
 }
 
@@ -206,7 +207,8 @@ fn bytes_of(content: u64) -> Bytes {
 
 /// Commits files, some without resending their chunk. Returns the numbers committed and rejected.
 async fn write(fixture: Arc<Fixture>, writer: u64) -> (u64, u64) {
-    let (mut committed, mut rejected) = (0, 0);
+    let mut committed = 0;
+    let mut rejected = 0;
     for round in 0..40 {
         let number = writer * 1_000 + round;
         let bytes = bytes_of(fixture.random(CONTENTS));
@@ -214,9 +216,10 @@ async fn write(fixture: Arc<Fixture>, writer: u64) -> (u64, u64) {
             fixture.put_chunk(&bytes).await;
         }
         fixture.pause().await;
-        match fixture.commit(number, &bytes).await {
-            true => committed += 1,
-            false => rejected += 1,
+        if fixture.commit(number, &bytes).await {
+            committed += 1;
+        } else {
+            rejected += 1;
         }
         fixture.check().await;
         fixture.pause().await;
@@ -230,7 +233,9 @@ async fn write(fixture: Arc<Fixture>, writer: u64) -> (u64, u64) {
 
 #[tokio::test(start_paused = true)]
 async fn no_referenced_chunk_is_lost_in_any_interleaving() {
-    let (mut removed, mut committed, mut rejected) = (0, 0, 0);
+    let mut removed = 0;
+    let mut committed = 0;
+    let mut rejected = 0;
     for seed in 1..=12 {
         let fixture = Fixture::new(seed).await;
         let writers: Vec<_> = (0..3)
@@ -260,12 +265,14 @@ async fn no_referenced_chunk_is_lost_in_any_interleaving() {
 #[tokio::test(start_paused = true)]
 async fn only_unreferenced_chunks_are_deleted_after_the_grace_period() {
     let fixture = Fixture::new(1).await;
-    let (kept, gone) = (bytes_of(0), bytes_of(1));
+    let kept = bytes_of(0);
+    let gone = bytes_of(1);
     for (number, bytes) in [(0, &kept), (1, &gone)] {
         fixture.put_chunk(bytes).await;
         assert!(fixture.commit(number, bytes).await);
     }
-    let (normal, now) = (GcMode::Normal.grace(), GcMode::Immediate.grace());
+    let normal = GcMode::Normal.grace();
+    let now = GcMode::Immediate.grace();
     tokio::time::sleep(GRACE * 2).await;
     fixture.put_chunk(&gone).await;
     assert_eq!(
@@ -383,7 +390,8 @@ async fn an_aborted_upload_leaves_no_chunks() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_deletion_releases_no_other_delete_lock() {
     let fixture = Fixture::new(4).await;
-    let (large, small) = (Bytes::from(vec![1; 1 << 20]), bytes_of(3));
+    let large = Bytes::from(vec![1; 1 << 20]);
+    let small = bytes_of(3);
     for bytes in [&large, &small] {
         fixture.put_chunk(bytes).await;
     }

@@ -210,7 +210,8 @@ impl LogRepair {
     /// Marks the replica for replacement if the group works without it, which is proved by a leader
     /// confirming the membership with a quorum.
     async fn replace_if_possible(&self, others: &OtherVoters, why: String) -> RepairOutcome {
-        let (group, replica) = (self.group, self.replica);
+        let group = self.group;
+        let replica = self.replica;
         let request = call::IsMember { group, replica };
         for (_, host) in others {
             let sent = self

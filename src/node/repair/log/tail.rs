@@ -17,7 +17,8 @@ impl LogRepair {
     /// `unavailable` if a retry may succeed. Any other error means that the tail cannot be
     /// repaired.
     pub async fn repair_tail(&self, members: &ReplicaApplyState) -> Result<()> {
-        let (group, mark) = (self.group, members.position);
+        let group = self.group;
+        let mark = members.position;
         let others = self.other_voters(members).await?;
         let mut ends = Vec::new();
         for (replica, host) in &others {

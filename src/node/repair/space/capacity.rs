@@ -35,12 +35,15 @@ pub(crate) fn measure(
     let known = heartbeats.iter().filter(|(.., it)| it.disk_total > 0);
     let known: BTreeMap<_, _> = known.map(|(node, _, it)| (*node, it)).collect();
     let members = ring_members(view);
-    let (mut totals, mut available, mut raw) = (Vec::new(), Vec::new(), Size::default());
+    let mut totals = Vec::new();
+    let mut available = Vec::new();
+    let mut raw = Size::default();
     for (index, [zone, rack, host]) in number_domains(members.iter()).into_iter().enumerate() {
         let node = members[index].node;
         let silent = || format!("node {node} has not reported the size of its disks");
         let heartbeat = known.get(&node).ok_or_else(silent)?;
-        let (domains, usable) = ([zone, rack, host, index], without_reserve(heartbeat));
+        let domains = [zone, rack, host, index];
+        let usable = without_reserve(heartbeat);
         totals.push((domains, usable.total));
         available.push((domains, usable.available.min(usable.total)));
     }
@@ -49,7 +52,8 @@ pub(crate) fn measure(
         raw.total = raw.total.saturating_add(total);
         raw.available = raw.available.saturating_add(available);
     }
-    let (total, available) = (content_that_fits(&totals), content_that_fits(&available));
+    let total = content_that_fits(&totals);
+    let available = content_that_fits(&available);
     Ok((Size { total, available }, raw))
 }
 
@@ -66,9 +70,10 @@ fn without_reserve(node: &NodeHeartbeat) -> Size {
     let is_full = disks.is_full || node.disk_available < LOW_SPACE_BYTES;
     Size {
         total: disks.total - reserved,
-        available: match is_full {
-            true => 0,
-            false => disks.available.saturating_sub(reserved),
+        available: if is_full {
+            0
+        } else {
+            disks.available.saturating_sub(reserved)
         },
     }
 }
@@ -88,9 +93,10 @@ fn content_that_fits(nodes: &[(Domains, u64)]) -> u64 {
     while low < high {
         let content = low + (high - low).div_ceil(2);
         let times = |copies: usize| u128::from(content) * copies as u128;
-        match taken_by(&nodes, 0, &copies_max.map(times)) >= times(copies) {
-            true => low = content,
-            false => high = content - 1,
+        if taken_by(&nodes, 0, &copies_max.map(times)) >= times(copies) {
+            low = content;
+        } else {
+            high = content - 1;
         }
     }
     low

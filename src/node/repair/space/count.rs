@@ -79,7 +79,8 @@ impl Repair {
         let failed = |error| not_counted(format_args!("node {node}"), &error);
         let mut from = ChunkHash([0; 32]);
         loop {
-            let (started, sampling) = (self.env.clock.now(), tally.lock().sampling());
+            let started = self.env.clock.now();
+            let sampling = tally.lock().sampling();
             let asked = self.ask_node(node, SpaceQuery::Chunks { from, sampling }, PAGE_TIMEOUT);
             let SpaceAnswer::Chunks {
                 chunks,
@@ -100,7 +101,8 @@ impl Repair {
 
     /// Walks all shards, from that of `/` down. Ends at the first that fails.
     async fn count_shards(&self, tally: &Mutex<Tally>) -> Result<(), String> {
-        let (mut pending, mut visited) = (vec![(GroupId::FIRST, false)], BTreeSet::new());
+        let mut pending = vec![(GroupId::FIRST, false)];
+        let mut visited = BTreeSet::new();
         let mut walks = FuturesUnordered::new();
         loop {
             while walks.len() < CONCURRENCY
@@ -131,7 +133,8 @@ impl Repair {
         };
         let mut children = Vec::new();
         loop {
-            let (started, sampling) = (self.env.clock.now(), tally.lock().sampling());
+            let started = self.env.clock.now();
+            let sampling = tally.lock().sampling();
             let query = SpaceQuery::Shard {
                 group,
                 cursor,
@@ -171,12 +174,11 @@ impl Repair {
         let mut delays = RETRY_DELAYS_MS.into_iter();
         loop {
             let query = query.clone();
-            let answer = match self.replicas.leads(group) {
-                true => self.answer_locally(query).await,
-                false => {
-                    let call = call::Space { query };
-                    self.cluster.call_leader(group, call, PAGE_TIMEOUT).await
-                }
+            let answer = if self.replicas.leads(group) {
+                self.answer_locally(query).await
+            } else {
+                let call = call::Space { query };
+                self.cluster.call_leader(group, call, PAGE_TIMEOUT).await
             };
             // A shard without a quorum stays so for long.
             let may_pass = |error: &Error| error.reason.is_none();

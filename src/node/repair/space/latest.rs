@@ -30,14 +30,16 @@ impl FinishedCount {
 
     /// Returns whether a request that arrived at `asked` needs a newer count.
     fn is_outdated(&self, asked: Duration, fresh: bool) -> bool {
-        let factor = match self.count.problems.is_empty() {
-            true => REUSE_FACTOR,
-            false => REUSE_FAILED_FACTOR,
+        let factor = if self.count.problems.is_empty() {
+            REUSE_FACTOR
+        } else {
+            REUSE_FAILED_FACTOR
         };
         let reuse = (self.took.saturating_mul(factor)).clamp(REUSE_MIN, REUSE_MAX);
-        match fresh && self.is_quick() {
-            true => self.started < asked,
-            false => self.started + self.took + reuse <= asked,
+        if fresh && self.is_quick() {
+            self.started < asked
+        } else {
+            self.started + self.took + reuse <= asked
         }
     }
 }
@@ -95,7 +97,8 @@ impl Repair {
         };
         // After the timeout, the count goes on for a later request.
         let _ = tokio::time::timeout(WAIT_MAX, wait).await;
-        let (now, state) = (self.env.clock.now(), self.space.state.lock());
+        let now = self.env.clock.now();
+        let state = self.space.state.lock();
         let with_age = |it: &FinishedCount| SpaceCount {
             age_ms: now.saturating_sub(it.started).as_millis() as u64,
             ..it.count.clone()

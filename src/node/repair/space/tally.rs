@@ -69,7 +69,8 @@ impl Tally {
 
     /// Returns the figures. Unreferenced chunks are known only if all nodes have listed theirs.
     pub fn finish(&self, has_all_nodes: bool) -> Content {
-        let (mut held, mut saved) = ([0; 6], u128::from(self.shared));
+        let mut held = [0; 6];
+        let mut saved = u128::from(self.shared);
         held[..5].copy_from_slice(&self.inline.map(u128::from));
         for (chunk, (holder, named)) in &self.chunks {
             // A chunk below the threshold represents that many bytes of chunks like it.
@@ -140,10 +141,12 @@ mod tests {
     /// A sample by hash alone would have few of the large chunks, which hold most of the bytes.
     #[test]
     fn a_sample_estimates_chunks_of_very_different_sizes() {
-        let (mut tally, mut exact) = (Tally::new(8_000), Tally::new(usize::MAX));
+        let mut tally = Tally::new(8_000);
+        let mut exact = Tally::new(usize::MAX);
         for number in 0..60_000 {
             let len = if number % 99 == 0 { 16 << 20 } else { 60_000 };
-            let (chunk, is_live) = (chunk(number, len), number % 2 == 0);
+            let chunk = chunk(number, len);
+            let is_live = number % 2 == 0;
             let twice = page(vec![(chunk, Holder::Live, len); 2 * usize::from(is_live)]);
             for tally in [&mut tally, &mut exact] {
                 tally.add_stored(&[chunk]);
@@ -151,7 +154,8 @@ mod tests {
             }
             assert!(tally.chunks.len() <= 8_000);
         }
-        let (estimate, exact) = (tally.finish(true), exact.finish(true));
+        let estimate = tally.finish(true);
+        let exact = exact.finish(true);
         assert!(estimate.is_estimate && !exact.is_estimate);
         let figures = |it: Content| [it.live, it.unreferenced.unwrap(), it.dedup_saved];
         for (estimate, exact) in figures(estimate).into_iter().zip(figures(exact)) {

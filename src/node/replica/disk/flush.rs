@@ -84,7 +84,8 @@ impl FlushTimer {
     }
 
     fn restart(&mut self, now: Duration) {
-        (self.flushed_at, self.postponed) = (now, None);
+        self.flushed_at = now;
+        self.postponed = None;
     }
 }
 
@@ -107,8 +108,10 @@ impl Worker for FlushWorker {
     }
 
     async fn work(&mut self, replicas: &Arc<Replicas>, errors: &Errors) {
-        let (store, now) = (replicas.storage.meta_store(), replicas.env.clock.now());
-        let (after, bytes) = (store.options().after, store.active_bytes());
+        let store = replicas.storage.meta_store();
+        let now = replicas.env.clock.now();
+        let after = store.options().after;
+        let bytes = store.active_bytes();
         let available = match replicas.storage.last_space() {
             Some(space) if !replicas.storage.is_low_on_space() => space.available,
             _ => 0,
@@ -222,7 +225,8 @@ mod tests {
 
     /// Returns the second of the first flush, given the memtable's size at each second.
     fn first_flush(available: u64, bytes_at: impl Fn(usize) -> usize) -> Option<usize> {
-        let (mut timer, after) = (FlushTimer::default(), Duration::from_secs(2));
+        let mut timer = FlushTimer::default();
+        let after = Duration::from_secs(2);
         (1..100).find(|second| {
             let now = Duration::from_secs(*second as u64);
             timer.is_due(now, after, bytes_at(*second), available)

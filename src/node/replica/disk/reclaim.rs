@@ -42,9 +42,10 @@ struct Database {
 
 impl Database {
     fn is_worth_releasing(&self, is_nearly_full: bool) -> bool {
-        match is_nearly_full {
-            true => self.free >= NEARLY_FULL_FREE_BYTES_MIN,
-            false => self.free >= FREE_BYTES_MIN.max(self.used / 10),
+        if is_nearly_full {
+            self.free >= NEARLY_FULL_FREE_BYTES_MIN
+        } else {
+            self.free >= FREE_BYTES_MIN.max(self.used / 10)
         }
     }
 }
@@ -69,7 +70,8 @@ impl ReclaimWorker {
 
     async fn reclaim(&mut self, replicas: &Arc<Replicas>) -> Result<()> {
         let databases = Self::measure(replicas).await?;
-        let (env, storage) = (&replicas.env, &replicas.storage);
+        let env = &replicas.env;
+        let storage = &replicas.storage;
         let free: u64 = databases.iter().map(|it| it.free).sum();
         let space = storage.last_space();
         let is_nearly_full = space.is_some_and(|it| it.available < NEARLY_FULL_BYTES + free);

@@ -192,9 +192,10 @@ impl Group {
         };
         let row = self.machine.view()?.get(&keys::transaction(*txn))?;
         let bytes = row.map_or(0, |row| row.len());
-        Ok(match bytes > SMALL_TXN_BYTES {
-            true => bytes / OPERATION_BYTES,
-            false => 0,
+        Ok(if bytes > SMALL_TXN_BYTES {
+            bytes / OPERATION_BYTES
+        } else {
+            0
         })
     }
 
@@ -318,7 +319,8 @@ impl Group {
     pub async fn cached_reply(&self, request: &Request) -> Result<Option<Vec<OpResult>>> {
         let request = request.clone();
         let read = move |view: &ReadView| {
-            let (sent, user) = (&request.mutation, request.user.uid);
+            let sent = &request.mutation;
+            let user = request.user.uid;
             let is_final = dfs_shard::has_final_reply(view, &request)?;
             let row = dfs_shard::read::session_slot(view, sent.session, sent.slot)?;
             let row = row.filter(|row| {
@@ -339,9 +341,10 @@ impl Group {
 /// Schedules repair for corruption that a read found, if the group has other voters that can take
 /// over. Returns the error for the reader.
 fn handle_read_error(raft: &RaftGroup, machine: &GroupStateMachine, error: Error) -> Error {
-    match error.code == Code::Corrupt && raft.status().voters.len() > 1 {
-        true => machine.report_corruption(error),
-        false => error,
+    if error.code == Code::Corrupt && raft.status().voters.len() > 1 {
+        machine.report_corruption(error)
+    } else {
+        error
     }
 }
 

@@ -304,7 +304,8 @@ async fn batch_loop(
         if batch.waiters.is_empty() {
             continue;
         }
-        let (raft, wall) = (raft.clone(), env.clock.wall().into());
+        let raft = raft.clone();
+        let wall = env.clock.wall().into();
         let proposal = Proposal {
             // The time stands still until this leadership's clock has been started.
             time: (time.now(leadership)).unwrap_or_else(|| machine.applied_time()),
@@ -315,7 +316,8 @@ async fn batch_loop(
         };
         let stamped = proposal.time;
         let command = dfs_raft::Command::encode(&Command::Propose(proposal));
-        let (machine, began) = (machine.clone(), tokio::time::Instant::now());
+        let machine = machine.clone();
+        let began = tokio::time::Instant::now();
         let mut proposing =
             Box::pin(async move { raft.propose_in_term(leadership.term, command).await });
         // Poll once here, so that entries reach the log in queue order and timestamp order. Chunk

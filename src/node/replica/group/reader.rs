@@ -214,7 +214,9 @@ async fn serve(
         {
             jobs.push(job);
         }
-        let (raft, machine, batch_env) = (raft.clone(), machine.clone(), env.clone());
+        let raft = raft.clone();
+        let machine = machine.clone();
+        let batch_env = env.clone();
         let clock = env.clock.clone();
         env.spawn.spawn(
             "read batch",

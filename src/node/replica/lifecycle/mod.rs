@@ -46,10 +46,12 @@ impl Replicas {
             if self.is_inactive(record.group) {
                 continue;
             }
-            let (group, replica) = (record.group, record.replica);
-            match replicated.contains(&group) {
-                true => self.start_replicated(group, replica).await?,
-                false => self.start(group, replica).await?,
+            let group = record.group;
+            let replica = record.replica;
+            if replicated.contains(&group) {
+                self.start_replicated(group, replica).await?
+            } else {
+                self.start(group, replica).await?
             }
         }
         // Entries replayed at startup may have split off further shards.
@@ -328,9 +330,10 @@ impl Replicas {
     /// I/O errors.
     pub async fn remove(&self, group: GroupId, replica: ReplicaId) -> Result<()> {
         let _guard = self.lifecycle_lock.lock().await;
-        match self.local_replica_id(group) == Some(replica) {
-            true => self.destroy(group).await,
-            false => Ok(()),
+        if self.local_replica_id(group) == Some(replica) {
+            self.destroy(group).await
+        } else {
+            Ok(())
         }
     }
 

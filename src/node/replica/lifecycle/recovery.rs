@@ -97,7 +97,8 @@ impl Replicas {
     /// # Errors
     /// `conflict` unless the node's replica is the named one and is set aside; I/O errors.
     pub(crate) async fn force_voter(self: &Arc<Self>, request: ForceVoter) -> Result<()> {
-        let (group, replica) = (request.group, request.replica);
+        let group = request.group;
+        let replica = request.replica;
         let guard = self.lifecycle_lock.lock().await;
         let here = self.local_replica_id(group);
         if here != request.replaces || here.is_some_and(|old| !self.is_set_aside(group, old)) {
@@ -147,7 +148,8 @@ impl Replicas {
             self.destroy(group).await?;
         }
         // With a tombstone, a log that a crash leaves without its replica is dropped at startup.
-        let (replica, earlier) = (voter.replica, ReplicaId(voter.replica.0.saturating_sub(1)));
+        let replica = voter.replica;
+        let earlier = ReplicaId(voter.replica.0.saturating_sub(1));
         store.write_tombstone(&self.env, group, earlier).await?;
         if store.replica(group).is_some() {
             let why = format!("a split has just created a replica of group {group}");
@@ -175,7 +177,8 @@ impl Replicas {
         if !is_initialized || !self.is_set_aside(group, record.replica) {
             return Ok(());
         }
-        let (disk, dir) = (&self.env.disk, self.local.data.join(SET_ASIDE_DIR));
+        let disk = &self.env.disk;
+        let dir = self.local.data.join(SET_ASIDE_DIR);
         let path = dir.join(format!("group-{group}-replica-{}", record.replica));
         let failed = |e: std::io::Error| Error::io("create", &path, &e);
         disk.create_dir(&dir).await.map_err(failed)?;

@@ -109,7 +109,8 @@ impl Replicas {
 /// Writes exactly `len` bytes from the stream to the file.
 async fn spool_stream(file: &dyn DiskFile, len: u64, stream: &mut Stream) -> Result<()> {
     stream.set_stall_timeout(STALL_MAX);
-    let (mut at, mut packets) = (0, Vec::new());
+    let mut at = 0;
+    let mut packets = Vec::new();
     while at < len {
         let max = usize::try_from(len - at)
             .unwrap_or(PIECE_BYTES)

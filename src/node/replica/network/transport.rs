@@ -120,7 +120,8 @@ impl PeerTransport for Transport {
                 SendMode::Immediate => queues.immediate.try_send(queued).map_err(full)?,
                 SendMode::Heartbeat => queues.heartbeats.try_send(queued).map_err(full)?,
                 SendMode::Unbatched => {
-                    let (env, peers) = (self.env.clone(), self.peers.clone());
+                    let env = self.env.clone();
+                    let peers = self.peers.clone();
                     send(env, peers, node, mode, vec![queued]).await;
                 }
             }

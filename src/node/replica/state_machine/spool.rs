@@ -43,7 +43,8 @@ impl SpoolFile {
 
 impl Drop for SpoolFile {
     fn drop(&mut self) {
-        let (disk, path) = (self.env.disk.clone(), std::mem::take(&mut self.path));
+        let disk = self.env.disk.clone();
+        let path = std::mem::take(&mut self.path);
         let remove = async move {
             // The file may never have been created. Leftovers are deleted at the next start.
             if let Err(error) = disk.remove(&path).await {

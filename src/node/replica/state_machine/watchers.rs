@@ -82,7 +82,8 @@ impl Trie {
 
     /// Wakes the polls that cover a path, and those whose own path leads through it.
     fn wake_path<'p>(&mut self, path: impl Iterator<Item = &'p str>, unaffected: Revision) {
-        let (mut at, mut path) = (self, path.peekable());
+        let mut at = self;
+        let mut path = path.peekable();
         while let Some(name) = path.next() {
             wake(&mut at.recursive, unaffected);
             if path.peek().is_none() {
@@ -136,9 +137,10 @@ impl Watchers {
         for name in &names {
             at = at.children.entry((*name).to_owned()).or_default();
         }
-        match scope.recursive || names.len() == DEPTH_MAX {
-            true => at.recursive.insert(id, waker),
-            false => at.flat.insert(id, waker),
+        if scope.recursive || names.len() == DEPTH_MAX {
+            at.recursive.insert(id, waker)
+        } else {
+            at.flat.insert(id, waker)
         };
         Waiter {
             watchers: self,
@@ -199,9 +201,10 @@ impl Waiter<'_> {
             return (true, woken.unwrap_or_default());
         }
         let mut state = self.watchers.state.lock();
-        match state.root.remove(&self.names, self.id) {
-            true => (false, state.revision),
-            false => (true, self.woken.try_recv().unwrap_or_default()),
+        if state.root.remove(&self.names, self.id) {
+            (false, state.revision)
+        } else {
+            (true, self.woken.try_recv().unwrap_or_default())
         }
     }
 }
@@ -263,8 +266,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_rename_wakes_the_polls_at_both_of_its_ends() {
-        let (from, with) = ("a/d".to_owned(), "a/d".to_owned());
-        let (replaced, other) = (None, FileId(301));
+        let from = "a/d".to_owned();
+        let with = "a/d".to_owned();
+        let replaced = None;
+        let other = FileId(301);
         for change in [
             LoggedChange::Renamed { from, replaced },
             LoggedChange::Exchanged { with, other },

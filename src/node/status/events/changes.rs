@@ -53,9 +53,10 @@ pub(crate) fn compare(
     damper.start_round(now);
     let mut round = Round::new(status, known, damper, time);
     if round.has_root {
-        match known.keys().any(|key| matches!(key, FactKey::Member(_))) {
-            true => round.compare_members(),
-            false => round.start_log(),
+        if known.keys().any(|key| matches!(key, FactKey::Member(_))) {
+            round.compare_members()
+        } else {
+            round.start_log()
         }
     }
     round.raise_checks();
@@ -64,7 +65,8 @@ pub(crate) fn compare(
     }
     round.clear_checks();
     round.remove_subjects();
-    let (before, after) = (worst(known, &[]), worst(known, &round.changes));
+    let before = worst(known, &[]);
+    let after = worst(known, &round.changes);
     if before != after {
         round.changes.push(wording::health_changed(after));
     }
@@ -172,9 +174,10 @@ impl<'a> Round<'a> {
                 Some(Fact::Check { severity, since }) => (*severity, *since),
                 _ => (EventSeverity::Info, self.time),
             };
-            let delay = match TRANSIENT_CODES.contains(&check.code.as_str()) {
-                true => TRANSIENT_DELAY,
-                false => Duration::ZERO,
+            let delay = if TRANSIENT_CODES.contains(&check.code.as_str()) {
+                TRANSIENT_DELAY
+            } else {
+                Duration::ZERO
             };
             if severity > before && self.damper.has_lasted(key, delay) {
                 self.damper.count_report(key);

@@ -26,12 +26,13 @@ pub(crate) fn records(
             None => kinds.push(vec![change]),
         }
     }
-    let changes = kinds
-        .into_iter()
-        .flat_map(|all| match all.len() > SEPARATE_MAX {
-            true => vec![summarize(all)],
-            false => all,
-        });
+    let changes = kinds.into_iter().flat_map(|all| {
+        if all.len() > SEPARATE_MAX {
+            vec![summarize(all)]
+        } else {
+            all
+        }
+    });
     let record = |change: StatusChange| EventRecord {
         event: ClusterEvent {
             time,
@@ -52,7 +53,8 @@ fn summarize(mut all: Vec<StatusChange>) -> StatusChange {
     let subjects = all.iter().take(NAMED_MAX).map(|it| it.subject.as_str());
     let named = subjects.collect::<Vec<_>>().join(", ");
     let rest = if all.len() > NAMED_MAX { ", ..." } else { "" };
-    let (example, more) = (&first.message, all.len());
+    let example = &first.message;
+    let more = all.len();
     let message = format!("{example}; likewise {more} more: {named}{rest}");
     let mut facts = first.facts;
     facts.extend(all.into_iter().flat_map(|change| change.facts));

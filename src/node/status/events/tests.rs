@@ -54,10 +54,12 @@ impl Monitor {
             self.seconds += 1;
             let mut known = Facts::new();
             self.pending.apply_to(&mut known);
-            let (now, time) = (Duration::from_secs(self.seconds), WallTime(0));
+            let now = Duration::from_secs(self.seconds);
+            let time = WallTime(0);
             let changes = compare(&self.status, &known, &mut self.damper, (now, time));
             for record in records(changes, NodeId(1), time) {
-                let (code, subject) = (&record.event.code, &record.event.subject);
+                let code = &record.event.code;
+                let subject = &record.event.subject;
                 events.push(format!("{code} {subject}").trim().to_owned());
                 self.pending.push(record);
             }
@@ -239,7 +241,8 @@ fn pending_events_end_once_they_or_those_of_another_node_are_stored() {
 
 #[test]
 fn too_many_pending_events_lose_the_oldest_but_no_fact() {
-    let (mut pending, mut known) = (Pending::default(), Facts::new());
+    let mut pending = Pending::default();
+    let mut known = Facts::new();
     (0..PENDING_MAX as u64 + 5).for_each(|term| pending.push(record(term)));
     pending.apply_to(&mut known);
     assert_eq!(pending.events().len(), PENDING_MAX);

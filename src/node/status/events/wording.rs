@@ -40,9 +40,10 @@ pub(super) fn severity_of(check: &HealthCheck) -> EventSeverity {
 
 /// A check is new, or has a new severity.
 pub(super) fn raised(check: &HealthCheck) -> StatusChange {
-    let message = match check.hint.is_empty() {
-        true => check.message.clone(),
-        false => format!("{}; {}", check.message, check.hint),
+    let message = if check.hint.is_empty() {
+        check.message.clone()
+    } else {
+        format!("{}; {}", check.message, check.hint)
     };
     StatusChange {
         severity: severity_of(check),
@@ -110,7 +111,8 @@ pub(super) fn log_started(nodes: &[NodeStatus]) -> StatusChange {
 }
 
 pub(super) fn leader_elected(group: &GroupInfo, leader: NodeId) -> StatusChange {
-    let (subject, term) = (format!("shard {}", group.group), group.term);
+    let subject = format!("shard {}", group.group);
+    let term = group.term;
     let name = match group.group {
         GroupId::ROOT => "the root group".into(),
         _ if group.prefix.starts_with('/') => format!("{subject} ({})", group.prefix),

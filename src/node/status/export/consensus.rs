@@ -63,7 +63,9 @@ fn register_activity(registry: &mut Registry, metrics: &ReplicaMetrics) {
 
 fn register_groups(registry: &mut Registry, replicas: &Replicas) {
     let running = replicas.all();
-    let (mut leaders, mut leaderless, mut entries) = (0, 0, 0);
+    let mut leaders = 0;
+    let mut leaderless = 0;
+    let mut entries = 0;
     let mut lags = BTreeMap::<NodeId, u64>::new();
     for raft in running.iter().map(|(_, replica)| replica.raft()) {
         let status = raft.status();

@@ -39,7 +39,8 @@ pub(super) fn summarize(
 /// Sums the counts of the nodes that are up. Each chunk should have [`COPIES`] copies on the
 /// `available` nodes of the ring.
 fn count_copies(facts: &Facts<'_>, available: &BTreeSet<NodeId>) -> RingHealth {
-    let (mut ring, mut chunks) = (RingHealth::default(), 0);
+    let mut ring = RingHealth::default();
+    let mut chunks = 0;
     let current = facts.current_heartbeats();
     for repair in current.filter_map(|(_, _, heartbeat)| heartbeat.repair.as_ref()) {
         ring.under_replicated += repair.missing.saturating_sub(repair.lost);
@@ -68,7 +69,8 @@ fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Ve
     if lost == 0 {
         return Vec::new();
     }
-    let (mut all, mut is_complete) = (LostFiles::default(), true);
+    let mut all = LostFiles::default();
+    let mut is_complete = true;
     for (_, _, heartbeat) in facts.current_heartbeats() {
         if heartbeat.repair.as_ref().is_some_and(|it| it.lost > 0) {
             let found: LostFiles = heartbeat.extensions.get().unwrap_or_default();
@@ -77,24 +79,21 @@ fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Ve
         }
     }
     let is_current = |file: &LostFile| file.state == VersionState::Current;
-    checks.push(match is_complete && !all.files.iter().any(is_current) {
-        false => {
-            let what = format!(
-                "data is lost: chunks that files need are missing on every node that responds \
-                 ({lost} copies)"
-            );
-            let hint = "`dfs fsck --quick` lists the files; put each again from a backup, restore \
-                        an older version of it, or remove it";
-            critical("data_lost", "", what, hint)
-        }
-        true => {
-            let what = format!(
-                "chunks are lost ({lost} copies), but only old versions, removed files or uploads \
+    checks.push(if is_complete && !all.files.iter().any(is_current) {
+        let what = format!(
+            "chunks are lost ({lost} copies), but only old versions, removed files or uploads \
                  need them"
-            );
-            let hint = "this ends when they expire, or when the same content is put again";
-            warning("data_lost", "", what, hint)
-        }
+        );
+        let hint = "this ends when they expire, or when the same content is put again";
+        warning("data_lost", "", what, hint)
+    } else {
+        let what = format!(
+            "data is lost: chunks that files need are missing on every node that responds \
+                 ({lost} copies)"
+        );
+        let hint = "`dfs fsck --quick` lists the files; put each again from a backup, restore \
+                        an older version of it, or remove it";
+        critical("data_lost", "", what, hint)
     });
     all.files
 }
@@ -145,7 +144,8 @@ fn check_missing(facts: &Facts<'_>, ring: RingHealth, nodes: usize, checks: &mut
 fn check_ring_membership(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) {
     let mut ring: BTreeSet<NodeId> = facts.view.rings.newest().nodes().iter().copied().collect();
     let mut warn = |node: NodeId, problem: &str| {
-        let (subject, what) = (format!("node {node}"), format!("node {node} {problem}"));
+        let subject = format!("node {node}");
+        let what = format!("node {node} {problem}");
         checks.push(warning("rebalancing", &subject, what, WAIT_HINT));
     };
     for info in facts.view.members() {

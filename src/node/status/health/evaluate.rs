@@ -9,9 +9,11 @@ use dfs_proto::ClusterStatus;
 use std::borrow::Cow;
 
 pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
-    let (observed, mut checks) = (facts.observed, Vec::new());
+    let observed = facts.observed;
+    let mut checks = Vec::new();
     if let Some(error) = &observed.root_error {
-        let (node, why) = (facts.node, &error.message);
+        let node = facts.node;
+        let why = &error.message;
         let what =
             format!("the root group is unavailable, so this is what node {node} sees: {why}");
         let hint = "start the nodes that are down, or repair the network between them";

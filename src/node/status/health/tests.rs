@@ -72,7 +72,8 @@ impl World {
     /// Has a node report a lost chunk of a file in this state.
     fn lose(&mut self, node: usize, state: VersionState, is_complete: bool) {
         let repair = self.repair(node);
-        (repair.missing, repair.lost) = (1, 1);
+        repair.missing = 1;
+        repair.lost = 1;
         let files = vec![LostFile {
             state,
             path: "/a".into(),

@@ -55,7 +55,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_a_warning_and_then_critical() {
-        let (now, at) = (WallTime(0), |days: i64| WallTime(days * DAY_MS));
+        let now = WallTime(0);
+        let at = |days: i64| WallTime(days * DAY_MS);
         let node = |days| check_node(NodeId(2), at(days), now).map(|it| (it.severity, it.message));
         assert_eq!(node(90), None);
         let soon = "node 2: its certificate expires in 89 days".to_owned();

@@ -49,12 +49,13 @@ impl Lag {
             let awaited = before.get(&key).map_or(next(false), |last| {
                 let waited = now.saturating_sub(last.since);
                 let is_lagging = last.is_lagging || waited >= LAGS_AFTER;
-                match follower.matched >= last.index {
-                    true => next(last.is_lagging && waited > CAUGHT_UP_WITHIN),
-                    false => Awaited {
+                if follower.matched >= last.index {
+                    next(last.is_lagging && waited > CAUGHT_UP_WITHIN)
+                } else {
+                    Awaited {
                         is_lagging,
                         ..*last
-                    },
+                    }
                 }
             });
             self.0.insert(key, awaited);

@@ -54,7 +54,8 @@ impl Alarm {
         }
         let lasted = now.saturating_sub(*self.contradicted_since.get_or_insert(now));
         if lasted >= if holds { raised_after } else { CLEARED_AFTER } {
-            (self.is_raised, self.contradicted_since) = (holds, None);
+            self.is_raised = holds;
+            self.contradicted_since = None;
         }
     }
 }
@@ -110,7 +111,8 @@ impl Rates {
         let old = older.find(|old| new.at.saturating_sub(old.at) >= TRAFFIC_WINDOW);
         let old = old.or(self.samples.front()).filter(|old| old.at < new.at)?;
         let millis = (new.at - old.at).as_millis().max(1);
-        let (new, old) = (&new.traffic, &old.traffic);
+        let new = &new.traffic;
+        let old = &old.traffic;
         let rate = |new: u64, old: u64| {
             let rate = (u128::from(new.saturating_sub(old)) * 1_000).div_ceil(millis);
             u64::try_from(rate).unwrap_or(u64::MAX)
@@ -156,13 +158,15 @@ impl Rates {
 fn percentile(buckets: &[u64], percent: u64) -> Option<u64> {
     let total: u64 = buckets.iter().sum();
     let mut rank = total.saturating_mul(percent).div_ceil(100).max(1);
-    let (mut lower, mut upper) = (0, FIRST_BOUND_US);
+    let mut lower = 0;
+    let mut upper = FIRST_BOUND_US;
     for count in buckets {
         if rank <= *count {
             return Some(lower + (upper - lower).saturating_mul(rank) / count);
         }
         rank -= count;
-        (lower, upper) = (upper, upper * 2);
+        lower = upper;
+        upper = upper * 2;
     }
     None
 }

@@ -43,7 +43,8 @@ fn a_node_that_loses_a_disk_is_not_clean_until_it_has_scanned_again() {
     run(async {
         let disk = SimDisk::new(1);
         let process = start(&disk, &["/one", "/two"]).await;
-        let (node, chunks) = (&process.node, process.node.storage.chunk_store());
+        let node = &process.node;
+        let chunks = process.node.storage.chunk_store();
         let data: Vec<_> = (0..12).map(|seed| sample(seed, 4_096)).collect();
         for bytes in &data {
             put_chunk(&process, bytes).await.unwrap();
@@ -59,7 +60,8 @@ fn a_node_that_loses_a_disk_is_not_clean_until_it_has_scanned_again() {
         assert_eq!(node.repair.clean_epoch(), Epoch(0));
         assert_eq!(node.repair.backfill_info().counted_ms_ago, None);
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let (left, lost) = (chunks.totals().0, node.repair.backfill_info().lost);
+        let left = chunks.totals().0;
+        let lost = node.repair.backfill_info().lost;
         assert!(left > 0 && lost > 0 && left + lost == 12, "{left} {lost}");
         process.assert_no_failures();
         process.stop();
@@ -71,7 +73,8 @@ fn a_node_without_a_working_disk_rejects_chunks_and_serves_metadata() {
     run(async {
         let disk = SimDisk::new(2);
         let process = start(&disk, &["/one"]).await;
-        let (node, data) = (&process.node, sample(1, 4_000));
+        let node = &process.node;
+        let data = sample(1, 4_000);
         put_chunk(&process, &data).await.unwrap();
         break_disk(&disk, "/one/");
         tokio::time::sleep(Duration::from_secs(2)).await;

@@ -98,7 +98,8 @@ pub fn assert_recovers(
     to_end: bool,
     what: &str,
 ) {
-    let (steps, dumps) = (&reference.steps, &reference.dumps);
+    let steps = &reference.steps;
+    let dumps = &reference.dumps;
     let mut client = client.clone();
     run(async {
         let process = TestProcess::start(&disk)

@@ -24,7 +24,8 @@ fn run_first_process(reference: &Reference, seed: u64, fault: Fault) -> Option<(
         let process = TestProcess::start(&disk).await.unwrap();
         disk.add_fault(fault);
         let mut client = Client::default();
-        let (steps, to) = (&reference.steps, reference.steps.len());
+        let steps = &reference.steps;
+        let to = reference.steps.len();
         let played = client.play(&process, steps, to, |_| {}).await;
         process.stop();
         played.is_err().then(|| (disk.kill(), client))
@@ -78,7 +79,8 @@ fn each_fault(
     error: FaultError,
 ) {
     let reference = reference();
-    let (mut failed, seeds) = (0, SEEDS.end - SEEDS.start);
+    let mut failed = 0;
+    let seeds = SEEDS.end - SEEDS.start;
     for (after, seed) in which.flat_map(|after| SEEDS.map(move |seed| (after, seed))) {
         let fault = Fault {
             after,

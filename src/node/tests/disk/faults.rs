@@ -229,7 +229,8 @@ fn a_full_log_rejects_entries_immediately() {
             leader: 2,
             index: LogIndex(index),
         };
-        let (wal, mut index) = (&process.node.storage.wal(), 0);
+        let wal = &process.node.storage.wal();
+        let mut index = 0;
         while !wal.is_full() {
             index += 1;
             assert!(index < 1_000, "the disk is never full");

@@ -15,7 +15,8 @@ const GROUP: GroupId = GroupId::FIRST;
 async fn cut_power_during_log_sync(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     let stores = Stores::open(&disk).await.unwrap();
-    let (wal, store) = (&stores.core.wal, &stores.core.store);
+    let wal = &stores.core.wal;
+    let store = &stores.core.store;
     let (record, _) = store.replica(GROUP).unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
     disk.set_sync_latency(Duration::from_millis(50));

@@ -17,14 +17,16 @@ async fn start(disk: &SimDisk) -> TestProcess {
     let stores = Stores::open_with(disk, true).await.unwrap();
     let process = TestProcess::start_replicas(stores).await.unwrap();
     let node = &process.node;
-    let (runner, spawn) = (node.status.runner(), &*node.env.spawn);
+    let runner = node.status.runner();
+    let spawn = &*node.env.spawn;
     runner.spawn::<RootViewWorker>(spawn, &node.cluster);
     runner.spawn::<ReconcileWorker>(spawn, &node.coordinator);
     process
 }
 
 async fn recover(process: &TestProcess) -> Result<RecoveryOutcome> {
-    let (lost, dry_run) = (Vec::new(), false);
+    let lost = Vec::new();
+    let dry_run = false;
     let request = RecoveryRequest::Start { lost, dry_run };
     (process.while_alive(process.node.recovery.serve(request))).await
 }
@@ -80,7 +82,8 @@ fn every_chunk_counts_as_referenced_until_the_recovery_is_finished() {
     run(async {
         let process = start(&disk).await;
         let is_referenced = async || {
-            let (repair, hashes) = (&process.node.repair, vec![ChunkHash::of(b"forgotten")]);
+            let repair = &process.node.repair;
+            let hashes = vec![ChunkHash::of(b"forgotten")];
             let found = repair.check_chunks_referenced(GroupId::FIRST, hashes).await;
             found.unwrap() == [true]
         };
@@ -97,7 +100,8 @@ fn every_chunk_counts_as_referenced_until_the_recovery_is_finished() {
 #[test]
 fn a_ban_and_a_replica_that_is_set_aside_outlast_a_power_loss() {
     let (disk, _) = killed_after_a_put(6, true);
-    let (group, replica) = (GroupId::FIRST, ReplicaId(1));
+    let group = GroupId::FIRST;
+    let replica = ReplicaId(1);
     run(async {
         let process = start(&disk).await;
         let ban = Ban {
@@ -112,7 +116,8 @@ fn a_ban_and_a_replica_that_is_set_aside_outlast_a_power_loss() {
     let disk = disk.crash();
     run(async {
         let process = start(&disk).await;
-        let (id, serial) = (NodeId(2), 1);
+        let id = NodeId(2);
+        let serial = 1;
         let admitted = process.node.cluster.admits(&Peer::Node { id, serial });
         assert_eq!(admitted, Err(AdmissionError::NodeLost));
         assert!(process.node.replicas.shard(group).is_err());

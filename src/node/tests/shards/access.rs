@@ -56,7 +56,8 @@ fn a_rename_that_is_denied_splits_nothing_off() {
             ("/shut", 0o755),
         ];
         let mut bob = start(1, &dirs, &["/mine", "/shut"]).await;
-        let (first, unchanged) = (|| mkdir("/mine/new"), AttrChanges::default);
+        let first = || mkdir("/mine/new");
+        let unchanged = AttrChanges::default;
         let exchange = testing::rename("/mine/own", "/private/big", Replacement::Exchange);
         let no_write = Reason::NoParentWritePermission;
         let no_search = Reason::NoSearchPermission { depth: 1 };

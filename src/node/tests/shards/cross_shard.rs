@@ -93,7 +93,8 @@ fn cached_reply_waits_until_the_target_has_the_entry() {
             pinned_at: None,
             cross_shard: Default::default(),
         };
-        let (coordinator, source) = (&user.process.node.coordinator, user.process.shard());
+        let coordinator = &user.process.node.coordinator;
+        let source = user.process.shard();
         let mut retry = request.clone();
         // The first attempt ends right after its commit.
         let first = coordinator.prepare_cross_shard(&source, &mut request).await;
@@ -142,7 +143,8 @@ fn rename_onto_a_shard_that_is_being_renamed_finds_its_source() {
             let mut user = User::with_shards(4, &["/d", "/s/full"], &["/s"]).await;
             let away = user.next_request(vec![rename("/s", "/t", Never)]);
             let mut onto = user.next_request(vec![mkdir("/x"), rename("/d", "/s", Posix)]);
-            (onto.atomic, onto.slot.0) = (true, 1);
+            onto.atomic = true;
+            onto.slot.0 = 1;
             let late = async {
                 sleep(Duration::from_millis(delay_ms)).await;
                 user.mutate(&away, &[]).await
@@ -184,10 +186,8 @@ fn merged_shard_is_kept_for_the_release_delay_and_while_it_is_pinned() {
         let user = User::with_shards(6, &[], &["/a"]).await;
         let child = user.shard_of(&path("/a"));
         user.merge("/a").await;
-        let (parent, merged) = (
-            user.process.shard(),
-            user.process.node.replicas.shard(child),
-        );
+        let parent = user.process.shard();
+        let merged = user.process.node.replicas.shard(child);
         let children = || read::child_shards(&parent.machine.view().unwrap()).unwrap();
         sleep(Duration::from_millis(RELEASE_DELAY_MS - 10_000)).await;
         let pin = MaintenanceTask::Pin {
@@ -252,17 +252,16 @@ fn shard_boundaries_are_invisible() {
             for dir in dirs {
                 reference.op(mkdir_all(dir));
             }
-            let (node, uid) = (user.process.node.clone(), user.caller.uid);
+            let node = user.process.node.clone();
+            let uid = user.caller.uid;
             let mut next = |bound: u64| node.env.rng.u64() % bound;
             for _ in 0..40 {
                 // Most random operations are rejected, so keep few of those.
-                let (mut ops, mut scratch) = (
-                    vec![Op::Check {
-                        path: path("/"),
-                        precondition: Any,
-                    }],
-                    reference.clone(),
-                );
+                let mut ops = vec![Op::Check {
+                    path: path("/"),
+                    precondition: Any,
+                }];
+                let mut scratch = reference.clone();
                 while ops.len() < 2 || next(3) > 0 {
                     let op = random_op(&mut next);
                     if scratch.try_op(op.clone()).is_ok() || next(20) == 0 {

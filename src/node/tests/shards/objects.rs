@@ -27,7 +27,8 @@ fn put(at: &str) -> Op {
 }
 
 fn delete(at: &str) -> Op {
-    let (precondition, version) = (Any, None);
+    let precondition = Any;
+    let version = None;
     on_key(
         at,
         ObjectStep::Delete {
@@ -38,7 +39,8 @@ fn delete(at: &str) -> Op {
 }
 
 fn rename_object(from: &str, to: &str, source: Precondition) -> Op {
-    let (bucket_depth, target) = (1, Absent);
+    let bucket_depth = 1;
+    let target = Absent;
     rename(
         from,
         to,

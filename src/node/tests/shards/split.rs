@@ -178,7 +178,8 @@ fn unflushed_new_shards_are_recovered_after_a_kill() {
         }
         client.split = true;
         // The replica exists, so this only saves the replica list.
-        let (groups, first) = (&process.node.replicas, process.shard().raft.status());
+        let groups = &process.node.replicas;
+        let first = process.shard().raft.status();
         let saved = groups.create(first.group, first.replica, None).await;
         saved.unwrap();
         let disk = process.handles.disk.clone();

@@ -53,7 +53,8 @@ pub fn replace(at: &str, extents: Vec<Extent>) -> Op {
 
 /// Creates or replaces a file with embedded content.
 pub fn embedded(at: &str, content: &Bytes) -> Op {
-    let (data, hash) = (content.clone().into(), Some(ChunkHash::of(content)));
+    let data = content.clone().into();
+    let hash = Some(ChunkHash::of(content));
     write(at, Precondition::Supersede, Body::Replace { data, hash })
 }
 

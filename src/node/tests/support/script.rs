@@ -115,7 +115,8 @@ pub fn script() -> Vec<Step> {
         sample(3, CHUNK_BYTES),
     ];
     let [c0, c1, c2] = full;
-    let (t0, t1) = (sample(4, 900), sample(5, 1_500));
+    let t0 = sample(4, 900);
+    let t1 = sample(5, 1_500);
     let junk: Vec<Bytes> = (10..17).map(|salt| sample(salt, 1_000)).collect();
     let first = [c0.clone(), c1.clone(), t0.clone()];
     let staged = PAGE_EXTENTS_MAX + 1;

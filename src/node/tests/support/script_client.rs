@@ -58,7 +58,8 @@ pub async fn send_to(
     shard: GroupId,
     request: &Mutation,
 ) -> Result<Vec<OpResult>> {
-    let (node, caller) = (&process.node, ann());
+    let node = &process.node;
+    let caller = ann();
     let signer = node.cluster.signer(caller.uid);
     let ranges = request.ops.iter().flat_map(Op::chunks);
     let proofs: Vec<Proof> = ranges.map(|range| signer.sign(*range).unwrap()).collect();
@@ -240,7 +241,8 @@ impl Client {
                 self.reserved.insert(*upload, dir);
             }
             if creates {
-                let (id, allocation) = (done.etag.id, (self.done, request.slot.0, number));
+                let id = done.etag.id;
+                let allocation = (self.done, request.slot.0, number);
                 self.files.insert(op.path().unwrap().clone(), id);
                 let before = self.created.insert(id, allocation).unwrap_or(allocation);
                 assert_eq!(before, allocation, "id {id} was allocated twice");
@@ -312,7 +314,8 @@ async fn run_maintenance(process: &TestProcess, now: bool) -> Result<()> {
 fn the_script_has_only_its_two_intended_rejections() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
-        let (mut client, steps) = (Client::default(), script());
+        let mut client = Client::default();
+        let steps = script();
         client
             .play(&process, &steps, steps.len(), |_| {})
             .await

@@ -78,8 +78,11 @@ fn describe(file: &FileInfo) -> String {
         Content::Inline(_) => "inline".to_owned(),
         other => format!("{other:?}"),
     };
-    let (version, size, hash) = (file.version, file.size, file.hash());
-    let (mode, uid) = (file.attrs.mode, file.attrs.uid);
+    let version = file.version;
+    let size = file.size;
+    let hash = file.hash();
+    let mode = file.attrs.mode;
+    let uid = file.attrs.uid;
     format!("v{version} {size} {hash:?} {mode:o} {uid} {content}")
 }
 

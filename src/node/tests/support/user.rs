@@ -116,7 +116,8 @@ impl User {
     }
 
     pub async fn try_open(&self, at: &str) -> Result<Resolved> {
-        let (files, level) = (vec![(path(at), None)], ReadLevel::Linearizable);
+        let files = vec![(path(at), None)];
+        let level = ReadLevel::Linearizable;
         match self.call(ClientRequest::Resolve { files, level }).await? {
             ClientResponse::Resolved(mut files) => files.remove(0),
             other => panic!("{other:?}"),
@@ -129,14 +130,16 @@ impl User {
 
     /// Reads the bytes of a page from the chunk store, after checking its proofs.
     pub async fn bytes_of(&self, page: &ExtentPage) -> Result<Bytes> {
-        let (node, mut bytes) = (&self.process.node, Vec::new());
+        let node = &self.process.node;
+        let mut bytes = Vec::new();
         for extent in &page.extents {
             match extent {
                 LocatedExtent::Hole(len) => bytes.resize(bytes.len() + *len as usize, 0),
                 LocatedExtent::Inline(data) => bytes.extend_from_slice(data),
                 LocatedExtent::Chunk { proof, .. } => {
                     node.cluster.signer(self.caller.uid).verify(proof)?;
-                    let (store, range) = (node.storage.chunk_store(), proof.right);
+                    let store = node.storage.chunk_store();
+                    let range = proof.right;
                     let read = store.read(range.chunk.hash, range.offset.into(), range.len.into());
                     bytes.extend_from_slice(&read.await?);
                 }
@@ -147,7 +150,8 @@ impl User {
 
     /// Splits a directory off, and waits until the new shard is running.
     pub async fn split(&self, at: &str) -> GroupId {
-        let (node, user) = (&self.process.node, self.caller.uid);
+        let node = &self.process.node;
+        let user = self.caller.uid;
         let split = retry(async || node.coordinator.split_shard(path(at), user).await);
         let shard = split.await.unwrap();
         let leads = async || {
@@ -160,7 +164,8 @@ impl User {
     }
 
     pub async fn merge(&self, at: &str) {
-        let (node, user) = (&self.process.node, self.caller.uid);
+        let node = &self.process.node;
+        let user = self.caller.uid;
         let merge = retry(async || node.coordinator.merge_shard(path(at), user).await);
         merge.await.unwrap();
     }

@@ -77,9 +77,10 @@ pub(crate) fn apply(
 
 /// Returns when a lease ends that starts now.
 fn end_of(batch: &WriteBatch<'_>, ttl_ms: u64) -> StepResult<ShardTime> {
-    match (LEASE_TTL_MS_MIN..=LEASE_TTL_MS_MAX).contains(&ttl_ms) {
-        true => Ok(batch.header().time.plus_ms(ttl_ms)),
-        false => reject(Reason::InvalidTtl),
+    if (LEASE_TTL_MS_MIN..=LEASE_TTL_MS_MAX).contains(&ttl_ms) {
+        Ok(batch.header().time.plus_ms(ttl_ms))
+    } else {
+        reject(Reason::InvalidTtl)
     }
 }
 
@@ -169,7 +170,8 @@ fn set_range(
 ) -> StepResult<Effect> {
     let (location, entry) = locked_file(batch, caller, path, file)?;
     ensure_lockable(caller, &entry, request.range, request.mode)?;
-    let (user, id) = (caller.user.uid, request.id);
+    let user = caller.user.uid;
+    let id = request.id;
     let mut holders = ranges::holders(batch, &entry)?;
     let before = ranges::count(&holders);
     let at = holders.iter().position(|it| it.lease.belongs_to(user, id));
@@ -299,8 +301,9 @@ fn force_release(
         ranges::store(batch, location, &entry, Vec::new())?;
         was_held = true;
     }
-    match was_held {
-        true => Ok(Effect::Changed),
-        false => reject(Reason::NoSuchLease),
+    if was_held {
+        Ok(Effect::Changed)
+    } else {
+        reject(Reason::NoSuchLease)
     }
 }

@@ -271,9 +271,10 @@ fn check_tree(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, path: &DfsPath) -
         let dir = token.scope().map(|scope| scope.dir_of(&token.path));
         dir.is_some_and(|dir| dir.is_at_or_below(path))
     };
-    match caller.tokens.iter().any(is_below) {
-        true => reject(Reason::TokenBelow),
-        false => Ok(()),
+    if caller.tokens.iter().any(is_below) {
+        reject(Reason::TokenBelow)
+    } else {
+        Ok(())
     }
 }
 
@@ -294,12 +295,13 @@ fn check_unlink(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, path: &DfsPath)
     };
     // A child shard checks its own locks when it is frozen. The leader passes its rejection on.
     let found = &batch.reattachment_log.not_empty;
-    match children
+    if children
         .iter()
         .any(|shard| found.get(shard) == Some(&CrossShard::HAS_LOCKS))
     {
-        true => reject(Reason::LockedBelow),
-        false => Ok(()),
+        reject(Reason::LockedBelow)
+    } else {
+        Ok(())
     }
 }
 

@@ -89,13 +89,15 @@ pub fn lock_below(
 ) -> Result<Option<(DfsPath, LeaseInfo)>> {
     let metered = Metered::new(view);
     read_at(&metered, user, top, now, |batch, _| {
-        let (table, mut passed) = (keys::table(keys::LOCKS), None);
+        let table = keys::table(keys::LOCKS);
+        let mut passed = None;
         for (key, row) in batch.collect(&table, &table, usize::MAX)? {
             // The result only explains a rejection, so the search may give up.
             if metered.is_spent() {
                 break;
             }
-            let (dir, lease) = (keys::inode_of(&key)?, decode::<Lease>(&row)?);
+            let dir = keys::inode_of(&key)?;
+            let lease = decode::<Lease>(&row)?;
             if !lease.is_live(now) || passed == Some(dir) {
                 continue;
             }
@@ -103,9 +105,10 @@ pub fn lock_below(
                 passed = Some(dir);
                 continue;
             };
-            let (path, scope) = match key == keys::lock(dir, None) {
-                true => (path, LockScope::Entries),
-                false => (path.join(&keys::name_of(&key)?)?, LockScope::Name),
+            let (path, scope) = if key == keys::lock(dir, None) {
+                (path, LockScope::Entries)
+            } else {
+                (path.join(&keys::name_of(&key)?)?, LockScope::Name)
             };
             return Ok(Some((path, lease.info(Held::Lock(scope)))));
         }
@@ -163,8 +166,10 @@ pub fn locate_file(
     id: LeaseId,
     now: ShardTime,
 ) -> Result<Option<FileLocation>> {
-    let (is_attached, mut batch) = (has_path(view)?, WriteBatch::new(view)?);
-    let (prefix, mut forward) = (keys::range_locks_of(file), None);
+    let is_attached = has_path(view)?;
+    let mut batch = WriteBatch::new(view)?;
+    let prefix = keys::range_locks_of(file);
+    let mut forward = None;
     // A file that has left and come back has several records. Later ones have higher inodes.
     for (key, row) in batch.collect(&prefix, &prefix, usize::MAX)? {
         let LockedFile { place, holders } = decode(&row)?;

@@ -95,10 +95,12 @@ impl Subject {
                 let attrs = &batch.dir(*dir)?.attrs;
                 // The users of a sticky directory must not be able to block each other's entries.
                 let is_shared = attrs.mode & STICKY != 0 && !caller.user.owns(attrs);
-                return match caller.user.may(attrs, WRITE | SEARCH) {
-                    true if is_shared => reject(Reason::OnlyOwnerLocksSticky),
-                    true => Ok(()),
-                    false => reject(Reason::NoWritePermission),
+                return if !caller.user.may(attrs, WRITE | SEARCH) {
+                    reject(Reason::NoWritePermission)
+                } else if is_shared {
+                    reject(Reason::OnlyOwnerLocksSticky)
+                } else {
+                    Ok(())
                 };
             }
         };

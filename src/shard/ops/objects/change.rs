@@ -133,9 +133,10 @@ fn erase_version(
         return reject(Reason::IsDir);
     };
     let is_current = etag.version == current.version;
-    let erased = match is_current {
-        true => Some(current.clone()),
-        false => versions::find(batch, inode, etag.version)?.map(|old| old.file),
+    let erased = if is_current {
+        Some(current.clone())
+    } else {
+        versions::find(batch, inode, etag.version)?.map(|old| old.file)
     };
     let Some(erased) = erased.filter(|file| file.etag() == etag) else {
         return Ok(OpOutput::UNCHANGED);
@@ -170,7 +171,8 @@ fn erase_version(
         entries::set(batch, stamp, location, Some(found), Some(&entry_of(left)))?;
     } else {
         // No listing shows old versions, so there is no change row, as when they expire.
-        let (key, row) = (keys::entry(location.parent, &location.name), entry_of(left));
+        let key = keys::entry(location.parent, &location.name);
+        let row = entry_of(left);
         let hash = checksum::replace(batch, key, Some(&found.raw), Some(encode(&row)));
         checksum::propagate(batch, location.parent, DirDelta::checksum(hash))?;
     }

@@ -71,9 +71,10 @@ pub(super) fn locate_existing(
 
 /// Rejects a path that has no component after those of its bucket.
 pub(super) fn ensure_below_bucket(path: &DfsPath, bucket_depth: u16) -> StepResult<()> {
-    match path.depth() > usize::from(bucket_depth) {
-        true => Ok(()),
-        false => reject(Reason::Invalid(Invalid::Key)),
+    if path.depth() > usize::from(bucket_depth) {
+        Ok(())
+    } else {
+        reject(Reason::Invalid(Invalid::Key))
     }
 }
 

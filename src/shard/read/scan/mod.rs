@@ -61,7 +61,8 @@ impl UserView<'_> {
 
     /// Like [`scan`](Self::scan), with another bound on the number of records.
     pub(crate) fn scan_within(&self, request: &ScanRequest, records: usize) -> Result<ScanPage> {
-        let (top, start) = (request.top_dir(), request.start_dir());
+        let top = request.top_dir();
+        let start = request.start_dir();
         let root = DfsPath::parse(&format!("{}/", prefix(self.view)?))?;
         if !start.is_at_or_below(&root) {
             return Err(Reason::WrongShard.at(&start));
@@ -234,7 +235,8 @@ impl KeyWalk<'_> {
         if !self.key.starts_with(&self.request.prefix)
             || is_progress && (is_junction || self.records_left == 0)
         {
-            (self.position, self.is_stopped) = (self.key.clone().into(), true);
+            self.position = self.key.clone().into();
+            self.is_stopped = true;
             return Ok(None);
         }
         match entry {

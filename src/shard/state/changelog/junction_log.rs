@@ -75,10 +75,8 @@ pub(crate) fn visit_own(
     after: Revision,
     mut visit: impl FnMut(Revision, OwnJunction) -> bool,
 ) -> Result<()> {
-    let (from, to) = (
-        keys::own_junction(after.next()),
-        keys::after(&keys::OWN_JUNCTIONS),
-    );
+    let from = keys::own_junction(after.next());
+    let to = keys::after(&keys::OWN_JUNCTIONS);
     view.scan(&from, to.as_deref(), &mut |key, row| {
         Ok(visit(revision_of(key)?, decode(row)?))
     })

@@ -75,7 +75,8 @@ impl Draft {
 
     /// Validates the extents of a request, and returns the content that consists of them.
     pub fn requested(extents: &[Extent], user: Uid) -> StepResult<Draft> {
-        let (mut draft, mut embedded) = (Draft::default(), 0);
+        let mut draft = Draft::default();
+        let mut embedded = 0;
         for extent in extents {
             let is_valid = match extent {
                 Extent::Hole(bytes) => *bytes > 0,
@@ -201,7 +202,8 @@ impl Draft {
         if self.size != other.size || self.parts().max(other.parts()) > COMPARED_PAGES_MAX {
             return Ok(false);
         }
-        let (mut ours, mut theirs) = (self.extents(source)?, other.extents(source)?);
+        let mut ours = self.extents(source)?;
+        let mut theirs = other.extents(source)?;
         // Compares from the end, and puts back the start of the longer extent.
         while let (Some(one), Some(other)) = (ours.pop(), theirs.pop()) {
             let common = one.bytes().min(other.bytes());
@@ -233,9 +235,10 @@ impl Draft {
                 }
             }
         }
-        match pages.len() <= INDEX_PAGES_MAX {
-            true => Ok(pages),
-            false => reject(Reason::FileTooLarge),
+        if pages.len() <= INDEX_PAGES_MAX {
+            Ok(pages)
+        } else {
+            reject(Reason::FileTooLarge)
         }
     }
 
@@ -366,11 +369,13 @@ fn absorb(
 /// Cuts a run into pages. At the end of a content they are filled, because appends follow.
 /// Elsewhere they get equal shares, as in a B-tree, so that the next edit does not split them again.
 fn cut(pages: &mut Vec<Part>, run: Run, is_last: bool) {
-    let extents_max = match is_last {
-        true => PAGE_EXTENTS_MAX,
-        false => run.len().div_ceil(run.len().div_ceil(PAGE_EXTENTS_MAX)),
+    let extents_max = if is_last {
+        PAGE_EXTENTS_MAX
+    } else {
+        run.len().div_ceil(run.len().div_ceil(PAGE_EXTENTS_MAX))
     };
-    let (mut page, mut inline) = (Run::new(), 0);
+    let mut page = Run::new();
+    let mut inline = 0;
     for extent in run {
         let more = inline_bytes(std::slice::from_ref(&extent));
         if page.len() == extents_max || inline + more > INLINE_BYTES_MAX {

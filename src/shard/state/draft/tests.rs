@@ -145,7 +145,8 @@ fn any_step() -> impl Strategy<Value = Step> {
 
 /// Applies a step to both. Returns false, with both unchanged, if it is unaligned.
 fn apply(store: &mut Store, file: &mut Draft, model: &mut Vec<Unit>, step: &Step) -> bool {
-    let (mut edited, mut expected) = (file.clone(), model.clone());
+    let mut edited = file.clone();
+    let mut expected = model.clone();
     let position = |per_mille: &usize| model.len() * per_mille / 1_000;
     let (result, cuts) = match step {
         Step::Append(data) => {
@@ -158,7 +159,8 @@ fn apply(store: &mut Store, file: &mut Draft, model: &mut Vec<Unit>, step: &Step
             (edited.resize(store, to as u64 * UNIT), vec![to])
         }
         Step::Write(at, data) => {
-            let (at, new) = (position(at), units(data));
+            let at = position(at);
+            let new = units(data);
             let end = at + new.len();
             let cuts = if at == end { vec![] } else { vec![at, end] };
             if at < end {
@@ -173,7 +175,8 @@ fn apply(store: &mut Store, file: &mut Draft, model: &mut Vec<Unit>, step: &Step
         return false;
     }
     result.unwrap();
-    (*file, *model) = (edited, expected);
+    *file = edited;
+    *model = expected;
     true
 }
 
@@ -184,7 +187,9 @@ proptest! {
     fn edits_match_the_model(
         commits in prop::collection::vec((prop::collection::vec(any_step(), 1..4), any::<bool>()), 1..12),
     ) {
-        let (mut store, mut list, mut model) = (Store::default(), Vec::new(), Vec::new());
+        let mut store = Store::default();
+        let mut list = Vec::new();
+        let mut model = Vec::new();
         for (steps, is_upload) in commits {
             let mut file = Draft::stored(&list);
             for step in &steps {
@@ -204,7 +209,9 @@ proptest! {
     fn inline_edits_match_a_byte_vector(
         edits in prop::collection::vec((0_usize..100, prop::collection::vec(any::<u8>(), 0..40)), 1..20),
     ) {
-        let (mut store, mut file, mut model) = (Store::default(), Draft::default(), Vec::new());
+        let mut store = Store::default();
+        let mut file = Draft::default();
+        let mut model = Vec::new();
         for (percent, data) in edits {
             let at = model.len() * percent / 99;
             if data.is_empty() {
@@ -222,7 +229,8 @@ proptest! {
 
 #[test]
 fn appended_pages_merge_like_a_binary_counter() {
-    let (mut store, mut list) = (Store::default(), Vec::new());
+    let mut store = Store::default();
+    let mut list = Vec::new();
     let appends = 3 * PAGE_EXTENTS_MAX + 0b101_1001;
     for _ in 0..appends {
         let mut file = Draft::stored(&list);
@@ -236,7 +244,8 @@ fn appended_pages_merge_like_a_binary_counter() {
 
 #[test]
 fn pages_of_an_upload_are_filled() {
-    let (mut store, mut list) = (Store::default(), Vec::new());
+    let mut store = Store::default();
+    let mut list = Vec::new();
     for _ in 0..PAGE_EXTENTS_MAX + 7 {
         let mut file = Draft::stored(&list);
         file.append(chunks(1)).unwrap();
@@ -270,7 +279,8 @@ fn adjacent_holes_become_one() {
 
 #[test]
 fn size_and_pages_are_limited() {
-    let (mut store, too_large) = (Store::default(), Reason::FileTooLarge);
+    let mut store = Store::default();
+    let too_large = Reason::FileTooLarge;
     let largest = draft(&[Extent::Hole(FILE_BYTES_MAX)]);
     assert_eq!(reason(largest.clone().append(chunks(1))), too_large);
     for offset in [FILE_BYTES_MAX, u64::MAX] {

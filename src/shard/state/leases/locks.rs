@@ -42,12 +42,15 @@ pub(crate) fn covering(
 
 /// Returns an unexpired lock on any name of a directory, or on all of them.
 pub(crate) fn any_in(batch: &WriteBatch<'_>, dir: Inode) -> Result<Option<(Lease, LockScope)>> {
-    let (prefix, all) = (keys::rows_of(keys::LOCKS, dir), keys::lock(dir, None));
-    let (now, mut found) = (batch.header().time, None);
+    let prefix = keys::rows_of(keys::LOCKS, dir);
+    let all = keys::lock(dir, None);
+    let now = batch.header().time;
+    let mut found = None;
     batch.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, row| {
-        let scope = match *key == all[..] {
-            true => LockScope::Entries,
-            false => LockScope::Name,
+        let scope = if *key == all[..] {
+            LockScope::Entries
+        } else {
+            LockScope::Name
         };
         let lease: Lease = decode(row)?;
         found = lease.is_live(now).then_some((lease, scope));
@@ -63,7 +66,8 @@ pub(crate) fn ensure_none_below(batch: &mut WriteBatch<'_>, dir: Inode) -> StepR
     if left == 0 {
         return Ok(());
     }
-    let (table, now) = (keys::table(keys::LOCKS), batch.header().time);
+    let table = keys::table(keys::LOCKS);
+    let now = batch.header().time;
     let is_root = dir == batch.header().root;
     for (key, row) in batch.collect(&table, &table, EXPIRED_SCAN_MAX)? {
         if !decode::<Lease>(&row)?.is_live(now)

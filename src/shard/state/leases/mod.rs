@@ -36,7 +36,8 @@ pub(crate) fn split_off(
     dir: Inode,
     new: GroupId,
 ) -> Result<Vec<RecordChange>> {
-    let (mut records, mut counts) = (Vec::new(), Counts::default());
+    let mut records = Vec::new();
+    let mut counts = Counts::default();
     for table in TABLES {
         for (key, value) in rows_below(batch, table, dir)? {
             let left = match LeaseRow::decode(&key, &value)? {

@@ -44,7 +44,8 @@ pub(crate) fn store(
     entry: &Entry,
     holders: Vec<RangeHolder>,
 ) -> Result<()> {
-    let (dir, name) = (location.parent, location.name.clone());
+    let dir = location.parent;
+    let name = location.name.clone();
     let place = Place::Here { dir, name };
     let row = (!holders.is_empty()).then(|| encode(&LockedFile { place, holders }));
     table::set(batch, key_of(entry), row, None)
@@ -80,7 +81,8 @@ pub(super) fn forward(file: LockedFile, place: Place) -> LockedFile {
 
 /// Returns whether a holder may still ask this shard for a file that was renamed to another one.
 pub(crate) fn has_moved_out(view: &dyn KeyspaceRead, now: ShardTime) -> Result<bool> {
-    let (table, mut found) = (keys::table(keys::RANGE_LOCKS), false);
+    let table = keys::table(keys::RANGE_LOCKS);
+    let mut found = false;
     view.scan(&table, keys::after(&table).as_deref(), &mut |_, row| {
         let LockedFile { place, holders } = decode(row)?;
         let is_held = holders.iter().any(|holder| holder.lease.is_live(now));
@@ -164,7 +166,8 @@ pub(crate) fn count(holders: &[RangeHolder]) -> usize {
 pub(crate) fn is_valid(holders: &[RangeHolder]) -> bool {
     let is_normal = |holder: &RangeHolder| {
         let is_ordered = |pair: &[(ByteRange, RangeMode)]| {
-            let (end, start) = (pair[0].0.end, pair[1].0.start);
+            let end = pair[0].0.end;
+            let start = pair[1].0.start;
             end < start || end == start && pair[0].1 != pair[1].1
         };
         let ranges = &holder.ranges;

@@ -66,7 +66,9 @@ pub(crate) fn set(
     new: Option<Bytes>,
     stats_until: Option<Inode>,
 ) -> Result<()> {
-    let (is_lock, dir, exists) = (key[0] == keys::LOCKS, keys::inode_of(&key)?, new.is_some());
+    let is_lock = key[0] == keys::LOCKS;
+    let dir = keys::inode_of(&key)?;
+    let exists = new.is_some();
     let existed = replace(batch, key, new)?;
     if !is_lock || existed == exists {
         return Ok(());
@@ -78,7 +80,8 @@ pub(crate) fn set(
 
 /// Like [`set`], but leaves the recursive stats alone. Returns whether there was a record.
 pub(super) fn replace(batch: &mut WriteBatch<'_>, key: Bytes, new: Option<Bytes>) -> Result<bool> {
-    let (old, mut change) = (batch.get(&key)?, Counts::default());
+    let old = batch.get(&key)?;
+    let mut change = Counts::default();
     if old == new {
         return Ok(old.is_some());
     }
@@ -128,9 +131,10 @@ pub(crate) fn ensure_within_limits(batch: &WriteBatch<'_>, user: Uid) -> StepRes
         let max = USER_LEASES_MAX;
         return reject(Reason::TooManyLeases { max });
     }
-    match counter::<LeaseTotals>(batch, &keys::lease_totals())?.leases > LEASES_MAX {
-        true => reject(Reason::TooManyLeases { max: LEASES_MAX }),
-        false => Ok(()),
+    if counter::<LeaseTotals>(batch, &keys::lease_totals())?.leases > LEASES_MAX {
+        reject(Reason::TooManyLeases { max: LEASES_MAX })
+    } else {
+        Ok(())
     }
 }
 
@@ -152,7 +156,8 @@ pub(crate) fn rows_below(
     table: u8,
     top: Inode,
 ) -> Result<Vec<(Bytes, Bytes)>> {
-    let (prefix, mut below) = (keys::table(table), Vec::new());
+    let prefix = keys::table(table);
+    let mut below = Vec::new();
     let mut known = BTreeMap::from([(top, true)]);
     for (key, value) in batch.collect(&prefix, &prefix, usize::MAX)? {
         let dir = match LeaseRow::decode(&key, &value)? {

@@ -63,11 +63,13 @@ impl WriteBatch<'_> {
         };
         record.version = record.version.next_in(incarnation);
         if let Some(now) = modified {
-            (record.attrs.mtime, record.attrs.ctime) = (now, now);
+            record.attrs.mtime = now;
+            record.attrs.ctime = now;
         }
         let hash = attrs_hash(inode, record);
         let delta = hash.wrapping_sub(dir.attrs_hash);
-        (dir.attrs_hash, dir.dirty) = (hash, true);
+        dir.attrs_hash = hash;
+        dir.dirty = true;
         self.push_undo(Undo::Dir(undo));
         Ok(delta)
     }
@@ -101,7 +103,9 @@ impl WriteBatch<'_> {
     /// Raises a directory's reach to cover `reach`, and that of its ancestors accordingly. Stops at
     /// the first directory that covers it already, which is usually the first.
     pub(crate) fn raise_reach(&mut self, from: Inode, mut reach: Reach) -> Result<()> {
-        let (root, mut at, mut before) = (self.header.root, from, Vec::new());
+        let root = self.header.root;
+        let mut at = from;
+        let mut before = Vec::new();
         loop {
             let dir = self.cached(at)?;
             let record = dir.record.as_mut().ok_or_else(|| missing_dir(at))?;
@@ -109,7 +113,8 @@ impl WriteBatch<'_> {
                 break;
             }
             before.push(record.reach);
-            (record.reach, dir.dirty) = (record.reach.union(reach), true);
+            record.reach = record.reach.union(reach);
+            dir.dirty = true;
             match &record.name {
                 _ if before.len() > WALK_MAX => return Err(unreachable_dir(from)),
                 Some(name) if at != root => (at, reach) = (record.parent, reach.behind(name)),
@@ -206,8 +211,10 @@ impl WriteBatch<'_> {
             } => {
                 let dir = self.cached(inode)?;
                 let record = dir.record.as_mut().ok_or_else(|| missing_dir(inode))?;
-                (record.attrs.mtime, record.attrs.ctime) = (mtime, ctime);
-                (record.version, dir.attrs_hash) = (version, attrs_hash);
+                record.attrs.mtime = mtime;
+                record.attrs.ctime = ctime;
+                record.version = version;
+                dir.attrs_hash = attrs_hash;
             }
             DirUndo::Walked(undo) => {
                 let WalkUndo {
@@ -236,7 +243,8 @@ impl WriteBatch<'_> {
                 for reach in before {
                     let record = self.cached(at)?.record.as_mut();
                     let record = record.ok_or_else(|| missing_dir(at))?;
-                    (record.reach, at) = (reach, record.parent);
+                    record.reach = reach;
+                    at = record.parent;
                 }
             }
         }

@@ -31,7 +31,8 @@ impl WriteBatch<'_> {
         })?;
         // The freeze intent belongs to no directory.
         parents.remove(&Inode(0));
-        let (root, mut dirs) = (self.header.root, BTreeSet::new());
+        let root = self.header.root;
+        let mut dirs = BTreeSet::new();
         for mut at in parents {
             // The ancestors of a known directory are already in the set.
             while dirs.insert(at) && at != root {

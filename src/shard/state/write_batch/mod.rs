@@ -195,9 +195,12 @@ impl<'v> WriteBatch<'v> {
     ) -> Result<T> {
         if self.attempts == 0 {
             self.undo.clear();
-            (self.dirs_created, self.extents_opened, self.names_measured) = (0, 0, 0);
+            self.dirs_created = 0;
+            self.extents_opened = 0;
+            self.names_measured = 0;
         }
-        let (from, header) = (self.undo.len(), self.header.clone());
+        let from = self.undo.len();
+        let header = self.header.clone();
         self.attempts += 1;
         let result = run(self);
         self.attempts -= 1;
@@ -436,7 +439,8 @@ mod tests {
         shard.mkdir("/d/y");
         let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
         let all = |batch: &mut WriteBatch<'_>| -> Vec<DirRecord> {
-            let (mut at, mut all) = (deepest, Vec::new());
+            let mut at = deepest;
+            let mut all = Vec::new();
             loop {
                 let record = batch.dir(at).unwrap().clone();
                 let above = record.parent;
@@ -476,7 +480,8 @@ mod tests {
                 expected.write(vec![(key(*number), value.map(|value| vec![value].into()))]);
             }
             let in_range = |keyspace: &MemKeyspace| -> Vec<(Bytes, Bytes)> {
-                let (from, to) = (key(from), key(to));
+                let from = key(from);
+                let to = key(to);
                 let inside = |key: &Bytes| *key >= from && *key < to;
                 keyspace.0
                     .iter()

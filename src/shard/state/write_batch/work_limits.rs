@@ -36,9 +36,10 @@ impl WriteBatch<'_> {
             return Ok(self.charge(ITEM_COST * extents as u64)?);
         }
         self.extents_opened += extents;
-        match self.extents_opened <= EXTENTS_OPENED_MAX || extents == 0 {
-            true => Ok(()),
-            false => reject(Reason::TooManyExtents),
+        if self.extents_opened <= EXTENTS_OPENED_MAX || extents == 0 {
+            Ok(())
+        } else {
+            reject(Reason::TooManyExtents)
         }
     }
 
@@ -51,9 +52,10 @@ impl WriteBatch<'_> {
     pub(crate) fn charge_names(&mut self, names: usize) -> StepResult<()> {
         let left = self.names_left();
         self.names_measured += names;
-        match names <= left {
-            true => Ok(()),
-            false => reject(Reason::DepthUnknown),
+        if names <= left {
+            Ok(())
+        } else {
+            reject(Reason::DepthUnknown)
         }
     }
 
@@ -61,9 +63,10 @@ impl WriteBatch<'_> {
     /// directories count too, because they cost the same.
     pub(crate) fn charge_dir(&mut self) -> StepResult<()> {
         self.dirs_created += 1;
-        match self.dirs_created <= DIRS_CREATED_MAX || self.header.has_isolation() {
-            true => Ok(()),
-            false => reject(Reason::TooManyDirs),
+        if self.dirs_created <= DIRS_CREATED_MAX || self.header.has_isolation() {
+            Ok(())
+        } else {
+            reject(Reason::TooManyDirs)
         }
     }
 }
@@ -88,7 +91,8 @@ mod tests {
 
     /// Returns the results of `ops` in a request that has already created `made` directories.
     fn after(made: u64, ops: &[Op]) -> Vec<OpResult> {
-        let (shard, user) = (version_5(), ann());
+        let shard = version_5();
+        let user = ann();
         let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
         let caller = Caller::new(&user, Timestamp::default());
         let results = batch.attempt_all(|batch| {
@@ -111,7 +115,8 @@ mod tests {
             };
             set_attrs("/", changes)
         };
-        let (mut shard, user) = (version_5(), ann());
+        let mut shard = version_5();
+        let user = ann();
         shard.op(set("user.large", large.clone()));
         let edit = |at, edit| write(at, Body::Edit(vec![edit]), Supersede);
         for at in ["/inline", "/paged"] {
@@ -134,7 +139,8 @@ mod tests {
 
     #[test]
     fn names_are_read_only_if_the_bounds_do_not_fit_and_are_limited() {
-        let (mut shard, user) = (TestShard::default(), ann());
+        let mut shard = TestShard::default();
+        let user = ann();
         shard.op(mkdir_all(&"/a".repeat(254)));
         shard.op(mkdir_all("/b/b"));
         shard.op(rename("/a/a/a", "/c", Replacement::Never));

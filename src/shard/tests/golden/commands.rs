@@ -131,7 +131,8 @@ fn command_encoding_is_stable() {
 fn maintenance_task_encoding_is_stable() {
     use MaintenanceTask as Task;
     let rows = || vec![Bytes::from("key")];
-    let (content_checksum, deletions) = (1, 2);
+    let content_checksum = 1;
+    let deletions = 2;
     let tasks = vec![
         Task::Purge {
             rows: rows(),
@@ -301,7 +302,8 @@ fn exported_record_encoding_is_stable() {
 
 #[test]
 fn transaction_encoding_is_stable() {
-    let (shard, at) = (GroupId(1), ShardTime(2));
+    let shard = GroupId(1);
+    let at = ShardTime(2);
     let prepared = Prepared {
         coordinator: shard,
         user: user(),

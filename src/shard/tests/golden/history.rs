@@ -23,7 +23,8 @@ fn change_details_encoding_is_stable() {
         other_kind: Some(Kind::Symlink),
         other_end: OtherEnd::Trash,
     };
-    let (guards, moved) = (vec![guard], Some(moved));
+    let guards = vec![guard];
+    let moved = Some(moved);
     golden("change-details", &ChangeDetails { guards, moved });
 }
 
@@ -40,7 +41,8 @@ fn junction_log_encoding_is_stable() {
         "mount-changes",
         vec![Attached, Detached, HandedOver, Merged],
     );
-    let (path, change) = ("/b".into(), Merged);
+    let path = "/b".into();
+    let change = Merged;
     golden("child-mount", &ChildJunction { path, change });
     let child = keys::child_junction(Revision(2), GroupId(3), true);
     golden(

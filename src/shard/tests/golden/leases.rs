@@ -37,7 +37,9 @@ pub fn holders() -> Vec<RangeHolder> {
 
 #[test]
 fn lease_operation_encoding_is_stable() {
-    let (id, scope, ttl_ms) = (LEASE.id, LockScope::Name, 7);
+    let id = LEASE.id;
+    let scope = LockScope::Name;
+    let ttl_ms = 7;
     let ops = vec![
         LeaseOp::Acquire {
             path: path("/a"),
@@ -75,7 +77,8 @@ fn lease_operation_encoding_is_stable() {
 
 #[test]
 fn lease_record_encoding_is_stable() {
-    let (dir, own) = (Inode(1), name("n"));
+    let dir = Inode(1);
+    let own = name("n");
     let keys = vec![
         keys::lock(dir, Some(&own)),
         keys::lock(dir, None),

@@ -33,7 +33,8 @@ fn entry() -> EntryRef {
 
 #[test]
 fn operation_encoding_is_stable() {
-    let (at, precondition) = (|| path("/a"), Precondition::Matches(ETAG));
+    let at = || path("/a");
+    let precondition = Precondition::Matches(ETAG);
     let upload = UploadRef {
         entry: entry(),
         id: UploadId([2; 16]),
@@ -256,7 +257,8 @@ fn reason_encoding_is_stable() {
 }
 
 fn reasons_of_version_2() -> Vec<Reason> {
-    let (holder, remaining_ms) = (Uid(2), 3);
+    let holder = Uid(2);
+    let remaining_ms = 3;
     vec![
         Reason::NoSearchPermission { depth: 1 },
         Reason::NoReadPermission,

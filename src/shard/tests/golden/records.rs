@@ -19,7 +19,8 @@ use dfs_core::types::{
 pub const IDS: IdRange = IdRange { next: 20, end: 21 };
 
 fn names() -> Option<NameRange> {
-    let (start, end) = (Some(name("a")), Some(name("z")));
+    let start = Some(name("a"));
+    let end = Some(name("z"));
     Some(NameRange { start, end })
 }
 
@@ -122,7 +123,8 @@ fn header_encoding_is_stable() {
 
 #[test]
 fn namespace_encoding_is_stable() {
-    let (inode, id) = (Inode(1), FileId(2));
+    let inode = Inode(1);
+    let id = FileId(2);
     let entries = vec![
         Entry::Dir { inode, id },
         Entry::File {
@@ -250,8 +252,11 @@ fn change_row_encoding_is_stable() {
 
 #[test]
 fn key_layout_is_stable() {
-    let (inode, name, version) = (Inode(1), name("n"), FileVersion(2));
-    let (session, slot) = (SessionId([1; 16]), SessionSlot(2));
+    let inode = Inode(1);
+    let name = name("n");
+    let version = FileVersion(2);
+    let session = SessionId([1; 16]);
+    let slot = SessionSlot(2);
     let keys = vec![
         keys::header(),
         keys::entry(inode, &name),

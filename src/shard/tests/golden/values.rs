@@ -105,7 +105,8 @@ pub fn file() -> FileInfo {
 
 #[test]
 fn attribute_encoding_is_stable() {
-    let (ctime, mtime) = (attrs().created, attrs().created);
+    let ctime = attrs().created;
+    let mtime = attrs().created;
     golden(
         "attrs",
         &[

@@ -119,7 +119,8 @@ impl Run {
         if let Some(first) = expected.iter().position(Result::is_err).filter(|_| atomic) {
             let cause = expected[first];
             expected.fill(Err(dfs_core::error::Reason::NotExecuted.code()));
-            (expected[first], self.model) = (cause, before);
+            expected[first] = cause;
+            self.model = before;
         }
         let results = self.send(ops.clone(), atomic);
         let code = |result: &OpResult| result.map(drop).map_err(|it| it.reason.code());
@@ -169,10 +170,8 @@ impl Run {
     }
 
     fn upload(&mut self, at: &DfsPath, extents: Vec<Extent>, commit: bool) {
-        let (id, precondition) = (
-            UploadId([self.shard.seq as u8; 16]),
-            Precondition::Supersede,
-        );
+        let id = UploadId([self.shard.seq as u8; 16]);
+        let precondition = Precondition::Supersede;
         let reserve = Op::Reserve {
             path: at.clone(),
             upload: id,
@@ -229,10 +228,8 @@ impl Run {
         let entries = self.shard.keys(keys::ENTRIES).into_iter();
         let files =
             entries.map(|key| (keys::inode_of(&key).unwrap(), keys::name_of(&key).unwrap()));
-        let (rows, upto) = (
-            self.shard.keys(keys::RELEASED),
-            self.shard.header().revision,
-        );
+        let rows = self.shard.keys(keys::RELEASED);
+        let upto = self.shard.header().revision;
         self.run_tasks(vec![
             MaintenanceTask::DropUploads(self.shard.keys(keys::UPLOADS)),
             MaintenanceTask::DropVersions(files.collect()),
@@ -247,7 +244,8 @@ impl Run {
 /// Compares everything that the shard shows at and below a path with the model. An entry that is
 /// new must have an id that no other has had, and keeps it from then on.
 fn compare(shard: &TestShard, at: &DfsPath, node: &mut Node, ids: &mut BTreeSet<FileId>) {
-    let (view, info) = (&shard.keyspace, shard.stat(at.as_str()));
+    let view = &shard.keyspace;
+    let info = shard.stat(at.as_str());
     let id = *node.id.get_or_insert_with(|| {
         assert!(ids.insert(info.id()), "{at} has a used id");
         info.id()

@@ -112,7 +112,8 @@ impl Place<'_> {
     }
 
     fn discard(&mut self, now: u64) {
-        let (name, due) = (self.name.clone(), now + self.trash_ms);
+        let name = self.name.clone();
+        let due = now + self.trash_ms;
         let node = self.dir.entries.remove(&name);
         self.dir
             .trash
@@ -182,7 +183,8 @@ impl Model {
     fn place(&mut self, at: &DfsPath) -> Expected<Place<'_>> {
         let mut names: Vec<Name> = at.names().collect();
         let name = names.pop().expect("histories never name the root");
-        let (mut dir, mut trash_ms) = (self.root.dir()?, TRASH_MS);
+        let mut dir = self.root.dir()?;
+        let mut trash_ms = TRASH_MS;
         for name in names {
             dir = dir.entries.get_mut(&name).ok_or(Code::NotFound)?.dir()?;
             trash_ms = dir.trash_ms.unwrap_or(trash_ms);
@@ -285,7 +287,8 @@ impl Model {
         if from != to && (to.is_at_or_below(from) || is_exchange && from.is_at_or_below(to)) {
             return Err(Code::Usage);
         }
-        let (moved, now) = (self.place(from)?.node().cloned(), self.time);
+        let moved = self.place(from)?.node().cloned();
+        let now = self.time;
         let moved = moved.ok_or(Code::NotFound)?;
         let mut target = self.place(to)?;
         let other = target.node().cloned();

@@ -81,10 +81,8 @@ fn conditions_are_decided_at_the_commit() {
         put_object("/b/f", "2", Absent),
         Reason::FileExists { current },
     );
-    let (other, mismatch) = (
-        MatchesS3(checksum("0")),
-        Reason::VersionMismatch { current },
-    );
+    let other = MatchesS3(checksum("0"));
+    let mismatch = Reason::VersionMismatch { current };
     shard.rejected_with(put_object("/b/f", "2", other), mismatch);
     shard.rejected_with(delete("/b/f", other, None), mismatch);
     shard.rejected_with(rename_object("/b/f", "/b/d/g", other, Absent), mismatch);

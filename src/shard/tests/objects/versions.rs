@@ -129,13 +129,15 @@ proptest! {
         let mut shard = keeping(4);
         shard.mkdir("/b");
         let first = shard.op(put_object(KEY, "first", Absent)).etag;
-        let (mut kept, mut highest) = (vec![read_version(&shard, first)], 1);
+        let mut kept = vec![read_version(&shard, first)];
+        let mut highest = 1;
         for (step, at) in steps.into_iter().zip(0..) {
             let written = match step {
                 Step::Put => Some(put_object(KEY, &at.to_string(), Supersede)),
                 Step::Append => Some(append(KEY, data(chunks(at * 150..(at + 1) * 150)))),
                 Step::Tag => {
-                    let (name, value) = ("user.tag".to_owned(), at.to_string().into());
+                    let name = "user.tag".to_owned();
+                    let value = at.to_string().into();
                     let xattrs = Some(Box::new(XattrChange::Set { name, value }));
                     let attrs = AttrChanges { xattrs, ..AttrChanges::default() };
                     let etag = shard.op(set_attrs(KEY, attrs)).etag;

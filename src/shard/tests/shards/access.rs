@@ -77,7 +77,8 @@ fn verdicts_do_not_depend_on_shard_boundaries() {
 fn mode_above_a_shard_holds_in_it_at_once() {
     let mut set = ShardSet::with(&[], &["/a/b", "/a/b/c"]);
     set.op(chmod("/a/b/c", 0o777));
-    let (inner, denied) = (set.at("/a/b/c"), Reason::NoSearchPermission { depth: 1 });
+    let inner = set.at("/a/b/c");
+    let denied = Reason::NoSearchPermission { depth: 1 };
     let pending = set.prepare(vec![chmod("/a", 0o700)], false).unwrap();
     assert!(set.send(pending.coordinator, &pending.request)[0].is_ok());
     set.client.user = bob();

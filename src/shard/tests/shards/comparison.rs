@@ -47,9 +47,12 @@ impl Comparison {
             Step::Request(ops, between) => self.request(ops, between),
             Step::Split(at) => drop(self.sharded.split(&at)),
             Step::Merge(at, dies) => {
-                let before_commit = |_: &mut ShardSet| match dies {
-                    true => Err(Reason::NotExecuted.into()),
-                    false => Ok(()),
+                let before_commit = |_: &mut ShardSet| {
+                    if dies {
+                        Err(Reason::NotExecuted.into())
+                    } else {
+                        Ok(())
+                    }
                 };
                 let _ = self.sharded.merge_with(&at, before_commit);
             }

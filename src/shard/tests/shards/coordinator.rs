@@ -75,7 +75,8 @@ impl ShardSet {
         let Effect::Reserved { dir, .. } = self.op(reserve(at, 1, Precondition::Any)).effect else {
             panic!("not reserved");
         };
-        let (name, id) = (path(at).name().unwrap(), UploadId([1; 16]));
+        let name = path(at).name().unwrap();
+        let id = UploadId([1; 16]);
         let entry = EntryRef { dir, name };
         UploadRef { entry, id }
     }
@@ -134,7 +135,8 @@ impl ShardSet {
     }
 
     fn try_prepare(&mut self, pending: &mut Pending) -> Outcome<()> {
-        let (view, mutation) = (self.state(pending.coordinator), &pending.request.mutation);
+        let view = self.state(pending.coordinator);
+        let mutation = &pending.request.mutation;
         let mut forbidden = trial::forbidden_ops(&view, &pending.request, self.now()).unwrap();
         forbidden.retain(|_| !mutation.atomic);
         let mut parts = self.transfer(&mutation.ops, &forbidden)?;
@@ -146,10 +148,8 @@ impl ShardSet {
             reattachments.extend(self.prepare_part(pending, shard, part)?);
         }
         let trial = trial::of_request(&self.state(pending.coordinator), &pending.request).unwrap();
-        let (ops, prepared) = (
-            &pending.request.mutation.ops,
-            &mut pending.request.cross_shard,
-        );
+        let ops = &pending.request.mutation.ops;
+        let prepared = &mut pending.request.cross_shard;
         prepared.reattachments = Reattachment::digest(&trial.reattachments);
         let mut combined: BTreeMap<GroupId, Reattachment> = BTreeMap::new();
         for reattachment in reattachments.into_iter().chain(trial.reattachments) {
@@ -189,7 +189,8 @@ impl ShardSet {
             prepared.not_empty.extend(found.map(|it| (shard, it)));
             for reattachment in frozen?.into_iter().filter(Reattachment::unlinks_root) {
                 let is_purge = (ops.iter()).any(|op| matches!(op, Op::Remove { purge: true, .. }));
-                let (shard, user) = (reattachment.shard, self.client.user.clone());
+                let shard = reattachment.shard;
+                let user = self.client.user.clone();
                 let reattachment = Box::new(reattachment);
                 let query = Query::MayReattach {
                     user,
@@ -211,10 +212,8 @@ impl ShardSet {
                 add(source, None);
                 continue;
             };
-            let (target, swaps) = (
-                self.owner(&to.parent().unwrap()),
-                *replace == Replacement::Exchange,
-            );
+            let target = self.owner(&to.parent().unwrap());
+            let swaps = *replace == Replacement::Exchange;
             let is_local =
                 source == target || to.is_at_or_below(from) || swaps && from.is_at_or_below(to);
             let sent = if is_local || forbidden.contains(&at) {
@@ -266,7 +265,8 @@ impl ShardSet {
         at: &DfsPath,
         to: GroupId,
     ) -> Outcome<Option<(u64, Incoming)>> {
-        let (mut ids, mut resume) = (Renumbering::default(), None);
+        let mut ids = Renumbering::default();
+        let mut resume = None;
         loop {
             let query = Query::Export {
                 path: at.clone(),
@@ -373,11 +373,10 @@ impl ShardSet {
                 parent: reattachment.shard,
                 dirs: [&link.dirs[..], &child.steps].concat(),
             };
-            let (from, to) = (
-                reattachment.from.as_ref().map(below),
-                reattachment.to.as_ref().map(below),
-            );
-            let (shard, require_empty) = (child.shard, false);
+            let from = reattachment.from.as_ref().map(below);
+            let to = reattachment.to.as_ref().map(below);
+            let shard = child.shard;
+            let require_empty = false;
             all.extend(self.freeze(
                 coordinator,
                 Reattachment {
@@ -404,7 +403,8 @@ impl ShardSet {
         let parent = self.owner(&path(at).parent().unwrap());
         let group = self.ids().last().unwrap().next();
         let reattachments = split::plan(&self.state(parent), &path(at), group).unwrap_or_default();
-        let (next, end) = (group.0 << 41, (group.0 << 41) + (1 << 24));
+        let next = group.0 << 41;
+        let end = (group.0 << 41) + (1 << 24);
         let mut command = Split {
             time: self.now(),
             wall: self.client.wall(),
@@ -441,13 +441,14 @@ impl ShardSet {
     ) -> Outcome<()> {
         let parent = self.owner(&path(at).parent().unwrap());
         let reattachment = merge::plan(&self.state(parent), &path(at));
-        let (reattachment, mut frozen) =
-            (reattachment.map_err(|why| why.reason.unwrap())?, Vec::new());
+        let reattachment = reattachment.map_err(|why| why.reason.unwrap())?;
+        let mut frozen = Vec::new();
         let mut is_frozen = self
             .freeze(parent, reattachment.clone(), &mut frozen)
             .map(drop);
         if is_frozen == Err(Reason::LockedBelow.into()) && frozen.is_empty() {
-            let (shard, user) = (reattachment.shard, self.client.user.uid);
+            let shard = reattachment.shard;
+            let user = self.client.user.uid;
             let step = TxnStep::FreezeForMerge(Box::new(Freeze {
                 coordinator: parent,
                 user,
@@ -468,7 +469,9 @@ impl ShardSet {
     }
 
     fn copy_child(&mut self, parent: GroupId, at: &str, child: Participant) -> Outcome<Merge> {
-        let (mut ids, mut cursor, txn) = (Renumbering::default(), Cursor::default(), child.txn);
+        let mut ids = Renumbering::default();
+        let mut cursor = Cursor::default();
+        let txn = child.txn;
         let last = loop {
             let query = Query::MergeTree {
                 txn,

@@ -56,7 +56,8 @@ impl Model {
             Step::Acquire(at, scope) => self.acquire(&at, scope),
             Step::Renew(_, _) if self.issued.is_empty() => {}
             Step::Renew(which, goes_on) => {
-                let (now, at) = (self.tree.time, which.index(self.issued.len()));
+                let now = self.tree.time;
+                let at = which.index(self.issued.len());
                 let (token, end) = &mut self.issued[at];
                 let op = if goes_on { renew } else { release };
                 assert_eq!(self.sharded.try_op(op(token)).is_ok(), now < *end);
@@ -99,7 +100,8 @@ impl Model {
     }
 
     fn lock_file(&mut self, which: Index) {
-        let (mut files, mut todo) = (Vec::new(), vec![String::new()]);
+        let mut files = Vec::new();
+        let mut todo = vec![String::new()];
         while let Some(dir) = todo.pop() {
             for name in self.tree.names(if dir.is_empty() { "/" } else { &dir }) {
                 let at = format!("{dir}/{name}");
@@ -112,7 +114,8 @@ impl Model {
         if files.is_empty() {
             return;
         }
-        let (at, now) = (which.get(&files), self.tree.time);
+        let at = which.get(&files);
+        let now = self.tree.time;
         let shard = self.sharded.owner(&path(at));
         let Ok(EntryInfo::File(file)) = read::stat(&self.sharded.state(shard), &path(at)) else {
             panic!("{at} is not a file");
@@ -125,14 +128,17 @@ impl Model {
         if let Ok(output) = result {
             let token = op.token(&output).unwrap();
             assert!(token.fence > *fence);
-            (*fence, *end) = (token.fence, now + TTL);
+            *fence = token.fence;
+            *end = now + TTL;
         }
     }
 
     /// Returns whether the locks allow an operation that would succeed without them.
     fn allows(&self, op: &Op, tokens: &[LockToken]) -> bool {
         let at = op.path().unwrap().clone();
-        let (mut names, mut unlinked, mut dir) = (vec![at.clone()], Vec::new(), None);
+        let mut names = vec![at.clone()];
+        let mut unlinked = Vec::new();
+        let mut dir = None;
         match op {
             Op::Check { .. } => names.clear(),
             Op::Mkdir { .. } => {

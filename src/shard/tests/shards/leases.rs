@@ -143,7 +143,8 @@ fn a_recovery_ends_all_leases_and_starts_above_the_fences_of_other_shards() {
     let lost = set.at("/a");
     set.edit_header(lost, |header| header.fence = 1 << 33);
     let last = set.next_fence("/a/f");
-    let (incarnation, ids) = (ClusterIncarnation(1), None);
+    let incarnation = ClusterIncarnation(1);
+    let ids = None;
     for step in [
         RecoveryStep::Raise { incarnation, ids },
         RecoveryStep::Detach(lost),
@@ -246,9 +247,10 @@ fn a_lease_that_is_taken_during_a_move_is_not_lost() {
         let file = ("/a/d/f", set.op(put("/a/d/f", "x", Absent)).etag.id);
         let moving = vec![rename(from, "/b/moved", Never)];
         let mut pending = set.prepare(moving, false).unwrap();
-        let token = set.hold(match is_advisory {
-            true => set_range(file, 1, 0..9, Some(Exclusive)),
-            false => acquire("/a/d/f", Name, 1),
+        let token = set.hold(if is_advisory {
+            set_range(file, 1, 0..9, Some(Exclusive))
+        } else {
+            acquire("/a/d/f", Name, 1)
         });
         pending.request.mutation.seq = set.client.request(Vec::new()).mutation.seq;
         let outdated = Err(Reason::PreparationOutdated.into());

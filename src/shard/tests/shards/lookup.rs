@@ -32,7 +32,8 @@ fn next_at(set: &ShardSet, shard: GroupId, at: &str, now: ShardTime) -> BTreeSet
 #[test]
 fn lookup_follows_old_paths_and_no_others() {
     let mut set = ShardSet::with(&[], &["/a", "/a/b", "/ab"]);
-    let (outer, inner) = (set.at("/a"), set.at("/a/b"));
+    let outer = set.at("/a");
+    let inner = set.at("/a/b");
     set.op(rename("/a", "/c", Never));
     set.op(rename("/c/b", "/d", Never));
     set.op(remove("/c", Removal::Tree));
@@ -47,7 +48,8 @@ fn lookup_follows_old_paths_and_no_others() {
 #[test]
 fn first_shard_adopts_the_former_children_of_a_removed_one() {
     let mut set = ShardSet::with(&[], &["/a", "/a/b"]);
-    let (outer, inner) = (set.at("/a"), set.at("/a/b"));
+    let outer = set.at("/a");
+    let inner = set.at("/a/b");
     set.op(rename("/a/b", "/b", Never));
     set.op(remove("/a", Removal::Tree));
     let Ok(Response::LastSlots { slots, .. }) = set.query(outer, Query::LastSlots { from: None })

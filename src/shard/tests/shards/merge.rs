@@ -22,7 +22,9 @@ fn two_shards() -> (ShardSet, GroupId) {
 fn request_in(set: &mut ShardSet, slot: u16, ops: Vec<Op>, atomic: bool) -> Request {
     let mut request = set.client.request(ops);
     let sent = &mut request.mutation;
-    (sent.slot, sent.seq, sent.atomic) = (SessionSlot(slot), OpSeq(1), atomic);
+    sent.slot = SessionSlot(slot);
+    sent.seq = OpSeq(1);
+    sent.atomic = atomic;
     request
 }
 
@@ -46,10 +48,8 @@ fn merged_shard_keeps_all_that_users_see() {
         assert!(set.send(child, &request).iter().all(Result::is_ok));
     }
     set.op(remove("/a/z", Removal::Tree));
-    let (before, last) = (
-        set.describe("/a", true),
-        read::header(&set.state(child)).unwrap().revision,
-    );
+    let before = set.describe("/a", true);
+    let last = read::header(&set.state(child)).unwrap().revision;
     set.merge("/a").unwrap();
     assert_eq!(set.at("/a"), FIRST);
     assert_eq!(set.describe("/a", true), before);

@@ -11,7 +11,8 @@ use dfs_core::types::Precondition::{Absent, Any, Matches, Supersede};
 fn a_rename_between_shards_creates_ancestors_and_keeps_the_gaps_between_versions() {
     let mut set = ShardSet::with(&[], &["/b/s"]);
     let mut put = |text| set.op(put_object("/b/f", text, Supersede)).etag;
-    let (first, second) = (put("1"), put("2"));
+    let first = put("1");
+    let second = put("2");
     set.op(delete("/b/f", Any, Some(second)));
     let third = set.op(put_object("/b/f", "3", Supersede)).etag;
     let before = set.describe("/b/f", false);

@@ -53,7 +53,8 @@ fn exchange_is_checked_in_both_directions() {
 
 #[test]
 fn removed_entries_count_until_they_are_purged() {
-    let (mut shard, deep) = (TestShard::default(), "/d".repeat(252));
+    let mut shard = TestShard::default();
+    let deep = "/d".repeat(252);
     shard.op(mkdir_all(&deep));
     shard.op(mkdir_all("/x/1/2/3"));
     shard.op(remove("/x/1/2", Removal::Tree));

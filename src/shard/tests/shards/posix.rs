@@ -61,7 +61,8 @@ fn both_ends_of_a_rename_check_their_ids() {
             ..PosixOptions::default()
         };
         let op = |options| rename("/a/d/f", "/b/d/g", replace).posix(options);
-        let (before, other) = (set.describe("/", false), Some(FileId(1)));
+        let before = set.describe("/", false);
+        let other = Some(FileId(1));
         for (options, at_target) in [
             (
                 PosixOptions {

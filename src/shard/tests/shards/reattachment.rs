@@ -28,7 +28,8 @@ fn shard_path_follows_a_renamed_ancestor() {
     set.complete(&pending)[0].unwrap();
     assert_eq!(stat(&set, inner, "/c/a/b/x"), Err(Code::Redirect));
     assert_eq!(stat(&set, inner, "/e/a/b/x"), Ok(()));
-    let (renamed, reattached) = (set.last_change(FIRST), set.last_change(inner));
+    let renamed = set.last_change(FIRST);
+    let reattached = set.last_change(inner);
     assert_eq!(
         (reattached.change, reattached.txn),
         (LoggedChange::Reattached, renamed.txn)
@@ -50,11 +51,9 @@ fn links_follow_the_owner_mode_and_policy_of_every_ancestor() {
     set.client.user = admin();
     let inner = set.at("/a/b/c/d");
     for (dir, depth) in ["/", "/a", "/a/b", "/a/b/c"].into_iter().zip(0u16..) {
-        let (uid, mode, keep) = (
-            Uid(70 + u32::from(depth)),
-            0o700 + depth,
-            20 + u32::from(depth),
-        );
+        let uid = Uid(70 + u32::from(depth));
+        let mode = 0o700 + depth;
+        let keep = 20 + u32::from(depth);
         let attrs = AttrChanges {
             uid: Some(uid),
             ..AttrChanges::mode(mode)
@@ -94,7 +93,8 @@ fn change_that_no_link_shows_freezes_nothing() {
 #[test]
 fn shard_moves_with_its_junction() {
     let mut set = ShardSet::with(&["/a/d"], &["/x"]);
-    let (child, target) = (set.split_with("/a", |_| {}).unwrap(), set.at("/x"));
+    let child = set.split_with("/a", |_| {}).unwrap();
+    let target = set.at("/x");
     assert_eq!(
         set.try_op(rename("/a", "/x/a", Never)),
         Err(Reason::Unreconciled.into())

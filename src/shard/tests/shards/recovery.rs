@@ -52,7 +52,8 @@ impl ShardSet {
 
 #[test]
 fn a_recovered_shard_issues_nothing_that_its_lost_entries_have_issued() {
-    let (mut lost, mut survivor) = (TestShard::new(policy()), TestShard::new(policy()));
+    let mut lost = TestShard::new(policy());
+    let mut survivor = TestShard::new(policy());
     for shard in [&mut lost, &mut survivor] {
         shard.put("/f", "old", Absent);
     }
@@ -83,7 +84,8 @@ fn a_recovered_shard_issues_nothing_that_its_lost_entries_have_issued() {
         [Err(Reason::SessionExpired.into())]
     );
     // The changelog is trimmed across the skipped revisions.
-    let (upto, rows) = (header.revision, 100);
+    let upto = header.revision;
+    let rows = 100;
     let trimmed = survivor.run_task(MaintenanceTask::TrimChanges { upto, rows });
     assert_eq!((trimmed.dropped, trimmed.more), (4, false));
 }
@@ -98,7 +100,8 @@ fn an_empty_shard_keeps_the_identity_of_its_junction() {
     (shard.keyspace).write(empty_shard(junction.shard, root, shard.wall()));
     run(&mut shard, RAISE);
     assert_eq!(read::is_removed(&shard.keyspace), Ok(true));
-    let (from, to) = (None, junction.link);
+    let from = None;
+    let to = junction.link;
     run(&mut shard, RecoveryStep::Relink { from, to });
     shard.user = admin();
     run_new(&mut shard, put("/a/f", "new", Absent)).unwrap();
@@ -114,11 +117,15 @@ fn a_shard_gets_from_any_junction_to_lost_and_found() {
         if let Some(at) = removed {
             set.op(remove(at, Removal::Tree));
         }
-        let (junction, child) = (set.survey(FIRST).junctions.remove(0), set.survey(shard));
+        let junction = set.survey(FIRST).junctions.remove(0);
+        let child = set.survey(shard);
         assert_eq!(junction.id, Some(child.id));
         assert_eq!(junction.link.is_none(), removed.is_some());
-        let (root, id, from) = (child.root, child.id, child.link);
-        let (incarnation, ids) = (ClusterIncarnation(1), None);
+        let root = child.root;
+        let id = child.id;
+        let from = child.link;
+        let incarnation = ClusterIncarnation(1);
+        let ids = None;
         set.recover(FIRST, RecoveryStep::Raise { incarnation, ids });
         set.recover(FIRST, RecoveryStep::Detach(shard));
         assert_eq!(set.survey(FIRST).junctions, []);
@@ -150,7 +157,8 @@ fn a_prepared_move_whose_decision_is_lost_goes_to_lost_and_found() {
 #[test]
 fn an_export_is_matched_with_its_import_or_salvaged() {
     let mut set = ShardSet::with(&[], &["/s"]);
-    let (target, id) = (set.at("/s"), set.op(put("/f", "text", Absent)).etag.id);
+    let target = set.at("/s");
+    let id = set.op(put("/f", "text", Absent)).etag.id;
     set.op(rename("/f", "/s/f", Never));
     set.recover(target, RAISE);
     let (moved, key) = set.survey(FIRST).exports.remove(0);

@@ -134,7 +134,8 @@ fn abandoned_or_repeated_pieces_leave_nothing_behind() {
         };
         Ok((piece, next.map(|cursor| (fingerprint, cursor))))
     };
-    let (target, mut ids) = (set.at("/a"), Renumbering::default());
+    let target = set.at("/a");
+    let mut ids = Renumbering::default();
     let (first, resume) = export(&set, None).unwrap();
     set.stage(target, &mut Renumbering::default(), first.clone())
         .unwrap();
@@ -161,7 +162,8 @@ fn piece_with_impossible_numbers_is_rejected() {
     set.op(append("/d/f", data(chunks(0..1))));
     set.op(append("/d/f", data(chunks(1..600))));
     set.op(remove("/d/f", Removal::File));
-    let (path, resume) = (path("/d"), None);
+    let path = path("/d");
+    let resume = None;
     let Ok(Response::Export(Export {
         content: Exported::Piece(piece, None),
         ..
@@ -265,7 +267,8 @@ fn exchange_swaps_any_two_entries() {
         pairs.map(move |(one, other)| (at, one, other))
     }) {
         let mut set = ShardSet::with(&["/x/z"], &["/x", "/y"]);
-        let (from, to) = (format!("/x/{one}"), format!("{there}/other-{other}"));
+        let from = format!("/x/{one}");
+        let to = format!("{there}/other-{other}");
         for (at, kind) in [(&from, *one), (&to, *other)] {
             let file = if kind == "file" {
                 at.clone()
@@ -366,7 +369,8 @@ fn path_cache_does_not_bypass_an_intent() {
         let request = set.client.request(vec![put(at, "text", Absent)]);
         set.client.proposal(vec![request], Vec::new())
     };
-    let (early, late) = (write("/s/d/f"), write("/s/d/g"));
+    let early = write("/s/d/f");
+    let late = write("/s/d/g");
     let steps = vec![pending.steps[0].1.clone()];
     let prepare = Command::Propose(Proposal {
         steps,

@@ -155,7 +155,8 @@ fn directory_of_mkdir_is_a_key_while_it_is_empty() {
 
 #[test]
 fn longest_names_and_deepest_paths_are_scanned() {
-    let (long, deep) = ("n".repeat(255), "d/".repeat(253) + "f");
+    let long = "n".repeat(255);
+    let deep = "d/".repeat(253) + "f";
     let below = format!("{long}/f");
     let set = bucket(&[&deep, &below], &[]);
     let after = |key: &str| scan_within(&set, request("", "", key), 0).unwrap();
@@ -246,9 +247,10 @@ fn build(paths: Vec<(Vec<String>, Node)>) -> (ShardSet, BTreeSet<String>) {
     let mut tree: BTreeMap<String, Node> = BTreeMap::new();
     for (names, node) in paths {
         for depth in 1..=names.len() {
-            let new = match depth == names.len() {
-                true => node,
-                false => Node::Dir(DirOrigin::Implicit),
+            let new = if depth == names.len() {
+                node
+            } else {
+                Node::Dir(DirOrigin::Implicit)
             };
             if let Node::File | Node::Fifo = tree.entry(names[..depth].join("/")).or_insert(new) {
                 break;
@@ -270,7 +272,8 @@ fn build(paths: Vec<(Vec<String>, Node)>) -> (ShardSet, BTreeSet<String>) {
             all.extend((*node == Node::File).then(|| key.clone()));
             continue;
         };
-        let (at, key) = (format!("/b/{key}"), format!("{key}/"));
+        let at = format!("/b/{key}");
+        let key = format!("{key}/");
         let precondition = Precondition::Supersede;
         let step = match origin {
             DirOrigin::Marker => Some(ObjectStep::PutDirMarker { precondition }),

@@ -29,9 +29,10 @@ pub struct SharedView<'a> {
 
 impl SharedView<'_> {
     fn of(&self, key: &[u8]) -> &MemKeyspace {
-        match TREE_TABLES.contains(&key[0]) {
-            true => self.tree,
-            false => self.own,
+        if TREE_TABLES.contains(&key[0]) {
+            self.tree
+        } else {
+            self.own
         }
     }
 }
@@ -101,7 +102,8 @@ impl ShardSet {
 
     /// Returns the state of a shard's first replica.
     pub fn state(&self, shard: GroupId) -> SharedView<'_> {
-        let (own, tree) = (&self.shards[&shard].own, &self.tree);
+        let own = &self.shards[&shard].own;
+        let tree = &self.tree;
         SharedView { own, tree }
     }
 
@@ -272,7 +274,8 @@ impl ShardSet {
         let time = self.now();
         for shard in self.ids() {
             let view = self.state(shard);
-            let (mut walk, mut files) = (read::VersionsWalk::new(), Vec::new());
+            let mut walk = read::VersionsWalk::new();
+            let mut files = Vec::new();
             while let Some(found) = walk.next(&view, time, 3).unwrap() {
                 files.extend(found);
             }

@@ -25,7 +25,9 @@ fn each_path_is_served_by_exactly_one_shard() {
     set.check();
     assert_eq!(set.describe("/a", true), before);
     let rename = |from, to| rename(from, to, Replacement::Never);
-    let (redirect, exists, busy) = (Err(Code::Redirect), Err(Code::Exists), Err(Code::Busy));
+    let redirect = Err(Code::Redirect);
+    let exists = Err(Code::Exists);
+    let busy = Err(Code::Busy);
     // The entry of the child's root belongs to the parent shard, and its contents to the child.
     for (op, expected) in [
         (mkdir("/a"), [exists, redirect]),
@@ -165,7 +167,8 @@ fn subtree_is_removed_incrementally_without_touching_the_other_shard() {
         set.op(remove("/a/b", Removal::Tree));
         set.op(remove("/c/d", Removal::Tree));
         set.split("/a").unwrap();
-        let (gone, stays) = (set.at(gone), set.at(stays));
+        let gone = set.at(gone);
+        let stays = set.at(stays);
         let root = read::header(&set.state(gone)).unwrap().root;
         let mut before = set.records(stays).0;
         before.retain(|key, _| TREE_TABLES.contains(&key[0]));

@@ -72,7 +72,9 @@ impl Watcher {
 
     /// Has a shard answer a question, unless it would wait for a transaction.
     fn ask(&mut self, set: &ShardSet, question: Question) {
-        let (view, user, scope) = (&set.state(question.shard), &self.user, &self.scope);
+        let view = &set.state(question.shard);
+        let user = &self.user;
+        let scope = &self.scope;
         let answer = match self.sequencer.query(question, 0) {
             _ if self.in_flight.contains_key(&question) => return,
             _ if self.destroyed.contains(&question.shard) => Err(gone()),
@@ -160,7 +162,8 @@ fn chmod(at: &str, mode: u16) -> Op {
 #[test]
 fn a_merged_shard_is_read_to_its_end_first() {
     let mut set = ShardSet::with(&[], &["/w/s"]);
-    let (mut tree, mut inner) = (Watcher::start(&set, "/w"), Watcher::start(&set, "/w/s"));
+    let mut tree = Watcher::start(&set, "/w");
+    let mut inner = Watcher::start(&set, "/w/s");
     set.op(write("/w/s/f"));
     set.merge("/w/s").unwrap();
     set.op(write("/w/s/f"));
@@ -172,12 +175,14 @@ fn a_merged_shard_is_read_to_its_end_first() {
 #[test]
 fn a_cursor_short_of_a_destroyed_shard_gets_history_gone() {
     let mut set = ShardSet::with(&[], &["/w/s"]);
-    let (child, mut short) = (set.at("/w/s"), Watcher::start(&set, "/w"));
+    let child = set.at("/w/s");
+    let mut short = Watcher::start(&set, "/w");
     set.op(write("/w/s/f"));
     let mut complete = Watcher::start(&set, "/w");
     set.merge("/w/s").unwrap();
     set.op(write("/w/s/f"));
-    (short.destroyed, complete.destroyed) = ([child].into(), [child].into());
+    short.destroyed = [child].into();
+    complete.destroyed = [child].into();
     assert_eq!(short.drain(&set), ["Watch(ShardGone)"]);
     assert_eq!(complete.drain(&set), ["update /w/s/f"]);
 }
@@ -302,7 +307,8 @@ fn a_cursor_that_would_leave_a_gap_is_refused() {
     // Before the split, the first shard had it all.
     assert_eq!(rejection(&set, "/w/s", newest - 1), None);
 
-    let (upto, rows) = (Revision(newest), 100);
+    let upto = Revision(newest);
+    let rows = 100;
     set.run_task(FIRST, MaintenanceTask::TrimChanges { upto, rows });
     set.check();
     assert_eq!(
@@ -320,11 +326,10 @@ fn a_cursor_that_would_leave_a_gap_is_refused() {
 fn a_replica_that_is_behind_the_watcher_does_not_deny_it() {
     let mut set = ShardSet::with(&["/w"], &[]);
     set.op(chmod("/w", 0o700));
-    let (path, recursive) = (path("/w"), false);
-    let (scope, newest) = (
-        WatchScope { path, recursive },
-        now(&set).revisions()[&FIRST],
-    );
+    let path = path("/w");
+    let recursive = false;
+    let scope = WatchScope { path, recursive };
+    let newest = now(&set).revisions()[&FIRST];
     let reason = |after| {
         changes(&set.state(FIRST), &bob(), &scope, after)
             .unwrap_err()
@@ -480,10 +485,8 @@ impl Model {
     }
 
     fn apply(&mut self, event: WatchEvent) {
-        let (at, last) = (
-            event.path.as_str(),
-            self.last_events.insert(event.id, event.time),
-        );
+        let at = event.path.as_str();
+        let last = self.last_events.insert(event.id, event.time);
         assert!(last <= Some(event.time), "{event:?} is late");
         let listing = self.listings.get(&(event.time, at.to_owned())).cloned();
         match &event.kind {
@@ -501,7 +504,8 @@ impl Model {
             }
             EventKind::Remove => assert!(!self.take(at).is_empty(), "{event:?}"),
             EventKind::Rename { from, exchange, .. } => {
-                let (moved, other) = (self.take(from.as_str()), self.take(at));
+                let moved = self.take(from.as_str());
+                let other = self.take(at);
                 self.place(at, moved);
                 if *exchange {
                     self.place(from.as_str(), other);
@@ -573,7 +577,8 @@ proptest! {
         shards in prop::sample::subsequence(vec!["/o", "/p/w/a", "/p/w/b", "/p/w/b/b"], 0..=4),
     ) {
         let dirs = ["/o/a", "/p/w/a/a", "/p/w/a/b", "/p/w/b/a", "/p/w/b/b", "/p/w/c"];
-        let (mut sharded, mut reference) = (ShardSet::with(&dirs, &shards), TestShard::new(policy()));
+        let mut sharded = ShardSet::with(&dirs, &shards);
+        let mut reference = TestShard::new(policy());
         for dir in dirs {
             reference.op(mkdir_all(dir));
         }

@@ -21,7 +21,8 @@ const KEY: &str = "/b/d/k";
 const ID: UploadId = UploadId([1; 16]);
 
 fn step_at(at: &str, step: MultipartStep) -> Op {
-    let (path, upload) = (path(at), ID);
+    let path = path(at);
+    let upload = ID;
     Op::Multipart(Box::new(MultipartOp { path, upload, step }))
 }
 
@@ -82,7 +83,9 @@ fn parts(shard: &TestShard, after: u16, limit: u16) -> (Vec<(u16, u64)>, bool) {
 
 /// Returns the paths of the uploads below a directory, and the number of pages.
 fn uploads(shard: &TestShard, dir: &str) -> (Vec<String>, usize) {
-    let (mut paths, mut pages, mut from) = (Vec::new(), 0, None);
+    let mut paths = Vec::new();
+    let mut pages = 0;
+    let mut from = None;
     while pages == 0 || from.is_some() {
         let dir = path(dir);
         let query = MultipartQuery::Uploads { dir, from };
@@ -91,7 +94,8 @@ fn uploads(shard: &TestShard, dir: &str) -> (Vec<String>, usize) {
             panic!("not a page of uploads");
         };
         paths.extend(page.uploads.iter().map(|upload| upload.path.to_string()));
-        (pages, from) = (pages + 1, page.next);
+        pages = pages + 1;
+        from = page.next;
     }
     paths.sort();
     (paths, pages)
@@ -114,7 +118,8 @@ fn object_has_the_named_parts_and_the_others_are_released() {
     );
     assert_eq!(shard.page_ids(KEY).len(), 1);
     let fields = shard.file(KEY).attrs.extensions;
-    let (md5, parts) = ([9; 16], 2);
+    let md5 = [9; 16];
+    let parts = 2;
     assert_eq!(fields.get(), Some(S3Checksum { md5, parts }));
     assert_eq!(fields.get(), Some(MultipartUpload(ID)));
     assert!(shard.keys(keys::UPLOADS).is_empty());
@@ -179,7 +184,8 @@ fn rejected_completion_leaves_the_upload_as_it_was() {
     shard.op(put(2, 2, Data::default()));
     shard.op(put(3, 3, Bytes::from("c").into()));
     shard.put(KEY, "old", Precondition::Absent);
-    let (all, invalid) = ([(1, 1), (2, 2), (3, 3)], Reason::Invalid(Invalid::Part));
+    let all = [(1, 1), (2, 2), (3, 3)];
+    let invalid = Reason::Invalid(Invalid::Part);
     let lost = shard.rejected(complete(&all, Precondition::Absent));
     assert!(matches!(lost, Reason::FileExists { .. }), "{lost:?}");
     for (parts, reason) in [

@@ -37,9 +37,10 @@ const TRASH_MS: u64 = 200;
 /// Returns whether a seed has this workload: those with shards that have no batches, and a few
 /// others. That is a third of all.
 pub fn is_enabled(seed: u64, is_sharded: bool) -> bool {
-    match is_sharded {
-        true => !batch::is_enabled(seed),
-        false => seed % 6 == 4,
+    if is_sharded {
+        !batch::is_enabled(seed)
+    } else {
+        seed % 6 == 4
     }
 }
 
@@ -202,8 +203,10 @@ async fn step(session: &Session, rng: &mut StdRng) -> Result<()> {
         }
         session.objects.lock().buckets[session.bucket].is_created = true;
     }
-    let (key, other) = (pick(rng, &object_keys()), pick(rng, &object_keys()));
-    let (marker, seen) = (pick(rng, &["a/", "a/b/"]), seen_at(session, rng, key));
+    let key = pick(rng, &object_keys());
+    let other = pick(rng, &object_keys());
+    let marker = pick(rng, &["a/", "a/b/"]);
+    let seen = seen_at(session, rng, key);
     let target = (key, condition_for(session, rng, key));
     let are_apart = key != other && !is_below(key, other) && !is_below(other, key);
     match (rng.random_range(0..36), seen) {
@@ -248,7 +251,8 @@ async fn step(session: &Session, rng: &mut StdRng) -> Result<()> {
 async fn race(session: &Session, rng: &mut StdRng, key: Key) -> Result<()> {
     let current = session.get(key).await?.map(|(_, content)| content);
     let target = (key, current.map_or(Condition::Absent, Condition::Is));
-    let (one, other) = (session.new_content(rng), session.new_content(rng));
+    let one = session.new_content(rng);
+    let other = session.new_content(rng);
     let (one, other) = tokio::join!(
         session.put(target, one, None),
         session.put(target, other, None)

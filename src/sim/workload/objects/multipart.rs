@@ -18,7 +18,8 @@ const PARTS: u16 = 3;
 
 /// Starts an upload with one part, and leaves it to the other clients.
 pub async fn start(session: &Session, rng: &mut StdRng, key: Key) -> Result<()> {
-    let (dir, path) = (session.dir(), session.path(key));
+    let dir = session.dir();
+    let path = session.path(key);
     let index = session.objects.lock().start_upload(session.bucket, key);
     let created = (session.client)
         .objects()
@@ -67,14 +68,15 @@ pub async fn resume(
         leave(session, upload);
         return Err(error);
     }
-    let ended = match rng.random_ratio(1, 6) {
-        true => (session
+    let ended = if rng.random_ratio(1, 6) {
+        (session
             .client
             .objects()
             .abort_multipart(&upload.reference)
             .await)
-            .map(|()| true),
-        false => complete(session, rng, &upload, condition).await,
+            .map(|()| true)
+    } else {
+        complete(session, rng, &upload, condition).await
     };
     match &ended {
         Ok(true) => {
@@ -95,7 +97,8 @@ async fn add_parts(session: &Session, rng: &mut StdRng, upload: &mut Multipart) 
 }
 
 async fn put_part(session: &Session, rng: &mut StdRng, upload: &mut Multipart) -> Result<()> {
-    let (number, id) = (rng.random_range(1..=PARTS), session.new_content(rng));
+    let number = rng.random_range(1..=PARTS);
+    let id = session.new_content(rng);
     let content = session.content(id);
     let digests = PartDigests {
         md5: content.checksum.md5,
@@ -152,8 +155,10 @@ async fn complete(
     upload: &Multipart,
     condition: Condition,
 ) -> Result<bool> {
-    let (mut parts, mut bytes) = (Vec::new(), Vec::new());
-    let (mut is_outdated, mut is_in_doubt) = (false, false);
+    let mut parts = Vec::new();
+    let mut bytes = Vec::new();
+    let mut is_outdated = false;
+    let mut is_in_doubt = false;
     for (number, part) in &upload.parts {
         let id = match part.acknowledged[..] {
             [] => continue,
@@ -197,9 +202,10 @@ async fn complete(
             Ok(true)
         }
         Err(error) if matches!(error.reason, Some(Reason::InvalidPart { .. })) => {
-            match is_outdated || is_in_doubt {
-                true => Ok(false),
-                false => Err(error),
+            if is_outdated || is_in_doubt {
+                Ok(false)
+            } else {
+                Err(error)
             }
         }
         rejected => rejected.map(|_| false),

@@ -18,7 +18,9 @@ pub async fn scan(session: &Session, prefix: Key, delimiter: Key, limit: usize) 
         limit,
         level: ReadLevel::Linearizable,
     };
-    let (invoked, dir, mut items) = (session.now(), session.dir(), Vec::<ScanItem>::new());
+    let invoked = session.now();
+    let dir = session.dir();
+    let mut items = Vec::<ScanItem>::new();
     while items.len() <= KEYS.len() {
         let page = session.client.objects().scan(&dir, &options).await?;
         items.extend(page.items);

@@ -182,7 +182,8 @@ impl Session {
             xattrs: xattrs_of(id),
             checksum: Some(checksum),
         };
-        let (client, size) = (&self.client, bytes.len() as u64);
+        let client = &self.client;
+        let size = bytes.len() as u64;
         let start = || self.objects.lock().start_upload(self.bucket, key);
         let upload = (size > INLINE_BYTES).then(start);
         let work = async {
@@ -218,7 +219,8 @@ impl Session {
 
     pub async fn put_marker(&self, key: Key, condition: Condition) -> Result<Reply> {
         let wanted = self.precondition(condition, Precondition::Supersede);
-        let (dir, at) = (self.dir(), self.path(key));
+        let dir = self.dir();
+        let at = self.path(key);
         let work = async {
             self.client
                 .objects()
@@ -230,7 +232,8 @@ impl Session {
     }
 
     pub async fn delete_marker(&self, key: Key) -> Result<Reply> {
-        let (dir, at) = (self.dir(), self.path(key));
+        let dir = self.dir();
+        let at = self.path(key);
         let work = async {
             self.client.objects().delete_dir_marker(&dir, &at).await?;
             Ok(Reply::Done)
@@ -252,13 +255,16 @@ impl Session {
     }
 
     async fn remove(&self, key: Key, wanted: Precondition, version: Option<ETag>) -> Result<Reply> {
-        let (dir, at) = (self.dir(), self.path(key));
+        let dir = self.dir();
+        let at = self.path(key);
         let removed = self.client.objects().delete(&dir, &at, wanted, version);
         Ok(removed.await?.map_or(Reply::Missing, |_| Reply::Done))
     }
 
     pub async fn rename(&self, from: (Key, Condition), to: (Key, Condition)) -> Result<Reply> {
-        let (dir, old, new) = (self.dir(), self.path(from.0), self.path(to.0));
+        let dir = self.dir();
+        let old = self.path(from.0);
+        let new = self.path(to.0);
         let source = self.precondition(from.1, Precondition::Any);
         let target = self.precondition(to.1, Precondition::Supersede);
         let work = async {
@@ -278,7 +284,8 @@ impl Session {
 
     /// Reads the current version of a key, if there is one.
     pub async fn get(&self, key: Key) -> Result<Option<(Object, ContentId)>> {
-        let (invoked, at) = (self.now(), self.path(key));
+        let invoked = self.now();
+        let at = self.path(key);
         let object = match self.client.objects().open(&at, None, LEVEL).await {
             Err(error) if is_missing(&error) => {
                 self.observed(invoked, KeyOp::Get(key), Reply::Missing);
@@ -294,7 +301,8 @@ impl Session {
 
     /// Lists the versions of a key. With `read`, reads them too; no client may delete one then.
     pub async fn versions(&self, key: Key, read: bool) -> Result<()> {
-        let (invoked, at) = (self.now(), self.path(key));
+        let invoked = self.now();
+        let at = self.path(key);
         let files = match self.client.fs().versions(&at, LEVEL).await {
             Err(error) if is_missing(&error) => {
                 self.observed(invoked, KeyOp::Versions(key), Reply::Missing);

@@ -131,9 +131,11 @@ impl State {
 
     /// Records the outcome of an operation, and returns its event.
     pub fn complete(&mut self, bucket: usize, at: usize, outcome: Outcome<Reply>) -> KeyEvent {
-        let (returned, bucket) = (self.tick(), &mut self.buckets[bucket]);
+        let returned = self.tick();
+        let bucket = &mut self.buckets[bucket];
         let event = &mut bucket.events[at];
-        (event.returned, event.outcome) = (returned, outcome);
+        event.returned = returned;
+        event.outcome = outcome;
         match (event.op, &event.outcome) {
             (KeyOp::Put(key, content, _), Outcome::Responded(Reply::Done))
             | (KeyOp::Get(key), &Outcome::Responded(Reply::Current(content))) => {

@@ -44,7 +44,8 @@ impl ChunkDisks {
     }
 
     async fn consolidate_all(&self, setup: &Setup) -> Result<()> {
-        let (mut from, mut first_error) = (Some(FIRST_HASH), None);
+        let mut from = Some(FIRST_HASH);
+        let mut first_error = None;
         while let Some(start) = from {
             let began = setup.env.clock.now();
             let (misplaced, next) = self.misplaced_from(start).await?;
@@ -73,7 +74,8 @@ impl ChunkDisks {
     /// Returns the chunks of one page that are on a draining disk or on several disks, and the
     /// start of the next page.
     async fn misplaced_from(&self, from: ChunkHash) -> Result<(Vec<ChunkHash>, Option<ChunkHash>)> {
-        let (mut is_misplaced, mut end) = (BTreeMap::new(), None);
+        let mut is_misplaced = BTreeMap::new();
+        let mut end = None;
         for (disk, store) in self.working() {
             let page = store.list(from, end, PAGE_CHUNKS).await?;
             end = next_page(&page, PAGE_CHUNKS).or(end);

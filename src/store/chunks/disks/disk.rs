@@ -154,7 +154,8 @@ impl ChunkDisk {
         locked: LockedDir,
     ) -> Result<ChunkDisk> {
         let marker = locked.mark(setup, dir).await?;
-        let (access, path) = (setup.access.clone(), index_path(&setup.data, marker.id));
+        let access = setup.access.clone();
+        let path = index_path(&setup.data, marker.id);
         let opening = move || access.open_index(&path);
         let index = setup.env.run_blocking(opening).await?;
         let health = locked.disk.health.clone();
@@ -170,7 +171,8 @@ impl ChunkDisk {
         let opened = ChunkStore::open_with(env, dir, index, options).await;
         if let Some(why) = health.failure() {
             // Recovery may have dropped the rows of everything that it could not read.
-            let (access, path) = (setup.access.clone(), index_path(&setup.data, marker.id));
+            let access = setup.access.clone();
+            let path = index_path(&setup.data, marker.id);
             let removal = move || access.remove_index(&path);
             setup.env.run_blocking(removal).await?;
             return Err(Error::failed(why));
@@ -203,7 +205,8 @@ impl ChunkDisk {
     }
 
     fn log_failure(&self) {
-        let (disk, why) = (self.dir.display(), self.health.failure());
+        let disk = self.dir.display();
+        let why = self.health.failure();
         let why = why.unwrap_or_default();
         tracing::error!(%disk, %why, "a chunk disk has failed; serving without it");
     }

@@ -121,7 +121,8 @@ impl DiskPlan {
         }
         let found = join_all(looks).await;
         // Lock only after all directories have passed, because locking writes to them.
-        let (mut accepted, mut ids) = (Vec::new(), BTreeMap::new());
+        let mut accepted = Vec::new();
+        let mut ids = BTreeMap::new();
         for (dir, found) in dirs.into_iter().zip(found) {
             let is_draining = !list.active.contains(&dir);
             let is_new_id = matches!(&found, DirContents::Own(id) if !ids.contains_key(id));
@@ -177,7 +178,8 @@ impl DiskPlan {
         if self.list.active.is_empty() {
             return;
         }
-        let (data_file_system, mut spaces) = (self.access.file_system(data), Vec::new());
+        let data_file_system = self.access.file_system(data);
+        let mut spaces = Vec::new();
         if self.list.uses_data_dir
             && let Ok(space) = env.disk.space(data).await
         {

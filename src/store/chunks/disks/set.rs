@@ -114,7 +114,8 @@ impl ChunkDisks {
                 return Ok(());
             }
             if plan.list.uses_data_dir || self.data_store.totals().0 > 0 {
-                let (store, is_draining) = (self.data_store.clone(), !plan.list.uses_data_dir);
+                let store = self.data_store.clone();
+                let is_draining = !plan.list.uses_data_dir;
                 let mut own = ChunkDisk::in_data_dir(&self.data, store, is_draining);
                 own.file_system = setup.access.file_system(&self.data);
                 disks.push(Arc::new(own));
@@ -289,7 +290,8 @@ impl ChunkDisks {
 
     /// Replaces a failed disk if the operator has put the file `replace` in its directory.
     async fn replace_if_declared(&self, setup: &Setup, failed: &Arc<ChunkDisk>) -> Result<()> {
-        let (dir, access) = (&failed.dir, &*setup.access);
+        let dir = &failed.dir;
+        let access = &*setup.access;
         let new_disk = || WatchedDisk::new(access.disk(dir));
         let disk = Arc::clone(failed.replacement.lock().get_or_insert_with(new_disk));
         // An error is expected while the failed disk is still mounted.
@@ -338,7 +340,8 @@ impl ChunkDisks {
 
 /// Opens a planned disk. If that is impossible, returns it as a failed one.
 async fn open(setup: &Setup, planned: PlannedDisk) -> Arc<ChunkDisk> {
-    let (dir, is_draining) = (&planned.dir, planned.is_draining);
+    let dir = &planned.dir;
+    let is_draining = planned.is_draining;
     let opened = match planned.locked {
         Ok(locked) => {
             let opened = ChunkDisk::open(setup, dir, is_draining, locked).await;
@@ -372,7 +375,8 @@ async fn remove_unused_indexes(setup: &Setup, disks: &[Arc<ChunkDisk>]) {
         .collect();
     let dir = setup.data.join(INDEX_DIR);
     for name in setup.env.disk.list(&dir).await.unwrap_or_default() {
-        let (access, path) = (setup.access.clone(), dir.join(name));
+        let access = setup.access.clone();
+        let path = dir.join(name);
         if used.contains(&path) {
             continue;
         }

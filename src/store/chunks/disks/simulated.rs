@@ -72,7 +72,8 @@ impl DiskAccess for SimDisks {
     }
 
     fn remove_index(&self, path: &Path) -> Result<()> {
-        let (engine, mut ops) = (self.host.engine(path), Vec::new());
+        let engine = self.host.engine(path);
+        let mut ops = Vec::new();
         engine.begin_read()?.scan(&[], None, &mut |key, _| {
             ops.push(KvOp::Delete(key.to_vec().into()));
             true

@@ -136,7 +136,8 @@ async fn stored(set: &ChunkDisks, count: u64) -> u64 {
     let many = set.have_many((0..count).map(hash).collect()).await.unwrap();
     let listed = set.list(ChunkHash([0; 32]), None, 10_000).await.unwrap();
     for (number, len) in (0..count).zip(&many) {
-        let (hash, bytes) = (hash(number), content(number));
+        let hash = hash(number);
+        let bytes = content(number);
         assert_eq!(set.have(hash).await.unwrap(), *len);
         assert_eq!(set.confirm(hash).await.unwrap(), *len);
         assert_eq!(set.confirm_present(hash).await.unwrap(), *len);
@@ -177,10 +178,12 @@ async fn chunks_are_spread_by_free_space() {
     assert!((70..130).contains(&on_a), "{on_a} of 400");
     assert_eq!(on_a + count_on(&set, "/b"), 400);
     assert_eq!(set.space().unwrap().total, 400 * MIB);
-    let (mut from, mut checked) = (Some(ChunkHash([0; 32])), 0);
+    let mut from = Some(ChunkHash([0; 32]));
+    let mut checked = 0;
     while let Some(start) = from {
         let report = set.check_from(start, 100_000).await.unwrap();
-        (from, checked) = (report.next, checked + report.chunks);
+        from = report.next;
+        checked = checked + report.chunks;
     }
     assert_eq!(checked, 400);
 }
@@ -394,7 +397,8 @@ async fn an_old_disk_that_returns_leaves_one_intact_copy_of_each_chunk() {
 async fn concurrent_writes_share_a_disk_and_their_copy_is_not_removed() {
     let mut host = Host::new();
     let set = host.start(&["/a", "/b"]).await;
-    let (bytes, len) = (content(1), content(1).len() as u64);
+    let bytes = content(1);
+    let len = content(1).len() as u64;
     host.disks["/a"].set_limit(Some(1));
     set.check().await;
     let mut slow = set.begin(hash(1), len).await.unwrap();
@@ -473,8 +477,10 @@ async fn bad_directories_are_rejected_and_left_alone() {
         assert!(error.message.contains(text), "{error}");
     }
     host.start(&["/a"]).await;
-    let (mut other_node, mut other_cluster) = (OWNER, OWNER);
-    (other_node.node, other_cluster.cluster) = (NodeId(2), ClusterId([2; 16]));
+    let mut other_node = OWNER;
+    let mut other_cluster = OWNER;
+    other_node.node = NodeId(2);
+    other_cluster.cluster = ClusterId([2; 16]);
     for (owner, text) in [
         (Some(other_node), "belongs to node 1, not to node 2"),
         (Some(other_cluster), "of another cluster"),
@@ -485,7 +491,8 @@ async fn bad_directories_are_rejected_and_left_alone() {
         assert_eq!(host.disks["/b"].mutations(), 0);
     }
     host.power_off();
-    let (copy, dir) = (host.disks["/c"].clone(), Path::new("/c"));
+    let copy = host.disks["/c"].clone();
+    let dir = Path::new("/c");
     copy.create_dir(dir).await.unwrap();
     let created = copy.open(Path::new("/c/x"), OpenMode::CreateNew).await;
     created.unwrap();
@@ -501,7 +508,8 @@ async fn bad_directories_are_rejected_and_left_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn the_files_keep_their_format() {
-    let (disk, dir) = (SimDisk::new(1), Path::new("/d"));
+    let disk = SimDisk::new(1);
+    let dir = Path::new("/d");
     disk.create_dir(dir).await.unwrap();
     let marker = Marker {
         owner: OWNER,

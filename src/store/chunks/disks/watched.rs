@@ -171,7 +171,8 @@ impl Disk for WatchedDisk {
                 let path = path.display();
                 self.health.fail(format!("cannot create {path}: {error}"));
             }
-            let (inner, health) = (opened?, self.health.clone());
+            let inner = opened?;
+            let health = self.health.clone();
             Ok(Arc::new(WatchedFile { inner, health }) as Arc<dyn DiskFile>)
         })
     }

@@ -219,7 +219,8 @@ impl ChunkDisks {
 fn draw(hash: ChunkHash, weights: &[u64]) -> Option<usize> {
     let random = u128::from(u32::from_le_bytes(*hash.0.last_chunk()?));
     let total: u128 = weights.iter().map(|weight| u128::from(*weight)).sum();
-    let (point, mut end) = ((total * random) >> u32::BITS, 0);
+    let point = (total * random) >> u32::BITS;
+    let mut end = 0;
     weights.iter().position(|weight| {
         end += u128::from(*weight);
         point < end

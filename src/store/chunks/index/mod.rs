@@ -151,7 +151,8 @@ impl Index {
         }
         let engine = self.engine.clone();
         let look_up = move || {
-            let (read, mut unreadable) = (engine.begin_read()?, Vec::new());
+            let read = engine.begin_read()?;
+            let mut unreadable = Vec::new();
             let mut resolve = |(hash, known)| match known {
                 Some(known) => Ok(known),
                 None => match get_row(read.as_ref(), &chunk_key(hash)) {

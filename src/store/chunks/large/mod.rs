@@ -121,9 +121,10 @@ impl LargeFiles {
     /// `unavailable`, as [`LargeFiles::install`] would return later.
     pub async fn ensure_path_usable(&self, quarantine: &Quarantine, hash: ChunkHash) -> Result<()> {
         let path = self.path(hash);
-        match quarantine.contains(&hash) && self.has_corrupt_inode(&path).await {
-            true => Err(corrupt_inode_error(&path)),
-            false => Ok(()),
+        if quarantine.contains(&hash) && self.has_corrupt_inode(&path).await {
+            Err(corrupt_inode_error(&path))
+        } else {
+            Ok(())
         }
     }
 
@@ -377,9 +378,10 @@ impl LargeFiles {
         if before.is_some() {
             index.set_file(hash, before, None);
         }
-        match corrupt_inode {
-            true => quarantine.add(hash),
-            false => quarantine.remove(&hash),
+        if corrupt_inode {
+            quarantine.add(hash)
+        } else {
+            quarantine.remove(&hash)
         }
         Ok(())
     }

@@ -60,7 +60,8 @@ impl Packs {
     pub async fn list(&self) -> Result<(Vec<u64>, Vec<PathBuf>)> {
         let names = self.disk.list(&self.dir).await;
         let names = names.map_err(|e| Error::io("list packs", &self.dir, &e))?;
-        let (mut numbers, mut others) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut others = Vec::new();
         for name in names {
             let number = name
                 .file_name()
@@ -90,9 +91,10 @@ impl Packs {
         }
         let path = self.path(pack);
         let failed_files = self.unopenable.lock().len();
-        let opened = match self.is_unopenable(pack) {
-            true => self.disk.open(&path, OpenMode::Write).await,
-            false => open_with_retries(&*self.disk, &path, OpenMode::Write, failed_files).await,
+        let opened = if self.is_unopenable(pack) {
+            self.disk.open(&path, OpenMode::Write).await
+        } else {
+            open_with_retries(&*self.disk, &path, OpenMode::Write, failed_files).await
         };
         let file = match opened {
             // A disk that became read-only can still be read.

@@ -105,9 +105,10 @@ impl Scan {
         // Below this offset, read page by page, so that a bad sector loses only its own page.
         let mut by_page = 0;
         while at < self.end {
-            let bytes = match at < by_page {
-                true => PAGE_BYTES - at % PAGE_BYTES,
-                false => SEARCH_BYTES,
+            let bytes = if at < by_page {
+                PAGE_BYTES - at % PAGE_BYTES
+            } else {
+                SEARCH_BYTES
             };
             let read = self.read(at, bytes as usize).await;
             if read.is_err() && at >= by_page {
@@ -159,9 +160,10 @@ impl Scan {
     }
 
     async fn read(&mut self, at: u64, len: usize) -> io::Result<Bytes> {
-        let read = match self.readable {
-            true => read_with_retries(self.file.as_ref(), at, len).await,
-            false => self.file.read_at(at, len).await,
+        let read = if self.readable {
+            read_with_retries(self.file.as_ref(), at, len).await
+        } else {
+            self.file.read_at(at, len).await
         };
         self.readable = read.is_ok();
         read

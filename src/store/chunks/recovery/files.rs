@@ -19,7 +19,8 @@ use std::path::{Path, PathBuf};
 /// Creates the directories and removes the temporary files of an earlier process.
 pub(super) async fn prepare(core: &Core) -> Result<()> {
     let disk = &core.env.disk;
-    let (large, packs) = (core.large.dir(), core.packs.dir());
+    let large = core.large.dir();
+    let packs = core.packs.dir();
     let temporary = core.large.temporary_dir();
     for dir in [large, &temporary, packs] {
         let made = disk.create_dir(dir).await;
@@ -58,9 +59,10 @@ pub(super) async fn reconcile_files(core: &Core, out: &mut Recovered) -> Result<
         let exists = dir
             .file_name()
             .is_some_and(|name| dirs.contains(Path::new(name)));
-        let names = match exists {
-            true => names(core, &dir).await?,
-            false => Vec::new(),
+        let names = if exists {
+            names(core, &dir).await?
+        } else {
+            Vec::new()
         };
         let mut unknown = Vec::new();
         for name in names {

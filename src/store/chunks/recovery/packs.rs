@@ -152,10 +152,11 @@ async fn open_pack(
     let known = core.index.row(pack);
     if header.is_none() {
         let problem = corrupt_header_message(core, pack);
-        match newest && known.is_none() {
+        if newest && known.is_none() {
             // Its creation may have been interrupted; the record scan decides.
-            true => out.report_crash_leftover(problem),
-            false => out.report_corruption(problem),
+            out.report_crash_leftover(problem)
+        } else {
+            out.report_corruption(problem)
         }
     }
     // Without a header or a row, the slot count is unknown, and the scan searches for records.
@@ -269,14 +270,16 @@ async fn scan_records(
     recovery: &mut PackRecovery,
     out: &mut Recovered,
 ) -> Result<(u64, bool)> {
-    let (pack, from) = (recovery.pack, recovery.row.end);
+    let pack = recovery.pack;
+    let from = recovery.row.end;
     // Hash the data only if the scan may reach a torn write; a cleanly closed pack is complete.
     let verify = recovery.newest || recovery.indexed || !recovery.header_intact;
     let range = from..recovery.file_len;
     let len_max = core.options.chunk_bytes_max;
     let env = core.env.clone();
     let mut scan = Scan::new(env, recovery.file.clone(), pack, range, verify, len_max);
-    let (mut good_end, mut unreadable_found) = (from, false);
+    let mut good_end = from;
+    let mut unreadable_found = false;
     let mut batch = Vec::new();
     while let Some(step) = scan.next().await {
         match step {
@@ -296,9 +299,10 @@ async fn scan_records(
                 // A torn write looks like this: several records, any of which may be intact. They
                 // were not acknowledged. If they were, the disk has lost them, and the affected
                 // files are found through their chunk references.
-                match recovery.newest && !unreadable {
-                    true => out.report_crash_leftover(problem),
-                    false => out.report_corruption(problem),
+                if recovery.newest && !unreadable {
+                    out.report_crash_leftover(problem)
+                } else {
+                    out.report_corruption(problem)
                 }
             }
         }
@@ -375,7 +379,8 @@ async fn recover_truncated_pack(
     recovery: PackRecovery,
     out: &mut Recovered,
 ) -> Result<()> {
-    let (pack, end) = (recovery.pack, recovery.file_len);
+    let pack = recovery.pack;
+    let end = recovery.file_len;
     let past_end = |address: RecordAddress, len: u32| {
         address.pack == pack && address.offset.saturating_add(HEADER_BYTES + u64::from(len)) > end
     };

@@ -166,7 +166,9 @@ async fn corrupt_group_fails_only_the_reads_that_overlap_it() {
 #[tokio::test(start_paused = true)]
 async fn check_reports_every_corrupt_copy_with_file_and_offset() {
     let fixture = Fixture::new(1).await;
-    let (small, large, intact) = (sample(1, 500), sample(2, 3_000), sample(3, 500));
+    let small = sample(1, 500);
+    let large = sample(2, 3_000);
+    let intact = sample(3, 500);
     for bytes in [&small, &large, &intact] {
         fixture.put(bytes).await.unwrap();
     }
@@ -280,7 +282,8 @@ async fn put_repairs_a_copy_that_was_corrupted_before_startup() {
 #[tokio::test(start_paused = true)]
 async fn confirm_checks_the_disk_instead_of_trusting_the_index() {
     let fixture = Fixture::new(4).await;
-    let (small, large) = (sample(1, 500), sample(2, 3_000));
+    let small = sample(1, 500);
+    let large = sample(2, 3_000);
     for bytes in [&small, &large] {
         let hash = fixture.put(bytes).await.unwrap();
         assert_eq!(
@@ -305,9 +308,10 @@ async fn confirm_checks_the_disk_instead_of_trusting_the_index() {
     use dfs_env::Disk;
     for cut_short in [false, true] {
         fixture.put(&large).await.unwrap();
-        match cut_short {
-            true => assert!(disk.truncate(&file, 3_000)),
-            false => disk.remove(&file).await.unwrap(),
+        if cut_short {
+            assert!(disk.truncate(&file, 3_000))
+        } else {
+            disk.remove(&file).await.unwrap()
         }
         assert_eq!(fixture.store.have(hash).await.unwrap(), Some(3_000));
         assert_eq!(fixture.store.confirm_present(hash).await.unwrap(), None);
@@ -372,7 +376,8 @@ fn row_of(hash: ChunkHash) -> Vec<u8> {
 async fn corrupt_index_row_affects_only_its_own_chunk() {
     for len in [500, 3_000] {
         let fixture = Fixture::new(6).await;
-        let (corrupt, healthy) = (sample(1, len), sample(2, len));
+        let corrupt = sample(1, len);
+        let healthy = sample(2, len);
         let hash = fixture.put(&corrupt).await.unwrap();
         let other = fixture.put(&healthy).await.unwrap();
         fixture.store.flush_index().await.unwrap();
@@ -425,7 +430,8 @@ async fn corrupt_index_is_rebuilt_at_open() {
     fixture.store.flush_index().await.unwrap();
     let before = dump(&fixture.store).await;
     let first_pack = [&b"p"[..], &1u64.to_be_bytes()].concat();
-    let (packed, large) = (ChunkHash::of(&chunks[6]), ChunkHash::of(&chunks[29]));
+    let packed = ChunkHash::of(&chunks[6]);
+    let large = ChunkHash::of(&chunks[29]);
     let keys = [b"t".to_vec(), first_pack, row_of(packed), row_of(large)];
     let disk = fixture.handles.disk.crash();
     for key in keys {

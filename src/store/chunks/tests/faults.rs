@@ -186,7 +186,8 @@ async fn transient_read_errors_during_recovery_lose_nothing() {
     for salt in 0..10 {
         fixture.put(&sample(salt, 900)).await.unwrap();
     }
-    let (disk, index) = (fixture.handles.disk.crash(), "/node/empty");
+    let disk = fixture.handles.disk.crash();
+    let index = "/node/empty";
     let copy = disk.if_crashed(0);
     let fixture = Fixture::open(copy, index, small_options()).await.unwrap();
     let reads = fixture.handles.disk.count(OpKind::Read);
@@ -207,7 +208,8 @@ async fn transient_read_errors_during_recovery_lose_nothing() {
 #[tokio::test(start_paused = true)]
 async fn bad_sector_loses_only_the_records_on_its_page() {
     let mut options = small_options();
-    (options.pack_bytes_max, options.pack_records_max) = (64 << 10, 100);
+    options.pack_bytes_max = 64 << 10;
+    options.pack_records_max = 100;
     let fixture = Fixture::open(SimDisk::new(1), INDEX, options.clone());
     let fixture = fixture.await.unwrap();
     let chunks: Vec<Bytes> = (0..30).map(|salt| sample(salt, 1_000)).collect();

@@ -81,7 +81,8 @@ async fn run(steps: Vec<Step>) {
             Step::Range(salt, a, b) => {
                 let bytes = chunk(salt);
                 let hash = ChunkHash::of(&bytes);
-                let (from, len) = (u64::from(a) % 9_600, u64::from(b) % 9_600);
+                let from = u64::from(a) % 9_600;
+                let len = u64::from(b) % 9_600;
                 let got = fixture.store.read(hash, from, len).await;
                 let fits = from + len <= bytes.len() as u64;
                 match (model.contains_key(&hash), fits) {

@@ -246,7 +246,8 @@ async fn read_skipping_errors(opened: &OpenedSegment, len: usize) -> std::io::Re
     const UNREADABLE: u8 = 0xff;
     const STEP: usize = 4_096;
     let mut out = Vec::with_capacity(len);
-    let (mut readable, mut unread_to) = (false, 0);
+    let mut readable = false;
+    let mut unread_to = 0;
     while out.len() < len {
         let step = STEP.min(len - out.len());
         match opened.file.read_at(out.len() as u64, step).await {

@@ -42,9 +42,10 @@ pub(super) fn resolve(
     copy: Option<u64>,
 ) -> Result<Option<u64>> {
     let Some(salt) = headers.iter().find_map(|(_, salt)| *salt).or(copy) else {
-        return match headers.is_empty() {
-            true => Ok(None),
-            false => Err(unreadable(dir, headers.len())),
+        return if headers.is_empty() {
+            Ok(None)
+        } else {
+            Err(unreadable(dir, headers.len()))
         };
     };
     if headers.is_empty() {

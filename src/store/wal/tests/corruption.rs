@@ -288,7 +288,8 @@ fn zeros_in_a_payload_are_not_mistaken_for_an_interrupted_write() {
 fn log_truncated_anywhere_has_a_torn_tail() {
     run(async {
         let built = build(true).await;
-        let (original, end) = (disk_len(&built), written(&built));
+        let original = disk_len(&built);
+        let end = written(&built);
         for len in (0..end + 70).chain([original - 1]) {
             let disk = copy(&built);
             assert!(disk.truncate(&segment(1), len));

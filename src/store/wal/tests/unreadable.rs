@@ -176,7 +176,8 @@ fn torn_tail_remains_if_only_the_last_sector_is_later_zeroed() {
             let disk = disk.kill();
             let (env, _) = sim::env_on(5, disk.clone());
             let file = env.disk.open(&first_segment(), OpenMode::Write).await;
-            let (file, from) = (file.unwrap(), (PART + SECTOR) as u64);
+            let file = file.unwrap();
+            let from = (PART + SECTOR) as u64;
             file.zero(from, SECTOR as u64).await.unwrap();
             let (wal, _) = open(&disk).await;
             assert!(wal.state(G1).torn_tail.is_some(), "{zeros} zeros before it");

@@ -76,7 +76,8 @@ pub(crate) async fn create_segment(
     };
     let mut parts = vec![Bytes::from(header.encode())];
     copies.into_iter().for_each(|copy| parts.extend(copy.parts));
-    let (disk, path) = (&shared.env.disk, segment::path(&shared.dir, number));
+    let disk = &shared.env.disk;
+    let path = segment::path(&shared.dir, number);
     let install = async {
         segment::zero(file.as_ref(), default_bytes, length).await?;
         file.write_sync(0, parts).await?;

@@ -50,11 +50,12 @@ impl Writer {
         let outcome = self.work().await;
         if let Err(error) = outcome {
             let closing = self.shared.state.lock().closing;
-            match segment::is_full(&error) && closing {
+            if segment::is_full(&error) && closing {
                 // The log was closed while it waited for space. The queued records were never
                 // acknowledged.
-                true => self.shared.abort(&error),
-                false => self.shared.fail(&error),
+                self.shared.abort(&error)
+            } else {
+                self.shared.fail(&error)
             }
         }
         self.shared.preallocator.wait_until_idle().await;
@@ -128,8 +129,10 @@ impl Writer {
         }
         self.add_committed(&mut records);
         let encoded = self.encode_batch(&records);
-        let (at, parts) = (self.active.end, encoded.parts);
-        let (clock, metrics) = (&self.shared.env.clock, &self.shared.metrics);
+        let at = self.active.end;
+        let parts = encoded.parts;
+        let clock = &self.shared.env.clock;
+        let metrics = &self.shared.metrics;
         let began = clock.now();
         self.active.file.write_sync(at, parts).await?;
         metrics.syncs.observe(clock.now().saturating_sub(began));
@@ -277,11 +280,10 @@ impl Writer {
                 Ok(_) => false,
             };
             if shared.full.swap(waits, Ordering::Relaxed) != waits {
-                match waits {
-                    true => {
-                        tracing::warn!("the log is waiting for disk space for its next segment")
-                    }
-                    false => tracing::warn!("the log is no longer waiting for disk space"),
+                if waits {
+                    tracing::warn!("the log is waiting for disk space for its next segment")
+                } else {
+                    tracing::warn!("the log is no longer waiting for disk space")
                 }
             }
             if !waits {

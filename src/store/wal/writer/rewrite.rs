@@ -37,17 +37,20 @@ impl Writer {
         let Some(plan) = self.plan_rewrite() else {
             return Ok(false);
         };
-        let (segment, pinned) = (plan.number, plan.pinned);
+        let segment = plan.number;
+        let pinned = plan.pinned;
         let flag_corrupt =
             |entry, detach| mark_corrupt(&mut self.shared.state.lock(), entry, segment, detach);
         plan.unidentified
             .into_iter()
             .for_each(|entry| flag_corrupt(entry, pinned));
         let seed = format::checksum_seed(self.shared.salt, segment);
-        let (mut items, mut again) = (Vec::new(), true);
+        let mut items = Vec::new();
+        let mut again = true;
         for (record, corrupt) in plan.records {
             let length = format::BLOCK as usize + record.length as usize;
-            let (offset, group) = (u64::from(record.offset), record.group);
+            let offset = u64::from(record.offset);
+            let group = record.group;
             let index = record.position.index;
             let payload = match plan.file.read_at(offset, length).await {
                 Ok(bytes) => record.extract_payload(&bytes, offset, seed),
