@@ -100,14 +100,15 @@ impl Bench {
             duration: None,
             bytes: 0,
         };
-        self.create("fill", (dirs, "f"), limits).await.map(drop)
+        self.create("fill", dirs, "f", limits).await.map(drop)
     }
 
     /// Creates files `DIR/PREFIXN` of the phase's size, spread over `dirs`.
     async fn create(
         &self,
         phase: &str,
-        (dirs, prefix): (&[DfsPath], &str),
+        dirs: &[DfsPath],
+        prefix: &str,
         limits: PhaseLimits,
     ) -> Result<Measurement> {
         let mut content = vec![0; limits.bytes as usize];
@@ -187,7 +188,8 @@ impl Bench {
         &self,
         phase: &str,
         dir: &DfsPath,
-        (here, there): (&DfsPath, &DfsPath),
+        here: &DfsPath,
+        there: &DfsPath,
     ) -> Result<Measurement> {
         let name = dir
             .name()
@@ -226,7 +228,7 @@ impl Bench {
             .await?;
         let phase = "mv a directory of 1000";
         measured.push(
-            self.rename_back_and_forth(phase, &small, (one, other))
+            self.rename_back_and_forth(phase, &small, one, other)
                 .await?,
         );
 
@@ -235,7 +237,7 @@ impl Bench {
         let inside = subdirectory(&self.client, one, "inside").await?;
         let phase = format!("mv of {files} in a shard");
         measured.push(
-            self.rename_back_and_forth(&phase, &large, (one, &inside))
+            self.rename_back_and_forth(&phase, &large, one, &inside)
                 .await?,
         );
         // The first rename splits the directory off as a shard, which must be reconciled before it
@@ -252,7 +254,7 @@ impl Bench {
         measured.push(Measurement::new(&phase, 1, 0, 1, took));
         let phase = format!("mv of {files}, as a shard");
         measured.push(
-            self.rename_back_and_forth(&phase, &there, (other, one))
+            self.rename_back_and_forth(&phase, &there, other, one)
                 .await?,
         );
         Ok(measured)
@@ -320,8 +322,8 @@ impl Bench {
         let mut rounds = Vec::new();
         for round in 0..ROUNDS {
             let prefix = format!("f{round}-");
-            let in_one = self.create("creates, 1 shard", (&inside, &prefix), limits);
-            let in_many = self.create(&phase, (&separate, &prefix), limits);
+            let in_one = self.create("creates, 1 shard", &inside, &prefix, limits);
+            let in_many = self.create(&phase, &separate, &prefix, limits);
             rounds.push([in_one.await?, in_many.await?]);
         }
         let ratio = |[one, many]: &[Measurement; 2]| many.per_second / one.per_second;

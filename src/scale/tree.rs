@@ -50,7 +50,7 @@ impl Splitter {
                 continue;
             }
             let dirs_in = |dir: &Dir| Ok(splitter.subdirs(dir));
-            match nearest_half((left, limit), root.clone(), dirs_in)? {
+            match nearest_half(left, limit, root.clone(), dirs_in)? {
                 None => shards.push(left),
                 Some(half) => {
                     splitter.split_off(&half, root.number);

@@ -15,7 +15,7 @@ use dfs_store::RecordChange;
 ///
 /// `/` belongs to uid 0 and is created at `wall`. Its `policy` holds the cluster's defaults.
 pub fn bootstrap(group: GroupId, policy: Policy, wall: Timestamp) -> Vec<RecordChange> {
-    let (header, root) = first_records(group, (Inode::ROOT, FileId::ROOT), policy, wall);
+    let (header, root) = first_records(group, Inode::ROOT, FileId::ROOT, policy, wall);
     vec![
         (keys::header(), Some(encode(&header))),
         (keys::dir(Inode::ROOT), Some(encode(&root))),
@@ -25,7 +25,8 @@ pub fn bootstrap(group: GroupId, policy: Policy, wall: Timestamp) -> Vec<RecordC
 /// Returns the header and the root directory of an empty shard, with the first range of ids.
 pub(crate) fn first_records(
     group: GroupId,
-    (inode, id): (Inode, FileId),
+    inode: Inode,
+    id: FileId,
     policy: Policy,
     wall: Timestamp,
 ) -> (Header, DirRecord) {

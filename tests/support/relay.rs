@@ -151,7 +151,7 @@ impl Link {
         Carried { up, down }
     }
 
-    fn carry(&self, (sender, node): (SocketAddr, SocketAddr), is_down: bool, packet: Packet) {
+    fn carry(&self, sender: SocketAddr, node: SocketAddr, is_down: bool, packet: Packet) {
         if !(self.0.is_between)(sender, node) {
             return packet.deliver();
         }
@@ -224,13 +224,13 @@ impl Relay {
                 receive(back.clone(), weak.clone(), move |_, bytes| {
                     let socket = front.clone();
                     let to = sender;
-                    link.carry((sender, node), true, Packet { socket, to, bytes });
+                    link.carry(sender, node, true, Packet { socket, to, bytes });
                 });
                 back
             });
             let socket = back.clone();
             let to = node;
-            link.carry((sender, node), false, Packet { socket, to, bytes });
+            link.carry(sender, node, false, Packet { socket, to, bytes });
         });
         Relay {
             address,

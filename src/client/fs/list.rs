@@ -95,10 +95,9 @@ impl Pages {
             let options = &self.options;
             let page = match self.wants_cursor {
                 Some(recursive) => {
-                    let request =
-                        client
-                            .fs()
-                            .list_page_with_cursor(path, (after, limit), options, recursive);
+                    let request = client
+                        .fs()
+                        .list_page_with_cursor(path, after, limit, options, recursive);
                     let (page, validator, cursor) = Box::pin(request).await?;
                     self.validator = Some(validator);
                     self.cursor = cursor;

@@ -215,7 +215,7 @@ impl FileHandle {
                     attrs: self.attrs.clone(),
                 };
                 let op = (op, PosixOptions::default());
-                self.start(op, (Vec::new(), Vec::new()), Kind::Attrs, tokens);
+                self.start(op, Vec::new(), Vec::new(), Kind::Attrs, tokens);
             }
             None => {
                 let (plan, kind) = self.plan(attempt).await?;
@@ -282,13 +282,14 @@ impl FileHandle {
             body: plan.body,
             skip_if_equal: false,
         }));
-        self.start((op, options), (plan.proofs, plan.holders), kind, tokens);
+        self.start((op, options), plan.proofs, plan.holders, kind, tokens);
     }
 
     fn start(
         &mut self,
         (op, options): (Op, PosixOptions),
-        (proofs, holders): (Vec<Proof>, Vec<Holder>),
+        proofs: Vec<Proof>,
+        holders: Vec<Holder>,
         kind: Kind,
         tokens: &[LockToken],
     ) {

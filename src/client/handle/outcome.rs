@@ -87,7 +87,7 @@ impl FileHandle {
         let client = &self.place.client;
         let author = client.rpc.with_hello(|hello| hello.user.0);
         let before = self.info.take();
-        self.info = reported.map(|it| written(before, (etag, author), &it, &sent.attrs));
+        self.info = reported.map(|it| written(before, etag, author, &it, &sent.attrs));
         let kept_at = self.own.filter(|_| sent.discards).map(|(_, at)| at);
         self.own = Some((etag, kept_at.unwrap_or_else(|| client.env().clock.now())));
         self.has_foreign_changes |= is_interleaved;
@@ -117,7 +117,8 @@ impl FileHandle {
 /// Returns the attributes of a new version, from the shard's reply and those of its predecessor.
 fn written(
     before: Option<FileInfo>,
-    (etag, author): (ETag, Uid),
+    etag: ETag,
+    author: Uid,
     reported: &PosixAttrs,
     changes: &AttrChanges,
 ) -> FileInfo {

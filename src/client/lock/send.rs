@@ -81,10 +81,7 @@ impl<'a> Locks<'a> {
                 return Err(error);
             };
             moves += 1;
-            match self
-                .locate_file(shard, &token.path, (file, token.id))
-                .await?
-            {
+            match self.locate_file(shard, &token.path, file, token.id).await? {
                 Some(found) if moves <= MOVES_MAX && found != (token.path.clone(), shard) => {
                     (token.path, shard) = found;
                 }
@@ -98,7 +95,8 @@ impl<'a> Locks<'a> {
         self,
         shard: GroupId,
         path: &DfsPath,
-        (file, id): (FileId, LeaseId),
+        file: FileId,
+        id: LeaseId,
     ) -> Result<Option<(DfsPath, GroupId)>> {
         let query = call::LocateLockedFile { shard, file, id };
         let found = match self.query_lock(Destination::Shard(shard), query).await {

@@ -299,7 +299,7 @@ impl Rpc {
         let mut node = leader;
         let mut result = match leader.zip(shard) {
             Some((leader, shard)) => {
-                self.call_leader(leader, shard, (frame, first_read), attempt_timeout)
+                self.call_leader(leader, shard, frame, first_read, attempt_timeout)
                     .await
             }
             None => match Box::pin(self.connect_for(to, attempt_timeout)).await {
@@ -308,7 +308,7 @@ impl Rpc {
                         conn = Box::pin(self.pool().nearer_than(conn)).await;
                     }
                     node = Some(conn.node);
-                    Box::pin(self.call_any(&conn, (frame, first_read), attempt_timeout)).await
+                    Box::pin(self.call_any(&conn, frame, first_read, attempt_timeout)).await
                 }
                 Err(error) => Err(error),
             },
@@ -338,7 +338,8 @@ impl Rpc {
         &self,
         leader: NodeId,
         shard: GroupId,
-        (frame, first_read): (&Bytes, Option<SentRead>),
+        frame: &Bytes,
+        first_read: Option<SentRead>,
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
         let pool = self.pool();
@@ -368,7 +369,8 @@ impl Rpc {
     async fn call_any(
         &self,
         conn: &Arc<NodeConnection>,
-        (frame, first_read): (&Bytes, Option<SentRead>),
+        frame: &Bytes,
+        first_read: Option<SentRead>,
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
         tokio::select! {

@@ -44,8 +44,10 @@ async fn names(client: &Client) -> BTreeSet<String> {
 /// `changes` times. Checks that each was created exactly once, and returns the acknowledgement
 /// times in order.
 async fn run_mkdir_load(
-    (cluster, client): (&TestCluster, &Client),
-    (tasks, changes): (u32, u32),
+    cluster: &TestCluster,
+    client: &Client,
+    tasks: u32,
+    changes: u32,
     end: Instant,
 ) -> Vec<Instant> {
     let acks = Mutex::new(Vec::new());
@@ -105,7 +107,7 @@ async fn frozen_leader_stalls_64_changes_for_less_than_a_second() {
             // it.
             cluster.resume(1);
         };
-        let (acks, ()) = tokio::join!(run_mkdir_load((&cluster, &client), (64, 1), end), nemesis);
+        let (acks, ()) = tokio::join!(run_mkdir_load(&cluster, &client, 64, 1, end), nemesis);
         let gap = longest_gap(&acks);
         assert!(gap < ms(election + 300), "{election}: {gap:?}");
     }
@@ -242,7 +244,7 @@ async fn changes_continue_through_repeated_leader_changes() {
             }
         }
     };
-    let (acks, ()) = tokio::join!(run_mkdir_load((&cluster, &client), (24, 12), end), nemesis);
+    let (acks, ()) = tokio::join!(run_mkdir_load(&cluster, &client, 24, 12, end), nemesis);
     let gap = longest_gap(&acks);
     assert!(gap < ms(1_000), "{gap:?}");
 }

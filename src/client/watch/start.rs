@@ -116,7 +116,8 @@ impl Fs<'_> {
     pub(crate) async fn list_page_with_cursor(
         self,
         path: &DfsPath,
-        (after, limit): (Option<&Name>, u32),
+        after: Option<&Name>,
+        limit: u32,
         options: &ListOptions,
         recursive: bool,
     ) -> Result<(Page, DirTag, Option<Cursor>)> {

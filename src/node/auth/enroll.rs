@@ -36,7 +36,7 @@ pub async fn enroll(
 ) -> Result<(Credentials, Joined)> {
     let listen = (Ipv6Addr::UNSPECIFIED, 0).into();
     let endpoint = Endpoint::bind(env, listen, None).await?;
-    let enrolled = redeem_token(env, &endpoint, addresses, (token, key), (what, within)).await;
+    let enrolled = redeem_token(env, &endpoint, addresses, token, key, (what, within)).await;
     endpoint.close(Duration::ZERO).await;
     enrolled
 }
@@ -46,7 +46,8 @@ async fn redeem_token(
     env: &Env,
     endpoint: &Endpoint,
     addresses: &[String],
-    (token, key): (&JoinToken, KeyRequest),
+    token: &JoinToken,
+    key: KeyRequest,
     (what, within): (JoinKind, Option<Duration>),
 ) -> Result<(Credentials, Joined)> {
     let kind = match &what {
@@ -81,7 +82,7 @@ async fn redeem_token(
                 Some(_) => ATTEMPT_TIMEOUT.min(left().div_f64((addresses.len() - tried) as f64)),
                 None => ATTEMPT_TIMEOUT,
             };
-            match send_join_request(endpoint, address, token.pin(), (&frame, within)).await {
+            match send_join_request(endpoint, address, token.pin(), &frame, within).await {
                 Ok(joined) => {
                     if CaPin::of(&joined.ca) != token.pin() {
                         return Err(Error::new(
@@ -130,7 +131,8 @@ async fn send_join_request(
     endpoint: &Endpoint,
     address: &str,
     pin: CaPin,
-    (frame, within): (&[u8], Duration),
+    frame: &[u8],
+    within: Duration,
 ) -> Result<Joined> {
     let resolve_timeout = || Error::unavailable("resolving the host name timed out");
     let to = tokio::time::timeout(within, endpoint.resolve(address));
@@ -155,5 +157,5 @@ pub(crate) async fn enroll_on_endpoint(
     limits: (JoinKind, Option<Duration>),
 ) -> Result<(Credentials, Joined)> {
     let key = KeyRequest::new(&*env.rng)?;
-    redeem_token(env, endpoint, addresses, (token, key), limits).await
+    redeem_token(env, endpoint, addresses, token, key, limits).await
 }

@@ -63,7 +63,7 @@ pub(super) async fn advertised_address(
     };
     let saved = view::load(env, &settings.data).await?;
     let saved = saved.map(|view| view.nodes).unwrap_or_default();
-    let others = peer_addresses(&settings.join, reported, listen, (me, &saved));
+    let others = peer_addresses(&settings.join, reported, listen, me, &saved);
     let has_remote_peer = others.iter().any(|other| !is_loopback_address(other));
     let fixed_address = fixed_address(settings, listen);
     let (is_guess, how) = match fixed_address {
@@ -222,7 +222,8 @@ fn peer_addresses(
     configured: &[String],
     reported: &[NodeAddress],
     listen: SocketAddr,
-    (me, saved): (NodeId, &[NodeInfo]),
+    me: NodeId,
+    saved: &[NodeInfo],
 ) -> Vec<String> {
     let saved = saved.iter();
     let saved = saved.filter(|node| node.node != me && node.state.is_in_cluster());
@@ -470,7 +471,7 @@ mod tests {
             info(4, "10.0.0.4:7440"),
         ];
         let listen = ALL_V4.parse().unwrap();
-        let found = peer_addresses(&[], &[], listen, (NodeId(1), &saved));
+        let found = peer_addresses(&[], &[], listen, NodeId(1), &saved);
         assert_eq!(found, ["127.0.0.1:7441", "10.0.0.4:7440"]);
     }
 }

@@ -245,7 +245,7 @@ impl Chunks {
             .begin(hash, u64::from(len))
             .await?;
         let peers = self.cluster.peers();
-        receive_bytes(&mut writer, len, stream, (peers, forwards, needed)).await?;
+        receive_bytes(&mut writer, len, stream, peers, forwards, needed).await?;
         writer.finish().await
     }
 
@@ -344,7 +344,9 @@ async fn receive_bytes(
     writer: &mut DiskWriter,
     len: u32,
     stream: &mut Stream,
-    (peers, forwards, needed): (&Peers, &mut [CopyWrite], usize),
+    peers: &Peers,
+    forwards: &mut [CopyWrite],
+    needed: usize,
 ) -> Result<()> {
     let len = len as usize;
     let mut got = 0;

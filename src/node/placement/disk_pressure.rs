@@ -81,7 +81,8 @@ impl Worker for RaftSnapshotSpaceWorker {
 /// forth. This node's own heartbeat is not used, because it may date from a moment when the Raft
 /// snapshot occupied the space.
 fn voter_with_most_space(
-    (own, available): (NodeId, u64),
+    own: NodeId,
+    available: u64,
     replicas: &[MemberState],
     free: &FreeBytes,
 ) -> Option<ReplicaId> {
@@ -181,8 +182,7 @@ impl Placement {
                 Ok(())
             }
             BuildOutcome::NoSpace(available) => {
-                let Some(target) =
-                    voter_with_most_space((self.local.id, available), replicas, &free)
+                let Some(target) = voter_with_most_space(self.local.id, available, replicas, &free)
                 else {
                     let why = "no space on this node to build the Raft snapshot, and no other voter \
                          has more";
@@ -238,7 +238,7 @@ mod tests {
             // The failed Raft snapshot has used up all the space.
             let available = std::mem::take(&mut free[0]) * GIB;
             let free = (1..).map(NodeId).zip(free.map(|gib| gib * GIB));
-            voter_with_most_space((NodeId(1), available), replicas, &free.collect())
+            voter_with_most_space(NodeId(1), available, replicas, &free.collect())
         };
         assert_eq!(target(&replicas, [5, 7, 9, 99]), Some(ReplicaId(3)));
         assert_eq!(target(&replicas, [5, 5, 5, 99]), None);

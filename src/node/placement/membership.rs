@@ -214,7 +214,8 @@ impl Placement {
                 && self.is_learner_stuck(
                     group,
                     *id,
-                    (matched, raft.is_sending_raft_snapshot(*id)),
+                    matched,
+                    raft.is_sending_raft_snapshot(*id),
                     now,
                 );
             MemberState {
@@ -398,7 +399,8 @@ impl Placement {
         &self,
         group: GroupId,
         replica: ReplicaId,
-        (matched, is_receiving_snapshot): (u64, bool),
+        matched: u64,
+        is_receiving_snapshot: bool,
         now: Duration,
     ) -> bool {
         let mut seen = self.learners.lock();

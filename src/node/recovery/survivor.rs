@@ -84,7 +84,7 @@ impl Recovery {
         let mut each = Vec::with_capacity(all.len());
         for (group, replica) in all {
             let waits = waiting.contains(&group);
-            each.push(self.survey_replica((group, replica), waits, &corrupt, &questions.moved));
+            each.push(self.survey_replica(group, replica, waits, &corrupt, &questions.moved));
         }
         let each = stream::iter(each).buffered(CONCURRENT_SURVEYS_MAX);
         let each: Vec<Result<_>> = each.collect().await;
@@ -112,7 +112,8 @@ impl Recovery {
 
     async fn survey_replica(
         &self,
-        (group, replica): (GroupId, ReplicaId),
+        group: GroupId,
+        replica: ReplicaId,
         awaits_repair: bool,
         corrupt: &[CorruptEntry],
         moved: &BTreeSet<MoveId>,

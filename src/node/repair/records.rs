@@ -246,7 +246,7 @@ impl Repair {
         let mut others = others.to_vec();
         let mut repaired = 0;
         for corrupt in self.env.run_blocking(find).await? {
-            let done = self.repair_record((group, replica), &mut others, &corrupt);
+            let done = self.repair_record(group, replica, &mut others, &corrupt);
             repaired += usize::from(done.await?);
         }
         Ok(repaired)
@@ -255,7 +255,8 @@ impl Repair {
     /// Repairs one record. Removes nodes that do not respond from `others`.
     async fn repair_record(
         &self,
-        (group, replica): (GroupId, ReplicaId),
+        group: GroupId,
+        replica: ReplicaId,
         others: &mut Vec<NodeId>,
         corrupt: &CorruptRecord,
     ) -> Result<bool> {
@@ -272,7 +273,7 @@ impl Repair {
                     if self
                         .storage
                         .meta_store()
-                        .repair_record((group, replica), corrupt, &value)?
+                        .repair_record(group, replica, corrupt, &value)?
                     {
                         return Ok(true);
                     }

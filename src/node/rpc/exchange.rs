@@ -243,7 +243,7 @@ impl Node {
                 ack,
             } => {
                 let chunk = ChunkRange::entire(chunk, len);
-                Box::pin(self.put_chunk(caller, (&ticket, chunk, ack), bill, stream)).await
+                Box::pin(self.put_chunk(caller, &ticket, chunk, ack, bill, stream)).await
             }
             ClientRequest::GetChunk { proof, range } => {
                 Box::pin(self.chunks.open_range(caller, &proof, range)).await
@@ -281,7 +281,9 @@ impl Node {
     async fn put_chunk(
         &self,
         caller: &Caller,
-        (ticket, chunk, ack): (&WriteTicket, ChunkRange, Ack),
+        ticket: &WriteTicket,
+        chunk: ChunkRange,
+        ack: Ack,
         bill: &mut Bill<'_>,
         stream: &mut Stream,
     ) -> Result<ClientResponse> {

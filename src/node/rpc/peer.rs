@@ -44,12 +44,11 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
             header: head,
             len,
         } => {
-            let deliveries =
-                Box::pin(
-                    node.replicas
-                        .receive_raft_snapshot((group, to), head, len, stream),
-                )
-                .await;
+            let deliveries = Box::pin(
+                node.replicas
+                    .receive_raft_snapshot(group, to, head, len, stream),
+            )
+            .await;
             let done = deliveries.map_or_else(PeerResponse::Failed, PeerResponse::RaftSnapshot);
             send_response(&node, stream, &done).await
         }

@@ -108,7 +108,7 @@ impl MonitorWorker {
         };
         self.pending.catch_up(last.as_ref());
         self.pending.apply_to(&mut known);
-        let changes = compare(health, &known, &mut self.damper, (now, time));
+        let changes = compare(health, &known, &mut self.damper, now, time);
         for record in records(changes, status.local.id, time) {
             log(&record.event);
             self.pending.push(record);

@@ -26,7 +26,8 @@ impl Coordinator {
         self: &Arc<Self>,
         shard: &Group,
         request: &Request,
-        (reattachments, known): (Vec<Reattachment>, &Denials),
+        reattachments: Vec<Reattachment>,
+        known: &Denials,
         prepared: &mut PreparedTxns,
     ) -> Result<(), Obstacle> {
         let emptied = reattachments.iter().filter(|it| it.require_empty);

@@ -124,7 +124,7 @@ impl Coordinator {
             // An earlier operation is the cause if it has removed a shard that is not empty.
             reattachments.retain(|reattachment| reattachment.require_empty);
         }
-        self.freeze_and_check(shard, request, (reattachments, denials), prepared)
+        self.freeze_and_check(shard, request, reattachments, denials, prepared)
             .await?;
         self.note_child_trash(shard, request, prepared).await?;
         request.cross_shard.participants = prepared.participants();

@@ -103,7 +103,7 @@ fn apply_retention(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name, limit: u
     let mut dropped = 0;
     while dropped < limit
         && (dropped == 0 || !batch.is_slice_used())
-        && versions::drop_expired(batch, *inode, (*old_versions, file), &settings, 1)? == 1
+        && versions::drop_expired(batch, *inode, *old_versions, file, &settings, 1)? == 1
     {
         *old_versions -= 1;
         dropped += 1;

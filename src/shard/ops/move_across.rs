@@ -66,7 +66,7 @@ pub(crate) fn run_part(
     op: &Op,
     half: Option<&Move>,
 ) -> Result<OpResult> {
-    leases::guarded(batch, caller, (op, half), |batch| match half {
+    leases::guarded(batch, caller, op, half, |batch| match half {
         Some(half) => run_half(batch, caller, op, half),
         None => dispatch::run_op(batch, caller, op),
     })
@@ -169,7 +169,7 @@ fn apply_half(
     } else {
         let (location, found) = find_source(batch, caller, from)?;
         check_source(caller, &found.entry, *replace)?;
-        authorize_source(batch, caller, (&location, &found.entry), true)?;
+        authorize_source(batch, caller, &location, &found.entry, true)?;
         junctions::before_change(batch, &found.entry)?;
         (location, Some(found))
     };
@@ -206,7 +206,7 @@ fn apply_half(
         other_kind: outgoing.filter(|_| is_exchange).map(Entry::kind),
         other_end: OtherEnd::Remote(if half.is_target { from } else { to }.to_string()),
     };
-    let stamp = changelog::record_move(batch, caller, subject.id(), &location, (change, moved));
+    let stamp = changelog::record_move(batch, caller, subject.id(), &location, change, moved);
     let incoming = incoming.map(|entry| entries::with_new_ctime(batch, stamp, &entry));
     let incoming = incoming.transpose()?;
     entries::set(batch, stamp, &location, present.as_ref(), incoming.as_ref())?;

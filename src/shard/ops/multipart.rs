@@ -59,7 +59,7 @@ pub(crate) fn apply(
             digests,
         } => {
             let found = find(batch, caller, op)?;
-            put_part(batch, caller, &found, (*number, data, digests))?;
+            put_part(batch, caller, &found, *number, data, digests)?;
             extend(batch, found.stored)?;
         }
         MultipartStep::Complete(completion) => {
@@ -105,7 +105,7 @@ fn create(
         return reject(Reason::XattrsTooLarge { bytes });
     }
     let location = objects::target(batch, caller, &op.path, bucket_depth)?;
-    uploads::find_writable(batch, caller, &location, (Precondition::Any, Kind::File))?;
+    uploads::find_writable(batch, caller, &location, Precondition::Any, Kind::File)?;
     let key = MultipartKeys::new(location.parent, &location.name, op.upload).upload();
     if let Some(stored) = get(batch, key.clone())? {
         return if stored.row.user == caller.user.uid {
@@ -131,7 +131,9 @@ fn put_part(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     found: &UsableUpload,
-    (number, data, digests): (u16, &Data, &PartDigests),
+    number: u16,
+    data: &Data,
+    digests: &PartDigests,
 ) -> StepResult<()> {
     if !(1..=PARTS_MAX).contains(&number.into()) || digests.checksum.len() > PART_CHECKSUM_BYTES_MAX
     {

@@ -98,7 +98,7 @@ pub(crate) fn undelete(
         other_kind: None,
         other_end: OtherEnd::Trash,
     };
-    let stamp = changelog::record_move(batch, caller, entry.id(), &location, (created, moved));
+    let stamp = changelog::record_move(batch, caller, entry.id(), &location, created, moved);
     trash::take(batch, &found)?;
     let entry = &entries::with_new_ctime(batch, stamp, entry)?;
     entries::set(batch, stamp, &location, None, Some(entry))?;

@@ -39,7 +39,7 @@ pub(crate) fn rename(
     junctions::before_change(batch, &moved.entry)?;
     // As in Linux, the errors of looking up the target come before the denials.
     let changes_parent = from.parent() != to.parent();
-    let may_leave = authorize_source(batch, caller, (&source, &moved.entry), changes_parent);
+    let may_leave = authorize_source(batch, caller, &source, &moved.entry, changes_parent);
     let (target, existing) = match find_target(batch, caller, to, replace) {
         // The leader did not know that another shard has the target, and must prepare that first.
         Err(OpError::Rejected(rejection)) if rejection.reason == Reason::WrongShard => {
@@ -54,7 +54,8 @@ pub(crate) fn rename(
         caller,
         moved.entry.kind(),
         there,
-        (replace, changes_parent),
+        replace,
+        changes_parent,
     )
     .map_err(OpError::at_target)?;
     path_limits::ensure_entry_fits(batch, &moved.entry, from, to)?;
@@ -80,7 +81,7 @@ pub(crate) fn rename(
         other_kind: exchanged.map(|other| other.entry.kind()),
         other_end: OtherEnd::Local(changelog::guards(source.restricted_dirs())),
     };
-    let stamp = changelog::record_move(batch, caller, moved.entry.id(), &target, (change, details));
+    let stamp = changelog::record_move(batch, caller, moved.entry.id(), &target, change, details);
     entries::set(batch, stamp, &source, Some(&moved), None)?;
     link(batch, stamp, &target, existing.as_ref(), &moved.entry)?;
     match existing {
@@ -152,7 +153,8 @@ pub(crate) fn check_source(
 pub(crate) fn authorize_source(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    (location, entry): (&EntryLocation, &Entry),
+    location: &EntryLocation,
+    entry: &Entry,
     changes_parent: bool,
 ) -> StepResult<()> {
     access::unlink(batch, caller, location, entry)?;
@@ -175,8 +177,7 @@ pub(crate) fn validate_target(
 ) -> StepResult<(EntryLocation, Option<StoredEntry>)> {
     let (target, existing) = find_target(batch, caller, to, replace).map_err(OpError::at_target)?;
     let there = (&target, existing.as_ref().map(|found| &found.entry));
-    validate_replacement(batch, caller, moved, there, (replace, true))
-        .map_err(OpError::at_target)?;
+    validate_replacement(batch, caller, moved, there, replace, true).map_err(OpError::at_target)?;
     Ok((target, existing))
 }
 
@@ -217,13 +218,14 @@ fn validate_replacement(
     caller: &Caller<'_>,
     moved: Kind,
     (target, existing): (&EntryLocation, Option<&Entry>),
-    (replace, changes_parent): (Replacement, bool),
+    replace: Replacement,
+    changes_parent: bool,
 ) -> StepResult<()> {
     let Some(replaced) = existing else {
         return access::write_parent(caller, target);
     };
     if replace == Replacement::Exchange {
-        authorize_source(batch, caller, (target, replaced), changes_parent)?;
+        authorize_source(batch, caller, target, replaced, changes_parent)?;
         return junctions::before_change(batch, replaced);
     }
     access::unlink(batch, caller, target, replaced)?;

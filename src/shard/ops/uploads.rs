@@ -38,7 +38,7 @@ pub(crate) fn reserve(
     precondition: Precondition,
 ) -> StepResult<OpOutput> {
     let location = access::target(batch, caller, path)?;
-    find_writable(batch, caller, &location, (precondition, Kind::File))?;
+    find_writable(batch, caller, &location, precondition, Kind::File)?;
     reserve_at(batch, caller, &location, id)
 }
 
@@ -128,7 +128,8 @@ pub(crate) fn find_writable(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: &EntryLocation,
-    (precondition, kind): (Precondition, Kind),
+    precondition: Precondition,
+    kind: Kind,
 ) -> StepResult<Option<StoredEntry>> {
     let found = resolve::find(batch, location.parent, &location.name)?;
     let entry = found.as_ref().map(|found| &found.entry);

@@ -78,7 +78,7 @@ pub(crate) fn write(
         precondition: write.precondition,
         attrs: &write.attrs,
         object: None,
-        found: uploads::find_writable(batch, caller, &location, (write.precondition, kind))?,
+        found: uploads::find_writable(batch, caller, &location, write.precondition, kind)?,
         kind,
         keeps_generation,
         location,
@@ -128,7 +128,7 @@ pub(crate) fn write_object(
         precondition,
         attrs: &attrs,
         object: Some(object.fields),
-        found: uploads::find_writable(batch, caller, &location, (precondition, Kind::File))?,
+        found: uploads::find_writable(batch, caller, &location, precondition, Kind::File)?,
         kind: Kind::File,
         keeps_generation: false,
         location,
@@ -392,16 +392,16 @@ impl Writer<'_> {
             superseded: batch.header().time,
             unseen: self.precondition.supersedes(),
         };
-        versions::pass_on_gaps((*old_versions, &mut old.file), new);
+        versions::pass_on_gaps(*old_versions, &mut old.file, new);
         versions::put_old(batch, *inode, &old);
         let mut count = old_versions + 1;
         let settings = self.location.settings();
         if let Some(discarded) = self.discarded(batch, *inode, new)? {
-            *new = versions::erase(batch, *inode, (count, &*new), &discarded)?;
+            *new = versions::erase(batch, *inode, count, &*new, &discarded)?;
             count -= 1;
         }
         let dropped =
-            versions::drop_expired(batch, *inode, (count, &*new), &settings, WRITE_DROPS_MAX)?;
+            versions::drop_expired(batch, *inode, count, &*new, &settings, WRITE_DROPS_MAX)?;
         Ok(count - dropped)
     }
 

@@ -28,7 +28,7 @@ pub fn split_point(view: &dyn KeyspaceRead, limit: u64) -> Result<Option<DfsPath
     };
     let mut left = SCAN_ENTRIES_MAX;
     let dirs_in = |dir: &(DfsPath, Inode)| dirs_in(view, dir, &mut left);
-    Ok(nearest_half((total, limit), (path, root), dirs_in)?.map(|(path, _)| path))
+    Ok(nearest_half(total, limit, (path, root), dirs_in)?.map(|(path, _)| path))
 }
 
 /// Returns the directory below `root` that is closest to half of `total` entries. A candidate needs
@@ -38,7 +38,8 @@ pub fn split_point(view: &dyn KeyspaceRead, limit: u64) -> Result<Option<DfsPath
 /// # Errors
 /// Those of `dirs_in`.
 pub fn nearest_half<D: Clone>(
-    (total, limit): (u64, u64),
+    total: u64,
+    limit: u64,
     root: D,
     mut dirs_in: impl FnMut(&D) -> Result<Vec<(D, u64)>>,
 ) -> Result<Option<D>> {

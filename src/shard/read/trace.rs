@@ -198,7 +198,7 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
     }
     match (trace.file.seen, trace.arrival.take()) {
         (Some(seen), _) => follow(view, &header, &prefix, seen, trace),
-        (None, Some(arrival)) => find_arrival(view, &header, (&prefix, now), arrival, trace),
+        (None, Some(arrival)) => find_arrival(view, &header, &prefix, now, arrival, trace),
         (None, None) => {
             revoke_if_denied(UserView::new(view, user).lookup(&trace.file.path))?;
             Ok(Traced::Allowed(trace.file))
@@ -295,7 +295,8 @@ fn follow(
 fn find_arrival(
     view: &dyn KeyspaceRead,
     header: &Header,
-    (prefix, mut seen): (&str, SeenAt),
+    prefix: &str,
+    mut seen: SeenAt,
     mut arrival: Arrival,
     mut trace: Trace,
 ) -> Result<Traced> {

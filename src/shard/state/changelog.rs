@@ -35,7 +35,7 @@ pub(crate) fn record(
     let guards = guards(location.restricted_dirs());
     let moved = None;
     let details = ChangeDetails { guards, moved };
-    write(batch, caller, (id, location.path()), change, details)
+    write(batch, caller, id, location.path(), change, details)
 }
 
 /// Like [`record`], for an entry that is renamed or undeleted.
@@ -44,12 +44,13 @@ pub(crate) fn record_move(
     caller: &Caller<'_>,
     id: FileId,
     location: &EntryLocation,
-    (change, moved): (LoggedChange, Moved),
+    change: LoggedChange,
+    moved: Moved,
 ) -> Stamp {
     let guards = guards(location.restricted_dirs());
     let moved = Some(moved);
     let details = ChangeDetails { guards, moved };
-    write(batch, caller, (id, location.path()), change, details)
+    write(batch, caller, id, location.path(), change, details)
 }
 
 /// Like [`record`], for the shard's root.
@@ -64,7 +65,7 @@ pub(crate) fn record_root(
     guards.retain(|guard| usize::from(guard.depth) < root.depth);
     let moved = None;
     let details = ChangeDetails { guards, moved };
-    Ok(write(batch, caller, (id, String::new()), change, details))
+    Ok(write(batch, caller, id, String::new(), change, details))
 }
 
 /// Returns the stored form of [`EntryLocation::restricted_dirs`].
@@ -81,7 +82,8 @@ pub(crate) fn guards(restricted: &[(usize, Permissions)]) -> Vec<Guard> {
 fn write(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    (id, path): (FileId, String),
+    id: FileId,
+    path: String,
     change: LoggedChange,
     details: ChangeDetails,
 ) -> Stamp {

@@ -100,7 +100,7 @@ fn set_gaps(current: &mut FileInfo, numbers: &[FileVersion]) {
 }
 
 /// Moves the list of gaps from a version to the `new` one that supersedes it.
-pub(crate) fn pass_on_gaps((old_versions, old): (u32, &mut FileInfo), new: &mut FileInfo) {
+pub(crate) fn pass_on_gaps(old_versions: u32, old: &mut FileInfo, new: &mut FileInfo) {
     if old.attrs.extensions.contains::<ErasedVersions>() {
         let kept = numbers(old_versions, old).chain([old.version, new.version]);
         set_gaps(new, &kept.collect::<Vec<_>>());
@@ -113,7 +113,8 @@ pub(crate) fn pass_on_gaps((old_versions, old): (u32, &mut FileInfo), new: &mut 
 pub(crate) fn erase(
     batch: &mut WriteBatch<'_>,
     inode: Inode,
-    (old_versions, current): (u32, &FileInfo),
+    old_versions: u32,
+    current: &FileInfo,
     erased: &FileInfo,
 ) -> Result<FileInfo> {
     let mut kept = Vec::from_iter(numbers(old_versions, current).chain([current.version]));
@@ -200,7 +201,8 @@ pub(crate) fn is_expired(
 pub(crate) fn drop_expired(
     batch: &mut WriteBatch<'_>,
     inode: Inode,
-    (old_versions, current): (u32, &FileInfo),
+    old_versions: u32,
+    current: &FileInfo,
     settings: &Settings,
     limit: u32,
 ) -> Result<u32> {

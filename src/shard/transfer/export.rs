@@ -52,7 +52,8 @@ pub(crate) struct TreeLimits {
 /// Rejects a tree that exceeds the limits, or has uploads or junctions.
 pub(crate) fn piece(
     view: &dyn KeyspaceRead,
-    (name, entry): (Name, &Entry),
+    name: Name,
+    entry: &Entry,
     cursor: Cursor,
     limits: TreeLimits,
 ) -> StepResult<(Piece, Option<Cursor>)> {

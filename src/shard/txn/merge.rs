@@ -123,7 +123,7 @@ pub(super) fn export_tree(
         piece_bytes,
         with_locks: true,
     };
-    export::piece(view, (name, &Entry::Dir { inode, id }), cursor, limits)
+    export::piece(view, name, &Entry::Dir { inode, id }, cursor, limits)
 }
 
 /// Returns those of a child's session slots that add something to the parent's.

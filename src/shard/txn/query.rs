@@ -239,7 +239,7 @@ fn may_move(batch: &mut WriteBatch<'_>, user: &Principal, from: &DfsPath) -> Ste
     let caller = Caller::new(user, Timestamp::default()).checked();
     ensure_attached(batch)?;
     let (location, found) = find_source(batch, &caller, from)?;
-    authorize_source(batch, &caller, (&location, &found.entry), true)
+    authorize_source(batch, &caller, &location, &found.entry, true)
 }
 
 fn export(
@@ -276,7 +276,7 @@ fn export(
                 piece_bytes,
                 with_locks: false,
             };
-            match export::piece(view, (location.name, &found.entry), cursor, limits) {
+            match export::piece(view, location.name, &found.entry, cursor, limits) {
                 Ok(_) if must_stay => Exported::OnlyAsShard,
                 Err(OpError::Rejected(_)) => Exported::OnlyAsShard,
                 piece => piece.map(|(piece, next)| Exported::Piece(piece, next))?,

@@ -54,7 +54,7 @@ pub fn empty_shard(
     wall: Timestamp,
 ) -> Vec<RecordChange> {
     let (root, id) = junction.map_or((Inode::ROOT, FileId::ROOT), |(_, root, id)| (root, id));
-    let (header, dir) = first_records(group, (root, id), Policy::default(), wall);
+    let (header, dir) = first_records(group, root, id, Policy::default(), wall);
     let ids = IdRange { next: 0, end: 0 };
     let mut records = vec![
         (keys::header(), Some(encode(&Header { ids, ..header }))),
@@ -81,7 +81,7 @@ pub(super) fn apply(
     match step {
         RecoveryStep::Raise { incarnation, ids } => Ok(raise(batch, caller, *incarnation, *ids)?),
         RecoveryStep::Relink { from, to } => relink(batch, caller, from, to),
-        RecoveryStep::Adopt { shard, root, id } => adopt(batch, caller, *shard, (*root, *id)),
+        RecoveryStep::Adopt { shard, root, id } => adopt(batch, caller, *shard, *root, *id),
         RecoveryStep::Detach(shard) => detach(batch, caller, *shard),
         RecoveryStep::SalvageExport(key) => salvage_export(batch, caller, key),
         RecoveryStep::SalvageImports(txn) => salvage_imports(batch, caller, *txn),
@@ -172,7 +172,8 @@ fn adopt(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     shard: GroupId,
-    (inode, id): (Inode, FileId),
+    inode: Inode,
+    id: FileId,
 ) -> StepResult<()> {
     if shard == batch.header().group || junctions::child_row(batch, shard)?.is_some() {
         return reject(OUTDATED);

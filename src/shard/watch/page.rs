@@ -56,7 +56,7 @@ pub fn changes(
     let last = header
         .revision
         .min(Revision(after.0.saturating_add(ROWS_MAX)));
-    let mut moves = moves(view, scope, &prefix, (after, last))?;
+    let mut moves = moves(view, scope, &prefix, after, last)?;
     let from = keys::change(after.next());
     let to = keys::change(last.next());
     let mut bytes = 0;
@@ -135,7 +135,8 @@ fn moves(
     view: &dyn KeyspaceRead,
     scope: &WatchScope,
     prefix: &str,
-    (after, upto): (Revision, Revision),
+    after: Revision,
+    upto: Revision,
 ) -> Result<Moves> {
     let mut moves = Moves::new();
     junction_log::visit_children(view, after, |revision, shard, row| {

@@ -319,7 +319,7 @@ impl ScheduleBuilder {
             | FaultKind::ChunkDiskLoss => {
                 let host = self.random_host();
                 let hosts = self.host_count();
-                for action in site::actions(kind, (host, hosts), self.size.nodes, &mut self.rng) {
+                for action in site::actions(kind, host, hosts, self.size.nodes, &mut self.rng) {
                     self.push(at, action);
                 }
             }

@@ -52,7 +52,8 @@ fn uses_up_redundancy(kind: FaultKind) -> bool {
 /// Returns the simultaneous actions of one fault. A network fault hits `host`, or all `hosts`.
 pub fn actions(
     kind: FaultKind,
-    (host, hosts): (HostId, usize),
+    host: HostId,
+    hosts: usize,
     nodes: usize,
     rng: &mut StdRng,
 ) -> Vec<FaultAction> {

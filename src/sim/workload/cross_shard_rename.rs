@@ -115,7 +115,7 @@ pub async fn work(client: Client, recorder: Recorder, all: RenameItems, seed: u6
         let from = rng.random_range(0..PARENT_DIRS);
         if put(&client, &parent_dirs()[from], &item).await.is_ok() {
             all.mark_created(number);
-            rename_loop(&client, (&recorder, &all), &mut rng, (from, &item.name)).await;
+            rename_loop(&client, &recorder, &all, &mut rng, from, &item.name).await;
         }
         pause(&mut rng, &recorder, PAUSE_MAX_MS).await;
     }
@@ -152,7 +152,8 @@ pub async fn pause(rng: &mut StdRng, recorder: &Recorder, longest_ms: u64) {
 pub async fn check_atomic_rename<T>(
     client: &Client,
     recorder: &Recorder,
-    (from, to): (&DfsPath, &DfsPath),
+    from: &DfsPath,
+    to: &DfsPath,
     moving: impl Future<Output = T>,
 ) -> T {
     let is_missing = async |at: &DfsPath| {
@@ -176,9 +177,11 @@ pub async fn check_atomic_rename<T>(
 /// unknown too.
 async fn rename_loop(
     client: &Client,
-    (recorder, all): (&Recorder, &RenameItems),
+    recorder: &Recorder,
+    all: &RenameItems,
     rng: &mut StdRng,
-    (start, name): (usize, &str),
+    start: usize,
+    name: &str,
 ) {
     let dirs = parent_dirs();
     let mut at = start;
@@ -196,7 +199,7 @@ async fn rename_loop(
         let to = path_in_dir(next);
         let ids = &OpIds::Automatic;
         let moving = client.fs().rename(&from, &to, Replacement::Never, ids);
-        let failure = match check_atomic_rename(client, recorder, (&from, &to), moving).await {
+        let failure = match check_atomic_rename(client, recorder, &from, &to, moving).await {
             Ok(_) => {
                 at = next;
                 all.record_rename();

@@ -350,8 +350,8 @@ impl Locks {
             });
             holds.len() - 1
         };
-        let writing = self.write(client, rng, (log, hold), &guard);
-        let sampling = self.sample((log, hold), &guard);
+        let writing = self.write(client, rng, log, hold, &guard);
+        let sampling = self.sample(log, hold, &guard);
         // A holder that has lost its lease goes on writing.
         let written = tokio::select! {
             biased;
@@ -387,7 +387,8 @@ impl Locks {
         &self,
         client: &Client,
         rng: &mut StdRng,
-        (log, hold): (usize, usize),
+        log: usize,
+        hold: usize,
         guard: &Guard,
     ) -> Result<()> {
         let file = stat(client, &path_of(log, Some(&guard.token()))).await?;
@@ -408,7 +409,7 @@ impl Locks {
     }
 
     /// Returns only if a guard is valid although its lease is known to have ended.
-    async fn sample(&self, (log, hold): (usize, usize), guard: &Guard) {
+    async fn sample(&self, log: usize, hold: usize, guard: &Guard) {
         while self.clocks_agree && guard.is_valid() {
             let ended_by = self.logs.lock()[log].holds[hold].ended_by;
             if let Some(what) = ended_by {

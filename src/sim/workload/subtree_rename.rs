@@ -94,7 +94,7 @@ pub async fn work(client: Client, recorder: Recorder, all: Subtrees, seed: u64) 
             continue;
         }
         all.set_exists(&subtree, true);
-        rename_loop(&client, (&recorder, &all), &mut rng, &subtree).await;
+        rename_loop(&client, &recorder, &all, &mut rng, &subtree).await;
     }
 }
 
@@ -119,7 +119,8 @@ async fn build(client: &Client, subtree: &Subtree) -> Result<(), Error> {
 /// Renames a subtree back and forth until an outcome is unknown.
 async fn rename_loop(
     client: &Client,
-    (recorder, all): (&Recorder, &Subtrees),
+    recorder: &Recorder,
+    all: &Subtrees,
     rng: &mut StdRng,
     subtree: &Subtree,
 ) {
@@ -146,7 +147,7 @@ async fn rename_loop(
         let to = &names[1 - current];
         let ids = &OpIds::Automatic;
         let renaming = client.fs().rename(from, to, Replacement::Never, ids);
-        match check_atomic_rename(client, recorder, (from, to), renaming).await {
+        match check_atomic_rename(client, recorder, from, to, renaming).await {
             Ok(_) => {
                 current = 1 - current;
                 all.record_change(subtree);

@@ -286,7 +286,7 @@ impl MetaStore {
             if root == UNKNOWN_TREE || !self.is_flushed_since_release(&(keyspace, root)) {
                 continue;
             }
-            match self.remove_from(env, tree, (keyspace, root)).await {
+            match self.remove_from(env, tree, keyspace, root).await {
                 // A part with a corrupt record stays until the entire keyspace is removed.
                 Err(error) if error.code == Code::Corrupt => {
                     tracing::debug!(
@@ -304,7 +304,8 @@ impl MetaStore {
         self: &Arc<Self>,
         env: &Env,
         tree: TreeKeys,
-        (keyspace, root): (Keyspace, Inode),
+        keyspace: Keyspace,
+        root: Inode,
     ) -> Result<()> {
         let store = self.clone();
         let next = move || match root {

@@ -64,7 +64,8 @@ impl MetaStore {
     /// If the node has a replica of the group. A tombstone keeps a split from adding one.
     pub fn add_bootstrapped(
         &self,
-        (group, replica): (GroupId, ReplicaId),
+        group: GroupId,
+        replica: ReplicaId,
         applied: ReplicaApplyState,
         records: Vec<crate::RecordChange>,
     ) {

@@ -67,11 +67,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         archive: args.archive,
         ..PutOptions::default()
     };
-    let (sources, plan) = prepare(&client, &args, &froms, (&typed, &to)).await?;
+    let (sources, plan) = prepare(&client, &args, &froms, &typed, &to).await?;
     if let ([from], false) = (&froms[..], sources[0].is_dir) {
         options.root_op = root.single();
         let copy = async |path: &DfsPath| copy_file(cx, &client, from, path, &options).await;
-        return write_or_replay(&plan.paths[0], (&to, from.name()), copy).await;
+        return write_or_replay(&plan.paths[0], &to, from.name(), copy).await;
     }
     let steps = async {
         let mut items = Items::new(count, cx);
@@ -86,7 +86,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
         items.finish()
     };
-    with_op_markers(cx, &client, (&root, &args.op), count == 1, steps).await
+    with_op_markers(cx, &client, &root, &args.op, count == 1, steps).await
 }
 
 /// Finds out which sources are trees and where they go, and creates the directory for them.
@@ -94,7 +94,8 @@ async fn prepare(
     client: &Client,
     args: &Args,
     froms: &[DfsPath],
-    (typed, to): (&str, &DfsPath),
+    typed: &str,
+    to: &DfsPath,
 ) -> Result<(Vec<SourceOperand>, Plan<DfsPath>)> {
     let stats = client.fs().stat_many(froms, ReadLevel::Linearizable);
     let (stats, found) = tokio::try_join!(stats, probe(client, to))?;
@@ -105,7 +106,7 @@ async fn prepare(
     let sources: Vec<SourceOperand> = sources.collect();
     let plan = |found| targets::remote(Target { typed, found }, to, &sources);
     let ids = args.op.single();
-    let plan = plan_for(client, &ids, (to, found), plan).await?;
+    let plan = plan_for(client, &ids, to, found, plan).await?;
     if plan.make_dir && stats.iter().any(Result::is_ok) {
         make_dir(client, &ids, to, false).await?;
     }

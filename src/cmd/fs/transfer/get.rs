@@ -115,7 +115,7 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     let mut items = Items::new(paths.len(), cx);
     for ((path, source), local) in paths.iter().zip(sources).zip(&plan.paths) {
         items.record(if source.is_dir {
-            get_tree(cx, &client, (path, first_root.take()), local, &options).await
+            get_tree(cx, &client, path, first_root.take(), local, &options).await
         } else {
             get_file(cx, &client, path, local, &options).await
         })?;
@@ -126,7 +126,8 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
 async fn get_tree(
     cx: &Context,
     client: &Client,
-    (path, root): (&DfsPath, Option<ResolvedSource>),
+    path: &DfsPath,
+    root: Option<ResolvedSource>,
     local: &Path,
     options: &GetOptions,
 ) -> Outcome {

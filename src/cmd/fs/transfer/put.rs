@@ -92,12 +92,12 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let reads = Vec::from_iter(may_guess.then(|| FirstRead::Guess(to.clone())));
     let client = cx.connect_to_read(reads).await?.with_lock_tokens(tokens);
     let plan = |found| sources::plan(&locals, Target { typed, found }, &to);
-    if may_guess && put_by_guess(cx, &client, (&locals[0].0, &to), plan, &options).await? {
+    if may_guess && put_by_guess(cx, &client, &locals[0].0, &to, plan, &options).await? {
         return Ok(());
     }
     let found = probe(&client, &to).await?;
     let ids = args.op.single();
-    let plan = plan_for(&client, &ids, (&to, found), plan).await?;
+    let plan = plan_for(&client, &ids, &to, found, plan).await?;
     if let Some(dir) = plan.paths[0]
         .parent()
         .filter(|_| plan.make_dir || args.parents)
@@ -121,7 +121,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .ok()
             .flatten()
             .filter(|_| local.is_file());
-        return write_or_replay(&plan.paths[0], (&to, name), put).await;
+        return write_or_replay(&plan.paths[0], &to, name, put).await;
     }
     let steps = async {
         let mut items = Items::new(count, cx);
@@ -136,7 +136,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
         items.finish()
     };
-    with_op_markers(cx, &client, (&root, &args.op), count == 1, steps).await
+    with_op_markers(cx, &client, &root, &args.op, count == 1, steps).await
 }
 
 /// Uploads a file without first waiting for a linearizable read of the target. Returns false if there
@@ -147,7 +147,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 async fn put_by_guess(
     cx: &Context,
     client: &Client,
-    (local, to): (&Path, &DfsPath),
+    local: &Path,
+    to: &DfsPath,
     plan: impl Fn(PathState) -> Result<Plan<DfsPath>>,
     options: &PutOptions,
 ) -> Outcome<bool> {

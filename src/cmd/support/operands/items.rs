@@ -143,7 +143,8 @@ pub fn report_unresponsive(cx: &Context, unresponsive: Vec<(NodeId, Error)>) -> 
 pub async fn with_op_markers(
     cx: &Context,
     client: &Client,
-    (start_op, given): (&OpFlag, &OpFlag),
+    start_op: &OpFlag,
+    given: &OpFlag,
     is_one_tree: bool,
     steps: impl Future<Output = Outcome>,
 ) -> Outcome {

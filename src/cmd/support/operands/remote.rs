@@ -35,7 +35,8 @@ pub async fn guess(client: &Client, path: &DfsPath) -> Option<PathState> {
 pub async fn plan_for(
     client: &Client,
     ids: &OpIds,
-    (to, found): (&DfsPath, PathState),
+    to: &DfsPath,
+    found: PathState,
     plan: impl Fn(PathState) -> Result<Plan<DfsPath>>,
 ) -> Result<Plan<DfsPath>> {
     match plan(found) {
@@ -73,7 +74,8 @@ pub async fn make_dir(client: &Client, ids: &OpIds, path: &DfsPath, parents: boo
 /// the other of the two. Its result is reported then.
 pub async fn write_or_replay(
     path: &DfsPath,
-    (to, name): (&DfsPath, Option<Name>),
+    to: &DfsPath,
+    name: Option<Name>,
     write: impl AsyncFn(&DfsPath) -> Outcome,
 ) -> Outcome {
     match (write(path).await, name) {

@@ -320,9 +320,7 @@ impl Files {
                         stat,
                         asked,
                     };
-                    return self
-                        .enter(caller, (parent, &name), newest, flags, true)
-                        .await;
+                    return self.enter(caller, parent, &name, newest, flags, true).await;
                 }
                 Err(error) => error,
             };
@@ -334,7 +332,7 @@ impl Files {
                 (true, false) => {}
             }
             if let Some(newest) = self.open_taken(caller, parent, &name, flags).await? {
-                let entered = self.enter(caller, (parent, &name), newest, flags, false);
+                let entered = self.enter(caller, parent, &name, newest, flags, false);
                 return entered.await;
             }
         }
@@ -370,7 +368,8 @@ impl Files {
     async fn enter(
         &self,
         caller: &Caller,
-        (parent, name): (FileId, &Name),
+        parent: FileId,
+        name: &Name,
         newest: Newest,
         mut flags: OpenFlags,
         is_new: bool,

@@ -46,7 +46,7 @@ impl Inodes {
         let own = (hello.user.0, hello.group.0);
         let local = (geteuid().as_raw(), getegid().as_raw());
         let ids = Ids::new(own, local, rights(&client).await?, options.allow_other);
-        let inodes = Inodes::with_root((client, env), options, notifier, ids, root);
+        let inodes = Inodes::with_root(client, env, options, notifier, ids, root);
         Ok(Arc::new(inodes))
     }
 

@@ -56,7 +56,8 @@ impl Drop for Held {
 
 impl Inodes {
     pub(super) fn with_root(
-        (client, env): (Client, Env),
+        client: Client,
+        env: Env,
         options: Arc<MountOptions>,
         notifier: Notifier,
         ids: Ids,
@@ -308,8 +309,10 @@ impl Inodes {
     /// two were `exchanged`. `time` is the new modification time of the directories.
     pub fn renamed(
         &self,
-        (from, moved): ((FileId, &Name), FileId),
-        (to, other): ((FileId, &Name), Option<FileId>),
+        from: (FileId, &Name),
+        moved: FileId,
+        to: (FileId, &Name),
+        other: Option<FileId>,
         exchanged: bool,
         time: Option<Timestamp>,
     ) {

@@ -72,7 +72,7 @@ impl Namespace {
         name: &OsStr,
         mode: u32,
     ) -> Result<Entry> {
-        (self.create("mkdir", caller, (parent, name), Some(mode), New::Dir)).await
+        (self.create("mkdir", caller, parent, name, Some(mode), New::Dir)).await
     }
 
     /// Creates an empty file, a FIFO, a socket or a device.
@@ -93,7 +93,7 @@ impl Namespace {
             FileType::BlockDevice => New::Special(Special::BlockDevice(device(rdev))),
             FileType::Directory | FileType::Symlink => return Err(Errno::EINVAL),
         };
-        (self.create("mknod", caller, (parent, name), Some(mode), new)).await
+        (self.create("mknod", caller, parent, name, Some(mode), new)).await
     }
 
     /// Creates a symbolic link.
@@ -106,7 +106,7 @@ impl Namespace {
     ) -> Result<Entry> {
         let target = Bytes::copy_from_slice(target.as_os_str().as_bytes());
         let new = New::Special(Special::Symlink(target));
-        (self.create("symlink", caller, (parent, name), None, new)).await
+        (self.create("symlink", caller, parent, name, None, new)).await
     }
 
     /// Fails with `EPERM`, as link(2) does on every file system without hard links. With
@@ -146,7 +146,8 @@ impl Namespace {
         &self,
         call: &str,
         caller: &Caller,
-        (parent, name): (u64, &OsStr),
+        parent: u64,
+        name: &OsStr,
         mode: Option<u32>,
         new: New,
     ) -> Result<Entry> {

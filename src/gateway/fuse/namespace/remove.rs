@@ -173,8 +173,10 @@ impl Namespace {
         });
         let output = inodes.client.fs().change_shared(op).await?;
         inodes.renamed(
-            (from.place(), output.etag.id),
-            (to.place(), other),
+            from.place(),
+            output.etag.id,
+            to.place(),
+            other,
             replace == Replacement::Exchange,
             changed_at(&output),
         );

@@ -51,7 +51,7 @@ pub(crate) async fn complete_multipart_upload(
         md5: Md5::checksum(md5s.as_flattened()),
         parts: named.len() as u16,
     };
-    let done = match commit(&cx, &target, (&input, headers), &named, content).await? {
+    let done = match commit(&cx, &target, &input, headers, &named, content).await? {
         Ok(done) => done,
         Err(error) => completed_earlier(&cx, &target, content, error).await?,
     };
@@ -81,7 +81,8 @@ fn url_of(cx: &Context, headers: &HeaderMap, path: &str) -> Option<String> {
 async fn commit(
     cx: &Context,
     target: &Target,
-    (input, headers): (&CompleteMultipartUploadInput, &HeaderMap),
+    input: &CompleteMultipartUploadInput,
+    headers: &HeaderMap,
     named: &[Named<'_>],
     content: S3Checksum,
 ) -> S3Result<Result<Completed, Error>> {

@@ -62,7 +62,8 @@ impl Meta {
         &self,
         caller: &Caller,
         shard: GroupId,
-        (file, id): (FileId, LeaseId),
+        file: FileId,
+        id: LeaseId,
     ) -> Result<Option<FileLocation>> {
         self.cluster.ensure_quorum(shard)?;
         let shard = self.replicas.shard(shard)?;

@@ -43,7 +43,7 @@ impl Meta {
         match query {
             LockQuery::Wait { op, waited_ms } => {
                 let (shard, contender) = route(&op)?;
-                self.poll_lock(caller, &shard, (&op, &contender), waited_ms)
+                self.poll_lock(caller, &shard, &op, &contender, waited_ms)
                     .await
             }
             LockQuery::Leave(op) => {
@@ -56,7 +56,7 @@ impl Meta {
                 blocker(&shard, caller, op).await.map(LockResponse::Blocker)
             }
             LockQuery::Locate { shard, file, id } => {
-                let found = self.locate_file(caller, shard, (file, id));
+                let found = self.locate_file(caller, shard, file, id);
                 found.await.map(LockResponse::Location)
             }
             LockQuery::Below { dir, top } => {
@@ -71,7 +71,8 @@ impl Meta {
         &self,
         caller: &Caller,
         shard: &Group,
-        (op, contender): (&LeaseOp, &Contender),
+        op: &LeaseOp,
+        contender: &Contender,
         waited_ms: u64,
     ) -> Result<LockResponse> {
         // This read comes first: a user who may not take the lock must not hold up others.

@@ -161,7 +161,7 @@ impl Replicas {
         };
         wal.remove_group(group).await?;
         force_sole_voter(wal, group, BOOTSTRAP_POSITION, voter).await?;
-        store.add_bootstrapped((group, replica), applied, records);
+        store.add_bootstrapped(group, replica, applied, records);
         Ok(())
     }
 

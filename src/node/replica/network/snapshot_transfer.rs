@@ -78,7 +78,8 @@ impl Replicas {
     /// Receives a Raft snapshot from the stream and has it installed.
     pub(crate) async fn receive_raft_snapshot(
         &self,
-        (group, to): (GroupId, ReplicaId),
+        group: GroupId,
+        to: ReplicaId,
         header: Bytes,
         len: u64,
         stream: &mut Stream,

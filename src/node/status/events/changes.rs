@@ -48,7 +48,8 @@ pub(crate) fn compare(
     status: &ClusterStatus,
     known: &Facts,
     damper: &mut Damper,
-    (now, time): (Duration, WallTime),
+    now: Duration,
+    time: WallTime,
 ) -> Vec<StatusChange> {
     damper.start_round(now);
     let mut round = Round::new(status, known, damper, time);

@@ -56,7 +56,7 @@ impl Monitor {
             self.pending.apply_to(&mut known);
             let now = Duration::from_secs(self.seconds);
             let time = WallTime(0);
-            let changes = compare(&self.status, &known, &mut self.damper, (now, time));
+            let changes = compare(&self.status, &known, &mut self.damper, now, time);
             for record in records(changes, NodeId(1), time) {
                 let code = &record.event.code;
                 let subject = &record.event.subject;

@@ -58,12 +58,7 @@ fn upload(number: u8, name: &str) -> UploadRef {
 }
 
 /// Writes an upload of `staged` full chunks, followed by `tail`.
-fn commit(
-    number: u8,
-    (at, precondition): (&str, Precondition),
-    staged: usize,
-    tail: &[Bytes],
-) -> Step {
+fn commit(number: u8, at: &str, precondition: Precondition, staged: usize, tail: &[Bytes]) -> Step {
     let data = Data {
         staged: Some(Staged {
             upload: UploadId([number; 16]),
@@ -132,11 +127,11 @@ pub fn script() -> Vec<Step> {
             offset: 0,
             extents: extents_of(&vec![c0; staged]),
         }),
-        commit(2, ("/c/huge", Precondition::Absent), staged, &[c1, t0]),
+        commit(2, "/c/huge", Precondition::Absent, staged, &[c1, t0]),
         Step::Flush,
         Step::Chunks([&[c2.clone(), t1.clone()], &junk[..]].concat()),
         one(reserve(3, "/a/big")),
-        commit(3, ("/a/big", version(1)), 0, &[c2, t1]),
+        commit(3, "/a/big", version(1), 0, &[c2, t1]),
         copy("/a/big", version(2), &first),
         one(write(
             "/c/huge",
@@ -159,7 +154,7 @@ fn tree(chunks: &[Bytes]) -> Vec<Step> {
         burst("/a", "f", false),
         Step::Chunks(chunks.to_vec()),
         one(reserve(1, "/a/big")),
-        commit(1, ("/a/big", Precondition::Absent), 0, chunks),
+        commit(1, "/a/big", Precondition::Absent, 0, chunks),
         Step::Flush,
         one(put("/a/f1", "second", version(1))),
         one(put("/a/f1", "third", version(2))),

@@ -180,7 +180,7 @@ fn set_range(
     if request.fence.is_some() && request.fence != at.map(|at| holders[at].lease.fence) {
         return reject(Reason::LeaseLost);
     }
-    let in_the_way = |mode| ranges::conflict(&holders, (user, id), request.range, mode);
+    let in_the_way = |mode| ranges::conflict(&holders, user, id, request.range, mode);
     if let Some(other) = request.mode.and_then(in_the_way) {
         return reject(Reason::RangeLocked {
             holder: other.holder,

@@ -45,7 +45,8 @@ pub(crate) fn tokens_of(mutation: &Mutation) -> Result<Vec<LockToken>, Reason> {
 pub(crate) fn guarded(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    (op, half): (&Op, Option<&Move>),
+    op: &Op,
+    half: Option<&Move>,
     run: impl FnOnce(&mut WriteBatch<'_>) -> Result<OpResult>,
 ) -> Result<OpResult> {
     let root = batch.header().root;

@@ -48,7 +48,7 @@ pub fn blocker(
             let (_, entry) = locked_file(batch, caller, op.path(), file)?;
             ensure_lockable(caller, &entry, range, mode)?;
             let holders = ranges::holders(batch, &entry)?;
-            Ok(mode.and_then(|mode| ranges::conflict(&holders, (user.uid, id), range, mode)))
+            Ok(mode.and_then(|mode| ranges::conflict(&holders, user.uid, id, range, mode)))
         }
         _ => Ok(None),
     })

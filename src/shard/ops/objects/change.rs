@@ -30,7 +30,7 @@ pub(crate) fn apply(
             precondition,
         } => {
             let location = paths::target(batch, caller, &op.path, op.bucket_depth)?;
-            uploads::find_writable(batch, caller, &location, (*precondition, Kind::File))?;
+            uploads::find_writable(batch, caller, &location, *precondition, Kind::File)?;
             uploads::reserve_at(batch, caller, &location, *upload)
         }
         ObjectStep::Put(object) => put(batch, caller, op, object),
@@ -101,7 +101,7 @@ fn delete(
                 ..
             }
         ) {
-            return erase_version(batch, caller, (&location, &found), wanted, version);
+            return erase_version(batch, caller, &location, &found, wanted, version);
         }
         // Require permission to see the ETag, because naming a version tests a guess of it.
         access::ensure_etag_visible(caller, &found.entry)?;
@@ -118,7 +118,8 @@ fn delete(
 fn erase_version(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    (location, found): (&EntryLocation, &StoredEntry),
+    location: &EntryLocation,
+    found: &StoredEntry,
     wanted: Precondition,
     etag: ETag,
 ) -> StepResult<OpOutput> {
@@ -147,7 +148,7 @@ fn erase_version(
         file,
     };
     access::precondition(caller, wanted, Some(&entry_of(erased.clone())))?;
-    let mut left = versions::erase(batch, inode, (old_versions, current), &erased)?;
+    let mut left = versions::erase(batch, inode, old_versions, current, &erased)?;
     if is_current {
         // Only a regular file may become current again. A symlink has mode 0777, which would let
         // all users read the older versions.

@@ -144,7 +144,8 @@ fn rows_of_small_tree(batch: &WriteBatch<'_>, top: Inode) -> Result<Option<Vec<(
 /// Returns the first range of another lease that is in the way of a request, as `F_GETLK` does.
 pub(crate) fn conflict(
     holders: &[RangeHolder],
-    (user, id): (Uid, LeaseId),
+    user: Uid,
+    id: LeaseId,
     wanted: ByteRange,
     mode: RangeMode,
 ) -> Option<LeaseInfo> {
