@@ -121,3 +121,45 @@ fn scripts_that_run_dfs_isolate_the_users_configuration() {
     scripts.retain(|_, text| !text.lines().any(|line| line.starts_with("set_up")));
     report(scripts.keys().map(|path| format!("{path}: no set_up")));
 }
+
+/// Returns whether a statement that starts with this line only packs values to unpack them again.
+/// A `let ... else` that tests several values at once has constructors in its pattern.
+fn is_packed_binding(line: &str, next_line: &str) -> bool {
+    let statement = line.trim_start().strip_prefix("let (");
+    let Some((pattern, value)) = statement.and_then(|rest| rest.split_once(") =")) else {
+        return false;
+    };
+    let value = if value.is_empty() { next_line } else { value };
+    let Some(items) = value.trim().strip_prefix('(') else {
+        return false;
+    };
+    if pattern.contains(['(', '[', '{', ':']) {
+        return false;
+    }
+    let mut depth = 0;
+    for character in items.chars() {
+        match character {
+            '(' | '[' | '{' => depth += 1,
+            ')' | ']' | '}' if depth == 0 => return false,
+            ')' | ']' | '}' => depth -= 1,
+            ',' if depth == 0 => return true,
+            _ => {}
+        }
+    }
+    items.is_empty()
+}
+
+#[test]
+fn each_let_binds_one_value() {
+    assert!(is_packed_binding("let (a, mut b) = (f(1, 2), 3);", ""));
+    assert!(!is_packed_binding("let (a, b) = (self.f)(1, 2);", ""));
+    let mut found = Vec::new();
+    for (path, text) in rust_files() {
+        for (at, (line, next_line)) in text.lines().zip(text.lines().skip(1)).enumerate() {
+            if is_packed_binding(line, next_line) {
+                found.push(format!("{path}:{}: use one `let` for each value", at + 1));
+            }
+        }
+    }
+    report(found);
+}
