@@ -27,6 +27,9 @@ pub struct SoleVoter {
     pub command: Bytes,
 }
 
+/// The voters of one configuration, with their nodes.
+type VoterSet = Vec<(ReplicaId, NodeId)>;
+
 /// Returns the voters of the latest membership in a replica's log or state: one set, or two during
 /// joint consensus. Empty for an uninitialized replica.
 ///
@@ -36,7 +39,7 @@ pub fn voter_sets<'a>(
     wal: &'a Wal,
     group: GroupId,
     applied: &'a AppliedMark,
-) -> BoxFuture<'a, Result<Vec<Vec<(ReplicaId, NodeId)>>>> {
+) -> BoxFuture<'a, Result<Vec<VoterSet>>> {
     Box::pin(async move {
         let mut logged = memberships_in_log(wal, group, applied.position.index.next()).await;
         let latest = match logged.pop() {

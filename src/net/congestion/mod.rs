@@ -127,8 +127,8 @@ impl Signals {
         self.base = self.base.min(round_trip);
         self.packets += 1;
         if self.packets >= RECENT_PACKETS_MAX {
-            self.packets = self.packets / 2;
-            self.lost = self.lost / 2;
+            self.packets /= 2;
+            self.lost /= 2;
         }
     }
 

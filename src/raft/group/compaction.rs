@@ -88,8 +88,10 @@ impl LagTracker {
             let reachable = matched >= log.purged
                 && log.last.saturating_sub(matched) <= entries_max
                 && stalled <= CATCH_UP_TIME;
-            let missing = (follower.replica, matched, log.last);
-            if lags && reachable && self.is_lag_within(bytes_max, missing, &bytes_after) {
+            if lags
+                && reachable
+                && self.is_lag_within(bytes_max, follower.replica, matched, log.last, &bytes_after)
+            {
                 upto = matched;
             }
         }
@@ -102,7 +104,9 @@ impl LagTracker {
     fn is_lag_within(
         &mut self,
         bytes_max: u64,
-        (replica, matched, last): (u64, u64, u64),
+        replica: u64,
+        matched: u64,
+        last: u64,
         bytes_after: &impl Fn(u64) -> u64,
     ) -> bool {
         let known = self.missing_bytes.get(&replica);

@@ -154,8 +154,8 @@ pub async fn build_shared(
         bytes.put_u32_le(u32::try_from(body.len()).expect("a frame is bounded"));
         bytes.unsplit(body.split());
         chain = append_checksum(&mut bytes, chain);
-        size.frames = size.frames + 1;
-        size.records = size.records + records;
+        size.frames += 1;
+        size.records += records;
         let len = bytes.len() as u64;
         file.write_at(size.bytes, vec![bytes.freeze()])
             .await

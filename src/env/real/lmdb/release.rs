@@ -113,8 +113,8 @@ fn punch_batch(file: &File, free: &pages::PageSet, mut from: u64) -> io::Result<
         if len > 0 {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             fallocate(file, flags, start, len)?;
-            holes = holes + 1;
-            bytes = bytes + len;
+            holes += 1;
+            bytes += len;
         }
     }
     Ok(None)

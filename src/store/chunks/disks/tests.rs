@@ -183,7 +183,7 @@ async fn chunks_are_spread_by_free_space() {
     while let Some(start) = from {
         let report = set.check_from(start, 100_000).await.unwrap();
         from = report.next;
-        checked = checked + report.chunks;
+        checked += report.chunks;
     }
     assert_eq!(checked, 400);
 }
