@@ -24,7 +24,7 @@ impl Run {
         let network = self.cluster.world.network.clone();
         match action {
             FaultAction::Crash { node, power, down } => {
-                let crash = if power {
+                let crash = if *power {
                     CrashKind::PowerCut
                 } else {
                     CrashKind::Killed

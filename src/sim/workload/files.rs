@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dfs_client::{
     Client, GetOptions, Input, ListOptions, NoProgress, Op, OpIds, Overwrite, PutOptions, PutReport,
 };
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{
     Ack, ChunkHash, DfsPath, DirVersion, ETag, FileId, FileInfo, FileVersion, Precondition,
     ReadLevel, Replacement,
@@ -206,7 +206,7 @@ impl Worker {
                 self.remember(directory, op, &response);
                 Outcome::Responded(response)
             }
-            Err(error) => self.classify_error(op, &error),
+            Err(error) => self.recorder.classify_error(op, &error),
         };
         self.recorder.complete(pending, outcome);
     }
@@ -457,34 +457,6 @@ impl Worker {
                 }
             }
             _ => {}
-        }
-    }
-
-    /// Maps an error to the outcome that the history records.
-    fn classify_error(&self, op: Operation, error: &Error) -> Outcome {
-        if error.may_have_happened {
-            return Outcome::Unknown;
-        }
-        match error.code {
-            Code::Unavailable
-                if error.message.contains("is not stored") && !self.recorder.had_corruption() =>
-            {
-                // The GC grace period exceeds every request timeout.
-                let text = format!("{op:?}: a chunk that was just written is missing: {error}");
-                self.recorder.violation(text);
-                Outcome::NotDone
-            }
-            _ if self.recorder.is_excused(error) => Outcome::NotDone,
-            Code::NotFound | Code::Conflict | Code::Exists if !error.is(Reason::DirRemoved) => {
-                Outcome::Responded(Response::Rejected(error.code))
-            }
-            _ => {
-                self.recorder.violation(format!(
-                    "{op:?} failed unexpectedly: {:?} {error}",
-                    error.code
-                ));
-                Outcome::NotDone
-            }
         }
     }
 }

@@ -2,7 +2,7 @@
 //! work in. Shared by all clients of a simulation, and read when the run ends.
 
 use crate::checker::EVENTS_MAX;
-use crate::checker::history::{ContentId, Event, Operation, Outcome};
+use crate::checker::history::{ContentId, Event, Operation, Outcome, Response};
 use crate::harness::network::Network;
 use crate::harness::trace::Trace;
 use crate::workload::content::bytes_of;
@@ -159,6 +159,34 @@ impl Recorder {
             Code::Corrupt | Code::Failed => self.had_corruption(),
             // A reservation may expire.
             _ => error.may_have_happened || error.is(Reason::NoSuchUpload),
+        }
+    }
+
+    /// Maps an error to the outcome that the history records.
+    pub fn classify_error(&self, op: Operation, error: &Error) -> Outcome {
+        if error.may_have_happened {
+            return Outcome::Unknown;
+        }
+        match error.code {
+            Code::Unavailable
+                if error.message.contains("is not stored") && !self.had_corruption() =>
+            {
+                // The GC grace period exceeds every request timeout.
+                let text = format!("{op:?}: a chunk that was just written is missing: {error}");
+                self.violation(text);
+                Outcome::NotDone
+            }
+            _ if self.is_excused(error) => Outcome::NotDone,
+            Code::NotFound | Code::Conflict | Code::Exists if !error.is(Reason::DirRemoved) => {
+                Outcome::Responded(Response::Rejected(error.code))
+            }
+            _ => {
+                self.violation(format!(
+                    "{op:?} failed unexpectedly: {:?} {error}",
+                    error.code
+                ));
+                Outcome::NotDone
+            }
         }
     }
 
