@@ -36,7 +36,7 @@ pub async fn enroll(
 ) -> Result<(Credentials, Joined)> {
     let listen = (Ipv6Addr::UNSPECIFIED, 0).into();
     let endpoint = Endpoint::bind(env, listen, None).await?;
-    let enrolled = redeem_token(env, &endpoint, addresses, token, key, (what, within)).await;
+    let enrolled = redeem_token(env, &endpoint, addresses, token, key, what, within).await;
     endpoint.close(Duration::ZERO).await;
     enrolled
 }
@@ -48,7 +48,8 @@ async fn redeem_token(
     addresses: &[String],
     token: &JoinToken,
     key: KeyRequest,
-    (what, within): (JoinKind, Option<Duration>),
+    what: JoinKind,
+    within: Option<Duration>,
 ) -> Result<(Credentials, Joined)> {
     let kind = match &what {
         JoinKind::Node { .. } => SubjectKind::Node,
@@ -157,5 +158,6 @@ pub(crate) async fn enroll_on_endpoint(
     limits: (JoinKind, Option<Duration>),
 ) -> Result<(Credentials, Joined)> {
     let key = KeyRequest::new(&*env.rng)?;
-    redeem_token(env, endpoint, addresses, token, key, limits).await
+    let (what, within) = limits;
+    redeem_token(env, endpoint, addresses, token, key, what, within).await
 }

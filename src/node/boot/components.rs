@@ -53,7 +53,9 @@ impl Node {
             replicas.clone(),
             cluster.clone(),
             chunks.clone(),
-            (auth.clone(), coordinator.clone(), repair.clone()),
+            auth.clone(),
+            coordinator.clone(),
+            repair.clone(),
         );
         let placement = Placement::new(
             local.clone(),

@@ -91,11 +91,13 @@ impl Meta {
     }
 
     /// Returns one page of a directory, unless it still has the `known` tag.
+    #[expect(clippy::too_many_arguments, reason = "the fields of the request")]
     pub(crate) async fn list(
         &self,
         caller: &Caller,
         path: DfsPath,
-        (after, limit): (Option<Name>, u32),
+        after: Option<Name>,
+        limit: u32,
         attrs: bool,
         known: Option<DirTag>,
         level: ReadLevel,

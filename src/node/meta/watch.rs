@@ -158,7 +158,8 @@ impl Meta {
         &self,
         caller: &Caller,
         path: DfsPath,
-        (after, limit): (Option<Name>, u32),
+        after: Option<Name>,
+        limit: u32,
         attrs: bool,
         level: ReadLevel,
     ) -> Result<ClientResponse> {

@@ -103,7 +103,8 @@ fn voter_with_most_space(
 /// replica is checked once, and again only if its transfer failed, because a transfer in progress
 /// uses up the space.
 fn nodes_without_space(
-    (group, replicas): (GroupId, &[MemberState]),
+    group: GroupId,
+    replicas: &[MemberState],
     free: &FreeBytes,
     bytes: u64,
     checked: &mut CheckedReplicas,
@@ -126,7 +127,8 @@ fn nodes_without_space(
 /// never finish. A voter may lag only briefly, so its node counts only if its own Raft snapshot
 /// transfer failed.
 fn refresh_exclusions(
-    (group, replicas): (GroupId, &[MemberState]),
+    group: GroupId,
+    replicas: &[MemberState],
     now: Duration,
     excluded: &mut Exclusions,
     transfer_failed: impl Fn(ReplicaId) -> bool,
@@ -173,7 +175,7 @@ impl Placement {
             BuildOutcome::Built(bytes) => {
                 let transfer_failed = |replica| raft.is_retrying_raft_snapshot(replica);
                 let excluded =
-                    nodes_without_space((group, replicas), &free, bytes, checked, transfer_failed);
+                    nodes_without_space(group, replicas, &free, bytes, checked, transfer_failed);
                 // The membership planner then prefers other nodes, including any that join before
                 // the next build.
                 let until = self.env.clock.now() + EXCLUDED_FOR + raft.raft_snapshot_retry_delay();
@@ -206,12 +208,13 @@ impl Placement {
     pub(super) fn excluded_nodes_for(
         &self,
         raft: &RaftGroup,
-        group: (GroupId, &[MemberState]),
+        group: GroupId,
+        replicas: &[MemberState],
     ) -> BTreeSet<NodeId> {
         let now = self.env.clock.now();
         let transfer_failed = |replica| raft.is_retrying_raft_snapshot(replica);
         let mut excluded = self.excluded_nodes.lock();
-        refresh_exclusions(group, now, &mut excluded, transfer_failed)
+        refresh_exclusions(group, replicas, now, &mut excluded, transfer_failed)
     }
 }
 
@@ -252,8 +255,10 @@ mod tests {
         let mut checked = CheckedReplicas::new();
         let mut excluded = |learners: usize, gib: u64, transfer_failed: bool| {
             let free: FreeBytes = [4, 5].map(|id| (NodeId(id), gib * GIB)).into();
-            let group = (GroupId(7), &replicas[..=learners]);
-            nodes_without_space(group, &free, 2 * GIB, &mut checked, |_| transfer_failed)
+            let members = &replicas[..=learners];
+            nodes_without_space(GroupId(7), members, &free, 2 * GIB, &mut checked, |_| {
+                transfer_failed
+            })
         };
         assert_eq!(excluded(1, 5, false), []);
         assert_eq!(excluded(1, 3, false), []);
@@ -267,9 +272,15 @@ mod tests {
         let mut replicas = [1, 2, 3].map(replica);
         replicas[2].can_vote = false;
         let free: FreeBytes = [1, 2, 3].map(|id| (NodeId(id), GIB)).into();
-        let group = (GroupId(7), &replicas[..]);
-        let excluded =
-            nodes_without_space(group, &free, 2 * GIB, &mut CheckedReplicas::new(), |_| true);
+        let members = &replicas[..];
+        let excluded = nodes_without_space(
+            GroupId(7),
+            members,
+            &free,
+            2 * GIB,
+            &mut CheckedReplicas::new(),
+            |_| true,
+        );
         assert_eq!(excluded, [NodeId(3)]);
     }
 
@@ -281,8 +292,8 @@ mod tests {
             let mut marks: Exclusions = marks.into();
             let replicas = [1, 2, 3, learner].map(replica);
             let mut excluded = |now: Duration| {
-                let group = (GroupId(7), &replicas[..]);
-                refresh_exclusions(group, now, &mut marks, |_| transfer_failed)
+                let members = &replicas[..];
+                refresh_exclusions(GroupId(7), members, now, &mut marks, |_| transfer_failed)
             };
             assert!(excluded(Duration::ZERO).contains(&NodeId(5)));
             excluded(minute).into_iter().map(|node| node.0).collect()

@@ -169,7 +169,7 @@ impl Placement {
             return transfer.await.map(|()| false);
         }
         let requested = self.relocation_targets(group);
-        let next = self.with_member_planner(raft, (&replicas, loads), &requested, |planner| {
+        let next = self.with_member_planner(raft, &replicas, loads, &requested, |planner| {
             planner.next_change()
         });
         let step = match next {
@@ -240,7 +240,8 @@ impl Placement {
     pub(super) fn with_member_planner<T>(
         &self,
         raft: &RaftGroup,
-        (replicas, loads): (&[MemberState], &ReplicaCounts),
+        replicas: &[MemberState],
+        loads: &ReplicaCounts,
         requested: &BTreeSet<NodeId>,
         query: impl Fn(&MemberPlanner<'_>) -> T,
     ) -> T {
@@ -256,7 +257,7 @@ impl Placement {
             offline: &view.offline,
             loads,
             tie_breaker: &|node| tie_breaker(status.group, node),
-            excluded: &self.excluded_nodes_for(raft, (status.group, replicas)),
+            excluded: &self.excluded_nodes_for(raft, status.group, replicas),
             requested,
         })
     }

@@ -64,9 +64,10 @@ impl Placement {
             let mut excluded = self.excluded_nodes.lock();
             excluded.retain(|(of, node), _| *of != group || !to.contains(node));
         }
-        let known = (&replicas[..], &self.replica_counts_by_node());
-        let unsatisfiable =
-            self.with_member_planner(&raft, known, to, |known| known.unsatisfiable_requests());
+        let loads = self.replica_counts_by_node();
+        let unsatisfiable = self.with_member_planner(&raft, &replicas, &loads, to, |planner| {
+            planner.unsatisfiable_requests()
+        });
         if let Some(node) = unsatisfiable.first() {
             if self.excluded_nodes.lock().contains_key(&(group, *node)) {
                 let why = format!(

@@ -251,7 +251,7 @@ proptest! {
     #[test]
     fn any_disagreement_about_junctions_ends_in_one_tree(
         links in vec(proptest::option::of(1..7u64), 5),
-        attached to vec((1..7u64, 2..7u64, 0..3u8), 0..10),
+        attached in vec((1..7u64, 2..7u64, 0..3u8), 0..10),
     ) {
         let mut shards = BTreeMap::from([(FIRST, ShardSurvey::default())]);
         for (parent, group) in links.into_iter().zip(2..) {

@@ -77,7 +77,7 @@ impl Repair {
     fn schedule_suspect_check(&self, hash: ChunkHash, at: Duration) {
         let mut suspects = self.suspect_chunks.lock();
         if suspects.len() < QUEUE_LEN_MAX {
-            drop(suspects.insert(hash, at))
+            suspects.insert(hash, at);
         } else {
             // A scan will find the chunk if it is referenced.
             self.chunks.repair_queue().request_scan()

@@ -273,7 +273,7 @@ impl Repair {
                     if self
                         .storage
                         .meta_store()
-                        .repair_record(group, replica, corrupt, &value)?
+                        .repair_record((group, replica), corrupt, &value)?
                     {
                         return Ok(true);
                     }

@@ -102,7 +102,7 @@ impl Node {
                 level,
             } => {
                 self.meta
-                    .list(caller, path, (after, limit), attrs, known, level)
+                    .list(caller, path, after, limit, attrs, known, level)
                     .await
             }
             ClientRequest::ListWithPosition {
@@ -112,10 +112,9 @@ impl Node {
                 attrs,
                 level,
             } => {
-                let page = (after, limit);
                 Box::pin(
                     self.meta
-                        .list_with_position(caller, path, page, attrs, level),
+                        .list_with_position(caller, path, after, limit, attrs, level),
                 )
                 .await
             }

@@ -31,13 +31,14 @@ type ClientVersion = OnceLock<FeatureLevel>;
 /// much memory as the largest of them.
 pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()> {
     let stream = &mut incoming.stream;
-    let from = (&incoming.peer, incoming.remote);
+    let peer = &incoming.peer;
+    let remote = incoming.remote;
     let (call, audited, key) = {
         let count = |error: &Error| node.status.metrics().record_unread(error.code);
         let Some(frame) = stream.recv_frame().await.inspect_err(count)? else {
             return Ok(());
         };
-        let decoded = decode(frame, from.0)
+        let decoded = decode(frame, peer)
             .and_then(|decoded| check_version(&decoded.0, &incoming.version).map(|()| decoded));
         match decoded {
             Ok(decoded) => decoded,
@@ -52,12 +53,18 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     };
     let identified = match key {
         Some(id) => Box::pin(node.auth.identify_key(&id)).await,
-        None => node.cluster.identify(from.0, incoming.account).await,
+        None => node.cluster.identify(peer, incoming.account).await,
     };
     let mut caller = match identified {
         Ok(caller) => caller,
         Err(error) => {
-            node.audit(from, None, audited, &ClientResponse::Failed(error.clone()));
+            node.audit(
+                peer,
+                remote,
+                None,
+                audited,
+                &ClientResponse::Failed(error.clone()),
+            );
             record(sample, Some(error.code));
             return reject(stream, error, &incoming.version).await;
         }
@@ -80,7 +87,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         _ => None,
     };
     let response = node.execute(&caller, call, &mut bill, stream).await;
-    node.audit(from, Some(&caller), audited, &response);
+    node.audit(peer, remote, Some(&caller), audited, &response);
     let mut failure = match &response {
         ClientResponse::Failed(error) => Some(error.code),
         _ => None,
@@ -207,7 +214,8 @@ impl Node {
     /// Records the denials and administrative acts of a request.
     fn audit(
         &self,
-        (peer, remote): (&Peer, SocketAddr),
+        peer: &Peer,
+        remote: SocketAddr,
         caller: Option<&Caller>,
         request: Audited,
         response: &ClientResponse,

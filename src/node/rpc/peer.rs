@@ -305,9 +305,8 @@ impl Node {
                 contents,
                 deletions,
             } => {
-                let sums = (contents, deletions);
                 self.coordinator
-                    .reconcile_parent_counters(group, child, sums)
+                    .reconcile_parent_counters(group, child, contents, deletions)
                     .await?;
                 Ok(PeerResponse::Done)
             }

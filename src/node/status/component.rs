@@ -47,13 +47,16 @@ pub(crate) struct Status {
 }
 
 impl Status {
+    #[expect(clippy::too_many_arguments, reason = "it reports on all of them")]
     pub(crate) fn new(
         local: Arc<Local>,
         storage: Arc<Storage>,
         replicas: Arc<Replicas>,
         cluster: Arc<Cluster>,
         chunks: Arc<Chunks>,
-        (auth, coordinator, repair): (Arc<Auth>, Arc<Coordinator>, Arc<Repair>),
+        auth: Arc<Auth>,
+        coordinator: Arc<Coordinator>,
+        repair: Arc<Repair>,
     ) -> Arc<Status> {
         Arc::new(Status {
             env: local.env.clone(),

@@ -143,10 +143,13 @@ impl Status {
         // An unreachable node is offline although its heartbeats are answered.
         let id = self.local.id;
         let is_back = self.cluster.view().offline.contains(&id) && !response.offline.contains(&id);
-        let heard = [response.online, response.offline];
-        self.cluster
-            .views()
-            .apply_heartbeat_response(now, heard, (sent, response.groups));
+        self.cluster.views().apply_heartbeat_response(
+            now,
+            response.online,
+            response.offline,
+            sent,
+            response.groups,
+        );
         if is_back || away.is_some_and(|away| away >= self.cluster.offline_after() / 2) {
             // This node may have missed chunk writes meanwhile, and the nodes that have them may
             // consider it offline.

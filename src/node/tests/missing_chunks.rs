@@ -128,8 +128,9 @@ fn handoff_nodes_remain_read_candidates_when_an_owner_dies() {
         let views = &process.node.cluster.views();
         let now = process.node.env.clock.now();
         let with_down = |down: Vec<NodeId>| {
-            let delta = (LocationCursor::default(), LocationDelta::default());
-            views.apply_heartbeat_response(now, [Vec::new(), down], delta);
+            let cursor = LocationCursor::default();
+            let delta = LocationDelta::default();
+            views.apply_heartbeat_response(now, Vec::new(), down, cursor, delta);
             views.current()
         };
         let mut others = 0;
@@ -171,9 +172,10 @@ async fn add_offline_node(process: &TestProcess) {
         ..ring.members[0].clone()
     });
     process.node.cluster.install_view(cluster).await.unwrap();
-    let delta = (LocationCursor::default(), LocationDelta::default());
+    let cursor = LocationCursor::default();
+    let delta = LocationDelta::default();
     let now = process.node.env.clock.now();
-    views.apply_heartbeat_response(now, [Vec::new(), vec![DEAD]], delta);
+    views.apply_heartbeat_response(now, Vec::new(), vec![DEAD], cursor, delta);
 }
 
 #[test]

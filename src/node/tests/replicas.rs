@@ -143,7 +143,7 @@ fn a_node_reports_a_member_replica_that_it_no_longer_has() {
             changed: vec![location],
             ..LocationDelta::default()
         };
-        views.apply_heartbeat_response(now, [vec![PEER], Vec::new()], (cursor, delta));
+        views.apply_heartbeat_response(now, vec![PEER], Vec::new(), cursor, delta);
         assert_eq!(broken().await, [], "the node still has the replica");
         create(&process, Some(here), status.term).await.unwrap();
         assert_eq!(broken().await, [(GROUP, here)]);
@@ -165,8 +165,9 @@ async fn add_online_nodes(process: &TestProcess) {
     }));
     process.node.cluster.install_view(cluster).await.unwrap();
     let now = process.node.env.clock.now();
-    let delta = (LocationCursor::default(), LocationDelta::default());
-    views.apply_heartbeat_response(now, [others.to_vec(), Vec::new()], delta);
+    let cursor = LocationCursor::default();
+    let delta = LocationDelta::default();
+    views.apply_heartbeat_response(now, others.to_vec(), Vec::new(), cursor, delta);
 }
 
 /// Otherwise each move would discard the learner that the other one had created.

@@ -148,7 +148,7 @@ impl Coordinator {
         match parent {
             None => {}
             Some(parent) if self.replicas.leads(parent) => {
-                self.reconcile_parent_counters(parent, shard.id, (contents, deletions))
+                self.reconcile_parent_counters(parent, shard.id, contents, deletions)
                     .await?
             }
             Some(parent) => {
@@ -177,7 +177,8 @@ impl Coordinator {
         &self,
         group: GroupId,
         child: GroupId,
-        (contents, deletions): (u64, u64),
+        contents: u64,
+        deletions: u64,
     ) -> Result<()> {
         let shard = self.replicas.shard(group)?;
         self.replicas.ensure_leader(group)?;

@@ -254,8 +254,10 @@ impl ViewCache {
     pub fn apply_heartbeat_response(
         &self,
         at: Duration,
-        [online, offline]: [Vec<NodeId>; 2],
-        (cursor, delta): (LocationCursor, LocationDelta),
+        online: Vec<NodeId>,
+        offline: Vec<NodeId>,
+        cursor: LocationCursor,
+        delta: LocationDelta,
     ) {
         let mut current = self.current.write();
         // Under the lock, so that a reader who sees this time also gets the new state.
@@ -469,7 +471,13 @@ pub(crate) fn test_state(nodes: Vec<NodeInfo>, offline: &[u64]) -> Arc<ClusterSt
     let (offline, online) = ids.partition(|node| offline.contains(&node.0));
     view.nodes = nodes;
     let views = ViewCache::new(view, Path::new("/node")).expect("the nodes form a ring");
-    views.apply_heartbeat_response(Duration::ZERO, [online, offline], Default::default());
+    views.apply_heartbeat_response(
+        Duration::ZERO,
+        online,
+        offline,
+        Default::default(),
+        Default::default(),
+    );
     views.current()
 }
 

@@ -24,11 +24,12 @@ impl LockWaiters {
         shard: GroupId,
         contender: &Contender,
         waited_ms: u64,
-        times: (Duration, Duration),
+        now: Duration,
+        expires: Duration,
     ) -> Result<Arc<Notify>> {
         let mut queues = self.0.lock();
         let queue = queues.entry(shard).or_default();
-        queue.enter(contender, waited_ms, times).cloned()
+        queue.enter(contender, waited_ms, now, expires).cloned()
     }
 
     /// If another waiter comes first, returns the rejection that names it as the holder, and when it

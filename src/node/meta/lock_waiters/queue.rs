@@ -119,7 +119,8 @@ impl<W: Default> Queue<W> {
         &mut self,
         contender: &Contender,
         waited_ms: u64,
-        (now, expires): (Duration, Duration),
+        now: Duration,
+        expires: Duration,
     ) -> Result<&W> {
         // A request takes time, so this is never too early, and the earliest estimate is the best.
         let arrived_ms = now.as_millis() as i128 - i128::from(waited_ms);
@@ -211,8 +212,10 @@ mod tests {
 
     /// Enters at second `at`, for three seconds.
     fn enter(queue: &mut Queue<()>, contender: &Contender, waited_ms: u64, at: u32) {
-        let times = (at * SECOND, (at + 3) * SECOND);
-        queue.enter(contender, waited_ms, times).unwrap();
+        let now = at * SECOND;
+        queue
+            .enter(contender, waited_ms, now, now + 3 * SECOND)
+            .unwrap();
     }
 
     fn ahead(queue: &Queue<()>, contender: &Contender, at: u32) -> Option<u8> {
@@ -294,7 +297,7 @@ mod tests {
             let mut waiter = name(0, "/f");
             waiter.user = Uid(user);
             waiter.id = LeaseId((number as u128).to_le_bytes());
-            queue.enter(&waiter, 0, (Duration::ZERO, SECOND)).is_ok()
+            queue.enter(&waiter, 0, Duration::ZERO, SECOND).is_ok()
         };
         for user in 0..4 {
             assert!((0..USER_WAITERS_MAX).all(|number| enter(user, number)));

@@ -81,7 +81,7 @@ impl Meta {
         let clock = &self.env.clock;
         let now = clock.now();
         let end = now + POLL_DURATION;
-        let woken = waiters.enter(shard.id, contender, waited_ms, (now, end + WAITER_GRACE))?;
+        let woken = waiters.enter(shard.id, contender, waited_ms, now, end + WAITER_GRACE)?;
         loop {
             let ahead = waiters.ahead_of(shard.id, contender, clock.now());
             let held = blocker(shard, caller, op.clone()).await?.map(|lock| {

@@ -166,7 +166,7 @@ fn percentile(buckets: &[u64], percent: u64) -> Option<u64> {
         }
         rank -= count;
         lower = upper;
-        upper = upper * 2;
+        upper *= 2;
     }
     None
 }
