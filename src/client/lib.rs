@@ -57,7 +57,8 @@
 //!
 //! // Changes through a lock's client commit only while the lock is held.
 //! let lock = client.locks().acquire(&file, &LockOptions::default()).await?;
-//! lock.client().files().append(Input::Bytes("!".into()), &file, &options, &NoProgress).await?;
+//! let more = Input::Bytes("!".into());
+//! lock.client().files().append(more, &file, &PutOptions::default(), &NoProgress).await?;
 //! lock.release().await?;
 //!
 //! // An administrative call has the type of its response.

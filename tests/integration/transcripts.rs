@@ -176,11 +176,14 @@ fn normalize(line: &str, node: &Node) -> String {
 /// Replaces a size or duration in a row of the node table with a placeholder.
 fn mask_node_cell(word: &str) -> &str {
     let digits = word.starts_with(|first: char| first.is_ascii_digit());
-    match digits {
-        true if word.ends_with("GiB") || word.ends_with("TiB") => "SIZE",
-        true if word.ends_with(['s', 'm', 'h', 'd']) => "TIME",
-        false if word == "warning" => "healthy",
-        _ => word,
+    if digits && (word.ends_with("GiB") || word.ends_with("TiB")) {
+        "SIZE"
+    } else if digits && word.ends_with(['s', 'm', 'h', 'd']) {
+        "TIME"
+    } else if word == "warning" {
+        "healthy"
+    } else {
+        word
     }
 }
 

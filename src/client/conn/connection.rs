@@ -44,7 +44,8 @@ pub(crate) struct RouteQuery {
 
 impl NodeConnection {
     pub(crate) fn new(
-        (node, address): (NodeId, SocketAddr),
+        node: NodeId,
+        address: SocketAddr,
         transport: Arc<dyn Transport>,
         clock: Arc<dyn Clock>,
         load: Arc<Mutex<Load>>,

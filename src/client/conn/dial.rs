@@ -293,7 +293,7 @@ impl ConnectionPool {
         let mut state = self.state.lock();
         let load = state.peers.load_of(hello.node);
         let clock = Arc::clone(&self.env.clock);
-        let conn = NodeConnection::new((hello.node, address), transport, clock, load);
+        let conn = NodeConnection::new(hello.node, address, transport, clock, load);
         Ok(state.peers.adopt(Arc::new(conn)))
     }
 

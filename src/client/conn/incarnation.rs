@@ -42,14 +42,15 @@ impl KnownIncarnation {
     /// # Errors
     /// `unavailable` if the node is of an earlier incarnation. A survivor is so for a moment.
     pub(crate) async fn check(&self, env: &Env, hello: &HelloResponse) -> Result<()> {
-        self.admit(env, (hello.cluster, hello.node), hello.incarnation)
+        self.admit(env, hello.cluster, hello.node, hello.incarnation)
             .await
     }
 
     async fn admit(
         &self,
         env: &Env,
-        (cluster, node): (ClusterId, NodeId),
+        cluster: ClusterId,
+        node: NodeId,
         incarnation: ClusterIncarnation,
     ) -> Result<()> {
         self.highest.fetch_max(incarnation.0, Ordering::Relaxed);
@@ -100,8 +101,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let admits = async |cluster, number| {
             let client = KnownIncarnation::new(Some(dir.path().join("state")));
-            let node = (ClusterId([cluster; 16]), NodeId(1));
-            let admitted = client.admit(&env, node, ClusterIncarnation(number)).await;
+            let cluster = ClusterId([cluster; 16]);
+            let admitted = client
+                .admit(&env, cluster, NodeId(1), ClusterIncarnation(number))
+                .await;
             admitted.is_ok()
         };
         assert!(admits(1, 0).await && admits(1, 2).await && admits(1, 2).await);

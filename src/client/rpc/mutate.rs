@@ -242,11 +242,15 @@ impl Rpc {
             attempts = attempts.saturating_add(u32::from(processed));
             let last = if is_transient(&cause) {
                 let backoff = Box::pin(self.fail_over(recipient, &cause)).await;
-                match cause.code == Code::Redirect && !self.knows_shard(shard) {
-                    true if !maybe_executed => return Ok(None),
-                    // A shard that is gone never responds.
-                    true if !change.outcome_wait.is_zero() && is_overdue() => Err(cause),
-                    _ => retry.pause(&*self.env().rng, cause, backoff).await,
+                let is_gone = cause.code == Code::Redirect && !self.knows_shard(shard);
+                if is_gone && !maybe_executed {
+                    return Ok(None);
+                }
+                // A shard that is gone never responds.
+                if is_gone && !change.outcome_wait.is_zero() && is_overdue() {
+                    Err(cause)
+                } else {
+                    retry.pause(&*self.env().rng, cause, backoff).await
                 }
             } else {
                 Err(cause)

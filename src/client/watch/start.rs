@@ -126,11 +126,11 @@ impl Fs<'_> {
             attempts += 1;
             let (page, validator, owner) =
                 self.list_with_position(path, after, limit, options).await?;
-            let Some(owner) = owner else {
+            let Some((shard, owner)) = owner else {
                 break (page, validator, None);
             };
             match self
-                .cursor_of_page(path, owner, options.level, recursive)
+                .cursor_of_page(path, shard, owner, options.level, recursive)
                 .await
             {
                 Ok(None) if attempts < LISTING_ATTEMPTS_MAX => {}
@@ -152,7 +152,8 @@ impl Fs<'_> {
     async fn cursor_of_page(
         self,
         path: &DfsPath,
-        (shard, owner): (GroupId, Position),
+        shard: GroupId,
+        owner: Position,
         level: ReadLevel,
         is_recursive: bool,
     ) -> Result<Option<Cursor>> {
