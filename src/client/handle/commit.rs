@@ -214,8 +214,8 @@ impl FileHandle {
                     precondition: Precondition::Is(base.id),
                     attrs: self.attrs.clone(),
                 };
-                let op = (op, PosixOptions::default());
-                self.start(op, Vec::new(), Vec::new(), Kind::Attrs, tokens);
+                let options = PosixOptions::default();
+                self.start(op, options, Vec::new(), Vec::new(), Kind::Attrs, tokens);
             }
             None => {
                 let (plan, kind) = self.plan(attempt).await?;
@@ -282,12 +282,13 @@ impl FileHandle {
             body: plan.body,
             skip_if_equal: false,
         }));
-        self.start((op, options), plan.proofs, plan.holders, kind, tokens);
+        self.start(op, options, plan.proofs, plan.holders, kind, tokens);
     }
 
     fn start(
         &mut self,
-        (op, options): (Op, PosixOptions),
+        op: Op,
+        options: PosixOptions,
         proofs: Vec<Proof>,
         holders: Vec<Holder>,
         kind: Kind,

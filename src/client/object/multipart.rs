@@ -74,7 +74,8 @@ impl Objects<'_> {
         self,
         upload: &MultipartRef,
         number: u16,
-        (body, size): (impl Stream<Item = Result<Bytes>> + Send + Unpin, u64),
+        body: impl Stream<Item = Result<Bytes>> + Send + Unpin,
+        size: u64,
         finish: impl FnOnce() -> Result<PartDigests> + Send,
     ) -> Result<()> {
         let reserve = |reservation| upload.op(MultipartStep::ReservePart { reservation });

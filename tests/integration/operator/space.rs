@@ -97,10 +97,12 @@ async fn start_multipart(cluster: &Cluster, to: &str) {
     let upload = MultipartRef { path, id };
     for number in [1, 2] {
         let part = bytes(200 + u64::from(number), PART_BYTES as usize / 2);
-        let body = (futures::stream::iter([Ok(part.into())]), PART_BYTES / 2);
+        let body = futures::stream::iter([Ok(part.into())]);
         let stored = client
             .objects()
-            .upload_part(&upload, number, body, || Ok(PartDigests::default()));
+            .upload_part(&upload, number, body, PART_BYTES / 2, || {
+                Ok(PartDigests::default())
+            });
         stored.await.unwrap();
     }
 }

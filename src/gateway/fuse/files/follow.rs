@@ -148,10 +148,13 @@ impl Files {
             let view = file.view.lock();
             (view.stat.generation, view.can_follow())
         };
-        let followed = match content.handle.is_only_replaced() {
-            _ if !can_follow => Ok(Refreshed::Unchanged),
-            true => (self.truncate_newest(file, &mut content).await).map(|()| Refreshed::Unchanged),
-            false => (self.follow(file, &mut content, Follow::AnyGeneration)).await,
+        let followed = if !can_follow {
+            Ok(Refreshed::Unchanged)
+        } else if content.handle.is_only_replaced() {
+            let truncated = self.truncate_newest(file, &mut content).await;
+            truncated.map(|()| Refreshed::Unchanged)
+        } else {
+            self.follow(file, &mut content, Follow::AnyGeneration).await
         };
         if followed.map_err(|error| errno::report("lock", &error))? == Refreshed::Kept {
             // Another thread has written meanwhile, and its commit will be a conflict.

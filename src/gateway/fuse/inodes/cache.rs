@@ -184,7 +184,8 @@ impl Cache {
     pub fn listed(
         &mut self,
         dir: FileId,
-        (page, at): (&Page, Duration),
+        page: &Page,
+        at: Duration,
         entry: &Listed,
         now: Duration,
     ) -> LookedUp {

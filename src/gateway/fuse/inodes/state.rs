@@ -252,8 +252,8 @@ impl Inodes {
     }
 
     /// Returns an entry of a page, which was validated at the given time, as a lookup would.
-    pub fn listed(&self, dir: FileId, page: (&Page, Duration), entry: &Listed) -> LookedUp {
-        self.locked(|state, now| state.cache.listed(dir, page, entry, now))
+    pub fn listed(&self, dir: FileId, page: &Page, at: Duration, entry: &Listed) -> LookedUp {
+        self.locked(|state, now| state.cache.listed(dir, page, at, entry, now))
     }
 
     // --- the mount's own changes ---
@@ -297,7 +297,7 @@ impl Inodes {
     }
 
     /// Records the removal of an entry. `time` is the new modification time of the directory.
-    pub fn removed(&self, (dir, name): (FileId, &Name), id: FileId, time: Option<Timestamp>) {
+    pub fn removed(&self, dir: FileId, name: &Name, id: FileId, time: Option<Timestamp>) {
         self.locked(|state, now| {
             let time = time.filter(|_| state.is_known_file(id, now));
             state.change_name(dir, name, time, now);

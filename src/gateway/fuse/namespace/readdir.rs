@@ -94,7 +94,7 @@ impl Namespace {
             let entries = current.page.after(after.as_ref());
             let skipped = offset.saturating_sub(position).min(entries.len() as u64);
             if let Some(last) = entries[..skipped as usize].last() {
-                position = position + skipped;
+                position += skipped;
                 after = Some(last.name.clone());
             }
             if skipped == 0 || !current.page.more && position < offset {
@@ -110,7 +110,7 @@ impl Namespace {
             if index > 0 && !is_new && self.inodes.is_outdated(id, listed, validated) {
                 break;
             }
-            let found = self.inodes.listed(id, (&page, validated), listed);
+            let found = self.inodes.listed(id, &page, validated, listed);
             let entry = if plus {
                 self.entry(id, &listed.name, found).await
             } else {

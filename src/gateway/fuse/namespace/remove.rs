@@ -72,7 +72,7 @@ impl Namespace {
                     ..PosixOptions::default()
                 });
                 let output = self.inodes.client.fs().change_shared(op).await?;
-                (self.inodes).removed(entry.place(), output.etag.id, changed_at(&output));
+                (self.inodes).removed(entry.dir, &entry.name, output.etag.id, changed_at(&output));
                 Ok(())
             };
             let Err(error) = self.removing(entry.id, request).await else {

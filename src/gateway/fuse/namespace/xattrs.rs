@@ -44,10 +44,12 @@ impl Namespace {
             let known = self.inodes.fetch(self.inodes.file_id(inode)).await;
             let known = known.map_err(|error| errno::report("setxattr", &error))?;
             let xattrs = self.xattrs_of("setxattr", &known.stat).await?;
-            match xattrs.0.contains_key(&name) {
-                true if flags & libc::XATTR_CREATE != 0 => return Err(Errno::EEXIST),
-                false if flags & libc::XATTR_REPLACE != 0 => return Err(Errno::ENODATA),
-                _ => {}
+            let exists = xattrs.0.contains_key(&name);
+            if exists && flags & libc::XATTR_CREATE != 0 {
+                return Err(Errno::EEXIST);
+            }
+            if !exists && flags & libc::XATTR_REPLACE != 0 {
+                return Err(Errno::ENODATA);
             }
         }
         let value = Bytes::copy_from_slice(value);

@@ -76,7 +76,7 @@ pub(crate) async fn upload_part(
     let finish = || verdict.digests().map(|it| stored(&it));
     let uploaded = cx
         .objects()
-        .upload_part(&target.upload, number, (body, size), finish);
+        .upload_part(&target.upload, number, body, size, finish);
     let digests = match uploaded.await.and_then(|()| verdict.digests()) {
         Ok(digests) => digests,
         Err(error) => match verdict.failure() {
@@ -123,7 +123,7 @@ pub(crate) async fn upload_part_copy(
     };
     let uploaded = cx
         .objects()
-        .upload_part(&target.upload, number, (body, size), finish);
+        .upload_part(&target.upload, number, body, size, finish);
     if let Err(error) = uploaded.await {
         return Err(target.error(&cx, error).await);
     }

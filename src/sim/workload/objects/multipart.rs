@@ -105,10 +105,11 @@ async fn put_part(session: &Session, rng: &mut StdRng, upload: &mut Multipart) -
         ..PartDigests::default()
     };
     let size = content.bytes.len() as u64;
-    let body = (stream::iter([Ok(content.bytes)]), size);
-    let sent = (session.client)
-        .objects()
-        .upload_part(&upload.reference, number, body, || Ok(digests));
+    let body = stream::iter([Ok(content.bytes)]);
+    let sent =
+        (session.client)
+            .objects()
+            .upload_part(&upload.reference, number, body, size, || Ok(digests));
     let sent = Box::pin(sent).await;
     let part = upload.parts.entry(number).or_default();
     match &sent {
