@@ -1,8 +1,9 @@
 //! Writes the entries of a tree.
 //!
 //! - `put`: uploads a local tree; `writer`: what that shares with a tree copy
-//! - `read_only`: the modes of directories
+//! - `files`: commits files in batches; `read_only`: the modes of directories
 
+mod files;
 mod put;
 pub(crate) mod read_only;
 pub(crate) mod writer;

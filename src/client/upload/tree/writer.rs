@@ -1,5 +1,5 @@
 //! Writes the entries of a tree, whether they come from a local walk or from a listing: creates
-//! directories, commits small files in batches, and counts the results.
+//! directories and counts the results. `files` commits the other entries.
 //!
 //! Each new entry changes the modification time of its directory. So directories get their times
 //! last, and one operation per directory is held until then.
@@ -14,20 +14,17 @@
 use crate::error::is_transient;
 use crate::options::OpIds;
 use crate::rpc::change::{ChangeRequest, digest_of};
-use crate::state::opid::OpId;
 use crate::transfer::report::{NotKept, PutReport, TreeReport};
 use crate::transfer::small_files::in_batches;
 use crate::upload::attrs::CopiedAttrs;
 use crate::upload::options::Overwrite;
-use crate::upload::pipeline::content::ContentSummary;
 use crate::upload::tree::read_only::{OWNER_RIGHTS, TemporaryRights, chmod};
-use crate::upload::write::commit::PendingWrite;
 use crate::upload::write::replay::EarlierReply;
 use crate::upload::write::target::WriteTarget;
 use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Content, DfsPath, FileInfo, Kind, Precondition, ReadLevel, SET_ID_BITS};
-use dfs_proto::{AttrChanges, Body, Effect, EntryInfo, ModeChange, Op, OpOutput};
+use dfs_core::types::{DfsPath, Kind, Precondition, ReadLevel, SET_ID_BITS};
+use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, OpOutput};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Directories that may fail, and have their contents skipped, before the whole tree fails.
 const FAILED_DIRS_MAX: usize = 10_000;
 /// Files of one batch that are committed concurrently if each needs its own request.
-const SINGLE_COMMITS_MAX: usize = 8;
+pub(super) const SINGLE_COMMITS_MAX: usize = 8;
 
 /// A directory to create, or to merge into if it exists.
 pub(crate) struct NewDir {
@@ -64,7 +61,7 @@ pub(crate) struct TreeWriter<'a> {
     /// The top of the tree, if a failure to create it ends the command.
     root: Option<DfsPath>,
     /// An earlier run with the same id has started on this tree.
-    is_resuming: bool,
+    pub(super) is_resuming: bool,
     report: Mutex<TreeReport>,
     failed_dirs: Mutex<BTreeSet<DfsPath>>,
     /// The operations that finish the directories.
@@ -240,7 +237,7 @@ impl<'a> TreeWriter<'a> {
     }
 
     /// Returns the reply that an earlier run has got for each of these steps.
-    async fn earlier_replies(
+    pub(super) async fn earlier_replies(
         &self,
         steps: &[(&str, &DfsPath)],
     ) -> Result<Vec<Option<EarlierReply>>> {
@@ -266,123 +263,6 @@ impl<'a> TreeWriter<'a> {
             self.fail(Error::failed("its directory could not be created").at(path))?;
             return Ok(false);
         }
-        Ok(true)
-    }
-
-    /// Commits writes, in as few requests as their ids allow.
-    pub(crate) async fn commit_all(&self, writes: Vec<PendingWrite>) -> Result<()> {
-        let paths: Vec<_> = writes
-            .iter()
-            .map(|write| write.target.path.clone())
-            .collect();
-        let mut written = self.written_earlier(&paths).await?.into_iter();
-        let mut batched = Vec::new();
-        let mut single = Vec::new();
-        let steps = writes.iter().map(|it| (it.target.step(), &it.target.path));
-        let replies = self.earlier_replies(&Vec::from_iter(steps)).await?;
-        for (write, reply) in writes.into_iter().zip(replies) {
-            let earlier = written.next().flatten();
-            if let Some(reply) = reply {
-                let target = &write.target;
-                let hash = write.summary.hash;
-                let done = self.writer.replay(target, reply, write.digest, hash);
-                self.record(
-                    kind_of(&write),
-                    done.map_err(|error| error.at(&target.path)),
-                )?;
-                write.chunks.abort().await;
-                continue;
-            }
-            if let Some(file) = earlier.filter(|file| has_content(file, &write))
-                && self.accept(&write.target, &file, write.summary)?
-            {
-                write.chunks.abort().await;
-                continue;
-            }
-            if self.writer.options.op == OpIds::Automatic && !write.has_upload() {
-                batched.push(write)
-            } else {
-                single.push(self.commit_single(write).boxed())
-            }
-        }
-        for batch in in_batches(batched, PendingWrite::cost) {
-            self.commit_batch(batch).await?;
-        }
-        let single = stream::iter(single).buffer_unordered(SINGLE_COMMITS_MAX);
-        single.boxed().try_collect().await
-    }
-
-    async fn commit_single(&self, write: PendingWrite) -> Result<()> {
-        let kind = kind_of(&write);
-        let path = write.target.path.clone();
-        let done = self.writer.commit(write).await;
-        self.record(kind, done.map_err(|error| error.at(path)))
-    }
-
-    async fn commit_batch(&self, writes: Vec<PendingWrite>) -> Result<()> {
-        let ops = writes.iter().map(PendingWrite::op_by_path);
-        let change = ChangeRequest {
-            proofs: writes
-                .iter()
-                .flat_map(|write| write.chunks.proofs.clone())
-                .collect(),
-            ack: self.writer.options.ack,
-            ..ChangeRequest::new(ops.collect())
-        };
-        let sent = self.writer.client.files().send_references(&change).await;
-        let sent = sent.map_err(|error| error.at_first_of(&writes[0].target.path, writes.len()))?;
-        for (write, (id, result)) in writes.iter().zip(sent.ids.into_iter().zip(sent.results)) {
-            let report = |done| self.writer.report(&write.target, id, done, write.summary);
-            self.record(kind_of(write), result.and_then(report))?;
-        }
-        Ok(())
-    }
-
-    /// When resuming, returns for each path the file that this user has written there.
-    pub(super) async fn written_earlier(&self, paths: &[DfsPath]) -> Result<Vec<Option<FileInfo>>> {
-        if !self.is_resuming || paths.is_empty() {
-            return Ok(vec![None; paths.len()]);
-        }
-        let client = self.writer.client;
-        let user = client.rpc.with_hello(|hello| hello.user.0);
-        let own = |stat| match stat {
-            Ok(EntryInfo::File(file)) if file.author == user => Some(file),
-            _ => None,
-        };
-        let stats = client.rpc.stat_many(paths, ReadLevel::Linearizable).await?;
-        Ok(stats.into_iter().map(own).collect())
-    }
-
-    /// Counts a `file` that has the right content as written by this run, if it also has the mode
-    /// and the time. Returns whether it does.
-    pub(super) fn accept(
-        &self,
-        target: &WriteTarget,
-        file: &FileInfo,
-        content: ContentSummary,
-    ) -> Result<bool> {
-        let wanted = &target.attrs.changes;
-        let attrs = &file.attrs;
-        let has_attrs = wanted.mode.apply(attrs.mode) == attrs.mode
-            && wanted.mtime.is_none_or(|mtime| mtime == attrs.mtime);
-        let Some(id) = self.writer.options.op.text().filter(|_| has_attrs) else {
-            return Ok(false);
-        };
-        let done = OpOutput {
-            etag: file.etag(),
-            effect: Effect::Written {
-                size: file.size,
-                chunks: file.chunks(),
-                new_version: true,
-            },
-        };
-        let content = ContentSummary {
-            sent_bytes: 0,
-            reused_bytes: content.size,
-            ..content
-        };
-        let id = OpId::for_step(id, target.step())?;
-        self.record(file.kind(), self.writer.report(target, id, done, content))?;
         Ok(true)
     }
 
@@ -499,21 +379,5 @@ impl Writer<'_> {
             results.extend(reports.into_iter().map(|report| Ok(report?.done)));
         }
         Ok(results)
-    }
-}
-
-fn kind_of(write: &PendingWrite) -> Kind {
-    match &write.body {
-        Body::Special(special) => special.kind(),
-        Body::Replace { .. } | Body::Edit(_) => Kind::File,
-    }
-}
-
-/// Returns whether a file has the content of a write. Without hashes, only the sizes are compared.
-fn has_content(file: &FileInfo, write: &PendingWrite) -> bool {
-    match (&file.content, &write.body) {
-        (Content::Special(stored), Body::Special(special)) => stored == special,
-        (Content::Special(_), _) | (_, Body::Special(_)) => false,
-        _ => (file.size, file.hash()) == (write.summary.size, write.summary.hash),
     }
 }
