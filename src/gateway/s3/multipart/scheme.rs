@@ -166,7 +166,7 @@ impl Crc {
                 result = self.multiply(result, power);
             }
             power = self.multiply(power, power);
-            bytes = bytes >> 1;
+            bytes >>= 1;
         }
         result
     }
