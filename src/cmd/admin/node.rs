@@ -137,8 +137,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
                     .await?;
                 action += &format!(" ({checked})");
             }
-            let action = (action, NodeChange::Remove(node));
-            if !allow(&confirm, action, client, cx).await? {
+            let change = NodeChange::Remove(node);
+            if !allow(&confirm, &action, change, client, cx).await? {
                 return Ok(());
             }
             client.admin().call(admin::Remove { node, force }).await?
@@ -150,8 +150,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         } => {
             let node = resolve(client, node).await?;
             let action = format!("give node {node} weight {weight}");
-            let action = (action, NodeChange::Weight { node, weight });
-            if !allow(&confirm, action, client, cx).await? {
+            let change = NodeChange::Weight { node, weight };
+            if !allow(&confirm, &action, change, client, cx).await? {
                 return Ok(());
             }
             client.admin().call(admin::Weight { node, weight }).await?
@@ -174,8 +174,9 @@ async fn drain(
     };
     // Waiting for a drain that runs already changes nothing.
     let is_running = before.as_ref().is_some_and(|it| it.is_draining) && !confirm.dry_run;
-    let action = (format!("drain node {node}"), NodeChange::Drain(node));
-    if !is_running && !allow(confirm, action, client, cx).await? {
+    let action = format!("drain node {node}");
+    let change = NodeChange::Drain(node);
+    if !is_running && !allow(confirm, &action, change, client, cx).await? {
         return Ok(());
     }
     let started = client.admin().call(admin::Drain(node)).await?;
@@ -190,7 +191,8 @@ async fn drain(
 /// Returns whether to go on with an action, after a dry run or a question that shows its impact.
 async fn allow(
     confirm: &ConfirmFlags,
-    (action, change): (String, NodeChange),
+    action: &str,
+    change: NodeChange,
     client: &Client,
     cx: &Context,
 ) -> Outcome<bool> {
@@ -204,7 +206,7 @@ async fn allow(
         Err(e) if e.code == Code::NotFound && is_checked => None,
         Err(error) => return Err(error.into()),
     };
-    confirm.allow_with(cx, &action, impact.as_ref()).await
+    confirm.allow_with(cx, action, impact.as_ref()).await
 }
 
 /// Prints the confirmation message of an administrative request.

@@ -76,7 +76,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
     };
     if !args.command.is_empty() {
-        return command::run(&args.command, (&path, held), args.ttl, signals).await;
+        return command::run(&args.command, &path, held, args.ttl, signals).await;
     }
     let printed = print(cx, &path, &held);
     match printed {

@@ -21,7 +21,8 @@ const GRACE_MAX: Duration = Duration::from_secs(10);
 /// Runs a command while the lock is held, and releases the lock.
 pub async fn run(
     command: &[OsString],
-    (path, held): (&DfsPath, HeldLock),
+    path: &DfsPath,
+    held: HeldLock,
     ttl: Duration,
     mut signals: Signals,
 ) -> Outcome {
