@@ -207,7 +207,8 @@ impl Authority {
         rng: &dyn Rng,
         old: &Credentials,
         serial: u64,
-        (now, days): (WallTime, u32),
+        now: WallTime,
+        days: u32,
         addresses: &[String],
     ) -> Result<Option<Credentials>> {
         let info = old.certificate_info()?;
@@ -385,7 +386,7 @@ mod tests {
         let after = |days: i64| WallTime(NOW.0 + days * DAY_MS);
         let renewed = |now| {
             authority
-                .renew_if_due(&rng, &old, 2, (now, 300), &[])
+                .renew_if_due(&rng, &old, 2, now, 300, &[])
                 .unwrap()
         };
         assert!(renewed(NOW).is_none());

@@ -109,8 +109,8 @@ impl Auth {
         let Some(authority) = self.authority().ok().filter(|_| !removed) else {
             return Ok(None);
         };
-        let until = (self.env.clock.wall(), ADMIN_DAYS);
-        authority.renew_if_due(&*self.env.rng, old, serial(&self.env), until, &[])
+        let now = self.env.clock.wall();
+        authority.renew_if_due(&*self.env.rng, old, serial(&self.env), now, ADMIN_DAYS, &[])
     }
 
     fn is_user_revoked(&self, subject: &Subject) -> bool {

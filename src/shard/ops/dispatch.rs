@@ -59,7 +59,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
                 posix: Some(options),
                 ..*caller
             };
-            posix::check(batch, &caller, (op, options), None)?;
+            posix::check(batch, &caller, op, options, None)?;
             let output = dispatch(batch, &caller, op)?;
             posix::describe(batch, &caller, op, output)
         }

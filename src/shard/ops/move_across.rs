@@ -155,7 +155,7 @@ fn apply_half(
     half: &Move,
 ) -> StepResult<OpOutput> {
     if let Op::Posix { op, options } = op {
-        posix::check(batch, caller, (op, options), Some(half))?;
+        posix::check(batch, caller, op, options, Some(half))?;
     }
     let Op::Rename { from, to, replace } = op.plain() else {
         return reject(Reason::Invalid(Invalid::Payload));

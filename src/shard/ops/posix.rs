@@ -32,18 +32,20 @@ struct AddressedEntry {
 pub(crate) fn check(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    (op, options): (&Op, &PosixOptions),
+    op: &Op,
+    options: &PosixOptions,
     half: Option<&Move>,
 ) -> StepResult<()> {
     let address = address_of(op)?;
     if half.is_none_or(|half| !half.is_target) {
         let entry = options.entry.or(expected_id(op));
-        ensure_ids(batch, caller, address, (options.dir, entry))?;
+        ensure_ids(batch, caller, address, options.dir, entry)?;
     }
     match op {
         Op::Rename { to, .. } if half.is_none_or(|half| half.is_target) => {
-            let ids = (options.to_dir, options.to_entry);
-            ensure_ids(batch, caller, Address::Path(to), ids).map_err(OpError::at_target)
+            let address = Address::Path(to);
+            ensure_ids(batch, caller, address, options.to_dir, options.to_entry)
+                .map_err(OpError::at_target)
         }
         _ => Ok(()),
     }
@@ -113,7 +115,8 @@ fn ensure_ids(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     address: Address<'_>,
-    (dir, entry): (Option<FileId>, Option<FileId>),
+    dir: Option<FileId>,
+    entry: Option<FileId>,
 ) -> StepResult<()> {
     if dir.is_none() && entry.is_none() {
         return Ok(());

@@ -48,12 +48,13 @@ pub(crate) fn rename(
         found => found.map_err(OpError::at_target)?,
     };
     may_leave?;
-    let there = (&target, existing.as_ref().map(|found| &found.entry));
+    let occupant = existing.as_ref().map(|found| &found.entry);
     validate_replacement(
         batch,
         caller,
         moved.entry.kind(),
-        there,
+        &target,
+        occupant,
         replace,
         changes_parent,
     )
@@ -176,8 +177,9 @@ pub(crate) fn validate_target(
     replace: Replacement,
 ) -> StepResult<(EntryLocation, Option<StoredEntry>)> {
     let (target, existing) = find_target(batch, caller, to, replace).map_err(OpError::at_target)?;
-    let there = (&target, existing.as_ref().map(|found| &found.entry));
-    validate_replacement(batch, caller, moved, there, replace, true).map_err(OpError::at_target)?;
+    let occupant = existing.as_ref().map(|found| &found.entry);
+    validate_replacement(batch, caller, moved, &target, occupant, replace, true)
+        .map_err(OpError::at_target)?;
     Ok((target, existing))
 }
 
@@ -217,7 +219,8 @@ fn validate_replacement(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     moved: Kind,
-    (target, existing): (&EntryLocation, Option<&Entry>),
+    target: &EntryLocation,
+    existing: Option<&Entry>,
     replace: Replacement,
     changes_parent: bool,
 ) -> StepResult<()> {

@@ -102,7 +102,7 @@ pub fn are_referenced(view: &dyn KeyspaceRead, hashes: &[ChunkHash]) -> Result<V
         let last = hashes[order[range_end - 1]];
         let Some(next) = first_referenced(view, &first, &last)? else {
             at = range_end;
-            reach = reach * 2;
+            reach *= 2;
             continue;
         };
         at += order[at..].partition_point(|index| hashes[*index] < next);

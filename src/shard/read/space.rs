@@ -267,7 +267,7 @@ mod tests {
             }
             (0..5).for_each(|holder| inline[holder] += page.inline[holder]);
             next = page.next;
-            steps = steps + 1;
+            steps += 1;
         }
         (extents, inline, steps)
     }

@@ -70,7 +70,7 @@ pub(crate) fn numbers(
         if gap_start < end {
             let count = end.saturating_sub(gap_end).min(left);
             runs.push(end - count..end);
-            left = left - count;
+            left -= count;
             end = gap_start;
         }
     }

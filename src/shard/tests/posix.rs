@@ -188,7 +188,7 @@ fn only_a_recent_version_of_the_caller_that_was_not_replaced_is_discarded() {
     ] {
         let mut shard = start.clone();
         shard.user = user;
-        shard.time = shard.time + later_ms;
+        shard.time += later_ms;
         shard.op(op.clone());
         assert_eq!(shard.kept_versions("/f"), [3, 2], "{op:?}");
     }

@@ -216,7 +216,7 @@ impl Exporter<'_> {
                     if !self.next_version(&link, *inode, file)? {
                         return Ok(false);
                     }
-                    self.cursor.versions = self.cursor.versions + 1;
+                    self.cursor.versions += 1;
                     self.cursor.pages = 0;
                 }
                 self.cursor.versions = 0;

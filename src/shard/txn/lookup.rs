@@ -146,8 +146,8 @@ pub(super) fn export_slots(
                 next = Some(Bytes::copy_from_slice(key));
                 return Ok(false);
             }
-            rows = rows + 1;
-            bytes = bytes + row.len();
+            rows += 1;
+            bytes += row.len();
             add_row(&mut piece, key, row).map(|()| true)
         })?;
     }

@@ -71,8 +71,8 @@ pub(super) fn prepare(
         let (op, half) = &request.ops[at];
         move_across::run_part(batch, &caller, op, half.as_ref())
     };
-    let ops = (request.ops.len(), request.atomic);
-    let (mut trial, left) = trial::run(batch, ops, &request.not_empty, run_op)?;
+    let count = request.ops.len();
+    let (mut trial, left) = trial::run(batch, count, request.atomic, &request.not_empty, run_op)?;
     let results = request.ops.iter().zip(&trial.results);
     let accepted = results.filter(|(_, result)| result.is_ok() && !trial.is_aborted);
     let mut prepared = Prepared {

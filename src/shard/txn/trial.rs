@@ -52,7 +52,8 @@ pub(super) type UnusedIds = (IdRange, Option<IdRange>);
 /// the ids that were left.
 pub(super) fn run(
     batch: &mut WriteBatch<'_>,
-    (count, atomic): (usize, bool),
+    count: usize,
+    atomic: bool,
     not_empty: &BTreeMap<GroupId, u64>,
     mut run_op: impl FnMut(&mut WriteBatch<'_>, usize) -> Result<OpResult>,
 ) -> Result<(Trial, UnusedIds)> {
@@ -89,9 +90,11 @@ pub fn of_request(view: &dyn KeyspaceRead, request: &Request) -> Result<Trial> {
     batch.start_trial_budget();
     let tokens = tokens_of(&request.mutation).unwrap_or_default();
     let caller = caller_of(request, &tokens);
-    let ops = (request.mutation.ops.len(), request.mutation.atomic);
+    let count = request.mutation.ops.len();
+    let atomic = request.mutation.atomic;
+    let not_empty = &request.cross_shard.not_empty;
     let run_op = |batch: &mut WriteBatch<'_>, at| move_across::run_op(batch, &caller, request, at);
-    Ok(run(&mut batch, ops, &request.cross_shard.not_empty, run_op)?.0)
+    Ok(run(&mut batch, count, atomic, not_empty, run_op)?.0)
 }
 
 /// Returns the operations of a request that its coordinator would reject at shard time `now` for a

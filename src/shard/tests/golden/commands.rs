@@ -87,7 +87,9 @@ fn request() -> Request {
 
 #[test]
 fn command_encoding_is_stable() {
-    let (time, wall, user) = (ShardTime(1), time(2), Uid(3));
+    let wall = time(2);
+    let time = ShardTime(1);
+    let user = Uid(3);
     let proposal = Proposal {
         time,
         wall,

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::read;
 use crate::testing::{
-    TestShard, ann, bob, mkdir, path, put, remove, set_attrs, set_policy, undelete, write,
+    TestShard, ann, bob, mkdir, path, remove, set_attrs, set_policy, undelete, write,
 };
 use crate::tests::content_support::keeping;
 use crate::tests::lease_support::acquire;

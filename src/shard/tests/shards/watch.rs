@@ -6,7 +6,7 @@ use crate::schema::keys;
 use crate::schema::records::ChangeRow;
 use crate::schema::steps::{RecoveryStep, TxnStep};
 use crate::testing::{
-    TestShard, admin, bob, mkdir, mkdir_all, path, put, remove, rename, set_attrs, undelete,
+    TestShard, admin, bob, mkdir_all, path, put, remove, rename, set_attrs, undelete,
 };
 use crate::tests::shards::shard_set::{FIRST, ShardSet, policy};
 use crate::watch::{changes, in_doubt, position};

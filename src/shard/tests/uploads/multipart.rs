@@ -94,7 +94,7 @@ fn uploads(shard: &TestShard, dir: &str) -> (Vec<String>, usize) {
             panic!("not a page of uploads");
         };
         paths.extend(page.uploads.iter().map(|upload| upload.path.to_string()));
-        pages = pages + 1;
+        pages += 1;
         from = page.next;
     }
     paths.sort();
