@@ -382,13 +382,10 @@ impl ReferenceDir {
                     }
                 }
             },
+            Operation::Mkdir { name } if self.names.contains_key(&name) => rejected(Code::Exists),
             Operation::Mkdir { name } => {
-                if self.names.contains_key(&name) {
-                    rejected(Code::Exists)
-                } else {
-                    self.names.insert(name, None);
-                    Response::Done
-                }
+                self.names.insert(name, None);
+                Response::Done
             }
             Operation::Rmdir { name } => match self.names.get(&name) {
                 None => rejected(Code::NotFound),
