@@ -49,10 +49,8 @@ fn doctor_finds_a_low_limit_and_a_dead_node_and_needs_no_quorum() {
     let pid = cluster.pid(1) as i32;
     let unused = std::ptr::null_mut();
     // SAFETY: the call only reads `limit`.
-    assert_eq!(
-        unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limit, unused) },
-        0
-    );
+    let status = unsafe { libc::prlimit(pid, libc::RLIMIT_NOFILE, &limit, unused) };
+    assert_eq!(status, 0);
     let found = findings(cluster.dfs(&["--json", "doctor", "--timeout", "20s"]));
     assert_has(
         &found,
