@@ -84,13 +84,14 @@ def repair(bench):
         cluster.dfs("put", write_random(bench.memory / "file", bench.scaled(128) * MIB), f"/{number}")
     cluster.wait_until_healthy(120)
     lost = cluster.nodes[3]
+    chunk_bytes = next(it["chunk_bytes"] for it in cluster.json("status")["nodes"] if it["node"] == lost.id)
     lost.kill()
     start = time.monotonic()
     # Replicas count as missing only after the node has been marked offline.
     cluster.wait_for_status(missing, "replicas are missing")
     cluster.wait_for_status(lambda status: missing(status) == 0, "the repair ends", 600)
     bench.record("repair of a lost fourth node, including 5 s of detection", time.monotonic() - start, "s")
-    bench.record("data on that node", int(run("du", "-sm", lost.data).stdout.split()[0]), "MiB")
+    bench.record("chunks on that node", chunk_bytes / MIB, "MiB")
     cluster.dfs("fsck")
 
 

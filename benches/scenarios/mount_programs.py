@@ -55,7 +55,9 @@ def one_round(bench, system, number):
         top.mkdir()
         os.sync()
         bench.time(f"`tar x` of {files:,} files", sh, f"tar xf {source}/tree.tar; sync -f .", top)
-        bench.time("`git clone` of them", sh, f"git clone --no-local {source} clone; sync -f .", top)
+        bench.time(
+            "`git clone` of them", sh, f"git clone --template= --no-local {source} clone; sync -f .", top
+        )
         # git reads a file again until its index is newer than that file by a whole second.
         time.sleep(1)
         sh("git status", top / "clone")

@@ -25,10 +25,10 @@ def transfers(bench):
     cluster = rack.cluster()
     ideal_seconds = bench.scaled(5)
     for mbits in [1, 8, 100]:
+        # The burst passes at once, so it must be small against the file.
+        limit = f"rate {mbits}mbit burst {bench.mtu + 500 * mbits} latency 200ms"
         for machine, device in SENDERS.values():
-            rack.run(
-                machine, f"tc qdisc replace dev {device} root tbf rate {mbits}mbit burst 16k latency 200ms"
-            )
+            rack.run(machine, f"tc qdisc replace dev {device} root tbf {limit}")
         size = mbits * ideal_seconds * 125_000
         file = write_random(bench.memory / str(mbits), size)
         for verb, *paths in [("put", file, f"/{mbits}"), ("get", f"/{mbits}", f"{file}.copy")]:

@@ -71,7 +71,10 @@ def test_the_smallest_node_serves_many_transfers_within_its_shares(new_cluster):
 
     assert gauges("limit_bytes") == limits
     headers = {"content-length": len(content)}
-    with cluster.start_raw("PUT", f"/{bucket}/stalled", headers=headers) as stalled, ThreadPoolExecutor() as pool:
+    with (
+        cluster.start_raw("PUT", f"/{bucket}/stalled", headers=headers) as stalled,
+        ThreadPoolExecutor() as pool,
+    ):
         stalled.sendall(content[:MIB])
         until(lambda: gauges("used_bytes")["upload"] == limits["upload"], "the stalled upload has the share")
         transfers = [pool.submit(round_trip, number) for number in range(4)]
