@@ -1,5 +1,6 @@
 """The gateways while the certificates of their nodes are renewed and expire."""
 
+import datetime
 import os
 import shutil
 from pathlib import Path
@@ -14,16 +15,19 @@ pytestmark = pytest.mark.slow
 NODE_DAYS = 3650
 
 
-def test_a_gateway_outlives_the_certificate_that_its_node_started_with():
+def test_a_gateway_outlives_the_certificate_that_its_node_started_with(monkeypatch):
     provide("need", "faketime", "faketime")
     prefix = Path(shutil.which("faketime")).resolve().parents[1]
     library = next(prefix.glob("lib*/**/faketime/libfaketimeMT.so.1"))
     with Cluster(os.environ["DFS"]) as cluster:
         clock = cluster.dir / "clock"
 
-        def set_clock(days_ago):
-            clock.with_suffix(".new").write_text(f"-{days_ago}d")
+        def set_clock(days_ahead):
+            clock.with_suffix(".new").write_text(f"+{days_ahead}d")
             clock.with_suffix(".new").replace(clock)
+            # S3 signatures must have the nodes' date.
+            now = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days_ahead)
+            monkeypatch.setattr("botocore.auth.get_current_datetime", lambda: now)
 
         cluster.env |= {
             "LD_PRELOAD": str(library),
@@ -31,15 +35,15 @@ def test_a_gateway_outlives_the_certificate_that_its_node_started_with():
             "FAKETIME_CACHE_DURATION": "1",
             "DONT_FAKE_MONOTONIC": "1",
         }
-        set_clock(days_ago=NODE_DAYS + 10)
+        set_clock(days_ahead=0)
         cluster.start()
-        set_clock(days_ago=20)
+        set_clock(days_ahead=NODE_DAYS - 10)
         for node in cluster.nodes:
-            until(lambda: "certificate was renewed" in node.log(), "the node renews", seconds=180)
+            until(lambda: "node's certificate was renewed" in node.log(), "the node renews", seconds=180)
 
         # The first certificates have now expired. Only a new connection presents one again, and an
         # object of this size must be written to at least one of the restarted nodes.
-        set_clock(days_ago=0)
+        set_clock(days_ahead=NODE_DAYS + 10)
         for node in cluster.nodes[1:]:
             node.stop()
             node.start()
