@@ -1,7 +1,7 @@
 //! Tests `dfs sync`. Most tests run in both directions.
 
-use crate::get_tree::{describe, set_mode, set_mtime, source_tree};
-use crate::handle::connect;
+use crate::files::get_tree::{describe, set_mode, set_mtime, source_tree};
+use crate::files::handle::connect;
 use crate::support::cluster::HEALTHY_WITHIN;
 use crate::support::{CommandResult, Node, bytes, until};
 use dfs_client::types::DfsPath;

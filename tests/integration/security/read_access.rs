@@ -446,7 +446,7 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
 
 #[test]
 fn the_security_document_says_what_guards_each_request() {
-    let document = include_str!("../../docs/design/security/overview.md");
+    let document = include_str!("../../../docs/design/security/overview.md");
     for name in variants(serde_json::from_str::<ClientRequest>("\"?\"")) {
         assert!(document.contains(&format!("`{name}`")), "{name}");
     }

@@ -1,6 +1,6 @@
 //! Tests `dfs watch`, the library's watch and the mirror of `examples/` against real nodes.
 
-#[path = "../../examples/coordination/mirror.rs"]
+#[path = "../../../examples/coordination/mirror.rs"]
 #[expect(dead_code, reason = "`run` never returns")]
 mod mirror;
 

@@ -1,13 +1,13 @@
 //! Runs the code of `examples/coordination/` against a real node. Its modules are compiled into
 //! this program, so the test needs no other.
 
-#[path = "../../examples/coordination/counter.rs"]
+#[path = "../../../examples/coordination/counter.rs"]
 mod counter;
-#[path = "../../examples/coordination/election.rs"]
+#[path = "../../../examples/coordination/election.rs"]
 #[expect(dead_code, reason = "`run` never returns")]
 mod election;
 
-use crate::handle::connect;
+use crate::files::handle::connect;
 use crate::support::Node;
 use dfs_client::Code;
 use dfs_client::types::DfsPath;

@@ -1,6 +1,6 @@
 //! Locks, from the command line and through the client library.
 
-use crate::handle::connect;
+use crate::files::handle::connect;
 use crate::support::cluster::Cluster;
 use crate::support::{CommandResult, Node, command_result, program, until};
 use dfs_client::types::{DfsPath, ReadLevel};

@@ -1,0 +1,14 @@
+//! Clusters: membership, shards, read levels, and what an operator sees and steers.
+
+mod events;
+mod five_nodes;
+mod joining;
+mod membership;
+mod metrics;
+mod read_levels;
+mod shards;
+mod space;
+mod startup;
+mod status;
+mod steering;
+mod three_nodes;

@@ -1,0 +1,14 @@
+//! Files and directories: transfers, handles, sync, locks, watches and repeated commands.
+
+mod compose;
+mod examples;
+mod get_tree;
+mod handle;
+mod locks;
+mod long_reads;
+mod one_node;
+mod op_ids;
+mod put_tree;
+mod sync;
+mod verbs;
+mod watch;
