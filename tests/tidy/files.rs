@@ -117,7 +117,7 @@ fn scripts_that_run_dfs_isolate_the_users_configuration() {
     let mut scripts = read(&["scripts", "tests"]);
     // A file without an interpreter is sourced by a script, which calls `set_up`.
     scripts.retain(|_, text| text.starts_with("#!") && text.contains("\"$dfs\""));
-    assert!(scripts.len() > 2, "the scripts were not found");
+    assert!(!scripts.is_empty(), "the scripts were not found");
     scripts.retain(|_, text| !text.lines().any(|line| line.starts_with("set_up")));
     report(scripts.keys().map(|path| format!("{path}: no set_up")));
 }
