@@ -209,7 +209,7 @@ impl Iterator for LocalWalk {
             };
             let local = dir.entry.local.join(&name);
             let remote = remote_path(&dir.entry.remote, &name);
-            // Skip an excluded name before its `stat`, which could hang on a dead mount.
+            // Skip an excluded name before its `stat`, which a dead mount could block.
             if !self.is_excluded(&local, false)
                 && let Some(walked) = self.visit(&name, local, remote)
             {

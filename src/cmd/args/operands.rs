@@ -4,8 +4,6 @@
 
 use dfs_core::error::{Error, Result};
 use std::ffi::OsStr;
-use std::io::{self, Read};
-use std::path::Path;
 
 /// Splits the paths into at least one source and the target, which is last. `target` is the
 /// target's name in the help text.
@@ -35,14 +33,6 @@ pub fn not_utf8(typed: &OsStr) -> Error {
     Error::usage("bad path (not UTF-8)")
         .at(typed.to_string_lossy())
         .hint("names in the cluster are UTF-8; rename it")
-}
-
-/// Reads at most `bytes_max` of a text file, or of standard input for `-`. Blocking.
-pub fn read_text(file: &Path, bytes_max: u64) -> io::Result<String> {
-    if file == Path::new("-") {
-        return io::read_to_string(io::stdin().take(bytes_max));
-    }
-    io::read_to_string(std::fs::File::open(file)?.take(bytes_max))
 }
 
 #[cfg(test)]

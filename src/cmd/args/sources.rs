@@ -3,6 +3,7 @@
 use crate::args::targets::{self, Plan, SourceOperand, Target};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::DfsPath;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// How a local source is uploaded.
@@ -69,6 +70,14 @@ fn resolve_dots(local: &Path) -> PathBuf {
         Some(_) => local.into(),
         None => local.canonicalize().unwrap_or_else(|_| local.into()),
     }
+}
+
+/// Reads at most `bytes_max` of a text file, or of standard input for `-`. Blocking.
+pub fn read_text(file: &Path, bytes_max: u64) -> io::Result<String> {
+    if file == Path::new("-") {
+        return io::read_to_string(io::stdin().take(bytes_max));
+    }
+    io::read_to_string(std::fs::File::open(file)?.take(bytes_max))
 }
 
 #[cfg(test)]

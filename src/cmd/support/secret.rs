@@ -1,6 +1,6 @@
 //! Reads join tokens and secret keys from where other users of the machine cannot see them.
 
-use crate::args::operands::read_text;
+use crate::args::sources::read_text;
 use crate::support::context::{Context, env_var};
 use dfs_core::error::{Error, Result};
 use std::path::{Path, PathBuf};

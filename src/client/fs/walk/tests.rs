@@ -8,7 +8,7 @@ use crate::{Client, Excludes, GetOptions, NoProgress, PutOptions};
 use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{FileId, Precondition};
 use dfs_proto::Removal;
-use dfs_shard::testing::remove;
+use dfs_shard::testing::{mkdir, remove};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -22,8 +22,11 @@ async fn cluster_with(fan_outs: &[usize]) -> (TestCluster, Client) {
     for count in fan_outs {
         let below = |dir| (0..*count).map(move |n| format!("{dir}/{n:04}"));
         level = level.iter().flat_map(below).collect();
-        for dir in &level {
-            cluster.state().shard.mkdir(dir);
+        // In batches, because the test shard checks all its records after each request.
+        for dirs in level.chunks(256) {
+            let shard = &mut cluster.state().shard;
+            let request = shard.request(dirs.iter().map(|dir| mkdir(dir)).collect());
+            assert!(shard.send(request).iter().all(Result::is_ok));
         }
     }
     let client = cluster.client(None).await;
@@ -87,7 +90,7 @@ async fn a_walk_is_depth_first_in_name_order_and_leaves_each_directory() {
     cluster
         .state()
         .shard
-        .put("/d/t/0000/f", "", Precondition::Any);
+        .put("/d/t/0000/f", "", Precondition::Absent);
     let steps = render(start_walk(&client)).await.unwrap();
     assert_eq!(steps, "1/0 2/0/0 < 2/0/f. < 1/1. 2/1/0. < <");
     let missing = client.fs().walk(path("/d/none"), WalkOptions::default());
@@ -121,7 +124,7 @@ async fn a_walk_on_demand_sees_removed_and_replaced_directories_as_empty() {
     cluster
         .state()
         .shard
-        .put("/d/t/0001", "", Precondition::Any);
+        .put("/d/t/0001", "", Precondition::Absent);
     assert_eq!(render(walk).await.unwrap(), "1/0 < 1/1 < 1/2. 2/2/0. < <");
 }
 

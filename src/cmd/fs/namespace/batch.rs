@@ -1,7 +1,7 @@
 //! `dfs batch`: parses a file of JSON operations and submits them as one atomic batch.
 
 use crate::args::globals::OpFlag;
-use crate::args::operands::read_text;
+use crate::args::sources::read_text;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, lock_tokens};
 use crate::support::progress::Bar;
