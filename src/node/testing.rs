@@ -171,7 +171,7 @@ pub async fn join(
         zone: String::new(),
         rack: String::new(),
         weight: 1,
-        version: "0".into(),
+        version: env!("CARGO_PKG_VERSION").into(),
         pin: None,
     };
     let (credentials, joined) =

@@ -24,9 +24,8 @@ const WITHDRAWN: &[(&str, &str)] = &[
         "attached to",
     ),
     ("rehang, rehung", "reattach"),
-    ("mount log", "junction log"),
     (
-        "child mount, shard mounted, shards mounted, shard is mounted, shards are mounted",
+        "shard mounted, shards mounted, shard is mounted, shards are mounted",
         "junction, attached",
     ),
     ("slow line, far line, fast line", "link"),

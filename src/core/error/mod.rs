@@ -15,6 +15,7 @@ mod code;
 pub mod compat;
 mod reason;
 mod report;
+mod unsupported;
 mod watch;
 mod wording;
 

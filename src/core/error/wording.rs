@@ -254,7 +254,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::TxnInDoubt => "a cross-shard transaction is still in progress",
         R::AlreadyShardRoot => "a shard begins here already",
         R::NotShardRoot => "no shard begins here",
-        R::HasChildShards => "other shards are attached in it or in its trash",
+        R::HasChildShards => "other shards are attached to it or to its trash",
         R::HasUploads => "an upload is in progress in it",
         R::TooLargeToMerge { max } => {
             return format!(

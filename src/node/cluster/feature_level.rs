@@ -1,5 +1,5 @@
 //! The cluster's feature level, which decides when new messages and log entries may be used, and
-//! the refusal of nodes that are too old.
+//! the rejection of nodes that are too old.
 
 use crate::cluster::component::Cluster;
 use crate::replica::group::Group;

@@ -53,7 +53,7 @@ pub enum FaultKind {
     /// One host or all move away, to unequal round trips of up to 200 ms.
     Distance,
     /// A host's uplink is limited to a few Mbit/s.
-    SlowLine,
+    SlowLink,
     /// The leader turns deaf or mute, or loses some of its links.
     LeaderCut,
     /// Two of five nodes lose their disks at the same moment.

@@ -312,7 +312,7 @@ impl ScheduleBuilder {
                 }
             }
             FaultKind::Distance
-            | FaultKind::SlowLine
+            | FaultKind::SlowLink
             | FaultKind::LeaderCut
             | FaultKind::DoubleLoss
             | FaultKind::HungDisk

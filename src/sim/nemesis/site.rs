@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The kinds that apply to a cluster of any size.
 const KINDS: [FaultKind; 3] = [
     FaultKind::Distance,
-    FaultKind::SlowLine,
+    FaultKind::SlowLink,
     FaultKind::ChunkDiskLoss,
 ];
 
@@ -71,7 +71,7 @@ pub fn actions(
             };
             far.map(move_away).collect()
         }
-        FaultKind::SlowLine => vec![FaultAction::Uplink {
+        FaultKind::SlowLink => vec![FaultAction::Uplink {
             host,
             bits_per_second: rng.random_range(1_000_000..8_000_000),
         }],

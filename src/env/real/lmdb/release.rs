@@ -225,12 +225,12 @@ mod tests {
         drop(engine);
         for seed in 0..12 {
             let rng = SeededRng::new(seed);
-            let mut image = versions[0].clone();
-            for (number, page) in image.chunks_mut(page_bytes).enumerate().skip(2) {
+            let mut on_disk = versions[0].clone();
+            for (number, page) in on_disk.chunks_mut(page_bytes).enumerate().skip(2) {
                 let version = &versions[(rng.u64() % 3) as usize];
                 page.copy_from_slice(&version[number * page_bytes..][..page_bytes]);
             }
-            std::fs::write(&data, image).unwrap();
+            std::fs::write(&data, on_disk).unwrap();
             assert_eq!(pages::find_corruption(&data).unwrap(), None, "seed {seed}");
             let engine = LmdbEngine::open(dir.path(), MAP_BYTES).unwrap();
             engine.release_free_space().unwrap();

@@ -1,4 +1,4 @@
-//! The cluster's feature level, and the refusal of data and nodes from before dfs 0.21.
+//! The cluster's feature level, and the rejection of data and nodes from before dfs 0.21.
 
 use crate::boot::data_dir;
 use crate::caller::Caller;
