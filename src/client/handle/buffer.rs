@@ -62,7 +62,8 @@ impl Buffer {
             return Pushed::Needs((at + len).next_power_of_two() - permit.bytes() as usize);
         }
         block.bytes.extend_from_slice(&data[..len]);
-        let (at, is_full) = (at as u64, at + len == bytes_max);
+        let is_full = at + len == bytes_max;
+        let at = at as u64;
         Pushed::Taken { at, len, is_full }
     }
 

@@ -8,6 +8,7 @@
 //! - [`compat`]: hides new reasons from builds that cannot decode them.
 //! - `reason`: the exact causes. Shards store these, without any text.
 //! - `report`: [`Error`] itself.
+//! - `unsupported`: the errors for versions that are too old or too new.
 //! - `watch`: the reasons for which a watch ends.
 //! - `wording`: the message and hint for each reason.
 

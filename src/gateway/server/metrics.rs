@@ -1,6 +1,5 @@
 //! Counts the connections, requests and bytes of the gateways.
 
-use crate::handler::Reply;
 use dfs_client::{MemoryPool, ShareStats};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -110,7 +109,7 @@ pub struct Meter {
 
 impl Meter {
     /// Counts a request whose response headers were ready after `took`.
-    pub(crate) fn record_request(&self, reply: &mut Reply, took: Duration) {
+    pub(crate) fn record_request<B>(&self, reply: &mut http::Response<B>, took: Duration) {
         let operation = reply.extensions_mut().remove::<Operation>();
         let operation = operation.map_or("other".into(), |it| it.0);
         let labels = [("gateway", self.gateway.into()), ("operation", operation)];

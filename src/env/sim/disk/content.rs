@@ -171,7 +171,8 @@ mod tests {
 
     fn apply_to_model(model: &mut Vec<u8>, step: &Step) {
         let fill = |model: &mut Vec<u8>, from: u64, data: &[u8]| {
-            let (from, end) = (from as usize, from as usize + data.len());
+            let from = from as usize;
+            let end = from + data.len();
             if !data.is_empty() {
                 model.resize(model.len().max(end), 0);
                 model[from..end].copy_from_slice(data);

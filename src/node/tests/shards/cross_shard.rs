@@ -216,7 +216,9 @@ fn random_op(next: &mut impl FnMut(u64) -> u64) -> Op {
         let depth = [1, 2, 2, 3][next(4) as usize];
         String::from_iter((0..depth).map(|_| ["/a", "/b", "/c"][next(3) as usize]))
     };
-    let (at, to) = (at(), at());
+    let first = at();
+    let to = at();
+    let at = first;
     let keep_versions = Some(3 + next(3) as u32);
     match next(16) {
         0..=3 => mkdir_all(&at),
