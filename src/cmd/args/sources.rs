@@ -1,4 +1,4 @@
-//! Checks the local sources of `dfs put` before anything is sent.
+//! Local input: checks the sources of `dfs put` before anything is sent, and reads small files.
 
 use crate::args::targets::{self, Plan, SourceOperand, Target};
 use dfs_core::error::{Error, Result};
