@@ -24,6 +24,7 @@ signal.signal(signal.SIGQUIT, signal.SIG_DFL)
 @contextlib.contextmanager
 def _running(**options):
     with Cluster(os.environ["DFS"]) as cluster:
+        cluster.env["DFS_LOG_SEGMENT_SIZE"] = "2MiB"  # Every start fills two segments with zeros.
         cluster.start(**options)
         yield cluster
 

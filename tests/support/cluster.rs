@@ -486,6 +486,7 @@ pub fn command_in(dir: &Path, args: &[&str]) -> Command {
     command
         .current_dir(dir)
         .env_clear()
+        .env("DFS_LOG_SEGMENT_SIZE", "2MiB")
         .env("HOME", dir)
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
         .stdin(Stdio::null())

@@ -175,6 +175,7 @@ impl Node {
         command
             .current_dir(self.home.path())
             .env_clear()
+            .env("DFS_LOG_SEGMENT_SIZE", "2MiB")
             .env("HOME", self.home.path())
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .stdin(Stdio::null())

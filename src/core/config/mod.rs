@@ -102,6 +102,8 @@ pub struct ServerConfig {
     pub flush_bytes: Option<u64>,
     /// `flush_after`: age of the oldest unflushed change that triggers a flush.
     pub flush_after: Option<Duration>,
+    /// `log_segment_size`: size in bytes of a new segment of the write-ahead log.
+    pub segment_bytes: Option<u64>,
     /// `offline_after`: how long a node may be unresponsive before its chunks are copied elsewhere.
     pub offline_after: Option<Duration>,
     /// `lease_reads`: whether a leader with a valid lease serves reads without contacting a quorum.
@@ -175,6 +177,8 @@ const KEYS: &[Key] = keys! { |text|
     server "upload_ttl": policy.upload_ttl_ms = millis(positive_duration(text)?);
     server "flush_size": flush_bytes = size_between(text, l::MIB, l::GIB)?;
     server "flush_after": flush_after = positive_duration(text)?;
+    server "log_segment_size":
+        segment_bytes = size_between(text, l::MIB, l::SEGMENT_BYTES)?.next_multiple_of(l::MIB);
     server "offline_after": offline_after = positive_duration(text)?;
     server "max_failures": max_failures = values::failures(text)?;
     server "lease_reads": lease_reads = yes_or_no(text)?;
@@ -317,6 +321,7 @@ impl ServerConfig {
             policy: self.policy,
             flush_bytes: self.flush_bytes.unwrap_or(memory.flush_bytes()),
             flush_after: self.flush_after.unwrap_or(l::FLUSH_AFTER),
+            segment_bytes: self.segment_bytes.unwrap_or(l::SEGMENT_BYTES),
             offline_after: self.offline_after.unwrap_or(l::OFFLINE_AFTER),
             lease_reads: self.lease_reads.unwrap_or(true),
             congestion: self.congestion.unwrap_or_default(),

@@ -39,6 +39,8 @@ pub struct ServerSettings {
     pub flush_bytes: u64,
     /// Age of the oldest unflushed change that triggers a flush.
     pub flush_after: Duration,
+    /// Size in bytes of a new segment of the write-ahead log.
+    pub segment_bytes: u64,
     /// A node that is unresponsive for this long is offline, and its chunks are copied elsewhere.
     pub offline_after: Duration,
     /// Whether a leader with a valid lease serves reads without contacting a quorum. Disable it if

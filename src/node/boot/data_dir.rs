@@ -436,6 +436,7 @@ fn core_options(settings: &ServerSettings) -> CoreOptions {
     options.flush.bytes = usize::try_from(settings.flush_bytes).unwrap_or(usize::MAX);
     options.flush.after = settings.flush_after;
     options.wal.cache_bytes = settings.memory.log_cache_bytes();
+    options.wal.segment_bytes = settings.segment_bytes;
     options
 }
 

@@ -102,6 +102,7 @@ impl Node {
         command
             .env("HOME", &self.home)
             .env("DFS_CONFIG", "/dev/null");
+        command.env("DFS_LOG_SEGMENT_SIZE", "2MiB");
         command.args(["serve", "--name", self.name, "--zone", &self.zone, "--data"]);
         command.arg(self.data());
         let DemoAddresses { listen, http, s3 } = self.addresses;

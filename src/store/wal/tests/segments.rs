@@ -483,3 +483,25 @@ fn restarts_without_writes_reuse_one_segment() {
         assert_eq!(all(&wal, G1).await.unwrap(), both);
     });
 }
+
+#[test]
+fn the_segment_size_may_change_between_starts_and_be_smaller_than_an_entry() {
+    run(async {
+        let mut disk = SimDisk::new(1);
+        let mut written: Vec<LogEntry> = Vec::new();
+        for kib in [32, 4, 64, 8, 4] {
+            let mut options = options();
+            options.segment_bytes = kib << 10;
+            let (env, _) = sim::env_on(1, disk.clone());
+            let wal = Wal::open_with(env, Path::new(DIR), options).await.unwrap();
+            for len in [100, 20_000, 3_000, 3_000] {
+                let next = sized_entry(G1, 1, written.len() as u64 + 1, len);
+                append(&wal, G1, vec![next.clone()]).await.unwrap();
+                written.push(next);
+            }
+            assert_eq!(all(&wal, G1).await.unwrap(), written, "{kib} KiB");
+            wal.close().await;
+            disk = disk.kill();
+        }
+    });
+}
