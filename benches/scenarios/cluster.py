@@ -10,7 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from bench import STEADY, create_empty_files, load, once, seconds_of, write_tree
-from e2e.harness import MIB, run, write_random
+from e2e.harness import MIB, run, until, write_random
 
 CHUNK_MIB = 16
 
@@ -79,20 +79,27 @@ def repair(bench):
     def missing(status):
         return status["ring"]["under_replicated"] - status["ring"]["without_node"]
 
+    def has_offline_node(status):
+        return any(node["state"] == "offline" for node in status["nodes"])
+
+    def repaired_at():
+        cluster.wait_for_status(lambda status: missing(status) == 0, "the repair ends", 600)
+        now = time.monotonic()
+        # The status adds up the nodes' last reports, so it can be 0 before all nodes have counted.
+        return cluster.dfs("fsck", status=None).returncode == 0 and now
+
     cluster = bench.cluster(4, STEADY | {"DFS_OFFLINE_AFTER": "5s"})
     for number in range(8):
         cluster.dfs("put", write_random(bench.memory / "file", bench.scaled(128) * MIB), f"/{number}")
     cluster.wait_until_healthy(120)
     lost = cluster.nodes[3]
-    chunk_bytes = next(it["chunk_bytes"] for it in cluster.json("status")["nodes"] if it["node"] == lost.id)
     lost.kill()
     start = time.monotonic()
     # Replicas count as missing only after the node has been marked offline.
-    cluster.wait_for_status(missing, "replicas are missing")
-    cluster.wait_for_status(lambda status: missing(status) == 0, "the repair ends", 600)
-    bench.record("repair of a lost fourth node, including 5 s of detection", time.monotonic() - start, "s")
-    bench.record("chunks on that node", chunk_bytes / MIB, "MiB")
-    cluster.dfs("fsck")
+    cluster.wait_for_status(has_offline_node, "the node is offline")
+    end = until(repaired_at, "fsck finds no problem", 120)
+    bench.record("repair of a lost fourth node, including 5 s of detection", end - start, "s")
+    bench.record("size of all files in that cluster", 8 * bench.scaled(128), "MiB")
 
 
 @once
