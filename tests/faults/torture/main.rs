@@ -44,7 +44,9 @@ const GREEN_WITHIN: Duration = Duration::from_secs(180);
 /// A run of at least this many minutes must have split and merged shards; otherwise it did not test
 /// them.
 const SHARD_OPS_REQUIRED_FROM_MINUTES: f64 = 5.0;
-const SETTINGS: [(&str, &str); 3] = [
+const SETTINGS: [(&str, &str); 4] = [
+    // The default, which `Cluster` would otherwise lower.
+    ("DFS_LOG_SEGMENT_SIZE", "64MiB"),
     ("DFS_CHUNK_SIZE", "1MiB"),
     ("DFS_OFFLINE_AFTER", "15s"),
     // About the entries of two clients, so that automatic splits happen too.
