@@ -61,13 +61,13 @@ check_sources &>"$work/sources.log" &
 sources_job=$!
 
 step cargo fmt --all --check
-step cargo clippy --locked --workspace --all-targets -- -D warnings
-RUSTDOCFLAGS="-D warnings" step cargo doc --locked --workspace --no-deps --document-private-items --lib
+step cargo clippy --locked --profile ci --workspace --all-targets -- -D warnings
+RUSTDOCFLAGS="-D warnings" step cargo doc --locked --profile ci --workspace --no-deps --document-private-items --lib
 finish_sources
 # Many tests of real clusters spend their time waiting for timeouts, so run more tests than cores.
-step cargo nextest run --locked --workspace --test-threads $(($(nproc) + 4))
+step cargo nextest run --locked --cargo-profile ci --workspace --test-threads $(($(nproc) + 4))
 record_rust_skips
-step cargo test --locked --workspace --doc
+step cargo test --locked --profile ci --workspace --doc
 # The integration tests have built this binary. Each of the three workers has one shared cluster.
-DFS=${CARGO_TARGET_DIR:-target}/debug/dfs step tests/e2e/run.sh --quick -q -n 3 --dist loadfile --no-loadscope-reorder
+DFS=${CARGO_TARGET_DIR:-target}/ci/dfs step tests/e2e/run.sh --quick -q -n 3 --dist loadfile --no-loadscope-reorder
 report_skips
