@@ -94,7 +94,7 @@
 //! extents per file, regardless of file size. A tree download holds one listing page per open
 //! directory level, regardless of directory size, and its [`TreeWalk`] at most 128 more.
 //! [`Objects::put`], [`Input::Body`] and [`Object::read`] hold up to 256 KiB for each
-//! call outside the pool.
+//! call outside the pool. A get and a put from a pipe are bounded only by their own windows.
 //!
 //! # Layout
 //! From the top layer down:

@@ -21,7 +21,7 @@ pub(crate) struct Download<'a> {
     pub(super) options: &'a GetOptions,
     pub(super) progress: &'a dyn Progress,
     pacer: Pacer,
-    /// The download's part of the `read` share.
+    /// The download's window. It must not wait for the `read` share, which stalled streams may fill.
     memory: MemoryShare,
     /// Keep the copies that an earlier run has placed.
     keeps_copies: bool,
@@ -73,12 +73,13 @@ impl<'a> Download<'a> {
         options: &'a GetOptions,
         progress: &'a dyn Progress,
     ) -> Download<'a> {
+        let window = client.memory().read.limited_to(options.window_bytes);
         Download {
             client,
             options,
             progress,
             pacer: options.pacer(),
-            memory: client.memory().read.limited_to(options.window_bytes),
+            memory: window.without_outer_limits(),
             keeps_copies: false,
         }
     }

@@ -7,7 +7,7 @@ use crate::client::Client;
 use crate::testing::{CHUNK, INLINE, SecondShard, TestCluster};
 use crate::tests::{bytes, path, put};
 use crate::upload::pipeline::compose::PENDING_EXTENTS_MAX;
-use crate::{MemoryPool, Object, ObjectAttrs, ObjectTarget, OpIds, PutOptions};
+use crate::{GetOptions, MemoryPool, Object, ObjectAttrs, ObjectTarget, OpIds, PutOptions};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{EMBEDDED_BYTES_MAX, KIB, MIB, PIN_TTL_MS};
@@ -278,6 +278,46 @@ async fn a_stalled_read_keeps_its_version_and_blocks_no_other() {
     let rest: Vec<Bytes> = stalled.try_collect().await.unwrap();
     assert!([first.to_vec(), rest.concat()].concat() == data);
     assert_eq!(client.memory().read.stats().used_bytes, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_read_blocks_no_get() {
+    let (_cluster, client) = with_budget(16 * MIB, 2 * MIB).await;
+    let data = bytes(5 * MIB, 1);
+    put_body(&client, "/d/f", body(&data), None).await.unwrap();
+    let object = open(&client, "/d/f").await.unwrap();
+    let mut stalled = object.read(0..5 * MIB).unwrap();
+    stalled.try_next().await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("f");
+    let options = GetOptions::default();
+    let files = client.files();
+    let get = files.get_file(path("/d/f"), &out, &options, &NoProgress);
+    let got = timeout(Duration::from_secs(60), get).await;
+    got.expect("the get is not blocked").unwrap();
+    assert!(std::fs::read(&out).unwrap() == data);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_pipe_blocks_no_other_upload() {
+    let (_cluster, client) = with_budget(4 * MIB, 0).await;
+    let data = bytes(MIB, 1);
+    let (writer, idle) = tokio::io::duplex(1);
+    let mut pipe = tokio::io::AsyncReadExt::chain(&data[..], idle);
+    let input = Input::Reader(&mut pipe);
+    let options = PutOptions::default();
+    let files = client.files();
+    let piped = files.put(input, path("/d/piped"), &options, &NoProgress);
+    let other = async {
+        sleep(Duration::from_secs(1)).await;
+        let upload = put_body(&client, "/d/f", body(&data), None);
+        let done = timeout(Duration::from_secs(60), upload).await;
+        drop(writer);
+        done
+    };
+    let (piped, other) = tokio::join!(piped, other);
+    other.expect("the upload is not blocked").unwrap();
+    assert_eq!(piped.unwrap().size, MIB);
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,6 +95,15 @@ impl MemoryShare {
         }
     }
 
+    /// Returns this part without the limits above it, so that it neither waits for other parts nor
+    /// blocks them. Its permits still show in the gauges.
+    pub(crate) fn without_outer_limits(&self) -> MemoryShare {
+        MemoryShare {
+            limits: Arc::new([self.limits[0].clone()]),
+            ..self.clone()
+        }
+    }
+
     /// Returns the most bytes that this share, or this part of it, grants at a time.
     pub fn limit_bytes(&self) -> u64 {
         self.limit_bytes

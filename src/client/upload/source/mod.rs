@@ -155,7 +155,12 @@ impl<'a> UploadSource<'a> {
                     span,
                 }))
             }
-            UploadSource::Stream(stream) => stream.next_part(chunk_bytes, memory, member).await,
+            UploadSource::Stream(pipe) if member.is_none() => {
+                // An idle pipe keeps its permit for any time, which must not block other uploads.
+                let window = memory.without_outer_limits();
+                pipe.next_part(chunk_bytes, &window, None).await
+            }
+            UploadSource::Stream(body) => body.next_part(chunk_bytes, memory, member).await,
         }
     }
 
