@@ -68,7 +68,7 @@ pub enum FirstRead {
         /// The directory is the root of a walk.
         is_tree: bool,
     },
-    /// [`Fs::guess_kind`](crate::Fs::guess_kind).
+    /// The kind of an entry as the connected node has it, without a read barrier.
     Guess(DfsPath),
 }
 

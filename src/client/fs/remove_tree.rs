@@ -27,11 +27,11 @@ struct Remover<'a> {
 
 impl<'a> Fs<'a> {
     /// Removes a file, or a directory with all that the user may remove below it: in one step if the
-    /// shard accepts that, and otherwise as [`remove_by_entry`](Fs::remove_by_entry) does. With
-    /// `purge`, nothing goes to the trash.
+    /// shard accepts that, and otherwise entry by entry, which is not atomic. `on_failure` then gets
+    /// the error of each entry that stays. With `purge`, nothing goes to the trash.
     ///
     /// # Errors
-    /// As [`change`](Fs::change) and [`remove_by_entry`](Fs::remove_by_entry).
+    /// As [`change`](Fs::change); `partial` if entries stay.
     pub async fn remove_tree(
         self,
         path: &DfsPath,
