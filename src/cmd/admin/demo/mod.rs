@@ -42,7 +42,7 @@ dfs demo --nodes 5 --data ~/dfs-demo";
 /// restarted a little later. Ctrl-C stops all nodes.
 ///
 /// Your own identity and settings are not changed, and the nodes do not use them. Each node takes
-/// about 400MiB on disk, by default in $TMPDIR or /var/tmp.
+/// about 300MiB on disk, by default in $TMPDIR or /var/tmp.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
