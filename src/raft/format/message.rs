@@ -7,6 +7,7 @@
 use crate::format::stored::{self, StoredVote};
 use crate::types::{LogId, Types, Vote, log_id, position};
 use bytes::Bytes;
+#[cfg(any(test, feature = "testing"))]
 use dfs_core::codec;
 use dfs_core::codec::segments::Segments;
 use dfs_core::error::{Error, Result};
