@@ -84,9 +84,8 @@ def repair(bench):
 
     def repaired_at():
         cluster.wait_for_status(lambda status: missing(status) == 0, "the repair ends", 600)
-        now = time.monotonic()
         # The status adds up the nodes' last reports, so it can be 0 before all nodes have counted.
-        return cluster.dfs("fsck", status=None).returncode == 0 and now
+        return cluster.dfs("fsck", "--quick", status=None).returncode == 0 and time.monotonic()
 
     cluster = bench.cluster(4, STEADY | {"DFS_OFFLINE_AFTER": "5s"})
     for number in range(8):
