@@ -288,7 +288,9 @@ impl Server {
         // groups.
         let transfers =
             replicas.for_each_concurrent(CONCURRENT_TRANSFERS_MAX, async |(group, running)| {
-                if let Err(error) = running.raft().step_down(TRANSFER_TIMEOUT).await {
+                if running.raft().members().voters.len() > 1
+                    && let Err(error) = running.raft().step_down(TRANSFER_TIMEOUT).await
+                {
                     tracing::warn!(%group, %error, "leadership transfer failed");
                 }
             });
