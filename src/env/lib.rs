@@ -8,6 +8,7 @@
 //!   feature `testing`.
 //! - [`kv`]: the KV engine's trait and both implementations under one path.
 //! - [`metrics`]: instruments for Prometheus.
+//! - `throttle`: [`ScanThrottle`], which paces background scans.
 //! - `wait`: [`wait_until`], which waits for a condition without polling.
 //!
 //! Threads exist only inside the production implementations. Higher layers may not call
@@ -27,6 +28,7 @@ mod rng;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
 mod spawn;
+mod throttle;
 mod wait;
 
 pub use clock::{Clock, until_next_tick};
@@ -35,4 +37,5 @@ pub use engine::{KvEngine, KvOp, KvRead};
 pub use environment::Env;
 pub use rng::Rng;
 pub use spawn::Spawn;
+pub use throttle::ScanThrottle;
 pub use wait::wait_until;

@@ -1,7 +1,6 @@
 //! Background workers, and the runner that drives them and records what they do.
 
 pub(crate) mod detach;
-pub(crate) mod throttle;
 
 use dfs_env::Spawn;
 use futures::future::BoxFuture;

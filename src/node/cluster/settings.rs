@@ -2,10 +2,10 @@
 //! from the cluster view whenever they need one; only the metadata store is told.
 
 use crate::cluster::component::Cluster;
-use crate::worker::throttle::ScanThrottle;
 use dfs_core::config::cluster::{Setting, Values};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::FeatureLevel;
+use dfs_env::ScanThrottle;
 use dfs_proto::{NodeInfo, SettingsInfo, StoredSettings};
 use dfs_root::RootCommand;
 use std::sync::Arc;

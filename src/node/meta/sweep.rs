@@ -3,11 +3,11 @@
 //! machine checks each row again.
 
 use crate::replica::group::Group;
-use crate::worker::throttle::ScanThrottle;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::PURGE_BATCH_DEFAULT;
 use dfs_core::types::{ReadLevel, ShardTime};
+use dfs_env::ScanThrottle;
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::keys;

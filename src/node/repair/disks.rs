@@ -42,7 +42,12 @@ impl Worker for DiskDrainWorker {
     }
 
     async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
-        if let Err(error) = repair.storage.chunk_store().consolidate().await {
+        if let Err(error) = repair
+            .storage
+            .chunk_store()
+            .consolidate(&repair.throttle)
+            .await
+        {
             tracing::warn!(%error, "cannot move all chunks between the disks; retrying soon");
             errors.record(&error);
         }

@@ -8,6 +8,7 @@ use crate::chunks::disks::set::{ChunkDisks, Working};
 use crate::chunks::hash::{FIRST_HASH, next_page};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::ChunkHash;
+use dfs_env::ScanThrottle;
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,12 +22,12 @@ const CONCURRENCY: usize = 8;
 const STEP_BYTES: usize = 1 << 20;
 
 impl ChunkDisks {
-    /// Makes one pass over all chunks if any may be misplaced, at half speed, and takes the drained
-    /// disks out of the set. The next call retries what was left.
+    /// Makes one pass over all chunks if any may be misplaced, and takes the drained disks out of
+    /// the set. The next call retries what was left.
     ///
     /// # Errors
     /// The first error of a chunk; `no_space` ends the pass.
-    pub fn consolidate(&self) -> BoxFuture<'_, Result<()>> {
+    pub fn consolidate<'a>(&'a self, throttle: &'a ScanThrottle) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let Some(setup) = self.setup.get() else {
                 return Ok(());
@@ -34,7 +35,7 @@ impl ChunkDisks {
             if !self.needs_consolidation.swap(false, Ordering::AcqRel) {
                 return Ok(());
             }
-            let passed = self.consolidate_all(setup).await;
+            let passed = self.consolidate_all(throttle).await;
             let result = passed.and(self.detach_drained(setup).await);
             if result.is_err() || self.working().iter().any(|(disk, _)| disk.is_draining) {
                 self.needs_consolidation.store(true, Ordering::Release);
@@ -43,11 +44,11 @@ impl ChunkDisks {
         })
     }
 
-    async fn consolidate_all(&self, setup: &Setup) -> Result<()> {
+    async fn consolidate_all(&self, throttle: &ScanThrottle) -> Result<()> {
         let mut from = Some(FIRST_HASH);
         let mut first_error = None;
         while let Some(start) = from {
-            let began = setup.env.clock.now();
+            let began = throttle.now();
             let (misplaced, next) = self.misplaced_from(start).await?;
             from = next;
             for batch in misplaced.chunks(CONCURRENCY) {
@@ -65,7 +66,7 @@ impl ChunkDisks {
                 }
             }
             if from.is_some() {
-                tokio::time::sleep(setup.env.clock.now().saturating_sub(began)).await;
+                throttle.pause(began).await;
             }
         }
         first_error.map_or(Ok(()), Err)

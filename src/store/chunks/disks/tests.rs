@@ -13,7 +13,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, ClusterId, NodeId};
 use dfs_env::sim::{self, Fault, OpKind, SimDisk, SimHandles};
-use dfs_env::{Disk, OpenMode};
+use dfs_env::{Disk, OpenMode, ScanThrottle};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -123,6 +123,11 @@ async fn put(set: &ChunkDisks, number: u64) -> Result<()> {
     let mut writer = set.begin(hash(number), bytes.len() as u64).await?;
     writer.write(bytes).await?;
     writer.finish().await
+}
+
+async fn consolidate(set: &ChunkDisks) -> Result<()> {
+    let throttle = ScanThrottle::new(sim::env(0).0.clock, || 100);
+    set.consolidate(&throttle).await
 }
 
 async fn put_all(set: &ChunkDisks, count: u64) {
@@ -387,7 +392,7 @@ async fn an_old_disk_that_returns_leaves_one_intact_copy_of_each_chunk() {
     assert!(host.disks["/a"].flip_bit(&on_a, 5, 1));
     let set = host.start(&["/a", "/b"]).await;
     assert!(set.totals().0 > 40);
-    set.consolidate().await.unwrap();
+    consolidate(&set).await.unwrap();
     assert_eq!((stored(&set, 40).await, set.totals().0), (40, 40));
     assert_eq!((set.quarantined_count(), count_on(&set, "/b")), (0, 1));
 }
@@ -410,7 +415,7 @@ async fn concurrent_writes_share_a_disk_and_their_copy_is_not_removed() {
     let mut second = store_of(&set, "/a").begin(hash(1), len).await.unwrap();
     second.write(bytes.clone()).await.unwrap();
     second.finish().await.unwrap();
-    set.consolidate().await.unwrap();
+    consolidate(&set).await.unwrap();
     assert_eq!(count_on(&set, "/b"), 1, "a write to it is in flight");
     slow.write(bytes).await.unwrap();
     slow.finish().await.unwrap();
@@ -427,7 +432,7 @@ async fn a_directory_that_is_no_longer_named_is_drained() {
         let set = host.start(named).await;
         assert!(set.warnings()[0].contains("chunks are moving from"));
         assert_eq!(stored(&set, 40).await, 40);
-        set.consolidate().await.unwrap();
+        consolidate(&set).await.unwrap();
         assert_eq!((stored(&set, 40).await, set.totals().0), (40, 40));
         assert_eq!((set.warnings(), set.disks().len()), (vec![], named.len()));
     }
@@ -456,10 +461,10 @@ async fn a_drain_loses_and_hides_nothing_whichever_operation_fails() {
                 tokio::time::sleep(Duration::from_micros(300)).await;
             }
         };
-        let _ = tokio::join!(set.consolidate(), lookups);
+        let _ = tokio::join!(consolidate(&set), lookups);
         let set = host.start(&[]).await;
         assert_eq!(stored(&set, 6).await, 6, "{dir} {point}");
-        set.consolidate().await.unwrap();
+        consolidate(&set).await.unwrap();
         assert_eq!((count_on(&set, "/b"), set.disks().len()), (6, 1));
     }
 }
