@@ -1,6 +1,7 @@
 //! Pure: the JSON forms of the results of changes.
 
-use dfs_client::{NotKept, PutReport};
+use crate::transfer::NotKeptJson;
+use dfs_client::PutReport;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, FileId, FileVersion};
 use dfs_proto::{Effect, OpOutput, OpResult};
@@ -97,7 +98,7 @@ pub struct PutJson<'a> {
     reused_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
-    not_kept: Option<NotKept>,
+    not_kept: Option<NotKeptJson<'a>>,
     op_id: &'a str,
 }
 
@@ -115,7 +116,7 @@ impl<'a> PutJson<'a> {
             chunks: file.chunks,
             sent_bytes: file.sent_bytes,
             reused_bytes: file.reused_bytes,
-            not_kept: (file.not_kept != NotKept::default()).then_some(file.not_kept),
+            not_kept: NotKeptJson::unless_empty(&file.not_kept),
             op_id: &file.op_id,
         }
     }

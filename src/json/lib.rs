@@ -51,6 +51,6 @@ pub use ready::{DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, Node
 pub use space::{DfJson, DuJson};
 pub use status::StatusJson;
 pub use timestamp::{Time, time};
-pub use transfer::{GetJson, SyncChangeJson, TreeJson};
+pub use transfer::{GetJson, SyncChangeJson, SyncJson, TreeJson};
 pub use values::text;
 pub use xattr::{XattrJson, XattrsJson};

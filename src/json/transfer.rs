@@ -1,7 +1,7 @@
 //! Pure: the JSON forms of downloads, tree transfers and syncs.
 
 use crate::view::json_view;
-use dfs_client::{GetReport, NotKept, SyncChange, TreeReport};
+use dfs_client::{GetReport, NotKept, SyncChange, SyncReport, TreeReport};
 use dfs_core::types::{DfsPath, FileVersion, Kind, Special};
 use serde::Serialize;
 use std::borrow::Cow;
@@ -19,7 +19,26 @@ json_view! {
         "transferred_bytes": it.transferred_bytes,
         "reused_bytes": it.reused_bytes,
         "failed": it.failed,
-        "not_kept": it.not_kept,
+        "not_kept": NotKeptJson(&it.not_kept),
+    }
+}
+
+json_view! {
+    /// The counts of entries that lost something in a transfer.
+    pub(crate) struct NotKeptJson(it: NotKept) {
+        "hard_links": it.hard_links,
+        "special_files": it.special_files,
+        "owners": it.owners,
+        "set_id_bits": it.set_id_bits,
+        "xattrs": it.xattrs,
+        "holes": it.holes,
+        "dir_attrs": it.dir_attrs,
+    }
+}
+
+impl NotKeptJson<'_> {
+    pub(crate) fn unless_empty(counts: &NotKept) -> Option<NotKeptJson<'_>> {
+        (*counts != NotKept::default()).then_some(NotKeptJson(counts))
     }
 }
 
@@ -41,7 +60,7 @@ pub struct GetJson<'a> {
     fetched_bytes: u64,
     kept_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    not_kept: Option<NotKept>,
+    not_kept: Option<NotKeptJson<'a>>,
 }
 
 impl GetJson<'_> {
@@ -59,7 +78,7 @@ impl GetJson<'_> {
             chunks: file.chunks,
             fetched_bytes: file.fetched_bytes,
             kept_bytes: file.kept_bytes,
-            not_kept: (file.not_kept != NotKept::default()).then_some(file.not_kept),
+            not_kept: NotKeptJson::unless_empty(&file.not_kept),
         }
     }
 
@@ -75,8 +94,35 @@ impl GetJson<'_> {
 /// One change of a sync.
 #[derive(Serialize)]
 pub struct SyncChangeJson<'a> {
-    pub change: SyncChange,
+    pub change: &'static str,
     pub path: &'a str,
+}
+
+impl SyncChangeJson<'_> {
+    pub fn new(change: SyncChange, path: &str) -> SyncChangeJson<'_> {
+        let change = match change {
+            SyncChange::Copy => "copy",
+            SyncChange::Mkdir => "mkdir",
+            SyncChange::Update => "update",
+            SyncChange::Delete => "delete",
+        };
+        SyncChangeJson { change, path }
+    }
+}
+
+json_view! {
+    /// The summary of a sync.
+    pub struct SyncJson(it: SyncReport) {
+        "copied": it.copied,
+        "unchanged": it.unchanged,
+        "deleted": it.deleted,
+        "conflicts": it.conflicts,
+        "sent_bytes": it.sent_bytes,
+        "updated": it.updated,
+        "created_dirs": it.created_dirs,
+        "failed": it.failed,
+        "not_kept": NotKeptJson(&it.not_kept),
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The `data` workload: transfers one large file, many medium files and a tree of small files.
 
-use crate::measure::{Measurement, PhaseLimits, run as measure};
+use crate::measure::{PhaseLimits, run as measure};
 use crate::options::BenchOptions;
 use crate::work_dirs::{WorkDirs, subdirectory};
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::{GIB, KIB, MIB};
 use dfs_core::types::{DfsPath, Name};
 use dfs_env::{Env, Rng};
+use dfs_json::admin::Measurement;
 use futures::future::BoxFuture;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -17,7 +17,6 @@ mod shards;
 mod sharing;
 mod work_dirs;
 
-pub use measure::{Measurement, Percentiles};
 pub use options::{BenchOptions, Workload};
 
 use crate::work_dirs::{WorkDirs, clean_up, subdirectory, with_leftovers};
@@ -25,6 +24,7 @@ use dfs_client::{Client, OpIds};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::Name;
 use dfs_env::Env;
+use dfs_json::admin::Measurement;
 
 /// Runs a workload until it completes or `stop` resolves, and returns one result per phase, in the
 /// order run. Removes the local and remote files that it created before it returns.

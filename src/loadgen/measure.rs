@@ -3,10 +3,10 @@
 
 use dfs_core::error::{Error, Result};
 use dfs_env::Env;
+use dfs_json::admin::{Measurement, Percentiles};
 use futures::future::BoxFuture;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
-use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,68 +18,13 @@ const LATENCY_US_MAX: u64 = 600_000_000;
 /// for each would cost more than their requests.
 const BUFFERED_LATENCIES_MAX: usize = 64;
 
-/// The result of one benchmark phase. Printed as JSON, so the field names are stable.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Measurement {
-    /// Short name of the phase.
-    pub phase: String,
-    /// Number of requests (or files) completed.
-    pub count: u64,
-    /// Duration of the phase.
-    pub seconds: f64,
-    /// Requests (or files) per second.
-    pub per_second: f64,
-    /// Bytes of content transferred; 0 for metadata-only phases.
-    pub bytes: u64,
-    /// Content throughput in MiB per second.
-    pub mib_per_second: f64,
-    /// Requests in flight.
-    pub clients: usize,
-    /// `None` if the phase does not time individual requests.
-    pub latency: Option<Percentiles>,
-}
-
-/// Latency percentiles of individual requests, in milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Percentiles {
-    /// The median.
-    pub p50_ms: f64,
-    /// The 90th percentile.
-    pub p90_ms: f64,
-    /// The 99th percentile.
-    pub p99_ms: f64,
-    /// The 99.9th percentile.
-    pub p999_ms: f64,
-    /// The slowest request.
-    pub max_ms: f64,
-}
-
-impl Measurement {
-    /// Computes the rates of a phase that completed `count` requests and `bytes` in `took`.
-    pub fn new(phase: &str, count: u64, bytes: u64, clients: usize, took: Duration) -> Measurement {
-        let seconds = took.as_secs_f64().max(1e-9);
-        Measurement {
-            phase: phase.to_owned(),
-            count,
-            seconds,
-            per_second: count as f64 / seconds,
-            bytes,
-            mib_per_second: bytes as f64 / seconds / f64::from(1 << 20),
-            clients,
-            latency: None,
-        }
+/// Computes the percentiles of these times.
+pub(crate) fn percentiles_of(times: &[Duration]) -> Percentiles {
+    let mut micros = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("fixed bounds");
+    for time in times {
+        micros.saturating_record((time.as_micros() as u64).max(1));
     }
-}
-
-impl Percentiles {
-    /// Computes the percentiles of these times.
-    pub(crate) fn of(times: &[Duration]) -> Percentiles {
-        let mut micros = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("fixed bounds");
-        for time in times {
-            micros.saturating_record((time.as_micros() as u64).max(1));
-        }
-        percentiles(&micros)
-    }
+    percentiles(&micros)
 }
 
 /// Limits and concurrency of one phase.

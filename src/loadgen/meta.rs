@@ -1,6 +1,6 @@
 //! The `meta` workload: create, stat, list, rename and remove.
 
-use crate::measure::{Measurement, PhaseLimits, run as measure};
+use crate::measure::{PhaseLimits, run as measure};
 use crate::options::BenchOptions;
 use crate::work_dirs::subdirectory;
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::KIB;
 use dfs_core::types::{DfsPath, Name, Precondition, ReadLevel, Replacement};
 use dfs_env::Env;
+use dfs_json::admin::Measurement;
 use dfs_proto::{Effect, Removal};
 use std::sync::Arc;
 use std::time::Duration;

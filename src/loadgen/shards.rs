@@ -1,7 +1,7 @@
 //! The `shards` workload: splits, cross-shard renames and cross-shard batches. Requires
 //! administrator rights.
 
-use crate::measure::{Measurement, PhaseLimits, run as measure};
+use crate::measure::{PhaseLimits, run as measure};
 use crate::options::BenchOptions;
 use crate::work_dirs::subdirectory;
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use dfs_client::{BatchContent, BatchOp, Client, NoProgress, OpIds, Overwrite, Pu
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Name, Replacement};
 use dfs_env::Env;
+use dfs_json::admin::Measurement;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;

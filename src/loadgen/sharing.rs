@@ -1,7 +1,7 @@
 //! The `sharing` workload: locks, watches and read levels, each next to the plain creates or stats
 //! with which it is compared.
 
-use crate::measure::{Measurement, Percentiles, PhaseLimits, run as measure};
+use crate::measure::{PhaseLimits, percentiles_of, run as measure};
 use crate::meta::{Files, SINGLE_CLIENT_CREATES, creates, stats};
 use crate::options::BenchOptions;
 use crate::work_dirs::subdirectory;
@@ -10,6 +10,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::KIB;
 use dfs_core::types::{DfsPath, ReadLevel};
 use dfs_env::Env;
+use dfs_json::admin::Measurement;
 use futures::future::{BoxFuture, try_join_all};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -124,7 +125,7 @@ impl Sharing<'_> {
         }
         let took = clock.now().saturating_sub(started);
         Ok(Measurement {
-            latency: Some(Percentiles::of(&delays)),
+            latency: Some(percentiles_of(&delays)),
             ..Measurement::new("change to watcher", count, 0, 1, took)
         })
     }

@@ -1,9 +1,9 @@
 //! The local and remote working directories of a benchmark, and their cleanup.
 
-use crate::measure::Measurement;
 use dfs_client::{Client, OpIds};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Name, Precondition};
+use dfs_json::admin::Measurement;
 use dfs_proto::Removal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -2,10 +2,10 @@
 //! share.
 
 use crate::cluster::{ScaleOptions, members};
-use crate::figure::Figure;
 use dfs_core::codec;
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_env::Clock;
+use dfs_json::admin::Figure;
 use dfs_node::placement::balance_plan::{BalancePlanner, Move, MoveConstraints, MoveKind};
 use dfs_node::{Domains, Tolerance};
 use dfs_proto::{GroupLocation, Incarnation, NodeInfo, NodeState};

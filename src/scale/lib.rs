@@ -1,20 +1,19 @@
 //! `dfs scale`: estimates how a cluster too large to build would behave. It runs the real ring,
 //! split point search and balancing planner on modelled nodes, shards and entries. Called by `cmd`.
 //!
-//! `cluster` describes the input and `figure` the output. `ring`, `tree` and `balance` are the
+//! `cluster` describes the input. `ring`, `tree` and `balance` are the
 //! three models.
 
 mod balance;
 mod cluster;
-mod figure;
 mod ring;
 mod tree;
 
 pub use cluster::ScaleOptions;
-pub use figure::Figure;
 
 use dfs_core::error::Result;
 use dfs_env::Clock;
+use dfs_json::admin::Figure;
 
 /// Computes all figures and passes each to `done` as it is ready. Takes minutes and several GiB for
 /// 10,000 nodes and 1,000,000 shards.

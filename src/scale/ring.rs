@@ -2,9 +2,9 @@
 //! node joins or is lost.
 
 use crate::cluster::{ScaleOptions, members};
-use crate::figure::Figure;
 use dfs_core::error::Result;
 use dfs_core::limits::COPIES;
+use dfs_json::admin::Figure;
 use dfs_ring::{Epoch, Movement, Ring, compute_movement};
 use std::time::Duration;
 

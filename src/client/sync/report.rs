@@ -4,11 +4,10 @@ use crate::transfer::progress::{NoProgress, Progress};
 use crate::transfer::report::{GetReport, NotKept, PutReport, TreeReport};
 use dfs_core::error::{Code, Error, Reason};
 use parking_lot::Mutex;
-use serde::Serialize;
 
 /// The result of a sync; of a dry run, what it would be. Each conflict and failure that it counts
 /// was passed to [`Progress::failed`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SyncReport {
     /// Files, links and special files that were written.
     pub copied: u64,
@@ -32,8 +31,7 @@ pub struct SyncReport {
 }
 
 /// A change of one entry of the target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncChange {
     /// A file, link or special file is written.
     Copy,

@@ -1,7 +1,6 @@
 //! The results of uploads, downloads and tree transfers.
 
 use dfs_core::types::{ChunkHash, DfsPath, ETag, Kind, Special};
-use serde::Serialize;
 use std::ops::AddAssign;
 use std::path::PathBuf;
 
@@ -109,7 +108,7 @@ impl TreeReport {
 }
 
 /// Counts the entries that lost something in a transfer. These are not failures.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NotKept {
     /// Further names of a file, which became separate files with the same content.
     pub hard_links: u64,

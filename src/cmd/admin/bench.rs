@@ -7,7 +7,8 @@ use crate::support::runtime::signals::stop_signal;
 use clap::ValueEnum;
 use dfs_core::config::units::{parse_duration, parse_size};
 use dfs_core::types::DfsPath;
-use dfs_loadgen::{BenchOptions, Measurement, Workload};
+use dfs_json::admin::Measurement;
+use dfs_loadgen::{BenchOptions, Workload};
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -4,7 +4,8 @@ use crate::output::error::Outcome;
 use crate::support::context::Context;
 use dfs_core::config::units::parse_size;
 use dfs_core::limits::SPLIT_ENTRIES_DEFAULT;
-use dfs_scale::{Figure, ScaleOptions};
+use dfs_json::admin::Figure;
+use dfs_scale::ScaleOptions;
 
 const EXAMPLES: &str = "\
 # Model 100 nodes in 3 zones with 50 million entries

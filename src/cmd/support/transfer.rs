@@ -8,7 +8,7 @@ use dfs_client::{GetReport, NotKept, PutReport, SyncChange, SyncReport, TreeRepo
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
 use dfs_core::types::Kind;
-use dfs_json::{GetJson, PutJson, SyncChangeJson, TreeJson};
+use dfs_json::{GetJson, PutJson, SyncChangeJson, SyncJson, TreeJson};
 
 /// Prints a written file: always with `--json`, otherwise only if `text` is set.
 pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
@@ -83,15 +83,11 @@ pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
 
 /// Prints one change of a sync.
 pub fn show_change(cx: &Context, change: SyncChange, path: &str) -> Outcome {
+    let document = SyncChangeJson::new(change, path);
     if cx.json() {
-        return cx.out.json(&SyncChangeJson { change, path });
+        return cx.out.json(&document);
     }
-    let verb = match change {
-        SyncChange::Copy => "copy",
-        SyncChange::Mkdir => "mkdir",
-        SyncChange::Update => "update",
-        SyncChange::Delete => "delete",
-    };
+    let verb = document.change;
     let path = Escaped::new(path, cx.out.terminal);
     cx.out.line(format_args!("{verb:6} {path}"))
 }
@@ -99,7 +95,7 @@ pub fn show_change(cx: &Context, change: SyncChange, path: &str) -> Outcome {
 /// Prints the summary of a sync.
 pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -> Outcome {
     if cx.json() {
-        return cx.out.json(sync);
+        return cx.out.json(&SyncJson(sync));
     }
     if cx.quiet() {
         return Ok(());

@@ -6,10 +6,12 @@
 //! - `shards`: shards, their checks and their recovery
 //! - `chunks`: the ring, repair, scrub, garbage collection and unfinished uploads
 //! - `settings`: cluster settings and directory policies
+//! - `measurements`: the results of benchmarks and of the capacity planner
 
 mod accounts;
 mod chunks;
 mod impact;
+mod measurements;
 mod nodes;
 mod settings;
 mod shards;
@@ -23,6 +25,7 @@ pub use chunks::{
     UploadJson,
 };
 pub use impact::{DoneJson, DryRunJson, ImpactJson, OkToStopJson};
+pub use measurements::{Figure, Measurement, Percentiles};
 pub use nodes::{
     DoctorJson, FindingJson, ListedNodeJson, MemberJson, StatusWithWorkers, WorkerJson,
 };

@@ -271,7 +271,7 @@ async fn sync_with(node: &Node, direction: Direction, progress: &dyn SyncProgres
         .files()
         .sync(&local, &remote, direction, &options, progress)
         .await;
-    counts(&serde_json::to_value(report.unwrap()).unwrap())
+    counts(&serde_json::to_value(dfs_json::SyncJson(&report.unwrap())).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
