@@ -11,8 +11,15 @@ binary=${DFS:-}
 if [ -z "$binary" ]; then
     . scripts/setup.sh
     target=x86_64-unknown-linux-gnu
+    # Identical code folding saves 0.6 MiB. Packed relocations save 1.2 MiB, and need glibc 2.36 on
+    # the machine that builds.
+    linker_flags=--icf=all
+    if printf '%s\n' "glibc 2.36" "$(getconf GNU_LIBC_VERSION)" | sort -CV; then
+        linker_flags+=,-z,pack-relative-relocs
+    fi
     # The target must be named, or the flag would reach build scripts and proc-macros too.
-    RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --target "$target"
+    RUSTFLAGS="-C target-feature=+crt-static" cargo rustc --locked --profile dist --target "$target" \
+        --bin dfs -- -C "link-arg=-Wl,$linker_flags"
     binary=${CARGO_TARGET_DIR:-target}/$target/dist/dfs
     if readelf -d "$binary" 2>/dev/null | grep -q NEEDED; then
         echo "release: $binary needs shared libraries" >&2
