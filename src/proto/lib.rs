@@ -20,7 +20,7 @@
 //! | `change::multipart` | the listings of multipart uploads and their parts |
 //! | `read::info`, `read::ticket` | the data in those responses, and the tickets for chunk access |
 //! | `read::scan` | the keys of a bucket in S3's order |
-//! | `read::validator` | the tag with which a client validates cached attributes |
+//! | `read::validator`, `read::subtree` | the tags with which a client validates cached attributes and entire subtrees |
 //! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
 //! | `peer`, `cluster::heartbeat` | the messages between nodes |
 //! | `cluster::view` | the state of the cluster that every node caches |
@@ -107,5 +107,6 @@ pub use read::scan::{
 pub use read::ticket::{
     OpenFile, Proof, ReadTicket, RenewalTicket, SeenAt, Signed, VersionRef, WriteTicket,
 };
+pub use read::subtree::SubtreeTag;
 pub use read::validator::StatTag;
 pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};

@@ -12,6 +12,6 @@ mod subject;
 pub use crate::values::*;
 pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_until};
 pub use dir::{DirOrigin, DirTag, NameRange, RecursiveStats};
-pub use path::{DfsPath, Name};
+pub use path::{DfsPath, Name, SnapshotPath};
 pub use secret_key::SecretKey;
 pub use subject::{Subject, SubjectKind};

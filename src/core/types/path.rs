@@ -1,7 +1,7 @@
 //! Names and absolute paths, validated once on input.
 
 use crate::error::{Error, Result};
-use crate::limits::{DEPTH_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX};
+use crate::limits::{DEPTH_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, SNAPSHOTS_NAME};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -56,6 +56,8 @@ impl fmt::Display for Name {
 
 /// A normalised absolute path: `/` alone, or names each preceded by a single `/`. At most 4,096
 /// bytes and 255 names. Ordered as text. Clones share the text.
+///
+/// `/.snap/NAME` does not count towards these limits, so every entry of a snapshot has a path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct DfsPath(Arc<str>);
@@ -86,7 +88,10 @@ impl DfsPath {
         if !text.starts_with('/') {
             return reject("not absolute", "remote paths begin with `/`");
         }
-        if text.len() > PATH_BYTES_MAX {
+        let from_snapshots = components(text).skip_while(|part| *part != SNAPSHOTS_NAME);
+        let exempt: Vec<&str> = from_snapshots.take(2).collect();
+        let exempt_bytes: usize = exempt.iter().map(|part| 1 + part.len()).sum();
+        if text.len() > PATH_BYTES_MAX + exempt_bytes {
             return reject("longer than 4,096 bytes", "use a shorter path");
         }
         let mut depth = 0;
@@ -94,7 +99,7 @@ impl DfsPath {
             Name::validate(part).map_err(|e| e.at(text.chars().take(120).collect::<String>()))?;
             depth += 1;
         }
-        if depth > DEPTH_MAX {
+        if depth > DEPTH_MAX + exempt.len() {
             return reject("more than 255 directories deep", "use a flatter tree");
         }
         Ok(())
@@ -166,6 +171,63 @@ impl DfsPath {
                 .0
                 .strip_prefix(&*ancestor.0)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    }
+
+    /// Returns whether this path is `DIR/.snap` or below it. Nothing there can be changed.
+    pub fn is_snapshot_path(&self) -> bool {
+        self.0.contains(SNAPSHOTS_NAME) && components(&self.0).any(|part| part == SNAPSHOTS_NAME)
+    }
+
+    /// Splits this path at its first `.snap`; `None` if it has none.
+    pub fn split_snapshot(&self) -> Option<SnapshotPath> {
+        let depth = components(&self.0).position(|part| part == SNAPSHOTS_NAME)?;
+        let mut rest = self.names().skip(depth + 1);
+        Some(SnapshotPath {
+            dir: self.ancestor(depth)?,
+            name: rest.next(),
+            below: rest.collect(),
+        })
+    }
+
+    /// Returns `SELF/.snap`, which lists the snapshots of this directory.
+    ///
+    /// # Errors
+    /// `usage` if this path is a snapshot path itself, and the result would be too long.
+    pub fn snapshots_dir(&self) -> Result<DfsPath> {
+        self.join(&Name(SNAPSHOTS_NAME.into()))
+    }
+
+    /// Returns `SELF/.snap/NAME`, the root of a snapshot. Fails like [`Self::snapshots_dir`].
+    pub fn snapshot(&self, name: &Name) -> Result<DfsPath> {
+        self.snapshots_dir()?.join(name)
+    }
+
+    /// Returns whether this path is within the limits only because `/.snap/NAME` does not count.
+    /// Versions before 0.24 cannot decode such a path, so it must never be stored.
+    pub fn exceeds_live_limits(&self) -> bool {
+        self.is_snapshot_path() && (self.0.len() > PATH_BYTES_MAX || self.depth() > DEPTH_MAX)
+    }
+}
+
+/// The parts of a path `DIR/.snap[/NAME[/BELOW]]`. See [`DfsPath::split_snapshot`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotPath {
+    /// The directory that has the snapshots.
+    pub dir: DfsPath,
+    /// The snapshot; `None` for `DIR/.snap` itself.
+    pub name: Option<Name>,
+    /// The names from the snapshot's root down to the entry.
+    pub below: Vec<Name>,
+}
+
+impl SnapshotPath {
+    /// Returns `DIR/BELOW`, the corresponding path in the live tree.
+    ///
+    /// # Errors
+    /// `usage` if it is too long, which the result of [`DfsPath::split_snapshot`] never is.
+    pub fn live_path(&self) -> Result<DfsPath> {
+        let mut below = self.below.iter();
+        below.try_fold(self.dir.clone(), |path, name| path.join(name))
     }
 }
 
@@ -251,6 +313,32 @@ mod tests {
         assert!(path("/a").is_at_or_below(&path("/a")));
         assert!(!path("/ab").is_at_or_below(&path("/a")));
         assert!(path("/ab").is_at_or_below(&path("/")));
+    }
+
+    #[test]
+    fn splits_at_the_first_snapshot_directory() {
+        let path = |text| DfsPath::parse(text).unwrap();
+        for live in ["/", "/a.snap", "/.snapshot/b"] {
+            assert!(!path(live).is_snapshot_path());
+            assert_eq!(path(live).split_snapshot(), None);
+        }
+        let list = path("/.snap").split_snapshot().unwrap();
+        assert_eq!((list.dir, list.name), (path("/"), None));
+        let parts = path("/a/.snap/s/b/.snap").split_snapshot().unwrap();
+        assert_eq!(parts.live_path().unwrap(), path("/a/b/.snap"));
+        let root = parts.dir.snapshot(&parts.name.unwrap()).unwrap();
+        assert_eq!(root, path("/a/.snap/s"));
+    }
+
+    #[test]
+    fn the_longest_live_paths_fit_in_a_snapshot() {
+        let name = format!("/{}", "x".repeat(255));
+        for live in [name.repeat(16), "/x".repeat(255)] {
+            assert!(!DfsPath::parse(&live).unwrap().exceeds_live_limits());
+            let text = format!("/.snap{name}{live}");
+            assert!(DfsPath::parse(&text).unwrap().exceeds_live_limits());
+            assert!(DfsPath::parse(&format!("{text}/.snap")).is_err());
+        }
     }
 
     proptest! {

@@ -3,5 +3,6 @@
 pub(crate) mod info;
 pub(crate) mod lock_query;
 pub(crate) mod scan;
+pub(crate) mod subtree;
 pub(crate) mod ticket;
 pub(crate) mod validator;

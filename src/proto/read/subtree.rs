@@ -1,0 +1,58 @@
+//! The fields of a directory in a response that let a diff or a backup avoid requests: the validator
+//! of its subtree, and its own policy. Neither is stored, and nodes before 0.24 send neither.
+
+use crate::read::info::DirInfo;
+use dfs_core::types::{Extension, Policy};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// The validator of a directory and everything below it.
+///
+/// Two directories of one cluster that have the same tag, live or in snapshots, have the same names,
+/// contents, attributes, extended attributes and own policies at every depth. Different tags prove
+/// nothing: a merge or a move to another shard changes the tags of an unchanged tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SubtreeTag(pub [u8; 16]);
+
+impl Extension for SubtreeTag {
+    const TAG: u16 = 102;
+}
+
+impl fmt::Display for SubtreeTag {
+    /// Writes 32 hexadecimal digits.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct OwnPolicy(Policy);
+
+impl Extension for OwnPolicy {
+    const TAG: u16 = 103;
+}
+
+impl DirInfo {
+    /// Returns the validator of the subtree. `None` if there is a junction below the directory, or
+    /// if the user may not read and search it.
+    pub fn subtree_tag(&self) -> Option<SubtreeTag> {
+        self.attrs.extensions.get()
+    }
+
+    /// Returns whether the validators prove that both directories and their subtrees are equal.
+    pub fn has_same_subtree(&self, other: &DirInfo) -> bool {
+        let tag = self.subtree_tag();
+        tag.is_some() && tag == other.subtree_tag()
+    }
+
+    /// Returns the fields of the policy that the directory sets itself.
+    pub fn own_policy(&self) -> Policy {
+        let OwnPolicy(policy) = self.attrs.extensions.get().unwrap_or_default();
+        policy
+    }
+
+    /// Sets what [`own_policy`](Self::own_policy) returns.
+    pub fn set_own_policy(&mut self, policy: Policy) {
+        self.attrs.extensions.set_or_remove(&OwnPolicy(policy));
+    }
+}
