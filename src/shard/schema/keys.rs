@@ -14,6 +14,9 @@
 //! | 08 | uploads | directory u64, name, 00, upload id | `Upload` | its directory |
 //! | 09 | trash | directory u64, name, 00, inverted sequence u64 | `Deleted` | its directory |
 //! | 0a | released | shard's root u64, shard time u64, number u64 | `Released` | the shard's root |
+//! | 0b | history | directory u64, name, 00, sequence u64 | `Entry`, or empty | its directory |
+//! | 0b | history | directory u64, 00, sequence u64 | `DirRecord` | its directory |
+//! | 0c | retained | shard's root u64, id u64 | `Retained` | the shard's root |
 //!
 //! A split leaves these records in place, so a shard may share a keyspace with other shards.
 //! Therefore code that must be deterministic across replicas never scans an entire tree table, and
@@ -48,13 +51,15 @@
 //! | 51 | range locks | file id u64, inode u64 | `LockedFile` | divided |
 //! | 52 | lease totals | | `LeaseTotals` | divided |
 //! | 52 | leases of a user | uid u32 | their number | divided |
+//! | 53 | snapshots | snapshot u64 | `SnapshotRow` | copied |
+//! | 54 | snapshots by age | inverted shard time u64, inverted sequence u64 | empty | copied |
 
 use crate::schema::reject::corrupt_record;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{
     BlobId, ChunkHash, ChunkId, FileId, FileVersion, GroupId, Inode, Name, PageId, PinId, Revision,
-    SessionId, SessionSlot, ShardTime, TxnId, Uid, UploadId,
+    SessionId, SessionSlot, ShardTime, SnapshotId, TxnId, Uid, UploadId,
 };
 
 // The table bytes. The tables at the top of this file describe each one.
@@ -68,6 +73,8 @@ pub const REFERENCES: u8 = 0x07;
 pub const UPLOADS: u8 = 0x08;
 pub const DELETED: u8 = 0x09;
 pub const RELEASED: u8 = 0x0a;
+pub const HISTORY: u8 = 0x0b;
+pub const RETAINED: u8 = 0x0c;
 pub const SESSION_SLOTS: u8 = 0x40;
 pub const SESSION_SLOTS_BY_AGE: u8 = 0x41;
 pub const EVICTED: u8 = 0x42;
@@ -85,6 +92,8 @@ pub const JUNCTION_LOG: u8 = 0x4f;
 pub const LOCKS: u8 = 0x50;
 pub const RANGE_LOCKS: u8 = 0x51;
 pub const LEASE_COUNTS: u8 = 0x52;
+pub const SNAPSHOTS: u8 = 0x53;
+pub const SNAPSHOTS_BY_AGE: u8 = 0x54;
 
 /// The prefixes of the two parts of the junction log.
 pub const OWN_JUNCTIONS: [u8; 2] = [JUNCTION_LOG, 0];
@@ -188,6 +197,29 @@ pub fn released(root: Inode, at: ShardTime, number: u64) -> Bytes {
     let root = root.0.to_be_bytes();
     let at = at.0.to_be_bytes();
     build(RELEASED, &[&root, &at, &number.to_be_bytes()])
+}
+
+/// Returns the key of an earlier value of an entry or, for `None`, of the directory's record.
+pub fn history(dir: Inode, name: Option<&Name>, sequence: u64) -> Bytes {
+    let name = name.map_or("", Name::as_str).as_bytes();
+    let sequence = sequence.to_be_bytes();
+    build(HISTORY, &[&dir.0.to_be_bytes(), name, &[0], &sequence])
+}
+
+/// Returns the key of what the shard with this root retains for its snapshots.
+pub fn retained(root: Inode, id: u64) -> Bytes {
+    build(RETAINED, &[&root.0.to_be_bytes(), &id.to_be_bytes()])
+}
+
+/// Returns the key of the shard's row of a directory snapshot.
+pub fn snapshot(id: SnapshotId) -> Bytes {
+    numbered(SNAPSHOTS, id.0)
+}
+
+/// Returns a snapshot's key in the age index, in which the newest comes first.
+pub fn snapshot_by_age(time: ShardTime, sequence: u64) -> Bytes {
+    let numbers = [!time.0, !sequence].map(u64::to_be_bytes);
+    build(SNAPSHOTS_BY_AGE, &[numbers.as_flattened()])
 }
 
 /// Returns the key of a session slot's row.
@@ -345,6 +377,13 @@ pub fn successor(key: &[u8]) -> Bytes {
 pub fn number_at(key: &[u8], at: usize) -> Option<u64> {
     let bytes = key.get(at..at.checked_add(8)?)?;
     Some(u64::from_be_bytes(bytes.try_into().ok()?))
+}
+
+/// Splits a key into its prefix and the big-endian number at its end.
+pub(crate) fn split_last_number(key: &[u8]) -> Result<(&[u8], u64)> {
+    let parts = key.split_last_chunk();
+    let (prefix, number) = parts.ok_or_else(|| corrupt_record("a key is too short"))?;
+    Ok((prefix, u64::from_be_bytes(*number)))
 }
 
 /// Parses the inode that follows the table byte.

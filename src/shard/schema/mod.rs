@@ -8,6 +8,7 @@
 //! - [`keys`]: the key layout of all tables.
 //! - [`records`], [`txn_record`], [`leases`]: the values in those tables.
 //! - [`history`]: the suffix of a change row, and the rows of the junction log.
+//! - [`snapshots`]: what each shard of a directory snapshot stores.
 //! - `version`: the supported state machine versions.
 //! - `reject`: rejections, and errors for corrupt records.
 
@@ -20,6 +21,7 @@ pub mod multipart;
 pub mod payload;
 pub mod records;
 pub(crate) mod reject;
+pub mod snapshots;
 pub mod steps;
 pub mod txn_record;
 mod version;

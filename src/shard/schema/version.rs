@@ -7,12 +7,19 @@ use dfs_core::error::{Error, Result};
 const STATE_MACHINE_VERSION_MIN: u32 = 5;
 /// The first version that isolates users from each other.
 const ISOLATION_VERSION: u32 = 6;
+/// The first version that has directory snapshots.
+const SNAPSHOTS_VERSION: u32 = 7;
 
 impl Header {
     /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
     /// and isolate users from each other. `docs/design/metadata/replication.md` lists them.
     pub fn has_isolation(&self) -> bool {
         self.state_machine >= ISOLATION_VERSION
+    }
+
+    /// Returns whether the shard applies the rules of dfs 0.24, which add directory snapshots.
+    pub fn has_snapshots(&self) -> bool {
+        self.state_machine >= SNAPSHOTS_VERSION
     }
 
     /// Checks that this build has the rules of the shard's version. A replica that applied an entry

@@ -14,6 +14,7 @@
 //! - `evicted`: session slots that were dropped early.
 //! - [`intents`], [`transactions`]: the locks and records of cross-shard transactions.
 //! - [`junctions`]: the shard's ancestor path and its child shards.
+//! - [`snapshots`]: the rows, history and retained records of directory snapshots.
 //! - [`subtree`]: iterates over all records of a subtree.
 
 pub(crate) mod attrs;
@@ -33,6 +34,7 @@ pub mod permission;
 pub(crate) mod precondition;
 pub(crate) mod released;
 pub(crate) mod resolve;
+pub mod snapshots;
 pub mod subtree;
 pub mod transactions;
 pub(crate) mod trash;

@@ -43,11 +43,13 @@ use dfs_store::record::record_hash;
 use dfs_store::{KeyspaceRead, RecordChange};
 
 /// The tables of which a new shard gets a copy.
-const COPIED_TABLES: [u8; 4] = [
+const COPIED_TABLES: [u8; 6] = [
     keys::SESSION_SLOTS,
     keys::SESSION_SLOTS_BY_AGE,
     keys::EVICTED,
     keys::PINS,
+    keys::SNAPSHOTS,
+    keys::SNAPSHOTS_BY_AGE,
 ];
 
 /// Checks against one state whether a directory can become a shard.

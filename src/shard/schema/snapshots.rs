@@ -1,0 +1,80 @@
+//! Pure: the records that every shard of a directory snapshot stores, from state machine version 7
+//! on. `docs/design/metadata/snapshots.md` explains how they work together.
+
+use crate::schema::records::{Header, Released};
+use dfs_core::codec;
+use dfs_core::error::Result;
+use dfs_core::types::{Extension, Extensions, GroupId, Inode, ShardTime, SnapshotId};
+use dfs_proto::Origin;
+use serde::{Deserialize, Serialize};
+
+/// Records that a snapshot covers this shard. A split copies the row unchanged.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotRow {
+    pub id: SnapshotId,
+    /// The shard of the snapshot's directory, which decides whether the snapshot still exists.
+    pub home: GroupId,
+    /// The shard that wrote the row, and its revision then. The search for records starts there.
+    pub origin: Origin,
+    /// The shard time of the snapshot. It is not before that of a row with a lower `sequence`.
+    pub time: ShardTime,
+    /// An id that the shard allocated for the snapshot. Inodes, pages and blobs with higher ids are
+    /// newer than the snapshot.
+    pub sequence: u64,
+    pub extensions: Extensions,
+}
+
+/// The extension field of the header of a shard that has ever had a [`SnapshotRow`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotSummary {
+    /// The highest sequence number of the shard's rows; 0 if it has none.
+    pub newest: u64,
+    /// Number of rows removed so far. The leader looks for unneeded history when this changes.
+    pub removals: u64,
+}
+
+impl Extension for SnapshotSummary {
+    const TAG: u16 = 85;
+}
+
+impl Header {
+    /// Returns the summary of the snapshot rows, which is all zeros if there has never been one.
+    pub fn snapshot_summary(&self) -> SnapshotSummary {
+        self.extensions.get().unwrap_or_default()
+    }
+}
+
+/// A row of the retained table, which owns records that only snapshots still need. `until` is the
+/// last shard time at which they were visible in the live tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Retained {
+    /// The history of the purged or pruned directory whose inode is in the key.
+    Dir,
+    /// The blob of extended attributes whose id is in the key.
+    Xattrs { until: ShardTime },
+    /// The blob of inline content whose id is in the key.
+    Inline { until: ShardTime },
+    /// The index and pages of one file version. The key has the lowest of their ids.
+    Pages { until: ShardTime, content: Released },
+}
+
+/// The start of an encoded [`Entry`](crate::schema::records::Entry).
+#[derive(Deserialize)]
+enum EntryStart {
+    Dir(Inode),
+    File(Inode),
+    Junction,
+}
+
+/// Returns the number that a snapshot's sequence number must exceed to show an encoded entry. An
+/// empty value stands for no entry, which no snapshot shows.
+pub(crate) fn visible_above(entry: &[u8]) -> Result<u64> {
+    if entry.is_empty() {
+        return Ok(u64::MAX);
+    }
+    Ok(match codec::decode_start::<EntryStart>(entry)?.0 {
+        EntryStart::Dir(inode) | EntryStart::File(inode) => inode.0,
+        // Its inode may be from another shard's range, and says nothing about its age.
+        EntryStart::Junction => 0,
+    })
+}
