@@ -8,7 +8,7 @@ use crate::transfer::report::NotKept;
 use crate::upload::options::PutOptions;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::XATTRS_BYTES_MAX;
-use dfs_core::types::{Attrs, Gid, Kind, SET_ID_BITS, Uid, Xattrs};
+use dfs_core::types::{Attrs, FeatureLevel, Gid, Kind, S3Checksum, SET_ID_BITS, Uid, Xattrs};
 use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 use rustix::io::Errno;
 use std::path::Path;
@@ -17,6 +17,8 @@ use std::path::Path;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CopiedAttrs {
     pub(crate) changes: AttrChanges,
+    /// The S3 ETag of a regular file. Only a write of its entire content sets it.
+    pub(crate) s3_checksum: Option<S3Checksum>,
     pub(crate) not_kept: NotKept,
 }
 
@@ -25,6 +27,8 @@ pub(crate) struct CopiedAttrs {
 pub(crate) struct Fidelity {
     archive: bool,
     is_admin: bool,
+    /// All nodes can set an S3 ETag in a write.
+    sets_s3_checksums: bool,
     /// The owner and group that new entries get anyway.
     caller: (Uid, Gid),
     /// The owner and group of this process.
@@ -40,6 +44,7 @@ impl Fidelity {
         client.rpc.with_hello(|hello| Fidelity {
             archive: options.archive,
             is_admin: hello.admin,
+            sets_s3_checksums: hello.feature_level() > FeatureLevel::V0_23,
             caller: (hello.user.0, hello.group.0),
             local_user: (Uid(uid.as_raw()), Gid(gid.as_raw())),
             mode: options.mode,
@@ -85,8 +90,10 @@ impl Fidelity {
     /// Returns the attributes for content that has none of its own.
     pub(crate) fn of_stream(&self) -> CopiedAttrs {
         let changes = self.mode.map(AttrChanges::mode).unwrap_or_default();
-        let not_kept = NotKept::default();
-        CopiedAttrs { changes, not_kept }
+        CopiedAttrs {
+            changes,
+            ..CopiedAttrs::default()
+        }
     }
 
     /// Like [`of_local`](Self::of_local), without the extended attributes.
@@ -101,11 +108,14 @@ impl Fidelity {
     }
 
     /// Returns the attributes for the copy of an entry of the cluster. It always keeps the extended
-    /// attributes, but the modification time only with `archive`.
+    /// attributes, but the modification time and the S3 ETag only with `archive`.
     pub(crate) fn of_remote(&self, attrs: &Attrs, kind: Kind, xattrs: Xattrs) -> CopiedAttrs {
         let owner = (attrs.uid, attrs.gid);
         let mut copied = self.of_owner_and_mode(owner, attrs.mode, kind == Kind::File);
         copied.changes.mtime = self.archive.then_some(attrs.mtime);
+        if self.archive && self.sets_s3_checksums {
+            copied.s3_checksum = attrs.extensions.get();
+        }
         self.add_xattrs(&mut copied, xattrs);
         copied
     }
@@ -207,6 +217,7 @@ mod tests {
         Fidelity {
             archive,
             is_admin,
+            sets_s3_checksums: true,
             caller: ANN,
             local_user: ANN,
             mode: None,
@@ -222,7 +233,9 @@ mod tests {
             (ann(true, false), BOB, false),
             (ann(true, true), BOB, true),
         ] {
-            let CopiedAttrs { changes, not_kept } = fidelity.of_owner_and_mode(owner, 0o7755, true);
+            let CopiedAttrs {
+                changes, not_kept, ..
+            } = fidelity.of_owner_and_mode(owner, 0o7755, true);
             assert_eq!(changes.mode.apply(0), if kept { 0o7755 } else { 0o1755 });
             assert_eq!(changes.uid, kept.then_some(owner.0));
             assert_eq!(not_kept.set_id_bits, u64::from(!kept));

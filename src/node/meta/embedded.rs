@@ -143,7 +143,7 @@ impl Cutter<'_> {
     fn cut_write(&mut self, write: &mut Write) -> Result<()> {
         let settings = self.settings_of(&write.target)?;
         let size = match &write.body {
-            Body::Replace { data, .. } => size_of_data(data),
+            Body::Replace { data, .. } | Body::Object { data, .. } => size_of_data(data),
             Body::Edit(edits) => edits.iter().fold(self.size_of(&write.target)?, size_after),
             Body::Special(_) => 0,
         };
@@ -151,7 +151,7 @@ impl Cutter<'_> {
             return Ok(());
         }
         match &mut write.body {
-            Body::Replace { data, hash } => {
+            Body::Replace { data, hash } | Body::Object { data, hash, .. } => {
                 if !self.cut_whole(data, *hash, &settings) {
                     return Err(match &write.target {
                         Target::Path(path) => Reason::HashMismatch.at(path),

@@ -14,8 +14,8 @@ use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
 use dfs_core::types::{
     ChunkHash, ChunkRange, DfsPath, Extensions, Extent, Gid, Inode, MODE_BITS, Name, OpSeq, Policy,
-    Precondition, Replacement, SessionId, SessionSlot, ShardTime, Special, Timestamp, Uid,
-    UploadId, Xattrs,
+    Precondition, Replacement, S3Checksum, SessionId, SessionSlot, ShardTime, Special, Timestamp,
+    Uid, UploadId, Xattrs,
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -327,13 +327,20 @@ pub enum Body {
     /// turn.
     Edit(#[serde(deserialize_with = "codec::at_most::<_, _, BATCH_ITEMS_MAX>")] Vec<Edit>),
     Special(Special),
+    /// Like `Replace`, for the copy of an S3 object. Needs state machine version 7.
+    Object {
+        data: Data,
+        hash: Option<ChunkHash>,
+        /// The S3 ETag. It is the writer's claim; the shard does not verify it.
+        checksum: S3Checksum,
+    },
 }
 
 impl Body {
     /// Returns all data that the body writes.
     pub fn data(&self) -> Vec<&Data> {
         match self {
-            Body::Replace { data, .. } => vec![data],
+            Body::Replace { data, .. } | Body::Object { data, .. } => vec![data],
             Body::Edit(edits) => {
                 let data = edits.iter().filter_map(|edit| match edit {
                     Edit::Write { data, .. } | Edit::Append(data) => Some(data),

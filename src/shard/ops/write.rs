@@ -66,18 +66,22 @@ pub(crate) fn write(
     }
     let kind = match &write.body {
         Body::Special(special) => special.kind(),
-        Body::Replace { .. } | Body::Edit(_) => Kind::File,
+        Body::Replace { .. } | Body::Object { .. } | Body::Edit(_) => Kind::File,
     };
     let keeps_generation = match &write.body {
         Body::Replace { .. } => caller.posix.is_some_and(|options| options.keeps_generation),
         Body::Edit(_) => true,
-        Body::Special(_) => false,
+        Body::Special(_) | Body::Object { .. } => false,
     };
+    let mut object = None;
+    if let Body::Object { checksum, .. } = &write.body {
+        object.insert(Extensions::default()).set(checksum);
+    }
     let writer = Writer {
         caller,
         precondition: write.precondition,
         attrs: &write.attrs,
-        object: None,
+        object,
         found: uploads::find_writable(batch, caller, &location, write.precondition, kind)?,
         kind,
         keeps_generation,
@@ -88,6 +92,7 @@ pub(crate) fn write(
     if write.skip_if_equal
         && let (Some(found), Some(current)) = (&writer.found, writer.current())
         && writer.may_compare(current)
+        && has_checksum(current, &write.body)
         && is_equal(batch, current, &new)?
     {
         records.discard(batch);
@@ -224,7 +229,7 @@ impl Writer<'_> {
                 validate_special(self.caller, special)?;
                 Ok(NewContent::Special(special.clone()))
             }
-            Body::Replace { data, hash } => {
+            Body::Replace { data, hash } | Body::Object { data, hash, .. } => {
                 let draft = self.data(batch, records, data)?;
                 whole_content(batch, draft, *hash)
             }
@@ -445,6 +450,14 @@ fn validate_special(caller: &Caller<'_>, special: &Special) -> StepResult<()> {
             reject(Reason::OnlyAdminCreatesDevices)
         }
         _ => Ok(()),
+    }
+}
+
+/// Returns whether a file has the S3 ETag that the body sets, if it sets one.
+fn has_checksum(current: &FileInfo, body: &Body) -> bool {
+    match body {
+        Body::Object { checksum, .. } => current.attrs.extensions.get() == Some(*checksum),
+        _ => true,
     }
 }
 

@@ -38,7 +38,7 @@ pub struct Args {
     /// Copy directories and their contents
     #[arg(short, long)]
     recursive: bool,
-    /// Also keep modification times, owners, set-id bits and special files, where permitted
+    /// Also keep modification times, owners, set-id bits, S3 ETags and special files, where permitted
     #[arg(short, long)]
     archive: bool,
     #[command(flatten)]
