@@ -11,7 +11,7 @@ const LAYERS: &[&[&str]] = &[
     &["store", "net", "identity"],
     &["raft", "shard", "root"],
     &["client", "node"],
-    &["json", "gateway-server"],
+    &["json", "gateway-server", "backup"],
     &["gateway-s3", "gateway-http", "gateway-fuse"],
     &["loadgen", "scale", "sim", "fuzzing"],
     &["cmd"],

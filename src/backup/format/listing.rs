@@ -1,0 +1,270 @@
+//! Pure: listings. The entries of a directory are JSON lines in order of name, divided into blobs
+//! that are called *parts*. A file with many extents lists them in parts too.
+
+use crate::format::policy::BackupPolicy;
+use crate::format::values::{Base64, BlobHash, BlobRef, Hex};
+use bytes::Bytes;
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::{CHUNK_BYTES_MAX, FILE_BYTES_MAX, LINK_TARGET_BYTES_MAX, XATTRS_BYTES_MAX};
+use dfs_core::types::{Device, Gid, Kind, MODE_BITS, Name, Timestamp, Uid, Xattrs};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The largest part. The longest line is that of a huge directory: 9 MB for 100 million entries.
+pub const LISTING_BYTES_MAX: u32 = 16 << 20;
+/// A part ends once it has this many bytes.
+const PART_BYTES: usize = 1 << 20;
+/// A part also ends after one in so many names, chosen by their hashes. An insertion then changes
+/// one part, and does not shift all later ones.
+const PART_ENTRIES_MEAN: u64 = 1_024;
+/// The most extents in a file's own line, and in one of its parts.
+const LINE_EXTENTS_MAX: usize = 256;
+const PART_EXTENTS_MAX: usize = 4_096;
+
+/// One line of a listing. A decoded entry has passed [`BackupEntry::validate`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupEntry {
+    pub name: Name,
+    pub kind: Kind,
+    pub mode: u16,
+    pub uid: Uid,
+    pub gid: Gid,
+    pub mtime: Timestamp,
+    /// The access time, if a client has set one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub atime: Option<Timestamp>,
+    /// The bytes of a file, including holes.
+    pub size: u64,
+    /// The hash of a file's content. It may be absent, also if the only extent implies it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash: Option<BlobHash>,
+    /// The content of a file that has no `parts`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extents: Vec<BackupExtent>,
+    /// The blobs that list a directory's entries, or a file's extents.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<BlobRef>,
+    /// The target of a symbolic link.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<Base64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device: Option<Device>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub xattrs: BTreeMap<String, Base64>,
+    /// The MD5 of a file's S3 ETag, and its number of parts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_etag: Option<(Hex<16>, u16)>,
+    /// The fields that a directory sets itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy: Option<Box<BackupPolicy>>,
+    /// Opaque text by which the next backup recognizes an unchanged file or subtree.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub validator: Option<String>,
+}
+
+impl BackupEntry {
+    /// Returns an empty entry of user 0, without permissions.
+    pub fn new(name: Name, kind: Kind) -> BackupEntry {
+        BackupEntry {
+            name,
+            kind,
+            mode: 0,
+            uid: Uid(0),
+            gid: Gid(0),
+            mtime: Timestamp::default(),
+            atime: None,
+            size: 0,
+            hash: None,
+            extents: Vec::new(),
+            parts: Vec::new(),
+            target: None,
+            device: None,
+            xattrs: BTreeMap::new(),
+            s3_etag: None,
+            policy: None,
+            validator: None,
+        }
+    }
+
+    /// Checks that the fields are in range and fit the kind.
+    ///
+    /// # Errors
+    /// `corrupt`, with the entry's name.
+    pub fn validate(&self) -> Result<()> {
+        let has_content = !self.extents.is_empty() || !self.parts.is_empty();
+        let fits_kind = match self.kind {
+            Kind::File if self.parts.is_empty() => {
+                BackupExtent::total_bytes(&self.extents) == Some(self.size)
+            }
+            Kind::File | Kind::Dir => self.extents.is_empty(),
+            Kind::Symlink => !has_content && self.target.as_ref().is_some_and(is_link_target),
+            Kind::CharDevice | Kind::BlockDevice => !has_content && self.device.is_some(),
+            Kind::Fifo | Kind::Socket => !has_content,
+            Kind::DeleteMarker => false,
+        };
+        let xattr_bytes = self
+            .xattrs
+            .iter()
+            .map(|(name, value)| name.len() + value.0.len());
+        let is_valid = fits_kind
+            && self.mode <= MODE_BITS
+            && (self.kind == Kind::Dir || self.size <= FILE_BYTES_MAX)
+            && self
+                .parts
+                .iter()
+                .all(|part| (1..=LISTING_BYTES_MAX).contains(&part.len))
+            && self.xattrs.keys().all(|name| Xattrs::is_valid_name(name))
+            && xattr_bytes.sum::<usize>() <= XATTRS_BYTES_MAX;
+        if is_valid {
+            return Ok(());
+        }
+        Err(invalid(format_args!(
+            "the fields of `{}` are out of range",
+            self.name
+        )))
+    }
+}
+
+fn is_link_target(target: &Base64) -> bool {
+    (1..=LINK_TARGET_BYTES_MAX).contains(&target.0.len()) && !target.0.contains(&0)
+}
+
+/// A run of bytes of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BackupExtent {
+    /// This many zero bytes.
+    Hole(u64),
+    Blob(BlobRef),
+    /// A blob that was cut from a chunk of the cluster at `offset`. The next backup recognizes the
+    /// range by that, because the cluster does not know its hash.
+    Slice {
+        blob: BlobRef,
+        chunk: BlobHash,
+        offset: u32,
+    },
+}
+
+impl BackupExtent {
+    /// Returns the blob that holds exactly the extent's bytes; `None` for a hole.
+    pub fn blob(&self) -> Option<BlobRef> {
+        match *self {
+            BackupExtent::Hole(_) => None,
+            BackupExtent::Blob(blob) | BackupExtent::Slice { blob, .. } => Some(blob),
+        }
+    }
+
+    /// Returns the number of bytes of the file that the extent covers.
+    pub fn bytes(&self) -> u64 {
+        match *self {
+            BackupExtent::Hole(bytes) => bytes,
+            BackupExtent::Blob(blob) | BackupExtent::Slice { blob, .. } => blob.len.into(),
+        }
+    }
+
+    /// Returns the sum of the lengths, or `None` if it overflows or an extent is empty or too long.
+    pub fn total_bytes(extents: &[BackupExtent]) -> Option<u64> {
+        extents.iter().try_fold(0u64, |sum, extent| {
+            let bytes_max = extent.blob().map_or(FILE_BYTES_MAX, |_| CHUNK_BYTES_MAX);
+            let is_valid = (1..=bytes_max).contains(&extent.bytes());
+            sum.checked_add(extent.bytes()).filter(|_| is_valid)
+        })
+    }
+}
+
+/// Divides the entries of one directory into parts.
+#[derive(Default)]
+pub struct ListingEncoder {
+    part: Vec<u8>,
+    last_name: String,
+}
+
+impl ListingEncoder {
+    /// Appends an entry, and returns the part that it completes, if any.
+    ///
+    /// # Errors
+    /// `corrupt` for an entry that a reader would reject: an invalid one, or one out of order.
+    pub fn push(&mut self, entry: &BackupEntry) -> Result<Option<Bytes>> {
+        accept(entry, &mut self.last_name)?;
+        push_line(&mut self.part, entry);
+        let is_boundary = xxh3_64(self.last_name.as_bytes()).is_multiple_of(PART_ENTRIES_MEAN);
+        let is_complete = is_boundary || self.part.len() >= PART_BYTES;
+        Ok(is_complete.then(|| std::mem::take(&mut self.part).into()))
+    }
+
+    /// Returns the last part, unless it is empty.
+    pub fn finish(self) -> Option<Bytes> {
+        (!self.part.is_empty()).then(|| self.part.into())
+    }
+}
+
+/// Decodes a part of a directory's listing. `last_name` is the last name of the earlier parts, or
+/// empty, and is advanced. Names must ascend, so none occurs twice.
+///
+/// # Errors
+/// `corrupt` if any line is invalid.
+pub fn decode_entries(part: &[u8], last_name: &mut String) -> Result<Vec<BackupEntry>> {
+    let entries: Vec<BackupEntry> = decode_lines(part)?;
+    for entry in &entries {
+        accept(entry, last_name)?;
+    }
+    Ok(entries)
+}
+
+/// Returns the parts that list a file's extents; none if the extents fit in its own line.
+pub fn encode_extents(extents: &[BackupExtent]) -> Vec<Bytes> {
+    if extents.len() <= LINE_EXTENTS_MAX {
+        return Vec::new();
+    }
+    let encode = |extents: &[BackupExtent]| {
+        let mut part = Vec::new();
+        for extent in extents {
+            push_line(&mut part, extent);
+        }
+        Bytes::from(part)
+    };
+    extents.chunks(PART_EXTENTS_MAX).map(encode).collect()
+}
+
+/// Decodes a part of a file's extents.
+///
+/// # Errors
+/// `corrupt` if any line is invalid.
+pub fn decode_extents(part: &[u8]) -> Result<Vec<BackupExtent>> {
+    let extents: Vec<BackupExtent> = decode_lines(part)?;
+    BackupExtent::total_bytes(&extents).ok_or_else(|| invalid("an extent is out of range"))?;
+    Ok(extents)
+}
+
+/// Validates an entry and its order, and makes its name the last one.
+fn accept(entry: &BackupEntry, last_name: &mut String) -> Result<()> {
+    if entry.name.as_str() <= last_name.as_str() {
+        return Err(invalid(format_args!(
+            "`{}` is repeated or out of order",
+            entry.name
+        )));
+    }
+    entry.name.as_str().clone_into(last_name);
+    entry.validate()
+}
+
+fn push_line(part: &mut Vec<u8>, line: &impl Serialize) {
+    serde_json::to_writer(&mut *part, line).expect("encoding to memory cannot fail");
+    part.push(b'\n');
+}
+
+fn decode_lines<T: DeserializeOwned>(part: &[u8]) -> Result<Vec<T>> {
+    let text = std::str::from_utf8(part).map_err(invalid)?;
+    let lines = text
+        .lines()
+        .map(|line| serde_json::from_str(line).map_err(invalid));
+    lines.collect()
+}
+
+fn invalid(cause: impl std::fmt::Display) -> Error {
+    // The cause may quote a string of any length.
+    let cause = cause.to_string();
+    Error::corrupt(format!("a listing of the backup is invalid ({cause:.400})"))
+}

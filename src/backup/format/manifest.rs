@@ -1,0 +1,103 @@
+//! Pure: the manifest, which describes one backup. It holds no secret.
+
+use crate::format::listing::BackupEntry;
+use crate::format::values::{Hex, ObjectId};
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{DfsPath, Gid, Kind, Uid, WallTime};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The most failures that a manifest names, which keeps it small.
+pub const FAILURES_MAX: usize = 1_000;
+
+/// One backup. Its *source* is the cluster and the path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub cluster: Hex<16>,
+    pub path: DfsPath,
+    /// When the backup was made. It orders the backups of a source.
+    pub created: WallTime,
+    /// The user who read the tree.
+    pub user: String,
+    /// The patterns of the names that were left out.
+    pub excludes: Vec<String>,
+    /// The directory at `path`. Its name has no meaning.
+    pub root: BackupEntry,
+    /// Entries other than directories.
+    pub files: u64,
+    pub dirs: u64,
+    /// The sum of the files' sizes.
+    pub bytes: u64,
+    /// The number of entries that could not be read, and the first [`FAILURES_MAX`] of them.
+    pub failed: u64,
+    pub failures: Vec<BackupFailure>,
+    /// Present in an administrator's backup of `/`.
+    pub accounts: Option<BackupAccounts>,
+    /// Index files that together name every pack that the backup needs. The commit sets them.
+    pub index: Vec<ObjectId>,
+}
+
+impl Manifest {
+    /// Returns the manifest's JSON.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("encoding to memory cannot fail")
+    }
+
+    /// Decodes and validates a manifest.
+    ///
+    /// # Errors
+    /// `corrupt` if it is invalid.
+    pub fn decode(json: &[u8]) -> Result<Manifest> {
+        let invalid =
+            |cause: &str| Error::corrupt(format!("the manifest is invalid ({cause:.400})"));
+        let text = std::str::from_utf8(json).map_err(|_| invalid("it is not UTF-8"))?;
+        let manifest: Manifest =
+            serde_json::from_str(text).map_err(|error| invalid(&error.to_string()))?;
+        if manifest.root.kind != Kind::Dir {
+            return Err(invalid("its root is not a directory"));
+        }
+        manifest.root.validate()?;
+        Ok(manifest)
+    }
+
+    /// Returns the cluster and the path that were backed up.
+    pub fn source(&self) -> (Hex<16>, &DfsPath) {
+        (self.cluster, &self.path)
+    }
+}
+
+/// An entry that a backup lacks because it could not be read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupFailure {
+    /// The path within the backup, whose root is `/`.
+    pub path: String,
+    pub message: String,
+}
+
+/// The users, groups and settings of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupAccounts {
+    pub users: Vec<BackupUser>,
+    pub groups: Vec<BackupGroup>,
+    /// The values that `dfs config set` has set.
+    pub settings: BTreeMap<String, String>,
+}
+
+/// A user, without certificates and keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupUser {
+    pub name: String,
+    pub uid: Uid,
+    /// The primary group.
+    pub group: String,
+    /// The supplementary groups.
+    pub groups: Vec<String>,
+    pub admin: bool,
+}
+
+/// A group of users.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupGroup {
+    pub name: String,
+    pub gid: Gid,
+}

@@ -1,0 +1,28 @@
+//! The encoding of a repository's files, as docs/reference/backup-format.md specifies it. Every
+//! decoder treats its input as hostile.
+//!
+//! - `manifest`: the description of one backup.
+//! - `listing`: the entries of a directory, and the extents of a file.
+//! - `policy`: the policy of a directory.
+//! - [`pack`]: packs, their tables, and index files.
+//! - [`config`]: the file that marks a repository.
+//! - [`frame`]: the compression, encryption and checksum of everything else.
+//! - `key`: the key file.
+//! - `values`: ids, hashes and byte strings in JSON.
+
+pub mod config;
+pub mod frame;
+mod key;
+mod listing;
+mod manifest;
+pub mod pack;
+mod policy;
+mod values;
+
+pub use key::RepositoryKey;
+pub use listing::{BackupEntry, BackupExtent, LISTING_BYTES_MAX, ListingEncoder};
+pub use listing::{decode_entries, decode_extents, encode_extents};
+pub use manifest::{BackupAccounts, BackupFailure, BackupGroup, BackupUser};
+pub use manifest::{FAILURES_MAX, Manifest};
+pub use policy::BackupPolicy;
+pub use values::{Base64, BlobHash, BlobRef, Hex, ObjectId};

@@ -1,0 +1,55 @@
+//! Pure: the policy of a directory in a listing.
+
+use dfs_core::types::{OverwriteRule, Policy};
+use serde::{Deserialize, Serialize};
+
+/// The fields of a [`Policy`] that a backup carries. It is a type of its own, because these names
+/// are part of the format, and because a restore must not carry every future field.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupPolicy {
+    keep_versions: Option<u32>,
+    keep_for_ms: Option<u64>,
+    versions_max: Option<u32>,
+    trash_ms: Option<u64>,
+    chunk_bytes: Option<u64>,
+    inline_bytes: Option<u64>,
+    upload_ttl_ms: Option<u64>,
+    conditional_overwrite: Option<bool>,
+}
+
+impl From<Policy> for BackupPolicy {
+    fn from(policy: Policy) -> BackupPolicy {
+        BackupPolicy {
+            keep_versions: policy.keep_versions,
+            keep_for_ms: policy.keep_for_ms,
+            versions_max: policy.versions_max,
+            trash_ms: policy.trash_ms,
+            chunk_bytes: policy.chunk_bytes,
+            inline_bytes: policy.inline_bytes,
+            upload_ttl_ms: policy.upload_ttl_ms,
+            conditional_overwrite: policy
+                .overwrite
+                .map(|rule| rule == OverwriteRule::Conditional),
+        }
+    }
+}
+
+impl From<BackupPolicy> for Policy {
+    fn from(policy: BackupPolicy) -> Policy {
+        Policy {
+            keep_versions: policy.keep_versions,
+            keep_for_ms: policy.keep_for_ms,
+            versions_max: policy.versions_max,
+            trash_ms: policy.trash_ms,
+            chunk_bytes: policy.chunk_bytes,
+            inline_bytes: policy.inline_bytes,
+            upload_ttl_ms: policy.upload_ttl_ms,
+            overwrite: match policy.conditional_overwrite {
+                Some(true) => Some(OverwriteRule::Conditional),
+                Some(false) => Some(OverwriteRule::Supersede),
+                None => None,
+            },
+            ..Policy::default()
+        }
+    }
+}
