@@ -126,6 +126,14 @@ impl Client {
         }
     }
 
+    /// Returns the API for the snapshots of directories and their schedules.
+    pub fn snapshots(&self) -> Snapshots<'_> {
+        Snapshots {
+            client: self,
+            rpc: &self.rpc,
+        }
+    }
+
     /// Returns the API for operation ids: the outcome of an earlier change.
     pub fn ops(&self) -> Ops<'_> {
         Ops { rpc: &self.rpc }
@@ -223,6 +231,14 @@ pub struct Objects<'a> {
 /// Returned by [`Client::locks`].
 #[derive(Clone, Copy)]
 pub struct Locks<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) rpc: &'a Rpc,
+}
+
+/// The API for the snapshots of directories and their schedules.
+/// Returned by [`Client::snapshots`].
+#[derive(Clone, Copy)]
+pub struct Snapshots<'a> {
     pub(crate) client: &'a Client,
     pub(crate) rpc: &'a Rpc,
 }

@@ -26,6 +26,7 @@
 //! | [`files()`](Files) | content | [`Files::put`], [`Files::get_file`], [`Files::cat`], [`Files::copy`], [`Files::sync`]; [`Files::open`] for reads and writes at offsets |
 //! | [`objects()`](Objects) | buckets and keys | [`Objects::put`], [`Objects::open`], [`Objects::scan`] |
 //! | [`locks()`](Locks) | locks with leases | [`Locks::acquire`], [`Locks::ranges`] |
+//! | [`snapshots()`](Snapshots) | snapshots | [`Snapshots::create`], [`Snapshots::list`], [`Snapshots::set_schedule`] |
 //! | [`ops()`](Ops) | earlier changes | [`Ops::status`] |
 //! | [`admin()`](Admin) | the cluster | [`Admin::status`]; [`Admin::call`] with a call of [`admin`] |
 //!
@@ -101,6 +102,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `snapshot/` | [`Snapshots`]: creates, lists and uses the snapshots of directories |
 //! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
 //! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
@@ -135,6 +137,7 @@ mod object;
 mod options;
 mod report;
 mod rpc;
+mod snapshot;
 mod state;
 mod sync;
 #[cfg(test)]
@@ -146,7 +149,7 @@ mod upload;
 mod version;
 mod watch;
 
-pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops};
+pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
 pub use download::GetOptions;
@@ -167,6 +170,8 @@ pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
+pub use snapshot::manage::SnapshotReport;
+pub use snapshot::temporary::TemporarySnapshot;
 pub use sync::{Direction, SyncChange, SyncOptions, SyncProgress, SyncReport};
 pub use transfer::exclude::Excludes;
 pub use transfer::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
@@ -194,6 +199,7 @@ pub use dfs_proto::{
 };
 pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope, NewKey};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
+pub use dfs_proto::{DirSnapshots, ScheduleInfo, SnapshotAttrs, SnapshotInfo, SnapshotStep};
 pub use dfs_proto::{EVENT_PAGE_MAX, EventPage, EventQuery};
 pub use dfs_proto::{Located, PosixAttrs, PosixOptions};
 pub use dfs_proto::{ScanEntry, ScanItem, ScanRequest};

@@ -4,7 +4,7 @@ use crate::args::globals::Globals;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::watch;
-use crate::{accounts, admin, attrs, fs, lock, mount, tools};
+use crate::{accounts, admin, attrs, fs, lock, mount, snapshot, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
 const EXAMPLES: &str = "\
@@ -64,6 +64,7 @@ pub enum Verb {
     Versions(fs::history::versions::Args),
     Restore(fs::history::restore::Args),
     Undelete(fs::history::undelete::Args),
+    Snapshot(snapshot::Args),
     Batch(fs::namespace::batch::Args),
     Lock(lock::acquire::Args),
     Unlock(lock::unlock::Args),
@@ -126,6 +127,7 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Versions(args) => fs::history::versions::run(args, cx).await,
         Verb::Restore(args) => fs::history::restore::run(args, cx).await,
         Verb::Undelete(args) => fs::history::undelete::run(args, cx).await,
+        Verb::Snapshot(args) => snapshot::run(args, cx).await,
         Verb::Batch(args) => fs::namespace::batch::run(args, cx).await,
         Verb::Lock(args) => lock::acquire::run(args, cx).await,
         Verb::Unlock(args) => lock::unlock::run(args, cx).await,

@@ -8,6 +8,7 @@
 //!   for the cluster, for users, and for the command line.
 //! - `lock/`: the verbs for locks, and the supervision of a command that runs under one.
 //! - `mount/`: the verb that mounts a directory, also as a daemon and for `/etc/fstab`.
+//! - `snapshot/`: the verbs for snapshots and their schedules.
 //! - `watch`: the verb that follows changes.
 //! - `help/`: the help text and the manual pages, built from the clap definition.
 //! - `support/`: what verbs share at run time: the context, transfers, tree walks, signals.
@@ -27,6 +28,7 @@ mod lock;
 mod mount;
 mod output;
 mod process;
+mod snapshot;
 mod support;
 #[cfg(test)]
 mod tests;

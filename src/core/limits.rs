@@ -242,6 +242,22 @@ pub const UPLOAD_TTL_MS_DEFAULT: u64 = 24 * 3_600_000;
 /// millisecond.
 pub const PURGE_BATCH_DEFAULT: usize = 100;
 
+// --- snapshots ---
+/// Snapshots of a directory, not counting those of its schedules. One response lists them all.
+pub const SNAPSHOTS_MAX: usize = 1_024;
+/// Snapshot schedules of a directory: enough for one per unit of time.
+pub const SCHEDULES_MAX: usize = 8;
+/// Snapshots that a schedule may keep. It has one more until it has removed the oldest.
+pub const SCHEDULE_KEEP_MAX: u32 = 1_024;
+/// The shortest interval of a schedule, because the names of its snapshots count seconds.
+pub const SCHEDULE_EVERY_MS_MIN: u64 = 1_000;
+/// The longest interval of a schedule: ten years, so that no sum of times overflows.
+pub const SCHEDULE_EVERY_MS_MAX: u64 = 3_650 * 24 * 3_600_000;
+/// A temporary snapshot expires this long after its last renewal, so a killed backup frees its space.
+pub const TEMPORARY_SNAPSHOT_TTL_MS: u64 = 24 * 3_600_000;
+/// Home shards that an ordinary user may create, so that one user cannot end all automatic splits.
+pub const USER_HOME_SHARDS_MAX: u64 = 16;
+
 // --- log ---
 /// Size of a segment of the write-ahead log.
 pub const SEGMENT_BYTES: u64 = 64 * MIB;

@@ -13,6 +13,7 @@
 //! | [`admin`], `ready` | the administrative verbs; the ready lines of servers |
 //! | `view` | defines the JSON form of a wire type |
 //! | `cluster_event` | the cluster's event log |
+//! | `snapshot` | snapshots and their schedules |
 //! | `space` | the capacity of the cluster, and what uses it |
 //! | [`batch`] | the operations of an atomic batch |
 //! | [`values`], `timestamp` | parses ETags, versions, read levels and owners; formats times |
@@ -29,6 +30,7 @@ mod listing;
 mod lock;
 pub mod lock_token;
 mod ready;
+mod snapshot;
 mod space;
 mod status;
 mod timestamp;
@@ -48,6 +50,7 @@ pub use listing::{
 };
 pub use lock::{LockJson, ShownLock, Unlocked, lock_scopes, locks_on};
 pub use ready::{DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson};
+pub use snapshot::{ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson};
 pub use space::{DfJson, DuJson};
 pub use status::StatusJson;
 pub use timestamp::{Time, time};

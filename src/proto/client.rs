@@ -10,6 +10,7 @@ use crate::change::lookup::{Recollection, RequestId, Scope};
 use crate::change::multipart::{MultipartQuery, MultipartResponse};
 use crate::change::op::{Mutation, UploadRef};
 use crate::change::reply::{OpResult, Origin};
+use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
     NodeAddress, Resolved,
@@ -259,6 +260,15 @@ pub enum ClientRequest {
         #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
         chunks: Vec<(u64, ChunkId)>,
     },
+    /// Returns the snapshots and schedules of a directory. Linearizable.
+    Snapshots {
+        path: DfsPath,
+    },
+    /// Returns the roots of the shards whose junctions are below a directory, in its own shard.
+    ShardRoots {
+        path: DfsPath,
+        from: Option<Bytes>,
+    },
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
@@ -455,4 +465,6 @@ pub enum ClientResponse {
     Located(Located),
     ClusterStatus(Box<ClusterStatus>),
     Space(SpaceResponse),
+    Snapshots(DirSnapshots),
+    ShardRoots(ShardRootsPage),
 }

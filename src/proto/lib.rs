@@ -18,6 +18,7 @@
 //! | `change::op`, `change::data`, `change::reply` | the changes of the namespace, and their results |
 //! | `change::lease`, `read::lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
 //! | `change::multipart` | the listings of multipart uploads and their parts |
+//! | `change::snapshot` | the operations on snapshots and schedules, and their listing |
 //! | `read::info`, `read::ticket` | the data in those responses, and the tickets for chunk access |
 //! | `read::scan` | the keys of a bucket in S3's order |
 //! | `read::validator`, `read::subtree` | the tags with which a client validates cached attributes and entire subtrees |
@@ -80,6 +81,10 @@ pub use change::reply::{
     Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_deferred, is_rejected,
     redirect_deferred, was_redirected,
 };
+pub use change::snapshot::{
+    DirSnapshots, ScheduleInfo, ShardRootsPage, SnapshotAttrs, SnapshotInfo, SnapshotOp,
+    SnapshotStep,
+};
 pub use client::{ClientRequest, ClientResponse};
 pub use cluster::heartbeat::{
     ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,
@@ -104,9 +109,9 @@ pub use read::lock_query::{LockInfo, LockQuery, LockResponse};
 pub use read::scan::{
     ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
+pub use read::subtree::SubtreeTag;
 pub use read::ticket::{
     OpenFile, Proof, ReadTicket, RenewalTicket, SeenAt, Signed, VersionRef, WriteTicket,
 };
-pub use read::subtree::SubtreeTag;
 pub use read::validator::StatTag;
 pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};

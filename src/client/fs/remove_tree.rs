@@ -72,6 +72,8 @@ impl<'a> Fs<'a> {
                 .files()
                 .earlier_reply(&ids, std::iter::once(path.clone()));
             if earlier.await?.is_none() {
+                // Otherwise the walk would empty the tree, and only then fail.
+                self.client.snapshots().ensure_none_in(path).await?;
                 let mut remover = Remover {
                     client: self.client,
                     purge,

@@ -285,6 +285,7 @@ impl Rpc {
                 // The attributes and the policy of a shard's root are in that shard; everything
                 // else is in the parent directory's shard.
                 (Op::SetAttrs { .. } | Op::SetPolicy { .. }, Some(path)) => routes.shard_of(path),
+                (Op::Snapshot(_), Some(path)) => routes.shard_of(path),
                 (Op::Lease(lease), Some(path)) if lease.enters_dir() => routes.shard_of(path),
                 (Op::Object(op), Some(path)) if op.enters_dir() => routes.shard_of(path),
                 (_, Some(path)) => routes.shard_of_entry(path),

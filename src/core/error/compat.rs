@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 use std::cell::Cell;
 
 /// The last variants of `Reason` and `Invalid` that each level can decode.
-const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 3] = [
+const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 4] = [
     (FeatureLevel::OLDEST, Reason::StalePath, Invalid::Part),
     (
         FeatureLevel::V0_22,
@@ -20,6 +20,11 @@ const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 3] = [
         Invalid::Part,
     ),
     (FeatureLevel::V0_23, Reason::UnknownRequest, Invalid::Part),
+    (
+        FeatureLevel::V0_24,
+        Reason::InvalidSchedule,
+        Invalid::Snapshot,
+    ),
 ];
 
 thread_local! {
@@ -74,6 +79,9 @@ pub(super) fn optional_reason<S: Serializer>(
         Some(reason) if !hide(reason) => Some(reason),
         // A mount answers both with `EXDEV`.
         Some(Reason::TooManyUserShards { .. }) => Some(Reason::DepthUnknown),
+        Some(reason @ (Reason::NoSuchSnapshot | Reason::SnapshotReadOnly)) => {
+            Some(substitute(reason))
+        }
         _ => None,
     };
     shown.serialize(to)
@@ -110,6 +118,9 @@ fn substitute(reason: Reason) -> Reason {
     match reason.code() {
         // A file handle then repeats its write in a cheaper form.
         _ if reason == Reason::OverBudget => Reason::TooManyExtents,
+        // A mount answers `ENOTEMPTY` and `EACCES`.
+        _ if reason == Reason::HasSnapshots => Reason::NotEmpty { entries: 0 },
+        _ if reason == Reason::SnapshotReadOnly => Reason::NoWritePermission,
         Code::Usage => Reason::Invalid(Invalid::Payload),
         Code::NotFound => Reason::NoSuchEntry,
         Code::Exists => Reason::NameTaken,

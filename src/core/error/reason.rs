@@ -281,6 +281,34 @@ pub enum Reason {
     // --- since 0.23 ---
     /// The node or its cluster is too old for the request. Test with `Error::is_unknown_request`.
     UnknownRequest,
+
+    // --- since 0.24 ---
+    NoSuchSnapshot,
+    SnapshotExists,
+    /// `EROFS`: the change names a path below `.snap`.
+    SnapshotReadOnly,
+    /// A directory with snapshots or schedules cannot be removed, replaced or merged.
+    HasSnapshots,
+    /// A shard has lost its part of the snapshot in a recovery.
+    SnapshotDamaged,
+    /// A shard is busy with the creation of a snapshot.
+    SnapshotPending,
+    TooManySnapshots {
+        max: u64,
+    },
+    /// The first snapshot of a directory needs a shard, and the user or the cluster has `max`.
+    TooManyHomeShards {
+        max: u64,
+    },
+    OnlyOwnerSnapshots,
+    /// An administrator has created the snapshot or set the schedule.
+    AdminsSnapshot,
+    MirrorBase,
+    NoSuchSchedule,
+    TooManySchedules {
+        max: u64,
+    },
+    InvalidSchedule,
 }
 
 /// How a request is malformed.
@@ -310,6 +338,8 @@ pub enum Invalid {
     Key,
     /// A part's number or checksum is out of bounds, or a list of parts is empty or not ascending.
     Part,
+    /// A snapshot operation is not alone in its request, or claims to be a schedule's.
+    Snapshot,
 }
 
 impl Reason {
@@ -416,6 +446,17 @@ impl Reason {
             | R::RateLimited
             | R::Deferred
             | R::TooManyPins => Code::Busy,
+            R::NoSuchSnapshot | R::NoSuchSchedule => Code::NotFound,
+            R::SnapshotExists => Code::Exists,
+            R::SnapshotReadOnly | R::OnlyOwnerSnapshots | R::AdminsSnapshot => Code::Denied,
+            R::HasSnapshots => Code::NotEmpty,
+            R::SnapshotDamaged => Code::Corrupt,
+            R::SnapshotPending => Code::Busy,
+            R::TooManySnapshots { .. }
+            | R::TooManyHomeShards { .. }
+            | R::TooManySchedules { .. } => Code::NoSpace,
+            R::MirrorBase => Code::Conflict,
+            R::InvalidSchedule => Code::Usage,
         }
     }
 

@@ -282,6 +282,26 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::NodeRemoved => "this node was removed from the cluster",
         R::NodeLost => "the cluster was recovered without this node, which was declared lost",
         R::ShardUnreachable { shard } => return format!("shard {shard} cannot be reached"),
+        R::NoSuchSnapshot => "no such snapshot",
+        R::SnapshotExists => "a snapshot of that name exists already",
+        R::SnapshotReadOnly => "snapshots are read-only",
+        R::HasSnapshots => "it or a directory below it has snapshots or a snapshot schedule",
+        R::SnapshotDamaged => "the snapshot is damaged (a shard has lost its part of it)",
+        R::SnapshotPending => "a snapshot is being created",
+        R::TooManySnapshots { max } => return format!("too many snapshots (the limit is {max})"),
+        R::TooManyHomeShards { max } => {
+            return format!("its first snapshot needs a new shard (the limit of {max} is reached)");
+        }
+        R::OnlyOwnerSnapshots => {
+            "permission denied (only a directory's owner manages its snapshots)"
+        }
+        R::AdminsSnapshot => "permission denied (the snapshot or schedule is an administrator's)",
+        R::MirrorBase => "a mirror may need this snapshot for its next run",
+        R::NoSuchSchedule => "no such snapshot schedule",
+        R::TooManySchedules { max } => {
+            return format!("too many snapshot schedules (the limit is {max})");
+        }
+        R::InvalidSchedule => "a schedule runs every 1s to 3650d, and keeps 1 to 1,024 snapshots",
     };
     text.to_owned()
 }
@@ -308,6 +328,7 @@ fn invalid(what: Invalid) -> String {
         Invalid::LeaseInBatch => "an atomic batch can check a lease, but not change it".into(),
         Invalid::ObjectInBatch => "an atomic batch cannot have operations on objects".into(),
         Invalid::Part => "the parts of the upload are out of bounds or out of order".into(),
+        Invalid::Snapshot => "a snapshot operation is in a batch, or has a reserved origin".into(),
         Invalid::Key => "the key is not below its bucket".into(),
         Invalid::Payload => "the entries to be moved do not form a tree".into(),
     }
@@ -399,6 +420,26 @@ fn hint(reason: Reason) -> Option<String> {
              a new token"
         }
         R::NodeRemoved => "to use the machine again, join with an empty directory and a new token",
+        R::NoSuchSnapshot => "`dfs snapshot ls` shows the snapshots of a directory",
+        R::SnapshotExists => "use another name, or remove it with `dfs snapshot rm`",
+        R::SnapshotReadOnly => {
+            "copy it out with `dfs cp`, or remove the snapshot with `dfs snapshot rm`"
+        }
+        R::HasSnapshots => {
+            "remove them first with `dfs snapshot rm -r --all` and `dfs snapshot schedule rm`"
+        }
+        R::SnapshotDamaged => {
+            "use another snapshot, and remove this one; `dfs fsck` checks them all"
+        }
+        R::TooManySnapshots { .. } => "remove some with `dfs snapshot rm`",
+        R::TooManyHomeShards { .. } => {
+            "take a snapshot of a directory above it, or ask an administrator"
+        }
+        R::OnlyOwnerSnapshots => "ask its owner or an administrator",
+        R::AdminsSnapshot => "ask an administrator",
+        R::MirrorBase => "use --force if the mirror is no longer used",
+        R::NoSuchSchedule => "`dfs snapshot schedule ls` shows the schedules",
+        R::TooManySchedules { .. } => "remove one with `dfs snapshot schedule rm`",
         _ => return None,
     };
     Some(text.to_owned())

@@ -1,12 +1,13 @@
 //! Shared value types: ids, names, paths, times and attributes. Values are valid by construction.
 //!
 //! `path` has names and paths, and `dir` what only directories have. `subject` and `credentials`
-//! describe certificates. The other types are defined in the folder `values`.
+//! describe certificates, and `snapshot` snapshots. The other types are in the folder `values`.
 
 mod credentials;
 mod dir;
 mod path;
 mod secret_key;
+mod snapshot;
 mod subject;
 
 pub use crate::values::*;
@@ -14,4 +15,5 @@ pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_until};
 pub use dir::{DirOrigin, DirTag, NameRange, RecursiveStats};
 pub use path::{DfsPath, Name, SnapshotPath};
 pub use secret_key::SecretKey;
+pub use snapshot::{CopyKind, SnapshotOrigin, time_in_name};
 pub use subject::{Subject, SubjectKind};

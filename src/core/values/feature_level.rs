@@ -19,6 +19,8 @@ impl FeatureLevel {
     pub const V0_22: Self = Self::new(0, 22);
     /// `Reason::UnknownRequest`.
     pub const V0_23: Self = Self::new(0, 23);
+    /// Snapshots, with state machine version 7.
+    pub const V0_24: Self = Self::new(0, 24);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }

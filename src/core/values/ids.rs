@@ -85,6 +85,10 @@ number! {
     TxnId(u64)
 }
 number! {
+    /// The id of a snapshot. Allocated from the same ranges as inodes, so unique in the cluster.
+    SnapshotId(u64)
+}
+number! {
     /// Version of a file's content; the first is 1.
     FileVersion(u64)
 }

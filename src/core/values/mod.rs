@@ -34,7 +34,8 @@ pub use file::{Content, Device, FileInfo, Pages, Special};
 pub use ids::{
     BlobId, CaPin, ChunkHash, ClusterId, ClusterIncarnation, DirVersion, Epoch, FileId,
     FileVersion, Gid, GroupId, Inode, Keyspace, LeaseId, LogIndex, Mac, NodeId, OpSeq, PageId,
-    PinId, ReplicaId, Revision, SessionId, SessionSlot, ShardTime, TxnId, Uid, UploadId, WallTime,
+    PinId, ReplicaId, Revision, SessionId, SessionSlot, ShardTime, SnapshotId, TxnId, Uid,
+    UploadId, WallTime,
 };
 pub use levels::{Ack, ReadLevel, ShardIndex};
 pub use policy::{Chunking, Compression, OverwriteRule, Policy, Quota, Settings};

@@ -22,6 +22,8 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         | ClientRequest::ListWithPosition { path, .. }
         | ClientRequest::Xattrs { path, .. }
         | ClientRequest::Policy { path, .. }
+        | ClientRequest::Snapshots { path }
+        | ClientRequest::ShardRoots { path, .. }
         | ClientRequest::Versions { path, .. }
         | ClientRequest::Deleted { path, .. } => ensure_in_prefix(scope, path),
         ClientRequest::Scan(request) => ensure_in_prefix(scope, &request.top_dir()),

@@ -8,6 +8,7 @@ use crate::change::lookup::{Recollection, RequestId, Scope};
 use crate::change::multipart::{MultipartQuery, MultipartResponse, PartsPage, UploadsPage};
 use crate::change::op::UploadRef;
 use crate::change::reply::Origin;
+use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::client::{ClientRequest, ClientResponse};
 use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, NodeAddress,
@@ -73,6 +74,8 @@ calls! {
     Locks { paths: Vec<(DfsPath, LockScope)>, level: ReadLevel }
         -> Vec<Option<LockInfo>> { Locks(locks) => locks }
     Watch(request: WatchRequest) -> WatchResponse { Watch(response) => response }
+    Snapshots { path: DfsPath } -> DirSnapshots { Snapshots(listing) => listing }
+    ShardRoots { path: DfsPath, from: Option<Bytes> } -> ShardRootsPage { ShardRoots(page) => page }
 
     // Reading content.
     Resolve { files: Vec<(DfsPath, Option<FileVersion>)>, level: ReadLevel }

@@ -7,3 +7,4 @@ pub(crate) mod multipart;
 pub(crate) mod object;
 pub(crate) mod op;
 pub(crate) mod reply;
+pub(crate) mod snapshot;

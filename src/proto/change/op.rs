@@ -9,6 +9,7 @@ use crate::change::data::Data;
 use crate::change::lease::LeaseOp;
 use crate::change::multipart::PartDigests;
 use crate::change::object::{ObjectOp, ObjectStep};
+use crate::change::snapshot::SnapshotOp;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
@@ -134,6 +135,8 @@ pub enum Op {
         op: Box<Op>,
         options: Box<PosixOptions>,
     },
+    /// Changes the snapshots or schedules of a directory. Since state machine version 7.
+    Snapshot(Box<SnapshotOp>),
 }
 
 /// The position of [`Op::Posix`], which must not nest: that could overflow the decoder's stack.
@@ -196,6 +199,7 @@ impl Op {
             Op::Lease(lease) => Some(lease.path()),
             Op::Multipart(op) => Some(&op.path),
             Op::Object(op) => Some(&op.path),
+            Op::Snapshot(op) => Some(&op.path),
             Op::Posix { op, .. } => op.path(),
             Op::Stage { .. } | Op::Abort(_) | Op::Skip => None,
         }
@@ -239,6 +243,7 @@ impl Op {
             | Op::Undelete { .. }
             | Op::Check { .. }
             | Op::Lease(_)
+            | Op::Snapshot(_)
             | Op::Skip => Vec::new(),
         }
     }
@@ -265,6 +270,7 @@ impl Op {
             | Op::SetPolicy { .. }
             | Op::Undelete { .. }
             | Op::Skip
+            | Op::Snapshot(_)
             | Op::Lease(_) => false,
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::change::lease::{LeaseOp, LeaseTarget, LockToken};
 use crate::change::op::Op;
+use crate::change::snapshot::SnapshotAttrs;
 use dfs_core::error::{Error, Reason, compat};
 use dfs_core::types::{
     Attrs, ClusterIncarnation, DfsPath, ETag, FileId, FileVersion, Generation, Gid, GroupId, Inode,
@@ -70,6 +71,8 @@ pub enum Effect {
     /// The time of a removal, or of a rename within one shard, in an [`Op::Posix`]. It is the new
     /// mtime and ctime of the directories.
     ChangedAt(Timestamp),
+    /// The snapshot that was created or removed.
+    Snapshot(SnapshotAttrs),
 }
 
 /// The attributes that a change can affect. The ctime of a new entry is also its time of creation,

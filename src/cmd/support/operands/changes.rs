@@ -173,7 +173,8 @@ impl<'a> Sender<'a> {
         Ok(unavailable)
     }
 
-    /// Removes a tree entry by entry if its shard would not remove it in one step.
+    /// Removes a tree entry by entry if its shard would not remove it in one step. If snapshots
+    /// prevent a removal, names their directory.
     async fn walk_if_needed(
         &self,
         change: &Op,
@@ -188,6 +189,12 @@ impl<'a> Sender<'a> {
                     .fs()
                     .remove_by_entry(path, *purge, ids, &on_failure)
                     .await
+            }
+            (Err(error), Op::Remove { path, .. }) if error.is(Reason::HasSnapshots) => {
+                let named = self.client.snapshots().ensure_none_in(path).await.err();
+                Err(named
+                    .filter(|it| it.is(Reason::HasSnapshots))
+                    .unwrap_or(error))
             }
             (result, _) => result,
         }

@@ -11,7 +11,7 @@ use dfs_identity::{JoinToken, access_key_id};
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
     AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, LeaseOp, LockQuery,
-    MultipartStep, ObjectStep, Op, RecoveryRequest, TokenRole,
+    MultipartStep, ObjectStep, Op, RecoveryRequest, SnapshotStep, TokenRole,
 };
 use serde_json::json;
 
@@ -114,9 +114,14 @@ fn may_be_act(request: &ClientRequest) -> bool {
     }
 }
 
-/// The policy of `/` holds settings of the cluster.
+/// Returns whether an operation is logged even if it succeeds.
 fn is_act(op: &Op) -> bool {
-    is_forced_unlock(op) || matches!(op, Op::SetPolicy { path, .. } if path.is_root())
+    match op {
+        // The policy of `/` holds settings of the cluster.
+        Op::SetPolicy { path, .. } => path.is_root(),
+        Op::Snapshot(op) => !matches!(op.step, SnapshotStep::Renew { .. }),
+        _ => is_forced_unlock(op),
+    }
 }
 
 fn is_forced_unlock(op: &Op) -> bool {
@@ -178,6 +183,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Policy { path, .. } => named("policy get").at(path),
         R::Versions { path, .. } => named("versions").at(path),
         R::Deleted { path, .. } => named("undelete list").at(path),
+        R::Snapshots { path } | R::ShardRoots { path, .. } => named("snapshot ls").at(path),
         R::FsckPart { path, .. } => named("fsck").at(path),
         R::Extents { .. } | R::Pin { .. } | R::RenewTicket(_) => named("read"),
         R::RenewRead(ticket) => named("read").at(&ticket.right.path),
@@ -231,11 +237,36 @@ fn change(op: &Op) -> Action {
         Op::Undelete { .. } => named("undelete"),
         Op::Lease(_) if is_forced_unlock(op) => Action::act(FORCED_UNLOCK, json!(null)),
         Op::Lease(_) => named("lock"),
+        Op::Snapshot(op) => snapshot(&op.step),
         Op::Check { .. } | Op::Skip => named("check"),
     };
     match op.path() {
         Some(path) => action.at(path),
         None => action,
+    }
+}
+
+fn snapshot(step: &SnapshotStep) -> Action {
+    match step {
+        SnapshotStep::Create { name, origin, .. } => {
+            let args = json!({"name": name, "origin": origin.as_str()});
+            Action::act("snapshot create", args)
+        }
+        SnapshotStep::Renew { .. } => Action::new("snapshot renew"),
+        SnapshotStep::Remove { name, force, .. } => {
+            Action::act("snapshot rm", json!({"name": name, "force": force}))
+        }
+        SnapshotStep::SetSchedule { every_ms, keep } => {
+            let args = json!({"every_ms": every_ms, "keep": keep});
+            Action::act("snapshot schedule set", args)
+        }
+        SnapshotStep::RemoveSchedule { every_ms } => {
+            Action::act("snapshot schedule rm", json!({"every_ms": every_ms}))
+        }
+        SnapshotStep::RecordCopy { kind, as_of } => {
+            let name = as_of.map_or("snapshot unmonitor", |_| "snapshot record");
+            Action::act(name, json!({"kind": kind.as_str()}))
+        }
     }
 }
 

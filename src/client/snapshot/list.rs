@@ -1,0 +1,122 @@
+//! Lists the snapshots and schedules of a directory or a tree. Only the root of a shard has any, so
+//! the listing of a tree visits its shards and not its directories.
+
+use crate::client::Snapshots;
+use crate::error::lacks_permission;
+use crate::rpc::call::Destination;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{DfsPath, Name};
+use dfs_proto::call::client as call;
+use dfs_proto::{DirSnapshots, SnapshotInfo};
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use std::collections::BTreeMap;
+
+/// Shards that the listing of a tree asks at once.
+const CONCURRENT_SHARDS_MAX: usize = 16;
+
+impl<'a> Snapshots<'a> {
+    /// Returns the snapshots and schedules of a directory. The read is linearizable.
+    ///
+    /// # Errors
+    /// `not_found`; `denied` unless the user may list the directory; `conflict` if it is not a
+    /// directory, or its node is too old for snapshots; `unavailable`.
+    pub fn list(self, dir: &'a DfsPath) -> BoxFuture<'a, Result<DirSnapshots>> {
+        Box::pin(async move {
+            let request = call::Snapshots { path: dir.clone() };
+            match self.rpc.call(Destination::Path(dir), request).await {
+                Err(error) => Err(self.name_old_node(error).await.at(dir)),
+                listed => listed,
+            }
+        })
+    }
+
+    /// Returns the snapshot of this name.
+    ///
+    /// # Errors
+    /// [`Reason::NoSuchSnapshot`]; those of [`Snapshots::list`].
+    pub async fn get(self, dir: &DfsPath, name: &Name) -> Result<SnapshotInfo> {
+        let path = dir.snapshot(name)?;
+        let mut snapshots = self.list(dir).await?.snapshots.into_iter();
+        let found = snapshots.find(|snapshot| snapshot.name == *name);
+        found.ok_or_else(|| Reason::NoSuchSnapshot.at(path))
+    }
+
+    /// Returns each directory at or below `top` that has snapshots, schedules or recorded copies.
+    /// Leaves out what the user could not find by listing. The shards are read separately, so a
+    /// directory that is renamed meanwhile may be missed. Fails like [`Snapshots::list`].
+    pub fn list_tree(
+        self,
+        top: &'a DfsPath,
+    ) -> BoxFuture<'a, Result<BTreeMap<DfsPath, DirSnapshots>>> {
+        Box::pin(async move {
+            let mut dirs = BTreeMap::new();
+            let mut pending = vec![top.clone()];
+            while !pending.is_empty() {
+                let visit = |dir: DfsPath| async move { (self.visit(&dir).await, dir) };
+                let visits = stream::iter(std::mem::take(&mut pending)).map(visit);
+                let mut visits = visits.buffered(CONCURRENT_SHARDS_MAX);
+                while let Some((visited, dir)) = visits.next().await {
+                    let (listing, roots) = match visited {
+                        Err(error) if dir != *top && is_gone_or_hidden(&error) => continue,
+                        visited => visited?,
+                    };
+                    pending.extend(roots);
+                    if listing != DirSnapshots::default() {
+                        dirs.insert(dir, listing);
+                    }
+                }
+            }
+            Ok(dirs)
+        })
+    }
+
+    /// Checks that no snapshot or schedule prevents the removal of a tree.
+    ///
+    /// # Errors
+    /// [`Reason::HasSnapshots`], naming the first directory that has some; those of
+    /// [`Snapshots::list`], except for a node that is too old to have any.
+    #[doc(hidden)]
+    pub async fn ensure_none_in(self, top: &DfsPath) -> Result<()> {
+        let dirs = match self.list_tree(top).await {
+            Err(error) if error.is_unknown_request() => return Ok(()),
+            listed => listed?,
+        };
+        for (dir, listing) in dirs {
+            let (what, verb) = if !listing.schedules.is_empty() {
+                ("a snapshot schedule", "schedule rm")
+            } else if !listing.snapshots.is_empty() {
+                ("snapshots", "rm --all")
+            } else {
+                continue;
+            };
+            return Err(Error {
+                message: format!("the directory {dir} has {what}"),
+                hint: Some(format!("run `dfs snapshot {verb}` on it first")),
+                ..Reason::HasSnapshots.at(top)
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns the listing of a directory, and the nearest shard roots below it.
+    async fn visit(self, dir: &DfsPath) -> Result<(DirSnapshots, Vec<DfsPath>)> {
+        let listing = self.list(dir).await?;
+        let mut roots = Vec::new();
+        let mut from = None;
+        loop {
+            let path = dir.clone();
+            let request = call::ShardRoots { path, from };
+            let page = self.rpc.call(Destination::Path(dir), request).await?;
+            roots.extend(page.roots);
+            from = page.next;
+            if from.is_none() {
+                return Ok((listing, roots));
+            }
+        }
+    }
+}
+
+fn is_gone_or_hidden(error: &Error) -> bool {
+    error.code == Code::NotFound || lacks_permission(error)
+}

@@ -1,0 +1,214 @@
+//! Creates and removes snapshots and schedules. Each call is one operation, applied exactly once.
+
+use crate::client::Snapshots;
+use crate::error::invalid_response;
+use crate::options::OpIds;
+use crate::report::ChangeReport;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{CopyKind, DfsPath, FeatureLevel, Name, SnapshotOrigin, WallTime};
+use dfs_proto::{Effect, Op, SnapshotInfo, SnapshotOp, SnapshotStep};
+use futures::future::BoxFuture;
+use std::time::Duration;
+
+/// A snapshot that was created or removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotReport {
+    /// Its name and attributes.
+    pub snapshot: SnapshotInfo,
+    /// `DIR/.snap/NAME`.
+    pub path: DfsPath,
+    /// The id for `Ops::status`.
+    pub op_id: String,
+}
+
+impl<'a> Snapshots<'a> {
+    /// Creates a snapshot of a directory: one point in time across all its shards. Without a `name`,
+    /// it gets [`SnapshotOrigin::default_name`].
+    ///
+    /// # Errors
+    /// `exists` if the name is taken; `no_space` at a limit; `unavailable` while a shard below the
+    /// directory has no quorum; those of [`Snapshots::change`].
+    pub async fn create(
+        self,
+        dir: &DfsPath,
+        name: Option<&Name>,
+        origin: SnapshotOrigin,
+        ids: &OpIds,
+    ) -> Result<SnapshotReport> {
+        let step = SnapshotStep::Create {
+            name: name.cloned(),
+            origin,
+            temporary: false,
+        };
+        self.change_snapshot(dir, name, step, ids).await
+    }
+
+    /// Removes a snapshot. The space that only it held is freed in the background.
+    ///
+    /// # Errors
+    /// `not_found`; `conflict` for a mirror's snapshot without `force`; those of
+    /// [`Snapshots::change`].
+    pub async fn remove(
+        self,
+        dir: &DfsPath,
+        name: &Name,
+        force: bool,
+        ids: &OpIds,
+    ) -> Result<SnapshotReport> {
+        let step = SnapshotStep::Remove {
+            name: name.clone(),
+            id: None,
+            force,
+        };
+        self.change_snapshot(dir, Some(name), step, ids).await
+    }
+
+    /// Like [`Snapshots::remove`], but never removes a later snapshot that has reused the name.
+    pub async fn remove_listed(
+        self,
+        dir: &DfsPath,
+        snapshot: &SnapshotInfo,
+        force: bool,
+        ids: &OpIds,
+    ) -> Result<SnapshotReport> {
+        let name = &snapshot.name;
+        let step = SnapshotStep::Remove {
+            name: name.clone(),
+            id: Some(snapshot.attrs.id),
+            force,
+        };
+        self.change_snapshot(dir, Some(name), step, ids).await
+    }
+
+    /// Adds or replaces the schedule with this interval, which keeps its newest `keep` snapshots.
+    ///
+    /// # Errors
+    /// `usage` if a value is out of range; `no_space` at a limit; those of [`Snapshots::change`].
+    pub async fn set_schedule(
+        self,
+        dir: &DfsPath,
+        every: Duration,
+        keep: u32,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        let every_ms = millis(every);
+        let step = SnapshotStep::SetSchedule { every_ms, keep };
+        self.change(dir, step, ids).await
+    }
+
+    /// Removes the schedule with this interval, or all schedules. Their snapshots stay.
+    ///
+    /// # Errors
+    /// `not_found`; those of [`Snapshots::change`].
+    pub async fn remove_schedule(
+        self,
+        dir: &DfsPath,
+        every: Option<Duration>,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        let every_ms = every.map(millis);
+        let step = SnapshotStep::RemoveSchedule { every_ms };
+        self.change(dir, step, ids).await
+    }
+
+    /// Records that the directory's snapshot of the time `as_of` has been copied completely. The
+    /// cluster exports the age of that copy as a metric. `None` clears the record. Fails like
+    /// [`Snapshots::change`].
+    pub async fn record_copy(
+        self,
+        dir: &DfsPath,
+        kind: CopyKind,
+        as_of: Option<WallTime>,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        let step = SnapshotStep::RecordCopy { kind, as_of };
+        self.change(dir, step, ids).await
+    }
+
+    /// Executes any operation on the snapshots of a directory.
+    ///
+    /// # Errors
+    /// `denied` unless the user owns the directory or is an administrator; `conflict` while a node
+    /// is too old for snapshots; those of [`Fs::change`](crate::Fs::change).
+    pub fn change(
+        self,
+        dir: &'a DfsPath,
+        step: SnapshotStep,
+        ids: &'a OpIds,
+    ) -> BoxFuture<'a, Result<ChangeReport>> {
+        Box::pin(async move {
+            let path = dir.clone();
+            let op = Op::Snapshot(Box::new(SnapshotOp { path, step }));
+            match self.client.fs().change(op, ids).await {
+                Err(error) => Err(self.name_old_node(error).await),
+                changed => changed,
+            }
+        })
+    }
+
+    /// Executes a step that creates or removes the snapshot `name`.
+    pub(super) async fn change_snapshot(
+        self,
+        dir: &DfsPath,
+        name: Option<&Name>,
+        step: SnapshotStep,
+        ids: &OpIds,
+    ) -> Result<SnapshotReport> {
+        let changed = self.change(dir, step, ids).await;
+        let changed = changed.map_err(|error| at_snapshot(error, dir, name))?;
+        let Effect::Snapshot(attrs) = changed.done.effect else {
+            return Err(invalid_response("a snapshot"));
+        };
+        let default_name = || attrs.origin.default_name(attrs.created);
+        let name = name.cloned().unwrap_or_else(default_name);
+        Ok(SnapshotReport {
+            path: dir.snapshot(&name)?,
+            snapshot: SnapshotInfo { name, attrs },
+            op_id: changed.op_id,
+        })
+    }
+
+    /// Converts an old node's failure to decode a request into the `conflict` that a new node returns
+    /// in the same cluster. Returns other errors unchanged.
+    pub(super) async fn name_old_node(self, error: Error) -> Error {
+        if !error.is_unknown_request() {
+            return error;
+        }
+        let needed = FeatureLevel::V0_24;
+        let status = self.client.admin().status().await;
+        let nodes = status.map(|status| status.nodes).unwrap_or_default();
+        let old = match nodes
+            .iter()
+            .find(|node| FeatureLevel::of(&node.version) < needed)
+        {
+            Some(node) => format!("node {} runs dfs {}", node.node, node.version),
+            None => "a node runs an older dfs".to_owned(),
+        };
+        Error {
+            code: Code::Conflict,
+            message: format!("cannot use snapshots while {old}"),
+            hint: Some(format!("upgrade all nodes to {needed} or newer first")),
+            reason: Some(Reason::UnknownRequest),
+            ..error
+        }
+    }
+}
+
+/// Gives an error that concerns one snapshot the path of that snapshot.
+fn at_snapshot(error: Error, dir: &DfsPath, name: Option<&Name>) -> Error {
+    let reasons = [
+        Reason::NoSuchSnapshot,
+        Reason::SnapshotExists,
+        Reason::AdminsSnapshot,
+        Reason::MirrorBase,
+    ];
+    let path = name.and_then(|name| dir.snapshot(name).ok());
+    match (error.reason, path) {
+        (Some(reason), Some(path)) if reasons.contains(&reason) => reason.at(path),
+        _ => error,
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,9 @@
+//! The snapshots of directories. Their contents are read like any path, below `DIR/.snap/NAME`.
+//!
+//! - `manage`: creates and removes snapshots and schedules
+//! - `list`: lists them, also for a whole tree
+//! - `temporary`: a guard that keeps a temporary snapshot from expiring
+
+mod list;
+pub(crate) mod manage;
+pub(crate) mod temporary;
