@@ -100,6 +100,6 @@ async fn copy(
     }
 }
 
-fn output_error(source: std::io::Error) -> Error {
+pub(super) fn output_error(source: std::io::Error) -> Error {
     Error::failed(format!("cannot write the output ({source})"))
 }

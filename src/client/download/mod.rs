@@ -30,15 +30,18 @@
 //! - `stream`: a range in order, as far ahead as `read_ahead` decides
 //! - `reader`: one piece into memory, optionally through the `cache`
 //! - `piece`: what to read of each extent; `fetch`: one range of a chunk, into a `sink`
+//! - `export`: the extents of files, for a backup; `import`: a backup to a local directory
 //! - `file_hash`: verification of an entire file
 
 mod batches;
 pub(crate) mod cache;
 mod cat;
 mod content;
+pub(crate) mod export;
 pub(crate) mod fetch;
 mod file_hash;
 mod get;
+mod import;
 mod links;
 mod options;
 pub(crate) mod piece;

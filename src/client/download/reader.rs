@@ -94,7 +94,7 @@ impl Reader {
     }
 }
 
-fn zeros(len: usize) -> Vec<Bytes> {
+pub(super) fn zeros(len: usize) -> Vec<Bytes> {
     let part = |start: usize| Bytes::from_static(&ZEROS[..ZEROS.len().min(len - start)]);
     (0..len).step_by(ZEROS.len()).map(part).collect()
 }

@@ -70,6 +70,12 @@ impl Attributes {
         }
     }
 
+    /// Counts these extended attributes of the source as not kept.
+    pub(crate) fn leaving_out(mut self, xattrs: &Xattrs) -> Attributes {
+        self.left_out.xattrs = u64::from(!xattrs.0.is_empty());
+        self
+    }
+
     /// Makes the entry lose the extended attributes that it has from before, or has inherited from
     /// its directory. No effect unless [`all`](Attributes::all) are selected.
     pub(crate) fn replacing_xattrs(self) -> Attributes {

@@ -285,6 +285,15 @@ impl Entry {
         self.sibling(&[b".", &name[..end], tag.as_bytes(), PART_SUFFIX])
     }
 
+    /// Runs `create`, which makes the temporary name with this tag. If a killed process has left that
+    /// name, removes it and tries again.
+    pub(crate) fn replacing_part<T>(&self, tag: u64, create: impl Fn() -> Result<T>) -> Result<T> {
+        match create() {
+            Err(error) if error.code == Code::Exists && self.part(tag).remove().is_ok() => create(),
+            created => created,
+        }
+    }
+
     /// Returns the entry of the same directory whose name consists of these parts.
     pub(super) fn sibling(&self, parts: &[&[u8]]) -> Entry {
         Entry::new(self.dir.clone(), OsString::from_vec(parts.concat()))

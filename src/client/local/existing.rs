@@ -5,9 +5,33 @@ use crate::local::entry::{Entry, is_sole};
 use crate::local::special::type_and_device;
 use crate::transfer::report::NotKept;
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, Content, FileInfo, Special};
+use dfs_core::types::{ChunkHash, Content, FileInfo, Special, Timestamp};
 use rustix::fs::{self, FileType, OFlags, Stat};
 use std::fs::File;
+
+/// What a local file must have to count as a copy.
+pub(crate) struct ExpectedFile<'a> {
+    /// Bytes of a regular file.
+    pub(crate) size: u64,
+    pub(crate) mtime: Timestamp,
+    pub(crate) hash: Option<ChunkHash>,
+    /// `None`: a regular file.
+    pub(crate) special: Option<&'a Special>,
+}
+
+impl<'a> From<&'a FileInfo> for ExpectedFile<'a> {
+    fn from(file: &'a FileInfo) -> Self {
+        ExpectedFile {
+            size: file.size,
+            mtime: file.attrs.mtime,
+            hash: file.hash(),
+            special: match &file.content {
+                Content::Special(special) => Some(special),
+                _ => None,
+            },
+        }
+    }
+}
 
 impl Entry {
     /// If this is a copy of `file`, gives it the attributes and returns what it could not get.
@@ -17,23 +41,23 @@ impl Entry {
     /// set: then it has no copies.
     pub(crate) fn keep_copy(
         &self,
-        file: &FileInfo,
+        file: &ExpectedFile<'_>,
         attributes: &Attributes,
         strict: bool,
     ) -> Result<Option<NotKept>> {
         // Many file systems store less than nanoseconds.
-        let has_mtime = |stat: &Stat| stat.st_mtime == file.attrs.mtime.seconds();
+        let has_mtime = |stat: &Stat| stat.st_mtime == file.mtime.seconds();
         let Some(stat) = self.stat()?.filter(has_mtime) else {
             return Ok(None);
         };
-        if let Content::Special(special) = &file.content {
+        if let Some(special) = file.special {
             let (file_type, _) = type_and_device(special);
             let keep = || self.set_special_attributes(file_type, attributes);
             return self.is_special(&stat, special).then(keep).transpose();
         }
-        let is_intact = |open: &File| match file.hash() {
+        let is_intact = |open: &File| match file.hash {
             Some(hash) => hash_of(open).is_ok_and(|found| found == hash),
-            None => !strict && stat.st_mtime_nsec == u64::from(file.attrs.mtime.nanos()),
+            None => !strict && stat.st_mtime_nsec == u64::from(file.mtime.nanos()),
         };
         let Some(open) = self.open_regular(&stat, file.size).filter(is_intact) else {
             return Ok(None);

@@ -35,6 +35,7 @@ mod writer;
 pub(crate) use attributes::{Attributes, SELINUX_LABEL};
 pub use cleanup::remove_part_files;
 pub(crate) use entry::{Dir, Entry};
+pub(crate) use existing::ExpectedFile;
 pub(crate) use listing::LocalStat;
 pub(crate) use part_file::PartFile;
 pub(crate) use resume::{ContentIdentity, is_part_file};

@@ -5,11 +5,13 @@
 //! - `pacer`, with `gate`: the chunks in flight and the bandwidth of a transfer
 //! - `local`, `sparse`: reads of local files
 //! - `exclude`: the entries that a tree transfer leaves out
+//! - `import`: a tree whose content is outside the cluster, as in a backup
 //! - `small_files`: groups small files into requests
 //! - `progress`, `report`: callbacks and results for the caller
 
 pub(crate) mod exclude;
 mod gate;
+pub(crate) mod import;
 pub(crate) mod local;
 pub(crate) mod memory;
 pub(crate) mod pacer;

@@ -70,7 +70,7 @@ pub(crate) struct PooledBuffer {
 struct Waiter<'a>(&'a ShareState);
 
 impl MemoryShare {
-    pub(super) fn new(limit_bytes: u64) -> MemoryShare {
+    pub(crate) fn new(limit_bytes: u64) -> MemoryShare {
         let limit_bytes = limit_bytes.clamp(1, Semaphore::MAX_PERMITS as u64);
         MemoryShare {
             state: Arc::new(ShareState {

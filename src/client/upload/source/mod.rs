@@ -1,4 +1,5 @@
-//! The bytes to be uploaded: in memory, in a local file or in a stream. Cuts them into parts.
+//! The bytes to be uploaded: in memory, in a local file, in a stream or in a backup. Cuts them into
+//! parts.
 //!
 //! - `part`: what a source yields; `stream`: pipes and the bodies of requests
 
@@ -6,13 +7,14 @@ pub(crate) mod part;
 mod stream;
 
 use crate::local::LocalStat;
+use crate::transfer::import::{ImportFile, PartStore};
 use crate::transfer::local::{LocalFile, LocalSource};
 use crate::transfer::memory::{MemoryShare, ShareMember};
 use crate::upload::attrs::{CopiedAttrs, Fidelity};
 use crate::upload::source::part::{Part, PartBytes};
 use crate::upload::source::stream::{StreamInput, StreamSource};
 use bytes::Bytes;
-use dfs_core::error::Result;
+use dfs_core::error::{Error, Result};
 use dfs_core::types::ChunkHash;
 use dfs_env::Env;
 use futures::stream::BoxStream;
@@ -26,6 +28,8 @@ pub(crate) enum UploadSource<'a> {
     Memory(Bytes),
     File(Arc<LocalFile>),
     Stream(Box<StreamSource<'a>>),
+    /// Each of its parts becomes one chunk.
+    Imported(Arc<ImportFile>, Arc<dyn PartStore>),
 }
 
 impl<'a> UploadSource<'a> {
@@ -75,12 +79,17 @@ impl<'a> UploadSource<'a> {
         match self {
             UploadSource::Memory(bytes) => Some(bytes.len() as u64),
             UploadSource::File(file) => Some(file.size()),
+            UploadSource::Imported(file, _) => Some(file.size),
             UploadSource::Stream(_) => None,
         }
     }
 
     pub(crate) fn has_holes(&self) -> bool {
-        matches!(self, UploadSource::File(file) if file.has_holes())
+        match self {
+            UploadSource::File(file) => file.has_holes(),
+            UploadSource::Imported(file, _) => file.has_holes(),
+            UploadSource::Memory(_) | UploadSource::Stream(_) => false,
+        }
     }
 
     pub(crate) fn is_body(&self) -> bool {
@@ -96,7 +105,7 @@ impl<'a> UploadSource<'a> {
     pub(crate) fn running_hash(&self) -> Option<ChunkHash> {
         match self {
             UploadSource::Stream(stream) => stream.running_hash(),
-            UploadSource::Memory(_) | UploadSource::File(_) => None,
+            UploadSource::Memory(_) | UploadSource::File(_) | UploadSource::Imported(..) => None,
         }
     }
 
@@ -116,6 +125,8 @@ impl<'a> UploadSource<'a> {
                 env.run_blocking(move || file.read_all()).await.map(Some)
             }
             UploadSource::Stream(stream) => stream.read_if_small(bytes_max).await,
+            // An import embeds its small files itself, in batches.
+            UploadSource::Imported(..) => Ok(None),
         }
     }
 
@@ -155,6 +166,19 @@ impl<'a> UploadSource<'a> {
                     span,
                 }))
             }
+            UploadSource::Imported(file, store) => {
+                let index = file.parts.partition_point(|part| part.span.end <= offset);
+                let Some(part) = file.parts.get(index) else {
+                    return Ok(None);
+                };
+                let permit = memory.acquire(part.bytes()).await;
+                Ok(Some(Part {
+                    is_last: index + 1 == file.parts.len(),
+                    bytes: PartBytes::Imported(part.clone(), store.clone()),
+                    memory: Some(permit),
+                    span: part.span.clone(),
+                }))
+            }
             UploadSource::Stream(pipe) if member.is_none() => {
                 // An idle pipe keeps its permit for any time, which must not block other uploads.
                 let window = memory.without_outer_limits();
@@ -183,6 +207,9 @@ impl<'a> UploadSource<'a> {
                 env.run_blocking(move || file.hash_without_holes()).await
             }
             UploadSource::Stream(stream) => stream.hash_to_end().await,
+            UploadSource::Imported(file, _) => file
+                .hash
+                .ok_or_else(|| Error::failed("the file has no hash")),
         }
     }
 }

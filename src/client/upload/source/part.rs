@@ -1,5 +1,6 @@
 //! The part of a source that becomes one chunk.
 
+use crate::transfer::import::{ImportPart, PartStore};
 use crate::transfer::local::LocalFile;
 use crate::transfer::memory::{MemoryPermit, MemoryShare};
 use crate::transfer::tree_hash::{PIECE_BYTES, PartHasher};
@@ -29,6 +30,8 @@ pub(crate) enum PartBytes {
     /// They are read later, so that several parts are read in parallel.
     InFile(Arc<LocalFile>, Range<u64>),
     InMemory(Bytes),
+    /// They are also read later.
+    Imported(ImportPart, Arc<dyn PartStore>),
 }
 
 impl PartBytes {
@@ -40,27 +43,31 @@ impl PartBytes {
         memory: &MemoryShare,
         env: &Env,
     ) -> Result<(Bytes, PartHasher)> {
-        let is_cheap =
-            matches!(&self, PartBytes::InMemory(bytes) if bytes.len() <= HASH_INLINE_BYTES_MAX);
-        let memory = memory.clone();
-        let load = move || match self {
-            PartBytes::InMemory(bytes) => {
-                hasher.update(&bytes);
-                Ok((bytes, hasher))
-            }
+        let bytes = match self {
+            PartBytes::InMemory(bytes) => bytes,
+            PartBytes::Imported(part, store) => part.read(&store).await?,
             PartBytes::InFile(file, span) => {
-                let mut buffer = memory.buffer_to_overwrite((span.end - span.start) as usize);
-                let pieces = buffer.bytes.chunks_mut(PIECE_BYTES);
-                for (piece, offset) in pieces.zip(span.step_by(PIECE_BYTES)) {
-                    file.read_exact_at(piece, offset)?;
-                    hasher.update(piece);
-                }
-                Ok((buffer.freeze(), hasher))
+                let memory = memory.clone();
+                let read = move || {
+                    let mut buffer = memory.buffer_to_overwrite((span.end - span.start) as usize);
+                    let pieces = buffer.bytes.chunks_mut(PIECE_BYTES);
+                    for (piece, offset) in pieces.zip(span.step_by(PIECE_BYTES)) {
+                        file.read_exact_at(piece, offset)?;
+                        hasher.update(piece);
+                    }
+                    Ok((buffer.freeze(), hasher))
+                };
+                return env.run_blocking(read).await;
             }
         };
+        let is_cheap = bytes.len() <= HASH_INLINE_BYTES_MAX;
+        let hash = move || {
+            hasher.update(&bytes);
+            (bytes, hasher)
+        };
         if is_cheap {
-            return load();
+            return Ok(hash());
         }
-        env.run_blocking(load).await
+        Ok(env.run_blocking(hash).await)
     }
 }

@@ -285,6 +285,15 @@ impl<'a> TreeWriter<'a> {
         Ok(())
     }
 
+    /// Counts an entry that exists already, and is not written.
+    pub(super) fn record_existing(&self, kind: Kind, size: u64, not_kept: NotKept) {
+        self.writer.progress.advance(size);
+        let mut report = self.report.lock();
+        report.count(kind, size);
+        report.reused_bytes = report.reused_bytes.saturating_add(size);
+        report.not_kept += not_kept;
+    }
+
     /// Reports and counts the failure of one entry. A transient one ends the tree, because each
     /// further entry would wait for the same timeout.
     pub(crate) fn fail(&self, error: Error) -> Result<()> {

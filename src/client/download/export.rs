@@ -1,0 +1,130 @@
+//! Reads files extent by extent, for a caller that stores them outside the cluster and skips the
+//! chunks that it has already.
+
+use crate::client::{Client, Files};
+use crate::download::fetch::Fetcher;
+use crate::download::piece::{Piece, PieceSource};
+use crate::transfer::memory::MemoryShare;
+use crate::transfer::pacer::Pacer;
+use crate::version::OpenVersion;
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::types::{ChunkRange, DfsPath, FileInfo, ReadLevel, Xattrs};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use std::sync::Arc;
+
+/// Opens files that share one bandwidth limit. Created by [`Files::exporter`].
+pub struct Exporter {
+    client: Client,
+    memory: MemoryShare,
+    pacer: Arc<Pacer>,
+}
+
+/// An open version of anything but a directory.
+pub struct ExportFile {
+    version: OpenVersion,
+    pacer: Arc<Pacer>,
+}
+
+/// One extent of an [`ExportFile`].
+pub struct ExportExtent(Piece);
+
+impl Files<'_> {
+    /// Returns a reader with at most `window_bytes` in flight. `None`: the bandwidth is
+    /// unlimited.
+    pub fn exporter(self, window_bytes: u64, bytes_per_second: Option<u64>) -> Exporter {
+        Exporter {
+            client: self.client.clone(),
+            memory: self.client.memory().read.limited_to(window_bytes),
+            pacer: Arc::new(Pacer::new(window_bytes, bytes_per_second)),
+        }
+    }
+}
+
+impl Exporter {
+    /// Returns the window, from which the caller takes memory for as long as it holds what it reads.
+    pub fn memory(&self) -> &MemoryShare {
+        &self.memory
+    }
+
+    /// Opens the current version of a file. Concurrent calls share a request, also across directories.
+    ///
+    /// # Errors
+    /// `not_found`; `denied` without read permission; `conflict` for a directory; `corrupt` if inline
+    /// content does not match its hash.
+    pub fn open<'a>(&'a self, path: &'a DfsPath) -> BoxFuture<'a, Result<ExportFile>> {
+        Box::pin(async move {
+            let rpc = &self.client.rpc;
+            let resolved = rpc.resolve_shared((path.clone(), None), ReadLevel::Linearizable);
+            let version = OpenVersion::new(&self.client, path, resolved.await?)?;
+            if version.ensure_regular().is_ok() {
+                version.inline_content().await?;
+            }
+            let pacer = self.pacer.clone();
+            Ok(ExportFile { version, pacer })
+        })
+    }
+}
+
+impl ExportFile {
+    /// Returns the attributes of the version.
+    pub fn info(&self) -> &FileInfo {
+        &self.version.file
+    }
+
+    /// Returns its extended attributes.
+    pub fn xattrs(&self) -> &Xattrs {
+        &self.version.xattrs
+    }
+
+    /// Yields its extents in order, and ends after an error. A link or special file has none.
+    pub fn extents(&self) -> BoxStream<'_, Result<ExportExtent>> {
+        let size = self
+            .version
+            .ensure_regular()
+            .map_or(0, |()| self.version.file.size);
+        self.version.pieces(0..size).map_ok(ExportExtent).boxed()
+    }
+
+    /// Returns the verified bytes of one of its extents; none for a hole.
+    ///
+    /// # Errors
+    /// `corrupt` if no node has an intact copy; `unavailable` while one that may have it is down.
+    pub fn read<'a>(&'a self, extent: &'a ExportExtent) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            match &extent.0.source {
+                PieceSource::Hole => Ok(Bytes::new()),
+                PieceSource::Inline(data) => {
+                    self.pacer.throttle(data.len() as u64).await;
+                    Ok(data.clone())
+                }
+                PieceSource::Chunk(source) => {
+                    let fetcher = Fetcher::of(&self.version, &self.pacer);
+                    fetcher.read(source, &mut |_| {}).await
+                }
+            }
+        })
+    }
+}
+
+impl ExportExtent {
+    /// Returns the number of bytes of the file that it covers.
+    pub fn bytes(&self) -> u64 {
+        self.0.len()
+    }
+
+    /// Returns whether it consists of zeros that take no space.
+    pub fn is_hole(&self) -> bool {
+        matches!(self.0.source, PieceSource::Hole)
+    }
+
+    /// Returns its place in a chunk; `None` for a hole and for inline content.
+    pub fn chunk_range(&self) -> Option<ChunkRange> {
+        match &self.0.source {
+            PieceSource::Chunk(source) => Some(source.range),
+            PieceSource::Hole | PieceSource::Inline(_) => None,
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Describes a tree whose content is stored outside the cluster, as in a backup. It can be written
+//! to a cluster (`upload/tree/import.rs`) or to a local directory (`download/import.rs`).
+
+use crate::transfer::small_files::in_batches;
+use bytes::Bytes;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{
+    Attrs, ChunkHash, DfsPath, Extensions, FileId, Gid, Kind, Policy, S3Checksum, Special,
+    Timestamp, Uid, Xattrs,
+};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A tree to import.
+pub struct ImportTree<'a> {
+    /// Identifies the content of the tree. A run with the same id continues unfinished files.
+    pub id: [u8; 16],
+    /// The root, and then everything below it, depth first. An error counts as one failed entry,
+    /// unless it is transient and so ends the import.
+    pub entries: BoxStream<'a, Result<ImportEntry>>,
+    /// Has the content of the files.
+    pub store: Arc<dyn PartStore>,
+}
+
+/// Provides the parts of imported files.
+pub trait PartStore: Send + Sync {
+    /// Returns one result for each part: bytes that it has verified against its hash.
+    fn read_parts(&self, parts: Vec<ImportPart>) -> BoxFuture<'_, Vec<Result<Bytes>>>;
+}
+
+/// One entry of an [`ImportTree`].
+#[derive(Clone, Debug)]
+pub struct ImportEntry {
+    /// The path within the tree, whose root is `/`.
+    pub path: DfsPath,
+    /// The permission bits.
+    pub mode: u16,
+    /// The numeric owner and group.
+    pub owner: (Uid, Gid),
+    /// The modification time.
+    pub mtime: Timestamp,
+    /// The access time, which only a copy in a cluster keeps.
+    pub atime: Option<Timestamp>,
+    /// The extended attributes.
+    pub xattrs: Xattrs,
+    /// What the entry is and holds.
+    pub content: ImportContent,
+}
+
+/// The type and the content of an [`ImportEntry`].
+#[derive(Clone, Debug)]
+pub enum ImportContent {
+    /// A directory, with the fields of the policy that it sets.
+    Dir(Box<Policy>),
+    /// A regular file.
+    File(Arc<ImportFile>),
+    /// A symbolic link or a special file.
+    Special(Special),
+}
+
+/// The content of a regular file.
+#[derive(Clone, Debug, Default)]
+pub struct ImportFile {
+    /// Bytes, including holes.
+    pub size: u64,
+    /// The BLAKE3 hash of the entire content, if it is known. It identifies an existing copy.
+    pub hash: Option<ChunkHash>,
+    /// The S3 ETag that a copy in a cluster keeps.
+    pub s3_checksum: Option<S3Checksum>,
+    /// Ascending, without overlaps, and within `size`. The gaps are holes.
+    pub parts: Vec<ImportPart>,
+}
+
+/// A run of 1 to `limits::CHUNK_BYTES_MAX` bytes of a file.
+#[derive(Clone, Debug)]
+pub struct ImportPart {
+    /// Its position in the file.
+    pub span: Range<u64>,
+    /// The BLAKE3 hash of its bytes.
+    pub hash: ChunkHash,
+}
+
+/// Options for imports.
+#[derive(Clone, Copy, Debug)]
+pub struct ImportOptions {
+    /// Also keeps owners, set-id bits, extended attributes, special files and, in a cluster,
+    /// policies. Also applies attributes to directories that exist already.
+    pub archive: bool,
+    /// Replaces files that differ, but never a directory.
+    pub overwrite: bool,
+    /// Maximum bytes in flight; one part is always allowed.
+    pub window_bytes: u64,
+    /// Maximum bytes of content per second. `None`: no limit.
+    pub bytes_per_second: Option<u64>,
+    /// Files, or batches of small files, that are written concurrently; 0 counts as 1.
+    pub jobs: usize,
+}
+
+impl ImportEntry {
+    pub(crate) fn kind(&self) -> Kind {
+        match &self.content {
+            ImportContent::Dir(_) => Kind::Dir,
+            ImportContent::File(_) => Kind::File,
+            ImportContent::Special(special) => special.kind(),
+        }
+    }
+
+    pub(crate) fn file(&self) -> Option<&Arc<ImportFile>> {
+        match &self.content {
+            ImportContent::File(file) => Some(file),
+            ImportContent::Dir(_) | ImportContent::Special(_) => None,
+        }
+    }
+
+    pub(crate) fn special(&self) -> Option<&Special> {
+        match &self.content {
+            ImportContent::Special(special) => Some(special),
+            ImportContent::Dir(_) | ImportContent::File(_) => None,
+        }
+    }
+
+    /// Returns the bytes of a regular file, and otherwise 0.
+    pub(crate) fn size(&self) -> u64 {
+        self.file().map_or(0, |file| file.size)
+    }
+
+    /// Returns the file if it must be written part by part: it has holes or more than `bytes_max`.
+    pub(crate) fn large_file(&self, bytes_max: u64) -> Option<&Arc<ImportFile>> {
+        self.file()
+            .filter(|file| file.size > bytes_max || file.has_holes())
+    }
+
+    /// Returns the attributes in the form that the cluster uses.
+    pub(crate) fn attrs(&self) -> Attrs {
+        let mut extensions = Extensions::default();
+        if let Some(checksum) = self.file().and_then(|file| file.s3_checksum) {
+            extensions.set(&checksum);
+        }
+        Attrs {
+            id: FileId(0),
+            uid: self.owner.0,
+            gid: self.owner.1,
+            mode: self.mode,
+            created: self.mtime,
+            ctime: self.mtime,
+            mtime: self.mtime,
+            xattrs: None,
+            extensions,
+        }
+    }
+}
+
+impl ImportFile {
+    /// Returns the number of bytes that are not in holes.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.parts.iter().map(ImportPart::bytes).sum()
+    }
+
+    pub(crate) fn has_holes(&self) -> bool {
+        self.stored_bytes() < self.size
+    }
+}
+
+impl ImportPart {
+    /// Returns its length.
+    pub fn bytes(&self) -> u64 {
+        self.span.end - self.span.start
+    }
+
+    /// Returns the verified bytes of the part.
+    pub(crate) fn read(&self, store: &Arc<dyn PartStore>) -> BoxFuture<'static, Result<Bytes>> {
+        let part = self.clone();
+        let store = store.clone();
+        async move { part.check(store.read_parts(vec![part.clone()]).await.pop()) }.boxed()
+    }
+
+    /// Checks that the store's result fills the span exactly.
+    fn check(&self, result: Option<Result<Bytes>>) -> Result<Bytes> {
+        let bytes = result.transpose()?;
+        let bytes = bytes.filter(|bytes| bytes.len() as u64 == self.bytes());
+        bytes.ok_or_else(|| Error::corrupt("a part of the file does not have its listed length"))
+    }
+}
+
+/// Reads the entire content of each of these entries with one call. They must have no holes.
+pub(crate) async fn read_contents(
+    store: &dyn PartStore,
+    entries: Vec<&ImportEntry>,
+) -> Vec<Result<Bytes>> {
+    fn parts_of(entry: &ImportEntry) -> &[ImportPart] {
+        entry.file().map_or(&[], |file| &file.parts)
+    }
+    let mut all_parts = Vec::new();
+    for entry in &entries {
+        all_parts.extend_from_slice(parts_of(entry));
+    }
+    let mut results = store.read_parts(all_parts).await.into_iter();
+    let mut contents = Vec::with_capacity(entries.len());
+    for entry in entries {
+        // Take all results of this file, also those after a failed one.
+        let parts = parts_of(entry)
+            .iter()
+            .map(|part| part.check(results.next()));
+        let parts: Vec<Result<Bytes>> = parts.collect();
+        let parts: Result<Vec<Bytes>> = parts.into_iter().collect();
+        contents.push(parts.map(|parts| match &parts[..] {
+            [only] => only.clone(),
+            several => several.concat().into(),
+        }));
+    }
+    contents
+}
+
+/// Divides files into jobs: batches of small ones, and each large one alone. `T` is their target.
+pub(crate) fn in_jobs<T>(
+    files: Vec<(ImportEntry, T)>,
+    small_bytes_max: u64,
+) -> Vec<Vec<(ImportEntry, T)>> {
+    let is_large = |(entry, _): &(ImportEntry, T)| entry.large_file(small_bytes_max).is_some();
+    let (large, small): (Vec<_>, Vec<_>) = files.into_iter().partition(is_large);
+    let mut jobs = in_batches(small, |(entry, _)| entry.size());
+    jobs.extend(large.into_iter().map(|file| vec![file]));
+    jobs
+}
+
+/// Returns the error for a target that is not a copy of its entry.
+pub(crate) fn differs_error() -> Error {
+    Error::new(Code::Exists, "a different file exists").hint("use --overwrite to replace it")
+}

@@ -1,0 +1,286 @@
+//! Writes an [`ImportTree`] into the cluster. It keeps no state of its own: a repeated run skips the
+//! files that are equal, and the cluster recognises the chunks of an unfinished one.
+
+use crate::client::Files;
+use crate::transfer::import::{
+    ImportContent, ImportEntry, ImportOptions, ImportTree, PartStore, differs_error, in_jobs,
+    read_contents,
+};
+use crate::transfer::progress::Progress;
+use crate::transfer::report::{NotKept, TreeReport};
+use crate::upload::attrs::CopiedAttrs;
+use crate::upload::options::{Overwrite, PutOptions};
+use crate::upload::source::UploadSource;
+use crate::upload::tree::read_only::OWNER_RIGHTS;
+use crate::upload::tree::writer::{NewDir, TreeWriter};
+use crate::upload::write::commit::PendingWrite;
+use crate::upload::write::target::{Placement, WriteTarget};
+use crate::upload::write::writer::Writer;
+use dfs_core::error::{Code, Reason, Result};
+use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::types::{
+    Content, DfsPath, ETag, FileInfo, Kind, Policy, Precondition, ReadLevel, SET_ID_BITS,
+};
+use dfs_proto::{EntryInfo, Op};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::sync::Arc;
+
+/// Files to write, each with the version that it replaces. Their paths are those in the cluster.
+type Job = Vec<(ImportEntry, Option<ETag>)>;
+
+struct TreeImport<'a> {
+    tree: TreeWriter<'a>,
+    root: &'a DfsPath,
+    store: Arc<dyn PartStore>,
+    options: ImportOptions,
+}
+
+impl<'a> Files<'a> {
+    /// Writes `source` as `to`, and merges it into what exists there. A file that already has the
+    /// content and the modification time is kept. A failure of a single entry is passed to
+    /// `progress` and counted in the report.
+    ///
+    /// # Errors
+    /// Only failures of the whole tree: the cluster or the store is unavailable, the cluster is full,
+    /// or the root cannot be created.
+    pub fn import(
+        self,
+        source: ImportTree<'a>,
+        to: &'a DfsPath,
+        options: ImportOptions,
+        progress: &'a dyn Progress,
+    ) -> BoxFuture<'a, Result<TreeReport>> {
+        Box::pin(async move {
+            let put_options = PutOptions {
+                // Only for directories, which an interrupted run leaves without their attributes.
+                overwrite: Overwrite::Current,
+                archive: options.archive,
+                window_bytes: options.window_bytes,
+                bytes_per_second: options.bytes_per_second,
+                ..PutOptions::default()
+            };
+            let writer = Writer::new(self.client, &put_options, progress);
+            let import = TreeImport {
+                tree: TreeWriter::begin(&writer, to).await?,
+                root: to,
+                store: source.store,
+                options,
+            };
+            import.write_entries(source.entries).await?;
+            import.tree.finish().await
+        })
+    }
+}
+
+impl TreeImport<'_> {
+    fn write_entries<'s>(
+        &'s self,
+        entries: stream::BoxStream<'s, Result<ImportEntry>>,
+    ) -> BoxFuture<'s, Result<()>> {
+        let batches = entries.chunks(BATCH_ITEMS_MAX);
+        let jobs = batches.then(move |batch| self.plan(batch).boxed());
+        let jobs = jobs.map_ok(|jobs| stream::iter(jobs).map(Ok)).try_flatten();
+        let write = move |job| self.write(job).boxed();
+        jobs.try_for_each_concurrent(self.options.jobs.max(1), write)
+            .boxed()
+    }
+
+    /// Compares a batch with the cluster, creates its directories, and returns the files to write.
+    async fn plan(&self, batch: Vec<Result<ImportEntry>>) -> Result<Vec<Job>> {
+        let mut entries = Vec::with_capacity(batch.len());
+        for entry in batch {
+            match entry.and_then(|entry| self.below_root(entry)) {
+                Ok(entry) => entries.push(entry),
+                Err(error) => self.tree.fail(error)?,
+            }
+        }
+        let client = self.tree.writer.client;
+        let paths: Vec<DfsPath> = entries.iter().map(|entry| entry.path.clone()).collect();
+        let stats = client
+            .rpc
+            .stat_many(&paths, ReadLevel::Linearizable)
+            .await?;
+        let mut dirs = Vec::new();
+        let mut files = Vec::new();
+        for (entry, stat) in entries.into_iter().zip(stats) {
+            // Any error counts as a free name, because the write is conditional on that.
+            if entry.kind() == Kind::Dir {
+                dirs.push((entry, stat.ok()));
+            } else {
+                files.push((entry, stat.ok()));
+            }
+        }
+        self.make_dirs(dirs).await?;
+        let files = self.select_files(files).await?;
+        Ok(in_jobs(files, client.embedded_bytes_max()))
+    }
+
+    /// Replaces the path of an entry by its path in the cluster.
+    fn below_root(&self, mut entry: ImportEntry) -> Result<ImportEntry> {
+        let mut path = self.root.clone();
+        for name in entry.path.names() {
+            path = path.join(&name)?;
+        }
+        entry.path = path;
+        Ok(entry)
+    }
+
+    /// Creates directories, and sets their policies before any file is written in them.
+    async fn make_dirs(&self, dirs: Vec<(ImportEntry, Option<EntryInfo>)>) -> Result<()> {
+        let mut new_dirs = Vec::with_capacity(dirs.len());
+        let mut policies = Vec::new();
+        for (entry, existing) in dirs {
+            // As in a download, a directory with another mode is not from an earlier run.
+            if let Some(EntryInfo::Dir(dir)) = existing
+                && (dir.attrs.mode ^ entry.mode) & !(OWNER_RIGHTS | SET_ID_BITS) != 0
+                && !self.options.archive
+            {
+                let not_kept = NotKept {
+                    dir_attrs: 1,
+                    ..NotKept::default()
+                };
+                self.tree.record_existing(Kind::Dir, 0, not_kept);
+                continue;
+            }
+            new_dirs.push(NewDir {
+                path: entry.path.clone(),
+                attrs: self.attrs_of(&entry),
+            });
+            if let ImportContent::Dir(policy) = entry.content
+                && self.options.archive
+                && *policy != Policy::default()
+            {
+                policies.push(Op::SetPolicy {
+                    path: entry.path,
+                    set: policy,
+                    reset: false,
+                });
+            }
+        }
+        self.tree.make_dirs(new_dirs).await?;
+        self.send(policies).await
+    }
+
+    /// Returns the files that must be written, and counts the others. With `overwrite`, a file that
+    /// has the content gets the attributes too.
+    async fn select_files(&self, files: Vec<(ImportEntry, Option<EntryInfo>)>) -> Result<Job> {
+        let overwrite = self.options.overwrite;
+        let mut selected = Vec::with_capacity(files.len());
+        let mut attr_changes = Vec::new();
+        for (entry, existing) in files {
+            if !self.tree.admits(&entry.path, entry.kind())? {
+                continue;
+            }
+            match existing {
+                None => selected.push((entry, None)),
+                Some(EntryInfo::File(file)) if is_copy(&file, &entry, overwrite) => {
+                    let attrs = self.attrs_of(&entry);
+                    self.tree
+                        .record_existing(entry.kind(), entry.size(), attrs.not_kept);
+                    if overwrite && may_differ_in_attrs(&file, &entry) {
+                        attr_changes.push(Op::SetAttrs {
+                            path: entry.path,
+                            precondition: Precondition::Matches(file.etag()),
+                            attrs: attrs.changes,
+                        });
+                    }
+                }
+                Some(EntryInfo::File(file)) if overwrite => {
+                    selected.push((entry, Some(file.etag())))
+                }
+                Some(EntryInfo::File(_)) => self.tree.fail(differs_error().at(&entry.path))?,
+                Some(_) => self.tree.fail(Reason::IsDir.at(&entry.path))?,
+            }
+        }
+        self.send(attr_changes).await?;
+        Ok(selected)
+    }
+
+    /// Sends operations, and reports those that are rejected.
+    async fn send(&self, ops: Vec<Op>) -> Result<()> {
+        let results = self.tree.writer.send_unnamed(ops).await?;
+        let mut errors = results.into_iter().filter_map(Result::err);
+        errors.try_for_each(|error| self.tree.fail(error))
+    }
+
+    async fn write(&self, job: Job) -> Result<()> {
+        let writer = self.tree.writer;
+        let (first, replaced) = &job[0];
+        let Some(file) = first.large_file(writer.client.embedded_bytes_max()) else {
+            return self.write_small(&job).await;
+        };
+        let source = UploadSource::Imported(file.clone(), self.store.clone());
+        match writer.put(&self.target_of(first, *replaced), source).await {
+            Err(error) if error.code == Code::NoSpace => Err(error),
+            result => self.tree.record(Kind::File, result),
+        }
+    }
+
+    async fn write_small(&self, job: &Job) -> Result<()> {
+        let writer = self.tree.writer;
+        let entries: Vec<&ImportEntry> = job.iter().map(|(entry, _)| entry).collect();
+        let bytes: u64 = entries.iter().map(|entry| entry.size()).sum();
+        let _memory = writer.uploader.memory.acquire(bytes).await;
+        writer.uploader.pacer.throttle(bytes).await;
+        let contents = read_contents(&*self.store, entries).await;
+        let mut writes = Vec::with_capacity(job.len());
+        for ((entry, replaced), content) in job.iter().zip(contents) {
+            let target = self.target_of(entry, *replaced);
+            let precondition = replaced.map_or(Precondition::Absent, Precondition::Matches);
+            match (entry.special(), content) {
+                (Some(special), _) => {
+                    writes.push(PendingWrite::special(target, precondition, special.clone()));
+                }
+                (None, Ok(bytes)) => {
+                    writes.push(PendingWrite::embedded(target, precondition, bytes))
+                }
+                (None, Err(error)) => self.tree.fail(error.at(&entry.path))?,
+            }
+        }
+        let _transmission = writer.uploader.pacer.gate.admit(bytes).await;
+        self.tree.commit_all(writes).await?;
+        writer.progress.advance(bytes);
+        Ok(())
+    }
+
+    fn target_of(&self, entry: &ImportEntry, replaced: Option<ETag>) -> WriteTarget {
+        WriteTarget {
+            placement: Placement::Replace(replaced.map_or(Overwrite::IfAbsent, Overwrite::IfMatch)),
+            attrs: self.attrs_of(entry),
+            skip_if_equal: false,
+            ..self.tree.target(&entry.path)
+        }
+    }
+
+    fn attrs_of(&self, entry: &ImportEntry) -> CopiedAttrs {
+        let fidelity = self.tree.writer.fidelity;
+        let mut attrs = fidelity.of_remote(&entry.attrs(), entry.kind(), entry.xattrs.clone());
+        attrs.changes.mtime = Some(entry.mtime);
+        attrs.changes.atime = entry.atime;
+        attrs
+    }
+}
+
+/// Returns whether `file` has the modification time and the content of `entry`. Unless both have a
+/// hash, equal sizes suffice, or with `strict` nothing does.
+fn is_copy(file: &FileInfo, entry: &ImportEntry, strict: bool) -> bool {
+    let has_content = match (&entry.content, &file.content) {
+        (ImportContent::Special(wanted), Content::Special(found)) => wanted == found,
+        (ImportContent::File(wanted), _) if file.kind() == Kind::File => {
+            let hashes = wanted.hash.zip(file.hash());
+            wanted.size == file.size && hashes.map_or(!strict, |(wanted, found)| wanted == found)
+        }
+        _ => false,
+    };
+    has_content && file.attrs.mtime == entry.mtime
+}
+
+/// A stat does not show the values of extended attributes, so any of them may differ.
+fn may_differ_in_attrs(file: &FileInfo, entry: &ImportEntry) -> bool {
+    let attrs = &file.attrs;
+    attrs.mode != entry.mode
+        || (attrs.uid, attrs.gid) != entry.owner
+        || attrs.xattrs.is_some()
+        || !entry.xattrs.0.is_empty()
+}
