@@ -5,7 +5,7 @@
 //! the replica must stop and drop the write batch, because it cannot know what the other replicas
 //! did.
 
-use crate::gc::{expire, purge, released};
+use crate::gc::{expire, history, purge, released};
 use crate::ops::{objects, pins};
 use crate::schema::command::{
     ApplyOutput, Command, MaintenanceProgress, MaintenanceTask, Proposal,
@@ -166,6 +166,8 @@ fn run_maintenance(
         Task::DropUploads(rows) => expire::drop_uploads(batch, rows),
         Task::DropVersions(files) => expire::drop_versions(batch, files),
         Task::DropReleased { rows, records } => released::drop_released(batch, rows, *records),
+        Task::DropHistory { rows, records } => history::drop_history(batch, rows, *records),
+        Task::ReleaseRetained { rows, records } => history::release_retained(batch, rows, *records),
         Task::ReleaseEarly => released::release_early(batch),
         Task::Pin {
             inode,

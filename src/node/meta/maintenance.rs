@@ -1,8 +1,8 @@
 //! Background maintenance of the shards that this node leads, including removed ones. It purges
 //! deletions; drops released pages and expired uploads, pins, leases, old versions, session slots
-//! and changelog rows; prunes implicit directories; and requests new ids.
-//! It finds work with stale reads, which is safe because the
-//! state machine validates each task again.
+//! and changelog rows; prunes implicit directories; frees what only removed snapshots needed; and
+//! requests new ids. It finds work with stale reads, which is safe because the state
+//! machine validates each task again.
 //!
 //! Shards are served round-robin. Work that exceeds its time slice resumes as soon as the other
 //! shards have had theirs.
@@ -145,7 +145,7 @@ impl SweepSchedule {
 
 /// The leader's maintenance state for one shard.
 struct ShardMaintenance {
-    sweeps: [SweepSchedule; 6],
+    sweeps: [SweepSchedule; 8],
     next_expiry_at: Duration,
     next_version_scan_at: Duration,
     next_id_request_at: Duration,
@@ -158,6 +158,8 @@ struct ShardMaintenance {
     last_deletion: u64,
     /// `Header::fence` at that time. Each new lease raises it.
     last_fence: u64,
+    /// The number of removed snapshots at that time.
+    last_removals: u64,
     /// The shard waits for the last node to be upgraded, which adds no entry to its log.
     awaits_upgrade: bool,
 }
@@ -171,6 +173,8 @@ impl Default for ShardMaintenance {
             Expiring::Leases,
             Expiring::Released,
             Expiring::Dirs,
+            Expiring::Retained,
+            Expiring::History,
         ];
         ShardMaintenance {
             sweeps: tables.map(SweepSchedule::new),
@@ -181,6 +185,7 @@ impl Default for ShardMaintenance {
             last_applied: 0,
             last_deletion: 0,
             last_fence: 0,
+            last_removals: 0,
             awaits_upgrade: false,
         }
     }
@@ -246,8 +251,11 @@ impl ShardMaintenance {
     /// Marks the tables in which a row may now be due earlier than the last sweep found.
     fn note_changes(&mut self, meta: &Meta, now: Duration, applied: u64, header: &Header) {
         let prunes_eagerly = meta.coordinator.limits.prunes_eagerly;
+        let removals = header.snapshot_summary().removals;
         for sweep in &mut self.sweeps {
-            sweep.is_outdated |= now >= self.next_expiry_at
+            // The tables of snapshots may be very large, and time makes none of their rows due.
+            let is_periodic = !matches!(sweep.rows, Expiring::History | Expiring::Retained);
+            sweep.is_outdated |= is_periodic && now >= self.next_expiry_at
                 || match sweep.rows {
                     Expiring::Deletions { .. } => header.next_deletion != self.last_deletion,
                     // Any entry may release pages or a pin, or shorten the delay.
@@ -255,11 +263,13 @@ impl ShardMaintenance {
                     Expiring::Leases => header.fence != self.last_fence,
                     Expiring::Dirs => prunes_eagerly && applied != self.last_applied,
                     Expiring::Uploads | Expiring::Pins => false,
+                    Expiring::History | Expiring::Retained => removals != self.last_removals,
                 };
         }
         self.last_applied = applied;
         self.last_deletion = header.next_deletion;
         self.last_fence = header.fence;
+        self.last_removals = removals;
     }
 
     /// Gets the shard's next range of ids from the root group, once half of a range is left. A

@@ -30,6 +30,10 @@ pub(crate) enum Expiring {
     Released,
     /// Implicit directories that hold nothing.
     Dirs,
+    /// History that only removed snapshots needed.
+    History,
+    /// Pages and blobs that only removed snapshots needed.
+    Retained,
 }
 
 impl Expiring {
@@ -43,6 +47,8 @@ impl Expiring {
             Expiring::Pins => MaintenanceTask::DropPins(rows),
             Expiring::Leases => MaintenanceTask::DropLeases(rows),
             Expiring::Released => MaintenanceTask::DropReleased { rows, records },
+            Expiring::History => MaintenanceTask::DropHistory { rows, records },
+            Expiring::Retained => MaintenanceTask::ReleaseRetained { rows, records },
         }
     }
 
@@ -55,6 +61,8 @@ impl Expiring {
             Expiring::Pins => read::pins_due(view, from, time, limit),
             Expiring::Leases => read::leases_due(view, from, time, limit),
             Expiring::Released => read::released_due(view, from, time, limit),
+            Expiring::History => read::history_due(view, from, limit),
+            Expiring::Retained => read::retained_due(view, from, limit),
         }
     }
 }
@@ -116,8 +124,8 @@ impl Sweep {
     }
 }
 
-/// Purges all due deletions of a shard. With `now`, purges the others too, and shortens the delay
-/// of all content that has been released.
+/// Purges all due deletions of a shard. With `now`, purges the others too, releases what only
+/// removed snapshots needed, and shortens the delay of all content that has been released.
 ///
 /// # Errors
 /// The error of a failed batch. The purge can be restarted at any time.
@@ -129,6 +137,8 @@ pub(crate) async fn purge_deletions(
     let mut sweep = Sweep::new(Expiring::Deletions { now });
     sweep.resume(throttle, shard, Duration::MAX).await?;
     if now {
+        let mut sweep = Sweep::new(Expiring::Retained);
+        sweep.resume(throttle, shard, Duration::MAX).await?;
         let task = MaintenanceTask::ReleaseEarly;
         shard.proposer.propose_maintenance(task).await?;
     }

@@ -78,9 +78,14 @@ impl Check<'_> {
             let Some(row) = this.decoded::<Released>("released row", value) else {
                 return Ok(());
             };
-            row.index.map(|id| this.blob(id)).transpose()?;
-            row.pages.iter().try_for_each(|id| this.page(*id).map(drop))
+            this.listed_pages(&row)
         })
+    }
+
+    /// Checks the index and the pages that a released or retained row owns.
+    pub(super) fn listed_pages(&mut self, row: &Released) -> Result<()> {
+        row.index.map(|id| self.blob(id)).transpose()?;
+        row.pages.iter().try_for_each(|id| self.page(*id).map(drop))
     }
 
     /// Checks a set of extended attributes that the caller owns.
@@ -175,7 +180,8 @@ impl Check<'_> {
         Ok(Some(pages::describe(id, &page)))
     }
 
-    fn blob(&mut self, id: BlobId) -> Result<Option<Bytes>> {
+    /// Reads and counts a blob that the caller owns.
+    pub(super) fn blob(&mut self, id: BlobId) -> Result<Option<Bytes>> {
         self.id_in_use(id.0);
         self.owned_record(&format_args!("blob {id}"), &keys::blob(id))
     }

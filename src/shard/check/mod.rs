@@ -21,7 +21,9 @@
 //!    the totals that its owner stores;
 //! 4. references and pages agree in both directions;
 //! 5. the header's counts, checksums and unused ids are correct;
-//! 6. every lock is in a reachable directory, and the leases match their counts and checksum.
+//! 6. every lock is in a reachable directory, and the leases match their counts and checksum;
+//! 7. all history belongs to a reachable or retained directory, and the snapshot rows match their
+//!    index and the header (`snapshots`).
 //!
 //! This file scans the tree tables and checks the header. `tree` walks the directories, `contents`
 //! checks the records of files, and `tally` compares the two traversals. `unique_ids`,
@@ -30,6 +32,7 @@
 mod contents;
 mod leases;
 mod own_tables;
+mod snapshots;
 mod tally;
 mod transactions;
 mod tree;
@@ -79,6 +82,8 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
     check.walk()?;
     check.orphaned_locks();
     check.released()?;
+    check.retained()?;
+    check.snapshot_rows(&header)?;
     check.unique_ids()?;
     check.report_mismatches();
     check.session_slots(&header)?;

@@ -20,9 +20,11 @@ const NAMES: [(&str, &str); TABLES.len()] = [
     ("uploads", "directory"),
     ("deletions", "directory"),
     ("released rows", "directory"),
+    ("history rows", "directory"),
+    ("retained rows", "directory"),
 ];
 
-/// Log2 of the number of buckets: 288 KiB of counters.
+/// Log2 of the number of buckets: 352 KiB of counters.
 const BUCKETS_LOG2: u32 = 10;
 const BUCKETS: usize = 1 << BUCKETS_LOG2;
 

@@ -92,6 +92,7 @@ impl Check<'_> {
         self.id_in_use(inode.0);
         self.report.dirs += u64::from(live);
         self.xattrs(record.attrs.xattrs)?;
+        self.history(inode)?;
         let mut dir = Dir::new(inode, live, record);
         dir.computed.stats.leases = self.locks_by_dir.remove(&inode).unwrap_or(0);
         Ok(dir)

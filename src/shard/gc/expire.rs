@@ -109,7 +109,7 @@ fn apply_retention(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name, limit: u
         dropped += 1;
     }
     if dropped > 0 {
-        let hash = checksum::replace(batch, key, Some(&raw), Some(encode(&entry)));
+        let hash = checksum::replace(batch, key, Some(&raw), Some(encode(&entry)))?;
         checksum::propagate(batch, dir, DirDelta::checksum(hash))?;
     }
     Ok(dropped)

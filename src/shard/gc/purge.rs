@@ -16,10 +16,11 @@ use crate::schema::command::MaintenanceProgress;
 use crate::schema::keys;
 use crate::schema::records::{Deleted, Entry, decode, encode};
 use crate::state::dir_delta::DirDelta;
+use crate::state::snapshots::retained;
 use crate::state::subtree::{DIR_ROWS, DirRow};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{blobs, checksum, entries, leases, versions};
+use crate::state::{checksum, entries, leases, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, ShardTime};
@@ -59,7 +60,7 @@ fn take_due(batch: &mut WriteBatch<'_>, key: &Bytes, now: bool) -> Result<Option
         }
         row.due = time;
         let old = std::mem::replace(&mut raw, encode(&row));
-        let hash = checksum::replace(batch, key.clone(), Some(&old), Some(raw.clone()));
+        let hash = checksum::replace(batch, key.clone(), Some(&old), Some(raw.clone()))?;
         checksum::propagate(batch, keys::inode_of(key)?, DirDelta::checksum(hash))?;
     }
     let key = key.clone();
@@ -75,6 +76,8 @@ enum ParentRow {
         entry: Entry,
         /// The highest directory whose recursive stats include the entry.
         stats_until: Inode,
+        /// When that directory was removed.
+        visible_until: ShardTime,
     },
     Deleted(StoredDeletion),
 }
@@ -84,6 +87,14 @@ impl ParentRow {
         match self {
             ParentRow::Entry { entry, .. } => entry,
             ParentRow::Deleted(deletion) => &deletion.row.entry,
+        }
+    }
+
+    /// Returns the last time at which the entry may have been visible.
+    fn visible_until(&self) -> ShardTime {
+        match self {
+            ParentRow::Entry { visible_until, .. } => *visible_until,
+            ParentRow::Deleted(deletion) => deletion.row.at,
         }
     }
 
@@ -157,6 +168,7 @@ fn purge_tree(
             continue;
         };
         let stats_until = frame.link.stats_until();
+        let visible_until = frame.link.visible_until();
         frames.push(frame);
         match DirRow::decode(&key, &raw)? {
             DirRow::Entry(entry) => frames.push(Frame::new(ParentRow::Entry {
@@ -164,6 +176,7 @@ fn purge_tree(
                 raw,
                 entry,
                 stats_until,
+                visible_until,
             })),
             DirRow::Deleted(row) => {
                 frames.push(Frame::new(ParentRow::Deleted(StoredDeletion {
@@ -212,7 +225,7 @@ fn drop_old_versions(
         } => (key, raw, encode(entry)),
         ParentRow::Deleted(StoredDeletion { key, raw, row }) => (key, raw, encode(row)),
     };
-    let hash = checksum::replace(batch, key.clone(), Some(old), Some(new));
+    let hash = checksum::replace(batch, key.clone(), Some(old), Some(new))?;
     checksum::propagate(batch, keys::inode_of(key)?, DirDelta::checksum(hash))?;
     Ok(false)
 }
@@ -228,8 +241,9 @@ fn drop_leaf(batch: &mut WriteBatch<'_>, link: &ParentRow, removed: ShardTime) -
             raw,
             entry,
             stats_until,
+            ..
         } => {
-            let hash = checksum::replace(batch, key.clone(), Some(raw), None);
+            let hash = checksum::replace(batch, key.clone(), Some(raw), None)?;
             let below = entries::subtree(batch, entry)?.negated();
             let delta = below.plus(DirDelta::checksum(hash));
             checksum::propagate_until(batch, keys::inode_of(key)?, delta, Some(*stats_until))?;
@@ -238,13 +252,13 @@ fn drop_leaf(batch: &mut WriteBatch<'_>, link: &ParentRow, removed: ShardTime) -
     match link.entry() {
         Entry::Dir { inode, .. } => {
             if let Some(xattrs) = batch.dir(*inode)?.attrs.xattrs {
-                blobs::remove(batch, xattrs)?;
+                retained::give_up_xattrs(batch, xattrs)?;
             }
             batch.set_dir(*inode, None)?;
             Ok(2)
         }
         Entry::File { inode, file, .. } => {
-            versions::drop_current(batch, *inode, file)?;
+            versions::drop_current(batch, *inode, file, link.visible_until())?;
             Ok(2)
         }
         // The child shard is destroyed with its junction.

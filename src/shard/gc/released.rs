@@ -40,7 +40,7 @@ pub(crate) fn drop_released(
         if let Some(index) = row.index {
             blobs::remove(batch, index)?;
         }
-        checksum::replace_content(batch, key.clone(), Some(&raw), None);
+        batch.replace_content(key.clone(), Some(&raw), None);
         budget.take(1);
     }
     Ok(budget.progress(false))

@@ -6,8 +6,9 @@ use crate::schema::records::{DirRecord, Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, blobs, changelog, entries, junctions, versions};
+use crate::state::{attrs, changelog, entries, junctions, versions};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Policy, Precondition};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
@@ -107,7 +108,7 @@ pub(crate) fn change_dir(
         junctions::before_dir_change(batch, inode)?;
     }
     if let Some(blob) = old_xattrs.filter(|_| old_xattrs != record.attrs.xattrs) {
-        blobs::remove(batch, blob)?;
+        retained::give_up_xattrs(batch, blob)?;
     }
     record.attrs.ctime = caller.wall;
     let id = record.attrs.id;

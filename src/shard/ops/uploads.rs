@@ -217,7 +217,7 @@ pub(crate) fn remove_rows(
     };
     let mut delta = DirDelta::default();
     for stored in uploads {
-        let hash = checksum::replace(batch, stored.key.clone(), Some(&stored.raw), None);
+        let hash = checksum::replace(batch, stored.key.clone(), Some(&stored.raw), None)?;
         delta.checksum = delta.checksum.wrapping_add(hash);
     }
     delta.stats.uploads = (uploads.len() as u64).wrapping_neg();
@@ -255,7 +255,7 @@ pub(crate) fn set_row(
     if old.is_none() && batch.header().has_isolation() {
         batch.raise_reach(dir, Reach::default().behind(&keys::name_of(&key)?))?;
     }
-    let mut delta = DirDelta::checksum(checksum::replace(batch, key, old, new.map(encode)));
+    let mut delta = DirDelta::checksum(checksum::replace(batch, key, old, new.map(encode))?);
     delta.stats.uploads = u64::from(new.is_some()).wrapping_sub(old.is_some().into());
     checksum::propagate_until(batch, dir, delta, stats_until)
 }

@@ -11,12 +11,17 @@ use crate::schema::keys;
 use crate::schema::leases::LeaseRow;
 use crate::schema::records::{Deleted, DirRecord, Entry, Pin, Released, Upload, decode};
 use crate::schema::reject::{WALK_MAX, unreachable_dir};
+use crate::state::snapshots::{self, retained};
 use crate::state::{leases, released, trash, versions};
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::RELEASE_DELAY_MIN_MS;
 use dfs_core::types::{Inode, Name, Settings, ShardTime};
 use dfs_store::KeyspaceRead;
+
+/// The due times of rows whose fate does not depend on time.
+const NOW: ShardTime = ShardTime(0);
+const NEVER: ShardTime = ShardTime(u64::MAX);
 
 /// The due rows in one range of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,7 +71,7 @@ impl Scan {
         view: &dyn KeyspaceRead,
         table: u8,
         from: Option<Bytes>,
-        due_time: impl Fn(&[u8]) -> Result<ShardTime>,
+        due_time: impl Fn(&[u8], &[u8]) -> Result<ShardTime>,
     ) -> Result<Due> {
         let table = keys::table(table);
         let root = header(view)?.root;
@@ -78,13 +83,16 @@ impl Scan {
             let mut own = None;
             view.scan(&from, end.as_deref(), &mut |key, row| {
                 let dir = keys::inode_of(key)?;
-                if own != Some(dir) && !is_own(view, root, dir)? {
+                if own != Some(dir)
+                    && !is_own(view, root, dir)?
+                    && !(key[0] == keys::HISTORY && snapshots::is_retained_dir(view, root, dir)?)
+                {
                     next = keys::after(&keys::rows_of(key[0], dir));
                     self.rows_left -= 1;
                     return Ok(false);
                 }
                 own = Some(dir);
-                Ok(self.add(key, due_time(row)?))
+                Ok(self.add(key, due_time(key, row)?))
             })?;
         }
         self.due.next = self.due.next.or(next);
@@ -100,7 +108,7 @@ pub fn deletions_due(
     now: bool,
     scan_limit: usize,
 ) -> Result<Due> {
-    Scan::new(time, scan_limit).dir_rows(view, keys::DELETED, from, |row| {
+    Scan::new(time, scan_limit).dir_rows(view, keys::DELETED, from, |_, row| {
         let row: Deleted = decode(row)?;
         Ok(if now && !row.is_hidden() {
             time
@@ -117,7 +125,7 @@ pub fn uploads_due(
     time: ShardTime,
     scan_limit: usize,
 ) -> Result<Due> {
-    let expires = |row: &[u8]| Ok(decode::<Upload>(row)?.expires);
+    let expires = |_: &[u8], row: &[u8]| Ok(decode::<Upload>(row)?.expires);
     Scan::new(time, scan_limit).dir_rows(view, keys::UPLOADS, from, expires)
 }
 
@@ -127,12 +135,10 @@ pub fn dirs_due(view: &dyn KeyspaceRead, from: Option<Bytes>, scan_limit: usize)
     if dir_record(view, header.root)?.stats.implicit_dirs == 0 {
         return Ok(Due::default());
     }
-    let now = ShardTime(0);
-    let never = ShardTime(u64::MAX);
-    let empty = Scan::new(now, scan_limit).dir_rows(view, keys::DIRS, from, |row| {
+    let empty = Scan::new(NOW, scan_limit).dir_rows(view, keys::DIRS, from, |_, row| {
         let DirRecord { origin, stats, .. } = decode(row)?;
         let is_empty = stats.entries == 0 && stats.is_replaceable(origin);
-        Ok(if is_empty { now } else { never })
+        Ok(if is_empty { NOW } else { NEVER })
     })?;
     let mut due = Due {
         next: empty.next,
@@ -174,6 +180,38 @@ pub fn released_due(
         }
         Ok(scan.add(key, delay_end) && delay_end <= time)
     })?;
+    Ok(scan.due)
+}
+
+/// Returns the history rows that no snapshot needs.
+pub fn history_due(view: &dyn KeyspaceRead, from: Option<Bytes>, scan_limit: usize) -> Result<Due> {
+    if header(view)?.snapshot_summary().removals == 0 {
+        return Ok(Due::default());
+    }
+    let sequences = snapshots::sequences(view)?;
+    let mut due = Scan::new(NOW, scan_limit).dir_rows(view, keys::HISTORY, from, |key, row| {
+        let is_needed = snapshots::is_history_needed(view, &sequences, key, row)?;
+        Ok(if is_needed { NEVER } else { NOW })
+    })?;
+    due.next_due = None;
+    Ok(due)
+}
+
+/// Returns the retained rows with a page or blob that no snapshot needs.
+pub fn retained_due(
+    view: &dyn KeyspaceRead,
+    from: Option<Bytes>,
+    scan_limit: usize,
+) -> Result<Due> {
+    let own = keys::rows_of(keys::RETAINED, header(view)?.root);
+    let end = keys::after(&own);
+    let mut scan = Scan::new(NOW, scan_limit);
+    view.scan(&from.unwrap_or(own), end.as_deref(), &mut |key, row| {
+        let (_, id) = keys::split_last_number(key)?;
+        let is_due = retained::has_unneeded(view, id, &decode(row)?)?;
+        Ok(scan.add(key, if is_due { NOW } else { NEVER }))
+    })?;
+    scan.due.next_due = None;
     Ok(scan.due)
 }
 

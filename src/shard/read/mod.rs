@@ -43,8 +43,8 @@ pub use content::{
     ResolvedContent, has_live_pins, page_at, page_extents, page_index, splits_after, upload,
 };
 pub use due::{
-    Due, VersionsWalk, deletions_due, dirs_due, is_own, leases_due, pins_due, released_due,
-    uploads_due,
+    Due, VersionsWalk, deletions_due, dirs_due, history_due, is_own, leases_due, pins_due,
+    released_due, retained_due, uploads_due,
 };
 pub use list::{ListQuery, Listing, TrashListing};
 pub use locate::{Probe, Probed, Search, probe};

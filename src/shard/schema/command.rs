@@ -116,6 +116,10 @@ pub enum MaintenanceTask {
     /// Drops the directories whose records have these keys, and then their ancestors, if they are
     /// implicit and hold nothing.
     PruneDirs(Vec<Bytes>),
+    /// Drops up to `records` of the history rows with these keys, if no snapshot needs them.
+    DropHistory { rows: Vec<Bytes>, records: u32 },
+    /// Gives up what no snapshot needs of up to `records` of the retained rows with these keys.
+    ReleaseRetained { rows: Vec<Bytes>, records: u32 },
 }
 
 /// The output of applying one command.

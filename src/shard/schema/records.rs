@@ -56,7 +56,8 @@ pub struct Header {
     pub changes_bytes: u64,
     /// Number of deletions that are not purged yet.
     pub deletions: u64,
-    /// Wrapping sum of the hashes of all blobs, versions, pages, references and released rows.
+    /// Wrapping sum of the hashes of all blobs, versions, pages, references, and released, history
+    /// and retained rows.
     pub content_checksum: u64,
     pub extensions: Extensions,
 }
@@ -319,7 +320,8 @@ impl Reach {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldVersion {
     pub file: FileInfo,
-    /// When it was superseded.
+    /// When it was superseded. In a shard with snapshots, it takes the time of an erased successor
+    /// whose pages it inherits.
     pub superseded: ShardTime,
     /// It was replaced by a writer who had not seen it (`Precondition::Supersede`). Retention keeps
     /// it for as long as it is the newest old version.

@@ -19,7 +19,7 @@ pub(crate) fn get(view: &dyn KeyspaceRead, id: BlobId) -> Result<Bytes> {
 
 /// Stores a blob under an unused id.
 pub(crate) fn put(batch: &mut WriteBatch<'_>, id: BlobId, value: Bytes) {
-    checksum::replace_content(batch, keys::blob(id), None, Some(value));
+    batch.replace_content(keys::blob(id), None, Some(value));
 }
 
 /// Stores a blob under a new id.

@@ -15,8 +15,9 @@
 //!
 //! # Records of files
 //! Blobs, versions, pages and references are keyed by ids. So renaming or removing a file touches
-//! none of them. They count in the header's shard-wide content checksum instead. Session slots and
-//! change rows have their own counters in the header.
+//! none of them. They count in the header's shard-wide content checksum instead, as do the history
+//! and the retained rows of snapshots. Session slots and change rows
+//! have their own counters in the header.
 //!
 //! # The upward walk
 //! [`propagate`] adds a [`DirDelta`] to every directory from the changed one up to the shard's
@@ -27,7 +28,6 @@ use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::Inode;
-use dfs_store::record::record_hash;
 
 /// Replaces a record that counts in a subtree checksum. Returns the change of that checksum.
 pub(crate) fn replace(
@@ -35,29 +35,11 @@ pub(crate) fn replace(
     key: Bytes,
     old: Option<&Bytes>,
     new: Option<Bytes>,
-) -> u64 {
-    let old_hash = old.map_or(0, |value| record_hash(&key, value));
-    let new_hash = new.as_ref().map_or(0, |value| record_hash(&key, value));
-    match new {
-        Some(value) => batch.put(key, value),
-        None => batch.delete(key),
-    }
-    new_hash.wrapping_sub(old_hash)
+) -> Result<u64> {
+    batch.replace_row(key, old, new)
 }
 
-/// Replaces a record that counts in the content checksum. `old` is its stored value.
-pub(crate) fn replace_content(
-    batch: &mut WriteBatch<'_>,
-    key: Bytes,
-    old: Option<&Bytes>,
-    new: Option<Bytes>,
-) {
-    let delta = replace(batch, key, old, new);
-    let header = batch.header_mut();
-    header.content_checksum = header.content_checksum.wrapping_add(delta);
-}
-
-/// Like [`replace_content`], for a record whose stored value the caller has not read.
+/// Like [`WriteBatch::replace_content`], for a record whose stored value the caller has not read.
 pub(crate) fn set_content(
     batch: &mut WriteBatch<'_>,
     key: Bytes,
@@ -65,7 +47,7 @@ pub(crate) fn set_content(
 ) -> Result<()> {
     let old = batch.get(&key)?;
     if old != new {
-        replace_content(batch, key, old.as_ref(), new);
+        batch.replace_content(key, old.as_ref(), new);
     }
     Ok(())
 }

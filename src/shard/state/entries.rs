@@ -30,7 +30,7 @@ pub(crate) fn set(
     let dir = location.parent;
     let name = &location.name;
     let old_raw = old.map(|old| &old.raw);
-    let hash = checksum::replace(batch, keys::entry(dir, name), old_raw, new.map(encode));
+    let hash = checksum::replace(batch, keys::entry(dir, name), old_raw, new.map(encode))?;
     let mut delta = DirDelta::checksum(hash);
     if let Some(old) = old {
         delta = delta.plus(subtree(batch, &old.entry)?.negated());

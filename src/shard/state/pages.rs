@@ -102,9 +102,9 @@ pub(crate) fn references(page: &Page) -> BTreeMap<ChunkId, Reference> {
 pub(crate) fn put(batch: &mut WriteBatch<'_>, id: PageId, page: &Page) {
     for (chunk, reference) in references(page) {
         let key = keys::reference(&chunk, id);
-        checksum::replace_content(batch, key, None, Some(encode(&reference)));
+        batch.replace_content(key, None, Some(encode(&reference)));
     }
-    checksum::replace_content(batch, keys::page(id), None, Some(encode(page)));
+    batch.replace_content(keys::page(id), None, Some(encode(page)));
 }
 
 /// Changes a page in place, and writes only the references that differ. Only for the page of an

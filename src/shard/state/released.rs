@@ -7,7 +7,6 @@
 use crate::schema::keys;
 use crate::schema::records::{Header, Pin, Released, decode, encode};
 use crate::schema::reject::corrupt_record;
-use crate::state::checksum;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::Result;
 use dfs_core::limits::{RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS};
@@ -24,7 +23,7 @@ pub(crate) fn add(batch: &mut WriteBatch<'_>, row: &Released) {
     // The rows of uploads sort first, so that the table is in the order of due times.
     let at = row.of.map_or(ShardTime(0), |_| batch.header().time);
     let key = keys::released(batch.header().root, at, number);
-    checksum::replace_content(batch, key, None, Some(encode(row)));
+    batch.replace_content(key, None, Some(encode(row)));
 }
 
 /// Returns the time at which the delay of a released row ends.

@@ -16,14 +16,15 @@ use crate::schema::records::{
     Deleted, DirRecord, Entry, OldVersion, PageIndex, Released, Upload, decode,
 };
 use crate::schema::reject::corrupt_record;
+use crate::schema::snapshots::Retained;
 use crate::state::{pages, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{FileInfo, FileVersion, Inode, PageId, PageRef, Pages};
+use dfs_core::types::{BlobId, FileInfo, FileVersion, Inode, PageId, PageRef, Pages};
 use dfs_store::KeyspaceRead;
 
 /// The tree tables.
-pub const TABLES: [u8; 9] = [
+pub const TABLES: [u8; 11] = [
     keys::ENTRIES,
     keys::DIRS,
     keys::BLOBS,
@@ -33,6 +34,8 @@ pub const TABLES: [u8; 9] = [
     keys::UPLOADS,
     keys::DELETED,
     keys::RELEASED,
+    keys::HISTORY,
+    keys::RETAINED,
 ];
 
 /// The tables of [`DirRow`]. Their keys start with a directory's inode and a name.
@@ -100,10 +103,11 @@ pub struct SubtreeIter(Vec<Task>);
 
 impl SubtreeIter {
     /// Starts at this directory. The walk includes the directory's own record and, if it is the
-    /// root of a shard, the pages that the shard has released.
+    /// root of a shard, what the shard has released or retained.
     pub fn new(root: Inode) -> SubtreeIter {
         let mut walk = SubtreeIter(vec![Task::Dir(root)]);
         walk.push_rows(keys::RELEASED, root);
+        walk.push_rows(keys::RETAINED, root);
         walk
     }
 
@@ -174,6 +178,7 @@ impl SubtreeIter {
             let xattrs = decode::<DirRecord>(&record)?.attrs.xattrs;
             self.0.extend(xattrs.map(|id| Task::Leaf(keys::blob(id))));
         }
+        self.push_rows(keys::HISTORY, inode);
         for table in DIR_ROWS.into_iter().rev() {
             self.push_rows(table, inode);
         }
@@ -181,9 +186,9 @@ impl SubtreeIter {
     }
 
     fn rows(&mut self, view: &dyn KeyspaceRead, prefix: Bytes, from: &[u8]) -> Result<()> {
-        // A released row may list every page of a file.
+        // A released or retained row may list every page of a file.
         let limit = match prefix[0] {
-            keys::RELEASED => 1,
+            keys::RELEASED | keys::RETAINED => 1,
             _ => READ_AHEAD,
         };
         let mut found: Vec<Record> = Vec::new();
@@ -204,6 +209,22 @@ impl SubtreeIter {
         let (index, pages) = if key[0] == keys::RELEASED {
             let row: Released = decode(&value)?;
             (row.index, row.pages)
+        } else if key[0] == keys::HISTORY {
+            // The records that it names are owned by live or retained rows.
+            return Ok(());
+        } else if key[0] == keys::RETAINED {
+            let (_, id) = keys::split_last_number(&key)?;
+            match decode::<Retained>(&value)? {
+                Retained::Dir => {
+                    self.push_rows(keys::HISTORY, Inode(id));
+                    return Ok(());
+                }
+                Retained::Xattrs { .. } | Retained::Inline { .. } => {
+                    self.0.push(Task::Leaf(keys::blob(BlobId(id))));
+                    return Ok(());
+                }
+                Retained::Pages { content, .. } => (content.index, content.pages),
+            }
         } else {
             match DirRow::decode(&key, &value)? {
                 DirRow::Entry(entry) | DirRow::Deleted(Deleted { entry, .. }) => {

@@ -80,7 +80,7 @@ pub(crate) fn insert(
     entries::reparent(batch, &row.entry, dir, name)?;
     entries::note_reach(batch, dir, name, &row.entry)?;
     let below = entries::subtree(batch, &row.entry)?.checksum;
-    let hash = checksum::replace(batch, key.clone(), None, Some(encode(row)));
+    let hash = checksum::replace(batch, key.clone(), None, Some(encode(row)))?;
     checksum::propagate(batch, dir, DirDelta::checksum(hash.wrapping_add(below)))?;
     Ok(key)
 }
@@ -90,7 +90,7 @@ pub(crate) fn take(batch: &mut WriteBatch<'_>, found: &StoredDeletion) -> Result
     let header = batch.header_mut();
     header.deletions = header.deletions.wrapping_sub(1);
     let below = entries::subtree(batch, &found.row.entry)?.checksum;
-    let hash = checksum::replace(batch, found.key.clone(), Some(&found.raw), None);
+    let hash = checksum::replace(batch, found.key.clone(), Some(&found.raw), None)?;
     let delta = DirDelta::checksum(hash.wrapping_sub(below));
     checksum::propagate(batch, keys::inode_of(&found.key)?, delta)
 }

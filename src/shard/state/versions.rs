@@ -14,8 +14,9 @@
 use crate::schema::keys;
 use crate::schema::records::{OldVersion, Released, decode, encode};
 use crate::schema::reject::corrupt_record;
+use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{blobs, checksum, pages, released};
+use crate::state::{checksum, pages};
 use dfs_core::error::Result;
 use dfs_core::types::{
     Attrs, BlobId, Content, ErasedVersions, FileInfo, FileVersion, Inode, PageId, PageRef, Pages,
@@ -135,8 +136,16 @@ pub(crate) fn erase(
     let since_previous = owned(erased, previous.as_ref(), list)?;
     let new_pages: HashSet<PageId> = since_previous.pages.into_iter().collect();
     alone.blobs.retain(|id| since_previous.blobs.contains(id));
+    let passes_on_pages = alone.pages.iter().any(|id| !new_pages.contains(id));
     alone.pages.retain(|id| new_pages.contains(id));
-    release_owned(batch, inode, alone, number_after(erased.version, current))?;
+    let mut until = batch.header().time;
+    if batch.newest_snapshot() > 0 && erased.version != current.version {
+        until = old(batch, inode, erased.version)?.superseded;
+        if passes_on_pages && let Some(heir) = &previous {
+            extend_visibility(batch, inode, heir.version, until)?;
+        }
+    }
+    release_owned(batch, inode, erased, current, alone, until)?;
 
     let mut left = match (next, previous) {
         (Some(_), _) => current.clone(),
@@ -154,6 +163,19 @@ pub(crate) fn erase(
     kept.push(next_write);
     set_gaps(&mut left, &kept);
     Ok(left)
+}
+
+/// Raises `superseded` of an old version that inherits pages which were visible until `until`.
+/// Otherwise it would later drop them although a snapshot shows them.
+fn extend_visibility(
+    batch: &mut WriteBatch<'_>,
+    inode: Inode,
+    version: FileVersion,
+    until: ShardTime,
+) -> Result<()> {
+    let mut row = old(batch, inode, version)?;
+    row.superseded = row.superseded.max(until);
+    checksum::set_content(batch, keys::version(inode, version), Some(encode(&row)))
 }
 
 /// Reads an old version, if it is kept.
@@ -179,7 +201,7 @@ pub(crate) fn old(
 /// Stores an old version. The caller counts it in the file's entry.
 pub(crate) fn put_old(batch: &mut WriteBatch<'_>, inode: Inode, old: &OldVersion) {
     let key = keys::version(inode, old.file.version);
-    checksum::replace_content(batch, key, None, Some(encode(old)));
+    batch.replace_content(key, None, Some(encode(old)));
 }
 
 /// Returns whether the oldest of a file's `old_versions` is past retention at `time`.
@@ -216,7 +238,7 @@ pub(crate) fn drop_expired(
         if !is_expired(&oldest, left, settings, batch.header().time) {
             break;
         }
-        drop_oldest(batch, inode, &oldest.file, current)?;
+        drop_oldest(batch, inode, &oldest, current)?;
         dropped += 1;
     }
     Ok(dropped)
@@ -233,7 +255,7 @@ pub(crate) fn drop_old(
     let mut dropped = 0;
     for number in numbers(old_versions, current) {
         let oldest = old(batch, inode, number)?;
-        drop_oldest(batch, inode, &oldest.file, current)?;
+        drop_oldest(batch, inode, &oldest, current)?;
         dropped += 1;
         if batch.is_slice_used() {
             break;
@@ -242,50 +264,60 @@ pub(crate) fn drop_old(
     Ok(dropped)
 }
 
-/// Drops the only version that a file has left. The caller removes its entry.
+/// Drops the only version that a file has left, and that was visible until `removed`. The caller
+/// removes its entry.
 pub(crate) fn drop_current(
     batch: &mut WriteBatch<'_>,
     inode: Inode,
     current: &FileInfo,
+    removed: ShardTime,
 ) -> Result<()> {
     let owned = owned(current, None, |paged| pages::list(batch, paged))?;
-    release_owned(batch, inode, owned, number_after(current.version, current))
+    release_owned(batch, inode, current, current, owned, removed)
 }
 
 fn drop_oldest(
     batch: &mut WriteBatch<'_>,
     inode: Inode,
-    oldest: &FileInfo,
+    row: &OldVersion,
     current: &FileInfo,
 ) -> Result<()> {
+    let oldest = &row.file;
     let number = number_after(oldest.version, current);
     let next = (number != current.version).then(|| old(batch, inode, number));
     let next = next.transpose()?;
     let next = next.as_ref().map_or(current, |next| &next.file);
     let owned = owned(oldest, Some(next), |paged| pages::list(batch, paged))?;
-    release_owned(batch, inode, owned, number)?;
+    release_owned(batch, inode, oldest, current, owned, row.superseded)?;
     checksum::set_content(batch, keys::version(inode, oldest.version), None)
 }
 
-/// Gives up the records that a version owns. Its blobs go at once, because a reader gets them when
-/// it resolves the version. Its pages and index are read later, so they are released. Any
-/// version before `next` may have named them, even an erased one that is still being read.
+/// Gives up the records that the version `file` owns, which was visible until `until`. Those that a
+/// snapshot needs are retained. The other blobs are dropped at once, because a reader gets them when
+/// it resolves the version. The other pages and the index are read later, so they are released.
 fn release_owned(
     batch: &mut WriteBatch<'_>,
     inode: Inode,
+    file: &FileInfo,
+    current: &FileInfo,
     owned: Owned,
-    next: FileVersion,
+    until: ShardTime,
 ) -> Result<()> {
     for blob in owned.blobs {
-        blobs::remove(batch, blob)?;
+        if file.attrs.xattrs == Some(blob) {
+            retained::give_up_xattrs(batch, blob)?;
+        } else {
+            retained::give_up_inline(batch, blob, until)?;
+        }
     }
+    // Any earlier version may have named the pages, even an erased one that is still being read.
+    let next = number_after(file.version, current);
     let row = Released {
         of: Some((inode, FileVersion(next.0.saturating_sub(1)))),
         index: owned.index,
         pages: owned.pages,
     };
-    released::add(batch, &row);
-    Ok(())
+    retained::give_up_pages(batch, row, until)
 }
 
 /// Drops the extended attributes that a file's current version had `before` they were changed,
@@ -302,6 +334,6 @@ pub(crate) fn drop_replaced_xattrs(
     let previous = numbers(1, before).next().unwrap_or_default();
     match find(batch, inode, previous)? {
         Some(previous) if previous.file.attrs.xattrs == Some(replaced) => Ok(()),
-        _ => blobs::remove(batch, replaced),
+        _ => retained::give_up_xattrs(batch, replaced),
     }
 }

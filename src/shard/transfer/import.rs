@@ -264,7 +264,7 @@ impl Importer<'_> {
                 })
             }
         };
-        let hash = checksum::replace(batch, slot.key, None, Some(value));
+        let hash = checksum::replace(batch, slot.key, None, Some(value))?;
         let delta = delta.plus(DirDelta::checksum(hash));
         let stats_until = resolve::removed_ancestor(batch, slot.dir)?;
         Ok(checksum::propagate_until(
@@ -334,7 +334,7 @@ fn add_oldest_version(batch: &mut WriteBatch<'_>, slot: Slot, old: &OldVersion) 
         add(&mut row.entry)?;
         encode(&row)
     };
-    let hash = checksum::replace(batch, slot.key, Some(&raw), Some(value));
+    let hash = checksum::replace(batch, slot.key, Some(&raw), Some(value))?;
     Ok(checksum::propagate(
         batch,
         slot.dir,

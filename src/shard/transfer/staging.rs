@@ -125,7 +125,7 @@ pub(crate) fn take(batch: &mut WriteBatch<'_>, staging: Staging) -> StepResult<E
     let dir = found.row.entry.inode();
     let top = resolve::find(batch, dir, &name())?.ok_or(Reason::PreparationOutdated)?;
     trash::take(batch, &found)?;
-    batch.delete(keys::entry(dir, &name()));
+    checksum::replace(batch, keys::entry(dir, &name()), Some(&top.raw), None)?;
     batch.set_dir(dir, None)?;
     Ok(top.entry)
 }
@@ -153,7 +153,7 @@ pub(crate) fn discard(batch: &mut WriteBatch<'_>, staging: Staging) -> Result<()
 
 fn set_due(batch: &mut WriteBatch<'_>, found: StoredDeletion, due: ShardTime) -> Result<()> {
     let row = encode(&Deleted { due, ..found.row });
-    let hash = checksum::replace(batch, found.key, Some(&found.raw), Some(row));
+    let hash = checksum::replace(batch, found.key, Some(&found.raw), Some(row))?;
     checksum::propagate(batch, batch.header().root, DirDelta::checksum(hash))
 }
 

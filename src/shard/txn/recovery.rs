@@ -211,7 +211,7 @@ fn detach(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, shard: GroupId) -> St
         return Ok(());
     };
     if let Some(removed) = removed_ancestor(batch, dir)? {
-        let hash = checksum::replace(batch, keys::entry(dir, &name), Some(&found.raw), None);
+        let hash = checksum::replace(batch, keys::entry(dir, &name), Some(&found.raw), None)?;
         let delta = (DirDelta::of_leaf(&found.entry).negated()).plus(DirDelta::checksum(hash));
         return Ok(checksum::propagate_until(batch, dir, delta, Some(removed))?);
     }

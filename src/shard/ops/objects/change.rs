@@ -174,7 +174,7 @@ fn erase_version(
         // No listing shows old versions, so there is no change row, as when they expire.
         let key = keys::entry(location.parent, &location.name);
         let row = entry_of(left);
-        let hash = checksum::replace(batch, key, Some(&found.raw), Some(encode(&row)));
+        let hash = checksum::replace(batch, key, Some(&found.raw), Some(encode(&row)))?;
         checksum::propagate(batch, location.parent, DirDelta::checksum(hash))?;
     }
     let effect = Effect::Removed { trash_ms: 0 };

@@ -12,8 +12,9 @@ use crate::state::caller::Caller;
 use crate::state::intents::{ensure_attached, ensure_no_intent_below};
 use crate::state::leases::locks;
 use crate::state::resolve::{self, EntryLocation};
+use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{blobs, changelog, entries, transactions, trash};
+use crate::state::{changelog, checksum, entries, transactions, trash};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Timestamp};
@@ -83,10 +84,11 @@ pub(super) fn prune_upward(
             // counts all the others.
             entries::set(batch, stamp, &location, Some(&found), None)?;
         } else {
-            batch.delete(keys::entry(location.parent, &location.name));
+            let key = keys::entry(location.parent, &location.name);
+            checksum::replace(batch, key, Some(&found.raw), None)?;
         }
         if let Some(xattrs) = attrs.xattrs {
-            blobs::remove(batch, xattrs)?;
+            retained::give_up_xattrs(batch, xattrs)?;
         }
         batch.set_dir(at, None)?;
     }

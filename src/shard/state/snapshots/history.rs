@@ -163,6 +163,39 @@ fn next_changed(
     Ok(Some((name, value)))
 }
 
+/// Returns whether some snapshot would change without a history row. `sequences` are the numbers of
+/// the shard's snapshots, highest first.
+pub(crate) fn is_history_needed(
+    view: &dyn KeyspaceRead,
+    sequences: &[u64],
+    key: &[u8],
+    value: &[u8],
+) -> Result<bool> {
+    let dir = keys::inode_of(key)?;
+    let (prefix, number) = keys::split_last_number(key)?;
+    // A row serves all snapshots above the previous row's number and up to its own. The newest of
+    // them decides, because it shows every entry that an older one shows.
+    let served = sequences.get(sequences.partition_point(|sequence| *sequence > number));
+    let Some(&sequence) = served.filter(|sequence| **sequence > dir.0) else {
+        return Ok(false);
+    };
+    if sequence < number {
+        let from = [prefix, &sequence.to_be_bytes()[..]].concat();
+        if first_row(view, prefix, &from)?.is_some_and(|(first, _)| first[..] != *key) {
+            return Ok(false);
+        }
+    }
+    if *key == keys::history(dir, None, number)[..] || visible_above(value)? < sequence {
+        return Ok(true);
+    }
+    // The row means "no entry". It is needed only to hide the next value.
+    let next = match first_row(view, prefix, &keys::successor(key))? {
+        Some((_, next)) => Some(next),
+        None => view.get(&keys::entry(dir, &keys::name_of(key)?))?,
+    };
+    Ok(visible_above(&next.unwrap_or_default())? < sequence)
+}
+
 /// Returns the value of the first history row of a name at or above a sequence number.
 fn saved(
     view: &dyn KeyspaceRead,

@@ -2,9 +2,13 @@
 //!
 //! - `table`: the shard's snapshot rows.
 //! - `history`: reads entries and directory records as of a snapshot.
+//! - `retained`: keeps the pages and blobs that only snapshots need.
 
 mod history;
+pub(crate) mod retained;
 mod table;
 
 pub use history::{ScanEnd, dir_at, entry_at, holds_dir, scan_entries_at};
+pub(crate) use history::{is_history_needed, is_retained_dir};
+pub(crate) use table::sequences;
 pub use table::{find, insert, remove, rows};

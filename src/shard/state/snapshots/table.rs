@@ -63,3 +63,14 @@ pub(crate) fn newest_until(view: &dyn KeyspaceRead, time: ShardTime) -> Result<u
     })?;
     Ok(newest)
 }
+
+/// Returns the sequence numbers of all rows, highest first.
+pub(crate) fn sequences(view: &dyn KeyspaceRead) -> Result<Vec<u64>> {
+    let table = keys::table(keys::SNAPSHOTS_BY_AGE);
+    let mut sequences = Vec::new();
+    view.scan(&table, keys::after(&table).as_deref(), &mut |key, _| {
+        sequences.push(!keys::split_last_number(key)?.1);
+        Ok(true)
+    })?;
+    Ok(sequences)
+}

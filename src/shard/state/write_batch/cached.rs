@@ -59,6 +59,8 @@ pub(super) struct CachedDir {
     pub dirty: bool,
     /// The number of the last budget that has paid for this record; 0: none.
     pub charged_to: u64,
+    /// The sequence number of a snapshot for which the record is known to be saved; 0: none.
+    pub saved_for: u64,
 }
 
 impl CachedDir {
@@ -68,6 +70,7 @@ impl CachedDir {
             record,
             dirty,
             charged_to: 0,
+            saved_for: 0,
         }
     }
 }

@@ -13,7 +13,7 @@ use std::collections::hash_map::Entry::{Occupied, Vacant};
 
 impl WriteBatch<'_> {
     /// Never fails for lack of budget, because a walk gets its undo record only at its end.
-    fn cached(&mut self, inode: Inode) -> Result<&mut CachedDir> {
+    pub(super) fn cached(&mut self, inode: Inode) -> Result<&mut CachedDir> {
         let dir = match self.dirs.entry(inode) {
             Occupied(entry) => entry.into_mut(),
             Vacant(entry) => {
@@ -24,6 +24,15 @@ impl WriteBatch<'_> {
         };
         self.meter.charge_dir(&mut dir.charged_to);
         Ok(dir)
+    }
+
+    /// Like [`cached`](Self::cached), for a record that is about to change. Saves it first if it is
+    /// older than the snapshot with the sequence number `snapshot`.
+    fn for_change(&mut self, inode: Inode, snapshot: u64) -> Result<&mut CachedDir> {
+        if inode.0 < snapshot {
+            self.save_dir(inode, snapshot)?;
+        }
+        self.cached(inode)
     }
 
     /// Returns a directory's record, if it exists.
@@ -40,11 +49,15 @@ impl WriteBatch<'_> {
     /// Replaces a directory's record; `None` removes it. Returns the change of its attribute hash,
     /// which the caller must add to the checksums from this directory upward.
     pub(crate) fn set_dir(&mut self, inode: Inode, record: Option<DirRecord>) -> Result<u64> {
+        let is_dropped = record.is_none();
         let new = CachedDir::new(inode, record, true);
         let hash = new.attrs_hash;
-        let before = std::mem::replace(self.cached(inode)?, new);
+        let before = std::mem::replace(self.for_change(inode, self.newest_snapshot())?, new);
         let delta = hash.wrapping_sub(before.attrs_hash);
         self.push_undo(Undo::Dir(DirUndo::Replaced(inode, Box::new(before))));
+        if is_dropped {
+            self.retain_dir(inode)?;
+        }
         Ok(delta)
     }
 
@@ -52,7 +65,7 @@ impl WriteBatch<'_> {
     /// the same as [`set_dir`](Self::set_dir).
     pub(crate) fn touch_dir(&mut self, inode: Inode, modified: Option<Timestamp>) -> Result<u64> {
         let incarnation = self.header.incarnation;
-        let dir = self.cached(inode)?;
+        let dir = self.for_change(inode, self.newest_snapshot())?;
         let record = dir.record.as_mut().ok_or_else(|| missing_dir(inode))?;
         let undo = DirUndo::Touched {
             inode,
@@ -107,7 +120,7 @@ impl WriteBatch<'_> {
         let mut at = from;
         let mut before = Vec::new();
         loop {
-            let dir = self.cached(at)?;
+            let dir = self.for_change(at, self.newest_snapshot())?;
             let record = dir.record.as_mut().ok_or_else(|| missing_dir(at))?;
             if record.reach.covers(reach) {
                 break;
@@ -136,7 +149,7 @@ impl WriteBatch<'_> {
         let mut before = Vec::new();
         // The root is its own parent, so the loop ends there at the latest.
         loop {
-            let dir = self.cached(at)?;
+            let dir = self.for_change(at, self.newest_snapshot())?;
             let record = dir.record.as_mut().ok_or_else(|| missing_dir(at))?;
             let known = record.subtree_fields().trash_due;
             if known >= due {
@@ -155,7 +168,7 @@ impl WriteBatch<'_> {
 
     fn add(&mut self, walk: AncestorChain, delta: DirDelta) -> Result<()> {
         let mut newest: Vec<(Inode, Newest)> = Vec::with_capacity(1);
-        self.walk(walk, delta, |inode, record| {
+        self.walk(walk, delta, self.newest_snapshot(), |inode, record| {
             if newest.last().is_none_or(|last| last.1 != record.newest) {
                 newest.push((inode, record.newest));
             }
@@ -171,16 +184,18 @@ impl WriteBatch<'_> {
     }
 
     /// Adds a delta to each directory of a walk, after passing that directory to `visit`.
+    /// `snapshot` is the sequence number for which the records are saved; 0 for an undo.
     fn walk(
         &mut self,
         walk: AncestorChain,
         mut delta: DirDelta,
+        snapshot: u64,
         mut visit: impl FnMut(Inode, &mut DirRecord),
     ) -> Result<()> {
         let keeps_carry = self.header.has_isolation();
         let mut at = walk.from;
         for _ in 0..WALK_MAX {
-            let dir = self.cached(at)?;
+            let dir = self.for_change(at, snapshot)?;
             let record = dir.record.as_mut().ok_or_else(|| missing_dir(at))?;
             visit(at, record);
             delta.add_to(record, keeps_carry);
@@ -224,7 +239,7 @@ impl WriteBatch<'_> {
                 } = *undo;
                 let mut runs = newest.into_iter().peekable();
                 let mut before = Newest::default();
-                self.walk(walk, delta.negated(), |inode, record| {
+                self.walk(walk, delta.negated(), 0, |inode, record| {
                     before = runs
                         .next_if(|run| run.0 == inode)
                         .map_or(before, |run| run.1);

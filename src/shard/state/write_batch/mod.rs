@@ -10,11 +10,13 @@
 //! 2. The resulting records do not depend on how commands are grouped into write batches.
 //!
 //! The other files add caches to it (`cached`, `dirs`, `paths`, `intent_cache`), allocate ids
-//! (`ids`) and bound the work of a request (`budget`, `meter`, `work_limits`).
+//! (`ids`), save earlier values for snapshots (`history`), and bound the work of a request (`budget`,
+//! `meter`, `work_limits`).
 
 pub(crate) mod budget;
 mod cached;
 mod dirs;
+mod history;
 mod ids;
 mod intent_cache;
 pub(crate) mod meter;
@@ -233,8 +235,10 @@ impl<'v> WriteBatch<'v> {
         while self.undo.len() > from
             && let Some(undo) = self.undo.pop()
         {
-            if matches!(&undo, Undo::Staged(key, _) if key[0] == keys::INTENTS) {
-                self.intent_dirs = None;
+            match &undo {
+                Undo::Staged(key, _) if key[0] == keys::INTENTS => self.intent_dirs = None,
+                Undo::Staged(key, _) if key[0] == keys::HISTORY => self.undo_history(key)?,
+                _ => {}
             }
             match undo {
                 Undo::Staged(key, Some(before)) => drop(self.staged.insert(key, before)),
@@ -264,11 +268,13 @@ impl<'v> WriteBatch<'v> {
 
     /// Stages a record.
     pub(crate) fn put(&mut self, key: Bytes, value: Bytes) {
+        debug_assert_ne!(key[0], keys::ENTRIES, "use `replace_row`");
         self.stage(key, Some(value));
     }
 
     /// Stages the removal of a record.
     pub(crate) fn delete(&mut self, key: Bytes) {
+        debug_assert_ne!(key[0], keys::ENTRIES, "use `replace_row`");
         self.stage(key, None);
     }
 

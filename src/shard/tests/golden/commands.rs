@@ -174,8 +174,16 @@ fn maintenance_task_encoding_is_stable() {
         Task::ForgetChild(GroupId(1)),
         Task::DropLeases(rows()),
         Task::PruneDirs(rows()),
+        Task::DropHistory {
+            rows: rows(),
+            records: 5,
+        },
+        Task::ReleaseRetained {
+            rows: rows(),
+            records: 6,
+        },
     ];
-    golden_by_version("tasks", [13, 14], tasks);
+    golden_by_version("tasks", [13, 14, 15, 15, 15, 15], tasks);
 }
 
 #[test]
