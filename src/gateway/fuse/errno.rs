@@ -68,6 +68,8 @@ fn needs_log(error: &Error, errno: Errno) -> bool {
                     | Reason::ReadRevoked
                     | Reason::DirRemoved
                     | Reason::ReservedName
+                    | Reason::HasSnapshots
+                    | Reason::NoSuchSnapshot
                     | Reason::PathTooLong
                     | Reason::TooDeep
                     | Reason::DepthUnknown
@@ -94,6 +96,9 @@ fn of_reason(reason: Reason) -> Option<Errno> {
         | R::NoSuchVersion { .. }
         | R::VersionExpired
         | R::OpenFileLost => Errno::ESTALE,
+        // Not ENOENT, which the C library takes for the end of a listing.
+        R::NoSuchSnapshot => Errno::ESTALE,
+        R::SnapshotReadOnly => Errno::EROFS,
         R::FileTooLarge => Errno::EFBIG,
         R::XattrsTooLarge { .. } => Errno::E2BIG,
         R::NoSuchXattr => Errno::ENODATA,

@@ -17,6 +17,7 @@ const BLOCK_BYTES: u32 = 64 << 10;
 /// The attributes of a file or directory, with the cluster's user and group ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stat {
+    /// Below `.snap`, a local id: see `Inodes::local_id`.
     pub id: FileId,
     pub kind: Kind,
     /// The permission bits, at most 0o7777.

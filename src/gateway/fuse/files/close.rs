@@ -130,7 +130,8 @@ impl Files {
     fn keep_pages(&self, descriptor: &Descriptor) {
         let view = descriptor.file.view.lock();
         if let Some(etag) = descriptor.opened_at
-            && (view.home, view.dirty_since) == (Home::File, None)
+            && matches!(view.home, Home::File | Home::Snapshot)
+            && view.dirty_since.is_none()
             && view.stat.version == etag.version.0
         {
             self.cached_pages.insert(descriptor.file.inode, etag);

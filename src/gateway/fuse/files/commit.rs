@@ -53,7 +53,7 @@ impl Files {
                     Err(error) => error,
                 }
             }
-            Home::File | Home::Unlinked => {
+            Home::File | Home::Unlinked | Home::Snapshot => {
                 content.mark_committed();
                 file.view.lock().dirty_since = None;
                 return Ok(());

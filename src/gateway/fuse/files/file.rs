@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::owners::Owners;
 use crate::attr::Stat;
-use crate::inodes::Held;
+use crate::inodes::{Held, is_in_snapshots};
 
 /// An open file under one node id, and so with one page cache in the kernel.
 pub(super) struct OpenFile {
@@ -58,6 +58,8 @@ pub(super) enum Home {
     Unlinked,
     /// To a conflict copy. Every commit gives EIO.
     Copy,
+    /// There are none: the file is in a snapshot.
+    Snapshot,
 }
 
 /// What is known about an open file without waiting for its content.
@@ -121,9 +123,14 @@ impl Content {
 
 impl View {
     pub(super) fn new(stat: Stat, checked: Duration) -> View {
+        let home = if is_in_snapshots(stat.id) {
+            Home::Snapshot
+        } else {
+            Home::File
+        };
         View {
             stat,
-            home: Home::File,
+            home,
             is_gone: false,
             is_new: false,
             creator: None,
@@ -180,6 +187,11 @@ impl View {
     pub(super) fn leave_generation(&mut self) {
         self.epoch += 1;
         self.stale_descriptors = self.descriptors;
+    }
+
+    /// Returns whether the file's locks hold on this mount only, because no other client can write it.
+    pub(super) fn has_local_locks(&self) -> bool {
+        matches!(self.home, Home::Unlinked | Home::Snapshot)
     }
 
     /// Returns whether the cluster can have a newer version for this open file.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use dfs_client::types::{DfsPath, FileId, Kind, ReadLevel};
-use dfs_client::{Code, EntryInfo, Error, FileHandle, Follow, Reason, Refreshed};
+use dfs_client::{Code, EntryInfo, Error, FileHandle, Follow, Reason, Refreshed, snapshot_of};
 
-use super::file::{Content, OpenFile, View, modified_at};
+use super::file::{Content, Home, OpenFile, View, modified_at};
 use super::table::{Descriptor, Files};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
@@ -17,18 +17,24 @@ pub(super) fn is_transient(error: &Error) -> bool {
     is_down || error.may_have_happened
 }
 
-/// Returns the attributes of the version that a handle has just opened or created.
-pub(super) fn stat_of(handle: &FileHandle) -> dfs_client::Result<Stat> {
-    let missing = || Error::failed("the cluster did not send the file's attributes");
-    let stat = handle.info().map(Stat::of_file);
-    stat.ok_or_else(|| missing().at(handle.path()))
-}
-
 impl Files {
+    /// Returns the attributes of the version that a handle has just opened or created.
+    pub(super) fn stat_of(&self, handle: &FileHandle) -> dfs_client::Result<Stat> {
+        let path = handle.path();
+        let missing = || Error::failed("the cluster did not send the file's attributes").at(path);
+        let file = handle.info().ok_or_else(missing)?;
+        let mut stat = Stat::of_file(file);
+        stat.id = self
+            .inodes
+            .local_id(path, snapshot_of(&file.attrs), stat.id);
+        Ok(stat)
+    }
+
     /// Returns for how long the kernel may use what the view shows.
     pub(super) fn ttl(&self, view: &View) -> Duration {
         match view.checked {
             _ if self.inodes.options.strict => Duration::ZERO,
+            _ if view.home == Home::Snapshot => MAX_AGE,
             Some(checked) => (checked + MAX_AGE).saturating_sub(self.clock()),
             None => Duration::ZERO,
         }
@@ -57,7 +63,7 @@ impl Files {
     pub(super) async fn open_by_id(&self, id: FileId) -> dfs_client::Result<FileHandle> {
         let open = |path: DfsPath| async move {
             let handle = self.open_at(&path).await?;
-            if stat_of(&handle)?.id == id {
+            if self.stat_of(&handle)?.id == id {
                 Ok(handle)
             } else {
                 Err(Reason::StalePath.at(&path))
@@ -234,7 +240,7 @@ impl Files {
             }
             opened => opened?,
         };
-        self.inodes.learn(cache_started, stat_of(&newest)?);
+        self.inodes.learn(cache_started, self.stat_of(&newest)?);
         self.adopt(file, content, newest, how, started).await
     }
 

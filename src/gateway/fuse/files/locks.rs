@@ -57,7 +57,7 @@ impl Files {
         }) {
             return Ok(Some(describe(held.range, held.mode, held.pid)));
         }
-        if file.view.lock().home == Home::Unlinked {
+        if file.view.lock().has_local_locks() {
             return Ok(None);
         }
         let lease = file.owners.lease(owner);
@@ -156,7 +156,7 @@ impl Files {
         drop(file.owners.releasing.write().await);
         loop {
             let lease = file.owners.enter(owner, fh, || self.new_lease(file));
-            if file.view.lock().home == Home::Unlinked {
+            if file.view.lock().has_local_locks() {
                 return lock_locally(caller, file, wanted, wait).await;
             }
             let Err(errno) = self.acquire(caller, file, &lease, wanted, wait).await else {
@@ -216,7 +216,7 @@ impl Files {
         let ends_lease = held.iter().all(is_within);
         let files = self.files_of(file.id);
         let (committed, _contents) = self.commit_before_unlock(file, &files).await;
-        let is_local = file.view.lock().home == Home::Unlinked;
+        let is_local = file.view.lock().has_local_locks();
         let unlocked = if is_local {
             Ok(())
         } else {
@@ -314,7 +314,7 @@ impl Files {
     }
 }
 
-/// Locks a file that this mount has unlinked, so that no other machine can open it.
+/// Takes a lock without the cluster, on a file that this mount has unlinked or that is in a snapshot.
 async fn lock_locally(caller: &Caller, file: &OpenFile, wanted: Locked, wait: bool) -> Result<()> {
     loop {
         let mut changed = pin!(file.owners.changed.notified());

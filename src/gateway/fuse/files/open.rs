@@ -9,13 +9,12 @@ use dfs_client::{Code, FileHandle, Follow, Reason, Refreshed};
 use fuser::{Errno, FopenFlags, OpenFlags};
 
 use super::file::{Home, OpenFile};
-use super::follow::stat_of;
 use super::io::ContentChange;
 use super::retries::{Attempt, FirstAttempt, Newest};
 use super::table::{Descriptor, Files, Use};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
-use crate::inodes::Known;
+use crate::inodes::{Known, is_in_snapshots};
 use crate::kernel::{Caller, Entry, Opened};
 
 /// The kernel's `__FMODE_EXEC`: the open is for `execve`.
@@ -30,7 +29,11 @@ impl Files {
     /// # Errors
     /// ESTALE if the kernel must look the name up again, which it does unseen by the program.
     pub async fn open(&self, caller: &Caller, inode: u64, flags: OpenFlags) -> Result<Opened> {
-        let id = self.inodes.file_id(inode);
+        let id = if access_mask(flags) & libc::W_OK == 0 {
+            self.inodes.file_id(inode)
+        } else {
+            self.inodes.id_to_change(inode)?
+        };
         let reserved = self.reserve(id, inode);
         let open = self.file(id, inode);
         let attempt = self.retries.take(caller.pid, self.clock(), inode, id);
@@ -124,9 +127,11 @@ impl Files {
                     .inodes
                     .stale_open(id, Reason::StalePath.at(&path))
                     .await;
-                // The other file counts only if it is in the same directory.
+                // The other file counts only if it is in the same directory. Below `.snap`, it
+                // belongs to another snapshot.
                 let parent = place.as_ref().map(|(parent, _)| self.inodes.path(*parent));
-                let is_beside = parent.is_some_and(|parent| parent.ok() == path.parent());
+                let is_beside = !is_in_snapshots(id)
+                    && parent.is_some_and(|parent| parent.ok() == path.parent());
                 (errno, is_beside.then_some(other))
             }
             Err(error) => (self.inodes.stale_open(id, error).await, None),
@@ -180,7 +185,7 @@ impl Files {
         let asked = self.clock();
         let started = self.inodes.start();
         let handle = open.await?;
-        let stat = stat_of(&handle)?;
+        let stat = self.stat_of(&handle)?;
         self.inodes.learn(started, stat.clone());
         Ok(Newest {
             handle,
@@ -214,7 +219,7 @@ impl Files {
                 let adopted = adopted.await;
                 adopted.map_err(|error| errno::report("open", &error))? != Refreshed::Kept
             }
-            Home::Unlinked => true,
+            Home::Unlinked | Home::Snapshot => true,
             Home::Copy => false,
         };
         drop(content);
@@ -294,7 +299,7 @@ impl Files {
         mode: u32,
         flags: OpenFlags,
     ) -> Result<(Entry, Opened)> {
-        let parent = self.inodes.file_id(parent);
+        let parent = self.inodes.id_to_change(parent)?;
         let name = errno::name(name)?;
         let attrs = self.inodes.for_new(caller, parent, Some(mode)).await;
         let attrs = attrs.map_err(|error| errno::report("create", &error))?;
@@ -313,7 +318,9 @@ impl Files {
             let asked = self.clock();
             let error = match self.inodes.in_dir(parent, &name, create).await {
                 Ok(handle) => {
-                    let stat = stat_of(&handle).map_err(|e| errno::report("create", &e))?;
+                    let stat = self
+                        .stat_of(&handle)
+                        .map_err(|e| errno::report("create", &e))?;
                     self.inodes.created(parent, &name, stat.clone(), true);
                     let newest = Newest {
                         handle,

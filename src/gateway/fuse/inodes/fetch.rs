@@ -3,14 +3,14 @@
 use super::cache::{Known, LookedUp};
 use super::listings::{Listed, Page};
 use super::paths::is_stale;
-use super::state::Inodes;
+use super::state::{Inodes, MountedDir};
 use crate::attr::{Ids, Rights, Stat};
 use crate::errno;
 use crate::kernel::{Caller, Notifier};
 use crate::options::MountOptions;
 use dfs_client::limits::PAGE_ENTRIES_MAX;
-use dfs_client::types::{DfsPath, FileId, Kind, Name, ReadLevel};
-use dfs_client::{AttrChanges, Client, EntryInfo, Env, admin};
+use dfs_client::types::{DfsPath, FileId, Kind, Name, ReadLevel, SnapshotId};
+use dfs_client::{AttrChanges, Client, EntryInfo, Env, admin, snapshot_of};
 use dfs_client::{Error, ListOptions, Reason, Result};
 use fuser::Errno;
 use rustix::process::{getegid, geteuid};
@@ -33,15 +33,7 @@ impl Inodes {
         options: Arc<MountOptions>,
         notifier: Notifier,
     ) -> Result<Arc<Inodes>> {
-        let root = stat_of(
-            &client
-                .fs()
-                .stat(&options.root, ReadLevel::Linearizable)
-                .await?,
-        )?;
-        if root.kind != Kind::Dir {
-            return Err(Reason::NotDir { kind: root.kind }.at(&options.root));
-        }
+        let root = mounted_dir(&client, &options.root).await?;
         let hello = client.who_am_i();
         let own = (hello.user.0, hello.group.0);
         let local = (geteuid().as_raw(), getegid().as_raw());
@@ -88,9 +80,28 @@ impl Inodes {
         let request = |path: DfsPath| async move {
             let started = self.start();
             let mut infos = self.client.fs().stat_shared(vec![path.clone()]).await?;
-            Ok(self.learn(started, expect_file(infos.pop(), id, &path)?))
+            let info = infos.pop().ok_or_else(no_attrs)??;
+            Ok(self.learn(started, self.expect_file(&info, id, &path)?))
         };
         self.with_entry(id, request).await
+    }
+
+    /// Returns the attributes in the reply to a stat of `path`, with the mount's id for the file.
+    fn stat_of(&self, info: &EntryInfo, path: &DfsPath) -> Result<Stat> {
+        let stat = Stat::of(info).ok_or_else(no_attrs)?;
+        let id = self.local_id(path, snapshot_in(info), stat.id);
+        Ok(Stat { id, ..stat })
+    }
+
+    /// Returns the attributes in the reply to a stat of `path`.
+    ///
+    /// # Errors
+    /// `StalePath` unless they are those of the file `id`.
+    pub fn expect_file(&self, info: &EntryInfo, id: FileId, path: &DfsPath) -> Result<Stat> {
+        if self.local_id(path, snapshot_in(info), info.id()) != id {
+            return Err(Reason::StalePath.at(path));
+        }
+        self.stat_of(info, path)
     }
 
     /// Returns the attributes of an entry that `caller` creates in `dir`. Fails like
@@ -181,17 +192,27 @@ impl Inodes {
     /// As for [`with_entry`](Self::with_entry) on the directory.
     pub async fn fetch_entry(&self, dir: FileId, name: &Name) -> Result<Option<LookedUp>> {
         let request = |path: DfsPath| async move {
-            let child = path.join(name).map_err(|_| Reason::PathTooLong.at(&path))?;
+            let child_path = path.join(name).map_err(|_| Reason::PathTooLong.at(&path))?;
             let started = self.start();
             let mut infos = self
                 .client
                 .fs()
-                .stat_shared(vec![path.clone(), child])
+                .stat_shared(vec![path.clone(), child_path.clone()])
                 .await?;
             let child = infos.pop();
-            self.learn(started, expect_file(infos.pop(), dir, &path)?);
+            let parent = infos.pop().ok_or_else(no_attrs)??;
+            self.learn(started, self.expect_file(&parent, dir, &path)?);
+            let snapshot = snapshot_in(&parent);
             let stat = match child.ok_or_else(no_attrs)? {
-                Ok(info) => stat_of(&info)?,
+                // Another snapshot has taken the name between the two reads.
+                Ok(info) if snapshot.is_some() && snapshot_in(&info) != snapshot => {
+                    return Err(Reason::StalePath.at(&path));
+                }
+                Ok(info) => self.stat_of(&info, &child_path)?,
+                // The directory is `.snap`, and has no such name.
+                Err(error) if error.is(Reason::NoSuchSnapshot) && snapshot.is_none() => {
+                    return Ok(Ok(None));
+                }
                 Err(error) if error.is(Reason::NoSuchEntry) => return Ok(Ok(None)),
                 Err(error) if is_stale(&error) => return Err(error),
                 Err(error) => return Ok(Err(error)),
@@ -220,24 +241,30 @@ impl Inodes {
                 }
                 page => page?,
             };
-            if page.dir.id == dir {
-                Ok((page, read_at))
+            if self.local_id(&path, page.snapshot(), page.dir.id) == dir {
+                Ok((page, path, read_at))
             } else {
                 Err(Reason::StalePath.at(&path))
             }
         };
-        let (page, read_at) = self.with_entry(dir, request).await?;
-        let entries = page.entries.into_iter().map(|(name, info)| {
-            let stat = Stat::of(&info);
-            Listed {
-                name,
-                is_bare: stat.is_none(),
-                stat: stat.unwrap_or_else(|| Stat::bare(info.id(), info.kind())),
+        let (page, path, read_at) = self.with_entry(dir, request).await?;
+        let snapshot = page.snapshot();
+        let mut entries = Vec::with_capacity(page.entries.len());
+        for (name, info) in page.entries {
+            // In a listing of `.snap`, each entry names its own snapshot.
+            let id = self.local_id(&path, snapshot.or_else(|| snapshot_in(&info)), info.id());
+            if id == dir {
+                return Err(no_attrs().at(&path));
             }
-        });
-        let mut entries = Vec::from_iter(entries);
-        // Shrink the list, which may have reused the larger allocation of the response.
-        entries.shrink_to_fit();
+            let stat = Stat::of(&info);
+            let is_bare = stat.is_none();
+            let stat = stat.map_or_else(|| Stat::bare(id, info.kind()), |stat| Stat { id, ..stat });
+            entries.push(Listed {
+                name,
+                stat,
+                is_bare,
+            });
+        }
         let page = Arc::new(Page {
             after: after.cloned(),
             entries,
@@ -330,16 +357,26 @@ async fn rights(client: &Client) -> Result<Rights> {
     Ok(Rights { admin, groups })
 }
 
-/// Returns the attributes in the result of a stat of `path`, if they are those of the file `id`.
-fn expect_file(info: Option<Result<EntryInfo>>, id: FileId, path: &DfsPath) -> Result<Stat> {
-    match info.ok_or_else(no_attrs)?? {
-        info if info.id() == id => stat_of(&info),
-        _ => Err(Reason::StalePath.at(path)),
+async fn mounted_dir(client: &Client, path: &DfsPath) -> Result<MountedDir> {
+    let level = ReadLevel::Linearizable;
+    let info = client.fs().stat(path, level).await?;
+    let stat = Stat::of(&info).ok_or_else(no_attrs)?;
+    if stat.kind != Kind::Dir {
+        return Err(Reason::NotDir { kind: stat.kind }.at(path));
     }
+    let snapshots_of = match path.split_snapshot() {
+        Some(parts) => Some(client.fs().stat(&parts.dir, level).await?.id()),
+        None => None,
+    };
+    Ok(MountedDir {
+        stat,
+        snapshot: snapshot_in(&info),
+        snapshots_of,
+    })
 }
 
-fn stat_of(info: &EntryInfo) -> Result<Stat> {
-    Stat::of(info).ok_or_else(no_attrs)
+fn snapshot_in(info: &EntryInfo) -> Option<SnapshotId> {
+    info.attrs().and_then(snapshot_of)
 }
 
 fn no_attrs() -> Error {

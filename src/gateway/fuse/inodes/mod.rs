@@ -8,6 +8,7 @@
 //! | `paths` | runs a request at a file's path, and finds the file again if it has moved |
 //! | `state` | [`Inodes`]; replies for the kernel; records the mount's own changes |
 //! | `table` | the parent and name of each inode, lookup counts, aliases |
+//! | `snapshots` | local file ids for everything below `.snap` |
 //! | `cache`, `listings` | attributes and listings, with the times at which they were true |
 //! | `recent` | a map that keeps its latest insertions |
 
@@ -16,9 +17,11 @@ mod fetch;
 mod listings;
 mod paths;
 mod recent;
+mod snapshots;
 mod state;
 mod table;
 
 pub use cache::{Known, LookedUp, MAX_AGE};
 pub use listings::Page;
+pub use snapshots::is_in_snapshots;
 pub use state::{Held, Inodes};

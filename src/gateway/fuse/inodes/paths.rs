@@ -4,6 +4,7 @@
 //! that it expects on its path, or its reply is checked for them. [`Follow::retry`] handles a mismatch.
 
 use super::cache::MAX_AGE;
+use super::snapshots::is_in_snapshots;
 use super::state::Inodes;
 use dfs_client::types::{DfsPath, FileId, Name, ReadLevel};
 use dfs_client::{Code, Error, Located, Reason, Result, lacks_permission};
@@ -33,7 +34,7 @@ impl Follow<'_> {
     ///
     /// # Errors
     /// `error` if it has another cause; `NoSuchEntry` if the file was removed; `OpenFileLost` if it
-    /// cannot be found below the mounted directory.
+    /// cannot be found below the mounted directory; `NoSuchSnapshot` if its snapshot was removed.
     pub async fn retry(&mut self, error: Error) -> Result<()> {
         // These may concern the file itself, or another one that has taken the path.
         let is_ambiguous = lacks_permission(&error) || is_other_kind(&error);
@@ -47,9 +48,19 @@ impl Follow<'_> {
         let inodes = self.inodes;
         let id = self.id;
         let _renames = inodes.pause_renames().await;
-        if inodes.path(id)? == self.path {
+        let needs_search = inodes.path(id)? == self.path;
+        if needs_search && let Some(snapshot) = self.path.split_snapshot() {
+            let has_moved = Box::pin(self.follow_snapshots_of(&snapshot.dir)).await?;
+            if !has_moved && is_ambiguous {
+                return Err(error);
+            }
+            // Try once more before giving up, in case the directory was renamed and is back.
+            if !has_moved && self.attempts > 1 {
+                return Err(Reason::NoSuchSnapshot.at(&self.path));
+            }
+        } else if needs_search {
             match Box::pin(inodes.client.fs().locate(id, &self.path)).await? {
-                Located::At(path) if path != self.path => self.attach(&path).await?,
+                Located::At(path) if path != self.path => self.attach(id, &path).await?,
                 Located::At(_) | Located::Unknown if is_ambiguous => return Err(error),
                 // The file was renamed and is back at this path, so try again.
                 Located::At(_) => {}
@@ -61,8 +72,26 @@ impl Follow<'_> {
         Ok(())
     }
 
-    /// Moves the file's inode and its ancestors to `path`, unless the file has moved on.
-    async fn attach(&self, path: &DfsPath) -> Result<()> {
+    /// Finds the directory whose `.snap` holds the file, and returns whether it has left `dir`. Nothing
+    /// moves within a snapshot, so only this part of the path can change.
+    async fn follow_snapshots_of(&self, dir: &DfsPath) -> Result<bool> {
+        let inodes = self.inodes;
+        let ancestor = inodes.state.lock().table.live_ancestor(self.id);
+        let id = ancestor.unwrap_or(inodes.live_root);
+        let path = match inodes.client.fs().locate(id, dir).await? {
+            Located::At(path) if path != *dir => path,
+            Located::At(_) | Located::Unknown | Located::Removed => return Ok(false),
+        };
+        if is_in_snapshots(inodes.root) {
+            inodes.state.lock().table.move_root_below(&path)?;
+        } else {
+            self.attach(id, &path).await?;
+        }
+        Ok(true)
+    }
+
+    /// Moves the inode of `id` and its ancestors to `path`, unless the file has moved on.
+    async fn attach(&self, id: FileId, path: &DfsPath) -> Result<()> {
         let ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
         let mut paths = Vec::from_iter(ancestors.filter(|above| !above.is_root()));
         paths.reverse();
@@ -74,7 +103,7 @@ impl Follow<'_> {
         let infos = Box::pin(infos).await?.into_iter();
         let ids: Result<Vec<FileId>> = infos.map(|info| Ok(info?.id())).collect();
         match ids {
-            Ok(ids) if ids.last() == Some(&self.id) => {
+            Ok(ids) if ids.last() == Some(&id) => {
                 let until = self.inodes.start() + MAX_AGE;
                 let left = self.inodes.state.lock().table.attach(path, &ids, until);
                 let left = left.ok_or_else(|| self.lost("it has left the mounted directory"))?;
@@ -221,6 +250,7 @@ pub(super) fn is_stale(error: &Error) -> bool {
                 | R::Replaced { .. }
                 | R::DirReplaced
                 | R::DirRemoved
+                | R::NoSuchSnapshot
         )
     ) || is_other_kind(error)
 }

@@ -2,13 +2,14 @@
 
 use super::cache::{Cache, Known, LookedUp, MAX_AGE};
 use super::listings::{Listed, Page};
+use super::snapshots::{LocalIds, is_in_snapshots};
 use super::table::{Place, Table};
 use crate::attr::{Ids, Stat};
 use crate::kernel::{Attr, Entry, Notifier};
 use crate::options::MountOptions;
-use dfs_client::types::{DfsPath, FileId, Kind, Name, Timestamp};
+use dfs_client::types::{DfsPath, FileId, Kind, Name, SnapshotId, Timestamp};
 use dfs_client::{Client, Env, Result};
-use fuser::INodeNo;
+use fuser::{Errno, INodeNo};
 use parking_lot::Mutex;
 use std::ffi::OsStr;
 use std::sync::Arc;
@@ -27,6 +28,8 @@ pub struct Inodes {
     pub ids: Ids,
     /// The mounted directory.
     pub root: FileId,
+    /// The mounted directory, or if that is below `DIR/.snap`, DIR.
+    pub(super) live_root: FileId,
     pub(super) state: Mutex<State>,
     /// Shared by the mount's renames from their request until the table shows their result. Exclusive
     /// while the cluster is asked where a file has gone.
@@ -37,10 +40,19 @@ pub struct Inodes {
 pub(super) struct State {
     pub table: Table,
     pub cache: Cache,
+    local_ids: LocalIds,
     /// The last attributes of the mounted directory, for when the cluster does not answer.
     pub root_stat: Stat,
     /// When the identity's rights were last requested.
     pub rights_read_at: Duration,
+}
+
+/// The directory to mount, as the cluster describes it.
+pub(super) struct MountedDir {
+    pub stat: Stat,
+    pub snapshot: Option<SnapshotId>,
+    /// DIR, if the path is `DIR/.snap` or below it.
+    pub snapshots_of: Option<FileId>,
 }
 
 /// Keeps the path of a file known after the kernel has forgotten it.
@@ -61,8 +73,13 @@ impl Inodes {
         options: Arc<MountOptions>,
         notifier: Notifier,
         ids: Ids,
-        root_stat: Stat,
+        mounted: MountedDir,
     ) -> Inodes {
+        let mut local_ids = LocalIds::new();
+        let mut root_stat = mounted.stat;
+        if mounted.snapshots_of.is_some() {
+            root_stat.id = local_ids.get(mounted.snapshot, root_stat.id);
+        }
         let root = root_stat.id;
         let now = env.clock.now();
         let max_age = if options.strict {
@@ -73,6 +90,7 @@ impl Inodes {
         let state = State {
             table: Table::new(root, options.root.clone()),
             cache: Cache::new(max_age),
+            local_ids,
             root_stat,
             rights_read_at: now,
         };
@@ -83,6 +101,7 @@ impl Inodes {
             notifier,
             ids,
             root,
+            live_root: mounted.snapshots_of.unwrap_or(root),
             state: Mutex::new(state),
             renames: RwLock::new(()),
             prefetches: Arc::new(Semaphore::new(PREFETCHES_MAX)),
@@ -110,6 +129,28 @@ impl Inodes {
     /// Returns the file of a node id, which may be the root or an alias.
     pub fn file_id(&self, inode: u64) -> FileId {
         self.state.lock().table.file_id(inode)
+    }
+
+    /// Like [`file_id`](Self::file_id), for a request that changes the file or its entries.
+    ///
+    /// # Errors
+    /// EROFS for `.snap` and everything below it.
+    pub fn id_to_change(&self, inode: u64) -> std::result::Result<FileId, Errno> {
+        let id = self.file_id(inode);
+        if is_in_snapshots(id) {
+            return Err(Errno::EROFS);
+        }
+        Ok(id)
+    }
+
+    /// Returns the mount's id for the file `id` in the reply to a read of `path`. `snapshot` is the one
+    /// that the reply names.
+    pub fn local_id(&self, path: &DfsPath, snapshot: Option<SnapshotId>, id: FileId) -> FileId {
+        if path.is_snapshot_path() {
+            self.state.lock().local_ids.get(snapshot, id)
+        } else {
+            id
+        }
     }
 
     /// Returns the node id that a lookup of the file gives now.

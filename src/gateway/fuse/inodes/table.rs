@@ -3,6 +3,7 @@
 //! A file's node id is its file id, except that the mounted directory is inode 1, and that a file
 //! whose inode was retired has an alias.
 
+use super::snapshots::is_in_snapshots;
 use crate::attr::Stat;
 use dfs_client::types::{DfsPath, FileId, Name};
 use dfs_client::{Reason, Result};
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 /// The node id of the mounted directory, fixed by FUSE.
 const ROOT_INODE: u64 = 1;
-/// The first alias. File ids are counted up from 1, and never get this far.
+/// The first alias. Neither the cluster's file ids nor those of `snapshots` get this far.
 const FIRST_ALIAS: u64 = 1 << 63;
 /// No file has this id. It is the parent of those that have lost their names.
 const NO_FILE: FileId = FileId(0);
@@ -309,6 +310,20 @@ impl Table {
         names.push(self.root_path.as_str().trim_end_matches('/'));
         names.reverse();
         DfsPath::try_from(names.join("/")).map_err(|_| Reason::PathTooLong.at(&self.root_path))
+    }
+
+    /// Returns DIR for a file at or below `DIR/.snap`; `None` if DIR is above the mounted directory.
+    pub fn live_ancestor(&self, id: FileId) -> Option<FileId> {
+        self.ancestors(id).find(|above| !is_in_snapshots(*above))
+    }
+
+    /// Records the new path of DIR, for a mounted directory at or below `DIR/.snap`.
+    pub fn move_root_below(&mut self, dir: &DfsPath) -> Result<()> {
+        if let Some(root) = self.root_path.split_snapshot() {
+            let mut names = root.name.iter().chain(&root.below);
+            self.root_path = names.try_fold(dir.snapshots_dir()?, |path, name| path.join(name))?;
+        }
+        Ok(())
     }
 
     /// Returns a file and the directories above it.

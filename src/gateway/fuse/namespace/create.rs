@@ -3,6 +3,7 @@
 use super::state::Namespace;
 use crate::attr::{Stat, device};
 use crate::errno::{self, Result};
+use crate::inodes::is_in_snapshots;
 use crate::kernel::{Caller, Entry};
 use bytes::Bytes;
 use dfs_client::types::{DfsPath, FileId, Kind, Name, Precondition, SET_ID_BITS, Special};
@@ -112,11 +113,14 @@ impl Namespace {
     /// Fails with `EPERM`, as link(2) does on every file system without hard links. With
     /// `--copy-links`, makes a copy that shares the chunks of the original.
     pub async fn link(&self, inode: u64, parent: u64, name: &OsStr) -> Result<Entry> {
+        let dir = self.inodes.id_to_change(parent)?;
         if !self.inodes.options.copy_links {
             return Err(Errno::EPERM);
         }
         let id = self.inodes.file_id(inode);
-        let dir = self.inodes.file_id(parent);
+        if is_in_snapshots(id) {
+            return Err(Errno::EXDEV);
+        }
         let name = errno::name(name)?;
         self.files.commit(id).await?;
         let stat = self.known("link", inode, None).await?.stat;
@@ -151,7 +155,7 @@ impl Namespace {
         mode: Option<u32>,
         new: New,
     ) -> Result<Entry> {
-        let dir = self.inodes.file_id(parent);
+        let dir = self.inodes.id_to_change(parent)?;
         let name = errno::name(name)?;
         let attrs = self.inodes.for_new(caller, dir, mode).await;
         let attrs = attrs.map_err(|error| errno::report(call, &error))?;

@@ -55,6 +55,9 @@ impl Namespace {
 
     /// Checks the identity's rights, for access(2) and chdir(2). With `--allow-other` the kernel does.
     pub async fn access(&self, inode: u64, mask: i32) -> Result<()> {
+        if mask & libc::W_OK != 0 {
+            self.inodes.id_to_change(inode)?;
+        }
         let stat = self.known("access", inode, None).await?.stat;
         if self.inodes.ids.may(&stat, mask) {
             Ok(())

@@ -6,6 +6,7 @@
 use super::state::Namespace;
 use crate::errno::{self, Result};
 use crate::kernel::Caller;
+use dfs_client::limits::SNAPSHOTS_NAME;
 use dfs_client::types::{DfsPath, FileId, Name, Precondition, Replacement, Timestamp};
 use dfs_client::{Code, Effect, Op, OpOutput, PosixOptions, Reason, Removal};
 use fuser::{Errno, RenameFlags};
@@ -205,7 +206,10 @@ impl Namespace {
 
     /// Returns a name with the file that the kernel has seen there.
     async fn expected(&self, call: &str, parent: u64, name: &OsStr) -> Result<Expected> {
-        let dir = self.inodes.file_id(parent);
+        let dir = self.inodes.id_to_change(parent)?;
+        if name == SNAPSHOTS_NAME {
+            return Err(Errno::EROFS);
+        }
         let name = errno::name(name)?;
         let id = self.inodes.child(dir, &name).await;
         let id = id.map_err(|error| errno::report(call, &error))?;

@@ -12,11 +12,11 @@ impl Namespace {
     /// commit.
     pub async fn setattr(&self, caller: &Caller, inode: u64, set: SetAttr) -> Result<Attr> {
         let inodes = &self.inodes;
+        let id = inodes.id_to_change(inode)?;
         let changes = inodes.ids.changes(&set, inodes.now());
         if let Some(known) = self.files.setattr(caller, inode, &set, &changes).await {
             return Ok(inodes.attr(&known?));
         }
-        let id = inodes.file_id(inode);
         let touch = (set.atime, set.mtime) == (Some(TimeOrNow::Now), Some(TimeOrNow::Now));
         let output = self.set_attrs("setattr", id, &changes, touch).await?;
         let mut is_exact = false;

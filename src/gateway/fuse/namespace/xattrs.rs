@@ -7,7 +7,7 @@ use crate::errno::{self, Result};
 use crate::kernel::Caller;
 use bytes::Bytes;
 use dfs_client::types::{DfsPath, ReadLevel, Xattrs};
-use dfs_client::{AttrChanges, Reason, XattrChange};
+use dfs_client::{AttrChanges, XattrChange};
 use fuser::{Errno, INodeNo};
 use std::ffi::OsStr;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ impl Namespace {
     pub async fn setxattr(&self, inode: u64, name: &OsStr, value: &[u8], flags: i32) -> Result<()> {
         let name = supported(name.to_str().ok_or(Errno::EILSEQ)?)?.to_owned();
         if flags & (libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
-            let known = self.inodes.fetch(self.inodes.file_id(inode)).await;
+            let known = self.inodes.fetch(self.inodes.id_to_change(inode)?).await;
             let known = known.map_err(|error| errno::report("setxattr", &error))?;
             let xattrs = self.xattrs_of("setxattr", &known.stat).await?;
             let exists = xattrs.0.contains_key(&name);
@@ -63,7 +63,7 @@ impl Namespace {
     }
 
     async fn change_xattrs(&self, call: &str, inode: u64, change: XattrChange) -> Result<()> {
-        let id = self.inodes.file_id(inode);
+        let id = self.inodes.id_to_change(inode)?;
         // Commit earlier writes first, because a later commit would drop `security.capability`.
         self.files.commit(id).await?;
         let changes = AttrChanges {
@@ -108,10 +108,7 @@ impl Namespace {
                 .fs()
                 .stat(&path, ReadLevel::Linearizable)
                 .await?;
-            if info.id() != stat.id {
-                return Err(Reason::StalePath.at(&path));
-            }
-            if info.attrs().is_some_and(|attrs| attrs.xattrs == Some(blob)) {
+            if inodes.expect_file(&info, stat.id, &path)?.xattrs == Some(blob) {
                 self.xattrs.insert(blob, xattrs.clone());
             }
             Ok(xattrs)

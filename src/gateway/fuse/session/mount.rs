@@ -154,8 +154,9 @@ fn is_connected(device: &OwnedFd) -> bool {
 }
 
 fn config(options: &MountOptions) -> Config {
+    let is_read_only = options.read_only || options.root.is_snapshot_path();
     let optional = [
-        (options.read_only, MountOption::RO),
+        (is_read_only, MountOption::RO),
         (options.allow_other, MountOption::DefaultPermissions),
         (options.suid, MountOption::Suid),
         (options.dev, MountOption::Dev),
