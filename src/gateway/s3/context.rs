@@ -66,7 +66,11 @@ impl Context {
     /// Returns the directory of a bucket.
     pub(crate) fn bucket(&self, name: &str) -> S3Result<DfsPath> {
         let path = Name::parse(name).and_then(|name| self.shared.directory.join(&name));
-        path.map_err(|error| s3_error!(InvalidBucketName, "{error}"))
+        let path = path.map_err(|error| s3_error!(InvalidBucketName, "{error}"))?;
+        if path.is_snapshot_path() {
+            return Err(s3_error!(InvalidBucketName, "S3 does not show snapshots"));
+        }
+        Ok(path)
     }
 
     /// Validates a key.

@@ -56,6 +56,11 @@ pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
             S::BucketNotEmpty,
             "the bucket is not empty; delete its objects first",
         ),
+        R::HasSnapshots => (
+            S::BucketNotEmpty,
+            "it has snapshots or a snapshot schedule, which S3 does not show; remove them with \
+             `dfs snapshot rm -r --all` and `dfs snapshot schedule rm`",
+        ),
         R::XattrsTooLarge { .. } => (S::MetadataTooLarge, error.message.as_str()),
         R::FileTooLarge => (S::EntityTooLarge, error.message.as_str()),
         R::PathTooLong | R::TooDeep => (S::KeyTooLongError, error.message.as_str()),

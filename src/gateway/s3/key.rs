@@ -10,9 +10,6 @@ use crate::error::{printable, to_s3};
 /// The length of the longest key in bytes, as in AWS.
 const KEY_BYTES_MAX: usize = 1_024;
 
-/// The name that is reserved for directory snapshots.
-const SNAPSHOT_DIR: &str = ".snap";
-
 /// A valid key in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
@@ -109,7 +106,7 @@ fn fault_of(name: &str) -> Option<&'static str> {
     Some(match name {
         "" => "it is empty, starts with `/` or contains `//`",
         "." | ".." => "`.` and `..` are not names",
-        SNAPSHOT_DIR => "the name `.snap` is reserved",
+        limits::SNAPSHOTS_NAME => "the name `.snap` is reserved",
         _ if name.len() > limits::NAME_BYTES_MAX => "a name between slashes has over 255 bytes",
         _ if name.contains('\0') => "it contains NUL",
         _ => return None,

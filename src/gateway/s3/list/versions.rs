@@ -153,7 +153,8 @@ async fn rows_of(cx: &Context, query: &Query, item: ScanItem) -> S3Result<Vec<Ro
 /// Returns the versions of a key; none if it is not an object that the user may read.
 async fn kept_versions(cx: &Context, query: &Query, key: &str) -> S3Result<Vec<Row>> {
     let text = format!("{}/{key}", query.bucket);
-    let Some(path) = (DfsPath::parse(&text).ok()).filter(|path| path.as_str() == text) else {
+    let is_key = |path: &DfsPath| path.as_str() == text && !path.is_snapshot_path();
+    let Some(path) = DfsPath::parse(&text).ok().filter(is_key) else {
         return Ok(Vec::new());
     };
     let is_object = |file: &FileInfo| file.kind() == Kind::File;
