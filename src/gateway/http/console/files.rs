@@ -14,6 +14,7 @@ pub(super) const ALL: &[(&str, &str)] = embedded![
     "files/listing.js",
     "files/preview.js",
     "files/queue.js",
+    "files/snapshots.js",
     "files/uploads.js",
     "files/view.js",
     "index.html",

@@ -1,6 +1,6 @@
 // The panel beside the list: one entry with its preview, attributes and versions.
 
-import { download, get, request, url } from "../lib/api.js";
+import { download, get, request, snapshotOf, url } from "../lib/api.js";
 import { bytes, count, date } from "../lib/format.js";
 import { html, useEffect, useLoad, useRef, useState } from "../lib/ui.js";
 import { report } from "../parts/dialog.js";
@@ -39,11 +39,12 @@ function Versions({ file, mayWrite, shown, onShow }) {
     <//>`;
 }
 
-export function Details({ entry, mayWrite, onAction, onClose }) {
+export function Details({ entry, mayWrite, mayRestore, onAction, onClose }) {
   const ref = useRef();
   const [old, setOld] = useState(null);
   useEffect(() => ref.current.focus(), []);
   const [isFile, shown] = [entry.kind === "file", old ?? entry];
+  const hasVersions = isFile && !snapshotOf(entry.path);
   const facts = {
     Size: sizeOf(entry),
     ...(entry.kind === "dir" && { "Entries below": count(entry.entries) }),
@@ -66,10 +67,11 @@ export function Details({ entry, mayWrite, onAction, onClose }) {
         onClick=${() => report(download(entry.path))}>Download<//>`
       }
       ${mayWrite && [action("rename", "rename", "Rename"), action("remove", "trash", "Delete")]}
+      ${isFile && mayRestore && action("restore", "repair", "Restore")}
     </div>
     ${old && html`<${Badge} tone="warning">Preview of version ${old.version}<//>`}
     ${isFile && html`<${Preview} key=${shown.etag} file=${shown} />`}
     <${Facts} facts=${facts} />
-    ${isFile && html`<${Versions} file=${entry} mayWrite=${mayWrite} shown=${shown} onShow=${setOld} />`}
+    ${hasVersions && html`<${Versions} file=${entry} mayWrite=${mayWrite} shown=${shown} onShow=${setOld} />`}
   </aside>`;
 }

@@ -1,4 +1,4 @@
-// The dialogs that change a directory. None replaces an entry.
+// The dialogs that change a directory. None in this file replaces an entry.
 
 import { get, join, request, url } from "../lib/api.js";
 import { duration, plural, visible } from "../lib/format.js";
@@ -7,6 +7,7 @@ import { Dialog, Field, show } from "../parts/dialog.js";
 import { Icon } from "../parts/icon.js";
 import { Button, Empty, Failure, Loaded, Name } from "../parts/widgets.js";
 import { sizeOf } from "./list.js";
+import { NewSnapshot, RemoveSnapshot, Restore, Snapshots } from "./snapshots.js";
 
 function child(directory, name) {
   if (name.includes("/") || name === "." || name === "..") {
@@ -94,4 +95,13 @@ function Trash({ path, mayWrite, changes, onClose }) {
   <//>`;
 }
 
-export const DIALOGS = { mkdir: NewDirectory, rename: Rename, remove: Remove, trash: Trash };
+export const DIALOGS = {
+  mkdir: NewDirectory,
+  rename: Rename,
+  remove: Remove,
+  trash: Trash,
+  snapshots: Snapshots,
+  newSnapshot: NewSnapshot,
+  removeSnapshot: RemoveSnapshot,
+  restore: Restore,
+};

@@ -5,7 +5,7 @@
 // becomes a new, stale page. So scrolling and live updates are one mechanism, and a change costs
 // one request at most, whatever the size of the directory.
 
-import { get, nameOf, parentOf, url, watch } from "../lib/api.js";
+import { get, nameOf, parentOf, snapshotOf, url, watch } from "../lib/api.js";
 import { pause, RETRY_MS, Store } from "../lib/ui.js";
 
 const PAGE_ENTRIES = 500;
@@ -48,7 +48,7 @@ export class Listing extends Store {
     const stop = new AbortController();
     this.#signal = stop.signal;
     this.#load();
-    this.#follow();
+    if (!snapshotOf(this.path)) this.#follow();
     return () => stop.abort();
   }
 

@@ -1,11 +1,11 @@
 // The file browser: one directory, the actions on it, and the details of one entry.
 
-import { get, nameOf, parentOf, url } from "../lib/api.js";
+import { get, nameOf, parentOf, pathsTo, snapshotOf, url } from "../lib/api.js";
 import { count, plural } from "../lib/format.js";
 import { filesLink } from "../lib/route.js";
 import { html, useEffect, useMemo, useRef, useState, useStore } from "../lib/ui.js";
 import { report } from "../parts/dialog.js";
-import { Badge, Button, Empty, Failure, Loading, Name } from "../parts/widgets.js";
+import { Badge, Button, Empty, Failure, Loading, Name, Notice } from "../parts/widgets.js";
 import { Details } from "./details.js";
 import { DIALOGS } from "./dialogs.js";
 import { List } from "./list.js";
@@ -25,12 +25,10 @@ async function startOf({ admin, user, key }) {
 }
 
 function Breadcrumbs({ path, top }) {
-  const paths = [path];
-  while (paths[0] !== top && paths[0] !== "/") paths.unshift(parentOf(paths[0]));
   const label = (it) =>
     it === "/" ? "All files" : html`<${Name} of=${it === top ? it : nameOf(it)} />`;
   return html`<nav class="breadcrumbs" aria-label="Path">
-    ${paths.map(
+    ${pathsTo(path, top).map(
       (it) =>
         html`<a href=${filesLink(it)} aria-current=${it === path && "location"}>${label(it)}</a>`,
     )}
@@ -77,7 +75,10 @@ function Placeholder({ entries, error, search, mayWrite }) {
     <//>`;
 }
 
-function Browser({ me: { mayWrite, key }, path }) {
+function Browser({ me, path }) {
+  const { key } = me;
+  const snapshot = snapshotOf(path);
+  const mayWrite = me.mayWrite && !snapshot;
   const ref = useRef();
   // The search, the selection and the dialog belong to one directory.
   const [state, setState] = useState({});
@@ -96,7 +97,7 @@ function Browser({ me: { mayWrite, key }, path }) {
     if (name === "up") location.hash = filesLink(path === key.prefix ? path : parentOf(path));
     else if (name === "open" && entry.kind === "dir") location.hash = filesLink(entry.path);
     else if (name === "open" || name === "details") change({ selected: entry.name });
-    else if (mayWrite || name === "trash") change({ dialog: { name, entry } });
+    else if (mayWrite || !["rename", "remove"].includes(name)) change({ dialog: { name, entry } });
   }
   function closeDetails() {
     change({ selected: null });
@@ -108,7 +109,8 @@ function Browser({ me: { mayWrite, key }, path }) {
       <input type="search" placeholder="Name starts with" aria-label="Name starts with" value=${search}
         maxlength=${SEARCH_CHARACTERS_MAX}
           onInput=${({ target }) => change({ search: target.value.replaceAll("/", "") })} />
-      <${Button} icon="trash" onClick=${() => onAction("trash")}>Trash<//>
+      <${Button} icon="events" onClick=${() => onAction("snapshots")}>Snapshots<//>
+      ${!snapshot && html`<${Button} icon="trash" onClick=${() => onAction("trash")}>Trash<//>`}
       ${
         mayWrite &&
         html`<${Button} icon="add" onClick=${() => onAction("mkdir")}>New directory<//>
@@ -116,6 +118,12 @@ function Browser({ me: { mayWrite, key }, path }) {
         <${UploadButton} path=${path} icon="upload" kind="primary">Upload<//>`
       }
     </div>
+    ${
+      snapshot &&
+      html`<${Notice} tone="info" title="Snapshots are read-only.">
+        <a href=${filesLink(snapshot.live)}>Go to the live directory</a>
+      <//>`
+    }
     <${Failure}
       title=${entries ? "This list may be out of date." : "Cannot list this directory."} error=${error} />
     <div class="browser" ref=${ref}>
@@ -137,13 +145,13 @@ function Browser({ me: { mayWrite, key }, path }) {
       ${
         entry &&
         html`<${Details} key=${entry.path} entry=${entry} mayWrite=${mayWrite}
-        onAction=${onAction} onClose=${closeDetails} />`
+        mayRestore=${snapshot && me.mayWrite} onAction=${onAction} onClose=${closeDetails} />`
       }
     </div>
     ${
       Dialog &&
       html`<${Dialog} path=${path} entry=${dialog.entry} mayWrite=${mayWrite} changes=${changes}
-      onClose=${() => (change({ dialog: null }), listing.invalidate())} />`
+      top=${key.prefix} onAction=${onAction} onClose=${() => (change({ dialog: null }), listing.invalidate())} />`
     }`;
 }
 

@@ -26,6 +26,16 @@ export const parentOf = (path) => path.slice(0, path.lastIndexOf("/")) || "/";
 
 export const nameOf = (path) => path.slice(path.lastIndexOf("/") + 1);
 
+/** Returns the directories from `top` down to `path`. */
+export const pathsTo = (path, top) =>
+  path === top || path === "/" ? [path] : [...pathsTo(parentOf(path), top), path];
+
+/** Returns NAME and the live path for `DIR/.snap[/NAME/…]`, or null for any other path. */
+export function snapshotOf(path) {
+  const parts = path.match(/^(.*?)\/\.snap(?:\/([^/]+)(.*))?$/s);
+  return parts && { name: parts[2], live: parts[1] + (parts[3] ?? "") || "/" };
+}
+
 /** Returns the URL of a resource, such as `url("dirs", "/a", { limit: 5 })`. */
 export function url(resource, path = "", query = {}) {
   const given = new URLSearchParams(Object.entries(query).filter(([, value]) => value != null));
