@@ -66,8 +66,10 @@ pub struct SnapshotsJson<'a> {
 }
 
 /// A snapshot schedule.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Schedule)]
 pub struct ScheduleJson<'a> {
+    #[schema(value_type = String)]
     path: &'a DfsPath,
     every_ms: u64,
     keep: u32,
@@ -92,7 +94,8 @@ impl<'a> ScheduleJson<'a> {
 }
 
 /// The schedules of a directory or a tree.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Schedules)]
 pub struct SchedulesJson<'a> {
     pub schedules: Vec<ScheduleJson<'a>>,
 }

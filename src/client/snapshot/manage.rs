@@ -146,8 +146,8 @@ impl<'a> Snapshots<'a> {
         })
     }
 
-    /// Executes a step that creates or removes the snapshot `name`.
-    pub(super) async fn change_snapshot(
+    /// Executes a step that creates or removes the snapshot `name`. Fails like [`Snapshots::change`].
+    pub async fn change_snapshot(
         self,
         dir: &DfsPath,
         name: Option<&Name>,

@@ -3,6 +3,7 @@
 //! - `files`: content; `dirs`: listings and directories; `entries`: attributes and renames
 //! - `links`: download links; `keys`: the caller, and access keys
 //! - `history`: versions and the trash
+//! - `snapshots`: snapshots and their schedules
 //! - `events`: the cluster's event log
 //! - `batch`, `locks`, `watch`: as the verbs of the command line
 //! - `space`: capacity and its use
@@ -20,6 +21,7 @@ mod keys;
 mod links;
 mod locks;
 mod node;
+mod snapshots;
 mod space;
 mod watch;
 
@@ -45,6 +47,12 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
         routes!(history::restore),
         routes!(history::list_trash),
         routes!(history::undelete),
+        routes!(snapshots::list_snapshots),
+        routes!(snapshots::create_snapshot),
+        routes!(snapshots::remove_snapshot),
+        routes!(snapshots::list_schedules),
+        routes!(snapshots::set_schedule),
+        routes!(snapshots::remove_schedule),
         routes!(batch::run_batch),
         routes!(locks::lock),
         routes!(locks::renew_lock),
