@@ -152,6 +152,20 @@ impl Meta {
         found.await.map(ClientResponse::Xattrs)
     }
 
+    /// Returns a page of the roots of the child shards below a directory.
+    pub(crate) async fn shard_roots(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        from: Option<bytes::Bytes>,
+    ) -> Result<ClientResponse> {
+        let _permit = caller.acquire_read_permit().await;
+        let page = self.read_at(caller, path, ReadLevel::Linearizable, move |view, path| {
+            view.shard_roots(path, from.as_ref())
+        });
+        page.await.map(ClientResponse::ShardRoots)
+    }
+
     /// Returns the policies that apply to a path.
     pub(crate) async fn policy(
         &self,

@@ -128,6 +128,9 @@ impl Node {
                 let level = ReadLevel::Linearizable;
                 Box::pin(self.meta.resolve(caller, files, level, true)).await
             }
+            ClientRequest::ShardRoots { path, from } => {
+                Box::pin(self.meta.shard_roots(caller, path, from)).await
+            }
             ClientRequest::Locate { id, path } => {
                 Box::pin(self.meta.locate_entry(caller, id, path)).await
             }

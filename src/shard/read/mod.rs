@@ -14,6 +14,7 @@
 //! - `content`: file versions, their contents and extended attributes.
 //! - `multipart`: multipart uploads and their parts.
 //! - `uploads`: the unfinished uploads of both kinds.
+//! - `shard_roots`: the child shards below a directory.
 //! - `metered`: bounds the lookups of such listings.
 //! - `space`: what holds the content of the shard.
 //! - `references`: the chunks that the shard refers to.
@@ -32,6 +33,7 @@ mod policy;
 mod records;
 mod references;
 mod scan;
+mod shard_roots;
 mod space;
 mod split_point;
 mod trace;

@@ -1,0 +1,51 @@
+//! Pure: lists the roots of the child shards below a directory, without walking the tree.
+
+use crate::read::metered::Metered;
+use crate::read::paths::UserView;
+use crate::schema::keys;
+use crate::schema::reject::corrupt_record;
+use crate::state::junctions;
+use crate::state::permission::{READ, SEARCH};
+use crate::state::write_batch::WriteBatch;
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, GroupId};
+use dfs_proto::ShardRootsPage;
+
+/// Child shards that one page looks at. With the longest paths, the page has 1 MiB.
+const SCANNED_SHARDS_MAX: usize = 256;
+
+impl UserView<'_> {
+    /// Returns a page of the shard roots that the user would find by listing `top` recursively.
+    ///
+    /// # Errors
+    /// Those of a listing of `top`.
+    pub fn shard_roots(&self, top: &DfsPath, from: Option<&Bytes>) -> Result<ShardRootsPage> {
+        self.readable_dir(top)?;
+        let metered = Metered::new(self.view);
+        let mut batch = WriteBatch::new(&metered)?;
+        let table = keys::table(keys::CHILD_SHARDS);
+        let from = from.filter(|key| key.starts_with(&table)).unwrap_or(&table);
+        let rows = batch.collect(&table, from, SCANNED_SHARDS_MAX + 1)?;
+        let mut roots = Vec::new();
+        for (scanned, (key, _)) in rows.into_iter().enumerate() {
+            if scanned == SCANNED_SHARDS_MAX || metered.is_spent() {
+                let next = Some(key);
+                return Ok(ShardRootsPage { roots, next });
+            }
+            let shard = keys::number_at(&key, 1).map(GroupId);
+            let shard = shard.ok_or_else(|| corrupt_record("a child shard's key is too short"))?;
+            let Some(link) = junctions::link_of(&mut batch, shard)? else {
+                continue;
+            };
+            let root = DfsPath::parse(&link.prefix())?;
+            let mut between = link.dirs.iter().skip(top.depth());
+            if root.is_at_or_below(top)
+                && between.all(|step| self.user.may(&step.within, READ | SEARCH))
+            {
+                roots.push(root);
+            }
+        }
+        Ok(ShardRootsPage { roots, next: None })
+    }
+}
