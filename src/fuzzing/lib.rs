@@ -18,6 +18,7 @@ mod root;
 mod samples;
 mod scan;
 mod sharing;
+mod snapshots;
 mod space;
 mod state;
 mod status;

@@ -145,6 +145,7 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
         [sharing::requests(), multipart::requests(), scan::requests()].concat(),
         crate::posix::requests(),
         crate::space::requests(),
+        crate::snapshots::requests(),
     ]
     .concat();
     requests.iter().map(codec::encode).collect()
@@ -298,6 +299,7 @@ pub(crate) fn client_responses() -> Vec<Vec<u8>> {
             crate::posix::responses(),
             crate::status::responses(),
             crate::space::responses(),
+            crate::snapshots::responses(),
         ]
         .concat(),
     ]

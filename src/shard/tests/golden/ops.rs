@@ -1,7 +1,7 @@
 //! The operations in the log, and the results in session slots.
 
 use super::values::{ETAG, POLICY, S3_CHECKSUM, extents, name, time, xattrs};
-use super::{golden_by_version, golden_variants, leases, posix};
+use super::{golden_by_version, golden_variants, leases, posix, snapshot_ops};
 use crate::testing::path;
 use dfs_core::error::{Invalid, Reason, WatchEnd};
 use dfs_core::types::{
@@ -99,8 +99,9 @@ fn operation_encoding_is_stable() {
         })),
         super::objects::op(),
         posix::op(),
+        snapshot_ops::op(),
     ];
-    golden_by_version("ops", [12, 13, 15], ops);
+    golden_by_version("ops", [12, 13, 15, 16, 16, 16], ops);
 }
 
 #[test]
@@ -167,8 +168,13 @@ fn argument_encoding_is_stable() {
         },
         Body::Edit(vec![Edit::Truncate(7)]),
         Body::Special(Special::Socket),
+        Body::Object {
+            data: Data::default(),
+            hash: None,
+            checksum: S3_CHECKSUM,
+        },
     ];
-    golden_variants("bodies", bodies);
+    golden_by_version("bodies", [3, 3, 3, 3, 3, 3], bodies);
 }
 
 #[test]
@@ -198,8 +204,9 @@ fn result_encoding_is_stable() {
         },
         posix::attrs(),
         Effect::ChangedAt(time(1)),
+        snapshot_ops::effect(),
     ];
-    golden_by_version("effects", [5, 6, 6], effects);
+    golden_by_version("effects", [5, 6, 6, 8, 8, 8], effects);
     let results: Vec<OpResult> = vec![
         Ok(OpOutput {
             etag: ETAG,
@@ -233,8 +240,9 @@ fn reason_encoding_is_stable() {
         I::ObjectInBatch,
         I::Key,
         I::Part,
+        I::Snapshot,
     ];
-    golden_by_version("invalid", [10, 13], invalid);
+    golden_by_version("invalid", [10, 13, 16, 16, 16, 16], invalid);
     let first = [reasons_of_operations(), reasons_of_requests()].concat();
     let second = [&first[..], &reasons_of_version_2()].concat();
     let added = [
@@ -250,10 +258,14 @@ fn reason_encoding_is_stable() {
         Reason::TooManyUserShards { max: 1 },
     ];
     let sixth = [&fourth[..], &added].concat();
-    // No shard stores this one, so it has needed no state machine version 7.
-    let added = [Reason::UnknownRequest];
-    let counts = [&first, &second, &third, &fourth, &fourth, &sixth].map(Vec::len);
-    golden_by_version("reasons", counts, [&sixth[..], &added].concat());
+    // This one has a file but no state machine version, so later files are numbered one too high.
+    let unstored = [&sixth[..], &[Reason::UnknownRequest]].concat();
+    let counts = [&first, &second, &third, &fourth, &fourth, &sixth, &unstored].map(Vec::len);
+    golden_by_version(
+        "reasons",
+        counts,
+        [unstored, snapshot_ops::reasons()].concat(),
+    );
 }
 
 fn reasons_of_version_2() -> Vec<Reason> {
