@@ -26,13 +26,14 @@ use dfs_proto::{JoinKind, NodeAddress};
 use dfs_raft::{GroupOptions, GroupStatus};
 use dfs_root::CaRecord;
 use dfs_shard::read::{header, is_removed, parent_link};
+use dfs_shard::schema::keys;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::state::subtree::SubtreeIter;
-use dfs_store::KeyspaceRead;
 use dfs_store::chunks::{ChunkOptions, DiskAccess, DiskOwner, DiskPlan};
 use dfs_store::meta::{FlushOptions, ReadView, TREE_TABLES};
 use dfs_store::record::record_hash;
 use dfs_store::wal::WalOptions;
+use dfs_store::{KeyspaceRead, VisitRecord};
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -363,6 +364,23 @@ impl SimNode {
         Ok(links)
     }
 
+    /// Returns the keys of the records that the shards led here keep for directory snapshots.
+    pub fn snapshot_records(&self) -> Result<Vec<(GroupId, Vec<u8>)>> {
+        let mut found = Vec::new();
+        for shard in self.node.replicas.shards() {
+            if !shard.raft.is_leader() {
+                continue;
+            }
+            scan_own_records(&shard.machine.view()?, &mut |key, _| {
+                if matches!(key, [keys::HISTORY | keys::RETAINED | keys::SNAPSHOTS, ..]) {
+                    found.push((shard.id, key.to_vec()));
+                }
+                Ok(true)
+            })?;
+        }
+        Ok(found)
+    }
+
     /// Returns each group's applied index and a hash of all its records. Replicas with the same
     /// applied index must have the same hash.
     pub fn states(&self) -> Result<Vec<(GroupId, u64, u64)>> {
@@ -382,16 +400,7 @@ impl SimNode {
                 sum = sum.wrapping_add(record_hash(key, value));
                 Ok(true)
             };
-            if view.is_exclusive() {
-                view.scan(&[], None, &mut add)?;
-            } else {
-                view.scan(&[], Some(&[TREE_TABLES.start]), &mut add)?;
-                view.scan(&[TREE_TABLES.end], None, &mut add)?;
-                let mut part = SubtreeIter::new(header(&view)?.root);
-                while let Some((key, value)) = part.next(&view)? {
-                    add(&key, &value)?;
-                }
-            }
+            scan_own_records(&view, &mut add)?;
             let (now, _) = (self.node.storage.meta_store().replica(group))
                 .ok_or_else(|| Error::failed(format!("no replica of group {group}")))?;
             let index = now.applied.position.index.0;
@@ -415,4 +424,19 @@ async fn send_stale_epoch_write(node: &Node, to: NodeId) -> Result<()> {
     let frame = stream.recv_frame().await?;
     let frame = frame.ok_or_else(|| Error::unavailable("the node closed the stream"))?;
     call::PutChunk::decode_response(&frame)
+}
+
+/// Visits the records of a replica, without those of other shards in its keyspace.
+fn scan_own_records(view: &ReadView, visit: &mut VisitRecord<'_>) -> Result<()> {
+    if view.is_exclusive() {
+        view.scan(&[], None, visit)?;
+    } else {
+        view.scan(&[], Some(&[TREE_TABLES.start]), visit)?;
+        view.scan(&[TREE_TABLES.end], None, visit)?;
+        let mut part = SubtreeIter::new(header(view)?.root);
+        while let Some((key, value)) = part.next(view)? {
+            visit(&key, &value)?;
+        }
+    }
+    Ok(())
 }

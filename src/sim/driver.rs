@@ -18,6 +18,7 @@ use crate::workload::locks::{self, Locks};
 use crate::workload::modes;
 use crate::workload::objects::{self, state::Objects};
 use crate::workload::recorder::Recorder;
+use crate::workload::snapshots::{self, model::SharedModel};
 use crate::workload::subtree_rename::Subtrees;
 use crate::workload::watchers::Watcher;
 use dfs_client::OpIds;
@@ -114,6 +115,7 @@ pub fn run(seed: u64, size: Size) -> Report {
         rename_items: RenameItems::default(),
         subtrees: Subtrees::default(),
         objects: objects::is_enabled(seed, schedule.has_splits()).then(Objects::default),
+        snapshots: snapshots::is_enabled(seed, schedule.has_splits()).then(SharedModel::default),
         is_sharded: schedule.has_splits(),
         hosts,
         seed,
@@ -157,6 +159,11 @@ impl Run {
             invariants::objects::check(self);
             invariants::renames::check(self);
             invariants::health::check(self);
+            if self.snapshots.is_some() {
+                // Replicas must agree both with the history and after it is dropped.
+                invariants::replicas::check(self);
+                invariants::snapshots::check(self);
+            }
             invariants::replicas::check(self);
             invariants::links::check(self);
             invariants::epochs::check(self);
@@ -204,9 +211,13 @@ impl Run {
     fn prepare_workloads(&mut self) -> Result<()> {
         let watcher = self.watchers[0].clone();
         let shared = self.objects.clone();
-        self.task("preparing the workloads", |client| async move {
+        let has_snapshots = self.snapshots.is_some();
+        self.task("preparing the workloads", move |client| async move {
             modes::prepare(&client).await?;
             locks::prepare(&client).await?;
+            if has_snapshots {
+                snapshots::prepare(&client).await?;
+            }
             if let Some(shared) = &shared {
                 objects::prepare(&client, shared).await?;
             }

@@ -12,6 +12,7 @@ use crate::workload::files::{FAR, Worker};
 use crate::workload::locks::Locks;
 use crate::workload::objects::{self, GATEWAY_CLIENT, ObjectWorker, state::Objects};
 use crate::workload::recorder::Recorder;
+use crate::workload::snapshots::{self, model::SharedModel};
 use crate::workload::subtree_rename::{self, Subtrees};
 use crate::workload::watchers::Watcher;
 use crate::workload::{batch, edits, long_read, modes};
@@ -41,6 +42,8 @@ pub struct Run {
     pub locks: Locks,
     /// `None`: the run lacks the object workload.
     pub objects: Option<Objects>,
+    /// `None`: the run lacks the snapshot workload.
+    pub snapshots: Option<SharedModel>,
     /// One for each client. The first watches `/`.
     pub watchers: Vec<Watcher>,
     /// Whether the run has shards, and so the cross-shard-rename and subtree-rename workloads.
@@ -79,6 +82,7 @@ impl Run {
         let has_batches = self.has_batch_workload();
         let start_shared_use = self.shared_use_workloads(client);
         let start_objects = self.object_workload(client);
+        let snapshot_model = self.snapshots.clone();
         let work = move |connector: Connector| async move {
             let mut shared = connector.connect().await;
             // The first client leaves it to the leader to cut content into chunks.
@@ -114,6 +118,21 @@ impl Run {
                 is_sharded,
                 seed(12),
             )));
+            match snapshot_model {
+                Some(model) if client == 2 => spawn(Box::pin(snapshots::work(
+                    connection(),
+                    log(),
+                    model,
+                    seed(18),
+                ))),
+                Some(model) => spawn(Box::pin(snapshots::writer::work(
+                    connection(),
+                    log(),
+                    model,
+                    seed(18),
+                ))),
+                None => {}
+            }
             if has_batches {
                 spawn(Box::pin(batch::work(connection(), log(), seed(13))));
             }

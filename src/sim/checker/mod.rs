@@ -8,10 +8,12 @@
 //!
 //! `history` is the input, `model` the specification, `search` the algorithm, `report` the output.
 //! `bucket` has the operations and the specification for the keys of a bucket.
+//! `moments` decides whether a directory snapshot shows one point in time.
 
 pub(crate) mod bucket;
 pub(crate) mod history;
 mod model;
+pub(crate) mod moments;
 mod report;
 mod search;
 #[cfg(test)]

@@ -419,6 +419,17 @@ impl SimCluster {
         Ok(links)
     }
 
+    /// Returns [`SimNode::snapshot_records`] of all nodes that are serving.
+    pub fn snapshot_records(&self) -> Result<Vec<(GroupId, Vec<u8>)>> {
+        let mut records = Vec::new();
+        for node in &self.nodes {
+            if let ProcessState::Serving(node) = &*node.state.lock() {
+                records.extend(node.snapshot_records()?);
+            }
+        }
+        Ok(records)
+    }
+
     /// Returns [`SimNode::replica_states`] of all nodes that are in use and serving.
     pub fn replica_statuses(&self) -> Vec<ReplicaState> {
         let used = self.nodes.iter().filter(|node| node.in_use);

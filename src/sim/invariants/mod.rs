@@ -15,6 +15,7 @@
 //! | `exclusion` | only the newest holder of a lock has written | at the end |
 //! | `mirrors` | a mirror that is kept by a watch equals its tree | at the end, after a recovery |
 //! | `health` | fsck finds nothing, every chunk has its copies, and health is green | at the end |
+//! | `snapshots` | a snapshot shows one moment and never changes; its removal leaves no record | at each read, at the end |
 //! | `replicas` | replicas reach the same index and have the same records there | at the end |
 //! | `links` | what a shard has stored about its ancestors equals their records | at the end |
 //! | `epochs` | a chunk sent under a closed ring epoch is rejected | at the end |
@@ -40,6 +41,7 @@ pub mod recovered;
 pub mod renames;
 pub mod replicas;
 pub mod served;
+pub mod snapshots;
 pub mod starts;
 mod step;
 pub mod votes;
