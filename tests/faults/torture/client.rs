@@ -5,6 +5,7 @@
 use crate::driver::{ClusterTarget, Driver, Outcome};
 use crate::model::{ExpectedFile, Files, SUBDIR_PREFIX, content, listed};
 use crate::rng::SeededRng;
+use crate::snapshots::ClientSnapshots;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,6 +18,8 @@ const NAMES: u64 = 12;
 pub const CONTENDED_FILES: u64 = 3;
 /// Most parts that a file consists of. Limits how large appends make it.
 const PARTS_MAX: usize = 4;
+/// Percentage of the operations that are followed by a snapshot.
+const SNAPSHOT_PERCENT: u64 = 2;
 
 /// The final state of a client.
 pub struct ClientReport {
@@ -65,6 +68,7 @@ impl Client {
             .driver
             .mutate(&["mkdir", "-p", &self.path(SUBDIR_PREFIX)]);
         assert!(matches!(made, Outcome::Done(_)), "{made:?}");
+        let mut snapshots = ClientSnapshots::default();
         while !self.shared.stop.load(Ordering::Relaxed) {
             match self.driver.rng.below(20) {
                 0..=2 => self.put_new(),
@@ -80,8 +84,12 @@ impl Client {
                 17 => self.copy(),
                 _ => self.write_contended(),
             }
+            if self.driver.rng.percent(SNAPSHOT_PERCENT) {
+                snapshots.step(&mut self.driver, self.number, &self.files);
+            }
             self.shared.done.fetch_add(1, Ordering::Relaxed);
         }
+        snapshots.verify_all(&mut self.driver, self.number);
         ClientReport {
             files: self.files,
             retries: self.driver.retries,

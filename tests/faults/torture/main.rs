@@ -16,6 +16,7 @@ mod driver;
 mod model;
 mod nemesis;
 mod rng;
+mod snapshots;
 
 use admin::AdminWorkload;
 use client::{Client, Shared};
