@@ -33,6 +33,7 @@ use dfs_shard::schema::records::{
     ChangeRow, ChildShard, Deleted, DirRecord, Entry, Header, OldVersion, Page, PageIndex,
     ParentLink, Pin, Reference, Released, SessionSlotRow, Upload,
 };
+use dfs_shard::schema::snapshots::{Retained, SnapshotRow};
 use dfs_shard::schema::steps::{Decision, Prepare, Stage, TxnOutput, TxnStep};
 use dfs_shard::schema::txn_record::Transaction;
 use dfs_store::meta::StoredReplica;
@@ -185,6 +186,14 @@ fn maintenance_tasks() -> Vec<MaintenanceTask> {
         MaintenanceTask::DropPins(rows(keys::PINS)),
         MaintenanceTask::DropReleased {
             rows: rows(keys::RELEASED),
+            records: 3,
+        },
+        MaintenanceTask::DropHistory {
+            rows: rows(keys::HISTORY),
+            records: 3,
+        },
+        MaintenanceTask::ReleaseRetained {
+            rows: rows(keys::RETAINED),
             records: 3,
         },
         pin(),
@@ -351,6 +360,8 @@ const DECODERS: &[fn(&[u8])] = &[
     decode::<AccessKeys>,
     decode::<RateLimits>,
     decode::<RenewalTicket>,
+    decode::<Retained>,
+    decode::<SnapshotRow>,
 ];
 
 fn decode<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {

@@ -1,7 +1,7 @@
 //! Where the space of the cluster goes.
 
 use dfs_core::types::DfsPath;
-use dfs_proto::space::{Content, SpaceReport};
+use dfs_proto::space::{Content, SnapshotBytes, SpaceReport};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -27,9 +27,11 @@ pub struct DfJson {
     pub trash: Option<u64>,
     /// What only unfinished uploads need.
     pub uploads: Option<u64>,
+    /// What only snapshots need.
+    pub snapshots: Option<u64>,
     /// What nothing needs, and garbage collection has not deleted yet.
     pub garbage: Option<u64>,
-    /// The sum of `live`, `versions`, `trash`, `uploads` and `garbage`.
+    /// The sum of `live`, `versions`, `trash`, `uploads`, `snapshots` and `garbage`.
     pub stored: Option<u64>,
     /// The part of `stored` that is inline in the metadata, and not in chunks.
     pub inline: Option<u64>,
@@ -59,6 +61,8 @@ impl DfJson {
         let content = count.and_then(|count| count.content.as_ref());
         let figure = |of: fn(&Content) -> u64| content.map(of);
         let of_count = count.iter().flat_map(|count| &count.problems);
+        let SnapshotBytes(snapshots) = report.extensions.get().unwrap_or_default();
+        let stored = content.and_then(Content::stored);
         DfJson {
             capacity: report.usable.map(|it| it.total),
             available: report.usable.map(|it| it.available),
@@ -67,8 +71,9 @@ impl DfJson {
             versions: figure(|it| it.versions),
             trash: figure(|it| it.trash),
             uploads: figure(|it| it.uploads),
+            snapshots: content.map(|_| snapshots),
             garbage: content.and_then(Content::garbage),
-            stored: content.and_then(Content::stored),
+            stored: stored.map(|bytes| bytes.saturating_add(snapshots)),
             inline: figure(|it| it.inline),
             dedup_saved: figure(|it| it.dedup_saved),
             raw_total: report.raw.map(|it| it.total),

@@ -95,13 +95,14 @@ fn write_text(out: &mut dyn Write, df: &DfJson) -> io::Result<()> {
     writeln!(out)
 }
 
-fn content_rows(df: &DfJson) -> [(&'static str, Option<u64>, &'static str); 7] {
+fn content_rows(df: &DfJson) -> [(&'static str, Option<u64>, &'static str); 8] {
     [
         ("stored", df.stored, ""),
         ("  live data", df.live, "the current versions of files"),
         ("  old versions", df.versions, "`dfs policy` limits them"),
         ("  trash", df.trash, "`dfs gc --now` purges it"),
         ("  uploads", df.uploads, "unfinished; see `dfs upload ls`"),
+        ("  snapshots", df.snapshots, "see `dfs snapshot ls -r /`"),
         ("  garbage", df.garbage, "will be deleted; see `dfs gc`"),
         (
             "deduplication",

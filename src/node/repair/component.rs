@@ -6,7 +6,7 @@ use crate::local::Local;
 use crate::repair::progress::BackfillProgress;
 use crate::replica::manager::Replicas;
 use crate::storage::Storage;
-use dfs_core::types::{ChunkHash, Epoch};
+use dfs_core::types::{ChunkHash, Epoch, Extensions};
 use dfs_env::{Env, ScanThrottle};
 use dfs_proto::RepairInfo;
 use dfs_proto::space::SpaceCount;
@@ -152,6 +152,8 @@ pub(super) struct CountState {
 /// A count, with its start on the monotonic clock and its duration.
 pub(super) struct FinishedCount {
     pub count: SpaceCount,
+    /// The figures that a report has as extension fields.
+    pub extensions: Extensions,
     pub started: Duration,
     pub took: Duration,
 }

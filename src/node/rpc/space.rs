@@ -48,7 +48,7 @@ impl Node {
         let mut report = SpaceReport::default();
         let count = async {
             match detail {
-                Detail::Capacity => Ok((None, false)),
+                Detail::Capacity => Ok(SpaceReport::default()),
                 _ => self.repair.latest_count(detail == Detail::Fresh).await,
             }
         };
@@ -65,7 +65,11 @@ impl Node {
             Err(problem) => report.problems.push(problem),
         }
         match count {
-            Ok(latest) => (report.count, report.is_counting) = latest,
+            Ok(latest) => {
+                report.count = latest.count;
+                report.is_counting = latest.is_counting;
+                report.extensions = latest.extensions;
+            }
             Err(problem) => report.problems.push(problem),
         }
         report

@@ -3,7 +3,7 @@
 
 use crate::change::op::UploadRef;
 use bytes::Bytes;
-use dfs_core::types::{ChunkHash, DfsPath, Extensions, GroupId, Timestamp, Uid};
+use dfs_core::types::{ChunkHash, DfsPath, Extension, Extensions, GroupId, Timestamp, Uid};
 use serde::{Deserialize, Serialize};
 
 /// A client's request about space.
@@ -69,6 +69,15 @@ pub struct SpaceReport {
     pub extensions: Extensions,
 }
 
+/// The extension field of a [`SpaceReport`] with the bytes that only snapshots need, unless that is 0.
+/// They count for no holder in [`Content`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotBytes(pub u64);
+
+impl Extension for SnapshotBytes {
+    const TAG: u16 = 180;
+}
+
 /// A size and its free part, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Size {
@@ -114,7 +123,7 @@ impl Content {
         Some(self.unreferenced?.saturating_add(self.released))
     }
 
-    /// Returns the sum over all holders.
+    /// Returns the sum over all holders, without [`SnapshotBytes`].
     pub fn stored(&self) -> Option<u64> {
         let needed = [self.live, self.versions, self.trash, self.uploads];
         Some(
@@ -175,6 +184,13 @@ pub enum SpaceQuery {
     Chunks { from: ChunkHash, sampling: Sampling },
     /// As [`SpaceRequest::Freed`], for the receiver alone.
     Freed,
+    /// Like `Shard`, for what the shard retains for snapshots. The answer lists all of that under
+    /// [`Holder::Released`]. Sent from feature level 0.24 on.
+    Retained {
+        group: GroupId,
+        cursor: WalkCursor,
+        sampling: Sampling,
+    },
 }
 
 /// The response to a [`SpaceQuery`].
@@ -193,6 +209,13 @@ pub enum SpaceAnswer {
         disks: DiskUse,
     },
     Freed(Option<u64>),
+    /// Replaces `Count` if the count has extension fields for the [`SpaceReport`], which it has only
+    /// from feature level 0.24 on.
+    ExtendedCount {
+        latest: Option<Box<SpaceCount>>,
+        is_counting: bool,
+        extensions: Extensions,
+    },
 }
 
 /// What keeps content stored. Content with several holders counts for the first in this order.

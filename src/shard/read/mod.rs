@@ -58,7 +58,7 @@ pub use records::{
     child_shards, deletions, header, parent_link, session_slot, shards_to_destroy, stats,
 };
 pub use references::{ReferencePage, are_referenced, known_chunks, references, staged_chunks};
-pub use space::walk_space;
+pub use space::{walk_retained, walk_space};
 pub use split_point::{nearest_half, split_point};
 pub use trace::{Trace, Traced, may_find_dir, trace};
 pub use unchecked::{deleted, list, lookup, policies, resolve, stat, versions, xattrs};

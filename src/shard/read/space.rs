@@ -7,11 +7,12 @@
 use crate::read::records::header;
 use crate::schema::keys;
 use crate::schema::records::{Entry, Released, decode};
+use crate::schema::snapshots::Retained;
 use crate::state::subtree::DirRow;
-use crate::state::{pages, versions};
+use crate::state::{blobs, pages, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Content, Extent, FileInfo, Inode, PageId};
+use dfs_core::types::{BlobId, Content, Extent, FileInfo, Inode, PageId};
 use dfs_proto::space::{Holder, OpenDir, SampledChunk, Sampling, WalkCursor, WalkPage};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeSet;
@@ -43,6 +44,22 @@ pub fn walk_space(
     }
     walk.page.next = (!cursor.dirs.is_empty()).then_some(cursor);
     Ok(walk.page)
+}
+
+/// Like [`walk_space`], for what the shard retains for snapshots. Reports it as `Holder::Released`.
+pub fn walk_retained(
+    view: &dyn KeyspaceRead,
+    mut cursor: WalkCursor,
+    sampling: Sampling,
+    budget: usize,
+) -> Result<WalkPage> {
+    if cursor.dirs.is_empty() {
+        cursor.dirs.push(OpenDir {
+            from: keys::rows_of(keys::RETAINED, header(view)?.root),
+            is_trash: false,
+        });
+    }
+    walk_space(view, cursor, sampling, budget)
 }
 
 fn open(dir: Inode, is_trash: bool) -> OpenDir {
@@ -131,6 +148,21 @@ impl SpaceWalkStep<'_> {
         if key[0] == keys::RELEASED {
             let ids = decode::<Released>(row)?.pages.into_iter();
             held.pages.extend(ids.map(|id| (id, Holder::Released)));
+            return Ok(held);
+        }
+        if key[0] == keys::RETAINED {
+            match decode::<Retained>(row)? {
+                Retained::Dir | Retained::Xattrs { .. } => {}
+                Retained::Inline { .. } => {
+                    let (_, id) = keys::split_last_number(key)?;
+                    let size = blobs::get(self.view, BlobId(id))?.len() as u64;
+                    held.inline.push((size, Holder::Released));
+                }
+                Retained::Pages { content, .. } => {
+                    let ids = content.pages.into_iter();
+                    held.pages.extend(ids.map(|id| (id, Holder::Released)));
+                }
+            }
             return Ok(held);
         }
         let (entry, is_trash) = match DirRow::decode(key, row)? {

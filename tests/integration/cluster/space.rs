@@ -179,6 +179,32 @@ fn the_parts_add_up_to_what_the_nodes_store() {
 }
 
 #[test]
+fn removing_a_snapshot_frees_what_only_it_holds() {
+    let cluster = start(1);
+    put(&cluster, 1, 300 * KIB, "/shard/file");
+    put(&cluster, 2, 100, "/shard/inline");
+    put(&cluster, 3, 200 * KIB, "/shard/equal");
+    put(&cluster, 3, 200 * KIB, "/kept");
+    dfs(&cluster, "snapshot create / before").ok();
+    until_df(&cluster, &json!({"snapshots": 0}));
+
+    // No junction leads to the shard any more, but it keeps the files.
+    dfs(&cluster, "rm -r --purge --yes /shard").ok();
+    dfs(&cluster, "gc --now --yes").ok();
+    let live = 200 * KIB;
+    let held = 300 * KIB + 100;
+    let expected = json!({"live": live, "snapshots": held, "garbage": 0, "stored": live + held});
+    until_df(&cluster, &expected);
+
+    dfs(&cluster, "snapshot rm --yes / before").ok();
+    dfs(&cluster, "gc --now --yes").ok();
+    until_df(
+        &cluster,
+        &json!({"live": live, "snapshots": 0, "inline": 0}),
+    );
+}
+
+#[test]
 fn uploads_are_listed_and_aborted_by_their_owners_and_administrators() {
     let cluster = start(1);
     dfs(&cluster, "mkdir --mode 777 /open").ok();

@@ -5,8 +5,8 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkHash, GroupId, ReadLevel};
 use dfs_env::KvEngine;
-use dfs_proto::space::{DiskUse, SampledChunk, Sampling, SpaceAnswer, SpaceQuery, WalkCursor};
-use dfs_shard::read::walk_space;
+use dfs_proto::space::{DiskUse, SampledChunk, Sampling, SpaceAnswer, SpaceQuery, WalkPage};
+use dfs_shard::read::{walk_retained, walk_space};
 use dfs_store::chunks::next_hash;
 use dfs_store::meta::ReadView;
 use std::sync::Arc;
@@ -25,7 +25,18 @@ impl Repair {
                 group,
                 cursor,
                 sampling,
-            } => self.walk_led_shard(group, cursor, sampling).await,
+            } => {
+                let walk = move |view: &ReadView| walk_space(view, cursor, sampling, PAGE_ITEMS);
+                self.walk_led_shard(group, walk).await
+            }
+            SpaceQuery::Retained {
+                group,
+                cursor,
+                sampling,
+            } => {
+                let walk = move |view: &ReadView| walk_retained(view, cursor, sampling, PAGE_ITEMS);
+                self.walk_led_shard(group, walk).await
+            }
             SpaceQuery::Chunks { from, sampling } => self.list_sampled(from, sampling).await,
             SpaceQuery::Freed => {
                 let ended = tokio::time::timeout(CYCLE_WAIT_MAX, self.gc.cursor.lock()).await;
@@ -41,15 +52,13 @@ impl Repair {
     async fn walk_led_shard(
         &self,
         group: GroupId,
-        cursor: WalkCursor,
-        sampling: Sampling,
+        walk: impl FnOnce(&ReadView) -> Result<WalkPage> + Send + 'static,
     ) -> Result<SpaceAnswer> {
         self.cluster.ensure_quorum(group)?;
         let shard = self.replicas.shard(group)?;
         if !shard.raft.is_leader() {
             return Err(Error::new(Code::Redirect, "it has no known leader"));
         }
-        let walk = move |view: &ReadView| walk_space(view, cursor, sampling, PAGE_ITEMS);
         let page = shard.read(ReadLevel::Stale, walk).await?;
         Ok(SpaceAnswer::Shard(Box::new(page)))
     }

@@ -4,9 +4,9 @@ use crate::repair::component::Repair;
 use crate::repair::space::answer::CYCLE_WAIT_MAX;
 use crate::repair::space::tally::Tally;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ChunkHash, GroupId, NodeId};
+use dfs_core::types::{ChunkHash, Extensions, FeatureLevel, GroupId, NodeId};
 use dfs_proto::call;
-use dfs_proto::space::{DiskUse, SpaceAnswer, SpaceCount, SpaceQuery, WalkCursor};
+use dfs_proto::space::{DiskUse, SnapshotBytes, SpaceAnswer, SpaceCount, SpaceQuery, WalkCursor};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -26,8 +26,8 @@ const PROBLEMS_MAX: usize = 5;
 
 impl Repair {
     /// Counts the whole cluster. The nodes come first, so that a chunk which is written meanwhile
-    /// does not count as garbage.
-    pub(super) async fn count_space(&self) -> SpaceCount {
+    /// does not count as garbage. Also returns the extension fields for the report.
+    pub(super) async fn count_space(&self) -> (SpaceCount, Extensions) {
         let tally = Mutex::new(Tally::new(SAMPLE_CHUNKS_MAX));
         let mut count = SpaceCount {
             disks: Some(DiskUse::default()),
@@ -54,7 +54,9 @@ impl Repair {
             Ok(()) => count.content = Some(tally.lock().finish(count.disks.is_some())),
             Err(problem) => count.problems.push(problem),
         }
-        count
+        let mut extensions = Extensions::default();
+        extensions.set_or_remove(&SnapshotBytes(tally.lock().snapshot_bytes()));
+        (count, extensions)
     }
 
     /// Returns the bytes that the latest GC cycles of all nodes have freed, if all are known.
@@ -114,8 +116,57 @@ impl Repair {
             }
             match walks.next().await {
                 Some(children) => pending.extend(children?),
+                None => break,
+            }
+        }
+        self.count_detached_shards(&visited, tally).await;
+        Ok(())
+    }
+
+    /// Counts what merged and purged shards retain for snapshots. No junction leads to them. Errors
+    /// are ignored, because such a shard may be destroyed at any time.
+    async fn count_detached_shards(&self, attached: &BTreeSet<GroupId>, tally: &Mutex<Tally>) {
+        let mut walks = Vec::new();
+        for group in self.cluster.located_groups() {
+            let location = self.cluster.location(group);
+            let has_leader = location.is_some_and(|it| it.leader.is_some());
+            if has_leader && group != GroupId::ROOT && !attached.contains(&group) {
+                walks.push(self.count_retained(group, &[], tally));
+            }
+        }
+        let mut walks = stream::iter(walks).buffered(CONCURRENCY);
+        while walks.next().await.is_some() {}
+    }
+
+    /// Walks what one shard retains for snapshots.
+    async fn count_retained(
+        &self,
+        group: GroupId,
+        retry_delays_ms: &[u64],
+        tally: &Mutex<Tally>,
+    ) -> Result<()> {
+        if self.cluster.feature_level() < FeatureLevel::V0_24 {
+            return Ok(());
+        }
+        let mut cursor = WalkCursor::default();
+        loop {
+            let started = self.env.clock.now();
+            let sampling = tally.lock().sampling();
+            let query = SpaceQuery::Retained {
+                group,
+                cursor,
+                sampling,
+            };
+            let answer = self.ask_leader(group, query, retry_delays_ms).await?;
+            let SpaceAnswer::Shard(mut page) = answer else {
+                return Err(unexpected_answer());
+            };
+            tally.lock().add_retained(&page);
+            match page.next.take() {
+                Some(next) => cursor = next,
                 None => return Ok(()),
             }
+            self.throttle.pause(started).await;
         }
     }
 
@@ -140,7 +191,7 @@ impl Repair {
                 cursor,
                 sampling,
             };
-            let asked = self.ask_leader(group, query).await;
+            let asked = self.ask_leader(group, query, &RETRY_DELAYS_MS).await;
             let SpaceAnswer::Shard(mut page) = asked.map_err(failed)? else {
                 return Err(failed(unexpected_answer()));
             };
@@ -148,10 +199,13 @@ impl Repair {
             children.append(&mut page.child_shards);
             match page.next.take() {
                 Some(next) => cursor = next,
-                None => return Ok(children),
+                None => break,
             }
             self.throttle.pause(started).await;
         }
+        let retained = self.count_retained(group, &RETRY_DELAYS_MS, tally).await;
+        retained.map_err(failed)?;
+        Ok(children)
     }
 
     async fn ask_node(
@@ -170,8 +224,13 @@ impl Repair {
         }
     }
 
-    async fn ask_leader(&self, group: GroupId, query: SpaceQuery) -> Result<SpaceAnswer> {
-        let mut delays = RETRY_DELAYS_MS.into_iter();
+    async fn ask_leader(
+        &self,
+        group: GroupId,
+        query: SpaceQuery,
+        retry_delays_ms: &[u64],
+    ) -> Result<SpaceAnswer> {
+        let mut delays = retry_delays_ms.iter();
         loop {
             let query = query.clone();
             let answer = if self.replicas.leads(group) {
@@ -184,7 +243,7 @@ impl Repair {
             let may_pass = |error: &Error| error.reason.is_none();
             match (answer, delays.next()) {
                 (Err(error), Some(ms)) if may_pass(&error) => {
-                    tokio::time::sleep(Duration::from_millis(ms)).await;
+                    tokio::time::sleep(Duration::from_millis(*ms)).await;
                 }
                 (answer, _) => return answer,
             }

@@ -5,7 +5,7 @@ use crate::repair::component::{FinishedCount, Repair};
 use crate::repair::space::count::{not_counted, unexpected_answer};
 use dfs_core::error::{Error, Result};
 use dfs_proto::call;
-use dfs_proto::space::{SpaceAnswer, SpaceCount, SpaceQuery};
+use dfs_proto::space::{SpaceAnswer, SpaceCount, SpaceQuery, SpaceReport};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,12 +59,9 @@ impl Repair {
         }
     }
 
-    /// Returns the latest count and whether a newer one is running, or else why that is unknown.
+    /// Returns a report that has only the latest count, or else why that is unknown.
     /// With `fresh`, it has started after this call unless counting takes seconds.
-    pub(crate) async fn latest_count(
-        self: &Arc<Self>,
-        fresh: bool,
-    ) -> Result<(Option<SpaceCount>, bool), String> {
+    pub(crate) async fn latest_count(self: &Arc<Self>, fresh: bool) -> Result<SpaceReport, String> {
         let answer = if self.replicas.ensure_root_leader().is_ok() {
             Ok(self.latest_count_as_leader(fresh).await)
         } else {
@@ -78,7 +75,21 @@ impl Repair {
             SpaceAnswer::Count {
                 latest,
                 is_counting,
-            } => Ok((latest.map(|count| *count), is_counting)),
+            } => Ok(SpaceReport {
+                count: latest.map(|count| *count),
+                is_counting,
+                ..SpaceReport::default()
+            }),
+            SpaceAnswer::ExtendedCount {
+                latest,
+                is_counting,
+                extensions,
+            } => Ok(SpaceReport {
+                count: latest.map(|count| *count),
+                is_counting,
+                extensions,
+                ..SpaceReport::default()
+            }),
             _ => Err(failed(unexpected_answer())),
         }
     }
@@ -103,9 +114,18 @@ impl Repair {
             age_ms: now.saturating_sub(it.started).as_millis() as u64,
             ..it.count.clone()
         };
-        SpaceAnswer::Count {
-            latest: state.latest.as_ref().map(with_age).map(Box::new),
-            is_counting: state.is_counting,
+        let latest = state.latest.as_ref().map(with_age).map(Box::new);
+        let is_counting = state.is_counting;
+        match state.latest.as_ref().filter(|it| !it.extensions.is_empty()) {
+            Some(finished) => SpaceAnswer::ExtendedCount {
+                latest,
+                is_counting,
+                extensions: finished.extensions.clone(),
+            },
+            None => SpaceAnswer::Count {
+                latest,
+                is_counting,
+            },
         }
     }
 
@@ -126,12 +146,13 @@ impl Repair {
 
     async fn run_count(self: Arc<Self>) {
         let started = self.env.clock.now();
-        let count = self.count_space().await;
+        let (count, extensions) = self.count_space().await;
         let took = self.env.clock.now().saturating_sub(started);
         let mut state = self.space.state.lock();
         state.is_counting = false;
         state.latest = Some(FinishedCount {
             count,
+            extensions,
             started,
             took,
         });
@@ -162,6 +183,7 @@ mod tests {
                 ..SpaceCount::default()
             };
             let latest = FinishedCount {
+                extensions: Default::default(),
                 count,
                 started: Duration::ZERO,
                 took: Duration::from_millis(took_ms),

@@ -6,14 +6,31 @@
 use dfs_proto::space::{Content, Holder, SampledChunk, Sampling, WalkPage};
 use std::collections::BTreeMap;
 
+/// What is known about one chunk.
+struct ChunkUse {
+    /// Its first holder.
+    holder: Holder,
+    /// The bytes of it that files and uploads name.
+    named: u64,
+    /// A shard retains it for a snapshot.
+    is_retained: bool,
+}
+
+impl ChunkUse {
+    fn is_only_in_snapshots(&self) -> bool {
+        self.is_retained && self.holder >= Holder::Released
+    }
+}
+
 /// A count in progress.
 pub(super) struct Tally {
     sampling: Sampling,
     chunks_max: usize,
-    /// Each chunk's first holder, and the bytes of it that files and uploads name.
-    chunks: BTreeMap<SampledChunk, (Holder, u64)>,
+    chunks: BTreeMap<SampledChunk, ChunkUse>,
     /// Inline bytes by holder.
     inline: [u64; 5],
+    /// Inline bytes that are retained for snapshots.
+    retained_inline: u64,
     /// See [`WalkPage::shared`].
     shared: u64,
 }
@@ -26,6 +43,7 @@ impl Tally {
             chunks_max,
             chunks: BTreeMap::new(),
             inline: [0; 5],
+            retained_inline: 0,
             shared: 0,
         }
     }
@@ -54,12 +72,29 @@ impl Tally {
         self.shared = self.shared.saturating_add(page.shared);
     }
 
+    /// Adds what a step of the walk of a shard's retained records has found.
+    pub fn add_retained(&mut self, page: &WalkPage) {
+        for (chunk, holder, _) in &page.extents {
+            self.add(*chunk, *holder, 0);
+            if let Some(known) = self.chunks.get_mut(chunk) {
+                known.is_retained = true;
+            }
+        }
+        let inline = page.inline[Holder::Released as usize];
+        self.retained_inline = self.retained_inline.saturating_add(inline);
+    }
+
     fn add(&mut self, chunk: SampledChunk, holder: Holder, named: u32) {
         if !self.sampling.selects(chunk) {
             return;
         }
-        let known = self.chunks.entry(chunk).or_insert((holder, 0));
-        *known = (known.0.min(holder), known.1.saturating_add(named.into()));
+        let known = self.chunks.entry(chunk).or_insert(ChunkUse {
+            holder,
+            named: 0,
+            is_retained: false,
+        });
+        known.holder = known.holder.min(holder);
+        known.named = known.named.saturating_add(named.into());
         while self.chunks.len() > self.chunks_max && self.sampling.0 < u64::MAX {
             let sampling = Sampling(self.sampling.0.saturating_mul(2));
             self.chunks.retain(|chunk, _| sampling.selects(*chunk));
@@ -67,17 +102,33 @@ impl Tally {
         }
     }
 
-    /// Returns the figures. Unreferenced chunks are known only if all nodes have listed theirs.
+    /// Returns the bytes that a chunk represents. One below the threshold stands for others like it.
+    fn weight(&self, chunk: &SampledChunk) -> u64 {
+        self.sampling.0.max(chunk.len.into())
+    }
+
+    /// Returns the bytes that only snapshots need.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.chunks
+            .iter()
+            .filter(|(_, known)| known.is_only_in_snapshots())
+            .map(|(chunk, _)| self.weight(chunk))
+            .fold(self.retained_inline, u64::saturating_add)
+    }
+
+    /// Returns the other figures. Unreferenced chunks are known only if all nodes have listed theirs.
     pub fn finish(&self, has_all_nodes: bool) -> Content {
         let mut held = [0; 6];
         let mut saved = u128::from(self.shared);
         held[..5].copy_from_slice(&self.inline.map(u128::from));
-        for (chunk, (holder, named)) in &self.chunks {
-            // A chunk below the threshold represents that many bytes of chunks like it.
+        for (chunk, known) in &self.chunks {
+            if known.is_only_in_snapshots() {
+                continue;
+            }
             let len = u128::from(chunk.len);
-            let weight = len.max(self.sampling.0.into());
-            held[*holder as usize] += weight;
-            saved += u128::from(*named).saturating_sub(len) * weight / len;
+            let weight = u128::from(self.weight(chunk));
+            held[known.holder as usize] += weight;
+            saved += u128::from(known.named).saturating_sub(len) * weight / len;
         }
         let narrow = |bytes: u128| u64::try_from(bytes).unwrap_or(u64::MAX);
         let [live, versions, trash, uploads, released, unreferenced] = held.map(narrow);
@@ -88,7 +139,10 @@ impl Tally {
             uploads,
             released,
             unreferenced: has_all_nodes.then_some(unreferenced),
-            inline: self.inline.into_iter().fold(0, u64::saturating_add),
+            inline: self
+                .inline
+                .into_iter()
+                .fold(self.retained_inline, u64::saturating_add),
             dedup_saved: narrow(saved),
             is_estimate: self.sampling != Sampling::ALL,
         }
@@ -136,6 +190,23 @@ mod tests {
         };
         assert_eq!((content, content.stored()), (expected, Some(127)));
         assert_eq!(tally.finish(false).stored(), None);
+    }
+
+    #[test]
+    fn snapshots_count_only_what_nothing_else_needs() {
+        let mut tally = Tally::new(10);
+        let chunks = [100, 20, 4].map(|len| chunk(len, len));
+        tally.add_stored(&chunks);
+        tally.add_walked(&page(vec![
+            (chunks[0], Holder::Trash, 100),
+            (chunks[1], Holder::Released, 20),
+        ]));
+        let mut retained = page(chunks.map(|it| (it, Holder::Released, it.len)).into());
+        retained.inline[Holder::Released as usize] = 3;
+        tally.add_retained(&retained);
+        assert_eq!(tally.snapshot_bytes(), 27);
+        let content = tally.finish(true);
+        assert_eq!((content.stored(), content.inline), (Some(100), 3));
     }
 
     /// A sample by hash alone would have few of the large chunks, which hold most of the bytes.

@@ -23,6 +23,7 @@ const USES = [
   ["versions", "Old versions", COLOURS.teal],
   ["trash", "Trash", COLOURS.amber],
   ["uploads", "Unfinished uploads", "#c060d0"],
+  ["snapshots", "Snapshots", "#6aa84f"],
   ["garbage", "Garbage", "#8b93a3"],
 ];
 
