@@ -11,6 +11,7 @@ mod objects;
 mod ops;
 mod posix;
 mod records;
+mod snapshot_history;
 mod snapshot_ops;
 mod values;
 

@@ -4,12 +4,14 @@
 //! - `coordinator`: runs the protocols in steps, as a node does.
 //! - `comparison`: random histories, against one shard that has the entire tree.
 //! - `lease_model`: random histories with locks, against a map of paths.
+//! - `history`: snapshots, against the live tree of their moment.
 //! - `scan`: listings in S3's order, against a sorted map of keys.
 
 mod access;
 mod atomic_batch;
 mod comparison;
 mod coordinator;
+mod history;
 mod lease_model;
 mod leases;
 mod lookup;

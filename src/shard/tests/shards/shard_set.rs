@@ -107,6 +107,11 @@ impl ShardSet {
         SharedView { own, tree }
     }
 
+    /// Returns the state of a shard's second replica.
+    pub fn exclusive_state(&self, shard: GroupId) -> &MemKeyspace {
+        &self.shards[&shard].alone
+    }
+
     /// Returns the shard that has the entries of a directory.
     pub fn owner(&self, dir: &DfsPath) -> GroupId {
         let depth = |shard: GroupId| {
@@ -204,6 +209,16 @@ impl ShardSet {
         self.install_raft_snapshot(shard);
     }
 
+    /// Changes the records of both replicas of a shard at the present time, without a command.
+    pub fn edit(&mut self, shard: GroupId, edit: impl FnOnce(&mut WriteBatch<'_>)) {
+        let mut batch = WriteBatch::new(self.exclusive_state(shard)).unwrap();
+        batch.advance_time(self.now());
+        edit(&mut batch);
+        let changes = batch.finish();
+        self.write_shared(shard, changes.clone());
+        self.shards.get_mut(&shard).unwrap().alone.write(changes);
+    }
+
     pub fn now(&self) -> ShardTime {
         ShardTime(self.client.time)
     }
@@ -286,6 +301,8 @@ impl ShardSet {
             let uploads = read::uploads_due(&view, None, time, all).unwrap().found;
             let released = read::released_due(&view, None, time, all).unwrap().found;
             let leases = read::leases_due(&view, None, time, all).unwrap().found;
+            let history = read::history_due(&view, None, all).unwrap().found;
+            let retained = read::retained_due(&view, None, all).unwrap().found;
             for task in [
                 MaintenanceTask::Purge {
                     rows,
@@ -295,6 +312,14 @@ impl ShardSet {
                 MaintenanceTask::DropUploads(uploads),
                 MaintenanceTask::DropLeases(leases),
                 MaintenanceTask::DropVersions(files),
+                MaintenanceTask::DropHistory {
+                    rows: history,
+                    records: 20,
+                },
+                MaintenanceTask::ReleaseRetained {
+                    rows: retained,
+                    records: 3,
+                },
                 MaintenanceTask::DropReleased {
                     rows: released,
                     records: 10_000,
