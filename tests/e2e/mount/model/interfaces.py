@@ -112,6 +112,12 @@ class Cli(Interface):
         lines = [json.dumps(self._put_op("put", path, data, mode="666")) for path in paths]
         self._run("batch", "-", input="\n".join(lines).encode())
 
+    def create_snapshot(self, path, name):
+        self._run("snapshot", "create", path, name)
+
+    def remove_snapshot(self, path, name):
+        self._run("snapshot", "rm", "--yes", path, name)
+
 
 class Http(Interface):
     def __init__(self, cluster, bucket, user, key, node):
@@ -190,6 +196,12 @@ class Http(Interface):
 
     def create_batch(self, paths, data):
         self._batch(*(self._put_op("put", path, data, mode="666") for path in paths))
+
+    def create_snapshot(self, path, name):
+        self._send("POST", f"snapshots{self.remote(path)}?name={name}")
+
+    def remove_snapshot(self, path, name):
+        self._send("DELETE", f"snapshots{self.remote(path)}?name={name}")
 
 
 class S3(Interface):

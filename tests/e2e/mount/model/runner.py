@@ -13,7 +13,7 @@ import zlib
 from e2e.harness import background, keys_of, opened, until, versions
 
 from .interfaces import S3, Cli, Fuse, Http
-from .tree import ADMIN, READ, WRITE, Directory, File, Rejected, Tree, User
+from .tree import ADMIN, READ, SNAPSHOTS, WRITE, Directory, File, Rejected, Tree, User
 from .workload import CHUNK_BYTES, DIRECTORY_NAMES, SHARED_CHUNKS, WEIGHTS, NoCandidate, Workload
 
 ANN, BOB, EVE = User("ann", "staff"), User("bob", "staff"), User("eve", "others")
@@ -21,6 +21,7 @@ ANN, BOB, EVE = User("ann", "staff"), User("bob", "staff"), User("eve", "others"
 # Steps that consist of several operations, or that the model does not see.
 SCENARIO_WEIGHTS = {
     "keep_open": 5,
+    "read_snapshot": 10,
     "share_by_fsync": 2,
     "race_to_create": 2,
     "race_to_overwrite": 2,
@@ -30,6 +31,8 @@ SCENARIO_WEIGHTS = {
 STEPS_PER_COMPARISON = 50
 OPEN_FILES_MAX = 12
 SHARDS_MAX = 6
+# The cluster's limit on the shards that an ordinary user's snapshots split off. The model has no shards.
+HOME_SHARDS_MAX = 16
 # More references to a chunk than a shard examines when it looks for a duplicate.
 PRIVATE_COPIES = 70
 
@@ -63,6 +66,7 @@ class Runner:
         self.tree = Tree()
         self.workload = Workload(self.tree, self.rng)
         self.succeeded = collections.Counter()  # By operation.
+        self.snapshot_attempts = collections.Counter()  # By user.
         self.open_files = collections.deque()  # Descriptors.
         self.shard_change = None  # The future of the one that may be running.
 
@@ -136,13 +140,23 @@ class Runner:
         # For other users, these two depend on shard boundaries; see docs/design/security/permissions.md.
         if operation in ("remove_tree", "undelete") and args[0][-1] in DIRECTORY_NAMES:
             interface = self.admin
+        # Most users would be denied.
+        if operation in ("create_snapshot", "remove_snapshot") and self.rng.random() < 0.6:
+            owner = self.tree.lookup(ADMIN, args[0]).owner
+            interface = self.rng.choice([it for it in self._supporting(operation) if it.user == owner])
+        if operation == "create_snapshot" and args[0]:
+            self.snapshot_attempts[interface.user] += 1
+            if self.snapshot_attempts[interface.user] > HOME_SHARDS_MAX:
+                interface = self.admin
+        if operation == "remove_snapshot":
+            self._compare_snapshot((*args[0], SNAPSHOTS, args[1]))
         ctime = self._ctime(args[0]) if operation in ("rename", "rename_over", "exchange") else None
         if self.check(interface, operation, *args) is not None:
             return
         if ctime:
             assert self._ctime(args[1]) > ctime, "a rename must set the ctime"
         for path in (arg for arg in args if isinstance(arg, tuple)):
-            read = "list" if path[-1] in DIRECTORY_NAMES else "read"
+            read = "list" if not path or path[-1] in DIRECTORY_NAMES else "read"
             self.check(self.rng.choice(self._supporting(read)), read, path)
 
     def _ctime(self, path):
@@ -187,6 +201,12 @@ class Runner:
         assert os.read(self.open_files[-1], len(file.data) + 1) == file.data
         if len(self.open_files) > OPEN_FILES_MAX:
             os.close(self.open_files.popleft())
+
+    def read_snapshot(self):
+        operation, *args = self.workload.snapshot_read()
+        interfaces = [it for it in self._supporting(operation) if not isinstance(it, S3)]
+        result = self.check(self.rng.choice(interfaces), operation, *args)
+        self.succeeded["read_snapshot"] += not isinstance(result, Rejected)
 
     def share_by_fsync(self):
         """Both mounts have a file open, and overwrite the same bytes in an order that fsync defines."""
@@ -274,31 +294,46 @@ class Runner:
 
     # --- Comparisons of the whole tree ---
 
-    def _files(self):
-        return {path: entry for path, entry in self.tree.root.walk() if isinstance(entry, File)}
+    def _files(self, top=()):
+        entries = self.tree.lookup(ADMIN, top).walk(top)
+        return {path: entry for path, entry in entries if isinstance(entry, File)}
 
-    def compare_entries(self):
-        """Compares `find`, `du` and the bucket's keys with the model."""
-        self._finish_shard_change()
-        files = self._files()
+    def _compare_find_and_du(self, top):
+        files = self._files(top)
         expected = {
             self.admin.remote(path): (entry.owner, entry.mode, len(entry.data) if path in files else None)
-            for path, entry in self.tree.root.walk()
-            if path
+            for path, entry in self.tree.lookup(ADMIN, top).walk(top)
+            if path != top
         }
         found = {
             entry["path"]: (User(entry["owner"], entry["group"]), int(entry["mode"], 8), entry.get("size"))
-            for entry in self.cluster.json("find", self.root)["entries"]
+            for entry in self.cluster.json("find", self.admin.remote(top))["entries"]
         }
         assert found == expected
-        usage = self.cluster.json("du", self.root)
+        usage = self.cluster.json("du", self.admin.remote(top))
         assert usage["entries"] == len(expected)
         assert usage["bytes"] == sum(len(file.data) for file in files.values())
+
+    def _compare_snapshot(self, top):
+        """Compares the entries and contents of a snapshot with the model's tree of that moment."""
+        print(f"compare {_brief(top)}")
+        self._compare_find_and_du(top)
+        for path, file in self._files(top).items():
+            assert _brief(self.admin.read(path)) == _brief(file.data), path
+
+    def compare_entries(self):
+        """Compares `find`, `du`, the bucket's keys and the snapshots' entries with the model."""
+        self._finish_shard_change()
+        snapshots = [path for path, _ in self.tree.root.all_snapshots()]
+        listed = self.cluster.json("snapshot", "ls", "-r", self.root)["snapshots"]
+        assert sorted(it["snapshot_path"] for it in listed) == sorted(map(self.admin.remote, snapshots))
+        for top in [(), *snapshots]:
+            self._compare_find_and_du(top)
         keys = [key for key in keys_of(self.cluster.s3(), self.bucket) if not key.endswith("/")]
-        assert keys == sorted("/".join(path) for path in files)
+        assert keys == sorted("/".join(path) for path in self._files())
 
     def compare_contents(self):
-        """Reads every version of every file, and runs `dfs fsck`."""
+        """Reads every version of every file and every snapshot, and runs `dfs fsck`."""
         self._finish_shard_change()
         for path, file in self._files().items():
             remote = self.admin.remote(path)
@@ -308,4 +343,6 @@ class Runner:
             ]
             expected = [data for data, _ in file.history] + [file.data]
             assert list(map(_brief, stored)) == list(map(_brief, expected)), remote
+        for path, _ in self.tree.root.all_snapshots():
+            self._compare_snapshot(path)
         self.cluster.dfs("fsck")

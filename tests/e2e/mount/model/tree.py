@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 READ, WRITE, SEARCH = 0o4, 0o2, 0o1
 STICKY = 0o1000
+SNAPSHOTS = ".snap"
 
 
 class Rejected(Exception):
@@ -45,11 +46,27 @@ class File(Entry):
         self.history.append((self.data, self.mode))
         self.data = data
 
+    def frozen(self):
+        return File(self.owner, self.mode, self.data)
+
 
 @dataclass(eq=False)
 class Directory(Entry):
     entries: dict = field(default_factory=dict)
     trash: list = field(default_factory=list)  # (name, entry, user who removed it), oldest first.
+    snapshots: dict = field(default_factory=dict)  # `Snapshot` by name, oldest first.
+
+    def frozen(self):
+        """Returns a copy without old versions, trash and snapshots."""
+        entries = {name: entry.frozen() for name, entry in self.entries.items()}
+        return Directory(self.owner, self.mode, entries)
+
+    def all_snapshots(self):
+        """Yields the path and root of each snapshot of this directory and of those below it."""
+        for path, entry in self.walk():
+            if isinstance(entry, Directory):
+                for name, snapshot in entry.snapshots.items():
+                    yield (*path, SNAPSHOTS, name), snapshot.root
 
     def walk(self, path=()):
         """Yields the path and entry of this directory and of everything below it."""
@@ -68,6 +85,12 @@ class Directory(Entry):
 
     def move_to_trash(self, user, name):
         self.trash.append((name, self.entries.pop(name), user))
+
+
+@dataclass
+class Snapshot:
+    author: User
+    root: Directory
 
 
 def _reject_if(**conditions):
@@ -97,6 +120,10 @@ class Tree:
         entry = self.root
         for name in path:
             _reject_if(denied=not entry.allows(user, SEARCH))
+            if name == SNAPSHOTS:
+                roots = {name: snapshot.root for name, snapshot in entry.snapshots.items()}
+                entry = Directory(entry.owner, entry.mode, roots)
+                continue
             _reject_if(not_found=name not in entry.entries)
             entry = entry.entries[name]
         _reject_if(denied=not entry.allows(user, access))
@@ -198,13 +225,16 @@ class Tree:
     def remove(self, user, path):
         self._parent_to_remove(user, path).move_to_trash(user, path[-1])
 
-    # The workload removes a tree only as the administrator, for whom that is one step.
-    remove_tree = remove
+    def remove_tree(self, user, path):
+        """The workload removes a tree only as the administrator, for whom that is one step."""
+        _reject_if(not_empty=any(self.lookup(user, path).all_snapshots()))
+        self.remove(user, path)
 
     def rmdir(self, user, path):
         _check_all(
             lambda: self._parent_to_remove(user, path),
             lambda: _reject_if(not_empty=self.lookup(user, path).entries),
+            lambda: _reject_if(not_empty=self.lookup(user, path).snapshots),
         )
         self.remove(user, path)
 
@@ -257,3 +287,16 @@ class Tree:
         for _, entry in self.root.walk():
             if isinstance(entry, Directory):
                 entry.trash.clear()
+
+    # --- Snapshots ---
+
+    def create_snapshot(self, user, path, name):
+        directory = self.lookup(user, path)
+        _reject_if(denied=not directory.is_owned_by(user), exists=name in directory.snapshots)
+        directory.snapshots[name] = Snapshot(user, directory.frozen())
+
+    def remove_snapshot(self, user, path, name):
+        directory = self.lookup(user, path)
+        is_protected = directory.snapshots[name].author == ADMIN and user != ADMIN
+        _reject_if(denied=not directory.is_owned_by(user) or is_protected)
+        del directory.snapshots[name]

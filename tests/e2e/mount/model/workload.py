@@ -11,6 +11,9 @@ SHARED_CHUNKS = [bytes(CHUNK_BYTES), *(random_bytes(CHUNK_BYTES, seed) for seed 
 # Few names, so that operations collide. A name is always a file or always a directory.
 FILE_NAMES = ["f1", "f2", "f3", "f4"]
 DIRECTORY_NAMES = ["d1", "d2", "d3"]
+SNAPSHOT_NAMES = ["s1", "s2", "s3"]
+# Bounds the time of a comparison, and the shards that cannot be merged.
+SNAPSHOTS_MAX = 6
 # The owner always has access, because a mount lets an owner write whatever the mode says.
 FILE_MODES = [0o666, 0o666, 0o666, 0o664, 0o644, 0o660, 0o600]
 DIRECTORY_MODES = [0o777, 0o777, 0o777, 0o777, 0o1777, 0o775, 0o770, 0o711, 0o700]
@@ -39,6 +42,8 @@ WEIGHTS = {
     "rename": 8,
     "rename_over": 3,
     "exchange": 3,
+    "create_snapshot": 5,
+    "remove_snapshot": 3,
 }
 
 
@@ -156,6 +161,23 @@ class Workload:
 
     def exchange(self):
         return self._pair(self._kind())
+
+    def create_snapshot(self):
+        if len([*self.tree.root.all_snapshots()]) >= SNAPSHOTS_MAX:
+            raise NoCandidate
+        return [self.choose([(), self.existing(Directory)[0]]), self.choose(SNAPSHOT_NAMES)]
+
+    def remove_snapshot(self):
+        path, _ = self.choose([*self.tree.root.all_snapshots()])
+        return [path[:-2], path[-1]]
+
+    def snapshot_read(self):
+        """Returns an operation that reads from a snapshot, followed by its arguments."""
+        top, root = self.choose([*self.tree.root.all_snapshots()])
+        path, entry = self.choose([*root.walk(top)])
+        if isinstance(entry, File):
+            return self.choose([["read", path], ["copy", path, self._name(File)]])
+        return self.choose([["list", path], ["read", (*path, self.choose(FILE_NAMES))]])
 
     def _move(self, kind):
         return self._unrelated(self.existing(kind)[0], self._name(kind))
