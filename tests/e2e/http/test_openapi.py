@@ -22,6 +22,7 @@ levels.values = ["stale", "follower", "bounded:1s"]
 "body.to" = { dictionary = "absolute", probability = 0.9 }
 "query.mode" = { dictionary = "modes", probability = 0.8 }
 "query.ttl" = { dictionary = "durations", probability = 0.8 }
+"query.every" = { dictionary = "durations", probability = 0.8 }
 "query.wait" = { dictionary = "durations", probability = 1.0 }
 "query.read" = { dictionary = "levels", probability = 0.8 }
 """
@@ -78,6 +79,12 @@ def test_successful_responses_fit_their_schemas(cluster, directory):
         ("get", "/v1/entries/{path}", file, b""),
         ("delete", "/v1/locks/{path}", f"{file}?force=true", b""),
         ("post", "/v1/links/{path}", file, b""),
+        ("post", "/v1/snapshots/{path}", f"{directory}?name=s", b""),
+        ("get", "/v1/snapshots/{path}", directory, b""),
+        ("delete", "/v1/snapshots/{path}", f"{directory}?name=s", b""),
+        ("put", "/v1/schedules/{path}", f"{directory}?every=1d&keep=1", b""),
+        ("get", "/v1/schedules/{path}", directory, b""),
+        ("delete", "/v1/schedules/{path}", directory, b""),
         ("get", "/v1/whoami", "", b""),
         ("post", "/v1/keys", "", {"read_only": True}),
         ("get", "/v1/keys", "", b""),
@@ -101,6 +108,7 @@ def test_well_formed_requests_in_any_order_get_no_server_error(new_cluster):
     cluster, rng = new_cluster(nodes=1), random.Random(1)
     keys = [cluster.admin_key, cluster.key(user="other")]
     paths = ["/", "/a", "/a", "/b", "/b", "/a/a", "/a/b", "/b/a", "/a/a/a", "/.snap", "/" + "n" * 255]
+    paths += ["/.snap/s", "/.snap/s/a"]
     etags, tokens, succeeded = ["1-1"], [], set()
 
     def operation():
@@ -131,6 +139,9 @@ def test_well_formed_requests_in_any_order_get_no_server_error(new_cluster):
         ("POST", "restore", ["version=1"]),
         ("GET", "trash", [""]),
         ("POST", "undelete", [""]),
+        ("GET", "snapshots", [""]),
+        ("POST", "snapshots", ["name=s"]),
+        ("DELETE", "snapshots", ["name=s"]),
         ("POST", "locks", ["ttl=1h"]),
         ("DELETE", "locks", ["", "force=true"]),
         ("POST", "batch", [""]),

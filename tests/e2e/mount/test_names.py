@@ -72,7 +72,7 @@ def test_bad_names_are_rejected(a):
     assert errno_of(os.mkdir, latin) == "EILSEQ"
     assert errno_of(os.open, latin, os.O_CREAT) == "EILSEQ"
     assert errno_of(os.rename, a / ("é" * 127 + "x"), latin) == "EILSEQ"
-    assert errno_of(os.mkdir, a / ".snap") == "EINVAL"
+    assert errno_of(os.mkdir, a / ".snap") == "EEXIST"
     assert len(os.listdir(a)) == 1
 
 
