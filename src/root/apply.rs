@@ -99,6 +99,9 @@ impl RootBatch<'_> {
             RootCommand::AllocateUserShard { nodes, user, max } => {
                 self.allocate_user_shard(&nodes, user, max)
             }
+            RootCommand::AllocateHomeShard { nodes, user, max } => {
+                self.allocate_home_shard(&nodes, user, max)
+            }
             RootCommand::RegisterShard(shard) => self.register_shard(&shard),
             RootCommand::DetachShard(group) => self.detach_shard(group),
             RootCommand::DestroyShards(groups) => self.destroy_shards(&groups),

@@ -136,6 +136,13 @@ pub enum RootCommand {
         user: Uid,
         max: u64,
     },
+    /// Like `AllocateUserShard`, with a separate count, for the first snapshot of a directory. Since
+    /// feature level 0.24.
+    AllocateHomeShard {
+        nodes: Vec<NodeId>,
+        user: Uid,
+        max: u64,
+    },
 }
 
 /// What the survivors know that a recovered root group may have forgotten.

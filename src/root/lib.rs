@@ -19,6 +19,7 @@
 //! | 0d | the id of the newest event | | u64 |
 //! | 0e | reported facts | hash of its key | [`FactKey`](dfs_proto::FactKey), [`Fact`](dfs_proto::Fact) |
 //! | 0f | shards that users have created | group u64 | `UserShard` |
+//! | 10 | home shards that users have created | group u64 | `UserShard` |
 //!
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.

@@ -25,6 +25,7 @@ pub(crate) const EVENTS: u8 = 12;
 pub(crate) const LAST_EVENT_ID: u8 = 13;
 pub(crate) const FACTS: u8 = 14;
 pub(crate) const USER_SHARDS: u8 = 15;
+pub(crate) const HOME_SHARDS: u8 = 16;
 
 /// The singleton record with the cluster's identity and counters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +65,7 @@ pub struct ShardRecord {
     pub prefix: DfsPath,
 }
 
-/// A shard that counts against the limit of the user whose rename has created it.
+/// A shard that counts against a limit of the user whose rename or snapshot has created it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UserShard {
     pub group: GroupId,

@@ -6,7 +6,8 @@ use crate::command::RootOutput;
 use crate::limits::{ID_RANGE_LEN, SHARD_REGISTRATION_MS_MAX, SHARDS_MAX};
 use crate::read;
 use crate::records::{
-    DESTROYED_SHARDS, REMOVED_SHARDS, SHARDS, ShardRecord, USER_SHARDS, UserShard, encoded, key,
+    DESTROYED_SHARDS, HOME_SHARDS, REMOVED_SHARDS, SHARDS, ShardRecord, USER_SHARDS, UserShard,
+    encoded, key,
 };
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId, ReplicaId, Uid};
@@ -33,11 +34,27 @@ impl RootBatch<'_> {
         Ok(ids.map(|ids| RootOutput::Shard { group, voters, ids }))
     }
 
-    /// Like [`Self::allocate_shard`], within the limit of a user. A shard counts until it is
-    /// destroyed, because a removed one still has its replicas.
+    /// Like [`Self::allocate_shard`], within the limit of a user.
     pub fn allocate_user_shard(&mut self, nodes: &[NodeId], user: Uid, max: u64) -> CommandResult {
+        if !self.count_next_shard(USER_SHARDS, user, max)? {
+            return Ok(Err(Reason::TooManyUserShards { max }.into()));
+        }
+        self.allocate_shard(nodes)
+    }
+
+    /// Like [`Self::allocate_shard`], within a user's limit of home shards.
+    pub fn allocate_home_shard(&mut self, nodes: &[NodeId], user: Uid, max: u64) -> CommandResult {
+        if !self.count_next_shard(HOME_SHARDS, user, max)? {
+            return Ok(Err(Reason::TooManyHomeShards { max }.into()));
+        }
+        self.allocate_shard(nodes)
+    }
+
+    /// Records the next shard as a user's in `table`. Returns false instead if the user has `max`
+    /// there. A shard counts until it is destroyed, because a removed one still has its replicas.
+    fn count_next_shard(&mut self, table: u8, user: Uid, max: u64) -> Result<bool> {
         let now = self.cluster.time;
-        let rows: Vec<UserShard> = read::scan_table(self.view, USER_SHARDS)?;
+        let rows: Vec<UserShard> = read::scan_table(self.view, table)?;
         let mut count = 0;
         for row in rows.iter().filter(|row| row.user == user) {
             if now.since(row.allocated) < SHARD_REGISTRATION_MS_MAX
@@ -46,11 +63,11 @@ impl RootBatch<'_> {
             {
                 count += 1;
             } else {
-                self.put(key(USER_SHARDS, row.group.0), None);
+                self.put(key(table, row.group.0), None);
             }
         }
         if count >= max {
-            return Ok(Err(Reason::TooManyUserShards { max }.into()));
+            return Ok(false);
         }
         let group = self.cluster.next_group;
         let row = UserShard {
@@ -58,8 +75,8 @@ impl RootBatch<'_> {
             user,
             allocated: now,
         };
-        self.put(key(USER_SHARDS, group.0), encoded(&row));
-        self.allocate_shard(nodes)
+        self.put(key(table, group.0), encoded(&row));
+        Ok(true)
     }
 
     /// Allocates a range of ids (rule 5). The error is a rejection.
@@ -96,6 +113,7 @@ impl RootBatch<'_> {
             self.put(key(SHARDS, group.0), None);
             self.put(key(REMOVED_SHARDS, group.0), None);
             self.put(key(USER_SHARDS, group.0), None);
+            self.put(key(HOME_SHARDS, group.0), None);
             self.put(key(DESTROYED_SHARDS, group.0), encoded(group));
         }
         Ok(Ok(RootOutput::Nothing))

@@ -55,3 +55,24 @@ fn the_encodings_of_user_shards_are_stable() {
     };
     codec::golden::value("root-user-shards", &(allocation(7), row));
 }
+
+#[test]
+fn home_shards_have_a_limit_of_their_own() {
+    let command = RootCommand::AllocateHomeShard {
+        nodes: vec![NodeId(2)],
+        user: Uid(7),
+        max: 1,
+    };
+    codec::golden::value("root-home-shards", &command);
+    let mut records = Records::bootstrapped();
+    allocate(&mut records, 0, 7).unwrap();
+    let Ok(RootOutput::Shard { group, .. }) = records.apply_at(0, command.clone()) else {
+        panic!("no shard was allocated");
+    };
+    let error = records.apply_at(0, command.clone()).unwrap_err();
+    assert!(error.is(Reason::TooManyHomeShards { max: 1 }));
+    records
+        .apply_at(0, RootCommand::DestroyShards(vec![group]))
+        .unwrap();
+    records.apply_at(0, command).unwrap();
+}
