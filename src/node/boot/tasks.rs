@@ -36,6 +36,7 @@ use crate::status::monitor::MonitorWorker;
 use crate::storage::KeyspaceGcWorker;
 use crate::txn::reconcile::ReconcileWorker;
 use crate::txn::recovery::RecoveryWorker;
+use crate::txn::snapshots::worker::SnapshotWorker;
 use std::sync::Arc;
 
 /// Starts all background workers.
@@ -78,6 +79,7 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn::<LockWaiterWorker>(spawn, &node.meta);
     runner.spawn::<MonitorWorker>(spawn, &node.status);
     runner.spawn::<LostFilesWorker>(spawn, &node.status);
+    runner.spawn::<SnapshotWorker>(spawn, &node.coordinator);
     if node.storage.chunk_store().has_chunk_dirs() {
         runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
         runner.spawn::<DiskDrainWorker>(spawn, &node.repair);

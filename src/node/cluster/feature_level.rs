@@ -31,6 +31,24 @@ impl Cluster {
         Err(Error::new(Code::Conflict, why).hint(hint))
     }
 
+    /// Checks that a shard which this node leads has state machine version 7, and raises it if that is
+    /// possible now. `what` names the action for the error message.
+    ///
+    /// # Errors
+    /// `conflict` if a node has to be upgraded first; `busy` while one is offline after the upgrade.
+    pub(crate) async fn ensure_snapshots_enabled(&self, shard: &Group, what: &str) -> Result<()> {
+        if shard.applied_header()?.has_snapshots() {
+            return Ok(());
+        }
+        self.ensure_feature_level(FeatureLevel::V0_24, what)?;
+        self.upgrade_state_machine(shard).await?;
+        if shard.applied_header()?.has_snapshots() {
+            Ok(())
+        } else {
+            Err(upgrade_pending())
+        }
+    }
+
     /// Raises a shard's state machine version once all nodes are online and have this build's level.
     /// An unresponsive node blocks the upgrade, because it may be rolling back to an older version.
     pub(crate) async fn upgrade_state_machine(&self, shard: &Group) -> Result<()> {
@@ -49,6 +67,12 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// Returns the error for a shard whose state machine version is not raised yet.
+pub(crate) fn upgrade_pending() -> Error {
+    let why = "a shard has not completed the upgrade, which needs all nodes online";
+    Error::new(Code::Busy, why).hint("start or remove the nodes that are offline")
 }
 
 /// Checks that this build can run beside these nodes.

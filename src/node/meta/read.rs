@@ -206,6 +206,18 @@ impl Meta {
         }
     }
 
+    /// Returns the snapshots and schedules of a directory.
+    pub(crate) async fn dir_snapshots(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+    ) -> Result<ClientResponse> {
+        let found = self.read_at(caller, path, ReadLevel::Linearizable, |view, path| {
+            view.dir_snapshots(path)
+        });
+        found.await.map(ClientResponse::Snapshots)
+    }
+
     /// Runs a query on the shard that owns its path.
     async fn read_at<T: Send + 'static>(
         &self,

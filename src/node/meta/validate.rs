@@ -55,6 +55,15 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     if mutation.atomic && mutation.ops.iter().any(Op::is_on_object) {
         return Err(Reason::Invalid(Invalid::ObjectInBatch).into());
     }
+    let is_lone_snapshot_op = !mutation.atomic && matches!(mutation.ops[..], [Op::Snapshot(_)]);
+    if !is_lone_snapshot_op
+        && mutation
+            .ops
+            .iter()
+            .any(|op| matches!(op.plain(), Op::Snapshot(_)))
+    {
+        return Err(Reason::Invalid(Invalid::Snapshot).into());
+    }
     if clears_after_move(&mutation.ops) {
         let why = "an operation on an object cannot follow a rename or an undelete in one request";
         return Err(Error::usage(why).hint("send them in separate requests"));

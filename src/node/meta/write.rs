@@ -62,6 +62,13 @@ impl Meta {
         ensure_leader(&shard)?;
         validate_mutation(&mutation)?;
         ensure_marker_metadata_supported(&shard, &mutation).await?;
+        if let [Op::Snapshot(_)] = mutation.ops[..] {
+            Box::pin(
+                self.cluster
+                    .ensure_snapshots_enabled(&shard, "use snapshots"),
+            )
+            .await?;
+        }
         mutation.session = user_scoped_session(caller, mutation.session);
         // Only the leader may set this field.
         mutation.extensions.take::<ChildTrash>();

@@ -11,6 +11,7 @@ use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, GroupId, Revision};
 use dfs_shard::read;
+use dfs_shard::state::snapshots::home;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -26,9 +27,6 @@ const COOLDOWN: Duration = Duration::from_secs(60);
 /// Cooldown for an unchanged shard whose merge was rejected. It is long because each attempt
 /// freezes the shard.
 const FAILED_MERGE_COOLDOWN: Duration = Duration::from_secs(24 * 3_600);
-/// Average replicas per node at which automatic splits stop. Each replica costs memory and
-/// heartbeats.
-const REPLICAS_MAX: usize = 1_000;
 
 /// The reason to split or merge a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,9 +164,8 @@ impl Placement {
         }
         let view = self.cluster.view();
         let nodes = view.members().count();
-        let replicas = view.groups.len() * view.tolerance.voters();
         let helps = trigger == Trigger::Large || nodes > 1;
-        if replicas >= REPLICAS_MAX * nodes || !helps {
+        if !self.coordinator.has_capacity_for_shard() || !helps {
             return Ok(());
         }
         let path = match trigger {
@@ -210,6 +207,12 @@ impl Placement {
         state.cooldown_until = now + COOLDOWN;
         let revision =
             || -> Result<Revision> { Ok(read::header(&shard.machine.view()?)?.revision) };
+        // A home shard cannot be merged, and any other with snapshot rows would keep its replicas.
+        if shard.applied_header()?.snapshot_summary().newest > 0
+            || home::is_home(&shard.machine.view()?)?
+        {
+            return Ok(());
+        }
         let has_children = dfs_shard::txn::merge::has_children(&shard.machine.view()?)?;
         let path = match shard.machine.prefix() {
             // Skip a shard with children: the attempt would freeze them and then be rejected.

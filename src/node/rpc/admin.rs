@@ -336,11 +336,17 @@ impl Node {
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         shard.raft.read_barrier().await?;
+        // An unreachable home shard is reported last, so that all other space is freed.
+        let mut cleaned = Ok(());
+        if now {
+            cleaned = self.coordinator.clean_up_snapshots(&shard).await;
+        }
         purge_deletions(&self.cluster.scan_throttle(), &shard, now).await?;
         // The client calls this for every shard, and one GC cycle covers all shards.
         if now && shard.id == GroupId::FIRST {
             self.repair.run_gc_on_all_nodes().await?;
         }
+        cleaned?;
         let left = |view: &StoreView| dfs_shard::read::deletions(view);
         let left = shard.read(ReadLevel::Linearizable, left).await?;
         Ok(ClientResponse::Gc { left })

@@ -154,6 +154,9 @@ impl Node {
             }
             ClientRequest::Xattrs { path, level } => self.meta.xattrs(caller, path, level).await,
             ClientRequest::Policy { path, level } => self.meta.policy(caller, path, level).await,
+            ClientRequest::Snapshots { path } => {
+                Box::pin(self.meta.dir_snapshots(caller, path)).await
+            }
             ClientRequest::Accounts => Ok(ClientResponse::Accounts(self.cluster.accounts())),
             ClientRequest::Versions { path, level } => {
                 self.meta.versions(caller, path, level).await

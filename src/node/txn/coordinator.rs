@@ -5,6 +5,7 @@ use crate::cluster::component::Cluster;
 use crate::replica::group::Group;
 use crate::replica::manager::Replicas;
 use crate::txn::barrier_table::BarrierTable;
+use crate::txn::drain::Drains;
 use crate::work_limits::WorkLimits;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, TxnId};
@@ -36,6 +37,10 @@ pub(crate) struct Coordinator {
     pub(super) split_notify: Notify,
     /// The paths at which this node delays writes, as a leader.
     pub(super) barrier_table: Mutex<BarrierTable>,
+    /// Where this node rejects new transactions, as a leader.
+    pub(super) drains: Drains,
+    /// Purged shards that stay for snapshots, each with the time of the next attempt to destroy it.
+    pub(super) kept_shards: Mutex<BTreeMap<GroupId, Duration>>,
 }
 
 impl Coordinator {
@@ -56,7 +61,17 @@ impl Coordinator {
             in_doubt: Mutex::default(),
             split_notify: Notify::new(),
             barrier_table: Mutex::default(),
+            drains: Drains::default(),
+            kept_shards: Mutex::default(),
         })
+    }
+
+    /// Returns whether a shard that this node leads has waited for another one for seconds.
+    pub(super) fn has_stalled_txn(&self, shard: GroupId) -> bool {
+        self.in_doubt
+            .lock()
+            .get(&shard)
+            .is_some_and(|waits| !waits.is_empty())
     }
 }
 

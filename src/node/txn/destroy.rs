@@ -11,20 +11,26 @@
 //!    it or in one of its descendants.
 //! 4. The first shard adopts its session slots beforehand, so that a repeated request still finds
 //!    its reply. A shard that has evicted slots is kept until their marks expire.
+//! 5. It stays while it or a descendant has a snapshot row. Its live tree is purged instead.
 
 use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use dfs_core::error::Result;
 use dfs_core::limits::{RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS};
-use dfs_core::types::{GroupId, ReadLevel, ShardTime};
+use dfs_core::types::{FeatureLevel, GroupId, ReadLevel, ShardTime};
 use dfs_root::{RootCommand, RootOutput};
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
+use dfs_shard::schema::snapshot_home::SnapshotTask;
 use dfs_shard::schema::steps::TxnStep;
 use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_shard::state::junctions::is_child_reconciled;
 use dfs_shard::txn::query::{Query, Response};
 use dfs_store::meta::ReadView;
+use std::time::Duration;
+
+/// Interval between the attempts to destroy a shard that stays for snapshots, perhaps for years.
+const KEPT_SHARD_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Coordinator {
     /// Destroys the purged child shards of a shard that this node leads. Returns true if there were
@@ -83,6 +89,11 @@ impl Coordinator {
 
     /// Destroys a shard with all its descendants (rule 1). Returns false if one must be kept.
     async fn destroy_shard_tree(&self, shard: GroupId) -> Result<bool> {
+        let now = self.env.clock.now();
+        self.kept_shards.lock().retain(|_, until| now < *until);
+        if self.kept_shards.lock().contains_key(&shard) {
+            return Ok(false);
+        }
         if self.is_shard_destroyed(shard).await? {
             return Ok(true);
         }
@@ -90,6 +101,7 @@ impl Coordinator {
         let mut visited = 0;
         while let Some(child) = all.get(visited).copied() {
             if self.send_query(child, Query::HasPins).await? != Ok(Response::HasPins(false)) {
+                self.purge_if_kept_for_snapshots(shard, child).await?;
                 return Ok(false);
             }
             all.extend(self.cluster.child_shards_of(child).await?.0);
@@ -102,6 +114,25 @@ impl Coordinator {
         }
         let destroy = RootCommand::DestroyShards(all);
         self.cluster.root_command(destroy).await.map(|_| true)
+    }
+
+    /// Purges part of a shard's live tree if `blocker`, which is that shard or a descendant, has
+    /// snapshot rows (rule 5). That purges its junctions too, so its own leader then destroys or keeps
+    /// its children.
+    async fn purge_if_kept_for_snapshots(&self, shard: GroupId, blocker: GroupId) -> Result<()> {
+        if self.cluster.feature_level() < FeatureLevel::V0_24
+            || self.cluster.is_recovering()
+            || !self.snapshot_state(blocker).await?.has_rows
+        {
+            return Ok(());
+        }
+        if self.snapshot_state(shard).await?.is_empty {
+            let until = self.env.clock.now() + KEPT_SHARD_INTERVAL;
+            self.kept_shards.lock().insert(shard, until);
+            return Ok(());
+        }
+        let purged = self.send_txn_step(shard, SnapshotTask::PurgeLiveTree.into());
+        purged.await?.map(drop).map_err(|why| why.reason.into())
     }
 
     /// Has the first shard adopt the session slots of a removed one (rule 4). Returns false if that

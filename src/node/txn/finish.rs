@@ -5,6 +5,7 @@
 
 use crate::replica::group::Group;
 use crate::txn::coordinator::{ActiveTxnGuard, Coordinator, FORGET_INTERVAL, forget_txn};
+use crate::txn::drain::DrainGuard;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, ReadLevel, ShardTime, TxnId};
 use dfs_proto::{Mutation, OpResult, RequestId};
@@ -24,6 +25,8 @@ pub(crate) struct PreparedTxns {
     request: Option<RequestId>,
     pub(super) waiting: Vec<Waiting>,
     pub(super) staged: Vec<StagedTree>,
+    /// Keeps the home shard of a snapshot free of intents until the decision.
+    pub(super) drain: Option<DrainGuard>,
 }
 
 /// A participant that waits for the decision.

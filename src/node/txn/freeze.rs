@@ -2,6 +2,7 @@
 
 use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
+use crate::txn::drain::{DRAIN_TIMEOUT, needs_drain};
 use crate::txn::finish::{PreparedTxns, Waiting, join_bounded};
 use crate::txn::plan::Obstacle;
 use crate::txn::step::{must_retry, unexpected_response};
@@ -54,6 +55,9 @@ impl Coordinator {
                     Err(error) if error.is(Reason::LockedBelow) => {
                         not_empty.insert(top, CrossShard::HAS_LOCKS);
                     }
+                    Err(error) if error.is(Reason::HasSnapshots) => {
+                        not_empty.insert(top, CrossShard::HAS_SNAPSHOTS);
+                    }
                     Err(error) => failed = Some(error),
                 }
             }
@@ -83,13 +87,10 @@ impl Coordinator {
             user,
             reattachment: reattachment.clone(),
         }));
-        // The shard's leader commits the step, perhaps with distant voters.
-        let timeout = self.cluster.peers().with_round_trips(FREEZE_TIMEOUT);
-        let output = self.send_before_decision(reattachment.shard, step, timeout);
         let TxnOutput::Frozen {
             participant,
             children,
-        } = output.await?.map_err(must_retry)?
+        } = self.send_freeze(reattachment.shard, step).await?
         else {
             return Err(unexpected_response());
         };
@@ -104,6 +105,18 @@ impl Coordinator {
             place(&reattachment.from) != place(&reattachment.to) || reattachment.unlinks_root();
         frozen.moved = is_moved.then_some(reattachment);
         Ok((frozen, children))
+    }
+
+    /// Sends a step that freezes a shard. Fails like [`Self::freeze`].
+    pub(super) async fn send_freeze(&self, shard: GroupId, step: TxnStep) -> Result<TxnOutput> {
+        // The shard's leader commits the step, perhaps with distant voters.
+        let mut timeout = self.cluster.peers().with_round_trips(FREEZE_TIMEOUT);
+        if needs_drain(&step) {
+            timeout += self.cluster.peers().with_round_trips(DRAIN_TIMEOUT);
+        }
+        self.send_before_decision(shard, step, timeout)
+            .await?
+            .map_err(must_retry)
     }
 
     /// Reports to the root group where a shard is attached; `None` means that it was removed.

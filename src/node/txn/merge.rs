@@ -44,7 +44,7 @@ impl Coordinator {
             Err(error) if error.is(Reason::LockedBelow) => freeze(TxnStep::FreezeForMerge).await,
             frozen => frozen,
         };
-        let (frozen, _) = frozen.map_err(|error| error.at(&path))?;
+        let (frozen, _) = frozen.map_err(|error| as_merge_error(error).at(&path))?;
         let child = frozen.participant;
         let mut prepared = PreparedTxns::default();
         prepared.waiting.push(frozen);
@@ -75,7 +75,7 @@ impl Coordinator {
         let results = proposed.as_ref().map(std::slice::from_ref);
         let notified = self.finish(&shard, prepared, results).await;
         let merged = proposed.and_then(|result| Ok(result.map_err(|why| why.reason)?));
-        merged.map_err(|error| error.at(&path))?;
+        merged.map_err(|error| as_merge_error(error).at(&path))?;
         notified?;
         tracing::info!(%path, shard = %child.shard, into = %group, "merged shard");
         Ok(child.shard)
@@ -127,6 +127,16 @@ impl Coordinator {
             }
         }
     }
+}
+
+/// Turns the rejection of a home shard into a `conflict`, like every other reason against a merge.
+fn as_merge_error(error: Error) -> Error {
+    if !error.is(Reason::HasSnapshots) {
+        return error;
+    }
+    let why = "a shard with snapshots, a schedule or a recorded backup or mirror cannot be merged";
+    Error::new(Code::Conflict, why)
+        .hint("remove them with `dfs snapshot rm`, `schedule rm` and `unmonitor`")
 }
 
 fn timed_out() -> Error {

@@ -10,12 +10,15 @@
 //! - `step`: sends a step or a query to a shard's leader; `recovery`: resolves in-doubt
 //!   transactions.
 //! - `split`, `merge`, `reconcile`, `destroy`: the life cycle of a shard.
+//! - `snapshots`: creates directory snapshots, runs their schedules, and drops removed ones.
+//! - `drain`: keeps transactions from starving a snapshot or a split.
 
 mod barrier_table;
 mod child_roots;
 mod child_trash;
 pub(crate) mod coordinator;
 mod destroy;
+mod drain;
 mod finish;
 mod freeze;
 pub(crate) mod merge;
@@ -24,6 +27,7 @@ mod plan;
 pub(crate) mod reconcile;
 pub(crate) mod recovery;
 mod request;
+pub(crate) mod snapshots;
 pub(crate) mod split;
 mod step;
 mod transfer;

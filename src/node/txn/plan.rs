@@ -22,7 +22,7 @@ pub(super) type Denials = BTreeMap<usize, Rejection>;
 pub(super) enum Obstacle {
     Failed(Error),
     /// These child shards, which it would remove as empty directories, have that many entries.
-    /// Or it would change their paths, and they are marked as having locks.
+    /// Or it would change their paths, and they are marked as having locks or snapshots.
     NotEmpty(BTreeMap<GroupId, u64>),
     /// These operations must not be executed.
     Denied(Denials),

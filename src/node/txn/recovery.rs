@@ -7,6 +7,8 @@ use crate::txn::step::unexpected_response;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, ReadLevel, TxnId};
+use dfs_shard::schema::snapshot_home::PendingSnapshot;
+use dfs_shard::schema::snapshots::SnapshotRow;
 use dfs_shard::schema::steps::{Decision, RecoveryStep, TxnOutput, TxnStep};
 use dfs_shard::schema::txn_record::{Committed, Frozen, Prepared, Transaction};
 use dfs_shard::state::transactions::transactions;
@@ -155,6 +157,10 @@ async fn resolve(
     match transaction {
         Transaction::Prepared(Prepared {
             coordinator: other, ..
+        })
+        | Transaction::FrozenForSnapshot(PendingSnapshot {
+            row: SnapshotRow { home: other, .. },
+            ..
         })
         | Transaction::Frozen(Frozen {
             coordinator: other, ..

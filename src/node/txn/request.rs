@@ -7,7 +7,7 @@ use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::{Denials, Obstacle, Plan, combine};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Uid};
-use dfs_proto::{OpResult, is_rejected};
+use dfs_proto::{Op, OpResult, is_rejected};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
 use dfs_shard::state::transactions::commits;
@@ -77,6 +77,12 @@ impl Coordinator {
         denials: &Denials,
         prepared: &mut PreparedTxns,
     ) -> Result<Option<ShardTime>, Obstacle> {
+        if let [Op::Snapshot(op)] = &request.mutation.ops[..] {
+            let op = op.as_ref().clone();
+            return Ok(Some(
+                self.prepare_snapshot(shard, request, op, prepared).await?,
+            ));
+        }
         let mutation = &request.mutation;
         let may_reattach = mutation
             .ops

@@ -15,7 +15,7 @@ use crate::txn::plan::Obstacle;
 use crate::txn::reconcile::RECONCILE_INTERVAL;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::REQUEST_TIMEOUT;
+use dfs_core::limits::{REQUEST_TIMEOUT, USER_HOME_SHARDS_MAX};
 use dfs_core::types::{DfsPath, FeatureLevel, GroupId, LogIndex, NodeId, ReadLevel, Uid};
 use dfs_proto::{OpResult, call};
 use dfs_raft::RaftGroup;
@@ -34,6 +34,17 @@ const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to retry while the directory has a change in flight, or a new shard is still being
 /// counted.
 const BUSY_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Average replicas per node at which automatic splits and those for snapshots stop. Each replica
+/// costs memory and heartbeats.
+pub(super) const REPLICAS_PER_NODE_MAX: usize = 1_000;
+
+/// Decides against which of an ordinary user's limits a new shard counts.
+#[derive(Clone, Copy)]
+pub(super) enum SplitPurpose {
+    General,
+    /// It is the home shard of a directory's snapshots.
+    Snapshots,
+}
 
 /// A change to a shard boundary.
 #[derive(Clone, Copy)]
@@ -126,13 +137,32 @@ impl Coordinator {
         path: DfsPath,
         user: Uid,
     ) -> Result<GroupId> {
+        self.split_for(SplitPurpose::General, group, path, user)
+            .await
+    }
+
+    /// Returns whether the nodes have few enough replicas for a split that no one has asked for.
+    pub(crate) fn has_capacity_for_shard(&self) -> bool {
+        let view = self.cluster.view();
+        view.groups.len() * view.tolerance.voters()
+            < REPLICAS_PER_NODE_MAX * view.members().count().max(1)
+    }
+
+    /// Like [`Self::split_as_leader`], for any purpose.
+    pub(super) async fn split_for(
+        self: &Arc<Self>,
+        purpose: SplitPurpose,
+        group: GroupId,
+        path: DfsPath,
+        user: Uid,
+    ) -> Result<GroupId> {
         let shard = self.replicas.shard(group)?;
         shard.raft.read_barrier().await?;
         // Validate first, so that the root group allocates no ids in vain.
         let target = path.clone();
         let query = move |view: &ReadView| split::ensure_splittable(view, &target);
         shard.read(ReadLevel::Linearizable, query).await?;
-        let new = self.allocate_shard_ids(&shard.raft, user).await?;
+        let new = self.allocate_shard_ids(&shard.raft, user, purpose).await?;
         let nodes: Vec<NodeId> = new.voters.iter().map(|(_, node)| *node).collect();
         let new_group = new.group;
         let target = path.clone();
@@ -201,14 +231,19 @@ impl Coordinator {
     ///
     /// # Errors
     /// `busy` during a change of the voters; `no_space` at the user's limit. Nothing was split.
-    async fn allocate_shard_ids(&self, raft: &RaftGroup, user: Uid) -> Result<NewShard> {
+    async fn allocate_shard_ids(
+        &self,
+        raft: &RaftGroup,
+        user: Uid,
+        purpose: SplitPurpose,
+    ) -> Result<NewShard> {
         let members = raft.members();
         let nodes: Vec<NodeId> = members.voters.iter().map(|(_, node)| *node).collect();
         // Fail early during a membership change, so that no ids are wasted.
         drop(raft.pin_voters(&nodes)?);
         let allocated = self
             .cluster
-            .root_command(self.allocation(nodes, user))
+            .root_command(self.allocation(nodes, user, purpose))
             .await;
         let allocated = allocated.map_err(Error::without_effect);
         match allocated? {
@@ -225,12 +260,16 @@ impl Coordinator {
     }
 
     /// Returns the command that allocates a shard. Only those of administrators are not counted.
-    fn allocation(&self, nodes: Vec<NodeId>, user: Uid) -> RootCommand {
+    fn allocation(&self, nodes: Vec<NodeId>, user: Uid, purpose: SplitPurpose) -> RootCommand {
         let view = self.cluster.view();
         let mut accounts = view.cluster.accounts.users.iter();
         let is_admin = user == ADMIN_UID || accounts.any(|it| it.uid == user && it.admin);
         if is_admin || self.cluster.feature_level() < FeatureLevel::V0_22 {
             return RootCommand::AllocateShard { nodes };
+        }
+        if let SplitPurpose::Snapshots = purpose {
+            let max = USER_HOME_SHARDS_MAX;
+            return RootCommand::AllocateHomeShard { nodes, user, max };
         }
         let max = self.cluster.setting(Setting::UserShards);
         RootCommand::AllocateUserShard { nodes, user, max }

@@ -4,6 +4,7 @@
 use crate::replica::group::Group;
 use crate::replica::group::proposer::{TxnStepResult, weight_of};
 use crate::txn::coordinator::Coordinator;
+use crate::txn::drain::{DRAIN_TIMEOUT, drain_pauses, needs_drain};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, ReadLevel, TxnId};
@@ -109,6 +110,13 @@ impl Coordinator {
                 .lock()
                 .set(*id, paths, self.env.clock.now());
         }
+        // Fail the probe of a snapshot, whose freeze would wait in vain.
+        if let Ok(Response::SnapshotState(state)) = &response
+            && state.has_intents
+            && self.has_stalled_txn(group)
+        {
+            return Err(Reason::TxnInDoubt.into());
+        }
         Ok(response)
     }
 
@@ -155,6 +163,12 @@ impl Coordinator {
         if let TxnStep::Stage(_) | TxnStep::Prepare(_) | TxnStep::PrepareWithTokens(..) = step {
             self.replicas.ensure_leader_has_space(&shard.raft)?;
         }
+        if self.drains.rejects(group, &step) {
+            return Ok(Err(Reason::NameLocked.into()));
+        }
+        if needs_drain(&step) {
+            return Box::pin(self.drain_and_freeze(&shard, step)).await;
+        }
         let items = match step {
             TxnStep::Resolve(txn) if self.coordinating.contains(txn) => {
                 return Err(Error::new(Code::Busy, "the transaction is not decided yet"));
@@ -172,6 +186,24 @@ impl Coordinator {
             _ => shard.commit_weight(&step)?,
         };
         shard.proposer.propose_step(None, step, items).await
+    }
+
+    /// Proposes a freeze until no intent is in its way, and admits no new transaction meanwhile.
+    async fn drain_and_freeze(&self, shard: &Group, step: TxnStep) -> Result<TxnStepResult> {
+        let _drain = self.drains.start(shard.id, None);
+        let timeout = self.cluster.peers().with_round_trips(DRAIN_TIMEOUT);
+        let deadline = Instant::now() + timeout;
+        for pause in drain_pauses(timeout) {
+            match shard.proposer.propose_step(None, step.clone(), 0).await? {
+                Err(why) if why.reason == Reason::NameLocked => {}
+                result => return Ok(result),
+            }
+            if self.has_stalled_txn(shard.id) || Instant::now() + pause >= deadline {
+                break;
+            }
+            tokio::time::sleep(pause).await;
+        }
+        Ok(Err(Reason::NameLocked.into()))
     }
 }
 

@@ -92,6 +92,7 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
     check.pins(&header)?;
     check.splits(&header)?;
     check.former_children()?;
+    check.snapshot_home(&header);
     check.transactions()?;
     check.header(&header, is_reconciled(view)?);
     if check.problems_omitted > 0 {

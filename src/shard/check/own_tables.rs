@@ -6,6 +6,7 @@ use crate::schema::keys;
 use crate::schema::records::{
     ChangeRow, FormerChild, Header, LoggedChange, Pin, SessionSlotRow, encode,
 };
+use crate::state::snapshots::{self, home};
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Revision, Uid};
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,6 +112,25 @@ impl Check<'_> {
             self.problem(format!("the header counts {counts} pins, there are {pins}"));
         }
         Ok(())
+    }
+
+    /// Checks that the shard has a name for each snapshot row of which it is the home, and no other.
+    pub(super) fn snapshot_home(&mut self, header: &Header) {
+        let view = self.view;
+        let agree = || -> Result<bool> {
+            home::record(view)?;
+            let named = home::by_name(view)?.into_iter();
+            let named = BTreeSet::from_iter(named.map(|(_, it)| (it.attrs.id, it.sequence)));
+            let own = snapshots::rows(view)?
+                .into_iter()
+                .filter(|row| row.home == header.group);
+            Ok(own.map(|row| (row.id, row.sequence)).eq(named))
+        };
+        match agree() {
+            Ok(true) => {}
+            Ok(false) => self.problem("the snapshot names and rows do not agree".to_owned()),
+            Err(error) => self.problem(format!("snapshot names: {}", error.message)),
+        }
     }
 
     pub(super) fn former_children(&mut self) -> Result<()> {

@@ -21,7 +21,7 @@ impl Check<'_> {
                     let root = prepared.locks_root.then(keys::freeze_intent);
                     expected_intents.extend(intents.chain(root).map(|key| (key, txn)));
                 }
-                Some(Transaction::Frozen(_)) => {
+                Some(Transaction::Frozen(_) | Transaction::FrozenForSnapshot(_)) => {
                     expected_intents.insert(keys::freeze_intent(), txn);
                 }
                 Some(

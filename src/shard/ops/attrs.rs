@@ -122,7 +122,7 @@ pub(crate) fn change_dir(
 
 /// Finds a file or directory whose attributes this shard stores. The shard's root has no location.
 /// A junction is redirected, because its attributes are in the child shard.
-fn find_subject(
+pub(crate) fn find_subject(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     path: &DfsPath,

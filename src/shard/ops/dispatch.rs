@@ -8,7 +8,7 @@ use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_attached;
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::{Invalid, Reason, Result};
 use dfs_proto::{Op, OpOutput, OpResult};
 
 /// Runs one operation within this shard.
@@ -63,6 +63,8 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             let output = dispatch(batch, &caller, op)?;
             posix::describe(batch, &caller, op, output)
         }
+        // It needs its request, so `move_across::run_op` runs it. It cannot be wrapped or prepared.
+        Op::Snapshot(_) => reject(Reason::Invalid(Invalid::Snapshot)),
         Op::Skip => reject(Reason::WrongShard),
     }
 }

@@ -14,6 +14,7 @@
 //! - `posix`: the ids that a mount expects, and the attributes in its results.
 //! - `remove`: removes and undeletes entries.
 //! - `rename`: renames and exchanges entries within the shard.
+//! - `snapshots`: creates and removes directory snapshots, and their schedules.
 //! - `path_limits`: keeps the paths in a moved directory within their limits.
 //! - `move_across`: runs a request with what other shards have prepared; renames between shards.
 
@@ -31,5 +32,6 @@ pub(crate) mod pins;
 pub(crate) mod posix;
 pub(crate) mod remove;
 pub(crate) mod rename;
+pub(crate) mod snapshots;
 pub(crate) mod uploads;
 pub(crate) mod write;

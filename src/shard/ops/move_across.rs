@@ -4,7 +4,7 @@
 use crate::ops::rename::{
     authorize_source, check_source, find_source, resolve_source, validate_paths, validate_target,
 };
-use crate::ops::{access, dispatch, leases, path_limits, posix};
+use crate::ops::{access, dispatch, leases, path_limits, posix, snapshots};
 use crate::schema::command::Request;
 use crate::schema::cross_shard::{Incoming, Move, Reattachment, Role};
 use crate::schema::history::{Moved, OtherEnd};
@@ -45,6 +45,9 @@ pub(crate) fn run_op(
     index: usize,
 ) -> Result<OpResult> {
     let op = &request.mutation.ops[index];
+    if let Op::Snapshot(op) = op {
+        return snapshots::request::run(batch, caller, request, op);
+    }
     match request.cross_shard.role(index) {
         None => run_part(batch, caller, op, None),
         Some(Role::Remote(result)) => Ok(*result),

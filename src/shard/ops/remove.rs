@@ -35,6 +35,7 @@ pub(crate) fn remove(
         (Kind::Dir, Removal::File) => return reject(Reason::IsDir),
         (Kind::Dir, Removal::Tree) => {
             access::remove_tree(batch, caller, &found.entry)?;
+            junctions::ensure_no_snapshots(batch, &found.entry)?;
             junctions::before_change(batch, &found.entry)?;
         }
         (Kind::Dir, _) => before_rmdir(batch, &found.entry)?,
@@ -70,7 +71,10 @@ pub(crate) fn before_rmdir(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepRes
     junctions::before_change(batch, entry)?;
     match *entry {
         Entry::File { .. } => Ok(()),
-        Entry::Junction { shard, .. } => junctions::require_empty(batch, shard),
+        Entry::Junction { shard, .. } => {
+            junctions::ensure_no_snapshots(batch, entry)?;
+            junctions::require_empty(batch, shard)
+        }
         Entry::Dir { inode, .. } => match batch.dir(inode)?.stats.entries {
             0 => Ok(()),
             entries => reject(Reason::NotEmpty { entries }),

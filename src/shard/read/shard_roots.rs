@@ -2,20 +2,36 @@
 
 use crate::read::metered::Metered;
 use crate::read::paths::UserView;
+use crate::read::records::header;
 use crate::schema::keys;
 use crate::schema::reject::corrupt_record;
 use crate::state::junctions;
 use crate::state::permission::{READ, SEARCH};
+use crate::state::snapshots::home;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, GroupId};
-use dfs_proto::ShardRootsPage;
+use dfs_proto::{DirSnapshots, ShardRootsPage};
 
 /// Child shards that one page looks at. With the longest paths, the page has 1 MiB.
 const SCANNED_SHARDS_MAX: usize = 256;
 
 impl UserView<'_> {
+    /// Returns the snapshots, schedules and recorded copies of a directory. Only a shard's root has any.
+    ///
+    /// # Errors
+    /// As for a listing of the directory.
+    pub fn dir_snapshots(&self, dir: &DfsPath) -> Result<DirSnapshots> {
+        let (inode, record, user) = self.readable_dir(dir)?;
+        if inode != header(self.view)?.root {
+            return Ok(DirSnapshots::default());
+        }
+        user.search(&record.attrs, dir.depth())
+            .map_err(|why| why.at(dir))?;
+        home::listing(self.view)
+    }
+
     /// Returns a page of the shard roots that the user would find by listing `top` recursively.
     ///
     /// # Errors

@@ -21,13 +21,16 @@ pub struct CrossShard {
     /// The [`Reattachment::digest`] of the child shards that were frozen for this shard's operations.
     pub reattachments: u64,
     /// Child shards that an operation needs empty, but that were found to have this many entries.
-    /// [`CrossShard::HAS_LOCKS`] instead of a number marks one that must keep its path.
+    /// [`CrossShard::HAS_LOCKS`] instead of a number marks one that must keep its path, and
+    /// [`CrossShard::HAS_SNAPSHOTS`] one that must not be removed.
     pub not_empty: BTreeMap<GroupId, u64>,
 }
 
 impl CrossShard {
     /// In `not_empty`: a lock is held in the shard, or in one below it.
     pub const HAS_LOCKS: u64 = u64::MAX;
+    /// In `not_empty`: the root of the shard, or of one below it, has snapshots or schedules.
+    pub const HAS_SNAPSHOTS: u64 = u64::MAX - 1;
 
     /// Returns the role of the operation at `index`, unless this shard executes it alone.
     pub fn role(&self, index: usize) -> Option<&Role> {

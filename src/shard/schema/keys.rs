@@ -53,6 +53,8 @@
 //! | 52 | leases of a user | uid u32 | their number | divided |
 //! | 53 | snapshots | snapshot u64 | `SnapshotRow` | copied |
 //! | 54 | snapshots by age | inverted shard time u64, inverted sequence u64 | empty | copied |
+//! | 58 | snapshot home | 00, name | `DirSnapshot` | stays in the parent |
+//! | 58 | snapshot home | 01 | `HomeRecord` | stays in the parent |
 
 use crate::schema::reject::corrupt_record;
 use bytes::Bytes;
@@ -94,6 +96,7 @@ pub const RANGE_LOCKS: u8 = 0x51;
 pub const LEASE_COUNTS: u8 = 0x52;
 pub const SNAPSHOTS: u8 = 0x53;
 pub const SNAPSHOTS_BY_AGE: u8 = 0x54;
+pub const SNAPSHOT_HOME: u8 = 0x58;
 
 /// The prefixes of the two parts of the junction log.
 pub const OWN_JUNCTIONS: [u8; 2] = [JUNCTION_LOG, 0];

@@ -9,6 +9,7 @@
 //! - [`records`], [`txn_record`], [`leases`]: the values in those tables.
 //! - [`history`]: the suffix of a change row, and the rows of the junction log.
 //! - [`snapshots`]: what each shard of a directory snapshot stores.
+//! - [`snapshot_home`]: what only its home shard stores, and the tasks on snapshots.
 //! - `version`: the supported state machine versions.
 //! - `reject`: rejections, and errors for corrupt records.
 
@@ -21,6 +22,7 @@ pub mod multipart;
 pub mod payload;
 pub mod records;
 pub(crate) mod reject;
+pub mod snapshot_home;
 pub mod snapshots;
 pub mod steps;
 pub mod txn_record;

@@ -4,6 +4,7 @@
 use crate::schema::cross_shard::{Move, Participant, Reattachment, Staging};
 use crate::schema::payload::{ChildJunction, Piece, SessionSlots};
 use crate::schema::records::{IdRange, ParentLink};
+use crate::schema::snapshot_home::{SnapshotTask, SnapshotTotals};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, PARTICIPANTS_MAX, REQUEST_TOKENS_MAX};
@@ -96,6 +97,14 @@ pub enum TxnStep {
     /// `Freeze`, for a merge of a shard that has locks. They keep their paths, so they are no reason
     /// to reject it.
     FreezeForMerge(Box<Freeze>),
+    /// Work on directory snapshots. Since state machine version 7.
+    Snapshot(Box<SnapshotTask>),
+}
+
+impl From<SnapshotTask> for TxnStep {
+    fn from(task: SnapshotTask) -> TxnStep {
+        TxnStep::Snapshot(Box::new(task))
+    }
 }
 
 impl TxnStep {
@@ -216,4 +225,10 @@ pub enum TxnOutput {
         children: Vec<ChildJunction>,
     },
     Resolved(Decision),
+    /// Like `Frozen`, with what the shard adds to the snapshot.
+    FrozenForSnapshot {
+        participant: Participant,
+        children: Vec<GroupId>,
+        totals: SnapshotTotals,
+    },
 }

@@ -3,6 +3,7 @@
 
 use crate::schema::cross_shard::Move;
 use crate::schema::records::{IdRange, ParentLink};
+use crate::schema::snapshot_home::PendingSnapshot;
 use crate::schema::steps::{Decision, Principal};
 use dfs_core::types::{GroupId, Inode, Name, ShardTime, Timestamp, Uid};
 use dfs_proto::{Op, RequestId};
@@ -22,6 +23,8 @@ pub enum Transaction {
     /// A child shard whose junction was exported. This shard keeps reporting it to scans over
     /// all shards for [`EXPORT_RETENTION_MS`].
     JunctionExported { shard: GroupId, at: ShardTime },
+    /// Participant: the entire shard is frozen for a directory snapshot.
+    FrozenForSnapshot(PendingSnapshot),
 }
 
 /// How long a shard retains what it has exported, in shard time. Longer than any scan over all
@@ -34,6 +37,7 @@ impl Transaction {
         match self {
             Transaction::Prepared(Prepared { coordinator, .. })
             | Transaction::Frozen(Frozen { coordinator, .. }) => Some(*coordinator),
+            Transaction::FrozenForSnapshot(pending) => Some(pending.row.home),
             Transaction::Committed(committed) => Some(committed.participant),
             Transaction::Aborted { .. } | Transaction::JunctionExported { .. } => None,
         }

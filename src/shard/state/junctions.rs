@@ -6,7 +6,7 @@
 //! at the start. The request commits only if exactly those shards are frozen for exactly that
 //! change.
 
-use crate::schema::cross_shard::Reattachment;
+use crate::schema::cross_shard::{CrossShard, Reattachment};
 use crate::schema::keys;
 use crate::schema::payload::ChildJunction;
 use crate::schema::records::{
@@ -53,6 +53,27 @@ pub(crate) fn require_empty(batch: &mut WriteBatch<'_>, shard: GroupId) -> StepR
         return reject(Reason::NotEmpty { entries });
     }
     batch.reattachment_log.assumed_empty.insert(shard);
+    Ok(())
+}
+
+/// Rejects the removal of an entry if a shard at or below it has refused its freeze because of its
+/// snapshots. Reads nothing unless some shard has.
+pub(crate) fn ensure_no_snapshots(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepResult<()> {
+    let mut refused = batch.reattachment_log.not_empty.clone();
+    refused.retain(|_, marker| *marker == CrossShard::HAS_SNAPSHOTS);
+    let has_snapshots = match *entry {
+        Entry::Junction { shard, .. } => refused.contains_key(&shard),
+        Entry::Dir { inode, .. } if !refused.is_empty() => {
+            let children = children_under(batch, inode)?;
+            children
+                .iter()
+                .any(|child| refused.contains_key(&child.shard))
+        }
+        Entry::Dir { .. } | Entry::File { .. } => false,
+    };
+    if has_snapshots {
+        return reject(Reason::HasSnapshots);
+    }
     Ok(())
 }
 

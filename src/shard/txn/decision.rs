@@ -11,7 +11,7 @@ use crate::state::intents::ensure_attached;
 use crate::state::transactions::find_transaction;
 use crate::state::write_batch::WriteBatch;
 use crate::transfer::{import, staging};
-use crate::txn::{freeze, prepare, recovery};
+use crate::txn::{freeze, prepare, recovery, snapshot};
 use dfs_core::error::Result;
 use dfs_core::types::{ShardTime, Timestamp, TxnId};
 use dfs_proto::Rejection;
@@ -34,6 +34,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, step: &TxnStep, wall: Timestamp) -> Step
         }
         TxnStep::Freeze(request) => return freeze::freeze(batch, request, false),
         TxnStep::FreezeForMerge(request) => return freeze::freeze(batch, request, true),
+        TxnStep::Snapshot(task) => return snapshot::apply(batch, task, wall),
         TxnStep::Resolve(txn) => return Ok(TxnOutput::Resolved(resolve(batch, *txn)?)),
         TxnStep::Discard(staged) => staging::discard(batch, *staged)?,
         TxnStep::AdoptSlots(slots) => {
@@ -64,6 +65,9 @@ fn finish(
     match find_transaction(batch, txn)? {
         Some(Transaction::Prepared(prepared)) => prepare::finish(batch, &prepared, commit_id)?,
         Some(Transaction::Frozen(frozen)) => freeze::finish(batch, frozen, commit_id, wall)?,
+        Some(Transaction::FrozenForSnapshot(pending)) => {
+            snapshot::finish(batch, pending, commit_id)
+        }
         _ => return Ok(()),
     }
     batch.delete(keys::transaction(txn));
@@ -98,6 +102,9 @@ pub fn is_expired(row: &Transaction, now: ShardTime) -> bool {
     match row {
         Transaction::Aborted { at } => now.since(*at) > 2 * CHUNK_PIN_MS,
         Transaction::JunctionExported { at, .. } => now.since(*at) > EXPORT_RETENTION_MS,
-        Transaction::Prepared(_) | Transaction::Frozen(_) | Transaction::Committed(_) => false,
+        Transaction::Prepared(_)
+        | Transaction::Frozen(_)
+        | Transaction::FrozenForSnapshot(_)
+        | Transaction::Committed(_) => false,
     }
 }

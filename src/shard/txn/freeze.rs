@@ -12,6 +12,7 @@
 //! 3. A shard with prepared operations is not frozen, so it cannot end up attached below itself. A
 //!    shard is not removed while a participant may still ask it for a decision.
 //! 4. A shard in which a lock is held keeps its path.
+//! 5. A shard whose root has snapshots or schedules is neither removed nor merged.
 //!
 //! # Removed shards
 //! A shard that was removed with an ancestor directory has no path and serves no requests until it
@@ -32,6 +33,7 @@ use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{AttachState, REMOVED_TXN, attach_state, ensure_no_intent_below};
 use crate::state::junctions::{add_former_child, attached_children, children_under};
 use crate::state::leases::locks;
+use crate::state::snapshots::home;
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
@@ -60,6 +62,9 @@ pub(super) fn freeze(
     let entries = batch.dir(root)?.stats.entries;
     if reattachment.require_empty && entries > 0 {
         return reject(Reason::NotEmpty { entries });
+    }
+    if reattachment.to.is_none() && batch.header().has_snapshots() && home::is_protected(batch)? {
+        return reject(Reason::HasSnapshots);
     }
     ensure_no_intent_below(batch, root)?;
     if reattachment.to.is_none() && !commits(batch)?.is_empty() {

@@ -18,7 +18,7 @@
 //! 2. The parent returns the same reply for every request that the child has executed, and never
 //!    executes a request whose reply the child may have dropped.
 //! 3. A shard that is merged has no child shards, no uploads, no transaction in doubt, and no
-//!    forwarding record that a holder of advisory locks may still need.
+//!    forwarding record that a holder of advisory locks may still need. It is no home shard.
 
 use crate::ops::rename::resolve_source;
 use crate::read;
@@ -35,6 +35,7 @@ use crate::state::changelog::junction_log;
 use crate::state::intents::ensure_attached;
 use crate::state::leases::ranges;
 use crate::state::resolve::{EntryLocation, StoredEntry};
+use crate::state::snapshots::home;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, evicted, junctions, transactions};
 use crate::transfer::export::{self, Cursor, TreeLimits};
@@ -109,6 +110,8 @@ pub(super) fn export_tree(
     let header = read::header(view)?;
     if has_children(view)? {
         return reject(Reason::HasChildShards);
+    } else if home::is_home(view)? {
+        return reject(Reason::HasSnapshots);
     } else if evicted::has_marks(view, header.time)? {
         return reject(Reason::HasEvictedSlots);
     } else if cursor == Cursor::default() && ranges::has_moved_out(view, header.time)? {

@@ -29,6 +29,7 @@
 //!
 //! [`split`] and [`merge`] create and remove shard boundaries, and [`query`] serves the reads of a
 //! coordinator. [`lookup`] finds the replies to earlier requests, wherever their shards are by now.
+//! [`snapshot`] freezes shards for a directory snapshot.
 //! After a lost quorum, [`survey`] reports what shards must agree on, and [`recovery`] repairs it.
 
 mod decision;
@@ -38,6 +39,7 @@ pub mod merge;
 mod prepare;
 pub mod query;
 pub mod recovery;
+pub mod snapshot;
 pub mod split;
 pub mod survey;
 pub mod trial;

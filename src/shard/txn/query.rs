@@ -18,12 +18,13 @@ use crate::state::write_batch::WriteBatch;
 use crate::transfer::export::{self, Cursor, TreeLimits};
 use crate::txn::lookup::{self, Lookup, ShardLookup};
 use crate::txn::merge;
+use crate::txn::snapshot::{self, SnapshotState};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::MOVED_NAMES_MAX;
 use dfs_core::types::{
-    DfsPath, DirOrigin, Inode, Kind, RecursiveStats, Replacement, Revision, ShardTime, Timestamp,
-    TxnId,
+    DfsPath, DirOrigin, Inode, Kind, RecursiveStats, Replacement, Revision, ShardTime, SnapshotId,
+    Timestamp, TxnId,
 };
 use dfs_proto::Rejection;
 use dfs_store::KeyspaceRead;
@@ -53,7 +54,7 @@ pub enum Query {
     },
     /// Its session slots, from a key on; `None`: from the first.
     MergeSlots { txn: TxnId, from: Option<Bytes> },
-    /// Whether a reader has a pin in the shard.
+    /// Whether the shard must not be destroyed: it has a reader's pin or a snapshot row.
     HasPins,
     /// Like `MergeSlots`, of a removed shard that is about to be destroyed.
     LastSlots { from: Option<Bytes> },
@@ -93,6 +94,10 @@ pub enum Query {
         user: Principal,
         paths: Vec<DfsPath>,
     },
+    /// The shard's part in snapshots. This query and the next need feature level 0.24.
+    SnapshotState,
+    /// Which of these snapshots their home shard has removed.
+    RemovedSnapshots(Vec<SnapshotId>),
 }
 
 /// The response to the [`Query`] of the same name.
@@ -125,6 +130,8 @@ pub enum Response {
         id: u64,
         paths: Vec<DfsPath>,
     },
+    SnapshotState(SnapshotState),
+    RemovedSnapshots(Vec<SnapshotId>),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -217,7 +224,16 @@ pub fn respond(
             let due = batch.dir(batch.header().root)?.subtree_fields().trash_due;
             Ok(Response::TrashLeft(due.since(now)))
         }
-        Query::HasPins => Ok(Response::HasPins(read::has_live_pins(view, now)?)),
+        Query::HasPins => {
+            let has_snapshot_rows = batch.header().snapshot_summary().newest > 0;
+            Ok(Response::HasPins(
+                has_snapshot_rows || read::has_live_pins(view, now)?,
+            ))
+        }
+        Query::SnapshotState => Ok(Response::SnapshotState(snapshot::state(view)?)),
+        Query::RemovedSnapshots(asked) => {
+            Ok(Response::RemovedSnapshots(snapshot::removed(view, asked)?))
+        }
         // No other shard could tell which slots this one has evicted.
         Query::LastSlots { .. } if evicted::has_marks(view, now)? => {
             reject(Reason::HasEvictedSlots)

@@ -137,6 +137,10 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     if Reattachment::digest(&handed_over) != request.reattachments {
         return reject(Reason::PreparationOutdated);
     }
+    // Snapshots tell the age of a record by its id, so the child must not issue lower ones.
+    if batch.header().has_snapshots() && request.new.ids.next < batch.header().ids.next {
+        return reject(Reason::PreparationOutdated);
+    }
     transactions::commit(batch, &request.frozen, None)?;
     let mut records = Vec::new();
     for (child, row) in junctions::child_rows_below(batch, inode)? {

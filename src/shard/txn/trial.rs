@@ -162,6 +162,7 @@ pub fn reattached_paths(op: &Op) -> Vec<&DfsPath> {
         | Op::Abort(_)
         | Op::Check { .. }
         | Op::Lease(_)
+        | Op::Snapshot(_)
         | Op::Skip => Vec::new(),
     }
 }

@@ -314,6 +314,11 @@ impl Group {
         self.import_lock.read().await
     }
 
+    /// Waits until the imports that have begun are prepared or rejected.
+    pub async fn wait_for_imports(&self) {
+        drop(self.import_lock.write().await);
+    }
+
     /// Returns the results that the shard has cached for exactly this request, using a linearizable
     /// read.
     pub async fn cached_reply(&self, request: &Request) -> Result<Option<Vec<OpResult>>> {

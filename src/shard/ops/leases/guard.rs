@@ -146,7 +146,12 @@ fn check(
         },
         Op::Posix { op, .. } => check(batch, caller, op, half),
         // An upload is invisible until its write.
-        Op::Stage { .. } | Op::Abort(_) | Op::Check { .. } | Op::Lease(_) | Op::Skip => Ok(()),
+        Op::Stage { .. }
+        | Op::Abort(_)
+        | Op::Check { .. }
+        | Op::Lease(_)
+        | Op::Snapshot(_)
+        | Op::Skip => Ok(()),
     }
 }
 

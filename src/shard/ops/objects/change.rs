@@ -196,6 +196,7 @@ fn delete_bucket(
         Entry::Dir { inode, .. } => batch.dir(*inode)?.stats.visible_entries(),
         Entry::Junction { .. } => 0,
     };
+    junctions::ensure_no_snapshots(batch, &found.entry)?;
     let entries = own.saturating_add(paths::known_entries_in_shards(batch, &found.entry)?);
     if entries > 0 {
         return reject(Reason::NotEmpty { entries });

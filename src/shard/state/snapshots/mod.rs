@@ -1,10 +1,12 @@
 //! What a shard keeps for the directory snapshots that cover it. The write batch saves history.
 //!
 //! - `table`: the shard's snapshot rows.
+//! - [`home`]: the names and schedules, which only the home shard has.
 //! - `history`: reads entries and directory records as of a snapshot.
 //! - `retained`: keeps the pages and blobs that only snapshots need.
 
 mod history;
+pub mod home;
 pub(crate) mod retained;
 mod table;
 

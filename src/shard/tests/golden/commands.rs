@@ -1,6 +1,7 @@
 //! The log entries, and the records of cross-shard transactions.
 
 use super::records::{IDS, dir, former_child, link, page, slot_row};
+use super::snapshot_home;
 use super::values::{PAGE, extensions, file, name, time};
 use super::{golden, golden_by_version, golden_grown, golden_variants, leases};
 use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
@@ -231,6 +232,7 @@ fn step_encoding_is_stable() {
         TxnStep::Recover(Box::new(RecoveryStep::Detach(GroupId(5)))),
         TxnStep::PrepareWithTokens(Box::new(prepare), vec![leases::token()]),
         TxnStep::FreezeForMerge(Box::new(freeze)),
+        snapshot_home::step(),
     ];
     let recovery_steps = vec![
         RecoveryStep::Raise {
@@ -251,7 +253,7 @@ fn step_encoding_is_stable() {
         RecoveryStep::SalvageImports(TxnId(6)),
     ];
     golden_variants("recovery-steps", recovery_steps);
-    golden_grown("steps", 9, steps);
+    golden_by_version("steps", [9, 11, 11, 11, 11, 11], steps);
     golden_variants("decisions", vec![Decision::Abort, COMMIT]);
     golden_variants(
         "roles",
@@ -342,6 +344,7 @@ fn transaction_encoding_is_stable() {
         Transaction::Committed(committed),
         Transaction::Aborted { at },
         Transaction::JunctionExported { shard, at },
+        snapshot_home::transaction(),
     ];
-    golden_variants("transactions", records);
+    golden_by_version("transactions", [5; 6], records);
 }

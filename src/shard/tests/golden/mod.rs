@@ -12,6 +12,7 @@ mod ops;
 mod posix;
 mod records;
 mod snapshot_history;
+mod snapshot_home;
 mod snapshot_ops;
 mod values;
 

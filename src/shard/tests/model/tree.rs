@@ -147,7 +147,12 @@ impl Model {
                 path, precondition, ..
             } => writable(self.place(path)?.node(), *precondition),
             Op::Stage { .. } | Op::Abort(_) => Ok(()),
-            Op::Skip | Op::Object(_) | Op::Multipart(_) | Op::Lease(_) | Op::Posix { .. } => {
+            Op::Skip
+            | Op::Object(_)
+            | Op::Snapshot(_)
+            | Op::Multipart(_)
+            | Op::Lease(_)
+            | Op::Posix { .. } => {
                 unreachable!("no step has this operation")
             }
             Op::Remove {
