@@ -20,6 +20,7 @@
 //! | `change::multipart` | the listings of multipart uploads and their parts |
 //! | `change::snapshot` | the operations on snapshots and schedules, and their listing |
 //! | `read::info`, `read::ticket` | the data in those responses, and the tickets for chunk access |
+//! | `read::in_snapshot` | which snapshot a response comes from |
 //! | `read::scan` | the keys of a bucket in S3's order |
 //! | `read::validator`, `read::subtree` | the tags with which a client validates cached attributes and entire subtrees |
 //! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
@@ -100,6 +101,7 @@ pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
     PeerResponse, RaftMessage, SearchStep,
 };
+pub use read::in_snapshot::{InSnapshot, snapshot_of};
 pub use read::info::{
     Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
     GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Page, Resolved,

@@ -1,6 +1,6 @@
 //! Names and absolute paths, validated once on input.
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Reason, Result};
 use crate::limits::{DEPTH_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX, SNAPSHOTS_NAME};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -176,6 +176,17 @@ impl DfsPath {
     /// Returns whether this path is `DIR/.snap` or below it. Nothing there can be changed.
     pub fn is_snapshot_path(&self) -> bool {
         self.0.contains(SNAPSHOTS_NAME) && components(&self.0).any(|part| part == SNAPSHOTS_NAME)
+    }
+
+    /// Checks that a change may name this path.
+    ///
+    /// # Errors
+    /// `Reason::SnapshotReadOnly` at or below `.snap`.
+    pub fn ensure_live(&self) -> Result<()> {
+        if self.is_snapshot_path() {
+            return Err(Reason::SnapshotReadOnly.at(self));
+        }
+        Ok(())
     }
 
     /// Splits this path at its first `.snap`; `None` if it has none.

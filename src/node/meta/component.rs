@@ -6,7 +6,10 @@ use crate::meta::lock_waiters::LockWaiters;
 use crate::meta::turns::Turns;
 use crate::replica::manager::Replicas;
 use crate::txn::coordinator::Coordinator;
+use dfs_core::types::{GroupId, SnapshotId};
 use dfs_env::Env;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
@@ -23,6 +26,8 @@ pub(crate) struct Meta {
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) lock_waiters: LockWaiters,
     pub(super) turns: Turns,
+    /// The shards in which searches have found records of snapshots, by their ids. Only hints.
+    pub(super) snapshot_records: Mutex<BTreeMap<(SnapshotId, u64), GroupId>>,
     pub(super) user_watches: Semaphore,
     pub(super) admin_watches: Semaphore,
 }
@@ -43,6 +48,7 @@ impl Meta {
             coordinator,
             lock_waiters: LockWaiters::default(),
             turns: Turns::default(),
+            snapshot_records: Mutex::default(),
             user_watches: Semaphore::new(WATCHES_MAX),
             admin_watches: Semaphore::new(WATCHES_MAX),
         })

@@ -10,23 +10,23 @@ use crate::cluster::tickets::Signer;
 use crate::meta::component::Meta;
 use crate::meta::locate::addresses_of;
 use crate::meta::read::paths_in_one_read;
+use crate::meta::snapshot_reads::unexpected_answer;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PAGE_BYTES_MAX;
-use dfs_core::types::{Content, DfsPath, Extent, FileVersion, Pages, PinId, ReadLevel};
+use dfs_core::types::{DfsPath, Extent, FileVersion, Pages, PinId, ReadLevel};
 use dfs_proto::{
     ClientResponse, ExtentPage, LocatedExtent, ReadTicket, Resolved, VersionRef, call,
 };
+use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
 use dfs_shard::read::{self, ResolvedContent, UserView};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Page, PageIndex, decode};
 use dfs_store::KeyspaceRead;
 use serde::de::DeserializeOwned;
 
-/// Approximate size in a response of a file's attributes, and of a located extent without its
-/// inline bytes.
-const FILE_BYTES: usize = 256;
-const EXTENT_BYTES: usize = 96;
+/// Approximate size of an error in a response, without its path.
+const ERROR_BYTES: usize = 256;
 
 /// A path with the version to open; `None`: the current one.
 type Wanted = (DfsPath, Option<FileVersion>);
@@ -37,21 +37,11 @@ impl Meta {
     pub(crate) async fn resolve(
         &self,
         caller: &Caller,
-        mut files: Vec<Wanted>,
+        files: Vec<Wanted>,
         level: ReadLevel,
         as_owner: bool,
     ) -> Result<ClientResponse> {
-        files.truncate(paths_in_one_read(files.iter().map(|(path, _)| path)));
-        let Some((first, _)) = files.first() else {
-            return Ok(ClientResponse::Resolved(Vec::new()));
-        };
-        let shard = self.shard_to_read(first, level)?;
-        (shard.load).record(files.len() as u64, |at| files[at as usize].0.parent());
-        let user = caller.principal();
-        let read = move |view: &dyn KeyspaceRead| {
-            resolve_first(UserView::new(view, &user), &files, as_owner)
-        };
-        let found = shard.read_names(level, read).await?;
+        let found = self.read_contents(caller, files, level, as_owner).await?;
         let signer = self.cluster.signer(caller.uid);
         let mut opened = Vec::with_capacity(found.len());
         for content in found {
@@ -71,6 +61,45 @@ impl Meta {
             });
         }
         Ok(ClientResponse::Resolved(opened))
+    }
+
+    /// Like [`Self::resolve`], without proofs and tickets. The files that it opens are all live, or
+    /// all in snapshots.
+    pub(crate) async fn read_contents(
+        &self,
+        caller: &Caller,
+        mut files: Vec<Wanted>,
+        level: ReadLevel,
+        as_owner: bool,
+    ) -> Result<Vec<Result<ResolvedContent>>> {
+        let Some((first, _)) = files.first() else {
+            return Ok(Vec::new());
+        };
+        let in_snapshot = first.is_snapshot_path();
+        let count = paths_in_one_read(
+            files
+                .iter()
+                .map(|(path, _)| path)
+                .take_while(|path| path.is_snapshot_path() == in_snapshot),
+        );
+        files.truncate(count);
+        if in_snapshot {
+            let read = |(path, version)| (path, SnapshotQuery::Resolve { version, as_owner });
+            let reads = files.into_iter().map(read).collect();
+            let answers = self.read_snapshots(caller, reads, level).await?;
+            let contents = answers.into_iter().map(|answer| match answer? {
+                SnapshotAnswer::Resolve(content) => Ok(*content),
+                _ => Err(unexpected_answer()),
+            });
+            return Ok(contents.collect());
+        }
+        let shard = self.shard_to_read(&files[0].0, level)?;
+        (shard.load).record(files.len() as u64, |at| files[at as usize].0.parent());
+        let user = caller.principal();
+        let read = move |view: &dyn KeyspaceRead| {
+            resolve_first(UserView::new(view, &user), &files, as_owner)
+        };
+        shard.read_names(level, read).await
     }
 
     /// Returns the page of a version that contains an offset. Its proofs expire with the ticket.
@@ -196,25 +225,14 @@ fn resolve_first(
             Err(error) if error.code == Code::Busy => break,
             content => content,
         };
-        bytes += FILE_BYTES + content.as_ref().map_or(path.as_str().len(), content_bytes);
+        bytes += match &content {
+            Ok(content) => content.response_bytes(),
+            Err(_) => ERROR_BYTES + path.as_str().len(),
+        };
         found.push(content);
         if bytes >= PAGE_BYTES_MAX {
             break;
         }
     }
     Ok(found)
-}
-
-/// Returns about how many bytes a file's extents and extended attributes take in a response.
-fn content_bytes(content: &ResolvedContent) -> usize {
-    let extents = content.extents.iter().map(|extent| match extent {
-        Extent::Inline(data) => data.len(),
-        Extent::Hole(_) | Extent::Chunk(_) => EXTENT_BYTES,
-    });
-    let special = match content.file.content {
-        Content::Special(_) => content.file.size as usize,
-        _ => 0,
-    };
-    let renewal = (content.open.as_ref()).map_or(0, |open| FILE_BYTES + open.path.as_str().len());
-    extents.sum::<usize>() + special + renewal + content.xattrs.bytes()
 }

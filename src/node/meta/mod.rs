@@ -5,6 +5,7 @@
 //! - `validate`: the checks before a mutation; `embedded`: turns its embedded content into chunks.
 //! - `division`: the parts of a costly mutation; `turns`: one at a time for each user.
 //! - `content`: opens file versions, and serves their extents and pins by ticket.
+//! - `snapshot_reads`: carries the reads below `.snap` from shard to shard.
 //! - `renewal`: renews those tickets, after checking the permissions again.
 //! - `search`: finds an entry that was renamed, for a mount.
 //! - `origin`: finds records by id, in whichever shard splits have left them.
@@ -28,6 +29,7 @@ mod origin;
 mod read;
 mod renewal;
 mod search;
+mod snapshot_reads;
 pub(crate) mod sweep;
 mod turns;
 mod unfinished;

@@ -3,11 +3,13 @@
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
+use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::READ_NAMES_MAX;
 use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
-use dfs_proto::{ClientResponse, ScanRequest};
+use dfs_proto::{ClientResponse, EntryInfo, ScanRequest};
+use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
 use dfs_shard::read::{ListQuery, Listing, TrashListing, UserView};
 use dfs_store::KeyspaceRead;
 use std::sync::Arc;
@@ -49,6 +51,10 @@ impl Meta {
         path: DfsPath,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
+        if path.is_snapshot_path() {
+            let query = SnapshotQuery::Stat;
+            return self.read_snapshot(caller, path, query, level).await;
+        }
         let shard = self.shard_to_read(&path, level)?;
         shard.load.record(1, |_| path.parent());
         let user = caller.principal();
@@ -65,12 +71,28 @@ impl Meta {
         mut paths: Vec<DfsPath>,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
-        let shard = match paths.first() {
-            Some(first) => self.shard_to_read(first, level)?,
-            None => return Ok(ClientResponse::StatMany(Vec::new())),
-        };
         let requested = paths.len();
         paths.truncate(paths_in_one_read(paths.iter()));
+        let mut results = match paths.first().map(DfsPath::is_snapshot_path) {
+            None => Vec::new(),
+            Some(true) => self.stat_in_snapshots(caller, paths, level).await?,
+            Some(false) => self.stat_live(caller, paths, level).await?,
+        };
+        results.resize_with(requested, || {
+            let why = format!("one request resolves at most {READ_NAMES_MAX} names");
+            Err(Error::new(Code::Busy, why))
+        });
+        Ok(ClientResponse::StatMany(results))
+    }
+
+    /// A path below `.snap` gets `redirect`, so that the client asks for it again.
+    async fn stat_live(
+        &self,
+        caller: &Caller,
+        paths: Vec<DfsPath>,
+        level: ReadLevel,
+    ) -> Result<Vec<Result<EntryInfo>>> {
+        let shard = self.shard_to_read(&paths[0], level)?;
         (shard.load).record(paths.len() as u64, |at| paths[at as usize].parent());
         let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| {
@@ -78,16 +100,28 @@ impl Meta {
                 .iter()
                 .map(|path| match UserView::new(view, &user).stat(path) {
                     Err(error) if matches!(error.code, Code::Corrupt | Code::Busy) => Err(error),
+                    Err(_) if path.is_snapshot_path() => Ok(Err(Reason::WrongShard.at(path))),
                     response => Ok(response),
                 })
                 .collect()
         };
-        let mut results: Vec<_> = shard.read_names(level, read).await?;
-        results.resize_with(requested, || {
-            let why = format!("one request resolves at most {READ_NAMES_MAX} names");
-            Err(Error::new(Code::Busy, why))
+        shard.read_names(level, read).await
+    }
+
+    /// Stats one or more of the first paths. A live path gets `redirect`.
+    async fn stat_in_snapshots(
+        &self,
+        caller: &Caller,
+        paths: Vec<DfsPath>,
+        level: ReadLevel,
+    ) -> Result<Vec<Result<EntryInfo>>> {
+        let reads = Vec::from_iter(paths.into_iter().map(|path| (path, SnapshotQuery::Stat)));
+        let answers = self.read_snapshots(caller, reads, level).await?;
+        let infos = answers.into_iter().map(|answer| match answer? {
+            SnapshotAnswer::Stat(info) => Ok(*info),
+            _ => Err(unexpected_answer()),
         });
-        Ok(ClientResponse::StatMany(results))
+        Ok(infos.collect())
     }
 
     /// Returns one page of a directory, unless it still has the `known` tag.
@@ -102,6 +136,21 @@ impl Meta {
         known: Option<DirTag>,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
+        if path.is_snapshot_path() {
+            let query = SnapshotQuery::List {
+                after,
+                limit,
+                attrs,
+            };
+            return Ok(
+                match self.read_snapshot(caller, path, query, level).await? {
+                    ClientResponse::List { dir, .. } if known == Some(dir) => {
+                        ClientResponse::NotModified
+                    }
+                    page => page,
+                },
+            );
+        }
         let shard = self.shard_to_read(&path, level)?;
         shard.load.record(1, |_| Some(path.clone()));
         let user = caller.principal();
@@ -148,6 +197,10 @@ impl Meta {
         path: DfsPath,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
+        if path.is_snapshot_path() {
+            let query = SnapshotQuery::Xattrs;
+            return self.read_snapshot(caller, path, query, level).await;
+        }
         let found = self.read_at(caller, path, level, |view, path| view.xattrs(path));
         found.await.map(ClientResponse::Xattrs)
     }
@@ -173,6 +226,10 @@ impl Meta {
         path: DfsPath,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
+        if path.is_snapshot_path() {
+            let query = SnapshotQuery::Policies;
+            return self.read_snapshot(caller, path, query, level).await;
+        }
         let found = self.read_at(caller, path, level, |view, path| view.policies(path));
         found.await.map(ClientResponse::Policy)
     }
@@ -184,6 +241,13 @@ impl Meta {
         path: DfsPath,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
+        if path.is_snapshot_path() {
+            let query = SnapshotQuery::Resolve {
+                version: None,
+                as_owner: false,
+            };
+            return self.read_snapshot(caller, path, query, level).await;
+        }
         let found = self.read_at(caller, path, level, |view, path| view.versions(path));
         found.await.map(ClientResponse::Versions)
     }
@@ -195,6 +259,11 @@ impl Meta {
         path: DfsPath,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
+        if path.is_snapshot_path() {
+            // A snapshot has no trash, but the errors are those of any listing.
+            self.list(caller, path, None, 1, false, None, level).await?;
+            return Ok(ClientResponse::Deleted(Vec::new()));
+        }
         let mut listing = TrashListing::default();
         loop {
             let step =

@@ -4,9 +4,10 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::origin::SHARD_TIMEOUT;
-use dfs_core::error::{Error, Reason, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, ReadLevel};
 use dfs_proto::{ClientResponse, OpenFile, ReadTicket, RenewalTicket};
+use dfs_shard::read::as_of::{ReadProgress, SnapshotAnswer};
 use dfs_shard::read::{self, Trace, Traced};
 use dfs_shard::schema::command::Principal;
 use dfs_shard::txn::query::{Query, Response};
@@ -36,8 +37,8 @@ impl Meta {
     /// Returns fresh tickets if the caller may still read an open file.
     ///
     /// # Errors
-    /// `Reason::ReadRevoked`, `Reason::OpenFileLost`, `Reason::BadProof`; `unavailable` if no
-    /// replica that has the file responds.
+    /// `Reason::ReadRevoked`, `Reason::OpenFileLost`, `Reason::NoSuchSnapshot`, `Reason::BadProof`;
+    /// `unavailable` if no replica that has the file responds.
     pub(crate) async fn renew_read(
         &self,
         caller: &Caller,
@@ -67,6 +68,7 @@ impl Meta {
             let shard = trace.shard().unwrap_or_else(by_path);
             let error = match self.trace_at_leader(shard, user, trace.clone()).await {
                 Ok(Traced::Allowed(file)) => return Ok(file),
+                Ok(Traced::InSnapshot(file, read)) => return self.reopen(user, file, *read).await,
                 Ok(Traced::Next(next)) => {
                     untried = untried.filter(|_| next.seeks_target());
                     trace = next;
@@ -91,6 +93,9 @@ impl Meta {
                 // A read from a minority goes on, by the permissions that a stale read would see.
                 Some(Reason::NoQuorum { .. }) => match self.trace_here(shard, user, trace).await {
                     Ok(Traced::Allowed(file)) => return Ok(file),
+                    Ok(Traced::InSnapshot(file, read)) => {
+                        return self.reopen(user, file, *read).await;
+                    }
                     Ok(Traced::Next(next)) => trace = next,
                     Err(stale) if stale.is(Reason::ReadRevoked) => return Err(stale),
                     Err(_) => return Err(error),
@@ -99,6 +104,23 @@ impl Meta {
             }
         }
         Err(Reason::OpenFileLost.into())
+    }
+
+    /// Finishes the read that opens a file of a snapshot again, and checks that it is the same.
+    async fn reopen(
+        &self,
+        user: &Principal,
+        file: OpenFile,
+        read: ReadProgress,
+    ) -> Result<OpenFile> {
+        let mut results = self.finish_snapshot_reads(user, vec![read]).await?;
+        match results.remove(0) {
+            Ok(SnapshotAnswer::Resolve(found)) if found.file.attrs.id == file.id => Ok(file),
+            Err(error) if error.code == Code::Denied => Err(Reason::ReadRevoked.into()),
+            Err(error) if error.is(Reason::SnapshotDamaged) => Err(error),
+            // Another snapshot may have taken the name.
+            _ => Err(Reason::NoSuchSnapshot.into()),
+        }
     }
 
     /// Returns all shards that this node has heard of, including merged and removed ones.

@@ -5,7 +5,7 @@ use crate::caller::Caller;
 use crate::meta::component::Meta;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, FileId};
-use dfs_proto::ClientResponse;
+use dfs_proto::{ClientResponse, Located};
 use dfs_shard::read::Search;
 use dfs_shard::txn::query::{Query, Response};
 
@@ -20,6 +20,10 @@ impl Meta {
         id: FileId,
         last_known: DfsPath,
     ) -> Result<ClientResponse> {
+        // A search would find the live entry, which has the same id.
+        if last_known.is_snapshot_path() {
+            return Ok(ClientResponse::Located(Located::Unknown));
+        }
         let _permit = caller.acquire_read_permit().await;
         let mut search = Search::new(id, last_known);
         while let Some(probe) = search.next_probe() {

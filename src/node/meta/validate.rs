@@ -8,8 +8,8 @@ use dfs_core::error::{Error, Invalid, Reason, Result};
 use dfs_core::limits::{
     MUTATION_BYTES_MAX, PATH_BYTES_MAX, REQUEST_EXTENTS_MAX, REQUEST_TOKENS_MAX, SESSION_SLOTS_MAX,
 };
-use dfs_core::types::Replacement;
-use dfs_proto::{MultipartStep, Mutation, ObjectStep, Op, Proof};
+use dfs_core::types::{DfsPath, Replacement};
+use dfs_proto::{LockTokens, MultipartStep, Mutation, ObjectStep, Op, Proof};
 use dfs_shard::txn::trial::cleared_path;
 
 /// Encoded size of a mutation's optional fields: twice the most lock tokens with the longest paths.
@@ -44,7 +44,7 @@ pub(super) fn needs_space(op: &Op) -> bool {
 /// Checks a mutation's limits before any work is done for it.
 ///
 /// # Errors
-/// `usage`.
+/// `usage`; `denied` if it names a path at or below `.snap`.
 pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     if !(1..=Mutation::ops_max(mutation.atomic)).contains(&mutation.ops.len()) {
         return Err(Reason::Invalid(Invalid::OpCount).into());
@@ -79,7 +79,20 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
             "a request may have at most {MUTATION_BYTES_MAX} bytes, not {bytes}"
         )));
     }
-    Ok(())
+    ensure_live_paths(mutation)
+}
+
+/// Keeps snapshot paths out of the log. Nothing there can change, and a replica of an older version
+/// could not decode the longest of them.
+fn ensure_live_paths(mutation: &Mutation) -> Result<()> {
+    for op in &mutation.ops {
+        op.path().map_or(Ok(()), DfsPath::ensure_live)?;
+        if let Op::Rename { to, .. } = op.plain() {
+            to.ensure_live()?;
+        }
+    }
+    let LockTokens(tokens) = mutation.extensions.get().unwrap_or_default();
+    tokens.iter().try_for_each(|token| token.path.ensure_live())
 }
 
 /// Returns whether an operation that removes a directory without keys follows one that may move a

@@ -4,6 +4,7 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::locate::addresses_of;
+use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 use dfs_core::types::{DfsPath, GroupId, Name, NodeId, ReadLevel, Revision, TxnId};
@@ -33,6 +34,12 @@ impl Meta {
         caller: &Caller,
         request: WatchRequest,
     ) -> Result<ClientResponse> {
+        if request.scope.path.is_snapshot_path() {
+            let error = Error::usage("a snapshot never changes, so it cannot be watched");
+            return Err(error
+                .at(&request.scope.path)
+                .hint("watch the live directory"));
+        }
         let user_permit = caller.acquire_watch_permit()?;
         let watches = match user_permit {
             Some(_) => &self.user_watches,
@@ -163,6 +170,26 @@ impl Meta {
         attrs: bool,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
+        if path.is_snapshot_path() {
+            let listed = self.list(caller, path, after, limit, attrs, None, level);
+            let ClientResponse::List {
+                dir,
+                entries,
+                more,
+                time,
+            } = listed.await?
+            else {
+                return Err(unexpected_answer());
+            };
+            return Ok(ClientResponse::ListWithPosition {
+                dir,
+                entries,
+                more,
+                time,
+                position: None,
+                validator: dir,
+            });
+        }
         let shard = self.shard_to_read(&path, level)?;
         shard.load.record(1, |_| Some(path.clone()));
         let user = caller.principal();

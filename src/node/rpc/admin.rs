@@ -77,7 +77,7 @@ impl Node {
             }
             AdminRequest::Ring => Ok(AdminResponse::Ring(self.ring_info())),
             AdminRequest::Locate(path) => self
-                .locate_file_chunks(path)
+                .locate_file_chunks(caller, path)
                 .await
                 .map(AdminResponse::Located),
             AdminRequest::Plan(weights) => self.plan_ring_change(&weights).map(AdminResponse::Plan),
@@ -232,10 +232,16 @@ impl Node {
     }
 
     /// Returns the locations of the chunks in a file's first page.
-    async fn locate_file_chunks(&self, path: DfsPath) -> Result<Vec<LocatedChunk>> {
-        let shard = self.replicas.shard_of(&path)?;
-        let read = move |view: &StoreView| dfs_shard::read::resolve(view, &path, None);
-        let found = shard.read(ReadLevel::Linearizable, read).await?;
+    async fn locate_file_chunks(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+    ) -> Result<Vec<LocatedChunk>> {
+        let files = vec![(path, None)];
+        let read = self
+            .meta
+            .read_contents(caller, files, ReadLevel::Linearizable, false);
+        let found = read.await?.remove(0)?;
         let view = self.cluster.view();
         let mut located = Vec::with_capacity(found.extents.len());
         for range in found.extents.iter().filter_map(Extent::chunk) {

@@ -5,6 +5,7 @@
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, FileInfo, FileVersion, Inode, Name, PageId, PageRef, Pages};
 use dfs_proto::{LostFile, VersionState};
+use dfs_shard::read::as_of::path_in_snapshot;
 use dfs_shard::read::{dir_path, header, is_own, is_removed, page_index};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Deleted, DirRecord, Entry, OldVersion, decode};
@@ -70,7 +71,39 @@ pub(super) fn files_of(
             }));
         }
     }
+    add_saved_files(view, &by_page, &mut files)?;
     Ok(files)
+}
+
+/// Adds the versions that snapshots show and the live tree does not, as old ones.
+fn add_saved_files(
+    view: &dyn KeyspaceRead,
+    by_page: &ChunksByPage,
+    files: &mut BTreeMap<ChunkHash, BTreeSet<LostFile>>,
+) -> Result<()> {
+    scan_prefix(view, &keys::table(keys::HISTORY), |key, value| {
+        // A row without a name saves a directory's record, and an empty one saves no entry.
+        let Some(name) = keys::name_of(key).ok().filter(|_| !value.is_empty()) else {
+            return Ok(());
+        };
+        let entry: Entry = decode(value)?;
+        let Some(file) = entry.file() else {
+            return Ok(());
+        };
+        let chunks = chunks_in(view, file, by_page)?;
+        if !chunks.is_empty()
+            && let Some(path) = path_in_snapshot(view, keys::inode_of(key)?, &name, &entry)?
+        {
+            for (version, chunk) in chunks {
+                files.entry(chunk).or_default().insert(LostFile {
+                    state: VersionState::Old,
+                    path: path.clone(),
+                    version,
+                });
+            }
+        }
+        Ok(())
+    })
 }
 
 fn affected_files(view: &dyn KeyspaceRead, by_page: &ChunksByPage) -> Result<Vec<Affected>> {

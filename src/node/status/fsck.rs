@@ -84,6 +84,7 @@ impl Status {
                 let exists = move |view: &ReadView| dfs_shard::read::stat(view, &target);
                 shard.read(ReadLevel::Linearizable, exists).await?;
                 self.fsck_records(shard.id, chunks, &mut found).await?;
+                Box::pin(self.fsck_snapshots(shard.id, &mut found)).await?;
                 Some(if chunks {
                     FsckCursor::Chunks(self.initial_fsck_cursors())
                 } else {
@@ -233,7 +234,7 @@ impl Status {
         for problem in &problems {
             let names = match files.get(&problem.hash) {
                 Some(files) => files.iter().map(describe_version).collect(),
-                None => vec!["an upload or a dropped version".to_owned()],
+                None => vec!["an upload, a snapshot or a dropped version".to_owned()],
             };
             for name in names {
                 let line = lines.entry((problem.copies, name, &problem.state));

@@ -9,6 +9,7 @@
 //! - `lost_files`: finds the files that lost chunks belong to.
 //! - `redundancy`: how many failures the cluster survives now.
 //! - `fsck`: checks a shard's records and chunks; `chunk_files` names the files of its findings.
+//! - `fsck_snapshots`: finds damaged snapshots.
 //! - `metrics`: counts the requests of clients; `export` renders all metrics for Prometheus.
 
 mod chunk_files;
@@ -16,6 +17,7 @@ pub(crate) mod component;
 mod events;
 mod export;
 mod fsck;
+mod fsck_snapshots;
 mod health;
 pub(crate) mod heartbeat;
 pub(crate) mod lost_files;

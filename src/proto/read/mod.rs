@@ -1,5 +1,6 @@
 //! The queries and results of reads, and the tickets for chunk access.
 
+pub(crate) mod in_snapshot;
 pub(crate) mod info;
 pub(crate) mod lock_query;
 pub(crate) mod scan;

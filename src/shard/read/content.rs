@@ -19,9 +19,15 @@ use dfs_core::types::{
 };
 use dfs_proto::{OpenFile, Origin, SeenAt, UploadRef, VersionRef};
 use dfs_store::KeyspaceRead;
+use serde::{Deserialize, Serialize};
+
+/// Approximate size in a response of a file's attributes, and of a located extent without its
+/// inline bytes.
+const FILE_BYTES: usize = 256;
+const EXTENT_BYTES: usize = 96;
 
 /// A file version with the start of its content, without proofs and tickets.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResolvedContent {
     pub file: FileInfo,
     pub xattrs: Xattrs,
@@ -31,6 +37,25 @@ pub struct ResolvedContent {
     pub stored: Option<VersionRef>,
     /// What the renewal of its ticket needs; `None` without `stored`, or if no check is needed.
     pub open: Option<OpenFile>,
+}
+
+impl ResolvedContent {
+    /// Returns about how many bytes the file takes in a response.
+    pub fn response_bytes(&self) -> usize {
+        let extents = self.extents.iter().map(|extent| match extent {
+            Extent::Inline(data) => data.len(),
+            Extent::Hole(_) | Extent::Chunk(_) => EXTENT_BYTES,
+        });
+        let special = match self.file.content {
+            Content::Special(_) => self.file.size as usize,
+            _ => 0,
+        };
+        let renewal = self
+            .open
+            .as_ref()
+            .map_or(0, |open| FILE_BYTES + open.path.as_str().len());
+        FILE_BYTES + extents.sum::<usize>() + special + renewal + self.xattrs.bytes()
+    }
 }
 
 impl UserView<'_> {
@@ -159,9 +184,13 @@ impl UserView<'_> {
 }
 
 fn visible_xattrs(view: &dyn KeyspaceRead, user: &Principal, id: Option<BlobId>) -> Result<Xattrs> {
-    let mut xattrs = blobs::xattrs(view, id)?;
+    Ok(without_hidden(user, blobs::xattrs(view, id)?))
+}
+
+/// Removes the extended attributes that only administrators see, unless the user is one.
+pub(super) fn without_hidden(user: &Principal, mut xattrs: Xattrs) -> Xattrs {
     (xattrs.0).retain(|name, _| user.admin || !is_hidden_xattr(name));
-    Ok(xattrs)
+    xattrs
 }
 
 /// Describes the present state of a shard, which is `origin`.
@@ -212,7 +241,7 @@ pub fn splits_after(view: &dyn KeyspaceRead, revision: Revision) -> Result<Vec<G
     Ok(shards)
 }
 
-fn without_users(page: Page) -> Vec<Extent> {
+pub(super) fn without_users(page: Page) -> Vec<Extent> {
     page.extents.into_iter().map(|(extent, _)| extent).collect()
 }
 

@@ -12,14 +12,14 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_core::types::{ChunkHash, DfsPath, DirTag, DirVersion, Inode, Name, ShardTime};
+use dfs_core::types::{ChunkHash, DfsPath, DirTag, DirVersion, GroupId, Inode, Name, ShardTime};
 use dfs_proto::{DeletedInfo, EntryInfo};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
 
 /// Upper estimates of the bytes that a listed directory has beyond those of its entry, and of those
 /// of an entry without attributes.
-const DIR_INFO_BYTES: usize = 128;
+const DIR_INFO_BYTES: usize = 160;
 const BARE_INFO_BYTES: usize = 12;
 /// Rows of the trash that one step of its listing reads: a few milliseconds.
 const TRASH_ROWS_MAX: usize = 2 * PAGE_ENTRIES_MAX;
@@ -96,10 +96,7 @@ impl UserView<'_> {
         if is_known && first_locked_name(view, inode, None)?.is_none() {
             return Ok(Listing::NotModified);
         }
-        let limit = match query.limit {
-            0 => PAGE_ENTRIES_MAX,
-            limit => limit.min(PAGE_ENTRIES_MAX),
-        };
+        let limit = page_limit(query.limit);
         let prefix = keys::rows_of(keys::ENTRIES, inode);
         let from = match query.after {
             Some(name) => keys::successor(&keys::entry(inode, name)),
@@ -127,9 +124,10 @@ impl UserView<'_> {
         if locked.is_some_and(|locked| last.is_none_or(|last| locked <= *last)) {
             return Err(Reason::NameLocked.at(path));
         }
+        let shard = header(view)?.group;
         let entries = page
             .into_iter()
-            .map(|(name, entry)| Ok((name, entry_info(view, user, entry, query.attrs)?)))
+            .map(|(name, entry)| Ok((name, entry_info(view, user, shard, entry, query.attrs)?)))
             .collect::<Result<_>>()?;
         Ok(Listing::Page { dir, entries, more })
     }
@@ -196,6 +194,14 @@ impl UserView<'_> {
     }
 }
 
+/// Returns the number of entries that [`ListQuery::limit`] stands for.
+pub(super) fn page_limit(limit: usize) -> usize {
+    match limit {
+        0 => PAGE_ENTRIES_MAX,
+        limit => limit.min(PAGE_ENTRIES_MAX),
+    }
+}
+
 /// Returns a tag that changes with everything below a directory; `None` if it has no subdirectories,
 /// or has shards below it. Its version is a hash with the highest bit set, which no real one has.
 ///
@@ -222,12 +228,15 @@ fn tree_tag(view: &dyn KeyspaceRead, user: &Principal, dir: &DirRecord) -> Resul
 fn entry_info(
     view: &dyn KeyspaceRead,
     user: &Principal,
+    shard: GroupId,
     entry: Entry,
     with_attrs: bool,
 ) -> Result<EntryInfo> {
     Ok(match entry {
         Entry::File { file, .. } if with_attrs => EntryInfo::File(file_info(user, file)),
-        Entry::Dir { inode, .. } if with_attrs => dir_info(user, dir_record(view, inode)?),
+        Entry::Dir { inode, .. } if with_attrs => {
+            EntryInfo::Dir(dir_info(user, shard, inode, dir_record(view, inode)?))
+        }
         entry => EntryInfo::Bare {
             id: entry.id(),
             kind: entry.kind(),

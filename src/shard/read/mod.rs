@@ -10,6 +10,7 @@
 //! - `locate`: finds an entry by its id and a path that it once had.
 //! - `policy`: the policies and settings that apply to a path.
 //! - `list`: directory listings.
+//! - [`as_of`]: the reads at and below `.snap`.
 //! - `scan`: the keys of a bucket, in S3's order.
 //! - `content`: file versions, their contents and extended attributes.
 //! - `multipart`: multipart uploads and their parts.
@@ -21,6 +22,7 @@
 //! - `due`, `changes`: find work for maintenance tasks.
 //! - `split_point`: chooses where to split a large shard.
 
+pub mod as_of;
 mod changes;
 mod content;
 mod due;

@@ -13,9 +13,10 @@ use crate::state::write_batch::{WriteBatch, has_intents};
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    DfsPath, FileId, FileInfo, FileVersion, Generation, Gid, GroupId, Inode, Kind, Uid,
+    ChunkHash, ClusterIncarnation, DfsPath, FileId, FileInfo, FileVersion, Generation, Gid,
+    GroupId, Inode, Kind, Uid,
 };
-use dfs_proto::{DirInfo, EntryInfo};
+use dfs_proto::{DirInfo, EntryInfo, SubtreeTag};
 use dfs_store::KeyspaceRead;
 
 /// The entry that a path resolves to.
@@ -145,7 +146,10 @@ impl<'a> UserView<'a> {
     pub fn stat(&self, path: &DfsPath) -> Result<EntryInfo> {
         let user = self.user;
         match self.lookup(path)? {
-            LookupResult::Dir { record, .. } => Ok(dir_info(user, record)),
+            LookupResult::Dir { inode, record } => {
+                let shard = header(self.view)?.group;
+                Ok(EntryInfo::Dir(dir_info(user, shard, inode, record)))
+            }
             LookupResult::File { file, .. } => Ok(EntryInfo::File(file_info(user, file))),
             LookupResult::Junction { .. } => Err(Reason::WrongShard.at(path)),
         }
@@ -229,8 +233,15 @@ pub fn dir_path(view: &dyn KeyspaceRead, dir: Inode) -> Result<Option<DfsPath>> 
         .transpose()
 }
 
-/// Returns what the user may know about a directory.
-pub(super) fn dir_info(user: &Principal, record: DirRecord) -> EntryInfo {
+/// Returns what the user may know about a directory whose record is from `shard`.
+pub(super) fn dir_info(
+    user: &Principal,
+    shard: GroupId,
+    inode: Inode,
+    record: DirRecord,
+) -> DirInfo {
+    let tag = subtree_tag(shard, inode, &record);
+    let policy = record.policy;
     let mut dir = DirInfo {
         stats: record.shown_stats(),
         version: record.version,
@@ -238,6 +249,34 @@ pub(super) fn dir_info(user: &Principal, record: DirRecord) -> EntryInfo {
     };
     if !user.may(&dir.attrs, READ | SEARCH) {
         dir.withhold_stats();
+    } else if let Some(tag) = tag {
+        dir.attrs.extensions.set(&tag);
     }
-    EntryInfo::Dir(dir)
+    dir.set_own_policy(policy);
+    dir
+}
+
+/// Returns the validator of a subtree; `None` if it has junctions, behind which changes go unseen.
+///
+/// An inode and the revision of the newest change below it name one state: a split carries both
+/// over, a merge or a move to another shard allocates a new inode, and a recovery skips the
+/// revisions that it has lost. The subtree checksum would let a user test a guess of private data.
+fn subtree_tag(shard: GroupId, inode: Inode, dir: &DirRecord) -> Option<SubtreeTag> {
+    if dir.stats.junctions > 0 {
+        return None;
+    }
+    // A recovery can lose a split, after which two shards count revisions for the same inodes.
+    let is_recovered = dir.newest.revision.0 >= ClusterIncarnation::COUNTER_GAP;
+    // A rename sets the directory's own ctime without raising its revision.
+    let state = (
+        is_recovered.then_some(shard),
+        inode,
+        dir.newest.revision,
+        dir.attrs.ctime,
+        dir.stats.entries,
+    );
+    let hash = codec::with_encoded(&state, ChunkHash::of).0;
+    Some(SubtreeTag(
+        *hash.first_chunk().expect("a hash has 32 bytes"),
+    ))
 }

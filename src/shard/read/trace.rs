@@ -10,6 +10,7 @@
 //! 2. A removed file has no mode to check. It stays readable unless its attributes changed between
 //!    the previous check and its removal, or the user may not search its last path.
 
+use crate::read::as_of::{ReadProgress, SnapshotQuery, start_reads};
 use crate::read::content::seen_at;
 use crate::read::paths::{LookupResult, UserView, dir_path};
 use crate::read::records::{dir_record, header, parent_link};
@@ -75,6 +76,8 @@ pub enum Traced {
     Allowed(OpenFile),
     /// The search goes on in [`Trace::shard`].
     Next(Trace),
+    /// The file is in a snapshot. It is `Allowed` if this read opens it again.
+    InSnapshot(OpenFile, Box<ReadProgress>),
 }
 
 impl Trace {
@@ -152,6 +155,22 @@ impl Trace {
     }
 }
 
+/// Starts to open a file again. Within a snapshot, its path never changes.
+fn reopen_in_snapshot(view: &dyn KeyspaceRead, user: &Principal, file: OpenFile) -> Result<Traced> {
+    let query = SnapshotQuery::Resolve {
+        version: Some(file.content.version),
+        as_owner: false,
+    };
+    let read = match start_reads(view, user, &[(file.path.clone(), query)])?.remove(0) {
+        // The home shard has lost its path, which it cannot while it has snapshots.
+        ReadProgress::Done(Err(error)) if error.code == Code::Redirect => {
+            ReadProgress::Done(Err(Reason::NoSuchSnapshot.into()))
+        }
+        read => read,
+    };
+    Ok(Traced::InSnapshot(file, Box::new(read)))
+}
+
 /// Runs one step of a trace.
 ///
 /// # Errors
@@ -175,6 +194,9 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
         let below: String = below.map(|name| format!("/{name}")).collect();
         trace.file.path = joined(&prefix, &below)?;
         seen.root_depth = now.root_depth;
+    }
+    if trace.file.path.is_snapshot_path() {
+        return reopen_in_snapshot(view, user, trace.file);
     }
     match lookup(view, &trace.file.path) {
         Ok(LookupResult::File { inode, file, .. }) if file.attrs.id == trace.file.id => {

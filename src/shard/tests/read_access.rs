@@ -184,6 +184,7 @@ fn renew(shard: &TestShard, file: &OpenFile) -> Result<OpenFile, Reason> {
         match read::trace(&shard.keyspace, &bob(), trace).map_err(|it| it.reason.unwrap())? {
             Traced::Allowed(file) => return Ok(file),
             Traced::Next(next) => trace = next,
+            Traced::InSnapshot(..) => unreachable!("the file is live"),
         }
     }
     panic!("the trace does not end");

@@ -3,6 +3,7 @@
 use crate::ops::access;
 use crate::ops::move_across::fingerprint;
 use crate::ops::rename::{authorize_source, find_source, resolve_source, validate_target};
+use crate::read::as_of::{self, Census, PendingRead, ResumedReads};
 use crate::read::{self, Probe, Probed, Trace, Traced};
 use crate::schema::cross_shard::{Incoming, Reattachment};
 use crate::schema::payload::{Piece, SessionSlots};
@@ -23,8 +24,8 @@ use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::MOVED_NAMES_MAX;
 use dfs_core::types::{
-    DfsPath, DirOrigin, Inode, Kind, RecursiveStats, Replacement, Revision, ShardTime, SnapshotId,
-    Timestamp, TxnId,
+    DfsPath, DirOrigin, GroupId, Inode, Kind, RecursiveStats, Replacement, Revision, ShardTime,
+    SnapshotId, Timestamp, TxnId,
 };
 use dfs_proto::Rejection;
 use dfs_store::KeyspaceRead;
@@ -98,6 +99,14 @@ pub enum Query {
     SnapshotState,
     /// Which of these snapshots their home shard has removed.
     RemovedSnapshots(Vec<SnapshotId>),
+    /// The next step of reads in a snapshot. Like the next query, it needs state machine version 7.
+    ResumeReads {
+        user: Principal,
+        snapshot: SnapshotId,
+        reads: Vec<PendingRead>,
+    },
+    /// The shard's part in the snapshots of a home shard.
+    Census { home: GroupId },
 }
 
 /// The response to the [`Query`] of the same name.
@@ -132,6 +141,9 @@ pub enum Response {
     },
     SnapshotState(SnapshotState),
     RemovedSnapshots(Vec<SnapshotId>),
+    /// `None`: the shard has no row of the snapshot.
+    ResumeReads(Option<ResumedReads>),
+    Census(Census),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -247,6 +259,14 @@ pub fn respond(
         Query::MayFindDir { user, dir } => {
             Ok(Response::MayFindDir(read::may_find_dir(view, &user, dir)?))
         }
+        Query::ResumeReads {
+            user,
+            snapshot,
+            reads,
+        } => Ok(Response::ResumeReads(as_of::resume_reads(
+            view, &user, snapshot, reads,
+        )?)),
+        Query::Census { home } => Ok(Response::Census(as_of::census(view, home)?)),
         Query::Lookup(wanted) => Ok(Response::Lookup(lookup::look_up(batch, &wanted, now)?)),
     })
 }

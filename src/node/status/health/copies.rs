@@ -81,8 +81,8 @@ fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Ve
     let is_current = |file: &LostFile| file.state == VersionState::Current;
     checks.push(if is_complete && !all.files.iter().any(is_current) {
         let what = format!(
-            "chunks are lost ({lost} copies), but only old versions, removed files or uploads \
-                 need them"
+            "chunks are lost ({lost} copies), but only old versions, removed files, snapshots or \
+                 uploads need them"
         );
         let hint = "this ends when they expire, or when the same content is put again";
         warning("data_lost", "", what, hint)

@@ -1,0 +1,93 @@
+//! Finds damaged snapshots for `dfs fsck`: those of which a shard has lost its row in a recovery.
+//!
+//! No record lists the shards of a snapshot. But each shard with a row knows how many further ones
+//! it implies ([`Census`]), so a snapshot is whole if the numbers add up.
+
+use crate::status::component::Status;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::limits::SNAPSHOTS_NAME;
+use dfs_core::types::{GroupId, Name, ReadLevel, SnapshotId};
+use dfs_proto::FsckPart;
+use dfs_shard::read::as_of::{Census, snapshot_names};
+use dfs_shard::txn::query::{Query, Response};
+use dfs_store::meta::ReadView;
+use futures::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Counts in which a snapshot must fall short. A concurrent split or freeze can spoil one.
+const COUNTS: usize = 3;
+/// Pause between them, in which a heartbeat brings the locations of new shards.
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
+/// Shards that are asked concurrently.
+const CONCURRENT_SHARDS_MAX: usize = 16;
+
+impl Status {
+    /// Reports the snapshots of a shard's root that lack one of their shards.
+    pub(super) async fn fsck_snapshots(&self, home: GroupId, found: &mut FsckPart) -> Result<()> {
+        let shard = self.replicas.shard(home)?;
+        let names = |view: &ReadView| snapshot_names(view);
+        let mut suspects = shard.read(ReadLevel::Linearizable, names).await?;
+        let mut failure = None;
+        for count in 0..COUNTS {
+            if suspects.is_empty() {
+                return Ok(());
+            }
+            let mut shards = BTreeSet::from([home]);
+            if count > 0 {
+                tokio::time::sleep(COUNT_INTERVAL).await;
+                // A shard may have been renamed out of the tree.
+                shards.extend(self.cluster.located_groups());
+                shards.remove(&GroupId::ROOT);
+            }
+            failure = self.keep_incomplete(home, shards, &mut suspects).await;
+        }
+        let remaining = shard.read(ReadLevel::Linearizable, names).await?;
+        let dir = shard.machine.prefix().unwrap_or_default();
+        let problem = match failure {
+            Some(error) => format!("not all its shards were checked ({})", error.message),
+            None => Error::from(Reason::SnapshotDamaged).message,
+        };
+        for (name, _) in suspects.iter().filter(|it| remaining.contains(it)) {
+            found.add_problem(format!("{dir}/{SNAPSHOTS_NAME}/{name}: {problem}"));
+        }
+        Ok(())
+    }
+
+    /// Asks these shards and their descendants, and removes the whole snapshots from `suspects`.
+    /// Returns the error of a shard that has not responded, if there is one.
+    async fn keep_incomplete(
+        &self,
+        home: GroupId,
+        mut known: BTreeSet<GroupId>,
+        suspects: &mut Vec<(Name, SnapshotId)>,
+    ) -> Option<Error> {
+        let mut pending = Vec::from_iter(known.iter().copied());
+        let mut missing_shards: BTreeMap<SnapshotId, i128> = BTreeMap::new();
+        let mut failure = None;
+        while !pending.is_empty() {
+            let shards = pending.split_off(pending.len().saturating_sub(CONCURRENT_SHARDS_MAX));
+            let asked = shards.into_iter().map(|shard| self.census_of(shard, home));
+            for census in join_all(asked).await {
+                let census = census.unwrap_or_else(|error| {
+                    failure = Some(error);
+                    Census::default()
+                });
+                for (id, implied) in census.rows {
+                    *missing_shards.entry(id).or_insert(1) += i128::from(implied) - 1;
+                }
+                pending.extend(census.children.into_iter().filter(|it| known.insert(*it)));
+            }
+        }
+        suspects.retain(|(_, id)| missing_shards.get(id).is_none_or(|missing| *missing > 0));
+        failure
+    }
+
+    async fn census_of(&self, shard: GroupId, home: GroupId) -> Result<Census> {
+        let query = Query::Census { home };
+        match self.coordinator.send_query(shard, query).await? {
+            Ok(Response::Census(census)) => Ok(census),
+            _ => Err(Error::failed("unexpected response to a check of snapshots")),
+        }
+    }
+}

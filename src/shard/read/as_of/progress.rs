@@ -1,0 +1,126 @@
+//! Pure: the state of a read below `.snap`. Nodes send it to each other, never to a client.
+
+use crate::read::content::ResolvedContent;
+use dfs_core::error::Result;
+use dfs_core::types::{
+    BlobId, DfsPath, DirTag, FileVersion, GroupId, Inode, Name, PageId, Policy, SnapshotId, Xattrs,
+};
+use dfs_proto::{EntryInfo, Origin, SeenAt};
+use serde::{Deserialize, Serialize};
+
+/// What a read asks about its path. Each has the permissions and errors of the live read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotQuery {
+    Stat,
+    /// See [`ListQuery`](crate::read::ListQuery).
+    List {
+        after: Option<Name>,
+        limit: u32,
+        attrs: bool,
+    },
+    Resolve {
+        /// Fail unless the snapshot has this version. It has only one of each file.
+        version: Option<FileVersion>,
+        /// The user's own files need no read permission.
+        as_owner: bool,
+    },
+    Xattrs,
+    Policies,
+}
+
+/// The answer to the [`SnapshotQuery`] of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SnapshotAnswer {
+    Stat(Box<EntryInfo>),
+    List {
+        dir: DirTag,
+        entries: Vec<(Name, EntryInfo)>,
+        more: bool,
+    },
+    Resolve(Box<ResolvedContent>),
+    Xattrs(Xattrs),
+    Policies(Vec<(DfsPath, Policy)>),
+}
+
+/// How far a read has got.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadProgress {
+    Done(Result<SnapshotAnswer>),
+    Pending(Box<PendingRead>),
+}
+
+impl ReadProgress {
+    /// Returns the read unless it is done.
+    pub fn pending(&self) -> Option<&PendingRead> {
+        match self {
+            ReadProgress::Done(_) => None,
+            ReadProgress::Pending(read) => Some(read),
+        }
+    }
+
+    /// Returns about how many bytes of an opened file it holds. Batches are bounded by this.
+    pub fn content_bytes(&self) -> usize {
+        let answer = match self {
+            ReadProgress::Done(result) => result.as_ref().ok(),
+            ReadProgress::Pending(read) => read.answer.as_ref(),
+        };
+        match answer {
+            Some(SnapshotAnswer::Resolve(content)) => content.response_bytes(),
+            _ => 0,
+        }
+    }
+}
+
+/// A read that needs another step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingRead {
+    pub path: DfsPath,
+    pub snapshot: SnapshotId,
+    /// The state of the home shard in which the read started.
+    pub home: SeenAt,
+    /// The next record is in this shard, or in one that was split off it since.
+    pub origin: Origin,
+    /// The shard that most likely has the next record.
+    pub hint: Option<GroupId>,
+    /// Increases whenever the read advances.
+    pub steps: u64,
+    pub(super) query: SnapshotQuery,
+    /// The directory that the walk has reached, and the number of the path's names that lead to it.
+    pub(super) dir: Inode,
+    pub(super) depth: usize,
+    /// The part of the answer that is known.
+    pub(super) answer: Option<SnapshotAnswer>,
+    /// The records that the answer still lacks, the next one last. Empty until the walk has ended.
+    pub(super) missing: Vec<ContentRecord>,
+}
+
+impl PendingRead {
+    /// Returns the id of the directory, blob or page that the read needs next.
+    pub fn next_record(&self) -> u64 {
+        match self.missing.last() {
+            None => self.dir.0,
+            Some(ContentRecord::Page(id)) => id.0,
+            Some(
+                ContentRecord::Xattrs(id) | ContentRecord::Inline(id) | ContentRecord::Index(id),
+            ) => id.0,
+        }
+    }
+}
+
+/// An immutable record that an entry refers to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum ContentRecord {
+    Xattrs(BlobId),
+    Inline(BlobId),
+    Index(BlobId),
+    Page(PageId),
+}
+
+/// What a shard has made of pending reads.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResumedReads {
+    /// One or more of the first reads, in order.
+    pub reads: Vec<ReadProgress>,
+    /// If the first has not advanced: the shards that were split off this one after the snapshot.
+    pub splits: Vec<GroupId>,
+}

@@ -1,0 +1,139 @@
+//! Pure: one state of a shard, read as of snapshots on behalf of one user.
+
+use crate::read::as_of::progress::ReadProgress;
+use crate::read::metered::Metered;
+use crate::read::paths::{dir_info, file_info};
+use crate::read::records::header;
+use crate::schema::keys;
+use crate::schema::records::{DirRecord, Entry, Header, decode};
+use crate::schema::snapshots::SnapshotRow;
+use crate::schema::steps::Principal;
+use crate::state::snapshots;
+use dfs_core::error::Result;
+use dfs_core::limits::{PAGE_BYTES_MAX, READ_NAMES_MAX};
+use dfs_core::types::{FileInfo, Inode, Name};
+use dfs_proto::{DirInfo, EntryInfo, InSnapshot, Origin};
+use dfs_store::KeyspaceRead;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Lookups after which a batch or a page ends: what the largest batch of live paths takes.
+const LOOKUPS_MAX: usize = 2 * READ_NAMES_MAX;
+
+/// Serves one batch of reads. They mostly pass through the same directories, which it caches by
+/// sequence number.
+pub(super) struct SnapshotReader<'a> {
+    pub view: Metered<'a>,
+    pub user: &'a Principal,
+    pub header: Header,
+    dirs: BTreeMap<(u64, Inode), Option<Rc<DirRecord>>>,
+    subdirs: BTreeMap<(u64, Inode, Name), Entry>,
+}
+
+impl<'a> SnapshotReader<'a> {
+    pub fn new(view: &'a dyn KeyspaceRead, user: &'a Principal) -> Result<SnapshotReader<'a>> {
+        Ok(SnapshotReader {
+            header: header(view)?,
+            view: Metered::new(view),
+            user,
+            dirs: BTreeMap::new(),
+            subdirs: BTreeMap::new(),
+        })
+    }
+
+    /// Runs `step` for the first items, until the work or the results reach their bound.
+    pub fn run_batch<T>(
+        &mut self,
+        items: impl IntoIterator<Item = T>,
+        mut step: impl FnMut(&mut Self, T) -> Result<ReadProgress>,
+    ) -> Result<Vec<ReadProgress>> {
+        let mut reads = Vec::new();
+        let mut bytes = 0;
+        for item in items {
+            let read = step(self, item)?;
+            bytes += read.content_bytes();
+            reads.push(read);
+            if bytes >= PAGE_BYTES_MAX || self.is_spent() {
+                break;
+            }
+        }
+        Ok(reads)
+    }
+
+    /// Returns whether the batch has done enough work.
+    pub fn is_spent(&self) -> bool {
+        self.view.lookups() >= LOOKUPS_MAX
+    }
+
+    /// Returns the present state of the shard.
+    pub fn now(&self) -> Origin {
+        Origin {
+            shard: self.header.group,
+            revision: self.header.revision,
+        }
+    }
+
+    /// Returns a directory's record as of a snapshot; `None` if another shard holds it. `parent` is
+    /// a directory that this shard holds. If that is still its parent, no walk to the root is needed.
+    pub fn dir(&self, row: &SnapshotRow, parent: Inode, dir: Inode) -> Result<Option<DirRecord>> {
+        let live = self.view.get(&keys::dir(dir))?;
+        let live = live.map(|raw| decode::<DirRecord>(&raw)).transpose()?;
+        let is_held = live.is_some_and(|live| live.parent == parent)
+            || snapshots::holds_dir(&self.view, self.header.root, dir)?;
+        if is_held {
+            snapshots::dir_at(&self.view, row.sequence, dir)
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Like [`dir`](Self::dir), for a directory on a path.
+    pub fn cached_dir(
+        &mut self,
+        row: &SnapshotRow,
+        parent: Inode,
+        dir: Inode,
+    ) -> Result<Option<Rc<DirRecord>>> {
+        if let Some(record) = self.dirs.get(&(row.sequence, dir)) {
+            return Ok(record.clone());
+        }
+        let record = self.dir(row, parent, dir)?.map(Rc::new);
+        self.dirs.insert((row.sequence, dir), record.clone());
+        Ok(record)
+    }
+
+    /// Returns an entry of a directory that this shard holds, as of a snapshot.
+    pub fn entry(&mut self, row: &SnapshotRow, dir: Inode, name: &Name) -> Result<Option<Entry>> {
+        let key = (row.sequence, dir, name.clone());
+        if let Some(entry) = self.subdirs.get(&key) {
+            return Ok(Some(entry.clone()));
+        }
+        let entry = snapshots::entry_at(&self.view, row.sequence, dir, name)?;
+        if let Some(subdir) = entry.as_ref().filter(|entry| entry.file().is_none()) {
+            self.subdirs.insert(key, subdir.clone());
+        }
+        Ok(entry)
+    }
+
+    /// Returns the present entry of that name. It only tells where records are by now.
+    pub fn live_entry(&self, dir: Inode, name: &Name) -> Result<Option<Entry>> {
+        let raw = self.view.get(&keys::entry(dir, name))?;
+        raw.map(|raw| decode(&raw)).transpose()
+    }
+
+    /// Returns what the user may know about a directory in a snapshot.
+    pub fn dir_info(&self, row: &SnapshotRow, inode: Inode, mut record: DirRecord) -> DirInfo {
+        record.stats.uploads = 0;
+        record.stats.leases = 0;
+        let mut info = dir_info(self.user, row.origin.shard, inode, record);
+        info.attrs.extensions.set(&InSnapshot(row.id));
+        info
+    }
+
+    /// Returns what the user may know about a file in a snapshot.
+    pub fn file_info(&self, row: &SnapshotRow, file: FileInfo) -> EntryInfo {
+        let mut info = file_info(self.user, file);
+        info.attrs.extensions.set(&InSnapshot(row.id));
+        EntryInfo::File(info)
+    }
+}

@@ -1,0 +1,351 @@
+//! Pure: advances a read within a snapshot: walks its path, and then lists the directory or loads
+//! the records that the entry refers to.
+
+use crate::read::as_of::progress::{
+    ContentRecord, PendingRead, ReadProgress, ResumedReads, SnapshotAnswer, SnapshotQuery,
+};
+use crate::read::as_of::reader::SnapshotReader;
+use crate::read::content::{ResolvedContent, splits_after, without_hidden, without_users};
+use crate::read::list::page_limit;
+use crate::read::paths::may_read;
+use crate::schema::keys;
+use crate::schema::records::{DirRecord, Entry, PageIndex, decode};
+use crate::schema::snapshots::SnapshotRow;
+use crate::schema::steps::Principal;
+use crate::state::intents::has_path;
+use crate::state::permission::READ;
+use crate::state::snapshots::{self, ScanEnd};
+use dfs_core::codec;
+use dfs_core::error::{Code, Reason, Result};
+use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
+use dfs_core::types::{
+    Attrs, Content, Extent, FileInfo, Inode, Name, Pages, Policy, Revision, SnapshotId, Xattrs,
+};
+use dfs_proto::{EntryInfo, InSnapshot, OpenFile, Origin, VersionRef};
+use dfs_store::KeyspaceRead;
+
+/// Names of other times that one step of a listing skips: a few milliseconds.
+const SKIPPED_NAMES_MAX: usize = 2 * PAGE_ENTRIES_MAX;
+
+/// Takes reads of one snapshot as far as this shard can. Returns `None` if it has no row of the
+/// snapshot. Any state that has the row will do, because what it shows never changes.
+///
+/// # Errors
+/// `corrupt` for a corrupt record; `busy` if the shard is frozen, and so may be about to get the row.
+pub fn resume_reads(
+    view: &dyn KeyspaceRead,
+    user: &Principal,
+    snapshot: SnapshotId,
+    reads: Vec<PendingRead>,
+) -> Result<Option<ResumedReads>> {
+    let Some(row) = snapshots::find(view, snapshot)? else {
+        return has_path(view).map(|_| None);
+    };
+    let steps = reads.first().map(|read| read.steps);
+    let mut reader = SnapshotReader::new(view, user)?;
+    let reads = reader.run_batch(reads, |reader, read| reader.advance(&row, read))?;
+    let first = reads.first().and_then(ReadProgress::pending);
+    let mut splits = Vec::new();
+    if first.is_some_and(|read| Some(read.steps) == steps) {
+        splits = splits_after(view, row.origin.revision)?;
+    }
+    Ok(Some(ResumedReads { reads, splits }))
+}
+
+impl SnapshotReader<'_> {
+    /// Takes a read as far as this shard can. Fails only for a corrupt record.
+    pub fn advance(&mut self, row: &SnapshotRow, mut read: PendingRead) -> Result<ReadProgress> {
+        if read.missing.is_empty() {
+            match self.walk(row, &mut read) {
+                Ok(true) => {}
+                Ok(false) => return Ok(ReadProgress::Pending(Box::new(read))),
+                Err(error) if error.code == Code::Corrupt => return Err(error),
+                Err(error) => return Ok(ReadProgress::Done(Err(error))),
+            }
+        }
+        self.load_missing(&mut read)?;
+        Ok(match read.answer.take_if(|_| read.missing.is_empty()) {
+            Some(answer) => ReadProgress::Done(Ok(answer)),
+            None => ReadProgress::Pending(Box::new(read)),
+        })
+    }
+
+    /// Follows the path. Returns true once the read has its answer, apart from missing records.
+    fn walk(&mut self, row: &SnapshotRow, read: &mut PendingRead) -> Result<bool> {
+        let path = read.path.clone();
+        let mut names = path.names().skip(read.depth).peekable();
+        let mut parent = self.header.root;
+        let mut last_name = None;
+        while let Some(record) = self.cached_dir(row, parent, read.dir)? {
+            read.steps += 1;
+            read.origin = row.origin;
+            read.hint = None;
+            if let Some(SnapshotAnswer::Policies(policies)) = &mut read.answer
+                && record.policy != Policy::default()
+            {
+                let dir = path.ancestor(read.depth).unwrap_or_else(|| path.clone());
+                policies.push((dir, record.policy));
+            }
+            let Some(name) = names.next() else {
+                return self.read_dir(row, read, &record);
+            };
+            let searched = self.user.search(&record.attrs, read.depth);
+            searched.map_err(|reason| reason.at(&path))?;
+            parent = read.dir;
+            read.depth += 1;
+            match self.entry(row, parent, &name)? {
+                None => return Err(Reason::NoSuchEntry.at(&path)),
+                Some(Entry::Dir { inode, .. }) => read.dir = inode,
+                Some(Entry::Junction { inode, shard, .. }) => {
+                    let revision = Revision(0);
+                    read.dir = inode;
+                    read.origin = Origin { shard, revision };
+                    return Ok(false);
+                }
+                Some(Entry::File { inode, file, .. }) if names.peek().is_none() => {
+                    self.read_file(row, read, &name, inode, file)?;
+                    return Ok(true);
+                }
+                Some(Entry::File { file, .. }) => {
+                    let depth = read.depth as u16;
+                    let kind = file.kind();
+                    return Err(Reason::AncestorNotDir { depth, kind }.at(&path));
+                }
+            }
+            last_name = Some(name);
+        }
+        // A directory that was split off since has usually left a junction under the same name.
+        if let Some(name) = last_name
+            && let Some(Entry::Junction { inode, shard, .. }) = self.live_entry(parent, &name)?
+            && inode == read.dir
+        {
+            read.hint = Some(shard);
+        }
+        Ok(false)
+    }
+
+    /// Answers a read of a directory. Returns false if a listing needs another step.
+    fn read_dir(
+        &self,
+        row: &SnapshotRow,
+        read: &mut PendingRead,
+        record: &DirRecord,
+    ) -> Result<bool> {
+        match read.query {
+            SnapshotQuery::Stat => {
+                let mut info = self.dir_info(row, read.dir, record.clone());
+                if record.parent == read.dir && row.origin.shard != row.home {
+                    info.set_behind_junction();
+                }
+                read.answer = Some(SnapshotAnswer::Stat(Box::new(EntryInfo::Dir(info))));
+            }
+            SnapshotQuery::List { .. } => return self.list(row, read, &record.attrs),
+            SnapshotQuery::Resolve { .. } => return Err(Reason::IsDir.at(&read.path)),
+            SnapshotQuery::Xattrs => self.read_xattrs(read, &record.attrs)?,
+            SnapshotQuery::Policies => {}
+        }
+        Ok(true)
+    }
+
+    /// Adds entries to the page of a listing. Returns whether the page is complete.
+    fn list(&self, row: &SnapshotRow, read: &mut PendingRead, dir: &Attrs) -> Result<bool> {
+        let SnapshotQuery::List {
+            after,
+            limit,
+            attrs,
+        } = &mut read.query
+        else {
+            unreachable!("only a listing gets here");
+        };
+        if !self.user.may(dir, READ) {
+            return Err(Reason::NoReadPermission.at(&read.path));
+        }
+        if *attrs {
+            let searched = self.user.search(dir, read.depth);
+            searched.map_err(|reason| reason.at(&read.path))?;
+        }
+        let mut entries = match read.answer.take() {
+            Some(SnapshotAnswer::List { entries, .. }) => entries,
+            _ => Vec::new(),
+        };
+        let limit = page_limit(*limit as usize);
+        let inode = read.dir;
+        let mut bytes = codec::encoded_len(&entries);
+        let mut visit = |name: Name, raw: &[u8]| -> Result<bool> {
+            let is_full = entries.len() == limit || bytes >= PAGE_BYTES_MAX || self.is_spent();
+            if is_full && !entries.is_empty() {
+                return Ok(false);
+            }
+            let entry = (name, self.listed_info(row, inode, decode(raw)?, *attrs)?);
+            bytes += codec::encoded_len(&entry);
+            entries.push(entry);
+            Ok(true)
+        };
+        let end = snapshots::scan_entries_at(
+            &self.view,
+            row.sequence,
+            inode,
+            after.as_ref(),
+            SKIPPED_NAMES_MAX,
+            &mut visit,
+        )?;
+        read.answer = Some(SnapshotAnswer::List {
+            dir: InSnapshot(row.id).listing_tag(dir.id),
+            entries,
+            more: end != ScanEnd::Complete,
+        });
+        let ScanEnd::Paused(name) = end else {
+            return Ok(true);
+        };
+        *after = Some(name);
+        read.hint = Some(self.header.group);
+        Ok(false)
+    }
+
+    /// Describes an entry of a listing. As in the live tree, a directory of another shard is bare.
+    fn listed_info(
+        &self,
+        row: &SnapshotRow,
+        dir: Inode,
+        entry: Entry,
+        with_attrs: bool,
+    ) -> Result<EntryInfo> {
+        let bare = EntryInfo::Bare {
+            id: entry.id(),
+            kind: entry.kind(),
+        };
+        Ok(match entry {
+            Entry::File { file, .. } if with_attrs => self.file_info(row, file),
+            Entry::Dir { inode, .. } if with_attrs => match self.dir(row, dir, inode)? {
+                Some(record) => EntryInfo::Dir(self.dir_info(row, inode, record)),
+                None => bare,
+            },
+            _ => bare,
+        })
+    }
+
+    /// Answers a read of the file `name` in the directory that the read has reached.
+    fn read_file(
+        &self,
+        row: &SnapshotRow,
+        read: &mut PendingRead,
+        name: &Name,
+        inode: Inode,
+        file: FileInfo,
+    ) -> Result<()> {
+        match read.query {
+            SnapshotQuery::Stat => {
+                read.answer = Some(SnapshotAnswer::Stat(Box::new(self.file_info(row, file))));
+            }
+            SnapshotQuery::List { .. } => {
+                return Err(Reason::NotDir { kind: file.kind() }.at(&read.path));
+            }
+            SnapshotQuery::Resolve { version, as_owner } => {
+                let is_allowed =
+                    may_read(self.user, &file) || (as_owner && self.user.owns(&file.attrs));
+                if !is_allowed {
+                    return Err(Reason::NoReadPermission.at(&read.path));
+                }
+                let current = file.version;
+                if version.is_some_and(|version| version != current) {
+                    return Err(Reason::NoSuchVersion { current }.at(&read.path));
+                }
+                self.open(row, read, name, inode, file)?;
+            }
+            SnapshotQuery::Xattrs => self.read_xattrs(read, &file.attrs)?,
+            SnapshotQuery::Policies => {}
+        }
+        Ok(())
+    }
+
+    fn open(
+        &self,
+        row: &SnapshotRow,
+        read: &mut PendingRead,
+        name: &Name,
+        inode: Inode,
+        mut file: FileInfo,
+    ) -> Result<()> {
+        read.missing
+            .extend(file.attrs.xattrs.map(ContentRecord::Xattrs));
+        read.missing.extend(match file.content {
+            Content::Inline(id) => Some(ContentRecord::Inline(id)),
+            Content::Paged(Pages::One(page)) => Some(ContentRecord::Page(page.id)),
+            Content::Paged(Pages::Index { id, .. }) => Some(ContentRecord::Index(id)),
+            Content::Empty | Content::Special(_) | Content::DeleteMarker => None,
+        });
+        let mut stored = None;
+        if let Content::Paged(pages) = file.content {
+            // A pin goes to every shard that was split off since the origin. If the live file still
+            // has this content, none of those has taken its pages.
+            let live = self.live_entry(read.dir, name)?;
+            let live = live.as_ref().and_then(Entry::file);
+            let is_unchanged = live.is_some_and(|live| live.content == file.content);
+            stored = Some(VersionRef {
+                origin: if is_unchanged { self.now() } else { row.origin },
+                inode,
+                version: file.version,
+                pages,
+            });
+        }
+        let is_renewable = !self.user.admin && may_read(self.user, &file);
+        let open = stored.filter(|_| is_renewable).map(|content| OpenFile {
+            content,
+            id: file.attrs.id,
+            path: read.path.clone(),
+            seen: Some(read.home),
+        });
+        file.attrs.extensions.set(&InSnapshot(row.id));
+        read.answer = Some(SnapshotAnswer::Resolve(Box::new(ResolvedContent {
+            file,
+            xattrs: Xattrs::default(),
+            extents: Vec::new(),
+            stored,
+            open,
+        })));
+        Ok(())
+    }
+
+    fn read_xattrs(&self, read: &mut PendingRead, attrs: &Attrs) -> Result<()> {
+        if !self.user.may(attrs, READ) {
+            return Err(Reason::NoReadPermission.at(&read.path));
+        }
+        read.missing.extend(attrs.xattrs.map(ContentRecord::Xattrs));
+        read.answer = Some(SnapshotAnswer::Xattrs(Xattrs::default()));
+        Ok(())
+    }
+
+    /// Adds the missing records to the answer, up to the first that this shard lacks. They never
+    /// change, so it does not matter which shard of the keyspace owns them.
+    fn load_missing(&self, read: &mut PendingRead) -> Result<()> {
+        use ContentRecord as Record;
+        let mut no_extents = Vec::new();
+        let (xattrs, extents) = match &mut read.answer {
+            Some(SnapshotAnswer::Resolve(content)) => (&mut content.xattrs, &mut content.extents),
+            Some(SnapshotAnswer::Xattrs(xattrs)) => (xattrs, &mut no_extents),
+            _ => return Ok(()),
+        };
+        while let Some(&record) = read.missing.last() {
+            let key = match record {
+                Record::Xattrs(id) | Record::Inline(id) | Record::Index(id) => keys::blob(id),
+                Record::Page(id) => keys::page(id),
+            };
+            let Some(value) = self.view.get(&key)? else {
+                break;
+            };
+            read.steps += 1;
+            read.missing.pop();
+            match record {
+                Record::Xattrs(_) => *xattrs = without_hidden(self.user, decode(&value)?),
+                Record::Inline(_) => *extents = vec![Extent::Inline(value)],
+                Record::Page(_) => *extents = without_users(decode(&value)?),
+                Record::Index(_) => {
+                    let index: PageIndex = decode(&value)?;
+                    let first = index.pages.first();
+                    read.missing.extend(first.map(|page| Record::Page(page.id)));
+                }
+            }
+        }
+        Ok(())
+    }
+}
