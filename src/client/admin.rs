@@ -95,6 +95,9 @@ impl<'a> Admin<'a> {
     /// Only if the check cannot run. The problems that it finds are in the report.
     pub fn fsck(self, path: &'a DfsPath, chunks: bool) -> BoxFuture<'a, Result<FsckReport>> {
         Box::pin(async move {
+            // A snapshot is checked with its directory.
+            let snapshot = path.split_snapshot();
+            let path = snapshot.as_ref().map_or(path, |snapshot| &snapshot.dir);
             // Those of these shards that are gone after the first check were merged or removed.
             let mut merged = self.shards_below(path);
             let mut all = self.fsck_shard(path, chunks).await?;

@@ -206,3 +206,4 @@ pub use dfs_proto::{DirSnapshots, ScheduleInfo, SnapshotAttrs, SnapshotInfo, Sna
 pub use dfs_proto::{EVENT_PAGE_MAX, EventPage, EventQuery};
 pub use dfs_proto::{Located, PosixAttrs, PosixOptions};
 pub use dfs_proto::{ScanEntry, ScanItem, ScanRequest};
+pub use dfs_proto::{SubtreeTag, snapshot_of};

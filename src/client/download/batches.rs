@@ -6,8 +6,8 @@ use crate::fs::walk::{TreeWalk, WalkEntry, WalkOptions, WalkStep};
 use crate::local::{Attributes, Dir, Entry};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{Attrs, DfsPath, FileId, Kind, Name, Xattrs};
-use dfs_proto::EntryInfo;
+use dfs_core::types::{Attrs, DfsPath, FileId, Kind, Name, SnapshotId, Xattrs};
+use dfs_proto::{EntryInfo, snapshot_of};
 use std::sync::Arc;
 
 /// The files of a batch are opened with one request. It is full at this many files or bytes, so
@@ -44,7 +44,8 @@ pub(super) struct GetBatches<'a> {
 
 /// An open directory, and the batch that is being filled for it.
 struct Frame {
-    id: FileId,
+    /// A directory has the same id in all its snapshots.
+    id: (FileId, Option<SnapshotId>),
     local: Arc<TreeDir>,
     batch: Vec<(DfsPath, Name)>,
     batch_bytes: u64,
@@ -145,7 +146,8 @@ impl<'a> GetBatches<'a> {
         let client = self.download.client;
         let options = self.download.options;
         let attrs = self.dir_attrs(remote, entry).await?;
-        if options.follow_links && self.stack.iter().any(|frame| frame.id == attrs.id) {
+        let id = (attrs.id, snapshot_of(&attrs));
+        if options.follow_links && self.stack.iter().any(|frame| frame.id == id) {
             let message = format!("a symbolic link leads back to {remote} (a loop)");
             let error = Error::failed(message).at(target.path().display());
             return Err(error.hint("leave it out with --exclude, or get it without -L"));
@@ -161,7 +163,7 @@ impl<'a> GetBatches<'a> {
         let made = client.env().run_blocking(make_dir).await?;
         let attributes = self.download.attributes(&attrs, xattrs);
         self.stack.push(Frame {
-            id: attrs.id,
+            id,
             local: Arc::new(TreeDir {
                 dir: made.dir,
                 attributes: made.is_adopted.then_some(attributes),

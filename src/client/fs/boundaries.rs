@@ -48,6 +48,12 @@ impl<'a> Fs<'a> {
                 if dir.stats.junctions == 0 {
                     return Ok((info, Vec::new()));
                 }
+                if path.is_snapshot_path() {
+                    let denied = self
+                        .add_snapshot_shards(path, &mut dir.stats, level)
+                        .await?;
+                    return Ok((info, denied));
+                }
                 let mut stats = dir.stats;
                 let mut shards = 0;
                 let mut denied = Vec::new();

@@ -4,7 +4,7 @@
 
 use crate::client::Files;
 use crate::fs::copy::{CopySource, SourceOpener};
-use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
+use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep, is_gone};
 use crate::transfer::progress::Progress;
 use crate::transfer::report::TreeReport;
 use crate::upload::attrs::CopiedAttrs;
@@ -120,7 +120,7 @@ impl CopyBatches<'_> {
             }
             WalkStep::Leave(_) => drop(self.targets.pop()),
             // A directory that was removed meanwhile counts as empty.
-            WalkStep::Failed(error) if error.code == Code::NotFound => {}
+            WalkStep::Failed(error) if error.code == Code::NotFound && is_gone(&error) => {}
             WalkStep::Failed(error) => return Err(*error),
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! The namespace operations of `Fs`, and the copies of `Files`.
 //!
 //! - `read`, `list`: metadata reads; `boundaries`: reads that span shards
+//! - `snapshot_totals`: the totals of a directory in a snapshot, across shards
 //! - `walk`: walks a tree
 //! - `write`: single changes; `batch`: atomic batches
 //! - `remove_tree`, `undelete_tree`: remove and restore a tree entry by entry
@@ -19,6 +20,7 @@ pub(crate) mod op_status;
 pub(crate) mod posix;
 pub(crate) mod read;
 mod remove_tree;
+mod snapshot_totals;
 mod undelete_tree;
 pub(crate) mod walk;
 pub(crate) mod write;

@@ -24,6 +24,9 @@ impl Fs<'_> {
         path: &DfsPath,
         mut record: impl FnMut(&DfsPath, Result<ChangeReport>) -> Result<(), E>,
     ) -> Result<(), E> {
+        if let Err(error) = path.ensure_live() {
+            return record(path, Err(error));
+        }
         let mut found = self.stat(path, ReadLevel::Linearizable).await;
         if found.as_ref().is_err_and(|e| e.code == Code::NotFound) {
             match self.undelete(path, &OpIds::from_flag(None)).await {

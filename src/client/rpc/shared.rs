@@ -41,8 +41,7 @@ impl Rpc {
         let level = ReadLevel::Linearizable;
         let shard = paths.first().map(|path| self.shard_of(path));
         // The failure of another shard would be that of all callers.
-        let may_share =
-            |path: &DfsPath| Some(self.shard_of(path)) == shard && self.is_in_scope(path);
+        let may_share = |path: &DfsPath| Some(self.shard_of(path)) == shard && self.may_share(path);
         let Some(shard) = shard.filter(|_| paths.iter().all(may_share)) else {
             return self.stat_many(&paths, level).await;
         };
@@ -84,7 +83,8 @@ impl Rpc {
         let change = change_of(vec![op]);
         // Tokens apply to an entire request.
         if self.lock_tokens().is_empty()
-            && path.iter().all(|it| self.is_in_scope(it))
+            && path.iter().all(|it| self.may_share(it))
+            && !matches!(change.ops[0].plain(), Op::Rename { to, .. } if !self.may_share(to))
             && !self.involves_other_shards(&change.ops[0])
         {
             let rpc = self.clone();
@@ -112,6 +112,12 @@ impl Rpc {
             .map_err(at_path)
     }
 
+    /// Returns false if this path could fail an entire request: it is outside the key's scope, or
+    /// below `.snap`, where a change is denied and a read may need other shards.
+    fn may_share(&self, path: &DfsPath) -> bool {
+        self.is_in_scope(path) && !path.is_snapshot_path()
+    }
+
     /// Returns whether the cached routes show that a rename or a removal needs a second shard. Its
     /// entire request would wait for that shard, and fail with it.
     fn involves_other_shards(&self, op: &Op) -> bool {
@@ -135,7 +141,7 @@ impl Rpc {
     pub(crate) async fn resolve_shared(&self, file: Wanted, level: ReadLevel) -> Result<Resolved> {
         let (path, version) = file.clone();
         let resolved = match level {
-            ReadLevel::Linearizable if self.is_in_scope(&path) => {
+            ReadLevel::Linearizable if self.may_share(&path) => {
                 let rpc = self.clone();
                 let send = move |files: Vec<Wanted>| {
                     let rpc = rpc.clone();

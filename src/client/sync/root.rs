@@ -45,6 +45,9 @@ impl<'a> Files<'a> {
         progress: &'a dyn SyncProgress,
     ) -> BoxFuture<'a, Result<SyncReport>> {
         Box::pin(async move {
+            if direction == Direction::Push {
+                remote.ensure_live()?;
+            }
             let started = Instant::now();
             let root = Roots {
                 client: self.client,

@@ -66,6 +66,7 @@ async fn hold(ticket: Arc<Ticket>, id: PinId, mut need: watch::Receiver<Need>) {
             Ok(()) => EXTEND_AFTER,
             Err(error) if error.is(Reason::VersionExpired) => return,
             Err(error) if error.is(Reason::ReadRevoked) || error.is(Reason::OpenFileLost) => break,
+            Err(error) if error.is(Reason::NoSuchSnapshot) => break,
             Err(error) => {
                 tracing::debug!(%error, "cannot pin a version that is being read");
                 RETRY_AFTER

@@ -155,12 +155,14 @@ impl Context {
     }
 
     /// Connects for a command that changes these remote paths, or what is below them. The client's
-    /// changes carry the [`lock_tokens`].
+    /// changes carry the [`lock_tokens`]. A path at or below `.snap` is `denied` at once.
     pub async fn connect_to_change(
         &self,
         flag: &LockFlag,
         paths: impl IntoIterator<Item = &DfsPath>,
     ) -> Outcome<Client> {
+        let paths = Vec::from_iter(paths);
+        paths.iter().try_for_each(|path| path.ensure_live())?;
         let tokens = lock_tokens(flag, paths)?;
         Ok(self.connect().await?.with_lock_tokens(tokens))
     }

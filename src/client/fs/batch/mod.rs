@@ -238,8 +238,8 @@ impl<'a> Batch<'a> {
             let opened = opened.map_err(|error| BatchError::at(copy.index, error))?;
             let prepared = self.prepare(copy, Some(&opened)).await?;
             self.add(copy.index, prepared, &mut size).await?;
-            // The precondition of a restore already names the file.
-            if !matches!(copy.op, BatchOp::Restore { .. }) {
+            // The precondition of a restore already names the file, and a snapshot cannot change.
+            if !matches!(copy.op, BatchOp::Restore { .. }) && !source.0.is_snapshot_path() {
                 let precondition = match source.1 {
                     None => Precondition::Matches(opened.file.etag()),
                     Some(_) => Precondition::Is(opened.file.attrs.id),

@@ -146,7 +146,7 @@ pub(super) struct Independent<'a> {
 }
 
 impl<'a> Independent<'a> {
-    /// Checks a batch; the error is `usage`.
+    /// Checks a batch; the error is `usage`, or `denied` for a change below `.snap`.
     pub(super) fn new(batch: &'a [BatchOp]) -> Result<Independent<'a>, BatchError> {
         let reject = |at: usize, other: usize, path: &DfsPath, reason: &str| {
             let why = format!(
@@ -157,6 +157,8 @@ impl<'a> Independent<'a> {
         let mut changed = BTreeMap::new();
         for (at, op) in batch.iter().enumerate() {
             for path in op.changed_paths() {
+                path.ensure_live()
+                    .map_err(|error| BatchError::at(at, error))?;
                 if let Some(other) = changed.insert(path, at) {
                     return reject(at, other, path, "another operation changes it too");
                 }

@@ -14,7 +14,7 @@ use crate::client::Fs;
 use crate::error::lacks_permission;
 use crate::report::Page;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, Kind, Name};
+use dfs_core::types::{DfsPath, Kind, Name, SnapshotId};
 use dfs_proto::EntryInfo;
 use prefetch::Prefetcher;
 use std::collections::VecDeque;
@@ -29,6 +29,8 @@ pub struct TreeWalk {
     ancestors: Vec<OpenDir>,
     /// The directory that the next step enters.
     entering: Option<OpenDir>,
+    /// The root and the snapshot of its first page, if it is in one.
+    snapshot: Option<(DfsPath, SnapshotId)>,
 }
 
 /// An event of a [`TreeWalk`].
@@ -83,6 +85,7 @@ impl Fs<'_> {
             current: OpenDir::new(root.clone(), String::new()),
             ancestors: Vec::new(),
             entering: None,
+            snapshot: None,
         }
     }
 }
@@ -154,13 +157,30 @@ impl TreeWalk {
     /// Reads the next page of the current directory, without its excluded entries. A caller that
     /// schedules the subdirectories itself uses this instead of the steps.
     pub(crate) async fn read_page(&mut self) -> Result<Page> {
-        let dir = &mut self.current;
+        let dir = &self.current;
         let page = self.prefetcher.page(&dir.path, dir.after.as_ref()).await;
+        let page = page.and_then(|page| self.ensure_same_snapshot(page));
+        let dir = &mut self.current;
         dir.has_more = page.as_ref().is_ok_and(|page| page.more);
         let mut page = page?;
         dir.after = page.last_name().cloned();
         page.entries
             .retain(|(name, info)| !self.is_excluded(name, info.kind()));
+        Ok(page)
+    }
+
+    /// Fails if the snapshot of the root was removed, and another has taken its name.
+    fn ensure_same_snapshot(&mut self, page: Page) -> Result<Page> {
+        let dir = &self.current.path;
+        match &self.snapshot {
+            None if self.ancestors.is_empty() => {
+                self.snapshot = page.snapshot().map(|id| (dir.clone(), id));
+            }
+            Some((root, id)) if page.snapshot() != Some(*id) && dir.is_at_or_below(root) => {
+                return Err(Reason::NoSuchSnapshot.at(dir));
+            }
+            _ => {}
+        }
         Ok(page)
     }
 
@@ -216,9 +236,10 @@ impl OpenDir {
     }
 }
 
-/// Returns whether a directory was removed, or replaced by a file or a link.
-fn is_gone(error: &Error) -> bool {
-    error.code == Code::NotFound
+/// Returns whether a directory was removed, or replaced by a file or a link. The rest of a removed
+/// snapshot must not count as empty.
+pub(super) fn is_gone(error: &Error) -> bool {
+    (error.code == Code::NotFound && !error.is(Reason::NoSuchSnapshot))
         || matches!(
             error.reason,
             Some(Reason::NotDir { .. } | Reason::AncestorNotDir { .. })

@@ -89,6 +89,7 @@ impl<'a> TreeWriter<'a> {
     /// # Errors
     /// `usage` for `Overwrite::IfMatch`.
     pub(crate) async fn begin(writer: &'a Writer<'a>, root: &DfsPath) -> Result<TreeWriter<'a>> {
+        root.ensure_live()?;
         let client = writer.client;
         let options = writer.options;
         if matches!(options.overwrite, Overwrite::IfMatch(_)) {

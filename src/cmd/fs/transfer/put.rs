@@ -88,6 +88,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         && !args.parents
         && args.op.op_id.is_none()
         && matches!(&locals[..], [(local, _)] if local != Path::new("-") && local.is_file());
+    to.ensure_live()?;
     let tokens = lock_tokens(&args.op.lock, [&to])?;
     let reads = Vec::from_iter(may_guess.then(|| FirstRead::Guess(to.clone())));
     let client = cx.connect_to_read(reads).await?.with_lock_tokens(tokens);

@@ -96,7 +96,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         bytes_per_second: args.rate.bwlimit,
         jobs: args.jobs.map_or(SyncOptions::default().jobs, usize::from),
     };
-    let client = cx.connect_to_change(&args.lock, [&remote]).await?;
+    let client = match direction {
+        Direction::Push => cx.connect_to_change(&args.lock, [&remote]).await?,
+        Direction::Pull => cx.connect().await?,
+    };
     let local = Path::new(local);
     let shows_changes = cx.verbose() || args.dry_run && !cx.json() && !cx.quiet();
     let bar = Bar::new(cx, false).showing_changes(shows_changes);
