@@ -5,6 +5,10 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`repository`] | locks, the index, reading and writing blobs, verifying and pruning |
+//! | `storage` | files in a local directory or in S3 |
 //! | [`mod@format`] | the encoding of each file, with compression and encryption |
 
 pub mod format;
+pub mod repository;
+mod storage;

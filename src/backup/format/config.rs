@@ -36,17 +36,8 @@ pub fn encode(key: Option<&RepositoryKey>) -> Vec<u8> {
 /// # Errors
 /// `denied` for a missing, wrong or unexpected key; `failed` for a newer format; otherwise `corrupt`.
 pub fn check(json: &[u8], key: Option<&RepositoryKey>) -> Result<()> {
-    let config: RepositoryConfig = serde_json::from_slice(json).map_err(|error| {
-        let expected = encode(key);
-        let expected = String::from_utf8_lossy(&expected);
-        Error::corrupt(format!(
-            "the repository's file `config` is invalid ({error})"
-        ))
-        .hint(format!(
-            "if this is a dfs repository, the file should hold {}",
-            expected.trim()
-        ))
-    })?;
+    let config: RepositoryConfig =
+        serde_json::from_slice(json).map_err(|error| lost(&error.to_string(), key))?;
     if config.dfs_backup_format != VERSION {
         let format = config.dfs_backup_format;
         let message = format!("the repository has format {format}, and this dfs reads {VERSION}");
@@ -68,4 +59,16 @@ pub fn check(json: &[u8], key: Option<&RepositoryKey>) -> Result<()> {
         ),
         _ => Ok(()),
     }
+}
+
+/// Returns the error for a missing or malformed file, which says how to write it again.
+pub fn lost(cause: &str, key: Option<&RepositoryKey>) -> Error {
+    let expected = encode(key);
+    let expected = String::from_utf8_lossy(expected.trim_ascii_end());
+    Error::corrupt(format!(
+        "cannot read the repository's file `config` ({cause})"
+    ))
+    .hint(format!(
+        "if this is a dfs repository and the key is right, write {expected} to it"
+    ))
 }

@@ -93,6 +93,15 @@ impl FileCipher {
     /// # Errors
     /// `corrupt` if the frame was changed or moved, or holds more than `bytes_max`.
     pub fn decode(&self, offset: u64, mut frame: Vec<u8>, bytes_max: usize) -> Result<Bytes> {
+        self.unprotect(offset, &mut frame)?;
+        content(&frame.into(), bytes_max)
+    }
+
+    /// Verifies and decrypts a frame in place, after which it can be protected for another file.
+    ///
+    /// # Errors
+    /// `corrupt` if the frame was changed or moved.
+    pub fn unprotect(&self, offset: u64, frame: &mut [u8]) -> Result<()> {
         if frame.len() < OVERHEAD_BYTES {
             return Err(corrupt("it is truncated"));
         }
@@ -100,21 +109,27 @@ impl FileCipher {
         let is_intact = match self {
             FileCipher::Checksum(key) => frame[body_len..] == checksum(key, &frame[..body_len]),
             FileCipher::Encryption(key) => key
-                .open_in_place(nonce(offset), Aad::empty(), &mut frame)
+                .open_in_place(nonce(offset), Aad::empty(), frame)
                 .is_ok(),
         };
         if !is_intact {
             return Err(corrupt("its checksum does not match"));
         }
-        let method = frame[0];
-        let payload = Bytes::from(frame).slice(1..body_len);
-        let bytes = match method {
-            PLAIN if payload.len() <= bytes_max => Some(payload),
-            ZSTD => decompress(&payload, bytes_max),
-            _ => None,
-        };
-        bytes.ok_or_else(|| corrupt("it is malformed or too large"))
+        Ok(())
     }
+}
+
+/// Returns the plain bytes of an unprotected frame.
+///
+/// # Errors
+/// `corrupt` if it is malformed or holds more than `bytes_max`.
+pub fn content(frame: &Bytes, bytes_max: usize) -> Result<Bytes> {
+    let bytes = match &frame[..frame.len().saturating_sub(TAG_BYTES)] {
+        [PLAIN, payload @ ..] if payload.len() <= bytes_max => Some(frame.slice_ref(payload)),
+        [ZSTD, payload @ ..] => decompress(payload, bytes_max),
+        _ => None,
+    };
+    bytes.ok_or_else(|| corrupt("it is malformed or too large"))
 }
 
 fn decompress(payload: &[u8], bytes_max: usize) -> Option<Bytes> {

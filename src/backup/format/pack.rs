@@ -11,6 +11,8 @@ use crate::format::frame::{self, FileCipher, OVERHEAD_BYTES};
 use crate::format::values::{BlobHash, Hex, ObjectId};
 use bytes::{Buf, Bytes};
 use dfs_core::error::{Error, Result};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The most bytes of frames in a pack with several blobs. A backup holds three packs in memory.
@@ -55,6 +57,11 @@ impl PackTable {
         Hex(*self.0[row * ROW_BYTES..]
             .first_chunk()
             .expect("the row exists"))
+    }
+
+    /// Returns the hashes of all blobs.
+    pub fn hashes(&self) -> impl Iterator<Item = BlobHash> {
+        (0..self.blobs()).map(|row| self.hash(row))
     }
 
     /// Returns where a blob's frame is in the pack.
@@ -165,6 +172,26 @@ impl PackBuilder {
         cipher.protect(table_offset.into(), &mut tail);
         tail.extend(table_offset.to_le_bytes());
         (vec![self.frames.into(), tail.into()], table)
+    }
+}
+
+/// Says that a pack is corrupt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CorruptionRecord {
+    pub pack: ObjectId,
+    /// The rows of the corrupt blobs; none if only the pack's table or length is wrong.
+    pub rows: BTreeSet<usize>,
+}
+
+impl CorruptionRecord {
+    /// Returns the record's JSON.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("encoding to memory cannot fail")
+    }
+
+    /// Decodes a record; the error is `corrupt`.
+    pub fn decode(json: &[u8]) -> Result<CorruptionRecord> {
+        serde_json::from_slice(json).map_err(|_| Error::corrupt("the record is malformed"))
     }
 }
 

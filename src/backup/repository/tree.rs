@@ -1,0 +1,99 @@
+//! Reads the listings of a backup.
+
+use crate::format::{BackupEntry, BackupExtent, Manifest, decode_entries, decode_extents};
+use crate::repository::reader::BlobReader;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::{INDEX_PAGES_MAX, PAGE_EXTENTS_MAX};
+use dfs_core::types::{DfsPath, Kind, Name};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+
+/// No file of a cluster has more extents.
+const FILE_EXTENTS_MAX: usize = INDEX_PAGES_MAX * PAGE_EXTENTS_MAX;
+
+impl BlobReader {
+    /// Yields the entries of a directory in order of name, with one item for each part. The parts
+    /// after a lost one still follow.
+    pub fn entries(&self, dir: &BackupEntry) -> BoxStream<'static, Result<Vec<BackupEntry>>> {
+        let mut last_name = String::new();
+        let parts = self.read_many(dir.parts.clone());
+        parts
+            .map(move |part| decode_entries(&part?, &mut last_name))
+            .boxed()
+    }
+
+    /// Returns the extents of a file. They add up to its size.
+    pub fn extents<'a>(
+        &'a self,
+        file: &'a BackupEntry,
+    ) -> BoxFuture<'a, Result<Vec<BackupExtent>>> {
+        Box::pin(async move {
+            if file.parts.is_empty() {
+                return Ok(file.extents.clone());
+            }
+            let mut extents = Vec::new();
+            let mut parts = self.read_many(file.parts.clone());
+            while extents.len() <= FILE_EXTENTS_MAX
+                && let Some(part) = parts.next().await
+            {
+                extents.extend(decode_extents(&part?)?);
+            }
+            if BackupExtent::total_bytes(&extents) != Some(file.size) {
+                return Err(Error::corrupt(
+                    "its extents in the backup do not add up to its size",
+                ));
+            }
+            Ok(extents)
+        })
+    }
+
+    /// Returns the entry at a path within a backup, whose root is `/`. Links are not followed.
+    ///
+    /// # Errors
+    /// `not_found` if there is none; `corrupt` if a lost part may have held it.
+    pub fn lookup<'a>(
+        &'a self,
+        manifest: &'a Manifest,
+        path: &'a DfsPath,
+    ) -> BoxFuture<'a, Result<BackupEntry>> {
+        let names: Vec<Name> = path.names().collect();
+        Box::pin(async move {
+            let mut entry = manifest.root.clone();
+            for name in names {
+                let child = self
+                    .child(&entry, &name)
+                    .await
+                    .map_err(|error| error.at(path))?;
+                entry = child.ok_or_else(|| {
+                    let hint = format!(
+                        "give a path relative to {}; `dfs backup ls REPO ID` lists the top",
+                        manifest.path
+                    );
+                    Error::not_found("the backup has no such file or directory")
+                        .at(path)
+                        .hint(hint)
+                })?;
+            }
+            Ok(entry)
+        })
+    }
+
+    async fn child(&self, dir: &BackupEntry, name: &Name) -> Result<Option<BackupEntry>> {
+        if dir.kind != Kind::Dir {
+            return Ok(None);
+        }
+        let mut absent = Ok(None);
+        let mut parts = self.entries(dir);
+        while let Some(part) = parts.next().await {
+            match part.map(|entries| entries.into_iter().find(|entry| entry.name >= *name)) {
+                Ok(Some(entry)) if entry.name == *name => return Ok(Some(entry)),
+                Ok(Some(_)) => break,
+                Ok(None) => absent = Ok(None),
+                Err(error) if error.code == Code::Corrupt => absent = Err(error),
+                Err(error) => return Err(error),
+            }
+        }
+        absent
+    }
+}

@@ -1,0 +1,16 @@
+//! Where a repository's files are kept.
+//!
+//! - `local`: in a directory.
+//! - `s3`: below a prefix of a bucket.
+//! - `http`, `connector`: the HTTP client for S3, and its connections.
+//! - `traits`: [`Storage`], which both implement.
+
+mod connector;
+mod http;
+mod local;
+mod s3;
+mod traits;
+
+pub use local::{LocalStorage, TEMPORARY_SUFFIX};
+pub use s3::S3Storage;
+pub use traits::Storage;
