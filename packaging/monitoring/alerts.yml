@@ -107,3 +107,35 @@ groups:
         annotations:
           summary: "The write-ahead log of {{ $labels.instance }} has {{ $value | humanize1024 }}B."
           runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsloggrowing
+
+  # The leader of a directory's shard exports these. Only an administrator's key gets the label `path`.
+  - name: dfs-data-protection
+    rules:
+      - alert: DfsSnapshotOld
+        expr: >
+          max by (job, shard, path) (dfs_snapshot_age_seconds)
+          > 2 * max by (job, shard, path) (dfs_snapshot_interval_seconds) + 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The newest snapshot of {{ or $labels.path (print "shard " $labels.shard) }} is {{ $value | humanizeDuration }} old.'
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfssnapshotold
+
+      - alert: DfsBackupOld
+        expr: max by (job, shard, path) (dfs_backup_age_seconds) > 2 * 24 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The newest backup of {{ or $labels.path (print "shard " $labels.shard) }} is {{ $value | humanizeDuration }} old.'
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsbackupold
+
+      - alert: DfsMirrorOld
+        expr: max by (job, shard, path) (dfs_mirror_age_seconds) > 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The newest mirror of {{ or $labels.path (print "shard " $labels.shard) }} is {{ $value | humanizeDuration }} old.'
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsmirrorold

@@ -186,3 +186,57 @@ tests:
             exp_annotations:
               summary: "The write-ahead log of a has 3GiB."
               runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsloggrowing
+
+  - name: an old snapshot fires only under a schedule
+    interval: 1m
+    input_series:
+      - series: 'dfs_snapshot_age_seconds{job="dfs",instance="a",shard="2"}'
+        values: '10800x10'
+      - series: 'dfs_snapshot_age_seconds{job="dfs",instance="a",shard="3"}'
+        values: '5400x10'
+      - series: 'dfs_snapshot_age_seconds{job="dfs",instance="a",shard="4"}'
+        values: '999999x10'
+      - series: 'dfs_snapshot_interval_seconds{job="dfs",instance="a",shard="2"}'
+        values: '3600x10'
+      - series: 'dfs_snapshot_interval_seconds{job="dfs",instance="a",shard="3"}'
+        values: '3600x10'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DfsSnapshotOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: dfs, shard: "2"}
+            exp_annotations:
+              summary: "The newest snapshot of shard 2 is 3h 0m 0s old."
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfssnapshotold
+
+  - name: an old backup fires
+    interval: 1m
+    input_series:
+      - series: 'dfs_backup_age_seconds{job="dfs",instance="a",shard="2",path="/data"}'
+        values: '259200x10'
+      - series: 'dfs_backup_age_seconds{job="dfs",instance="a",shard="3"}'
+        values: '100000x10'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DfsBackupOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: dfs, shard: "2", path: /data}
+            exp_annotations:
+              summary: "The newest backup of /data is 3d 0h 0m 0s old."
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsbackupold
+
+  - name: an old mirror fires
+    interval: 1m
+    input_series:
+      - series: 'dfs_mirror_age_seconds{job="dfs",instance="a",shard="2"}'
+        values: '7200x10'
+      - series: 'dfs_mirror_age_seconds{job="dfs",instance="a",shard="3"}'
+        values: '900x10'
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DfsMirrorOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: dfs, shard: "2"}
+            exp_annotations:
+              summary: "The newest mirror of shard 2 is 2h 0m 0s old."
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsmirrorold

@@ -33,6 +33,7 @@ use crate::replica::network::quiesce::CoalescedHeartbeatWorker;
 use crate::status::heartbeat::{DiscoveryWorker, HeartbeatWorker};
 use crate::status::lost_files::LostFilesWorker;
 use crate::status::monitor::MonitorWorker;
+use crate::status::snapshots::SnapshotVitalsWorker;
 use crate::storage::KeyspaceGcWorker;
 use crate::txn::reconcile::ReconcileWorker;
 use crate::txn::recovery::RecoveryWorker;
@@ -79,6 +80,7 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn::<LockWaiterWorker>(spawn, &node.meta);
     runner.spawn::<MonitorWorker>(spawn, &node.status);
     runner.spawn::<LostFilesWorker>(spawn, &node.status);
+    runner.spawn::<SnapshotVitalsWorker>(spawn, &node.status);
     runner.spawn::<SnapshotWorker>(spawn, &node.coordinator);
     if node.storage.chunk_store().has_chunk_dirs() {
         runner.spawn::<DiskCheckWorker>(spawn, &node.repair);

@@ -8,6 +8,7 @@ use crate::repair::component::{LostChunks, Repair};
 use crate::replica::manager::Replicas;
 use crate::status::metrics::Metrics;
 use crate::status::vitals::Vitals;
+use crate::status::vitals::snapshots::SnapshotVitals;
 use crate::storage::Storage;
 use crate::txn::coordinator::Coordinator;
 use crate::worker::Runner;
@@ -36,6 +37,8 @@ pub(crate) struct Status {
     /// Uninitialized replicas: assigned to this node but never created here, and since when.
     pub(super) uninitialized: Mutex<BTreeMap<(GroupId, ReplicaId), Duration>>,
     pub(super) vitals: Mutex<Vitals>,
+    /// For each shard that this node leads and that has snapshots, schedules or recorded copies.
+    pub(super) snapshots: Mutex<BTreeMap<GroupId, SnapshotVitals>>,
     /// The lost chunks whose files were looked up last, and those files.
     pub(super) lost_files: Mutex<(LostChunks, dfs_proto::LostFiles)>,
     pub(super) metrics: Metrics,
@@ -72,6 +75,7 @@ impl Status {
             shard_stats: Mutex::default(),
             uninitialized: Mutex::default(),
             vitals: Mutex::default(),
+            snapshots: Mutex::default(),
             lost_files: Mutex::default(),
             metrics: Metrics::default(),
             runner: Runner::default(),

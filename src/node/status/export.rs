@@ -2,12 +2,13 @@
 //! this module names them, and docs/guide/operate/monitoring.md lists the names.
 //!
 //! A scrape reads only memory, so it works while a disk hangs. No label grows with the number of
-//! files, users or shards.
+//! files, users or shards, except that `snapshots` has a few series for each directory with snapshots.
 //!
 //! `consensus` has the replicas and the log, and `data` the disks, the chunks and their repair.
 
 mod consensus;
 mod data;
+mod snapshots;
 
 use crate::status::component::Status;
 use crate::worker::{WorkerState, WorkerStats};
@@ -18,8 +19,8 @@ use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::registry::Registry;
 
 impl Status {
-    /// Renders the current metrics. Only administrators get the workers' error messages, which may
-    /// contain paths.
+    /// Renders the current metrics. Only administrators get paths, and the workers' error messages,
+    /// which may contain paths.
     pub(crate) fn metrics_text(&self, is_admin: bool) -> String {
         let mut registry = Registry::default();
         self.register_identity(&mut registry);
@@ -32,6 +33,8 @@ impl Status {
         let help = "Open epochs of the ring; more than one while chunks move";
         registry.gauge("dfs_ring_epochs", help, epochs);
         data::register(&mut registry, &self.storage, &self.repair);
+        let now = self.env.clock.wall();
+        snapshots::register(&mut registry, &self.snapshots.lock(), now, is_admin);
         register_workers(&mut registry, &self.runner.stats(), is_admin);
         let mut text = String::new();
         encode(&mut text, &registry).expect("writing to a string cannot fail");

@@ -25,13 +25,32 @@ const CONCURRENT_SHARDS_MAX: usize = 16;
 impl Status {
     /// Reports the snapshots of a shard's root that lack one of their shards.
     pub(super) async fn fsck_snapshots(&self, home: GroupId, found: &mut FsckPart) -> Result<()> {
+        let (incomplete, failure) = self.incomplete_snapshots(home).await?;
+        let shard = self.replicas.shard(home)?;
+        let dir = shard.machine.prefix().unwrap_or_default();
+        let problem = match failure {
+            Some(error) => format!("not all its shards were checked ({})", error.message),
+            None => Error::from(Reason::SnapshotDamaged).message,
+        };
+        for (name, _) in incomplete {
+            found.add_problem(format!("{dir}/{SNAPSHOTS_NAME}/{name}: {problem}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the snapshots of a shard's root of which not all shards were found. They are damaged,
+    /// unless it also returns the error of a shard that has not responded.
+    pub(super) async fn incomplete_snapshots(
+        &self,
+        home: GroupId,
+    ) -> Result<(Vec<(Name, SnapshotId)>, Option<Error>)> {
         let shard = self.replicas.shard(home)?;
         let names = |view: &ReadView| snapshot_names(view);
         let mut suspects = shard.read(ReadLevel::Linearizable, names).await?;
         let mut failure = None;
         for count in 0..COUNTS {
             if suspects.is_empty() {
-                return Ok(());
+                return Ok((suspects, None));
             }
             let mut shards = BTreeSet::from([home]);
             if count > 0 {
@@ -43,15 +62,8 @@ impl Status {
             failure = self.keep_incomplete(home, shards, &mut suspects).await;
         }
         let remaining = shard.read(ReadLevel::Linearizable, names).await?;
-        let dir = shard.machine.prefix().unwrap_or_default();
-        let problem = match failure {
-            Some(error) => format!("not all its shards were checked ({})", error.message),
-            None => Error::from(Reason::SnapshotDamaged).message,
-        };
-        for (name, _) in suspects.iter().filter(|it| remaining.contains(it)) {
-            found.add_problem(format!("{dir}/{SNAPSHOTS_NAME}/{name}: {problem}"));
-        }
-        Ok(())
+        suspects.retain(|it| remaining.contains(it));
+        Ok((suspects, failure))
     }
 
     /// Asks these shards and their descendants, and removes the whole snapshots from `suspects`.

@@ -7,6 +7,7 @@
 //! - `monitor`: logs and stores each change of health as an event; `events` makes its decisions.
 //! - `own_checks`: the problems that a node finds by itself; `vitals` has those that need a history.
 //! - `lost_files`: finds the files that lost chunks belong to.
+//! - `snapshots`: watches the snapshots, schedules, backups and mirrors of directories.
 //! - `redundancy`: how many failures the cluster survives now.
 //! - `fsck`: checks a shard's records and chunks; `chunk_files` names the files of its findings.
 //! - `fsck_snapshots`: finds damaged snapshots.
@@ -28,4 +29,5 @@ mod observe;
 mod own_checks;
 mod redundancy;
 mod report;
+pub(crate) mod snapshots;
 mod vitals;

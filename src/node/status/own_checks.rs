@@ -28,6 +28,7 @@ impl Status {
         let mut checks: Vec<HealthCheck> = self.own_problems().into_iter().map(check).collect();
         checks.extend(self.fault_checks());
         checks.extend(self.certificate_checks());
+        checks.extend(self.snapshot_checks());
         let followers = self.followers();
         let counters = Counters {
             at: now,

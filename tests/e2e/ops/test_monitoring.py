@@ -16,6 +16,8 @@ pytestmark = pytest.mark.slow
 FILES = REPOSITORY / "packaging/monitoring"
 MONITORING_GUIDE = REPOSITORY / "docs/guide/operate/monitoring.md"
 HEALTH_GUIDE = REPOSITORY / "docs/guide/operate/health.md"
+# Its name must be escaped in a label.
+PROTECTED = '/a "b\\c'
 
 
 class Prometheus:
@@ -40,8 +42,12 @@ def _programs():
 
 
 @pytest.fixture
-def cluster(new_cluster):
+def cluster(new_cluster, tmp_path):
     cluster = new_cluster()
+    cluster.dfs("mkdir", PROTECTED)
+    cluster.dfs("snapshot", "schedule", "set", PROTECTED, "--every", "1h", "--keep", "1")
+    cluster.dfs("backup", "create", PROTECTED, tmp_path / "repository")
+    cluster.dfs("mirror", "--to", cluster.nodes[0].data / "admin.dfs", PROTECTED, "/copy")
     make_requests(cluster, "/first")
     return cluster
 
@@ -116,6 +122,19 @@ def test_promtool_accepts_the_metrics_of_each_node(cluster, key):
         response = cluster.api("GET", "/metrics", node=node.index, key=key)
         assert response.status == 200
         run("promtool", "check", "metrics", input=response.body.decode())
+
+
+def test_only_administrators_see_paths_in_labels(cluster, key):
+    def scrape(**options):
+        texts = [
+            cluster.api("GET", "/metrics", node=it.index, **options).body.decode() for it in cluster.nodes
+        ]
+        return next((text for text in texts if "dfs_backup_age_seconds{" in text), None)
+
+    text = until(scrape, "a node exports the age of the backup")
+    assert f"path={json.dumps(PROTECTED)}" in text
+    run("promtool", "check", "metrics", input=text)
+    assert 'path="/' not in until(lambda: scrape(key=key), "an ordinary user gets the age too")
 
 
 def test_the_dashboard_has_data_and_killed_nodes_raise_alerts(cluster, prometheus):

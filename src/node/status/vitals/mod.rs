@@ -5,10 +5,12 @@
 //! - `rates`: traffic, errors and disk latency, from counters.
 //! - `lag`: the followers that fall behind this node's leaders.
 //! - `certificates`: certificates that expire soon.
+//! - `snapshots`: overdue schedules and damaged directory snapshots.
 
 pub(super) mod certificates;
 pub(super) mod lag;
 pub(super) mod rates;
+pub(super) mod snapshots;
 
 /// The history that the checks need.
 #[derive(Default)]
