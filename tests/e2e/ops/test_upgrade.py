@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import re
 import shutil
 
 import pytest
@@ -74,6 +75,26 @@ def check_gateways(cluster):
         assert cluster.api("GET", f"/v1/files/s3{path}", node=(node + 1) % 3).body == body
 
 
+def check_snapshots_are_refused(cluster):
+    """The two directories have different shards, whose leaders may run either version."""
+    for directory in ["/old", "/new"]:
+        for verb in ["create", "schedule set --every 1h --keep 1"]:
+            refused = cluster.dfs("snapshot", *verb.split(), directory, status=4)
+            assert re.search(rb"node \d runs dfs", refused.stderr)
+
+
+def check_snapshot_of_old_data(cluster, old, local):
+    cluster.dfs("snapshot", "create", "/", "upgraded")
+    cluster.dfs("snapshot", "create", "/new", "upgraded")
+    cluster.dfs("rm", "-r", "/new", binary=old, status=4)
+    cluster.dfs("mkdir", "/.snap/upgraded/d", binary=old, status=5)
+    cluster.dfs("rm", "-r", "--purge", "/old", binary=old)
+    cluster.dfs("gc", "--now")
+    for name in ["old", "new"]:
+        cluster.dfs("get", "-r", f"/.snap/upgraded/{name}", local / f"snapshot-{name}")
+        run("diff", "-r", local / name, local / f"snapshot-{name}")
+
+
 def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(cluster, old, tmp_path):
     new = os.environ["DFS"]
     cluster.dfs("mkdir", "/old", "/new")
@@ -89,6 +110,7 @@ def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(clus
         ]
         wait_for_rounds(clients)
         for node in cluster.nodes:
+            check_snapshots_are_refused(cluster)
             assert node.stop() == 0
             wait_for_rounds(clients)
             node.start()
@@ -101,6 +123,7 @@ def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(clus
     for name in ["old", "new"]:
         cluster.dfs("get", "-r", f"/{name}", tmp_path / f"copy-{name}")
         run("diff", "-r", tmp_path / name, tmp_path / f"copy-{name}")
+    check_snapshot_of_old_data(cluster, old, tmp_path)
     for command in [
         "fsck",
         "df",

@@ -1,7 +1,8 @@
 //! What ordinary users may change, through the command line and across shards.
 
-use crate::support::{CommandResult, Node};
+use crate::support::{CommandResult, Node, until};
 use std::process::Command;
+use std::time::Duration;
 
 /// A node with the users ann and bob, who share the group staff.
 struct Shared(Node);
@@ -200,4 +201,64 @@ fn the_shards_of_a_user_are_limited_and_their_paths_are_escaped() {
         assert!(text.contains(r"\u{1b}[2J\u{9b}\nforged"), "{text}");
         assert!(!text.contains(['\x1b', '\u{9b}']), "{text}");
     }
+}
+
+#[test]
+fn owners_manage_snapshots_but_not_those_of_administrators() {
+    let within = Duration::from_secs(60);
+    let dfs = Shared::start();
+    dfs.0.write("f", b"text");
+    dfs.admin("mkdir --mode 777 /open /open/top");
+    dfs.ok("ann", &["mkdir -p /open/top/ann/d", "put f /open/top/f"]);
+    let dir = "/open/top/ann/d";
+    dfs.denied("bob", &format!("snapshot create {dir}"), "owner");
+    let create = format!("snapshot create --op-id first {dir}");
+    let first = dfs.run("ann", &create).ok();
+    dfs.denied("bob", &format!("snapshot rm --all {dir}"), "owner");
+
+    // This removal has to go entry by entry, and must fail before it removes any.
+    let stderr = dfs.run("ann", "rm -r /open/top").fails(4);
+    assert!(stderr.contains(&format!("{dir} has snapshots")), "{stderr}");
+    dfs.admin("stat /open/top/f");
+
+    // A recursive listing shows only what a walk would find.
+    assert!(dfs.run("bob", "snapshot ls -r /").ok().contains(dir));
+    dfs.ok("ann", &["chmod 711 /open/top/ann"]);
+    assert!(!dfs.run("bob", "snapshot ls -r /").ok().contains(dir));
+
+    let set = format!("snapshot schedule set {dir} --every 1s --keep");
+    dfs.admin(&format!("{set} 2"));
+    dfs.denied("ann", &format!("{set} 1"), "administrator");
+    let names = || dfs.admin(&format!("ls {dir}/.snap"));
+    let mut seen = std::collections::BTreeSet::new();
+    until(within, "the schedule has made three snapshots", || {
+        seen.extend(names().lines().map(str::to_owned));
+        seen.len() > 3
+    });
+    let listed = dfs.run("ann", "--json snapshot schedule ls -r /").json();
+    assert_eq!(listed["schedules"][0]["path"], dir);
+    assert_eq!(listed["schedules"][0]["every_ms"], 1_000);
+    dfs.admin(&format!("snapshot schedule rm {dir}"));
+    // Seconds later, a repetition still reports the name that the first run got.
+    assert_eq!(dfs.run("ann", &create).ok(), first);
+    assert_eq!(names().lines().count(), 3);
+    dfs.run("ann", &format!("snapshot rm --all {dir}"))
+        .fails(10);
+    let left = Vec::from_iter(names().lines().map(|name| name.starts_with("auto-1s-")));
+    assert_eq!(left, [true, true]);
+
+    until(within, "the age is exported", || {
+        dfs.admin("status --metrics")
+            .contains(&format!("path=\"{dir}\""))
+    });
+    let metrics = dfs.run("bob", "status --metrics").ok();
+    assert!(metrics.contains("dfs_snapshot_age_seconds{") && !metrics.contains(dir));
+    until(within, "the owner's removal is audited", || {
+        let logs = dfs.0.data_files("audit").into_iter();
+        let text: String = logs
+            .map(|log| std::fs::read_to_string(log).unwrap())
+            .collect();
+        text.lines()
+            .any(|line| line.contains("\"snapshot rm\"") && line.contains("\"ok\""))
+    });
 }
