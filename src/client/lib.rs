@@ -106,6 +106,7 @@
 //! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
 //! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
+//! | `diff/` | compares two remote trees: [`Snapshots::diff`], [`Snapshots::clone_to`], [`Snapshots::rollback`], [`Snapshots::mirror`] |
 //! | `sync/` | [`Files::sync`]: compares two trees, and copies only what differs |
 //! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
 //! | `watch/` | [`Fs::watch`]: the changes of a tree, in order, from a cursor |
@@ -126,6 +127,7 @@
 pub mod admin;
 mod client;
 mod conn;
+mod diff;
 mod download;
 mod error;
 mod fs;
@@ -152,6 +154,8 @@ mod watch;
 pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
+pub use diff::{ApplyOptions, MirrorOptions, MirrorReport, RollbackReport};
+pub use diff::{ChangeKind, SnapshotChange, SnapshotDiff};
 pub use download::GetOptions;
 pub use download::cache::{CacheStats, ChunkCache};
 pub use download::export::{ExportExtent, ExportFile, Exporter};

@@ -78,7 +78,7 @@ struct ChunkFetch<'a, S> {
 
 impl<'a> Fetcher<'a> {
     /// Returns a fetcher for the ranges of a version.
-    pub(super) fn of(version: &'a OpenVersion, pacer: &'a Pacer) -> Fetcher<'a> {
+    pub(crate) fn of(version: &'a OpenVersion, pacer: &'a Pacer) -> Fetcher<'a> {
         Fetcher {
             client: &version.client,
             version: Some(version),

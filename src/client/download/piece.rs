@@ -146,7 +146,7 @@ impl OpenVersion {
     }
 
     /// Returns the mean size of the chunk extents.
-    pub(super) fn mean_chunk_bytes(&self) -> u64 {
+    pub(crate) fn mean_chunk_bytes(&self) -> u64 {
         let stored_bytes = self.file.size.saturating_sub(self.file.hole_bytes());
         stored_bytes.div_ceil(self.file.chunks().max(1))
     }

@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use std::collections::VecDeque;
 
 /// A file version to copy; `None` is the current one.
-pub(super) type CopySource = (DfsPath, Option<FileVersion>);
+pub(crate) type CopySource = (DfsPath, Option<FileVersion>);
 
 impl<'a> Files<'a> {
     /// Copies a version of `from` (`None`: the current one) to `to`, with its mode and its extended
@@ -146,14 +146,14 @@ impl<'a> Files<'a> {
 
 /// Opens sources in order. It holds only one response at a time, because each source brings its
 /// inline content and extended attributes.
-pub(super) struct SourceOpener<'a> {
+pub(crate) struct SourceOpener<'a> {
     client: &'a Client,
     unopened: &'a [CopySource],
     opened: VecDeque<Result<OpenVersion>>,
 }
 
 impl<'a> SourceOpener<'a> {
-    pub(super) fn new(client: &'a Client, sources: &'a [CopySource]) -> Self {
+    pub(crate) fn new(client: &'a Client, sources: &'a [CopySource]) -> Self {
         SourceOpener {
             client,
             unopened: sources,
@@ -162,7 +162,7 @@ impl<'a> SourceOpener<'a> {
     }
 
     /// Returns the next source; call it once for each. The outer error is that of a whole request.
-    pub(super) async fn open_next(&mut self) -> Result<Result<OpenVersion>> {
+    pub(crate) async fn open_next(&mut self) -> Result<Result<OpenVersion>> {
         if self.opened.is_empty() {
             let opening = self
                 .client
@@ -209,7 +209,8 @@ impl Writer<'_> {
         self.prepare_content(target, precondition, old).await
     }
 
-    async fn prepare_content(
+    /// Returns the write of the content of `source`, with the attributes of `target`.
+    pub(crate) async fn prepare_content(
         &self,
         target: WriteTarget,
         precondition: Precondition,

@@ -13,7 +13,7 @@
 pub(crate) mod accounts;
 pub(crate) mod batch;
 pub(crate) mod boundaries;
-mod copy;
+pub(crate) mod copy;
 mod copy_tree;
 pub(crate) mod list;
 pub(crate) mod op_status;

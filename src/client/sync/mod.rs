@@ -44,4 +44,5 @@ mod schedule;
 mod target;
 
 pub use options::{Direction, SyncOptions};
+pub(crate) use report::is_concurrent_change;
 pub use report::{SyncChange, SyncProgress, SyncReport};

@@ -61,7 +61,7 @@ pub(super) struct Tally<'a> {
 
 impl SyncReport {
     /// Counts a change that was made.
-    pub(super) fn count(&mut self, change: SyncChange, not_kept: NotKept) {
+    pub(crate) fn count(&mut self, change: SyncChange, not_kept: NotKept) {
         self.not_kept += not_kept;
         match change {
             SyncChange::Copy => self.copied += 1,
@@ -72,7 +72,7 @@ impl SyncReport {
     }
 
     /// Counts the files that an upload or a download has written.
-    pub(super) fn add_copies(&mut self, tree: &TreeReport) {
+    pub(crate) fn add_copies(&mut self, tree: &TreeReport) {
         self.copied += tree.files + tree.symlinks + tree.special_files;
         self.sent_bytes += tree.transferred_bytes;
         self.not_kept += tree.not_kept;
@@ -109,14 +109,18 @@ impl Progress for Tally<'_> {
     }
 }
 
-/// Words a condition that has failed as a conflict, without the hints that suit `put` and `get`.
-fn reword(error: Error) -> Error {
-    let has_changed = matches!(error.code, Code::Exists | Code::NotEmpty)
+/// Returns whether a conditional change has failed because of another writer.
+pub(crate) fn is_concurrent_change(error: &Error) -> bool {
+    matches!(error.code, Code::Exists | Code::NotEmpty)
         || error.current_etag().is_some()
         || error.is(Reason::ExpectedFileGone)
         || error.is(Reason::DirReplaced)
-        || error.is(Reason::IsDir);
-    if !has_changed {
+        || error.is(Reason::IsDir)
+}
+
+/// Words a condition that has failed as a conflict, without the hints that suit `put` and `get`.
+fn reword(error: Error) -> Error {
+    if !is_concurrent_change(&error) {
         return error;
     }
     let Error {

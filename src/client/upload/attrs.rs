@@ -44,11 +44,17 @@ impl Fidelity {
         client.rpc.with_hello(|hello| Fidelity {
             archive: options.archive,
             is_admin: hello.admin,
-            sets_s3_checksums: hello.feature_level() > FeatureLevel::V0_23,
+            sets_s3_checksums: hello.feature_level() >= FeatureLevel::V0_24,
             caller: (hello.user.0, hello.group.0),
             local_user: (Uid(uid.as_raw()), Gid(gid.as_raw())),
             mode: options.mode,
         })
+    }
+
+    /// Returns the same for an entry whose group is one of the caller's supplementary groups.
+    pub(crate) fn with_group(mut self, gid: Gid) -> Fidelity {
+        self.caller.1 = gid;
+        self
     }
 
     /// Returns whether entries of this kind are copied at all.

@@ -125,7 +125,7 @@ impl Upload {
     }
 
     /// Returns a proof if this user has stored the chunk in the shard and it has enough copies.
-    async fn look_up(&self, range: ChunkRange) -> Result<Option<Proof>> {
+    pub(crate) async fn look_up(&self, range: ChunkRange) -> Result<Option<Proof>> {
         let client = &self.uploader.client;
         match client
             .files()

@@ -7,7 +7,7 @@ use crate::state::opid::OpId;
 use crate::upload::pipeline::chunk::{HeldChunk, as_unavailable};
 use crate::upload::pipeline::reservation::Upload;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, Extent};
 use dfs_proto::{Data, OpOutput, Proof};
 use std::sync::Arc;
 
@@ -38,6 +38,25 @@ pub(crate) struct ChunkRefs {
     pub(crate) upload: Option<Arc<Upload>>,
     /// Its last chunk, if that is not staged.
     pub(super) held: Option<Box<HeldChunk>>,
+}
+
+impl StoredContent {
+    /// Returns all that `upload` has staged, followed by a hole up to `summary.size`.
+    pub(crate) fn staged(upload: Arc<Upload>, summary: ContentSummary) -> StoredContent {
+        let staged = upload.staged();
+        let hole = (summary.size > staged.size).then(|| Extent::Hole(summary.size - staged.size));
+        StoredContent {
+            data: Data {
+                staged: Some(staged),
+                extents: Vec::from_iter(hole),
+            },
+            summary,
+            chunks: ChunkRefs {
+                upload: Some(upload),
+                ..ChunkRefs::default()
+            },
+        }
+    }
 }
 
 impl ChunkRefs {

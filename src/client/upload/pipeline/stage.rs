@@ -44,6 +44,25 @@ impl Upload {
         Ok(())
     }
 
+    /// Stages up to `BATCH_ITEMS_MAX` ranges of stored chunks, each at its offset.
+    pub(crate) async fn stage_stored(&self, ranges: &[(u64, Extent, Proof)]) -> Result<()> {
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        let mut ops = Vec::new();
+        for run in ranges.chunk_by(|(at, extent, _), (next, ..)| at + extent.bytes() == *next) {
+            let extents = run.iter().map(|(_, extent, _)| extent.clone());
+            ops.push(self.stage_op(run[0].0, extents.collect()));
+        }
+        let proofs = Vec::from_iter(ranges.iter().map(|(.., proof)| *proof));
+        self.refer_to(None, |_| self.send_stage_ops(ops.clone(), proofs.clone()))
+            .await?;
+        for (offset, extent, _) in ranges {
+            self.count_staged(*offset, std::slice::from_ref(extent));
+        }
+        Ok(())
+    }
+
     /// Returns all that is staged, as the data of a write. The shard checks the totals.
     pub(crate) fn staged(&self) -> Staged {
         let totals = self.totals.lock();

@@ -9,7 +9,8 @@ use crate::upload::pipeline::chunk::HeldChunk;
 use crate::upload::pipeline::content::{ChunkRefs, ContentSummary, StoredContent};
 use crate::upload::pipeline::reservation::Upload;
 use crate::upload::source::UploadSource;
-use crate::upload::source::part::Part;
+use crate::upload::source::part::{Part, PartBytes};
+use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, ChunkRange, Extent};
@@ -90,6 +91,30 @@ impl Upload {
             }
             stored
         })
+    }
+
+    /// Stores `bytes` as one chunk, and stages it at `offset`. Returns the number of bytes sent.
+    pub(crate) async fn store_at(
+        self: &Arc<Self>,
+        offset: u64,
+        bytes: Bytes,
+        options: StoreOptions<'_>,
+    ) -> Result<u64> {
+        let pipeline = Pipeline {
+            upload: self,
+            options,
+            hashes_parts: false,
+            slots: Semaphore::new(1),
+            member: None,
+        };
+        let part = Part {
+            span: 0..bytes.len() as u64,
+            is_last: false,
+            bytes: PartBytes::InMemory(bytes),
+            memory: None,
+        };
+        let slot = pipeline.slots.try_acquire().expect("the only slot is free");
+        Ok(pipeline.store_part(part, offset, slot).await?.sent_bytes)
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) struct TreeWriter<'a> {
 
 impl<'a> TreeWriter<'a> {
     /// Starts writing entries that have no common root.
-    pub(super) fn new(writer: &'a Writer<'a>) -> TreeWriter<'a> {
+    pub(crate) fn new(writer: &'a Writer<'a>) -> TreeWriter<'a> {
         TreeWriter {
             writer,
             root: None,

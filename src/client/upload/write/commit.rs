@@ -14,7 +14,7 @@ use dfs_proto::{Body, Effect, Op, OpOutput, Target, Write, XattrChange};
 
 /// What an extent costs in a request, in bytes. This exceeds its encoding and its proof, because
 /// the leader must also confirm each chunk.
-const EXTENT_COST_BYTES: u64 = 512;
+pub(crate) const EXTENT_COST_BYTES: u64 = 512;
 
 /// A write that lacks only its commit.
 pub(crate) struct PendingWrite {

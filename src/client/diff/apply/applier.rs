@@ -1,0 +1,163 @@
+//! What the phases of a job share: sends their operations, and counts the results.
+
+use crate::diff::apply::job::{ApplyJob, ApplyReport};
+use crate::diff::apply::transfer::ContentTransfer;
+use crate::diff::tree::is_fatal;
+use crate::sync::{SyncChange, SyncProgress, is_concurrent_change};
+use crate::transfer::progress::Progress;
+use crate::transfer::report::{NotKept, PutReport};
+use crate::upload::tree::writer::TreeWriter;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::DfsPath;
+use dfs_proto::{EntryInfo, Op};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+
+/// The state of a running job. An `Err` of any method ends the job; the failure of a single entry
+/// is reported and counted instead.
+pub(super) struct Applier<'a> {
+    pub(super) job: &'a ApplyJob<'a>,
+    pub(super) tally: &'a ApplyTally<'a>,
+    pub(super) tree: &'a TreeWriter<'a>,
+    /// `None`: content is copied by reference.
+    pub(super) transfer: Option<&'a ContentTransfer<'a>>,
+    /// The relative paths of the open directories that could not be created.
+    pub(super) missing_dirs: Mutex<BTreeSet<DfsPath>>,
+}
+
+/// An operation without content.
+pub(super) struct PlannedOp {
+    /// The relative path of its entry.
+    pub(super) path: DfsPath,
+    /// `None`: it is only a step of another change, and is neither announced nor counted.
+    pub(super) change: Option<SyncChange>,
+    pub(super) op: Op,
+}
+
+/// Counts the results of a job, including the failures that the tree writer reports.
+pub(super) struct ApplyTally<'a> {
+    pub(super) progress: &'a dyn SyncProgress,
+    pub(super) report: Mutex<ApplyReport>,
+}
+
+impl PlannedOp {
+    pub(super) fn new(path: &DfsPath, change: Option<SyncChange>, op: Op) -> PlannedOp {
+        let path = path.clone();
+        PlannedOp { path, change, op }
+    }
+}
+
+impl Applier<'_> {
+    /// Sends operations that do not depend on each other.
+    pub(super) async fn send(&self, mut planned: Vec<PlannedOp>) -> Result<()> {
+        planned.retain(|it| !self.is_in_missing_dir(&it.path));
+        for PlannedOp { path, change, .. } in &planned {
+            if let Some(change) = change {
+                self.announce(*change, path);
+            }
+        }
+        if self.job.options.dry_run {
+            return Ok(());
+        }
+        let ops = Vec::from_iter(planned.iter().map(|it| it.op.clone()));
+        let results = Box::pin(self.tree.writer.send_unnamed(ops)).await?;
+        for (PlannedOp { path, change, .. }, result) in planned.into_iter().zip(results) {
+            match (result, change) {
+                (Ok(_), Some(change)) => self.count(change),
+                (Ok(_), None) => {}
+                (Err(error), Some(SyncChange::Delete)) if error.code == Code::NotFound => {}
+                (Err(error), Some(SyncChange::Mkdir)) => self.fail_dir(&path, error)?,
+                (Err(error), _) => self.fail(error)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Announces a change. A dry run also counts it.
+    pub(super) fn announce(&self, change: SyncChange, path: &DfsPath) {
+        let text = if path.is_root() {
+            "."
+        } else {
+            &path.as_str()[1..]
+        };
+        self.job.progress.planned(change, text);
+        if self.job.options.dry_run {
+            self.count(change);
+        }
+    }
+
+    fn count(&self, change: SyncChange) {
+        self.tally
+            .report
+            .lock()
+            .changes
+            .count(change, NotKept::default());
+    }
+
+    /// Counts an entry of the source that the tree writer does not write.
+    pub(super) fn count_visited(&self, info: &EntryInfo) {
+        let size = match info {
+            EntryInfo::File(file) => file.size,
+            _ => 0,
+        };
+        self.tally.report.lock().tree.count(info.kind(), size);
+    }
+
+    /// Reports and counts the failure of one entry.
+    pub(super) fn fail(&self, error: Error) -> Result<()> {
+        if is_fatal(&error) {
+            return Err(error);
+        }
+        self.tally.failed(&error);
+        Ok(())
+    }
+
+    /// Reports that a directory cannot be created, and skips everything below it.
+    pub(super) fn fail_dir(&self, path: &DfsPath, error: Error) -> Result<()> {
+        if path.is_root() {
+            return Err(error);
+        }
+        self.missing_dirs.lock().insert(path.clone());
+        self.fail(error)
+    }
+
+    pub(super) fn is_in_missing_dir(&self, path: &DfsPath) -> bool {
+        let missing = self.missing_dirs.lock();
+        missing.iter().any(|dir| path.is_at_or_below(dir))
+    }
+}
+
+impl Progress for ApplyTally<'_> {
+    fn advance(&self, bytes: u64) {
+        self.progress.advance(bytes);
+    }
+
+    fn put(&self, report: &PutReport) {
+        self.progress.put(report);
+    }
+
+    fn failed(&self, error: &Error) {
+        let mut error = error.clone();
+        if is_concurrent_change(&error) && !error.is(Reason::HasSnapshots) {
+            error = conflict().at(error.path.unwrap_or_default());
+        }
+        match error.code {
+            Code::Conflict => self.report.lock().changes.conflicts += 1,
+            _ => self.report.lock().changes.failed += 1,
+        }
+        self.progress.failed(&error);
+    }
+
+    fn note(&self, text: &str) {
+        self.progress.note(text);
+    }
+}
+
+/// Returns the error for an entry that another writer has changed.
+pub(super) fn conflict() -> Error {
+    Error::new(
+        Code::Conflict,
+        "it changed while the command ran, and was left alone",
+    )
+    .hint("stop the other writer, and run the command again")
+}

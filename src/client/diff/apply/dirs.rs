@@ -1,0 +1,185 @@
+//! Plans and sends the operations on directories.
+
+use crate::diff::apply::applier::{Applier, PlannedOp};
+use crate::diff::apply::job::ApplyMode;
+use crate::diff::compare::attrs_of;
+use crate::diff::walk::EntryDiff;
+use crate::sync::SyncChange;
+use crate::upload::tree::read_only::chmod;
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, Policy, Precondition, Xattrs};
+use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, Removal};
+use futures::future::try_join;
+use std::collections::BTreeMap;
+
+/// The operations on directories that are still to be sent.
+#[derive(Default)]
+pub(super) struct DirPlan {
+    pub(super) updates: Vec<PlannedOp>,
+    pub(super) creations: Vec<PlannedOp>,
+    pub(super) policies: Vec<PlannedOp>,
+    /// The operation that removes or finishes each directory that the walk has not left yet.
+    last_ops: BTreeMap<DfsPath, PlannedOp>,
+}
+
+impl DirPlan {
+    /// Takes the last operations of these directories: the removals, and the others.
+    pub(super) fn leave(&mut self, dirs: &[DfsPath]) -> (Vec<PlannedOp>, Vec<PlannedOp>) {
+        let ops = dirs.iter().filter_map(|dir| self.last_ops.remove(dir));
+        ops.partition(|planned| planned.change == Some(SyncChange::Delete))
+    }
+
+    fn end_with(&mut self, dir: &DfsPath, change: Option<SyncChange>, op: Op) {
+        self.last_ops
+            .insert(dir.clone(), PlannedOp::new(dir, change, op));
+    }
+}
+
+impl Applier<'_> {
+    /// Adds the operations for these directories to the plan.
+    pub(super) async fn plan_dirs(&self, dirs: &[EntryDiff], plan: &mut DirPlan) -> Result<()> {
+        let olds = Vec::from_iter(dirs.iter().map(|dir| (&dir.path, dir.old.as_ref())));
+        let news = Vec::from_iter(dirs.iter().map(|dir| (&dir.path, dir.new.as_ref())));
+        let olds = self.job.present().xattrs_of(olds);
+        let (olds, news) = try_join(olds, self.job.source.xattrs_of(news)).await?;
+        for (dir, (old_xattrs, new_xattrs)) in dirs.iter().zip(olds.into_iter().zip(news)) {
+            match (&dir.new, new_xattrs) {
+                (None, _) => self.plan_removal(dir, plan)?,
+                (Some(_), Err(error)) => self.fail_dir(&dir.path, error)?,
+                (Some(new), Ok(xattrs)) => {
+                    let wanted = self.job.mapper.wanted(new, xattrs);
+                    self.count_visited(new);
+                    if dir.old.is_none() {
+                        self.tally.report.lock().changes.not_kept += wanted.not_kept;
+                    }
+                    // The walk reports an old directory that is unreadable. It still gets its mode.
+                    self.plan_copy(dir, wanted.changes, old_xattrs.unwrap_or_default(), plan)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn plan_removal(&self, dir: &EntryDiff, plan: &mut DirPlan) -> Result<()> {
+        let path = self.job.target.path(&dir.path)?;
+        let attrs = attrs_of(dir.info());
+        let precondition = Precondition::Is(attrs.id);
+        let set = self.job.mapper.missing_rights(attrs.mode);
+        if set != 0 && self.job.mapper.controls(attrs) {
+            let grant = chmod(path.clone(), precondition, ModeChange { clear: 0, set });
+            plan.updates.push(PlannedOp::new(&dir.path, None, grant));
+        }
+        let remove = Op::Remove {
+            path,
+            what: Removal::EmptyDir,
+            precondition,
+            purge: false,
+        };
+        plan.end_with(&dir.path, Some(SyncChange::Delete), remove);
+        Ok(())
+    }
+
+    /// Plans to create or update a directory. It stays writable, and lacks its time, until the walk
+    /// leaves it.
+    fn plan_copy(
+        &self,
+        dir: &EntryDiff,
+        mut wanted: AttrChanges,
+        old_xattrs: Xattrs,
+        plan: &mut DirPlan,
+    ) -> Result<()> {
+        let mapper = self.job.mapper;
+        let path = self.job.target.path(&dir.path)?;
+        let old = dir.old.as_ref().map(attrs_of);
+        let is_own = old.is_none_or(|old| mapper.controls(old));
+        let rights = if is_own {
+            mapper.missing_rights(wanted.mode.set)
+        } else {
+            0
+        };
+        let set_attrs = |attrs| Op::SetAttrs {
+            path: path.clone(),
+            precondition: old.map_or(Precondition::Any, |old| Precondition::Is(old.id)),
+            attrs,
+        };
+        let mut last = AttrChanges {
+            mode: ModeChange {
+                clear: rights,
+                set: 0,
+            },
+            mtime: wanted.mtime.take(),
+            ..AttrChanges::default()
+        };
+        let mut is_announced = true;
+        if let Some(old) = old {
+            let mut changes = mapper.lacking(&wanted, old, old_xattrs);
+            is_announced = changes != AttrChanges::default();
+            changes.mode.set |= rights;
+            if changes != AttrChanges::default() {
+                let change = is_announced.then_some(SyncChange::Update);
+                plan.updates
+                    .push(PlannedOp::new(&dir.path, change, set_attrs(changes)));
+            }
+        } else {
+            // Set the entire mode again, because a new directory inherits the set-group-id bit.
+            last.mode = wanted.mode;
+            wanted.mode.set |= rights;
+            let mkdir = Op::Mkdir {
+                path: path.clone(),
+                parents: false,
+                attrs: wanted,
+            };
+            plan.creations
+                .push(PlannedOp::new(&dir.path, Some(SyncChange::Mkdir), mkdir));
+        }
+        if is_own {
+            plan.end_with(&dir.path, None, set_attrs(last));
+        }
+        let policy = own_policy(dir.new.as_ref());
+        if policy != own_policy(dir.old.as_ref()) && !matches!(self.job.mode, ApplyMode::Clone) {
+            let op = Op::SetPolicy {
+                path,
+                set: Box::new(policy),
+                reset: true,
+            };
+            let change = (!is_announced).then_some(SyncChange::Update);
+            plan.policies.push(PlannedOp::new(&dir.path, change, op));
+        }
+        Ok(())
+    }
+
+    /// Sends operations on parents before those on their children. The order within a request does
+    /// not suffice, because the two may be in different shards.
+    pub(super) async fn send_top_down(&self, ops: Vec<PlannedOp>) -> Result<()> {
+        for level in by_depth(ops).into_values() {
+            self.send(level).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends operations on children before those on their parents.
+    pub(super) async fn send_bottom_up(&self, ops: Vec<PlannedOp>) -> Result<()> {
+        for level in by_depth(ops).into_values().rev() {
+            self.send(level).await?;
+        }
+        Ok(())
+    }
+}
+
+fn by_depth(ops: Vec<PlannedOp>) -> BTreeMap<usize, Vec<PlannedOp>> {
+    let mut levels = BTreeMap::<_, Vec<_>>::new();
+    for planned in ops {
+        levels
+            .entry(planned.path.depth())
+            .or_default()
+            .push(planned);
+    }
+    levels
+}
+
+fn own_policy(info: Option<&EntryInfo>) -> Policy {
+    match info {
+        Some(EntryInfo::Dir(dir)) => dir.own_policy(),
+        _ => Policy::default(),
+    }
+}

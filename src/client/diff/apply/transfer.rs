@@ -1,0 +1,317 @@
+//! Brings the content of a regular file from another cluster. Each extent of the source becomes one
+//! extent of the copy, so that later runs, in either direction, can refer to the unchanged ones.
+
+use crate::diff::apply::job::MirrorBase;
+use crate::diff::compare::may_be_copy;
+use crate::diff::tree::{CONCURRENT_READS_MAX, RemoteTree};
+use crate::diff::walk::{DiffStep, DiffWalk, EntryDiff};
+use crate::download::fetch::Fetcher;
+use crate::download::piece::{Piece, PieceSource};
+use crate::download::reader::Reader;
+use crate::transfer::pacer::Pacer;
+use crate::upload::pipeline::content::{ContentSummary, StoredContent};
+use crate::upload::pipeline::reservation::Upload;
+use crate::upload::pipeline::store::{LastChunk, StoreOptions};
+use crate::upload::source::UploadSource;
+use crate::upload::write::commit::PendingWrite;
+use crate::upload::write::target::WriteTarget;
+use crate::upload::write::writer::Writer;
+use crate::version::{OpenVersion, PlacedExtent};
+use dfs_core::error::Result;
+use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_EXTENTS_MAX};
+use dfs_core::types::{ChunkId, ChunkRange, DfsPath, Extent, FileId, FileInfo, Precondition};
+use dfs_proto::{EntryInfo, LocatedExtent, Proof};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use tokio::sync::OnceCell;
+
+/// The most former paths of one run, and the most extents of one earlier version, that are indexed:
+/// about 30 MiB. The content of the others is found only by the deduplication lookup.
+const INDEX_ENTRIES_MAX: usize = 1 << 18;
+
+/// What the transfers of one job share.
+pub(super) struct ContentTransfer<'a> {
+    writer: &'a Writer<'a>,
+    source: &'a RemoteTree,
+    base: Option<&'a MirrorBase>,
+    /// Bounds the fetches. The bandwidth limit applies where their bytes are sent.
+    pacer: Pacer,
+    /// The path in the base of each file with chunks that was changed, renamed or removed since.
+    former_paths: OnceCell<BTreeMap<FileId, DfsPath>>,
+}
+
+/// The version that a file had in the base.
+struct BaseVersion {
+    /// Its copy in the target's snapshot.
+    copy: OpenVersion,
+    /// Its ranges of the source's chunks, with their offsets in the file, by where they start.
+    ranges: BTreeMap<(ChunkId, u32), (ChunkRange, u64)>,
+}
+
+impl<'a> ContentTransfer<'a> {
+    pub(super) fn new(
+        writer: &'a Writer<'a>,
+        source: &'a RemoteTree,
+        base: Option<&'a MirrorBase>,
+    ) -> Self {
+        ContentTransfer {
+            writer,
+            source,
+            base,
+            pacer: Pacer::new(writer.options.window_bytes, None),
+            former_paths: OnceCell::new(),
+        }
+    }
+
+    /// Returns the write of a copy of `source`, which is the new side of `entry`.
+    pub(super) async fn prepare(
+        &self,
+        entry: &EntryDiff,
+        source: OpenVersion,
+        target: WriteTarget,
+        precondition: Precondition,
+    ) -> Result<PendingWrite> {
+        let writer = self.writer;
+        let size = source.file.size;
+        let earlier = self.open_in_base(entry, &source.file).boxed().await?;
+        if let Some((original, copy)) = &earlier
+            && original.file.etag() == source.file.etag()
+        {
+            writer.progress.advance(size);
+            return writer
+                .prepare_content(target, precondition, copy)
+                .boxed()
+                .await;
+        }
+        if size <= writer.client.embedded_bytes_max() && source.file.hole_bytes() == 0 {
+            let reader = Arc::new(Reader::open(Arc::new(source)).await?);
+            let mut bytes = UploadSource::Memory(reader.read(0..size).await?.concat().into());
+            let write = writer.prepare_put(&target, precondition, &mut bytes, LastChunk::Staged);
+            return write.await;
+        }
+        let base = match earlier {
+            Some((original, copy)) => Some(BaseVersion::new(&original, copy).await?),
+            None => None,
+        };
+        let reserve = |upload| target.reserve(upload, precondition);
+        let upload = writer.uploader.reserve(&target.path, &reserve).await?;
+        let sent_bytes = upload
+            .run(self.stage_all(&upload, &source, base.as_ref()).boxed())
+            .await?;
+        let summary = ContentSummary {
+            size,
+            hash: source.file.hash(),
+            sent_bytes,
+            reused_bytes: size.saturating_sub(source.file.hole_bytes() + sent_bytes),
+        };
+        Ok(PendingWrite::new(
+            target,
+            precondition,
+            StoredContent::staged(upload, summary),
+        ))
+    }
+
+    /// Opens the predecessor of `file` in the base of the source, and in that of the target.
+    async fn open_in_base(
+        &self,
+        entry: &EntryDiff,
+        file: &FileInfo,
+    ) -> Result<Option<(OpenVersion, OpenVersion)>> {
+        let Some(base) = self.base.filter(|_| file.chunks() > 0) else {
+            return Ok(None);
+        };
+        let mut path = &entry.path;
+        let mut original = None;
+        if entry.old.is_some() {
+            original = try_open(&base.source, path).await?;
+        }
+        let is_in_place = original
+            .as_ref()
+            .is_some_and(|it| it.file.attrs.id == file.attrs.id);
+        if !is_in_place && file.attrs.created.wall_time() <= base.created {
+            let find = || self.find_former_paths(base).boxed();
+            if let Some(former) = self
+                .former_paths
+                .get_or_try_init(find)
+                .await?
+                .get(&file.attrs.id)
+            {
+                path = former;
+                original = try_open(&base.source, path).await?;
+            }
+        }
+        let Some(original) = original.filter(|it| it.file.chunks() > 0) else {
+            return Ok(None);
+        };
+        let copy = try_open(&base.target, path).await?;
+        let copy = copy.filter(|copy| may_be_copy(&original.file, &copy.file));
+        Ok(copy.map(|copy| (original, copy)))
+    }
+
+    /// Compares the trees once more, because a file's former name may come after its new one.
+    async fn find_former_paths(&self, base: &MirrorBase) -> Result<BTreeMap<FileId, DfsPath>> {
+        let mut walk = DiffWalk::start(Some(&base.source), self.source).await?;
+        let mut paths = BTreeMap::new();
+        while paths.len() < INDEX_ENTRIES_MAX {
+            let steps = walk.next_steps(BATCH_ITEMS_MAX).await?;
+            if steps.is_empty() {
+                break;
+            }
+            for step in steps {
+                if let DiffStep::Entry(entry) = step
+                    && let Some(EntryInfo::File(old)) = &entry.old
+                    && old.chunks() > 0
+                {
+                    paths.insert(old.attrs.id, entry.path.clone());
+                }
+            }
+        }
+        Ok(paths)
+    }
+
+    /// Stages all of `source`, a page of extents at a time. Returns the number of bytes sent.
+    async fn stage_all(
+        &self,
+        upload: &Arc<Upload>,
+        source: &OpenVersion,
+        base: Option<&BaseVersion>,
+    ) -> Result<u64> {
+        let mut sent_bytes = 0;
+        let mut offset = 0;
+        while offset < source.file.size {
+            let mut lookups = Vec::new();
+            while offset < source.file.size && lookups.len() < PAGE_EXTENTS_MAX {
+                let placed = source.extent_at(offset).await?;
+                offset = placed.bytes.end;
+                lookups.push(
+                    async move { (find_stored(upload, base, &placed).await, placed.bytes) }.boxed(),
+                );
+            }
+            let mut lookups = stream::iter(lookups).buffered(CONCURRENT_READS_MAX).boxed();
+            let mut stored = Vec::new();
+            let mut sends = Vec::new();
+            while let Some((found, bytes)) = lookups.next().await {
+                match found? {
+                    Some((extent, proof)) => {
+                        self.writer.progress.advance(extent.bytes());
+                        stored.push((bytes.start, extent, proof));
+                    }
+                    None => sends.push(self.send_extent(upload, source, bytes).boxed()),
+                }
+            }
+            // Stage these first, because their proofs may expire while the others cross a slow link.
+            upload.stage_stored(&stored).await?;
+            let concurrency = self
+                .writer
+                .uploader
+                .pacer
+                .chunk_concurrency(source.mean_chunk_bytes());
+            let mut sends = stream::iter(sends).buffer_unordered(concurrency).boxed();
+            while let Some(bytes) = sends.try_next().await? {
+                sent_bytes += bytes;
+            }
+        }
+        Ok(sent_bytes)
+    }
+
+    /// Fetches, verifies and stores the extent that covers `span`. Returns the number of bytes sent.
+    async fn send_extent(
+        &self,
+        upload: &Arc<Upload>,
+        source: &OpenVersion,
+        span: Range<u64>,
+    ) -> Result<u64> {
+        let mut options = StoreOptions {
+            is_new_file: false,
+            progress: self.writer.progress,
+            ..StoreOptions::default()
+        };
+        let piece = Piece::new(source.extent_at(span.start).await?, &span);
+        let _memory = self
+            .writer
+            .uploader
+            .memory
+            .acquire(piece.fetched_bytes())
+            .await;
+        let bytes = match &piece.source {
+            PieceSource::Hole => {
+                options.progress.advance(piece.len());
+                return Ok(0);
+            }
+            PieceSource::Inline(bytes) => bytes.clone(),
+            PieceSource::Chunk(chunk) => {
+                options.unknown_chunk = Some(chunk.range.chunk.hash);
+                let fetched = Fetcher::of(source, &self.pacer)
+                    .read(chunk, &mut |_| {})
+                    .await;
+                fetched.map_err(|error| error.at(&source.path))?
+            }
+        };
+        upload.store_at(span.start, bytes, options).await
+    }
+}
+
+impl BaseVersion {
+    async fn new(original: &OpenVersion, copy: OpenVersion) -> Result<BaseVersion> {
+        let mut ranges = BTreeMap::new();
+        let mut extents = original.extents(0..original.file.size);
+        while ranges.len() < INDEX_ENTRIES_MAX
+            && let Some(placed) = extents.try_next().await?
+        {
+            if let Extent::Chunk(range) = placed.extent.extent() {
+                ranges.insert((range.chunk, range.offset), (range, placed.bytes.start));
+            }
+        }
+        Ok(BaseVersion { copy, ranges })
+    }
+
+    /// Returns the target's extent with the bytes of this range of a source's chunk.
+    async fn find(&self, wanted: ChunkRange) -> Result<Option<(Extent, Proof)>> {
+        let nearest = self
+            .ranges
+            .range(..=(wanted.chunk, wanted.offset))
+            .next_back();
+        let Some((_, (range, offset))) = nearest.filter(|(_, (range, _))| range.contains(&wanted))
+        else {
+            return Ok(None);
+        };
+        let offset = offset + u64::from(wanted.offset - range.offset);
+        let placed = self.copy.extent_at(offset).await?;
+        let LocatedExtent::Chunk { proof, .. } = placed.extent else {
+            return Ok(None);
+        };
+        let start = offset - placed.bytes.start;
+        let extent = Extent::Chunk(proof.right).slice(start, start + u64::from(wanted.len));
+        Ok(extent.map(|extent| (extent, proof)))
+    }
+}
+
+/// Returns an extent that the target has with the bytes of `placed`: from the file's version in the
+/// base, or a chunk that this user has stored, as in an interrupted run.
+async fn find_stored(
+    upload: &Upload,
+    base: Option<&BaseVersion>,
+    placed: &PlacedExtent,
+) -> Result<Option<(Extent, Proof)>> {
+    let Extent::Chunk(range) = placed.extent.extent() else {
+        return Ok(None);
+    };
+    if let Some(base) = base
+        && let Some(found) = base.find(range).await?
+    {
+        return Ok(Some(found));
+    }
+    if !range.is_entire() {
+        return Ok(None);
+    }
+    let proof = upload.look_up(range).await?;
+    Ok(proof.map(|proof| (Extent::Chunk(range), proof)))
+}
+
+/// Opens a file; `None` if it is missing or unreadable.
+async fn try_open(tree: &RemoteTree, path: &DfsPath) -> Result<Option<OpenVersion>> {
+    let mut opened = tree.open_all(std::slice::from_ref(path)).await?;
+    Ok(opened.pop().and_then(Result::ok))
+}

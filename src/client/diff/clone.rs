@@ -1,0 +1,99 @@
+//! Makes a writable copy of a snapshot under a temporary name, and renames it when it is complete.
+
+use crate::client::Snapshots;
+use crate::diff::apply::{ApplyJob, ApplyMode, ApplyOptions};
+use crate::diff::attrs::AttrMapper;
+use crate::diff::compare::attrs_of;
+use crate::diff::tree::RemoteTree;
+use crate::options::OpIds;
+use crate::rpc::change::digest_of;
+use crate::sync::SyncProgress;
+use crate::transfer::report::TreeReport;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{DfsPath, Name, ReadLevel, Replacement};
+use futures::future::BoxFuture;
+
+impl<'a> Snapshots<'a> {
+    /// Copies the snapshot `name` of `dir` as `to`, with what an archive copy keeps. No chunk is
+    /// transferred. The copy is built as `.dfs-clone-ID` beside `to`, and stays there if it is
+    /// interrupted or an entry fails. The same call then completes it.
+    ///
+    /// # Errors
+    /// `exists` if `to` exists; `not_found` if the snapshot or the parent of `to` does not. Failures
+    /// of single entries are passed to `progress`, and counted.
+    pub fn clone_to(
+        self,
+        dir: &'a DfsPath,
+        name: &'a Name,
+        to: &'a DfsPath,
+        options: &'a ApplyOptions,
+        progress: &'a dyn SyncProgress,
+    ) -> BoxFuture<'a, Result<TreeReport>> {
+        Box::pin(async move {
+            let client = self.client;
+            let source = RemoteTree::new(client, &dir.snapshot(name)?);
+            let owner = attrs_of(&source.stat_dir(&DfsPath::root()).await?).uid;
+            let parent = self.parent_of_new(to).await?;
+            let mapper = AttrMapper::new(client, client).await?;
+            let caller = client.rpc.with_hello(|hello| hello.user.0);
+            let id = digest_of(&(&source.root, to, caller));
+            let temporary = parent.join(&Name::parse(&format!(".dfs-clone-{id:016x}"))?)?;
+            let target = RemoteTree::new(client, &temporary);
+            // The name is predictable, and whoever owns the directory could read or alter the copy.
+            let expected = if mapper.is_admin { owner } else { caller };
+            if target
+                .find_root()
+                .await?
+                .is_some_and(|found| attrs_of(&found).uid != expected)
+            {
+                let error = Error::new(Code::Exists, "another user has this temporary name");
+                return Err(error
+                    .at(&temporary)
+                    .hint("remove it, or choose another target"));
+            }
+            let job = ApplyJob {
+                source: &source,
+                target: &target,
+                mode: ApplyMode::Clone,
+                mapper: &mapper,
+                options,
+                progress,
+            };
+            let report = job.run().await?.tree;
+            if report.failed > 0 {
+                let why = format!("not created, because the copy in {temporary} is incomplete");
+                let hint = "run the command again to complete it, or rename or remove it";
+                progress.failed(&Error::failed(why).at(to).hint(hint));
+            } else if !options.dry_run {
+                client
+                    .fs()
+                    .rename(&temporary, to, Replacement::Never, &OpIds::Automatic)
+                    .await?;
+            }
+            Ok(report)
+        })
+    }
+
+    /// Checks that `path` is a free name in a live directory, and returns that directory.
+    async fn parent_of_new(self, path: &DfsPath) -> Result<DfsPath> {
+        if path.is_snapshot_path() {
+            return Err(Reason::SnapshotReadOnly.at(path));
+        }
+        match (
+            self.client.fs().stat(path, ReadLevel::Linearizable).await,
+            path.parent(),
+        ) {
+            (Err(error), Some(parent)) if error.code == Code::NotFound => {
+                self.client
+                    .fs()
+                    .stat(&parent, ReadLevel::Linearizable)
+                    .await?;
+                Ok(parent)
+            }
+            (Err(error), _) => Err(error),
+            (Ok(_), _) => Err(Error::new(Code::Exists, "it exists")
+                .at(path)
+                .hint("choose a new name for the clone")),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Pure: derives the state of a mirror from the snapshots of its two sides.
+//!
+//! A snapshot is named `mirror-ID-TIME`, where ID stands for both clusters and both paths, in order.
+//! A mirror also accepts the snapshots of the reverse mirror as its base, so that failing back is
+//! incremental.
+
+use dfs_core::codec;
+use dfs_core::types::{ChunkHash, ClusterId, DfsPath, SnapshotOrigin};
+use dfs_proto::SnapshotInfo;
+
+/// One side of a mirror.
+pub(super) type MirrorEnd<'a> = (ClusterId, &'a DfsPath);
+
+/// The snapshots that a mirror and its reverse have left.
+pub(super) struct MirrorHistory {
+    /// `mirror-ID-`
+    pub(super) prefix: String,
+    /// Oldest first.
+    pub(super) source: Vec<SnapshotInfo>,
+    pub(super) target: Vec<SnapshotInfo>,
+    /// The target also has snapshots of another mirror.
+    pub(super) has_other_mirror: bool,
+}
+
+impl MirrorHistory {
+    /// Selects the mirror's own from all snapshots of both sides, which are ordered oldest first.
+    pub(super) fn new(
+        from: MirrorEnd<'_>,
+        to: MirrorEnd<'_>,
+        mut source: Vec<SnapshotInfo>,
+        mut target: Vec<SnapshotInfo>,
+    ) -> MirrorHistory {
+        let prefix = name_prefix(from, to);
+        let reverse = name_prefix(to, from);
+        let is_mirrors = |it: &SnapshotInfo| it.attrs.origin == SnapshotOrigin::Mirror;
+        let is_own = |it: &SnapshotInfo| {
+            let name = it.name.as_str();
+            is_mirrors(it) && (name.starts_with(&prefix) || name.starts_with(&reverse))
+        };
+        let has_other_mirror = target.iter().any(|it| is_mirrors(it) && !is_own(it));
+        source.retain(is_own);
+        target.retain(is_own);
+        MirrorHistory {
+            prefix,
+            source,
+            target,
+            has_other_mirror,
+        }
+    }
+
+    /// Returns whether a run in this direction has created the snapshot.
+    pub(super) fn is_forward(&self, snapshot: &SnapshotInfo) -> bool {
+        snapshot.name.as_str().starts_with(&self.prefix)
+    }
+
+    /// Returns the target's snapshot of the same name.
+    pub(super) fn copy_of(&self, snapshot: &SnapshotInfo) -> Option<&SnapshotInfo> {
+        self.target.iter().find(|it| it.name == snapshot.name)
+    }
+
+    /// Returns the source's snapshots that the target has too, newest first. The first is the *base*.
+    pub(super) fn common(&self) -> Vec<&SnapshotInfo> {
+        self.source
+            .iter()
+            .rev()
+            .filter(|it| self.copy_of(it).is_some())
+            .collect()
+    }
+
+    /// Returns the snapshots of the runs since the base, none of which has completed, newest first.
+    pub(super) fn pending(&self) -> Vec<SnapshotInfo> {
+        let newer = self
+            .source
+            .iter()
+            .rev()
+            .take_while(|it| self.copy_of(it).is_none());
+        newer.filter(|it| self.is_forward(it)).cloned().collect()
+    }
+
+    /// Returns the source's snapshots that no run needs. Those that it has received as a target, and
+    /// that only it has, stay: they are the history that `--keep` has asked for.
+    pub(super) fn obsolete_in_source(&self) -> Vec<SnapshotInfo> {
+        let from_base = self
+            .source
+            .iter()
+            .rev()
+            .skip_while(|it| self.copy_of(it).is_none());
+        let older = from_base
+            .skip(1)
+            .filter(|it| self.is_forward(it) || self.copy_of(it).is_some());
+        older
+            .cloned()
+            .chain(self.pending().into_iter().skip(1))
+            .collect()
+    }
+
+    /// Returns the target's snapshots that precede its `keep` newest ones up to the base.
+    pub(super) fn obsolete_in_target(&self, keep: usize) -> Vec<SnapshotInfo> {
+        let base = self.common().first().map(|base| base.name.clone());
+        let from_base = self
+            .target
+            .iter()
+            .rev()
+            .skip_while(|it| Some(&it.name) != base.as_ref());
+        from_base.skip(keep.max(1)).cloned().collect()
+    }
+}
+
+/// Returns `mirror-ID-`. This must never change, or running mirrors would lose their bases.
+fn name_prefix(from: MirrorEnd<'_>, to: MirrorEnd<'_>) -> String {
+    let hash = ChunkHash::of(&codec::encode(&(from, to))[1..]).to_string();
+    format!("mirror-{}-", &hash[..12])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::types::{Name, SnapshotId, Uid, WallTime};
+    use dfs_proto::SnapshotAttrs;
+
+    /// Each letter is a snapshot: a lowercase one of this mirror, an uppercase one of its reverse.
+    fn history(source: &str, target: &str) -> MirrorHistory {
+        let root = DfsPath::root();
+        let [from, to] = [1, 2].map(|byte| (ClusterId([byte; 16]), &root));
+        let snapshot = |letter: char| {
+            let prefix = if letter.is_lowercase() {
+                name_prefix(from, to)
+            } else {
+                name_prefix(to, from)
+            };
+            SnapshotInfo {
+                name: Name::parse(&format!("{prefix}{letter}")).unwrap(),
+                attrs: SnapshotAttrs {
+                    id: SnapshotId(letter.into()),
+                    created: WallTime(0),
+                    author: Uid(0),
+                    entries: 0,
+                    bytes: 0,
+                    origin: SnapshotOrigin::Mirror,
+                    temporary: false,
+                },
+            }
+        };
+        let [source, target] = [source, target].map(|all| all.chars().map(snapshot).collect());
+        MirrorHistory::new(from, to, source, target)
+    }
+
+    fn letters(all: Vec<SnapshotInfo>) -> String {
+        all.iter()
+            .filter_map(|it| it.name.as_str().chars().next_back())
+            .collect()
+    }
+
+    #[test]
+    fn the_base_and_the_newest_pending_snapshot_are_never_obsolete() {
+        // The source, the target; the pending snapshots; the obsolete ones of each side.
+        for [source, target, pending, in_source, in_target] in [
+            ["a", "", "a", "", ""],
+            ["bc", "ab", "c", "", "a"],
+            ["bcd", "b", "dc", "c", ""],
+            ["bcd", "bd", "", "cb", "b"],
+            // Failing back, after the reverse mirror has left C unfinished.
+            ["AB", "BC", "", "", ""],
+            ["ABd", "BCd", "", "B", "CB"],
+            ["BC", "B", "", "", ""],
+        ] {
+            let history = history(source, target);
+            let found = [
+                history.pending(),
+                history.obsolete_in_source(),
+                history.obsolete_in_target(1),
+            ];
+            assert_eq!(
+                found.map(letters),
+                [pending, in_source, in_target],
+                "{source} {target}"
+            );
+        }
+    }
+}
