@@ -13,7 +13,7 @@
 //! | [`admin`], `ready` | the administrative verbs; the ready lines of servers |
 //! | `view` | defines the JSON form of a wire type |
 //! | `cluster_event` | the cluster's event log |
-//! | `snapshot` | snapshots and their schedules |
+//! | `snapshot`, `diff` | snapshots and their schedules; diffs, rollbacks and mirrors |
 //! | `space` | the capacity of the cluster, and what uses it |
 //! | [`batch`] | the operations of an atomic batch |
 //! | [`values`], `timestamp` | parses ETags, versions, read levels and owners; formats times |
@@ -22,6 +22,7 @@ pub mod admin;
 pub mod batch;
 mod change;
 mod cluster_event;
+mod diff;
 mod entry;
 mod error;
 mod event;
@@ -41,6 +42,7 @@ mod xattr;
 
 pub use change::{Applied, ChangedJson, OpResultJson, OpStatusJson, OutputJson, PutJson};
 pub use cluster_event::{ClusterEventJson, ClusterEventsJson};
+pub use diff::{DiffFrame, MirrorJson, RollbackJson, SnapshotChangeJson};
 pub use entry::{EntryJson, StatJson, base_name, device, learn_names, link_target};
 pub use error::{ErrorDocument, ErrorJson, ProblemJson};
 pub use event::{EventJson, Revision, RevisionJson};

@@ -1,8 +1,12 @@
-//! `dfs snapshot`, with one file per verb. `shared` has what several of them use.
+//! `dfs snapshot` and `dfs mirror`, with one file per verb. `shared` has what several of them use.
 
+mod clone;
 mod create;
+mod diff;
 mod ls;
+pub mod mirror;
 mod rm;
+mod rollback;
 mod schedule;
 mod shared;
 mod unmonitor;
@@ -25,6 +29,9 @@ enum Verb {
     Create(create::Args),
     Ls(ls::Args),
     Rm(rm::Args),
+    Diff(diff::Args),
+    Clone(clone::Args),
+    Rollback(rollback::Args),
     Schedule(schedule::Args),
     Unmonitor(unmonitor::Args),
 }
@@ -34,6 +41,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         Verb::Create(args) => create::run(args, cx).await,
         Verb::Ls(args) => ls::run(args, cx).await,
         Verb::Rm(args) => rm::run(args, cx).await,
+        Verb::Diff(args) => diff::run(args, cx).await,
+        Verb::Clone(args) => clone::run(args, cx).await,
+        Verb::Rollback(args) => rollback::run(args, cx).await,
         Verb::Schedule(args) => schedule::run(args, cx).await,
         Verb::Unmonitor(args) => unmonitor::run(args, cx).await,
     }

@@ -1,8 +1,11 @@
 //! The flags and listings that several snapshot verbs share.
 
-use dfs_client::{Client, DirSnapshots, OpIds, SnapshotInfo};
+use crate::output::error::Outcome;
+use crate::output::text::Escaped;
+use crate::support::context::Context;
+use dfs_client::{ApplyOptions, Client, DirSnapshots, OpIds, SnapshotInfo};
 use dfs_core::error::Result;
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, Name};
 use std::collections::BTreeMap;
 
 /// `--op-id` without `--lock-token`, because no lock covers a snapshot.
@@ -18,6 +21,39 @@ impl OpIdFlag {
     pub fn ids(&self) -> OpIds {
         OpIds::from_flag(self.op_id.clone())
     }
+}
+
+/// `--jobs` of a clone, a rollback or a mirror.
+#[derive(clap::Args)]
+pub struct JobsFlag {
+    /// Number of large files, or batches of small ones, to write in parallel
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
+    jobs: Option<u16>,
+}
+
+impl JobsFlag {
+    /// Returns the options of the command, and sets its hint for an interruption.
+    pub fn options(&self, cx: &Context, dry_run: bool) -> ApplyOptions {
+        cx.interrupt_hint
+            .get_or_init(|| "run the same command again to complete it");
+        let defaults = ApplyOptions::default();
+        ApplyOptions {
+            dry_run,
+            jobs: self.jobs.map_or(defaults.jobs, usize::from),
+            window_bytes: cx.window_bytes(),
+            ..defaults
+        }
+    }
+}
+
+/// Prints `text` and the path of a snapshot, if there is one and `--quiet` is not set.
+pub fn show_snapshot(cx: &Context, text: &str, dir: &DfsPath, name: Option<&Name>) -> Outcome {
+    let Some(name) = name.filter(|_| !cx.quiet()) else {
+        return Ok(());
+    };
+    let path = dir.snapshot(name)?;
+    let path = Escaped::new(path.as_str(), cx.out.terminal);
+    cx.out.line(format_args!("{text} {path}"))
 }
 
 /// Returns the listing of a directory, and with `recursive` those of the directories below it.

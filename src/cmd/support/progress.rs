@@ -49,11 +49,11 @@ impl<'a> Bar<'a> {
         }
     }
 
-    /// Sets whether the changes of a sync are printed.
-    pub fn showing_changes(self, show_changes: bool) -> Self {
+    /// Creates the bar of a sync or a similar verb. It prints each change with `-v`, and in a dry run.
+    pub fn for_changes(cx: &'a Context, dry_run: bool) -> Self {
         Bar {
-            show_changes,
-            ..self
+            show_changes: cx.verbose() || dry_run && !cx.json() && !cx.quiet(),
+            ..Bar::new(cx, false)
         }
     }
 

@@ -122,6 +122,14 @@ pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -
     ))
 }
 
+/// Returns the result of a sync whose conflicts and failures have been reported.
+pub fn sync_outcome(report: &SyncReport) -> Outcome {
+    match report.conflicts + report.failed {
+        0 => Ok(()),
+        _ => Err(Failure::Reported(Code::Partial)),
+    }
+}
+
 /// Returns the result of a command whose failed entries have been reported.
 pub fn tree_outcome(tree: &TreeReport) -> Outcome {
     let written = tree.files + tree.symlinks + tree.special_files;

@@ -3,12 +3,12 @@
 use crate::args::lock_token::LockFlag;
 use crate::args::operands;
 use crate::args::transfer::RateFlag;
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::progress::Bar;
-use crate::support::transfer::show_sync;
+use crate::support::transfer::{show_sync, sync_outcome};
 use dfs_client::{Direction, Excludes, SyncOptions};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Error, Result};
 use dfs_core::types::DfsPath;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -101,8 +101,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         Direction::Pull => cx.connect().await?,
     };
     let local = Path::new(local);
-    let shows_changes = cx.verbose() || args.dry_run && !cx.json() && !cx.quiet();
-    let bar = Bar::new(cx, false).showing_changes(shows_changes);
+    let bar = Bar::for_changes(cx, args.dry_run);
     let report = client
         .files()
         .sync(local, &remote, direction, &options, &bar)
@@ -110,10 +109,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     bar.finish()?;
     let report = report?;
     show_sync(cx, &args.target.to_string_lossy(), &report, args.dry_run)?;
-    match report.conflicts + report.failed {
-        0 => Ok(()),
-        _ => Err(Failure::Reported(Code::Partial)),
-    }
+    sync_outcome(&report)
 }
 
 /// Returns the path of a remote operand, and `None` for a local one.
