@@ -33,6 +33,7 @@ use dfs_shard::schema::records::{
     ChangeRow, ChildShard, Deleted, DirRecord, Entry, Header, OldVersion, Page, PageIndex,
     ParentLink, Pin, Reference, Released, SessionSlotRow, Upload,
 };
+use dfs_shard::schema::snapshot_home::{DirSnapshot, HomeRecord};
 use dfs_shard::schema::snapshots::{Retained, SnapshotRow};
 use dfs_shard::schema::steps::{Decision, Prepare, Stage, TxnOutput, TxnStep};
 use dfs_shard::schema::txn_record::Transaction;
@@ -306,8 +307,13 @@ pub(crate) fn command_lists() -> Vec<Vec<u8>> {
             ..Proposal::default()
         })]
     });
+    let steps = crate::snapshots::ops().into_iter();
+    let requests = (1..).zip(steps.flat_map(|op| [vec![op], ops()]));
+    let requests = requests.map(|(seq, ops)| request_of(seq, ops)).collect();
+    let below_snapshot = vec![proposal(2, requests, maintenance_tasks())];
     single_ops
         .chain([
+            below_snapshot,
             long,
             vec![proposal(2, vec![atomic], Vec::new())],
             import,
@@ -362,6 +368,8 @@ const DECODERS: &[fn(&[u8])] = &[
     decode::<RenewalTicket>,
     decode::<Retained>,
     decode::<SnapshotRow>,
+    decode::<DirSnapshot>,
+    decode::<HomeRecord>,
 ];
 
 fn decode<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {

@@ -16,12 +16,13 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    Attrs, ChunkHash, DfsPath, ETag, Extensions, Extent, FileInfo, Gid, GroupId, Inode, OpSeq,
-    Policy, Precondition, Replacement, SessionId, SessionSlot, ShardTime, Timestamp, Uid, WallTime,
+    Attrs, ChunkHash, DfsPath, ETag, Extensions, Extent, FileInfo, Gid, GroupId, Inode, Name,
+    OpSeq, Policy, Precondition, Replacement, SessionId, SessionSlot, ShardTime, SnapshotOrigin,
+    Timestamp, Uid, WallTime,
 };
 use dfs_proto::{
     AttrChanges, Body, DirInfo, EntryInfo, LockToken, LockTokens, Mutation, Op, OpOutput, OpResult,
-    Removal, Target, Write,
+    Removal, SnapshotOp, SnapshotStep, Target, Write,
 };
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
@@ -430,6 +431,32 @@ pub fn set_policy(at: &str, set: Policy) -> Op {
         set: Box::new(set),
         reset: false,
     }
+}
+
+/// Builds an `Op::Snapshot`.
+pub fn snapshot_op(dir: &str, step: SnapshotStep) -> Op {
+    let path = path(dir);
+    Op::Snapshot(Box::new(SnapshotOp { path, step }))
+}
+
+/// Builds the operation of `dfs snapshot create`.
+pub fn create_snapshot(dir: &str, name: &str) -> Op {
+    let step = SnapshotStep::Create {
+        name: Some(Name::parse(name).unwrap()),
+        origin: SnapshotOrigin::Manual,
+        temporary: false,
+    };
+    snapshot_op(dir, step)
+}
+
+/// Builds the operation of `dfs snapshot rm`.
+pub fn remove_snapshot(dir: &str, name: &str) -> Op {
+    let step = SnapshotStep::Remove {
+        name: Name::parse(name).unwrap(),
+        id: None,
+        force: false,
+    };
+    snapshot_op(dir, step)
 }
 
 /// Describes all that users can see at and below a path, in a tree that consists of these shards:

@@ -14,7 +14,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Ack, ChunkHash, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId};
 use dfs_proto::{
-    ClientResponse, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof, is_deferred,
+    Body, ClientResponse, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof, is_deferred,
     redirect_deferred,
 };
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
@@ -63,11 +63,12 @@ impl Meta {
         validate_mutation(&mutation)?;
         ensure_marker_metadata_supported(&shard, &mutation).await?;
         if let [Op::Snapshot(_)] = mutation.ops[..] {
-            Box::pin(
-                self.cluster
-                    .ensure_snapshots_enabled(&shard, "use snapshots"),
-            )
-            .await?;
+            let cluster = &self.cluster;
+            Box::pin(cluster.ensure_snapshots_enabled(&shard, "use snapshots")).await?;
+        }
+        if mutation.ops.iter().any(sets_s3_etag) {
+            let what = "copy an S3 ETag";
+            Box::pin(self.cluster.ensure_snapshots_enabled(&shard, what)).await?;
         }
         mutation.session = user_scoped_session(caller, mutation.session);
         // Only the leader may set this field.
@@ -335,6 +336,11 @@ impl Meta {
             .propose(leadership, request, bytes, weight, cancellation)
             .await
     }
+}
+
+/// Returns whether an operation has the body that came with state machine version 7.
+fn sets_s3_etag(op: &Op) -> bool {
+    matches!(op.plain(), Op::Write(write) if matches!(write.body, Body::Object { .. }))
 }
 
 /// Rejects the metadata of a key `d/` before state machine version 6. The shard may have a

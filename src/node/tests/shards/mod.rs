@@ -9,5 +9,6 @@ mod in_doubt;
 mod leases;
 mod objects;
 mod posix;
+mod snapshots;
 mod split;
 mod trash;

@@ -82,6 +82,7 @@ impl User {
         let dir = match &mutation.ops[0] {
             // The attributes of a shard's root are in that shard.
             Op::SetAttrs { path, .. } => Some(path.clone()),
+            Op::Snapshot(op) => Some(op.path.clone()),
             Op::Object(op) if op.enters_dir() => Some(op.path.clone()),
             op => op.path().and_then(DfsPath::parent),
         };

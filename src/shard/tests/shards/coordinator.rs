@@ -36,7 +36,7 @@ pub struct Pending {
 fn dir_of(op: &Op) -> DfsPath {
     let at = op.path().unwrap();
     match op.plain() {
-        Op::SetAttrs { .. } | Op::SetPolicy { .. } => at.clone(),
+        Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::Snapshot(_) => at.clone(),
         Op::Lease(lease) if lease.enters_dir() => at.clone(),
         _ => at.parent().unwrap_or_else(DfsPath::root),
     }
@@ -183,6 +183,7 @@ impl ShardSet {
             );
             let found = match frozen.as_ref().map_err(|why| why.reason) {
                 Err(Reason::NotEmpty { entries }) => Some(entries),
+                Err(Reason::HasSnapshots) => Some(CrossShard::HAS_SNAPSHOTS),
                 Err(Reason::LockedBelow) => Some(CrossShard::HAS_LOCKS),
                 _ => None,
             };

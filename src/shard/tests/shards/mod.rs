@@ -24,5 +24,6 @@ mod recovery;
 mod rename;
 mod scan;
 mod shard_set;
+mod snapshot_home;
 mod split;
 mod watch;

@@ -255,7 +255,7 @@ fn the_work_of_a_write_does_not_grow_with_the_number_of_snapshots() {
         let request = shard.request(puts(prefix));
         let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
         for id in 0..snapshots {
-            insert_row(&mut batch, SnapshotId(id), FIRST);
+            insert_row(&mut batch, SnapshotId(id));
         }
         let before = batch.work();
         apply(&mut batch, &shard.proposal(vec![request], Vec::new())).unwrap();
