@@ -136,7 +136,8 @@ fn open_file(path: &Path, mode: OpenMode) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).mode(FILE_MODE);
     match mode {
-        OpenMode::Read => &mut options,
+        // The flag has no effect on a file, and keeps a FIFO in its place from blocking the thread.
+        OpenMode::Read => options.custom_flags(libc::O_NONBLOCK),
         OpenMode::Write => options.write(true),
         OpenMode::CreateNew => options.write(true).create_new(true),
     };
