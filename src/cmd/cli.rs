@@ -4,7 +4,7 @@ use crate::args::globals::Globals;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::watch;
-use crate::{accounts, admin, attrs, fs, lock, mount, snapshot, tools};
+use crate::{accounts, admin, attrs, backup, fs, lock, mount, snapshot, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
 const EXAMPLES: &str = "\
@@ -66,6 +66,7 @@ pub enum Verb {
     Undelete(fs::history::undelete::Args),
     Snapshot(snapshot::Args),
     Mirror(snapshot::mirror::Args),
+    Backup(backup::Args),
     Batch(fs::namespace::batch::Args),
     Lock(lock::acquire::Args),
     Unlock(lock::unlock::Args),
@@ -130,6 +131,7 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Undelete(args) => fs::history::undelete::run(args, cx).await,
         Verb::Snapshot(args) => snapshot::run(args, cx).await,
         Verb::Mirror(args) => snapshot::mirror::run(args, cx).await,
+        Verb::Backup(args) => backup::run(args, cx).await,
         Verb::Batch(args) => fs::namespace::batch::run(args, cx).await,
         Verb::Lock(args) => lock::acquire::run(args, cx).await,
         Verb::Unlock(args) => lock::unlock::run(args, cx).await,

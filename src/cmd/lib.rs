@@ -6,6 +6,7 @@
 //! - `cli`: the list of verbs and the dispatch to them.
 //! - `fs/`, `attrs/`, `admin/`, `accounts/`, `tools/`: the verbs for files, for their attributes,
 //!   for the cluster, for users, and for the command line.
+//! - `backup/`: the verbs for backups.
 //! - `lock/`: the verbs for locks, and the supervision of a command that runs under one.
 //! - `mount/`: the verb that mounts a directory, also as a daemon and for `/etc/fstab`.
 //! - `snapshot/`: the verbs for snapshots and their schedules.
@@ -21,6 +22,7 @@ mod accounts;
 mod admin;
 mod args;
 mod attrs;
+mod backup;
 mod cli;
 mod fs;
 mod help;

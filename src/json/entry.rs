@@ -237,6 +237,6 @@ pub fn base_name(path: &DfsPath) -> &str {
 }
 
 /// Serializes permission bits as an octal string: `"0644"`.
-fn octal<S: Serializer>(mode: &u16, serializer: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn octal<S: Serializer>(mode: &u16, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&format_args!("{mode:04o}"))
 }

@@ -15,10 +15,12 @@
 //! | `cluster_event` | the cluster's event log |
 //! | `snapshot`, `diff` | snapshots and their schedules; diffs, rollbacks and mirrors |
 //! | `space` | the capacity of the cluster, and what uses it |
+//! | [`backup`] | backups and their repositories |
 //! | [`batch`] | the operations of an atomic batch |
 //! | [`values`], `timestamp` | parses ETags, versions, read levels and owners; formats times |
 
 pub mod admin;
+pub mod backup;
 pub mod batch;
 mod change;
 mod cluster_event;

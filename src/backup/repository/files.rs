@@ -122,6 +122,11 @@ impl Repository {
         })
     }
 
+    /// Returns the environment that the handle runs in.
+    pub fn env(&self) -> &Env {
+        &self.env
+    }
+
     /// Returns the location as it was given.
     pub fn location(&self) -> &str {
         &self.state.location

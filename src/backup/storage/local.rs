@@ -33,12 +33,14 @@ impl LocalStorage {
         let disk = &self.env.disk;
         let folder = path.parent().unwrap_or(&self.root);
         disk.create_dir(folder).await?;
-        let file = disk.open(temporary, OpenMode::CreateNew).await?;
-        if !pieces.is_empty() {
+        if pieces.is_empty() {
+            disk.open(path, OpenMode::CreateNew).await?;
+        } else {
+            let file = disk.open(temporary, OpenMode::CreateNew).await?;
             file.write_sync(0, pieces).await?;
+            drop(file);
+            disk.rename(temporary, path).await?;
         }
-        drop(file);
-        disk.rename(temporary, path).await?;
         disk.sync_dir(folder).await?;
         // Another task or a killed process may have created the folder without syncing it.
         disk.sync_dir(&self.root).await

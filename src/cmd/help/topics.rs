@@ -13,7 +13,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Attributes", &["chmod", "chown", "xattr", "policy"]),
     ("Versions", &["versions", "restore", "undelete"]),
-    ("Data protection", &["snapshot", "mirror"]),
+    ("Data protection", &["snapshot", "backup", "mirror"]),
     ("Sharing", &["lock", "unlock", "watch"]),
     (
         "Cluster",

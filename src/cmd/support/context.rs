@@ -6,6 +6,7 @@ use crate::args::lock_token::{LockFlag, TOKEN_VARIABLE, parse_variable};
 use crate::output::error::{Outcome, print_note, replace_hint};
 use crate::output::stdout::Output;
 use crate::support::renewal::Renewal;
+use dfs_backup::repository::Repository;
 use dfs_client::{Client, ConnectOptions, FirstRead, InFlightChanges, LockToken, MemoryPool};
 use dfs_core::config::{Config, state_dir};
 use dfs_core::error::{Code, Error, Result};
@@ -36,6 +37,8 @@ pub struct Context {
     resume_op_id: OnceLock<String>,
     /// What to do after an interruption, if repeating the command is not enough.
     pub interrupt_hint: OnceLock<&'static str>,
+    /// The backup repository whose locks must be removed after a signal.
+    pub repository: OnceLock<Repository>,
     /// Set by the first task that starts to report how the command ended.
     pub exit_claimed: AtomicBool,
     /// Background renewal of the client certificate.
@@ -63,6 +66,7 @@ impl Context {
             in_flight: InFlightChanges::default(),
             resume_op_id: OnceLock::new(),
             interrupt_hint: OnceLock::new(),
+            repository: OnceLock::new(),
             exit_claimed: AtomicBool::new(false),
             renewal: Renewal::default(),
         })

@@ -47,6 +47,10 @@ async fn exit_interrupted(cx: &Arc<Context>, why: Option<Error>) -> ! {
     })
     .await;
     run_shutdown_step(remove_part_files).await;
+    if let Some(repository) = cx.repository.get() {
+        // After a timeout the lock stays, as it does after a kill.
+        let _ = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, repository.release_locks()).await;
+    }
     std::process::exit(Code::Interrupted.exit_status().into())
 }
 

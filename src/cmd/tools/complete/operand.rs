@@ -22,12 +22,13 @@ pub enum Kind {
 }
 
 /// The value names of the arguments that take paths.
-const KINDS: [(&str, Kind); 11] = [
+const KINDS: [(&str, Kind); 12] = [
     ("PATH", Kind::Remote),
     ("REMOTE", Kind::Remote),
     ("SRC… DST", Kind::Remote),
     ("LOCAL", Kind::Local),
     ("FILE", Kind::Local),
+    ("REPO", Kind::Local),
     ("DIR", Kind::Local),
     ("MOUNTPOINT", Kind::Local),
     ("LOCAL… REMOTE", Kind::Put),
@@ -49,13 +50,19 @@ pub enum Side {
 
 /// Makes each argument that takes a path yield one candidate, which [`kind_of`] recognizes.
 pub fn mark_paths(command: Command) -> Command {
+    // These verbs write their remote SRC and DST without `dfs:`.
+    let is_all_remote = matches!(command.get_name(), "mirror" | "clone");
     let mark = |arg: Arg| {
         let name = arg.get_value_names().and_then(<[_]>::first);
         let known = KINDS
             .iter()
             .find(|(known, _)| name.is_some_and(|it| it == known));
-        let Some(&(name, _)) = known else {
+        let Some(&(name, kind)) = known else {
             return arg;
+        };
+        let name = match kind {
+            Kind::Sync if is_all_remote => "PATH",
+            _ => name,
         };
         let marker = move |_: &OsStr| vec![CompletionCandidate::new("").id(Some(name.into()))];
         arg.add(ArgValueCompleter::new(marker))

@@ -1,0 +1,44 @@
+//! `dfs backup`, with one file for each verb. `repository` has what they share.
+
+mod keygen;
+mod ls;
+mod prune;
+mod repository;
+mod rm;
+mod unlock;
+mod verify;
+
+use crate::output::error::Outcome;
+use crate::support::context::Context;
+
+/// Back up to a directory or to S3, and restore from there
+///
+/// REPO is a local directory or s3://BUCKET/PREFIX. S3 uses the variables AWS_ENDPOINT_URL,
+/// AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_CA_BUNDLE. ID is a backup's id, a
+/// unique prefix of it, or `latest`. Only `create` and a restore to dfs:/PATH need a cluster.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(clap::Subcommand)]
+enum Verb {
+    Ls(ls::Args),
+    Verify(verify::Args),
+    Rm(rm::Args),
+    Prune(prune::Args),
+    Unlock(unlock::Args),
+    Keygen(keygen::Args),
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    match args.verb {
+        Verb::Ls(args) => ls::run(args, cx).await,
+        Verb::Verify(args) => verify::run(args, cx).await,
+        Verb::Rm(args) => rm::run(args, cx).await,
+        Verb::Prune(args) => prune::run(args, cx).await,
+        Verb::Unlock(args) => unlock::run(args, cx).await,
+        Verb::Keygen(args) => keygen::run(args, cx).await,
+    }
+}

@@ -1,0 +1,110 @@
+//! The documents of `dfs backup`. A path within a backup starts with `/`, which is the directory that
+//! was backed up.
+
+use crate::entry::octal;
+use crate::timestamp::time;
+use dfs_core::types::{DfsPath, Kind, WallTime};
+use serde::Serialize;
+
+/// One backup.
+#[derive(Serialize)]
+pub struct BackupJson {
+    pub id: String,
+    pub cluster: String,
+    pub path: DfsPath,
+    #[serde(serialize_with = "time")]
+    pub created: WallTime,
+    pub files: u64,
+    pub dirs: u64,
+    pub bytes: u64,
+    /// The number of entries that could not be read.
+    pub failed: u64,
+}
+
+/// The backups of a repository, oldest first.
+#[derive(Serialize)]
+pub struct BackupsJson<'a> {
+    pub repository: &'a str,
+    pub encrypted: bool,
+    pub backups: Vec<BackupJson>,
+}
+
+/// A directory of a backup.
+#[derive(Serialize)]
+pub struct BackupListingJson {
+    pub backup: String,
+    pub path: DfsPath,
+    pub entries: Vec<BackupEntryJson>,
+}
+
+/// A file or directory in a backup.
+#[derive(Serialize)]
+pub struct BackupEntryJson {
+    pub path: String,
+    pub name: String,
+    pub kind: Kind,
+    /// For a directory, the bytes of all files below it.
+    pub size: u64,
+    #[serde(serialize_with = "time")]
+    pub modified: WallTime,
+    pub uid: u32,
+    pub gid: u32,
+    #[serde(serialize_with = "octal")]
+    pub mode: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+}
+
+/// The result of `dfs backup verify`.
+#[derive(Serialize)]
+pub struct VerifyJson<'a> {
+    pub ok: bool,
+    pub backups: u64,
+    pub packs: u64,
+    pub read_bytes: u64,
+    #[serde(rename = "damaged")]
+    pub affected: Vec<AffectedPathJson<'a>>,
+    /// The files of the repository that are corrupt or missing.
+    pub corrupt_files: &'a [String],
+}
+
+/// A path that a backup cannot restore.
+#[derive(Serialize)]
+pub struct AffectedPathJson<'a> {
+    pub backup: String,
+    pub path: &'a DfsPath,
+}
+
+/// The result of `dfs backup rm` and `dfs backup prune`.
+#[derive(Serialize)]
+pub struct RemovedBackupsJson {
+    pub dry_run: bool,
+    pub removed: Vec<String>,
+    pub freed_bytes: u64,
+}
+
+/// The result of `dfs backup unlock`.
+#[derive(Serialize)]
+pub struct UnlockedRepositoryJson {
+    pub dry_run: bool,
+    pub removed: Vec<RepositoryLockJson>,
+    /// The locks of processes that run on this machine.
+    pub kept: Vec<RepositoryLockJson>,
+}
+
+/// A lock of a repository.
+#[derive(Serialize)]
+pub struct RepositoryLockJson {
+    pub exclusive: bool,
+    pub host: String,
+    pub pid: u64,
+    #[serde(serialize_with = "time")]
+    pub created: WallTime,
+}
+
+/// The result of `dfs backup keygen`.
+#[derive(Serialize)]
+pub struct BackupKeyJson {
+    pub path: String,
+    pub key_id: String,
+}
