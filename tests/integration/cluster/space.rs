@@ -188,8 +188,7 @@ fn removing_a_snapshot_frees_what_only_it_holds() {
     dfs(&cluster, "snapshot create / before").ok();
     until_df(&cluster, &json!({"snapshots": 0}));
 
-    // No junction leads to the shard any more, but it keeps the files.
-    dfs(&cluster, "rm -r --purge --yes /shard").ok();
+    dfs(&cluster, "rm /shard/file /shard/inline /shard/equal").ok();
     dfs(&cluster, "gc --now --yes").ok();
     let live = 200 * KIB;
     let held = 300 * KIB + 100;
