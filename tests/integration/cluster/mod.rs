@@ -7,6 +7,7 @@ mod membership;
 mod metrics;
 mod read_levels;
 mod shards;
+mod snapshot_reads;
 mod space;
 mod startup;
 mod status;

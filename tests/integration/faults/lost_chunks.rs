@@ -78,6 +78,17 @@ fn fsck_names_the_path_of_a_file_that_has_a_hidden_copy() {
     assert!(files.contains(&"/a".to_owned()), "{files:?}");
 }
 
+#[test]
+fn fsck_names_a_file_that_only_a_snapshot_holds() {
+    let mut node = Node::start();
+    node.write("a", &bytes(1, 2_000_000));
+    node.dfs(&["put", "a", "/dir/"]).ok();
+    node.dfs(&["snapshot", "create", "/", "s"]).ok();
+    node.dfs(&["rm", "-rf", "--purge", "/dir"]).ok();
+    node.dfs(&["gc", "--now"]).ok();
+    assert_eq!(files_without_the_chunk(&mut node), ["/.snap/s/dir/a"]);
+}
+
 /// Deletes the node's only chunk. Returns the files for which fsck reports that.
 fn files_without_the_chunk(node: &mut Node) -> Vec<String> {
     assert_eq!(node.stop(), 0);

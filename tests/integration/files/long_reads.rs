@@ -73,6 +73,37 @@ fn a_read_finishes_whatever_happens_to_the_name() {
 }
 
 #[test]
+fn a_snapshot_that_is_removed_lets_a_file_finish_and_fails_a_walk() {
+    let (node, data) = start();
+    node.dfs(&["put", "big", "/f"]).ok();
+    // More output than a pipe holds, from more directories than a walk reads ahead.
+    let dirs = Vec::from_iter((0..1_500).map(|number| format!("/{number:0250}")));
+    let mkdir = std::iter::once("mkdir").chain(dirs.iter().map(String::as_str));
+    node.dfs(&Vec::from_iter(mkdir)).ok();
+    node.dfs(&["snapshot", "create", "/", "s"]).ok();
+    node.dfs(&["rm", "--purge", "/f"]).ok();
+    node.dfs(&["gc", "--now"]).ok();
+    let cat = StalledCat::start(&node, "/.snap/s/f");
+    let [after_removal, after_reuse] = [(); 2].map(|()| {
+        let mut find = node.command(&["find", "/.snap/s"]);
+        let mut find = find.stdout(Stdio::piped()).spawn().unwrap();
+        find.stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut [0; 1_000])
+            .unwrap();
+        find
+    });
+    let status = |find: Child| find.wait_with_output().unwrap().status.code();
+    node.dfs(&["snapshot", "rm", "--yes", "/", "s"]).ok();
+    node.dfs(&["gc", "--now"]).ok();
+    cat.finishes_with(&data);
+    assert_eq!(status(after_removal), Some(3));
+    node.dfs(&["snapshot", "create", "/", "s"]).ok();
+    assert_eq!(status(after_reuse), Some(3));
+}
+
+#[test]
 fn a_read_outlasts_retention_and_garbage_collection() {
     let (node, data) = start();
     node.dfs(&["put", "big", "/f"]).ok();

@@ -9,6 +9,7 @@ mod in_doubt;
 mod leases;
 mod objects;
 mod posix;
+mod snapshot_reads;
 mod snapshots;
 mod split;
 mod trash;

@@ -1,5 +1,7 @@
 //! A set of shards with snapshots, and the live tree that each snapshot must equal.
 
+mod served;
+
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, PageIndex, decode};
@@ -33,12 +35,13 @@ pub struct Snapshotted {
 }
 
 /// Adds a snapshot row for the present state of a shard.
-pub fn insert_row(batch: &mut WriteBatch<'_>, id: SnapshotId, home: GroupId) {
+pub fn insert_row(batch: &mut WriteBatch<'_>, id: SnapshotId) {
     let sequence = batch.attempt(|batch| batch.next_id()).unwrap().unwrap();
     let header = batch.header();
     let row = SnapshotRow {
         id,
-        home,
+        // No shard is its home, so none needs a name for it.
+        home: GroupId::ROOT,
         origin: Origin {
             shard: header.group,
             revision: header.revision,
@@ -78,7 +81,7 @@ impl Snapshotted {
         self.last_id = id;
         let tree = self.read(home, None);
         for shard in &tree.shards {
-            self.set.edit(*shard, |batch| insert_row(batch, id, home));
+            self.set.edit(*shard, |batch| insert_row(batch, id));
         }
         self.expected.insert(id, (home, tree));
         id

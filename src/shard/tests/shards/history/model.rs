@@ -8,7 +8,7 @@ use crate::testing::{TestShard, mkdir_all, path, put, remove, rename, set_attrs}
 use crate::tests::content_support::{append, chunks, data};
 use crate::tests::objects::{delete, put_object};
 use crate::tests::shards::comparison::{self, any_path};
-use crate::tests::shards::shard_set::{FIRST, policy};
+use crate::tests::shards::shard_set::policy;
 use crate::{WriteBatch, apply, read};
 use dfs_core::limits::PAGE_EXTENTS_MAX;
 use dfs_core::types::Precondition::{Any, Supersede};
@@ -161,10 +161,13 @@ proptest! {
         for file in &FILES[1..] {
             shards.set.op(put(file, "first", Supersede));
         }
+        let mut validators = Default::default();
         for step in steps {
             run(&mut shards, step);
             shards.verify();
+            shards.verify_validators(&mut validators);
         }
+        shards.verify_reads(&mut validators);
         // From here on, only the snapshots keep any content.
         for top in ["/a", "/b", "/c"] {
             run(&mut shards, Step::Request(vec![remove(top, Removal::Tree)], None));
@@ -209,7 +212,7 @@ proptest! {
                     remove_row(batch, id);
                 }
                 if choice < 3 {
-                    insert_row(batch, id, FIRST);
+                    insert_row(batch, id);
                 }
                 (output, batch.work() - before)
             };

@@ -1,0 +1,156 @@
+//! Checks what clients are served: the reads below `.snap`, and the validators of subtrees.
+
+use super::{Snapshotted, TreeRecords};
+use crate::read::as_of::{self, ReadProgress, SnapshotAnswer, SnapshotQuery};
+use crate::schema::keys;
+use crate::schema::snapshot_home::DirSnapshot;
+use crate::state::snapshots::home;
+use crate::testing::{MemKeyspace, admin, path};
+use crate::tests::shards::shard_set::FIRST;
+use crate::{WriteBatch, read};
+use dfs_core::codec;
+use dfs_core::types::{
+    ChunkHash, Content, Extensions, Extent, Name, SnapshotId, SnapshotOrigin, Uid, WallTime,
+};
+use dfs_proto::{EntryInfo, InSnapshot, SnapshotAttrs};
+use std::collections::BTreeMap;
+
+/// The encoded subtree that each validator has stood for.
+pub type SeenValidators = BTreeMap<[u8; 16], Vec<u8>>;
+
+impl Snapshotted {
+    /// Asserts that no validator of the live tree has ever stood for another subtree.
+    pub fn verify_validators(&self, seen: &mut SeenValidators) {
+        let tree = self.read(FIRST, None);
+        for at in tree.dirs.keys() {
+            let dir = path(&format!("/{at}"));
+            let view = self.set.exclusive_state(self.set.owner(&dir));
+            note_validator(seen, &tree, at, &read::stat(view, &dir).unwrap());
+        }
+    }
+
+    /// Reads all of each snapshot whose home shard has a path, as a node does.
+    pub fn verify_reads(&self, seen: &mut SeenValidators) {
+        for (id, (home, tree)) in &self.expected {
+            let home = with_name(self.set.exclusive_state(*home), *id);
+            let root = read::header(&home).unwrap().root;
+            let Some(top) = read::dir_path(&home, root).unwrap() else {
+                continue;
+            };
+            let ask = |at: &str, query| self.serve(&home, &format!("{top}/.snap/s{at}"), query);
+            let mut listed = Vec::new();
+            for at in tree.dirs.keys() {
+                let SnapshotAnswer::Stat(info) = ask(at, SnapshotQuery::Stat) else {
+                    panic!("{at} has no attributes");
+                };
+                note_validator(seen, tree, at, &info);
+                let query = SnapshotQuery::List {
+                    after: None,
+                    limit: 0,
+                    attrs: true,
+                };
+                let SnapshotAnswer::List { entries, .. } = ask(at, query) else {
+                    panic!("{at} has no listing");
+                };
+                listed.extend(entries.iter().map(|(name, _)| format!("{at}/{name}")));
+            }
+            listed.sort();
+            assert_eq!(listed, Vec::from_iter(tree.entries.keys().cloned()));
+            for (at, entry) in &tree.entries {
+                let Some(file) = entry.file() else { continue };
+                let query = SnapshotQuery::Resolve {
+                    version: None,
+                    as_owner: false,
+                };
+                let SnapshotAnswer::Resolve(mut opened) = ask(at, query) else {
+                    panic!("{at} has no content");
+                };
+                assert_eq!(opened.file.attrs.extensions.take(), Some(InSnapshot(*id)));
+                assert_eq!(opened.file, *file);
+                assert_eq!(opened.xattrs.0.is_empty(), file.attrs.xattrs.is_none());
+                match (&file.content, &opened.extents[..]) {
+                    (Content::Inline(blob), [Extent::Inline(data)]) => {
+                        assert_eq!(ChunkHash::of(data), tree.contents[&keys::blob(*blob)]);
+                    }
+                    (Content::Paged(_), [_, ..]) | (Content::Empty | Content::Special(_), []) => {}
+                    other => panic!("{at}: {other:?}"),
+                }
+            }
+        }
+    }
+
+    /// Runs one read. Each shard has only its own records, as if all were on different nodes.
+    fn serve(&self, home: &MemKeyspace, at: &str, query: SnapshotQuery) -> SnapshotAnswer {
+        let started = as_of::start_reads(home, &admin(), &[(path(at), query)]);
+        let mut progress = started.unwrap().remove(0);
+        loop {
+            let read = match &progress {
+                ReadProgress::Done(answer) => return answer.clone().unwrap(),
+                ReadProgress::Pending(read) => (**read).clone(),
+            };
+            let mut shards = vec![read.origin.shard];
+            while progress.pending() == Some(&read) {
+                let view = self.set.exclusive_state(shards.pop().expect(at));
+                let reads = vec![read.clone()];
+                let resumed = as_of::resume_reads(view, &admin(), read.snapshot, reads);
+                let mut resumed = resumed.unwrap().unwrap();
+                progress = codec::decode(&codec::encode(&resumed.reads.remove(0))).unwrap();
+                shards.extend(resumed.splits);
+            }
+        }
+    }
+}
+
+/// Returns a copy of a home shard in which a snapshot has the name `s`.
+fn with_name(shard: &MemKeyspace, id: SnapshotId) -> MemKeyspace {
+    let snapshot = DirSnapshot {
+        attrs: SnapshotAttrs {
+            id,
+            created: WallTime(0),
+            author: Uid(0),
+            entries: 0,
+            bytes: 0,
+            origin: SnapshotOrigin::Manual,
+            temporary: false,
+        },
+        sequence: 0,
+        by_admin: false,
+        expires: None,
+        extensions: Extensions::default(),
+    };
+    let mut batch = WriteBatch::new(shard).unwrap();
+    home::put(&mut batch, &Name::parse("s").unwrap(), &snapshot);
+    let mut named = shard.clone();
+    named.write(batch.finish());
+    named
+}
+
+fn note_validator(seen: &mut SeenValidators, tree: &TreeRecords, top: &str, info: &EntryInfo) {
+    let EntryInfo::Dir(dir) = info else {
+        panic!("{top} is no directory");
+    };
+    assert_eq!(dir.own_policy(), tree.dirs[top].policy);
+    let Some(tag) = dir.subtree_tag() else {
+        return assert_ne!(dir.stats.junctions, 0);
+    };
+    let mut subtree = Vec::new();
+    for (at, record) in &tree.dirs {
+        if let Some(below) = read::strip_shard_prefix(at, top) {
+            let attrs = record.clone().into_shown_attrs();
+            subtree.extend(codec::encode(&(below, attrs, record.policy)));
+        }
+    }
+    for (at, entry) in &tree.entries {
+        if let (Some(below), Some(file)) = (read::strip_shard_prefix(at, top), entry.file()) {
+            // It lists the erased old versions, which no snapshot shows.
+            let mut attrs = file.attrs.clone();
+            attrs.extensions.take::<dfs_core::types::ErasedVersions>();
+            subtree.extend(codec::encode(&(below, attrs, file.etag(), &file.content)));
+        }
+    }
+    let earlier = seen.entry(tag.0).or_insert_with(|| subtree.clone());
+    assert!(
+        *earlier == subtree,
+        "{top} has changed, but not its validator"
+    );
+}
