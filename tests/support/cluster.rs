@@ -495,7 +495,7 @@ pub fn command_in(dir: &Path, args: &[&str]) -> Command {
 }
 
 /// A child process that is killed on drop, so that it does not outlive its test.
-struct KillOnDrop(Child);
+pub struct KillOnDrop(pub Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {

@@ -1,0 +1,296 @@
+//! Tests `dfs snapshot diff`, `clone` and `rollback`.
+
+use crate::files::get_tree::{describe, set_mode, set_mtime, source_tree};
+use crate::files::handle::connect;
+use crate::support::{CommandResult, Node, bytes};
+use dfs_client::types::{DfsPath, Name, Precondition, ReadLevel, S3Checksum};
+use dfs_client::{
+    ApplyOptions, AttrChanges, Body, Client, Data, Op, OpIds, Progress, SyncChange, SyncProgress,
+    Target, Write,
+};
+use rustix::fs::{CWD, FileType, Mode};
+use std::collections::BTreeMap;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use tokio::sync::Notify;
+
+pub const S3_ETAG: S3Checksum = S3Checksum {
+    md5: [7; 16],
+    parts: 2,
+};
+
+/// Calls a function just before the entry with this relative path is changed.
+pub struct Before<'a>(pub &'a str, pub &'a (dyn Fn() + Sync));
+
+impl Progress for Before<'_> {}
+
+impl SyncProgress for Before<'_> {
+    fn planned(&self, _: SyncChange, path: &str) {
+        if path == self.0 {
+            self.1();
+        }
+    }
+}
+
+pub fn path(text: &str) -> DfsPath {
+    DfsPath::parse(text).unwrap()
+}
+
+pub fn dfs(node: &Node, line: &str) -> CommandResult {
+    node.dfs(&Vec::from_iter(line.split_whitespace()))
+}
+
+/// Runs commands that are separated by semicolons, each of which must succeed.
+#[track_caller]
+pub fn script(node: &Node, lines: &str) {
+    for line in lines.split(';') {
+        dfs(node, line).ok();
+    }
+}
+
+/// Adds the user `ann`, with the directory `/ann` and the identity `ann.dfs`.
+pub fn add_ann(node: &Node, uid: u32) {
+    script(
+        node,
+        &format!("user add ann --uid {uid}; mkdir /ann; chown ann /ann"),
+    );
+    let token = dfs(node, "-q token create --client --user ann").ok();
+    script(
+        node,
+        &format!("--identity ann.dfs login {} --token {token}", node.address),
+    );
+}
+
+/// Downloads a tree and describes it.
+pub fn state_of(node: &Node, remote: &str) -> BTreeMap<PathBuf, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let local = dir.path().join("tree");
+    script(node, &format!("get -r -a {remote} {}", local.display()));
+    let state = describe(&local);
+    if local.join("closed").is_dir() {
+        set_mode(&local.join("closed"), 0o755);
+    }
+    state
+}
+
+/// Stores `/t` with entries of all kinds, two child shards and an S3 object. Writes the local `text`.
+pub async fn put_tree(node: &Node, client: &Client) {
+    let src = source_tree(node);
+    for name in ["text", "src/deep/shard/file", "src/gone/shard/file"] {
+        node.write(name, name.as_bytes());
+    }
+    let sparse = std::fs::File::create(src.join("sparse")).unwrap();
+    sparse.set_len(3 << 20).unwrap();
+    sparse.write_all_at(&bytes(2, 5_000), 1 << 20).unwrap();
+    rustix::fs::mknodat(CWD, src.join("fifo"), FileType::Fifo, Mode::from(0o640), 0).unwrap();
+    set_mtime(&src.join("deep/shard/file"), 5);
+    script(
+        node,
+        "mkdir /t; policy set /t --chunk-size 256KiB; put -r -a src /t;
+        xattr set /t/program user.tag old; xattr set /t/deep user.tag old;
+        shard split /t/deep/shard; shard split /t/gone/shard",
+    );
+    set_mode(&src.join("closed"), 0o755);
+    let object = Write {
+        target: Target::Path(path("/t/gone/object")),
+        precondition: Precondition::Absent,
+        attrs: AttrChanges::default(),
+        body: Body::Object {
+            data: Data::default(),
+            hash: None,
+            checksum: S3_ETAG,
+        },
+        skip_if_equal: false,
+    };
+    client
+        .fs()
+        .change(Op::Write(Box::new(object)), &OpIds::Automatic)
+        .await
+        .unwrap();
+}
+
+/// Makes the changes of `CHANGES`. The file in the child shard keeps its size and its time.
+pub fn change_tree(node: &Node) {
+    set_mtime(&node.write("twin", b"SRC/DEEP/SHARD/FILE"), 5);
+    script(
+        node,
+        "put --overwrite twin /t/deep/shard/file; mv /t/closed/large /t/a-large;
+        rm -r /t/gone /t/nothing; put text /t/gone; put text /t/nothing/; chmod 600 /t/sparse;
+        xattr set /t/program user.tag new; xattr rm /t/deep user.tag;
+        policy set /t/empty --keep-versions 77",
+    );
+}
+
+const CHANGES: &str = "\
++ /t/a-large
+- /t/closed/large
+A /t/deep
+M /t/deep/shard/file
+A /t/empty
+- /t/gone
+- /t/gone/object
+- /t/gone/shard
+- /t/gone/shard/file
++ /t/gone
+- /t/nothing
++ /t/nothing
++ /t/nothing/text
+A /t/program
+A /t/sparse
+";
+
+pub async fn s3_etag(client: &Client, file: &str) -> Option<S3Checksum> {
+    let info = client.fs().stat(&path(file), ReadLevel::Linearizable).await;
+    info.unwrap().attrs().unwrap().extensions.get()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_kind_of_change_is_listed_and_undone() {
+    let node = Node::start();
+    let client = connect(&node).await;
+    put_tree(&node, &client).await;
+    let original = state_of(&node, "/t");
+    script(&node, "snapshot create /t one");
+    assert_eq!(dfs(&node, "snapshot diff /t one").ok(), "");
+    script(&node, "put text /t/deep/shard/new; snapshot create /t two");
+    assert_eq!(
+        dfs(&node, "snapshot diff /t one two").ok(),
+        "+ /t/deep/shard/new\n"
+    );
+    script(&node, "rm /t/deep/shard/new");
+    change_tree(&node);
+    let changed = state_of(&node, "/t");
+    assert_eq!(dfs(&node, "snapshot diff /t one").ok(), CHANGES);
+    let changes = &dfs(&node, "--json snapshot diff /t one").json()["changes"];
+    assert_eq!(changes[0]["inode"].as_u64().unwrap(), changes[1]["inode"]);
+    for line in ["diff /t none", "rollback /t none", "clone /t none /c"] {
+        dfs(&node, &format!("snapshot {line}")).fails(3);
+    }
+
+    let [top, copy] = ["/t", "/copy"].map(path);
+    let one = Name::parse("one").unwrap();
+    let options = ApplyOptions::default();
+    let reached = Notify::new();
+    let stop = Before("deep/shard", &|| reached.notify_one());
+    tokio::select! {
+        biased;
+        () = reached.notified() => {}
+        done = client.snapshots().clone_to(&top, &one, &copy, &options, &stop) => panic!("{done:?}"),
+    }
+    dfs(&node, "stat /copy").fails(3);
+    let cloned = dfs(&node, "--json snapshot clone /t one /copy").json();
+    assert!(
+        cloned["reused_bytes"].as_u64() >= Some(1_500_000),
+        "{cloned}"
+    );
+    assert_eq!(dfs(&node, "ls /").ok(), "copy/\nt/\n");
+    assert_eq!(state_of(&node, "/copy"), original);
+    assert_eq!(s3_etag(&client, "/copy/gone/object").await, Some(S3_ETAG));
+    dfs(&node, "snapshot clone /t one /copy").fails(4);
+
+    let planned = dfs(&node, "--json snapshot rollback --dry-run /t one").json();
+    let done = dfs(&node, "--json snapshot rollback /t one").json();
+    for (count, expected) in [
+        ("copied", 5),
+        ("deleted", 4),
+        ("updated", 4),
+        ("created_dirs", 2),
+    ] {
+        assert_eq!(
+            [&planned[count], &done[count]],
+            [expected, expected],
+            "{count}"
+        );
+    }
+    assert_eq!(state_of(&node, "/t"), original);
+    assert!(!dfs(&node, "policy get /t/empty").ok().contains("77"));
+    assert_eq!(
+        dfs(&node, "--json snapshot rollback /t one").json()["copied"],
+        0
+    );
+    script(
+        &node,
+        &format!(
+            "snapshot rollback /t {}",
+            done["saved_as"].as_str().unwrap()
+        ),
+    );
+    assert_eq!(state_of(&node, "/t"), changed);
+
+    // These writes are in no snapshot, so the rollback must neither replace nor remove them.
+    let write = || {
+        script(
+            &node,
+            "append text /t/a-large; append text /t/deep/shard/file",
+        )
+    };
+    let race = Before("deep", &write);
+    let raced = client
+        .snapshots()
+        .rollback(&top, &one, &options, &race)
+        .await
+        .unwrap();
+    assert_eq!((raced.changes.conflicts, raced.changes.failed), (2, 0));
+    assert!(dfs(&node, "cat /t/deep/shard/file").ok().ends_with("text"));
+
+    script(&node, "put text /t/nested/; snapshot create /t/nested own");
+    let error = dfs(&node, "snapshot rollback /t one").fails(10);
+    assert!(
+        error.contains("/t/nested") && error.contains("snapshots"),
+        "{error}"
+    );
+    script(&node, "cat /t/nested/.snap/own/text");
+}
+
+#[test]
+fn a_user_rolls_back_read_only_entries_and_keeps_unreadable_ones() {
+    let node = Node::start();
+    add_ann(&node, 2_001);
+    node.write("text", b"text");
+    let as_ann = |lines: &str| {
+        for line in lines.split(';') {
+            script(&node, &format!("--identity ann.dfs {line}"));
+        }
+    };
+    as_ann(
+        "put text /ann/closed/; chmod 555 /ann/closed /ann/closed/text; snapshot create /ann one",
+    );
+    let original = state_of(&node, "/ann");
+    script(
+        &node,
+        "append text /ann/closed/text; put text /ann/closed/more",
+    );
+    as_ann("put text /ann/new/; chmod 500 /ann/new; snapshot rollback /ann one");
+    assert_eq!(state_of(&node, "/ann"), original);
+
+    script(
+        &node,
+        "put text /ann/secret/; chmod 700 /ann/secret; snapshot create /ann two;
+        chmod 777 /ann/secret",
+    );
+    for line in [
+        "diff /ann two",
+        "rollback /ann two",
+        "clone /ann two /ann/copy",
+    ] {
+        let error = dfs(&node, &format!("--identity ann.dfs snapshot {line}")).fails(10);
+        assert!(error.contains("/secret"), "{error}");
+    }
+    script(&node, "stat /ann/secret/text");
+    dfs(&node, "stat /ann/copy").fails(3);
+}
+
+#[test]
+fn listings_are_merged_across_pages_that_end_at_different_names() {
+    let node = Node::start();
+    for number in 0..4_200 {
+        node.write(&format!("wide/{number:04}"), b"");
+    }
+    script(
+        &node,
+        "put -r wide /w; snapshot create /w one; rm /w/0000 /w/4095 /w/4096;
+        chmod 700 /w/4097; mkdir /w/5000",
+    );
+    let expected = "- /w/0000\n- /w/4095\n- /w/4096\nA /w/4097\n+ /w/5000\n";
+    assert_eq!(dfs(&node, "snapshot diff /w one").ok(), expected);
+}
