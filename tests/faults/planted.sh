@@ -12,7 +12,7 @@
 #
 # Each testdata/planted/NAME.patch starts with `# defect: TEXT`, followed by one or more of
 # `# test: CRATE::TEST`, `# seed: N` and `# mount: FILE::TEST`. The patch named `switch` lets
-# DFS_PLANTED select the defect at run time, so one build serves for all.
+# DFS_PLANTED select the defect at run time, so one build serves for all. CRATE may be `integration`.
 #
 # Exits with 1 if a defect is not detected, or if a test or seed fails without a defect.
 set -euo pipefail
@@ -72,7 +72,8 @@ seed) build=(test --lib --no-run --package=dfs-sim) ;;
 mount) build=(build --bin dfs) ;;
 test)
     mapfile -t packages < <(printf -- '--package=dfs-%s\n' "${detectors[@]%%::*}" | sort -u)
-    build=(test --lib --no-run "${packages[@]}")
+    build=(test --lib --no-run "${packages[@]/dfs-integration/dfs-core}")
+    if [[ ${packages[*]} == *dfs-integration* ]]; then build+=(--package=dfs --test=integration); fi
     ;;
 esac
 (cd "$tree" && cargo "${build[@]}" --locked --quiet --profile "$profile" \
@@ -96,8 +97,10 @@ run() {
         crate=sim
         test=(tests::the_seed_of_this_process --ignored)
     fi
-    (cd "$tree/src/${crate//-//}" &&
-        DFS_PLANTED=$1 DFS_SIM_SEED=$2 timeout 900 "$work/dfs_${crate//-/_}" --exact "${test[@]}") \
+    local dir=src/${crate//-//} program=dfs_${crate//-/_}
+    if [ "$crate" = integration ]; then dir=. program=integration; fi
+    (cd "$tree/$dir" &&
+        DFS_PLANTED=$1 DFS_SIM_SEED=$2 timeout 900 "$work/$program" --exact "${test[@]}") \
         >"$work/log" 2>&1
 }
 

@@ -176,6 +176,7 @@ impl Node {
             .current_dir(self.home.path())
             .env_clear()
             .env("DFS_LOG_SEGMENT_SIZE", "2MiB")
+            .envs(std::env::var_os("DFS_PLANTED").map(|defect| ("DFS_PLANTED", defect)))
             .env("HOME", self.home.path())
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .stdin(Stdio::null())
