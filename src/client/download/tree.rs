@@ -12,7 +12,7 @@ use crate::transfer::report::{GetReport, TreeReport};
 use crate::version::OpenVersion;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind, ReadLevel};
-use dfs_proto::EntryInfo;
+use dfs_proto::{EntryInfo, snapshot_of};
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -80,10 +80,14 @@ impl<'a> Files<'a> {
             let target = self.client.env().run_blocking(move || Entry::at(&local));
             let tree = TreeGet::new(Download::new(self.client, options, progress).keeping_copies());
             let (path, info) = root;
+            let snapshot = info.attrs().and_then(snapshot_of);
             let walk = GetBatches::start(&tree.download, &path, info, target.await?).await?;
             let steps = stream::unfold(walk, |mut walk| async { Some((walk.next().await?, walk)) });
             let done = steps.map(|step| tree.process(step)).buffer_unordered(jobs);
             done.boxed().try_collect::<()>().await?;
+            let fs = self.client.fs();
+            fs.ensure_snapshot_unchanged(&path, snapshot, options.level)
+                .await?;
             Ok(tree.take_report())
         })
     }

@@ -15,7 +15,7 @@ use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use dfs_core::types::{DfsPath, Kind, ReadLevel, Xattrs};
-use dfs_proto::EntryInfo;
+use dfs_proto::{EntryInfo, snapshot_of};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 
@@ -72,13 +72,18 @@ impl<'a> Files<'a> {
                 targets: Vec::new(),
                 batch: Vec::new(),
             };
+            let snapshot = info.attrs().and_then(snapshot_of);
             batches.add(from.clone(), to.clone(), info);
             let batches =
                 stream::try_unfold(batches, |batches| batches.next_files().boxed()).boxed();
             let copy = |files| copy_files(tree, files).boxed();
             let copied = batches.try_for_each_concurrent(options.jobs.max(1), copy);
             copied.boxed().await?;
-            tree.finish().await
+            let report = tree.finish().await?;
+            let fs = self.client.fs();
+            fs.ensure_snapshot_unchanged(from, snapshot, ReadLevel::Linearizable)
+                .await?;
+            Ok(report)
         })
     }
 }

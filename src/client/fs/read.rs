@@ -4,10 +4,12 @@ use crate::client::Fs;
 use crate::conn::retry::READ_ATTEMPT_TIMEOUT;
 use crate::options::{FirstRead, ListOptions};
 use crate::report::Page;
-use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, DirTag, FileInfo, Kind, Name, Policy, ReadLevel, Xattrs};
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{
+    DfsPath, DirTag, FileInfo, Kind, Name, Policy, ReadLevel, SnapshotId, Xattrs,
+};
 use dfs_proto::call::{ClientCall, client as call};
-use dfs_proto::{DeletedInfo, EntryInfo, StatTag};
+use dfs_proto::{DeletedInfo, EntryInfo, StatTag, snapshot_of};
 use futures::future::BoxFuture;
 
 impl<'a> Fs<'a> {
@@ -127,6 +129,22 @@ impl<'a> Fs<'a> {
     ) -> Result<Vec<(DfsPath, Policy)>> {
         let request = |path, level| call::Policy { path, level };
         self.read_path(path, level, request).await
+    }
+
+    /// Checks, after a tree was copied out of `snapshot`, that its name still refers to it. Otherwise
+    /// the copy may have files of two snapshots. Does nothing for the live tree (`None`).
+    pub(crate) async fn ensure_snapshot_unchanged(
+        self,
+        top: &DfsPath,
+        snapshot: Option<SnapshotId>,
+        level: ReadLevel,
+    ) -> Result<()> {
+        if snapshot.is_some()
+            && self.stat(top, level).await?.attrs().and_then(snapshot_of) != snapshot
+        {
+            return Err(Reason::NoSuchSnapshot.at(top));
+        }
+        Ok(())
     }
 
     /// Sends a read of one path to a replica that can serve it at this level.

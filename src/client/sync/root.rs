@@ -16,6 +16,7 @@ use crate::sync::target::Target;
 use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Gid, Kind, ReadLevel, Uid};
+use dfs_proto::snapshot_of;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::os::unix::ffi::OsStrExt;
@@ -55,6 +56,7 @@ impl<'a> Files<'a> {
                 options,
             };
             let item = root.item(local, remote).await?;
+            let snapshot = item.info.as_ref().and_then(|it| snapshot_of(it.attrs()?));
             let rules = root.rules(item.entry().clone()).await;
             let is_tree = is_dir(item.states(direction).0);
             let tally = Tally {
@@ -89,6 +91,9 @@ impl<'a> Files<'a> {
                 run.decide(&None, vec![item]).await?
             };
             run.run_tasks(tasks).await?;
+            let fs = self.client.fs();
+            fs.ensure_snapshot_unchanged(remote, snapshot, ReadLevel::Linearizable)
+                .await?;
             let failure = tally.sole_failure.as_ref().and_then(|f| f.lock().take());
             failure.map_or_else(|| Ok(tally.report.lock().clone()), Err)
         })

@@ -7,11 +7,13 @@ use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::Precondition::Supersede;
-use dfs_core::types::{Name, ReadLevel, SnapshotId, SnapshotOrigin};
+use dfs_core::types::{Name, ReadLevel, SnapshotId};
 use dfs_proto::call::{ClientCall, client as call};
-use dfs_proto::{AttrChanges, Effect, Op, SnapshotOp, SnapshotStep};
+use dfs_proto::{AttrChanges, Effect};
 use dfs_shard::schema::snapshot_home::SnapshotTask;
-use dfs_shard::testing::{mkdir, mkdir_all, path, put, set_attrs};
+use dfs_shard::testing::{
+    create_snapshot, mkdir, mkdir_all, path, put, remove_snapshot, set_attrs,
+};
 
 const LEVEL: ReadLevel = ReadLevel::Linearizable;
 
@@ -26,22 +28,11 @@ async fn start() -> User {
     ann
 }
 
-async fn change_snapshot(ann: &mut User, dir: &str, step: SnapshotStep) -> SnapshotId {
-    let path = path(dir);
-    let op = Op::Snapshot(Box::new(SnapshotOp { path, step }));
-    match ann.change(op).await.effect {
+async fn snapshot(ann: &mut User, name: &str) -> SnapshotId {
+    match ann.change(create_snapshot("/a", name)).await.effect {
         Effect::Snapshot(attrs) => attrs.id,
         other => panic!("{other:?}"),
     }
-}
-
-async fn snapshot(ann: &mut User, name: &str) -> SnapshotId {
-    let step = SnapshotStep::Create {
-        name: Name::parse(name).ok(),
-        origin: SnapshotOrigin::Manual,
-        temporary: false,
-    };
-    change_snapshot(ann, "/a", step).await
 }
 
 async fn chmod(ann: &mut User, at: &str, mode: u16) {
@@ -119,12 +110,7 @@ fn a_renewal_follows_the_directory_and_ends_with_the_permission_or_the_snapshot(
                 .is(Reason::ReadRevoked)
         );
         chmod(ann, "/x", 0o755).await;
-        let step = SnapshotStep::Remove {
-            name: Name::parse("s").unwrap(),
-            id: None,
-            force: false,
-        };
-        change_snapshot(ann, "/x/y", step).await;
+        ann.change(remove_snapshot("/x/y", "s")).await;
         assert_eq!(as_bob(ann, renew()).await.unwrap_err().reason, gone);
         user.stop();
     });
@@ -184,7 +170,7 @@ fn a_page_continues_past_many_newer_names() {
         }
         let list = |known| call::List {
             path: path("/a/.snap/s"),
-            after: None,
+            after: Name::parse("b").ok(),
             limit: 2,
             attrs: true,
             known,
@@ -192,7 +178,7 @@ fn a_page_continues_past_many_newer_names() {
         };
         let page = as_bob(ann, list(None)).await.unwrap().unwrap();
         let names = Vec::from_iter(page.entries.iter().map(|(name, _)| name.as_str()));
-        assert_eq!(names, ["b", "z"]);
+        assert_eq!(names, ["z"]);
         assert_eq!((page.more, page.snapshot()), (false, Some(id)));
         assert_eq!(as_bob(ann, list(Some(page.dir))).await, Ok(None));
         user.stop();

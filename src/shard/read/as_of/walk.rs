@@ -147,7 +147,8 @@ impl SnapshotReader<'_> {
         Ok(true)
     }
 
-    /// Adds entries to the page of a listing. Returns whether the page is complete.
+    /// Reads a page of a listing. Returns false if it has only skipped names so far: a client
+    /// resumes after the last entry, so every page but the last needs one.
     fn list(&self, row: &SnapshotRow, read: &mut PendingRead, dir: &Attrs) -> Result<bool> {
         let SnapshotQuery::List {
             after,
@@ -164,13 +165,10 @@ impl SnapshotReader<'_> {
             let searched = self.user.search(dir, read.depth);
             searched.map_err(|reason| reason.at(&read.path))?;
         }
-        let mut entries = match read.answer.take() {
-            Some(SnapshotAnswer::List { entries, .. }) => entries,
-            _ => Vec::new(),
-        };
+        let mut entries = Vec::new();
         let limit = page_limit(*limit as usize);
         let inode = read.dir;
-        let mut bytes = codec::encoded_len(&entries);
+        let mut bytes = 0;
         let mut visit = |name: Name, raw: &[u8]| -> Result<bool> {
             let is_full = entries.len() == limit || bytes >= PAGE_BYTES_MAX || self.is_spent();
             if is_full && !entries.is_empty() {
@@ -189,17 +187,19 @@ impl SnapshotReader<'_> {
             SKIPPED_NAMES_MAX,
             &mut visit,
         )?;
+        if let ScanEnd::Paused(name) = &end
+            && entries.is_empty()
+        {
+            *after = Some(name.clone());
+            read.hint = Some(self.header.group);
+            return Ok(false);
+        }
         read.answer = Some(SnapshotAnswer::List {
             dir: InSnapshot(row.id).listing_tag(dir.id),
             entries,
             more: end != ScanEnd::Complete,
         });
-        let ScanEnd::Paused(name) = end else {
-            return Ok(true);
-        };
-        *after = Some(name);
-        read.hint = Some(self.header.group);
-        Ok(false)
+        Ok(true)
     }
 
     /// Describes an entry of a listing. As in the live tree, a directory of another shard is bare.
