@@ -5,10 +5,19 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `create/`, `restore/` | [`create_backup`] from a snapshot; [`RestoreSource`] |
+//! | `accounts` | reads and restores users, groups and settings |
 //! | [`repository`] | locks, the index, reading and writing blobs, verifying and pruning |
 //! | `storage` | files in a local directory or in S3 |
 //! | [`mod@format`] | the encoding of each file, with compression and encryption |
 
+mod accounts;
+mod create;
 pub mod format;
 pub mod repository;
+mod restore;
 mod storage;
+
+pub use accounts::restore_accounts;
+pub use create::{CreateOptions, CreateReport, create_backup};
+pub use restore::RestoreSource;

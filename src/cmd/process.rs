@@ -10,7 +10,7 @@ use crate::support::context::Context;
 use crate::support::runtime::logging::{Log, init_logging};
 use crate::support::runtime::shutdown::{claim_exit, flush_and_exit, signal_watchdog};
 use crate::support::runtime::signals::stop_signal;
-use crate::{admin, lock, mount, snapshot, tools};
+use crate::{admin, backup, lock, mount, snapshot, tools};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use dfs_client::remove_part_files;
@@ -127,6 +127,8 @@ fn start(cli: Cli, log: Log) -> Outcome {
             Verb::Lock(args) => lock::acquire::run(args, &cx).await,
             // A signal is the regular end of a continuous mirror.
             Verb::Mirror(args) if args.every.is_some() => snapshot::mirror::run(args, &cx).await,
+            // A backup removes its temporary snapshot after a signal.
+            Verb::Backup(args) if args.handles_signals() => backup::run(args, &cx).await,
             verb => {
                 let watchdog = signal_watchdog(Arc::clone(&cx));
                 cx.env.spawn.spawn("signal watchdog", Box::pin(watchdog));

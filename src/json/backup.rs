@@ -21,6 +21,19 @@ pub struct BackupJson {
     pub failed: u64,
 }
 
+/// The result of `dfs backup create`.
+#[derive(Serialize)]
+pub struct CreatedBackupJson {
+    #[serde(flatten)]
+    pub backup: BackupJson,
+    /// Bytes of content that were read from the cluster.
+    pub fetched_bytes: u64,
+    /// Bytes that were added to the repository, after compression.
+    pub written_bytes: u64,
+    /// Bytes of files that did not have to be read.
+    pub reused_bytes: u64,
+}
+
 /// The backups of a repository, oldest first.
 #[derive(Serialize)]
 pub struct BackupsJson<'a> {

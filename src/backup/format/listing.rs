@@ -35,8 +35,13 @@ pub struct BackupEntry {
     /// The access time, if a client has set one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub atime: Option<Timestamp>,
-    /// The bytes of a file, including holes.
+    /// The bytes of a file, including holes. For a directory, those of all files below it.
     pub size: u64,
+    /// The entries at any depth below a directory: those that are not directories, and those that are.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub files: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub dirs: u64,
     /// The hash of a file's content. It may be absent, also if the only extent implies it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<BlobHash>,
@@ -76,6 +81,8 @@ impl BackupEntry {
             mtime: Timestamp::default(),
             atime: None,
             size: 0,
+            files: 0,
+            dirs: 0,
             hash: None,
             extents: Vec::new(),
             parts: Vec::new(),
@@ -86,6 +93,17 @@ impl BackupEntry {
             policy: None,
             validator: None,
         }
+    }
+
+    /// Adds an entry of this directory, and everything below that, to its totals.
+    pub fn count_child(&mut self, child: &BackupEntry) {
+        let is_dir = u64::from(child.kind == Kind::Dir);
+        self.size = self.size.saturating_add(child.size);
+        self.files = self
+            .files
+            .saturating_add(child.files)
+            .saturating_add(1 - is_dir);
+        self.dirs = self.dirs.saturating_add(child.dirs).saturating_add(is_dir);
     }
 
     /// Checks that the fields are in range and fit the kind.
@@ -125,6 +143,10 @@ impl BackupEntry {
             self.name
         )))
     }
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 fn is_link_target(target: &Base64) -> bool {

@@ -93,6 +93,11 @@ pub struct BackupUser {
     /// The supplementary groups.
     pub groups: Vec<String>,
     pub admin: bool,
+    /// The user was removed, and only keeps the name and the uid from being used again.
+    pub removed: bool,
+    /// The rates that each node allows; 0: unlimited.
+    pub requests_per_second: u64,
+    pub bytes_per_second: u64,
 }
 
 /// A group of users.

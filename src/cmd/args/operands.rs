@@ -3,7 +3,9 @@
 //! unexpected argument.
 
 use dfs_core::error::{Error, Result};
+use dfs_core::types::DfsPath;
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 
 /// Splits the paths into at least one source and the target, which is last. `target` is the
 /// target's name in the help text.
@@ -35,11 +37,20 @@ pub fn not_utf8(typed: &OsStr) -> Error {
         .hint("names in the cluster are UTF-8; rename it")
 }
 
+/// Returns the path of an operand of the form `dfs:/PATH`, and `None` for a local one.
+pub fn prefixed_remote(typed: &OsStr) -> Result<Option<DfsPath>> {
+    let path = typed
+        .as_bytes()
+        .strip_prefix(b"dfs:")
+        .map(OsStr::from_bytes);
+    let parse = |path| DfsPath::parse(remote_text(path)?);
+    path.map(parse).transpose()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use dfs_core::error::Code;
-    use std::os::unix::ffi::OsStrExt;
 
     #[test]
     fn the_last_of_several_paths_is_the_target() {

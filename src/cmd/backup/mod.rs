@@ -1,9 +1,11 @@
 //! `dfs backup`, with one file for each verb. `repository` has what they share.
 
+mod create;
 mod keygen;
 mod ls;
 mod prune;
 mod repository;
+mod restore;
 mod rm;
 mod unlock;
 mod verify;
@@ -24,6 +26,8 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Verb {
+    Create(create::Args),
+    Restore(restore::Args),
     Ls(ls::Args),
     Verify(verify::Args),
     Rm(rm::Args),
@@ -32,8 +36,17 @@ enum Verb {
     Keygen(keygen::Args),
 }
 
+impl Args {
+    /// Returns whether the verb reacts to signals itself.
+    pub fn handles_signals(&self) -> bool {
+        matches!(self.verb, Verb::Create(_))
+    }
+}
+
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
+        Verb::Create(args) => create::run(args, cx).await,
+        Verb::Restore(args) => restore::run(args, cx).await,
         Verb::Ls(args) => ls::run(args, cx).await,
         Verb::Verify(args) => verify::run(args, cx).await,
         Verb::Rm(args) => rm::run(args, cx).await,

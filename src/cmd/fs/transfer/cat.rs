@@ -74,10 +74,7 @@ pub async fn write_all_files(
     paths: &[DfsPath],
     options: &GetOptions,
 ) -> Outcome {
-    let mut out = PipeWatcher {
-        inner: tokio::io::stdout(),
-        closed: false,
-    };
+    let mut out = PipeWatcher::stdout();
     let mut items = Items::new(paths.len(), cx);
     for path in paths {
         let written = client
@@ -95,9 +92,18 @@ pub async fn write_all_files(
 }
 
 /// A writer that records a broken pipe, so that the caller can exit without a message.
-struct PipeWatcher<W> {
+pub(crate) struct PipeWatcher<W> {
     inner: W,
-    closed: bool,
+    pub(crate) closed: bool,
+}
+
+impl PipeWatcher<tokio::io::Stdout> {
+    pub(crate) fn stdout() -> Self {
+        PipeWatcher {
+            inner: tokio::io::stdout(),
+            closed: false,
+        }
+    }
 }
 
 impl<W> PipeWatcher<W> {

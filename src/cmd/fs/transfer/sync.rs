@@ -1,16 +1,15 @@
 //! `dfs sync`: makes a remote tree like a local one, or the reverse.
 
 use crate::args::lock_token::LockFlag;
-use crate::args::operands;
+use crate::args::operands::prefixed_remote;
 use crate::args::transfer::RateFlag;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_sync, sync_outcome};
 use dfs_client::{Direction, Excludes, SyncOptions};
-use dfs_core::error::{Error, Result};
-use dfs_core::types::DfsPath;
-use std::ffi::{OsStr, OsString};
+use dfs_core::error::Error;
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -73,7 +72,10 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let (direction, local, remote) = match (remote(&args.source)?, remote(&args.target)?) {
+    let (direction, local, remote) = match (
+        prefixed_remote(&args.source)?,
+        prefixed_remote(&args.target)?,
+    ) {
         (None, Some(remote)) => (Direction::Push, &args.source, remote),
         (Some(remote), None) => (Direction::Pull, &args.target, remote),
         _ => {
@@ -110,14 +112,4 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let report = report?;
     show_sync(cx, &args.target.to_string_lossy(), &report, args.dry_run)?;
     sync_outcome(&report)
-}
-
-/// Returns the path of a remote operand, and `None` for a local one.
-fn remote(typed: &OsStr) -> Result<Option<DfsPath>> {
-    let path = typed
-        .as_bytes()
-        .strip_prefix(b"dfs:")
-        .map(OsStr::from_bytes);
-    let parse = |path| DfsPath::parse(operands::remote_text(path)?);
-    path.map(parse).transpose()
 }

@@ -1,0 +1,145 @@
+//! Restores a file or directory of a backup. `walk` reads it as an [`ImportTree`], which the client
+//! library writes to a local path, a stream or a cluster. A restore takes no lock.
+
+mod walk;
+
+use crate::repository::{Backup, Repository};
+use dfs_client::{Client, ImportOptions, ImportTree, OpIds, Progress, TreeReport};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{ChunkHash, DfsPath, Kind, Name, ReadLevel};
+use dfs_env::Env;
+use futures::future::BoxFuture;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::io::AsyncWrite;
+
+/// The mode of the missing directories above a target in the cluster.
+const PARENT_MODE: u16 = 0o755;
+
+/// A file or directory of a backup, ready to be restored.
+///
+/// A directory is written as its target. Anything else goes into its target if that is a directory or
+/// `into_dir` is set. Missing directories above it are created.
+pub struct RestoreSource {
+    env: Env,
+    subpath: DfsPath,
+    /// `None` for a directory.
+    file_name: Option<Name>,
+    /// The total size of its files.
+    bytes: u64,
+    tree: ImportTree<'static>,
+    options: ImportOptions,
+}
+
+impl RestoreSource {
+    /// Opens the entry at `subpath` of a backup, whose root is `/`.
+    ///
+    /// # Errors
+    /// `not_found` if the backup has no such entry; `corrupt` if a listing above it is lost.
+    pub fn open<'a>(
+        repository: &'a Repository,
+        backup: &'a Backup,
+        subpath: DfsPath,
+        options: ImportOptions,
+    ) -> BoxFuture<'a, Result<RestoreSource>> {
+        Box::pin(async move {
+            let env = repository.env().clone();
+            let reader = repository.reader().await?;
+            let root = reader.lookup(&backup.manifest, &subpath).await?;
+            let id = ChunkHash::of(&[&backup.id.0[..], subpath.as_str().as_bytes()].concat());
+            Ok(RestoreSource {
+                file_name: (root.kind != Kind::Dir).then(|| root.name.clone()),
+                bytes: root.size,
+                tree: ImportTree {
+                    id: *id.0.first_chunk().expect("a hash has 32 bytes"),
+                    entries: walk::entries(&env, &reader, &backup.manifest, &subpath, root),
+                    store: Arc::new(reader),
+                },
+                env,
+                subpath,
+                options,
+            })
+        })
+    }
+
+    /// Writes it to a local path. Fails like [`ImportTree::write_local`].
+    pub fn write_local<'a>(
+        self,
+        target: &Path,
+        into_dir: bool,
+        progress: &'a dyn Progress,
+    ) -> BoxFuture<'a, Result<TreeReport>> {
+        let target = target.to_owned();
+        Box::pin(async move {
+            let file_name = self.file_name;
+            let prepare = move || prepare_local(target, file_name, into_dir);
+            let target = self.env.run_blocking(prepare).await?;
+            progress.expect(0, self.bytes);
+            self.tree
+                .write_local(&self.env, &target, self.options, progress)
+                .await
+        })
+    }
+
+    /// Writes it into a cluster. Fails like [`Files::import`](dfs_client::Files::import).
+    pub fn write_to_cluster<'a>(
+        self,
+        client: &'a Client,
+        mut target: DfsPath,
+        into_dir: bool,
+        progress: &'a dyn Progress,
+    ) -> BoxFuture<'a, Result<TreeReport>> {
+        Box::pin(async move {
+            let existing = match client.fs().stat(&target, ReadLevel::Linearizable).await {
+                Err(error) if error.code == Code::NotFound => None,
+                stat => Some(stat?.kind()),
+            };
+            if let Some(name) = &self.file_name
+                && (into_dir || existing == Some(Kind::Dir))
+            {
+                target = target.join(name)?;
+            }
+            if let Some(parent) = target.parent()
+                && !parent.is_root()
+                && existing.is_none()
+            {
+                client
+                    .fs()
+                    .mkdir(&parent, PARENT_MODE, true, &OpIds::Automatic)
+                    .await?;
+            }
+            progress.expect(0, self.bytes);
+            client
+                .files()
+                .import(self.tree, &target, self.options, progress)
+                .await
+        })
+    }
+
+    /// Writes the content of a regular file to `to`.
+    ///
+    /// # Errors
+    /// `usage` for a directory; those of [`ImportTree::write_stream`].
+    pub async fn write_stream(self, to: &mut (dyn AsyncWrite + Send + Unpin)) -> Result<()> {
+        if self.file_name.is_none() {
+            let error = Error::usage("a directory cannot be written to standard output");
+            return Err(error.at(&self.subpath).hint("name one file with --path"));
+        }
+        let written = self.tree.write_stream(to, self.options).await;
+        written.map_err(|error| error.at(&self.subpath))
+    }
+}
+
+/// Returns the final local path, and creates its parent. Blocking.
+fn prepare_local(mut target: PathBuf, file_name: Option<Name>, into_dir: bool) -> Result<PathBuf> {
+    if let Some(name) = file_name
+        && (into_dir || target.symlink_metadata().is_ok_and(|meta| meta.is_dir()))
+    {
+        target.push(name.as_str());
+    }
+    if let Some(parent) = target.parent() {
+        let created = std::fs::create_dir_all(parent);
+        created.map_err(|error| Error::io("make the directory", parent, &error))?;
+    }
+    Ok(target)
+}

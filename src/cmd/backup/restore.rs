@@ -1,0 +1,138 @@
+//! `dfs backup restore`: restores a backup to a local path, to standard output, or into a cluster.
+
+use crate::args::lock_token::LockFlag;
+use crate::args::operands::prefixed_remote;
+use crate::args::transfer::RateFlag;
+use crate::backup::repository::KeyFlag;
+use crate::fs::transfer::cat::PipeWatcher;
+use crate::output::error::{Failure, Outcome};
+use crate::output::text::Count;
+use crate::support::context::Context;
+use crate::support::progress::Bar;
+use crate::support::transfer::{show_tree, tree_outcome};
+use dfs_backup::RestoreSource;
+use dfs_client::{ImportOptions, Progress};
+use dfs_core::error::Error;
+use dfs_core::types::DfsPath;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+const EXAMPLES: &str = "\
+# Restore one file into the current directory; this needs no cluster
+dfs backup restore --path /home/ann/notes.txt /mnt/backups latest .
+
+# Put a directory of an older backup back into the cluster
+dfs backup restore -a --overwrite --path /www /mnt/backups 3fa9 dfs:/www
+
+# Restore everything into a new cluster
+dfs backup restore -a --accounts s3://backups/dfs latest dfs:/";
+
+/// Restore a backup, or one file or directory of it
+///
+/// A directory is restored as DST, and merged into it if it exists. A file goes into DST if that is a
+/// directory or ends in `/`. Nothing is removed, and equal files are skipped: to complete an
+/// interrupted restore, run it again.
+///
+/// Every byte is verified. A path whose data is corrupt is reported, and the rest is restored; the exit
+/// status is then 10.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    key: KeyFlag,
+    /// Also restore owners, set-id bits, extended attributes, special files and policies, where permitted
+    #[arg(short, long)]
+    archive: bool,
+    /// Restore only this entry, named from the directory that was backed up
+    #[arg(long, value_name = "SUBPATH")]
+    path: Option<String>,
+    /// First restore the users, groups and settings, from an administrator's backup of /
+    #[arg(long)]
+    accounts: bool,
+    /// Replace files that differ from the backup
+    #[arg(long)]
+    overwrite: bool,
+    /// Number of files, or batches of small files, to write in parallel
+    #[arg(short, long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
+    jobs: u16,
+    #[command(flatten)]
+    rate: RateFlag,
+    #[command(flatten)]
+    lock: LockFlag,
+    /// A local directory or s3://BUCKET/PREFIX
+    repo: String,
+    /// A backup's id, a unique prefix of it, or `latest`
+    id: String,
+    /// A local path, dfs:/PATH, or - to write one file to standard output
+    #[arg(value_name = "DST")]
+    target: OsString,
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let remote = prefixed_remote(&args.target)?;
+    if args.target.is_empty() {
+        return Err(Error::usage("DST is empty")
+            .hint("use . for the current directory")
+            .into());
+    }
+    if args.accounts && remote.is_none() {
+        return Err(Error::usage("--accounts needs a cluster")
+            .hint("write DST as dfs:/PATH")
+            .into());
+    }
+    let subpath = DfsPath::parse(&format!("/{}", args.path.as_deref().unwrap_or_default()))?;
+    let options = ImportOptions {
+        archive: args.archive,
+        overwrite: args.overwrite,
+        window_bytes: cx.window_bytes(),
+        bytes_per_second: args.rate.bwlimit,
+        jobs: args.jobs.into(),
+    };
+    cx.interrupt_hint
+        .get_or_init(|| "run the same command again to finish the restore");
+    let repository = args.key.repository(cx, &args.repo, None).await?;
+    let backup = repository.find_backup(&args.id).await?;
+    let source = RestoreSource::open(&repository, &backup, subpath, options).await?;
+    if args.target == "-" {
+        let mut out = PipeWatcher::stdout();
+        return match source.write_stream(&mut out).await {
+            Err(_) if out.closed => Err(Failure::PipeClosed),
+            written => Ok(written?),
+        };
+    }
+    let into_dir = args.target.as_bytes().ends_with(b"/");
+    let bar = Bar::new(cx, false);
+    let mut rejected_settings = Vec::new();
+    let report = if let Some(remote) = remote {
+        let client = cx.connect_to_change(&args.lock, [&remote]).await?;
+        if args.accounts {
+            rejected_settings = dfs_backup::restore_accounts(&client, &backup.manifest).await?;
+            rejected_settings.iter().for_each(|error| bar.failed(error));
+        }
+        source
+            .write_to_cluster(&client, remote, into_dir, &bar)
+            .await
+    } else {
+        // Each job keeps directories open. The default number of jobs needs no higher limit.
+        let _ = dfs_env::real::limits::raise_open_files();
+        source
+            .write_local(Path::new(&args.target), into_dir, &bar)
+            .await
+    };
+    bar.finish()?;
+    let mut report = report?;
+    report.failed += rejected_settings.len() as u64;
+    show_tree(cx, &args.target.to_string_lossy(), &report)?;
+    if let Some(first) = backup.manifest.failures.first() {
+        let count = Count(backup.manifest.failed, "entry", "entries");
+        cx.advise(format_args!(
+            "the backup lacks {count} that it could not read, such as {}",
+            first.path
+        ))?;
+    }
+    if args.accounts {
+        cx.advise("restored users have no credentials; run `dfs token create --user NAME [--admin]` for each")?;
+    }
+    tree_outcome(&report)
+}
