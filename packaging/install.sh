@@ -159,6 +159,9 @@ install_files() {
     while read -r file; do
         own 644 "$share/doc/dfs/$file" <"$file" || true
     done < <(find ./*.md LICENSE docs -type f | sed 's|^\./||')
+    for file in dfs-backup@.service dfs-backup@.timer dfs-mirror@.service; do
+        own 644 "${UNIT%/*}/$file" < <(with_prefix "$file") || true
+    done
     install_unit
     # Remove what only the previous version had.
     if [ -f "$root$manifest" ]; then
@@ -320,6 +323,8 @@ EOF
 remove_program() {
     [ -f "$root$manifest" ] || fail "dfs is not installed in $root$prefix; give its --prefix"
     if has_systemd && [ -e $UNIT ]; then systemctl disable --now --quiet dfs; fi
+    if has_systemd; then systemctl stop 'dfs-backup@*' 'dfs-mirror@*'; fi
+    rm -f "$root${UNIT%/*}"/*.wants/dfs-{backup,mirror}@*
     is_unit_edited || rm -f "$root$UNIT"
     rm -f "$root$SYSCTL"
     remove_files < <(cat "$root$manifest" && echo "$manifest")

@@ -36,7 +36,7 @@ rm -rf "$tree"
 mkdir -p "$tree"/{completions,man,monitoring}
 install -m 755 "$binary" "$tree/dfs"
 install -m 755 packaging/install.sh "$tree/"
-cp -r README.md CHANGELOG.md CONTRIBUTING.md LICENSE SECURITY.md docs packaging/*.service "$tree/"
+cp -r README.md CHANGELOG.md CONTRIBUTING.md LICENSE SECURITY.md docs packaging/*.{service,timer} "$tree/"
 cp packaging/monitoring/{alerts.yml,dashboard.json,prometheus.yml} "$tree/monitoring/"
 for shell in bash zsh fish; do
     "$binary" completions "$shell" >"$tree/completions/dfs.$shell"

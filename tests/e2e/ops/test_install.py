@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 
 import pytest
@@ -51,13 +52,14 @@ def files_below(directory):
     return run("find", directory, "-type", "f", "-printf", r"%P\n").stdout.split()
 
 
-def test_the_unit_is_confined(release):
+@pytest.mark.parametrize("unit", ["dfs.service", "dfs-backup@.service", "dfs-mirror@.service"])
+def test_the_unit_is_confined(release, unit):
     run(
         "systemd-analyze",
         "security",
         "--offline=true",
         f"--threshold={EXPOSURE_MAX}",
-        release / "dfs.service",
+        release / unit,
     )
 
 
@@ -67,6 +69,33 @@ def test_a_staged_installation_uses_its_prefix_and_is_removed(release, tmp_path)
     assert "\nExecStart=/opt/x/bin/dfs serve --data /var/lib/dfs\n" in (tmp_path / UNIT).read_text()
     run(tmp_path / "opt/x/share/dfs/install.sh", "--uninstall", env=env)
     assert files_below(tmp_path) == ["etc/dfs/dfs.toml"]
+
+
+def test_the_backup_and_mirror_units_work_as_the_guide_sets_them_up(host):
+    install_with_a_file(host)
+    guide = (REPOSITORY / "docs/guide/operate/backup.md").read_text().partition("## Back up regularly")[2]
+    set_up, start, *_ = re.findall(r"```sh\n(.*?)```", guide, re.DOTALL)
+    state = "/var/lib/dfs-backup"
+    (host.root / "etc/dfs/backup-main.env").write_text(
+        f"REPOSITORY={state}/repository\nDFS_BACKUP_KEY_FILE={state}/key\nKEEP=--keep-last 1\n"
+    )
+    host.run(f"set -e; export DFS_IDENTITY=/var/lib/dfs/admin.dfs\n{set_up}{start}{start}")
+    repository = f"--key-file {state}/key {state}/repository"
+    assert len(json.loads(host.run(f"dfs --json backup ls {repository}").stdout)["backups"]) == 1
+    host.run(f"dfs backup restore --path /file {repository} latest - | cmp - /root/file")
+
+    # The other cluster is a second node that has not joined.
+    serve = "dfs --config /dev/null serve --data /root/paris --listen 127.0.0.1:7441"
+    host.run(f"systemd-run --service-type notify {serve}")
+    host.run(f"install -m 600 -o dfs /root/paris/admin.dfs {state}/paris.dfs")
+    (host.root / "etc/dfs/mirror-paris.env").write_text("SOURCE=/\nTARGET=/copy\n")
+    host.run("systemctl enable --now dfs-mirror@paris")
+    compare = "dfs --identity /root/paris/admin.dfs cat /copy/file | cmp - /root/file"
+    until(lambda: host.run(compare, status=None).returncode == 0, "the file is mirrored")
+
+    host.run(f"{INSTALL} --uninstall")
+    assert host.run("systemctl list-units --state active --no-legend 'dfs*@*'").stdout == ""
+    assert list(host.root.glob("etc/systemd/system/**/dfs-*@*")) == []
 
 
 def test_a_corrupt_tarball_installs_nothing(host):
