@@ -100,6 +100,7 @@ need_e2e_tools() {
     need curl curl
     need git git
     need openssl openssl
+    need rsync rsync
     want fusermount3 fuse3
     need_python base console lint "$@"
 }

@@ -4,7 +4,7 @@
 #
 # Usage: tests/e2e/run.sh [--quick] [PATH...] [PYTEST-OPTION...]
 #
-#   --quick   leave out the tests marked `slow`. Without it, s3 and http need micromamba
+#   --quick   leave out the tests marked `slow`. Without it, s3, http and ops need micromamba
 #   PATH      s3, http, mount, console, ops, or a file or test in one of them (default: all)
 #
 # DFS names a dfs binary to use instead of a build (debug with --quick, otherwise release).
@@ -25,7 +25,6 @@ fi
 install_wheel() { python3 -m pip download --quiet --no-deps --dest "$prefix" "$1"; }
 
 need_mount_programs() {
-    need rsync rsync
     need sqlite3 sqlite3
     [ -e /usr/include/sys/acl.h ] || install_package libacl1-dev pjdfstest
     need_crate pjdfstest@0.2.2 --debug
