@@ -40,9 +40,18 @@ impl DirSnapshot {
 pub struct HomeRecord {
     /// By their intervals in milliseconds.
     pub schedules: BTreeMap<u64, Schedule>,
-    /// The time of the newest state that a backup or mirror has copied completely.
-    pub copies: BTreeMap<CopyKind, WallTime>,
+    /// The last completed backup and mirror.
+    pub copies: BTreeMap<CopyKind, RecordedCopy>,
     pub extensions: Extensions,
+}
+
+/// A completed backup or mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedCopy {
+    /// The time of the state that was copied.
+    pub as_of: WallTime,
+    /// Only administrators may change the record, or the owner could silence their alert.
+    pub by_admin: bool,
 }
 
 /// A snapshot schedule. It uses wall clock time, because shard time stops without a leader.

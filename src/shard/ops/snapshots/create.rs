@@ -81,11 +81,13 @@ fn ensure_consistent(batch: &mut WriteBatch<'_>, frozen: &[Participant]) -> Step
     Ok(())
 }
 
-/// Rejects if the directory has its maximum of snapshots that no schedule will remove.
-pub(super) fn ensure_below_limit(batch: &WriteBatch<'_>) -> StepResult<()> {
+/// Rejects if the directory has its maximum of snapshots that no schedule will remove. Those of
+/// administrators count separately, or the owner could block their backups.
+pub(super) fn ensure_below_limit(batch: &WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
     let schedules = home::record(batch)?.schedules;
     let mut snapshots = home::by_name(batch)?;
     snapshots.retain(|(_, snapshot)| !schedules.values().any(|it| it.owns(snapshot)));
+    snapshots.retain(|(_, snapshot)| snapshot.by_admin == caller.user.admin);
     if snapshots.len() >= SNAPSHOTS_MAX {
         let max = SNAPSHOTS_MAX as u64;
         return reject(Reason::TooManySnapshots { max });

@@ -9,7 +9,7 @@ use crate::ops::snapshots::schedules;
 use crate::schema::command::Request;
 use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
-use crate::schema::snapshot_home::DirSnapshot;
+use crate::schema::snapshot_home::{DirSnapshot, RecordedCopy};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_attached;
 use crate::state::resolve;
@@ -125,7 +125,7 @@ fn apply_at_home(
             origin,
             temporary,
         } => {
-            create::ensure_below_limit(batch)?;
+            create::ensure_below_limit(batch, caller)?;
             create::create(batch, caller, name.as_ref(), *origin, *temporary, frozen)
                 .map(Effect::Snapshot)
         }
@@ -185,10 +185,21 @@ fn record_copy(
 ) -> StepResult<Effect> {
     let mut record = home::record(batch)?;
     let old = record.copies.remove(&kind);
+    let by_admin = caller.user.admin;
+    if old.is_some_and(|old| old.by_admin) && !by_admin {
+        // The owner's own backup succeeds, but is not recorded.
+        return as_of.map_or(reject(Reason::AdminsSnapshot), |_| Ok(Effect::Unchanged));
+    }
+    let known = old
+        .filter(|old| old.by_admin == by_admin)
+        .map(|old| old.as_of);
     // A time in the future would silence the alert until then.
     let now = caller.wall.wall_time();
-    let new = as_of.map(|time| time.max(old.unwrap_or(time)).min(now));
-    record.copies.extend(new.map(|time| (kind, time)));
+    let new = as_of.map(|time| RecordedCopy {
+        as_of: time.max(known.unwrap_or(time)).min(now),
+        by_admin,
+    });
+    record.copies.extend(new.map(|copy| (kind, copy)));
     home::put_record(batch, &record);
     Ok(effect(new != old))
 }

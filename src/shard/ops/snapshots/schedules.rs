@@ -43,7 +43,7 @@ pub(super) fn set(
         return reject(Reason::TooManySchedules { max });
     } else {
         // Removed schedules leave their snapshots behind, which must not add up without a bound.
-        create::ensure_below_limit(batch)?;
+        create::ensure_below_limit(batch, caller)?;
     }
     let schedule = Schedule {
         info,

@@ -59,12 +59,13 @@ pub fn record(view: &dyn KeyspaceRead) -> Result<HomeRecord> {
 pub fn listing(view: &dyn KeyspaceRead) -> Result<DirSnapshots> {
     let record = record(view)?;
     let snapshots = by_age(view)?.into_iter();
+    let copies = record.copies.into_iter();
     Ok(DirSnapshots {
         snapshots: snapshots
             .map(|(name, DirSnapshot { attrs, .. })| SnapshotInfo { name, attrs })
             .collect(),
         schedules: record.schedules.into_values().map(|it| it.info).collect(),
-        copies: record.copies.into_iter().collect(),
+        copies: copies.map(|(kind, copy)| (kind, copy.as_of)).collect(),
     })
 }
 

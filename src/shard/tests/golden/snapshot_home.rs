@@ -3,8 +3,8 @@
 use super::{golden, golden_variants};
 use crate::schema::cross_shard::Participant;
 use crate::schema::snapshot_home::{
-    DirSnapshot, HomeRecord, PendingSnapshot, Schedule, ScheduledRun, SnapshotFreeze, SnapshotTask,
-    SnapshotTotals,
+    DirSnapshot, HomeRecord, PendingSnapshot, RecordedCopy, Schedule, ScheduledRun, SnapshotFreeze,
+    SnapshotTask, SnapshotTotals,
 };
 use crate::schema::snapshots::SnapshotRow;
 use crate::schema::steps::TxnStep;
@@ -104,9 +104,13 @@ fn home_record_encoding_is_stable() {
         by_admin: true,
         extensions: Extensions::default(),
     };
+    let copy = RecordedCopy {
+        as_of: WallTime(6),
+        by_admin: true,
+    };
     let record = HomeRecord {
         schedules: [(1, schedule)].into(),
-        copies: [(CopyKind::Mirror, WallTime(6))].into(),
+        copies: [(CopyKind::Mirror, copy)].into(),
         extensions: Extensions::default(),
     };
     golden("snapshot-home", &(snapshot, record));

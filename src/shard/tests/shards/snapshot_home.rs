@@ -355,6 +355,8 @@ fn a_schedule_goes_on_at_the_limit_of_snapshots() {
     assert_eq!(names(&set).len(), SNAPSHOTS_MAX + 2);
     set.op(unschedule());
     assert_eq!(rejection(&mut set, schedule(1_000, 1)), too_many);
+    set.client.user = admin();
+    set.op(create_snapshot("/h", "s"));
 }
 
 #[test]
@@ -386,6 +388,13 @@ fn a_temporary_snapshot_expires_a_day_after_its_renewal_but_its_record_of_a_copy
     set.op(remove_snapshot("/h", "s"));
     assert_eq!(listing(&set).copies, [(kind, created)]);
     assert_eq!(set.merge("/h"), Err(Reason::HasSnapshots.into()));
+    set.client.user = admin();
+    set.op(record(Some(WallTime(7))));
+    set.client.user = ann();
+    set.op(record(Some(created)));
+    assert_eq!(rejection(&mut set, record(None)), Reason::AdminsSnapshot);
+    assert_eq!(listing(&set).copies, [(kind, WallTime(7))]);
+    set.client.user = admin();
     set.op(record(None));
     set.merge("/h").unwrap();
 }
