@@ -12,11 +12,14 @@ use dfs_proto::call::{admin, client as call};
 use dfs_proto::{AttrChanges, EntryInfo, ModeChange, XattrChange};
 use std::collections::BTreeMap;
 
+/// The permission bits of the group and of all other users.
+pub(super) const SHARED_RIGHTS: u16 = 0o077;
+
 /// Maps the attributes of a source to those that the target's user can give to a copy.
 pub(super) struct AttrMapper {
     fidelity: Fidelity,
     pub(super) is_admin: bool,
-    caller: Uid,
+    pub(super) caller: Uid,
     /// The caller's supplementary groups.
     own_groups: Vec<Gid>,
     /// The target's id for each id of the source whose name both clusters have.

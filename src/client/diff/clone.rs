@@ -35,16 +35,17 @@ impl<'a> Snapshots<'a> {
             let owner = attrs_of(&source.stat_dir(&DfsPath::root()).await?).uid;
             let parent = self.parent_of_new(to).await?;
             let mapper = AttrMapper::new(client, client).await?;
-            let caller = client.rpc.with_hello(|hello| hello.user.0);
+            let caller = mapper.caller;
             let id = digest_of(&(&source.root, to, caller));
             let temporary = parent.join(&Name::parse(&format!(".dfs-clone-{id:016x}"))?)?;
             let target = RemoteTree::new(client, &temporary);
-            // The name is predictable, and whoever owns the directory could read or alter the copy.
-            let expected = if mapper.is_admin { owner } else { caller };
+            // The name is predictable, and the owner of the directory could read or alter the copy.
+            // Only an administrator gives it away, as the last step, and takes it back to resume.
+            let is_expected = |uid| uid == caller || mapper.is_admin && uid == owner;
             if target
                 .find_root()
                 .await?
-                .is_some_and(|found| attrs_of(&found).uid != expected)
+                .is_some_and(|found| !is_expected(attrs_of(&found).uid))
             {
                 let error = Error::new(Code::Exists, "another user has this temporary name");
                 return Err(error

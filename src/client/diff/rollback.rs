@@ -45,6 +45,7 @@ impl<'a> Snapshots<'a> {
             let mut saved = live.clone();
             if !options.dry_run {
                 saved = live.snapshot(saved_as.insert(live.save_state().await?))?;
+                progress.note(&format!("the present state is in {}", saved.root));
             }
             let job = ApplyJob {
                 source: &source,

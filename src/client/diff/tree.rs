@@ -17,7 +17,7 @@ const LEVEL: ReadLevel = ReadLevel::Linearizable;
 
 /// A directory in a cluster, with everything below it.
 #[derive(Clone)]
-pub(super) struct RemoteTree {
+pub(crate) struct RemoteTree {
     pub(super) client: Client,
     pub(super) root: DfsPath,
 }
@@ -42,6 +42,12 @@ impl RemoteTree {
 
     pub(super) fn cluster(&self) -> ClusterId {
         self.client.rpc.with_hello(|hello| hello.cluster)
+    }
+
+    /// Returns whether an entry is the cluster's `/`, whose policy holds the cluster's defaults.
+    pub(super) fn has_cluster_defaults(&self, relative: &DfsPath) -> bool {
+        let snapshot = self.root.split_snapshot();
+        relative.is_root() && snapshot.map_or(self.root.is_root(), |it| it.dir.is_root())
     }
 
     /// Returns the absolute path of an entry. Fails if that is too long.

@@ -5,7 +5,7 @@ use crate::client::{Client, Files};
 use crate::options::OpIds;
 use crate::transfer::progress::NoProgress;
 use crate::transfer::report::PutReport;
-use crate::upload::attrs::CopiedAttrs;
+use crate::upload::attrs::{CopiedAttrs, without_public_grant};
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::pipeline::compose::Composer;
 use crate::upload::write::commit::PendingWrite;
@@ -187,7 +187,7 @@ impl Writer<'_> {
         source: &OpenVersion,
     ) -> Result<PendingWrite> {
         let file = &source.file;
-        let xattrs = source.xattrs.clone();
+        let xattrs = without_public_grant(source.xattrs.clone());
         target.attrs = self.fidelity.of_remote(&file.attrs, file.kind(), xattrs);
         target.from = Some(source.path.clone());
         self.prepare_content(target, precondition, source).await

@@ -205,6 +205,10 @@ fn owners_are_matched_by_name_and_a_user_can_mirror() {
     script(&a, &as_ann);
     assert_eq!(dfs(&b, "cat /ann/m/d/text").ok(), "texttext");
     assert_eq!(dfs(&b, "ls /ann/m").ok(), "d/\n");
+
+    script(&a, "policy set / --keep-versions 77");
+    mirror(&a, "/ /site").ok();
+    assert!(!dfs(&b, "policy get /site/ann").ok().contains("77"));
 }
 
 #[test]

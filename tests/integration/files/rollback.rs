@@ -150,7 +150,10 @@ async fn every_kind_of_change_is_listed_and_undone() {
     let client = connect(&node).await;
     put_tree(&node, &client).await;
     let original = state_of(&node, "/t");
-    script(&node, "snapshot create /t one");
+    script(
+        &node,
+        "xattr set /t/gone/object user.s3.acl grant; snapshot create /t one",
+    );
     assert_eq!(dfs(&node, "snapshot diff /t one").ok(), "");
     script(&node, "put text /t/deep/shard/new; snapshot create /t two");
     assert_eq!(
@@ -178,6 +181,7 @@ async fn every_kind_of_change_is_listed_and_undone() {
         done = client.snapshots().clone_to(&top, &one, &copy, &options, &stop) => panic!("{done:?}"),
     }
     dfs(&node, "stat /copy").fails(3);
+    assert!(dfs(&node, "ls -l /").ok().contains("drwx------"));
     let cloned = dfs(&node, "--json snapshot clone /t one /copy").json();
     assert!(
         cloned["reused_bytes"].as_u64() >= Some(1_500_000),
@@ -186,6 +190,7 @@ async fn every_kind_of_change_is_listed_and_undone() {
     assert_eq!(dfs(&node, "ls /").ok(), "copy/\nt/\n");
     assert_eq!(state_of(&node, "/copy"), original);
     assert_eq!(s3_etag(&client, "/copy/gone/object").await, Some(S3_ETAG));
+    assert_eq!(dfs(&node, "xattr ls /copy/gone/object").ok(), "");
     dfs(&node, "snapshot clone /t one /copy").fails(4);
 
     let planned = dfs(&node, "--json snapshot rollback --dry-run /t one").json();

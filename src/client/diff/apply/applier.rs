@@ -21,8 +21,8 @@ pub(super) struct Applier<'a> {
     pub(super) tree: &'a TreeWriter<'a>,
     /// `None`: content is copied by reference.
     pub(super) transfer: Option<&'a ContentTransfer<'a>>,
-    /// The relative paths of the open directories that could not be created.
-    pub(super) missing_dirs: Mutex<BTreeSet<DfsPath>>,
+    /// The relative paths of the open directories that could not be created or updated.
+    pub(super) failed_dirs: Mutex<BTreeSet<DfsPath>>,
 }
 
 /// An operation without content.
@@ -49,15 +49,27 @@ impl PlannedOp {
 
 impl Applier<'_> {
     /// Sends operations that do not depend on each other.
-    pub(super) async fn send(&self, mut planned: Vec<PlannedOp>) -> Result<()> {
-        planned.retain(|it| !self.is_in_missing_dir(&it.path));
+    pub(super) async fn send(&self, planned: Vec<PlannedOp>) -> Result<()> {
+        let failures = self.try_send(planned).await?;
+        failures
+            .into_iter()
+            .try_for_each(|(_, error)| self.fail(error))
+    }
+
+    /// Like [`send`](Self::send), but returns the failures with their relative paths.
+    pub(super) async fn try_send(
+        &self,
+        mut planned: Vec<PlannedOp>,
+    ) -> Result<Vec<(DfsPath, Error)>> {
+        let mut failures = Vec::new();
+        planned.retain(|it| !self.is_in_failed_dir(&it.path));
         for PlannedOp { path, change, .. } in &planned {
             if let Some(change) = change {
                 self.announce(*change, path);
             }
         }
         if self.job.options.dry_run {
-            return Ok(());
+            return Ok(failures);
         }
         let ops = Vec::from_iter(planned.iter().map(|it| it.op.clone()));
         let results = Box::pin(self.tree.writer.send_unnamed(ops)).await?;
@@ -66,11 +78,10 @@ impl Applier<'_> {
                 (Ok(_), Some(change)) => self.count(change),
                 (Ok(_), None) => {}
                 (Err(error), Some(SyncChange::Delete)) if error.code == Code::NotFound => {}
-                (Err(error), Some(SyncChange::Mkdir)) => self.fail_dir(&path, error)?,
-                (Err(error), _) => self.fail(error)?,
+                (Err(error), _) => failures.push((path, error)),
             }
         }
-        Ok(())
+        Ok(failures)
     }
 
     /// Announces a change. A dry run also counts it.
@@ -112,18 +123,18 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Reports that a directory cannot be created, and skips everything below it.
+    /// Reports that a directory cannot be created or updated, and skips everything below it.
     pub(super) fn fail_dir(&self, path: &DfsPath, error: Error) -> Result<()> {
         if path.is_root() {
             return Err(error);
         }
-        self.missing_dirs.lock().insert(path.clone());
+        self.failed_dirs.lock().insert(path.clone());
         self.fail(error)
     }
 
-    pub(super) fn is_in_missing_dir(&self, path: &DfsPath) -> bool {
-        let missing = self.missing_dirs.lock();
-        missing.iter().any(|dir| path.is_at_or_below(dir))
+    pub(super) fn is_in_failed_dir(&self, path: &DfsPath) -> bool {
+        let failed = self.failed_dirs.lock();
+        failed.iter().any(|dir| path.is_at_or_below(dir))
     }
 }
 

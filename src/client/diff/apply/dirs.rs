@@ -2,6 +2,7 @@
 
 use crate::diff::apply::applier::{Applier, PlannedOp};
 use crate::diff::apply::job::ApplyMode;
+use crate::diff::attrs::SHARED_RIGHTS;
 use crate::diff::compare::attrs_of;
 use crate::diff::walk::EntryDiff;
 use crate::sync::SyncChange;
@@ -47,7 +48,7 @@ impl Applier<'_> {
                 (None, _) => self.plan_removal(dir, plan)?,
                 (Some(_), Err(error)) => self.fail_dir(&dir.path, error)?,
                 (Some(new), Ok(xattrs)) => {
-                    let wanted = self.job.mapper.wanted(new, xattrs);
+                    let wanted = self.job.wanted(new, xattrs);
                     self.count_visited(new);
                     if dir.old.is_none() {
                         self.tally.report.lock().changes.not_kept += wanted.not_kept;
@@ -79,8 +80,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Plans to create or update a directory. It stays writable, and lacks its time, until the walk
-    /// leaves it.
+    /// Plans to create or update a directory. Until the walk leaves it, it stays writable, lacks its
+    /// time, and gives other users no new rights, because it may still have private entries.
     fn plan_copy(
         &self,
         dir: &EntryDiff,
@@ -110,19 +111,29 @@ impl Applier<'_> {
             mtime: wanted.mtime.take(),
             ..AttrChanges::default()
         };
+        if old.is_none() {
+            // Set the entire mode again, because a new directory inherits the set-group-id bit.
+            last.mode = wanted.mode;
+        }
+        if dir.path.is_root() && matches!(self.job.mode, ApplyMode::Clone) {
+            // No other user may swap a directory of the unfinished copy for one of their own.
+            last.mode = wanted.mode;
+            last.uid = wanted.uid.replace(mapper.caller);
+            wanted.mode.set &= !SHARED_RIGHTS;
+        }
         let mut is_announced = true;
         if let Some(old) = old {
             let mut changes = mapper.lacking(&wanted, old, old_xattrs);
             is_announced = changes != AttrChanges::default();
-            changes.mode.set |= rights;
+            let widened = changes.mode.set & !old.mode & SHARED_RIGHTS;
+            last.mode.set |= widened;
+            changes.mode.set = changes.mode.set & !widened | rights;
             if changes != AttrChanges::default() {
                 let change = is_announced.then_some(SyncChange::Update);
                 plan.updates
                     .push(PlannedOp::new(&dir.path, change, set_attrs(changes)));
             }
         } else {
-            // Set the entire mode again, because a new directory inherits the set-group-id bit.
-            last.mode = wanted.mode;
             wanted.mode.set |= rights;
             let mkdir = Op::Mkdir {
                 path: path.clone(),
@@ -135,8 +146,13 @@ impl Applier<'_> {
         if is_own {
             plan.end_with(&dir.path, None, set_attrs(last));
         }
+        self.plan_policy(dir, path, is_announced, plan);
+        Ok(())
+    }
+
+    fn plan_policy(&self, dir: &EntryDiff, path: DfsPath, is_announced: bool, plan: &mut DirPlan) {
         let policy = own_policy(dir.new.as_ref());
-        if policy != own_policy(dir.old.as_ref()) && !matches!(self.job.mode, ApplyMode::Clone) {
+        if policy != own_policy(dir.old.as_ref()) && self.job.copies_policy(&dir.path) {
             let op = Op::SetPolicy {
                 path,
                 set: Box::new(policy),
@@ -145,14 +161,16 @@ impl Applier<'_> {
             let change = (!is_announced).then_some(SyncChange::Update);
             plan.policies.push(PlannedOp::new(&dir.path, change, op));
         }
-        Ok(())
     }
 
     /// Sends operations on parents before those on their children. The order within a request does
-    /// not suffice, because the two may be in different shards.
+    /// not suffice, because the two may be in different shards. Nothing is written to a directory
+    /// whose operation fails, because it may be open to the wrong users.
     pub(super) async fn send_top_down(&self, ops: Vec<PlannedOp>) -> Result<()> {
         for level in by_depth(ops).into_values() {
-            self.send(level).await?;
+            for (dir, error) in self.try_send(level).await? {
+                self.fail_dir(&dir, error)?;
+            }
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Writes the files, links and special files of a window, or only sets their attributes.
 
 use crate::diff::apply::applier::{Applier, PlannedOp};
-use crate::diff::compare::may_be_copy;
+use crate::diff::compare::{attrs_of, may_be_copy};
 use crate::diff::tree::CONCURRENT_READS_MAX;
 use crate::diff::walk::EntryDiff;
 use crate::sync::SyncChange;
@@ -10,9 +10,9 @@ use crate::upload::attrs::CopiedAttrs;
 use crate::upload::tree::read_only::chmod;
 use crate::upload::write::commit::{EXTENT_COST_BYTES, PendingWrite};
 use crate::version::OpenVersion;
-use dfs_core::error::Result;
+use dfs_core::error::{Reason, Result};
 use dfs_core::types::{FileInfo, Kind, Precondition};
-use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op};
+use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, snapshot_of};
 use futures::future::{BoxFuture, try_join};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 
@@ -21,7 +21,7 @@ const OWNER_WRITE: u16 = 0o200;
 impl Applier<'_> {
     /// Makes these entries of the target like their new sides, which are not directories.
     pub(super) fn apply_files(&self, mut files: Vec<EntryDiff>) -> BoxFuture<'_, Result<()>> {
-        files.retain(|file| !self.is_in_missing_dir(&file.path));
+        files.retain(|file| !self.is_in_failed_dir(&file.path));
         let cost = |entry: &EntryDiff| match file_of(entry.new.as_ref()) {
             Some(file) if self.transfer.is_some() || file.chunks() == 0 => file.size,
             Some(file) => file.chunks() * EXTENT_COST_BYTES,
@@ -60,7 +60,11 @@ impl Applier<'_> {
                     continue;
                 }
             };
-            let wanted = job.mapper.wanted(entry.info(), source.xattrs.clone());
+            if snapshot_of(&source.file.attrs) != snapshot_of(attrs_of(entry.info())) {
+                // The snapshot was removed, and another has its name now.
+                return Err(Reason::NoSuchSnapshot.at(&job.source.root));
+            }
+            let wanted = job.wanted(entry.info(), source.xattrs.clone());
             if let Some(Ok(present)) = present
                 && (entry.is_same_version || self.has_content(&present, &source).await?)
             {

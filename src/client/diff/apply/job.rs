@@ -4,8 +4,10 @@ use crate::diff::attrs::AttrMapper;
 use crate::diff::tree::RemoteTree;
 use crate::sync::{SyncProgress, SyncReport};
 use crate::transfer::report::TreeReport;
+use crate::upload::attrs::{CopiedAttrs, without_public_grant};
 use dfs_core::limits::WINDOW_BYTES_DEFAULT;
-use dfs_core::types::WallTime;
+use dfs_core::types::{DfsPath, WallTime, Xattrs};
+use dfs_proto::EntryInfo;
 
 /// Options for a clone, a rollback or a mirror.
 #[derive(Clone, Debug)]
@@ -33,19 +35,19 @@ impl Default for ApplyOptions {
 }
 
 /// The task of making `target` like `source`.
-pub(in crate::diff) struct ApplyJob<'a> {
-    pub(in crate::diff) source: &'a RemoteTree,
+pub(crate) struct ApplyJob<'a> {
+    pub(crate) source: &'a RemoteTree,
     /// A live tree. It is created if it is missing.
-    pub(in crate::diff) target: &'a RemoteTree,
-    pub(in crate::diff) mode: ApplyMode<'a>,
-    pub(in crate::diff) mapper: &'a AttrMapper,
-    pub(in crate::diff) options: &'a ApplyOptions,
-    pub(in crate::diff) progress: &'a dyn SyncProgress,
+    pub(crate) target: &'a RemoteTree,
+    pub(crate) mode: ApplyMode<'a>,
+    pub(crate) mapper: &'a AttrMapper,
+    pub(crate) options: &'a ApplyOptions,
+    pub(crate) progress: &'a dyn SyncProgress,
 }
 
 /// What the source is compared with, and how its content reaches the target.
 #[derive(Clone, Copy)]
-pub(in crate::diff) enum ApplyMode<'a> {
+pub(crate) enum ApplyMode<'a> {
     /// Compares with the target, and copies by reference. Leaves out policies, as `cp -a` does.
     Clone,
     /// Compares with this saved state of the target, and copies by reference. An entry that has
@@ -56,22 +58,41 @@ pub(in crate::diff) enum ApplyMode<'a> {
 }
 
 /// Two snapshots with the same content, one on each side of a mirror.
-pub(in crate::diff) struct MirrorBase {
-    pub(in crate::diff) source: RemoteTree,
-    pub(in crate::diff) target: RemoteTree,
+pub(crate) struct MirrorBase {
+    pub(crate) source: RemoteTree,
+    pub(crate) target: RemoteTree,
     /// When the one in the source was created.
-    pub(in crate::diff) created: WallTime,
+    pub(crate) created: WallTime,
 }
 
 /// What a job has done.
 #[derive(Default)]
-pub(in crate::diff) struct ApplyReport {
-    pub(in crate::diff) changes: SyncReport,
+pub(crate) struct ApplyReport {
+    pub(crate) changes: SyncReport,
     /// Counts the entries of the source that were visited, whether or not they had to be written.
-    pub(in crate::diff) tree: TreeReport,
+    pub(crate) tree: TreeReport,
 }
 
 impl ApplyJob<'_> {
+    /// Returns the attributes for the copy of an entry that has these extended attributes.
+    pub(super) fn wanted(&self, source: &EntryInfo, xattrs: Xattrs) -> CopiedAttrs {
+        match self.mode {
+            ApplyMode::Clone => self.mapper.wanted(source, without_public_grant(xattrs)),
+            ApplyMode::Rollback(_) | ApplyMode::Mirror(_) => self.mapper.wanted(source, xattrs),
+        }
+    }
+
+    /// Returns whether the directory with this relative path gets the policy of its source.
+    pub(super) fn copies_policy(&self, dir: &DfsPath) -> bool {
+        match self.mode {
+            ApplyMode::Clone => false,
+            ApplyMode::Rollback(_) => true,
+            ApplyMode::Mirror(_) => {
+                !self.source.has_cluster_defaults(dir) && !self.target.has_cluster_defaults(dir)
+            }
+        }
+    }
+
     /// Returns the tree in which to read the target's present entries.
     pub(super) fn present(&self) -> &RemoteTree {
         match self.mode {

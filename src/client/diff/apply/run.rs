@@ -51,7 +51,7 @@ impl<'a> ApplyJob<'a> {
                 tally: &tally,
                 tree: &tree,
                 transfer: transfer.as_ref(),
-                missing_dirs: Mutex::default(),
+                failed_dirs: Mutex::default(),
             };
             let old = match self.mode {
                 ApplyMode::Mirror(Some(base)) => &base.source,
@@ -133,7 +133,7 @@ impl Applier<'_> {
         self.send(take(&mut plan.policies)).await?;
         self.apply_files(files).await?;
         self.send_bottom_up(last_ops).await?;
-        self.missing_dirs
+        self.failed_dirs
             .lock()
             .retain(|dir| !left_dirs.contains(dir));
         Ok(())

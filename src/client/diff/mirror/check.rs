@@ -1,7 +1,7 @@
 //! Finds changes of a mirror's target that the mirror has not made. Only the entries that differ
 //! from the target's base are read, and each must be a copy of that entry in a snapshot of the source.
 
-use crate::diff::attrs::AttrMapper;
+use crate::diff::attrs::{AttrMapper, SHARED_RIGHTS};
 use crate::diff::compare::{attrs_of, is_dir, may_be_copy};
 use crate::diff::tree::RemoteTree;
 use crate::diff::walk::{DiffStep, DiffWalk, EntryDiff};
@@ -122,7 +122,13 @@ impl<'a> TargetCheck<'a> {
                 if self.is_unfinished || !self.mapper.controls(&copy.attrs) {
                     wanted.mtime = None;
                 }
-                self.is_unfinished || copy.own_policy() == original.own_policy()
+                if self.is_unfinished {
+                    wanted.mode.set &= copy.attrs.mode | !SHARED_RIGHTS;
+                }
+                let mut trees = self.sources.iter().chain([self.target]);
+                self.is_unfinished
+                    || trees.any(|tree| tree.has_cluster_defaults(&entry.path))
+                    || copy.own_policy() == original.own_policy()
             }
             _ => false,
         };
