@@ -26,6 +26,8 @@ mod reader;
 mod references;
 mod scrub;
 mod session;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod verify;
 mod writer;
