@@ -8,7 +8,7 @@ use crate::repository::BlobReader;
 use bytes::Bytes;
 use dfs_client::{ImportContent, ImportEntry, ImportFile, ImportPart, PartStore};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ChunkHash, DfsPath, Kind, Policy, S3Checksum, Special, Xattrs};
+use dfs_core::types::{DfsPath, Kind, Policy, S3Checksum, Special, Xattrs};
 use dfs_env::Env;
 use futures::future::{self, BoxFuture};
 use futures::stream::{self, BoxStream};
@@ -212,11 +212,6 @@ fn file_of(entry: &BackupEntry, extents: &[BackupExtent]) -> ImportFile {
     }
     ImportFile {
         size: entry.size,
-        hash: match extents {
-            [] => Some(ChunkHash::of(&[])),
-            [only] => only.blob().map(|blob| blob.hash.into()),
-            _ => entry.hash.map(Into::into),
-        },
         s3_checksum: entry
             .s3_etag
             .map(|(md5, parts)| S3Checksum { md5: md5.0, parts }),

@@ -25,7 +25,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use std::os::unix::fs::FileExt;
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -242,7 +242,7 @@ impl LocalImport<'_> {
         let is_present = to.is_resumed() && {
             let to = to.clone();
             let part = part.clone();
-            let check = move || to.is_marked(index) && has_part(&to, &part);
+            let check = move || to.is_marked(index) && part.is_in(&to.file);
             self.env.run_blocking(check).await
         };
         if is_present {
@@ -358,15 +358,14 @@ impl LocalWriter {
         let expected = ExpectedFile {
             size: entry.size(),
             mtime: entry.mtime,
-            hash: entry.file().and_then(|file| file.hash),
+            has_content: &|open: &File| entry.file().is_some_and(|file| file.is_in(open)),
             special: entry.special(),
         };
-        let overwrite = self.options.overwrite;
-        let kept = name.keep_copy(&expected, &self.attributes_of(entry), overwrite)?;
+        let kept = name.keep_if(&expected, &self.attributes_of(entry))?;
         if kept.is_some() {
             self.report.lock().reused_bytes += entry.file().map_or(0, |file| file.stored_bytes());
         } else {
-            name.ensure_replaceable(overwrite)?;
+            name.ensure_replaceable(self.options.overwrite)?;
         }
         Ok(kept)
     }
@@ -460,13 +459,6 @@ impl LocalWriter {
 
 fn bytes_of(job: &Job) -> u64 {
     job.iter().map(|(entry, _)| entry.size()).sum()
-}
-
-/// Returns whether an earlier run has written this part completely. Blocking.
-fn has_part(part_file: &PartFile, part: &ImportPart) -> bool {
-    let mut bytes = vec![0; part.bytes() as usize];
-    let read = part_file.file.read_exact_at(&mut bytes, part.span.start);
-    read.is_ok() && ChunkHash::of(&bytes) == part.hash
 }
 
 async fn write_zeros(to: &mut (dyn AsyncWrite + Send + Unpin), mut bytes: u64) -> Result<()> {

@@ -235,7 +235,7 @@ impl Placement {
         let target = &self.target;
         let file = &self.file;
         if self.keeps_copy
-            && let Some(not_kept) = target.keep_copy(&file.into(), &self.attributes, self.force)?
+            && let Some(not_kept) = target.keep_copy(file, &self.attributes, self.force)?
         {
             self.report.not_kept = not_kept;
             self.report.kept_bytes = self.report.size.saturating_sub(file.hole_bytes());

@@ -14,23 +14,10 @@ pub(crate) struct ExpectedFile<'a> {
     /// Bytes of a regular file.
     pub(crate) size: u64,
     pub(crate) mtime: Timestamp,
-    pub(crate) hash: Option<ChunkHash>,
+    /// Checks the content of a regular file that has the size.
+    pub(crate) has_content: &'a dyn Fn(&File) -> bool,
     /// `None`: a regular file.
     pub(crate) special: Option<&'a Special>,
-}
-
-impl<'a> From<&'a FileInfo> for ExpectedFile<'a> {
-    fn from(file: &'a FileInfo) -> Self {
-        ExpectedFile {
-            size: file.size,
-            mtime: file.attrs.mtime,
-            hash: file.hash(),
-            special: match &file.content {
-                Content::Special(special) => Some(special),
-                _ => None,
-            },
-        }
-    }
 }
 
 impl Entry {
@@ -41,9 +28,36 @@ impl Entry {
     /// set: then it has no copies.
     pub(crate) fn keep_copy(
         &self,
-        file: &ExpectedFile<'_>,
+        file: &FileInfo,
         attributes: &Attributes,
         strict: bool,
+    ) -> Result<Option<NotKept>> {
+        let mtime = file.attrs.mtime;
+        let has_content = |open: &File| match file.hash() {
+            Some(hash) => hash_of(open).is_ok_and(|found| found == hash),
+            None => {
+                !strict
+                    && fs::fstat(open)
+                        .is_ok_and(|stat| stat.st_mtime_nsec == u64::from(mtime.nanos()))
+            }
+        };
+        let expected = ExpectedFile {
+            size: file.size,
+            mtime,
+            has_content: &has_content,
+            special: match &file.content {
+                Content::Special(special) => Some(special),
+                _ => None,
+            },
+        };
+        self.keep_if(&expected, attributes)
+    }
+
+    /// Like [`keep_copy`](Self::keep_copy), for a caller that checks the content itself.
+    pub(crate) fn keep_if(
+        &self,
+        file: &ExpectedFile<'_>,
+        attributes: &Attributes,
     ) -> Result<Option<NotKept>> {
         // Many file systems store less than nanoseconds.
         let has_mtime = |stat: &Stat| stat.st_mtime == file.mtime.seconds();
@@ -55,11 +69,7 @@ impl Entry {
             let keep = || self.set_special_attributes(file_type, attributes);
             return self.is_special(&stat, special).then(keep).transpose();
         }
-        let is_intact = |open: &File| match file.hash {
-            Some(hash) => hash_of(open).is_ok_and(|found| found == hash),
-            None => !strict && stat.st_mtime_nsec == u64::from(file.mtime.nanos()),
-        };
-        let Some(open) = self.open_regular(&stat, file.size).filter(is_intact) else {
+        let Some(open) = self.open_regular(&stat, file.size).filter(file.has_content) else {
             return Ok(None);
         };
         let applied = attributes.apply(Inode::Open(&open), 0).map(Some);

@@ -4,6 +4,7 @@
 use crate::transfer::small_files::in_batches;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::MIB;
 use dfs_core::types::{
     Attrs, ChunkHash, DfsPath, Extensions, FileId, Gid, Kind, Policy, S3Checksum, Special,
     Timestamp, Uid, Xattrs,
@@ -11,7 +12,11 @@ use dfs_core::types::{
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use rustix::fs::SeekFrom;
+use rustix::io::Errno;
+use std::fs::File;
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 /// A tree to import.
@@ -66,8 +71,6 @@ pub enum ImportContent {
 pub struct ImportFile {
     /// Bytes, including holes.
     pub size: u64,
-    /// The BLAKE3 hash of the entire content, if it is known. It identifies an existing copy.
-    pub hash: Option<ChunkHash>,
     /// The S3 ETag that a copy in a cluster keeps.
     pub s3_checksum: Option<S3Checksum>,
     /// Ascending, without overlaps, and within `size`. The gaps are holes.
@@ -162,6 +165,36 @@ impl ImportFile {
     pub(crate) fn has_holes(&self) -> bool {
         self.stored_bytes() < self.size
     }
+
+    /// Returns the hash of the entire content, if that is at most one part.
+    pub(crate) fn hash(&self) -> Option<ChunkHash> {
+        match &self.parts[..] {
+            _ if self.has_holes() => None,
+            [] => Some(ChunkHash::of(&[])),
+            [only] => Some(only.hash),
+            _ => None,
+        }
+    }
+
+    /// Returns the ranges that are in no part.
+    pub(crate) fn holes(&self) -> Vec<Range<u64>> {
+        let starts = [0]
+            .into_iter()
+            .chain(self.parts.iter().map(|part| part.span.end));
+        let ends = self
+            .parts
+            .iter()
+            .map(|part| part.span.start)
+            .chain([self.size]);
+        let gaps = starts.zip(ends).map(|(start, end)| start..end);
+        gaps.filter(|gap| !gap.is_empty()).collect()
+    }
+
+    /// Returns whether a local file of the same size has this content. Blocking.
+    pub(crate) fn is_in(&self, file: &File) -> bool {
+        self.parts.iter().all(|part| part.is_in(file))
+            && self.holes().into_iter().all(|hole| has_zeros(file, hole))
+    }
 }
 
 impl ImportPart {
@@ -177,11 +210,40 @@ impl ImportPart {
         async move { part.check(store.read_parts(vec![part.clone()]).await.pop()) }.boxed()
     }
 
+    /// Returns whether a local file has these bytes at this position. Blocking.
+    pub(crate) fn is_in(&self, file: &File) -> bool {
+        let mut bytes = vec![0; self.bytes() as usize];
+        let read = file.read_exact_at(&mut bytes, self.span.start);
+        read.is_ok() && ChunkHash::of(&bytes) == self.hash
+    }
+
     /// Checks that the store's result fills the span exactly.
     fn check(&self, result: Option<Result<Bytes>>) -> Result<Bytes> {
         let bytes = result.transpose()?;
         let bytes = bytes.filter(|bytes| bytes.len() as u64 == self.bytes());
         bytes.ok_or_else(|| Error::corrupt("a part of the file does not have its listed length"))
+    }
+}
+
+/// Returns whether a range of a local file has only zeros, without reading its holes. Blocking.
+fn has_zeros(file: &File, mut range: Range<u64>) -> bool {
+    loop {
+        range.start = match rustix::fs::seek(file, SeekFrom::Data(range.start)) {
+            Ok(data) => data,
+            Err(Errno::NXIO) => range.end,
+            // The file system cannot find holes.
+            Err(_) => range.start,
+        };
+        if range.is_empty() {
+            return true;
+        }
+        let mut bytes = vec![0; MIB.min(range.end - range.start) as usize];
+        if file.read_exact_at(&mut bytes, range.start).is_err()
+            || bytes.iter().any(|byte| *byte != 0)
+        {
+            return false;
+        }
+        range.start += bytes.len() as u64;
     }
 }
 

@@ -208,7 +208,7 @@ impl<'a> UploadSource<'a> {
             }
             UploadSource::Stream(stream) => stream.hash_to_end().await,
             UploadSource::Imported(file, _) => file
-                .hash
+                .hash()
                 .ok_or_else(|| Error::failed("the file has no hash")),
         }
     }

@@ -8,9 +8,10 @@ use crate::transfer::import::{
 };
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{NotKept, TreeReport};
-use crate::upload::attrs::CopiedAttrs;
+use crate::upload::attrs::{CopiedAttrs, without_public_grant};
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::source::UploadSource;
+use crate::upload::tree::compare::is_copy;
 use crate::upload::tree::read_only::OWNER_RIGHTS;
 use crate::upload::tree::writer::{NewDir, TreeWriter};
 use crate::upload::write::commit::PendingWrite;
@@ -19,7 +20,7 @@ use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{
-    Content, DfsPath, ETag, FileInfo, Kind, Policy, Precondition, ReadLevel, SET_ID_BITS,
+    DfsPath, ETag, FileInfo, Kind, Policy, Precondition, ReadLevel, SET_ID_BITS,
 };
 use dfs_proto::{EntryInfo, Op};
 use futures::future::BoxFuture;
@@ -168,13 +169,19 @@ impl TreeImport<'_> {
         let overwrite = self.options.overwrite;
         let mut selected = Vec::with_capacity(files.len());
         let mut attr_changes = Vec::new();
-        for (entry, existing) in files {
+        let client = self.tree.writer.client;
+        let compare = |index: usize| is_copy(client, files[index].1.as_ref(), &files[index].0);
+        let copies = stream::iter(0..files.len())
+            .map(compare)
+            .buffered(self.options.jobs.max(1));
+        let copies: Vec<bool> = copies.boxed().try_collect().await?;
+        for ((entry, existing), is_copy) in files.into_iter().zip(copies) {
             if !self.tree.admits(&entry.path, entry.kind())? {
                 continue;
             }
             match existing {
                 None => selected.push((entry, None)),
-                Some(EntryInfo::File(file)) if is_copy(&file, &entry, overwrite) => {
+                Some(EntryInfo::File(file)) if is_copy => {
                     let attrs = self.attrs_of(&entry);
                     self.tree
                         .record_existing(entry.kind(), entry.size(), attrs.not_kept);
@@ -255,25 +262,12 @@ impl TreeImport<'_> {
 
     fn attrs_of(&self, entry: &ImportEntry) -> CopiedAttrs {
         let fidelity = self.tree.writer.fidelity;
-        let mut attrs = fidelity.of_remote(&entry.attrs(), entry.kind(), entry.xattrs.clone());
+        let xattrs = without_public_grant(entry.xattrs.clone());
+        let mut attrs = fidelity.of_remote(&entry.attrs(), entry.kind(), xattrs);
         attrs.changes.mtime = Some(entry.mtime);
         attrs.changes.atime = entry.atime;
         attrs
     }
-}
-
-/// Returns whether `file` has the modification time and the content of `entry`. Unless both have a
-/// hash, equal sizes suffice, or with `strict` nothing does.
-fn is_copy(file: &FileInfo, entry: &ImportEntry, strict: bool) -> bool {
-    let has_content = match (&entry.content, &file.content) {
-        (ImportContent::Special(wanted), Content::Special(found)) => wanted == found,
-        (ImportContent::File(wanted), _) if file.kind() == Kind::File => {
-            let hashes = wanted.hash.zip(file.hash());
-            wanted.size == file.size && hashes.map_or(!strict, |(wanted, found)| wanted == found)
-        }
-        _ => false,
-    };
-    has_content && file.attrs.mtime == entry.mtime
 }
 
 /// A stat does not show the values of extended attributes, so any of them may differ.
