@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::diff::compare::attrs_of;
 use crate::rpc::call::Destination;
+use crate::transfer::owners::OwnerMap;
 use crate::upload::attrs::{CopiedAttrs, Fidelity};
 use crate::upload::options::PutOptions;
 use crate::upload::tree::read_only::OWNER_RIGHTS;
@@ -10,21 +11,18 @@ use dfs_core::error::Result;
 use dfs_core::types::{Attrs, Gid, Kind, SET_ID_BITS, Uid, Xattrs};
 use dfs_proto::call::{admin, client as call};
 use dfs_proto::{AttrChanges, EntryInfo, ModeChange, XattrChange};
-use std::collections::BTreeMap;
 
 /// The permission bits of the group and of all other users.
 pub(super) const SHARED_RIGHTS: u16 = 0o077;
 
 /// Maps the attributes of a source to those that the target's user can give to a copy.
-pub(super) struct AttrMapper {
+pub(crate) struct AttrMapper {
     fidelity: Fidelity,
     pub(super) is_admin: bool,
     pub(super) caller: Uid,
     /// The caller's supplementary groups.
     own_groups: Vec<Gid>,
-    /// The target's id for each id of the source whose name both clusters have.
-    users: BTreeMap<Uid, Uid>,
-    groups: BTreeMap<Gid, Gid>,
+    owners: OwnerMap,
 }
 
 impl AttrMapper {
@@ -48,8 +46,7 @@ impl AttrMapper {
             is_admin: caller.admin,
             caller: caller.uid,
             own_groups: own_groups.map(|(gid, _)| *gid).collect(),
-            users: match_by_name(&from.users, &to.users),
-            groups: match_by_name(&from.groups, &to.groups),
+            owners: OwnerMap::new(&from, &to),
         })
     }
 
@@ -72,11 +69,19 @@ impl AttrMapper {
         }
     }
 
+    /// Fails if a copy of `source` would belong to an unrelated account.
+    pub(super) fn check_owner(&self, source: &EntryInfo) -> Result<()> {
+        let attrs = attrs_of(source);
+        if self.is_admin {
+            self.owners.check(attrs.uid, attrs.gid)?;
+        }
+        Ok(())
+    }
+
     /// Returns the attributes for a copy of `source`, which has these extended attributes.
     pub(super) fn wanted(&self, source: &EntryInfo, xattrs: Xattrs) -> CopiedAttrs {
         let mut attrs = attrs_of(source).clone();
-        attrs.uid = *self.users.get(&attrs.uid).unwrap_or(&attrs.uid);
-        attrs.gid = *self.groups.get(&attrs.gid).unwrap_or(&attrs.gid);
+        (attrs.uid, attrs.gid) = self.owners.translate(attrs.uid, attrs.gid);
         let mut fidelity = self.fidelity;
         if self.own_groups.contains(&attrs.gid) {
             fidelity = fidelity.with_group(attrs.gid);
@@ -118,12 +123,4 @@ impl AttrMapper {
         }
         changes
     }
-}
-
-fn match_by_name<I: Ord + Copy>(from: &[(I, String)], to: &[(I, String)]) -> BTreeMap<I, I> {
-    let by_name = BTreeMap::from_iter(to.iter().map(|(id, name)| (name, *id)));
-    let pairs = from
-        .iter()
-        .filter_map(|(id, name)| Some((*id, *by_name.get(name)?)));
-    pairs.collect()
 }

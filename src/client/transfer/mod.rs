@@ -8,12 +8,14 @@
 //! - `import`: a tree whose content is outside the cluster, as in a backup
 //! - `small_files`: groups small files into requests
 //! - `progress`, `report`: callbacks and results for the caller
+//! - `owners`: matches the accounts of two clusters
 
 pub(crate) mod exclude;
 mod gate;
 pub(crate) mod import;
 pub(crate) mod local;
 pub(crate) mod memory;
+pub(crate) mod owners;
 pub(crate) mod pacer;
 pub(crate) mod progress;
 pub(crate) mod report;

@@ -207,6 +207,13 @@ fn owners_are_matched_by_name_and_a_user_can_mirror() {
     assert_eq!(dfs(&b, "ls /ann/m").ok(), "d/\n");
 
     script(&a, "policy set / --keep-versions 77");
+    script(
+        &a,
+        "user add bob --uid 2002; put text /bobs; chown bob /bobs",
+    );
+    assert!(mirror(&a, "/ /site").fails(10).contains("dfs user add bob"));
+    dfs(&b, "stat /site/bobs").fails(3);
+    script(&b, "user add bob");
     mirror(&a, "/ /site").ok();
     assert!(!dfs(&b, "policy get /site/ann").ok().contains("77"));
 }

@@ -28,7 +28,7 @@ impl<'a> ApplyJob<'a> {
     ///
     /// # Errors
     /// Only failures of the whole job. Those of single entries are passed to `progress`, and counted.
-    pub(in crate::diff) fn run(self) -> BoxFuture<'a, Result<ApplyReport>> {
+    pub(crate) fn run(self) -> BoxFuture<'a, Result<ApplyReport>> {
         Box::pin(async move {
             let tally = ApplyTally {
                 progress: self.progress,
@@ -150,6 +150,17 @@ impl Applier<'_> {
             Some(EntryInfo::Dir(dir)) if !dir.is_readable() => return Ok(None),
             Some(new) if !self.tree.admits(&path, new.kind())? => entry.new = None,
             _ => {}
+        }
+        if let Some(new) = &entry.new
+            && !self.is_in_failed_dir(&entry.path)
+            && let Err(error) = self.job.mapper.check_owner(new)
+        {
+            if is_dir(new) {
+                self.fail_dir(&entry.path, error.at(&path))?;
+            } else {
+                self.fail(error.at(&path))?;
+            }
+            return Ok(None);
         }
         // A device stays, because the user could not create it again.
         let is_removable = |old: &EntryInfo| self.job.mapper.keeps(old.kind());

@@ -1,0 +1,77 @@
+//! Pure: translates owners from the accounts of one cluster to those of another.
+
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{Gid, Uid};
+use dfs_proto::Accounts;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+/// Matches users and groups by name. An id without a match keeps its number.
+pub(crate) struct OwnerMap {
+    users: IdMap<Uid>,
+    groups: IdMap<Gid>,
+}
+
+struct IdMap<I> {
+    source_names: BTreeMap<I, String>,
+    target_names: BTreeMap<I, String>,
+    target_ids: BTreeMap<String, I>,
+}
+
+impl OwnerMap {
+    pub(crate) fn new(source: &Accounts, target: &Accounts) -> OwnerMap {
+        OwnerMap {
+            users: IdMap::new(&source.users, &target.users),
+            groups: IdMap::new(&source.groups, &target.groups),
+        }
+    }
+
+    /// Returns the target's ids. Call [`check`](Self::check) before giving an entry to them.
+    pub(crate) fn translate(&self, uid: Uid, gid: Gid) -> (Uid, Gid) {
+        (
+            self.users.find(uid).unwrap_or(uid),
+            self.groups.find(gid).unwrap_or(gid),
+        )
+    }
+
+    /// Fails if an id has no match, and its number would give an entry to another account. The
+    /// number 0 is exempt: it is the first administrator's in every cluster.
+    pub(crate) fn check(&self, uid: Uid, gid: Gid) -> Result<()> {
+        if uid != Uid(0) {
+            self.users.check(uid, "user")?;
+        }
+        if gid != Gid(0) {
+            self.groups.check(gid, "group")?;
+        }
+        Ok(())
+    }
+}
+
+impl<I: Ord + Copy + Display> IdMap<I> {
+    fn new(source: &[(I, String)], target: &[(I, String)]) -> Self {
+        IdMap {
+            source_names: source.iter().cloned().collect(),
+            target_names: target.iter().cloned().collect(),
+            target_ids: target
+                .iter()
+                .map(|(id, name)| (name.clone(), *id))
+                .collect(),
+        }
+    }
+
+    fn find(&self, id: I) -> Option<I> {
+        self.target_ids.get(self.source_names.get(&id)?).copied()
+    }
+
+    fn check(&self, id: I, noun: &str) -> Result<()> {
+        let (None, Some(other)) = (self.find(id), self.target_names.get(&id)) else {
+            return Ok(());
+        };
+        let why =
+            format!("the target cluster lacks its {noun}, and the id {id} is {other}'s there");
+        Err(Error::failed(why).hint(match self.source_names.get(&id) {
+            Some(name) => format!("run `dfs {noun} add {name}` in the target cluster"),
+            None => format!("give it a {noun} that both clusters have"),
+        }))
+    }
+}
