@@ -7,7 +7,7 @@ use crate::repository::index::{BlobIndex, IndexedPack};
 use crate::repository::references::References;
 use crate::repository::writer::BlobKind;
 use dfs_core::types::WallTime;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// A pack with less unused data stays, because rewriting it would move much to free little.
@@ -16,8 +16,8 @@ const UNUSED_PERCENT_MIN: u64 = 5;
 const SMALL_PACK_BYTES: u64 = 1 << 20;
 const SMALL_PACKS_MAX: usize = 32;
 
-/// Which backups of each source to keep: those that either field keeps, and the newest. Without any
-/// field, all are kept.
+/// Which backups of each source to keep: those that either field keeps, the newest, and the newest
+/// without unreadable entries. Without any field, all are kept.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retention {
     pub keep_last: Option<u64>,
@@ -32,6 +32,7 @@ impl Retention {
             return expired;
         }
         let mut counts = HashMap::new();
+        let mut complete_sources = HashSet::new();
         for backup in backups.iter().rev() {
             let rank = counts.entry(backup.manifest.source()).or_insert(0u64);
             *rank += 1;
@@ -39,7 +40,9 @@ impl Retention {
             let is_recent = self
                 .keep_for
                 .is_some_and(|it| Duration::from_millis(age_ms as u64) < it);
-            if !is_recent && *rank > self.keep_last.unwrap_or(0).max(1) {
+            let is_newest_complete =
+                backup.manifest.failed == 0 && complete_sources.insert(backup.manifest.source());
+            if !is_recent && !is_newest_complete && *rank > self.keep_last.unwrap_or(0).max(1) {
                 expired.push(backup.id);
             }
         }

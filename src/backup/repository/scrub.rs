@@ -127,10 +127,8 @@ impl BlobReader {
 async fn read_frames(repository: &Repository, pack: &IndexedPack) -> Result<Vec<Bytes>> {
     let name = pack.file.name();
     let rows = 0..pack.table.blobs();
-    let all = match repository
-        .get(&name, 0..pack.table.range(rows.end - 1).end)
-        .await
-    {
+    let end = pack.table.range(rows.end - 1).end.min(pack.file.bytes);
+    let all = match repository.get(&name, 0..end).await {
         // A bad sector fails the entire read, but costs only the frames in it.
         Err(error) if error.code == Code::Corrupt => None,
         read => Some(read?),

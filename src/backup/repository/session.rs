@@ -74,6 +74,9 @@ impl BackupSession {
                 .write_file(Folder::Backups, &manifest.encode())
                 .await?
                 .id;
+            if let Err(error) = self.reader.save_corruption().await {
+                tracing::warn!("cannot record the corruption that the backup has found: {error}");
+            }
             Ok(Backup { id, manifest })
         })
     }

@@ -86,7 +86,11 @@ impl Storage for LocalStorage {
         };
         read.await.map_err(|cause| {
             let mut error = Error::io("read it", &path, &cause);
-            if Errno::from_io_error(&cause) == Some(Errno::IO) {
+            // A bad sector, or something else in place of the file.
+            if matches!(
+                Errno::from_io_error(&cause),
+                Some(Errno::IO | Errno::SPIPE | Errno::ISDIR)
+            ) {
                 error.code = Code::Corrupt;
             }
             error

@@ -24,7 +24,7 @@ async fn retention_and_ids_respect_each_source() {
             manifest,
         }
     };
-    let backups: Vec<_> = (0..6).map(backup).collect();
+    let mut backups: Vec<_> = (0..6).map(backup).collect();
     let expired = |keep_last, keep_ms: Option<u64>| -> Vec<u8> {
         let retention = Retention {
             keep_last,
@@ -41,6 +41,17 @@ async fn retention_and_ids_respect_each_source() {
     assert_eq!(expired(None, Some(7)), [2, 3]);
     assert_eq!(expired(Some(3), Some(7)), [2]);
     assert_eq!(expired(Some(1), Some(8)), [2]);
+
+    backups[4].manifest.failed = 1;
+    backups[5].manifest.failed = 1;
+    let only_one = Retention {
+        keep_last: Some(1),
+        keep_for: None,
+    };
+    assert_eq!(
+        only_one.expired(&backups, WallTime(10)),
+        [backups[2].id, backups[4].id]
+    );
 
     let list = BackupList {
         backups,
