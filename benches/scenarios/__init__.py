@@ -18,6 +18,7 @@ _NAMES = [
     "distance",
     "slow_links",
     "trees",
+    "snapshots",
     "growth",
     "buckets",
     "upload_memory",
