@@ -102,7 +102,7 @@ need_e2e_tools() {
     need openssl openssl
     need rsync rsync
     want fusermount3 fuse3
-    need_python base console lint "$@"
+    need_python base backup console lint "$@"
 }
 
 want_browser() { want "${CHROMIUM:-chromium}" chromium; }
