@@ -7,7 +7,7 @@ use crate::create::run::{BackupEvent, BackupRun};
 use crate::create::source::SourceSnapshot;
 use crate::format::{BackupEntry, BackupFailure, FAILURES_MAX, Hex, Manifest};
 use crate::repository::{Backup, BackupSession, Repository};
-use dfs_client::{Client, Excludes, Progress};
+use dfs_client::{Accounts, Client, Excludes, Progress};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_DEFAULT, MIB};
 use dfs_core::types::{DfsPath, Kind, Name, ReadLevel};
@@ -161,6 +161,7 @@ impl Creator<'_> {
         if hello.admin && self.source.live_path.is_root() {
             accounts = Some(read_accounts(self.client).await?);
         }
+        let names = Accounts::from(self.client.fs().all_account_names().await?);
         Ok(Manifest {
             cluster: Hex(hello.cluster.0),
             path: self.source.live_path.clone(),
@@ -173,6 +174,8 @@ impl Creator<'_> {
             bytes: 0,
             failed: 0,
             failures: Vec::new(),
+            user_names: names.users,
+            group_names: names.groups,
             accounts,
             index: Vec::new(),
         })

@@ -31,6 +31,11 @@ pub struct Manifest {
     /// The number of entries that could not be read, and the first [`FAILURES_MAX`] of them.
     pub failed: u64,
     pub failures: Vec<BackupFailure>,
+    /// The names of the cluster's numeric ids, by which a restore finds the owners in another cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub user_names: Vec<(Uid, String)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub group_names: Vec<(Gid, String)>,
     /// Present in an administrator's backup of `/`.
     pub accounts: Option<BackupAccounts>,
     /// Index files that together name every pack that the backup needs. The commit sets them.

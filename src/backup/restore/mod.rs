@@ -1,10 +1,12 @@
 //! Restores a file or directory of a backup. `walk` reads it as an [`ImportTree`], which the client
 //! library writes to a local path, a stream or a cluster. A restore takes no lock.
 
+#[cfg(test)]
+mod tests;
 mod walk;
 
 use crate::repository::{Backup, Repository};
-use dfs_client::{Client, ImportOptions, ImportTree, OpIds, Progress, TreeReport};
+use dfs_client::{Accounts, Client, ImportOptions, ImportTree, OpIds, Progress, TreeReport};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, DfsPath, Kind, Name, ReadLevel};
 use dfs_env::Env;
@@ -54,6 +56,10 @@ impl RestoreSource {
                     id: *id.0.first_chunk().expect("a hash has 32 bytes"),
                     entries: walk::entries(&env, &reader, &backup.manifest, &subpath, root),
                     store: Arc::new(reader),
+                    accounts: Accounts {
+                        users: backup.manifest.user_names.clone(),
+                        groups: backup.manifest.group_names.clone(),
+                    },
                 },
                 env,
                 subpath,

@@ -60,6 +60,12 @@ impl From<Accounts> for AccountNames {
     }
 }
 
+impl From<AccountNames> for Accounts {
+    fn from(names: AccountNames) -> Accounts {
+        names.accounts
+    }
+}
+
 impl Fs<'_> {
     /// Returns a cache that knows the caller's user and group. Sends no request.
     pub fn account_names(self) -> AccountNames {

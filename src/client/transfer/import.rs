@@ -9,6 +9,7 @@ use dfs_core::types::{
     Attrs, ChunkHash, DfsPath, Extensions, FileId, Gid, Kind, Policy, S3Checksum, Special,
     Timestamp, Uid, Xattrs,
 };
+use dfs_proto::Accounts;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -28,6 +29,8 @@ pub struct ImportTree<'a> {
     pub entries: BoxStream<'a, Result<ImportEntry>>,
     /// Has the content of the files.
     pub store: Arc<dyn PartStore>,
+    /// The names of its owners. In a cluster, entries go to the accounts with these names.
+    pub accounts: Accounts,
 }
 
 /// Provides the parts of imported files.

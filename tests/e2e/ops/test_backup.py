@@ -342,6 +342,42 @@ def test_a_different_file_is_replaced_only_with_overwrite(subject):
     subject.restore("-", "--path", "/missing", status=3)
 
 
+def test_a_file_with_the_right_size_and_time_is_compared_by_content(subject):
+    original = write_tree(
+        subject.work / "original", {"in-data": b"data", "in-hole": b"data", "same": b"data"}
+    )
+    for path in original.iterdir():
+        os.truncate(path, MIB)
+    subject.cluster.dfs("put", "-r", original, subject.directory)
+    subject.create()
+    # The copies have zeros instead of holes, so none is cut like its original.
+    copy = write_tree(subject.work / "copy", read_tree(original))
+    for name, offset in [("in-data", 1), ("in-hole", MIB - 1), ("same", 0)]:
+        with (copy / name).open("r+b") as file:
+            os.pwrite(file.fileno(), b"d", offset)
+        shutil.copystat(original / name, copy / name)
+    subject.cluster.dfs("put", "-r", copy, f"{subject.directory}-copy")
+    for target, read in subject.targets():
+        path = target.removeprefix("dfs:")
+        assert set(errors_of(subject.restore(target, status=10))) == {f"{path}/in-data", f"{path}/in-hole"}
+        subject.restore(target, "--overwrite")
+        assert read() == read_tree(original)
+
+
+def test_in_another_cluster_owners_go_by_name_and_never_to_an_unrelated_user(subject, cluster, directory):
+    subject.put({"private/file": b"1"})
+    subject.cluster.dfs("user", "add", "old-owner", "--uid", "70001")
+    subject.cluster.dfs("chown", "-R", "old-owner", f"{subject.directory}/private")
+    subject.create()
+    cluster.dfs("user", "add", "unrelated", "--uid", "70001")
+    restore = subject.restore_args(f"dfs:{directory}", "-a")
+    assert list(errors_of(cluster.dfs(*restore, status=10))) == [f"{directory}/private"]
+    assert cluster.json("ls", directory)["entries"] == []
+    cluster.dfs("user", "add", "old-owner")
+    cluster.dfs(*restore)
+    assert cluster.json("stat", f"{directory}/private/file")["owner"] == "old-owner"
+
+
 def test_a_restore_never_writes_through_a_link(subject):
     outside = write_tree(subject.work / "outside", {"file": b"untouched"})
     subject.put({"dir/file": b"1", "file": b"2"})

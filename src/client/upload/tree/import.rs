@@ -6,6 +6,7 @@ use crate::transfer::import::{
     ImportContent, ImportEntry, ImportOptions, ImportTree, PartStore, differs_error, in_jobs,
     read_contents,
 };
+use crate::transfer::owners::OwnerMap;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{NotKept, TreeReport};
 use crate::upload::attrs::{CopiedAttrs, without_public_grant};
@@ -25,6 +26,7 @@ use dfs_core::types::{
 use dfs_proto::{EntryInfo, Op};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// Files to write, each with the version that it replaces. Their paths are those in the cluster.
@@ -35,6 +37,9 @@ struct TreeImport<'a> {
     root: &'a DfsPath,
     store: Arc<dyn PartStore>,
     options: ImportOptions,
+    owners: OwnerMap,
+    /// The last entry that was rejected. Everything below it is skipped.
+    rejected: Mutex<Option<DfsPath>>,
 }
 
 impl<'a> Files<'a> {
@@ -62,11 +67,14 @@ impl<'a> Files<'a> {
                 ..PutOptions::default()
             };
             let writer = Writer::new(self.client, &put_options, progress);
+            let accounts = self.client.fs().all_account_names().await?;
             let import = TreeImport {
                 tree: TreeWriter::begin(&writer, to).await?,
                 root: to,
                 store: source.store,
                 options,
+                owners: OwnerMap::new(&source.accounts, &accounts.into()),
+                rejected: Mutex::default(),
             };
             import.write_entries(source.entries).await?;
             import.tree.finish().await
@@ -91,8 +99,8 @@ impl TreeImport<'_> {
     async fn plan(&self, batch: Vec<Result<ImportEntry>>) -> Result<Vec<Job>> {
         let mut entries = Vec::with_capacity(batch.len());
         for entry in batch {
-            match entry.and_then(|entry| self.below_root(entry)) {
-                Ok(entry) => entries.push(entry),
+            match entry.and_then(|entry| self.translate(entry)) {
+                Ok(entry) => entries.extend(entry),
                 Err(error) => self.tree.fail(error)?,
             }
         }
@@ -117,14 +125,33 @@ impl TreeImport<'_> {
         Ok(in_jobs(files, client.embedded_bytes_max()))
     }
 
-    /// Replaces the path of an entry by its path in the cluster.
-    fn below_root(&self, mut entry: ImportEntry) -> Result<ImportEntry> {
+    /// Gives an entry its path and its owner in the cluster. `None` below a rejected directory.
+    ///
+    /// # Errors
+    /// If the path is too long, or the entry would belong to an unrelated account.
+    fn translate(&self, mut entry: ImportEntry) -> Result<Option<ImportEntry>> {
         let mut path = self.root.clone();
         for name in entry.path.names() {
             path = path.join(&name)?;
         }
+        let mut rejected = self.rejected.lock();
+        if rejected
+            .as_ref()
+            .is_some_and(|dir| path.is_at_or_below(dir))
+        {
+            return Ok(None);
+        }
+        let (uid, gid) = entry.owner;
+        let is_admin = self.tree.writer.client.rpc.with_hello(|hello| hello.admin);
+        if self.options.archive
+            && is_admin
+            && let Err(error) = self.owners.check(uid, gid)
+        {
+            return Err(error.at(rejected.insert(path)));
+        }
+        entry.owner = self.owners.translate(uid, gid);
         entry.path = path;
-        Ok(entry)
+        Ok(Some(entry))
     }
 
     /// Creates directories, and sets their policies before any file is written in them.
