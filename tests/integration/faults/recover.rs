@@ -248,6 +248,7 @@ fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
     cluster.dfs(&["mkdir", "-p", "/gone/child/kept"]).ok();
     cluster.dfs(&["shard", "split", "/gone"]).ok();
     cluster.dfs(&["shard", "split", "/gone/child"]).ok();
+    cluster.dfs(&["snapshot", "create", "/", "s"]).ok();
     // So many chunks that some belong only on the three lost nodes.
     for nth in 0..150 {
         cluster.write(&format!("many/{nth}"), &bytes(nth, 20_000));
@@ -270,6 +271,7 @@ fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
         cluster.dfs(&["shard", "move", &shard, "--to", &to]);
         false
     });
+    assert_eq!(cluster.dfs(&["ls", "/.snap/s/gone/child"]).ok(), "kept/\n");
     let indexes: Vec<usize> = lost.iter().map(|id| *id as usize - 1).collect();
     erase(&mut cluster, &indexes);
     let lost = comma_separated(&lost);
@@ -284,6 +286,14 @@ fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
     let names_file = |line: &str| line.contains("/many/") && line.ends_with("is missing");
     let found = checked.stdout + &checked.stderr;
     assert!(found.lines().any(names_file), "{found}");
+    assert!(
+        found.contains("/.snap/s: the snapshot is damaged"),
+        "{found}"
+    );
+    cluster.dfs(&["ls", "/.snap/s/gone"]).fails(8);
+    until(HEALTHY_WITHIN, "the status names the damage", || {
+        cluster.status().to_string().contains("snapshot_damaged")
+    });
 }
 
 #[test]
