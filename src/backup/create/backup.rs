@@ -76,6 +76,8 @@ pub fn create_backup<'a>(
 ) -> BoxFuture<'a, Result<CreateReport>> {
     Box::pin(async move {
         let env = repository.env();
+        // A wrong key or location fails before the snapshot splits and freezes the directory.
+        repository.exists().await?;
         let creator = Creator {
             env,
             client,

@@ -149,7 +149,7 @@ impl Repository {
 
     /// Returns whether the repository exists, and if so checks its format and key. Fails if the
     /// location holds something else.
-    pub(super) async fn exists(&self) -> Result<bool> {
+    pub(crate) async fn exists(&self) -> Result<bool> {
         if self.state.is_open.load(Ordering::Relaxed) {
             return Ok(true);
         }
