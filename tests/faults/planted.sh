@@ -7,7 +7,7 @@
 # --sim     runs simulation seeds instead of unit tests. A code change alters what a seed does, so
 #           if the recorded seed misses its defect, seeds 1 to 100 are tried. Record the seed that
 #           is printed in the patch.
-# --mount   runs tests of real mounts (tests/e2e/mount) instead of unit tests.
+# --mount   runs end-to-end tests instead of unit tests. Their paths start at tests/e2e/mount.
 # --apply   only checks that all patches still apply, to the working tree.
 #
 # Each testdata/planted/NAME.patch starts with `# defect: TEXT`, followed by one or more of
