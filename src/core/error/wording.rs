@@ -246,7 +246,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         }
         R::WrongShard => "this part of the tree belongs to another shard",
         R::NameLocked => "the name is locked by a cross-shard transaction",
-        R::ShardFrozen => "a directory above this shard is being changed",
+        R::ShardFrozen => "a directory above this shard is being changed or snapshotted",
         R::PreparationOutdated => "the tree changed while the request was being prepared",
         R::ConfirmationExpired => "the request waited too long after its chunks were confirmed",
         R::OutOfIds => "the shard is waiting for new inode numbers from the root group",

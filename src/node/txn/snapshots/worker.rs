@@ -20,6 +20,9 @@ use tokio::sync::Mutex;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Pause after a failed run of a schedule.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// After a run, the schedules of a shard pause this many times as long as it took. Runs that outlast
+/// their interval would otherwise keep the shards below it frozen.
+const PAUSE_FACTOR: u32 = 3;
 /// Interval between the cleanups of a shard with snapshot rows. Each wakes their home shards.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(300);
 /// The same for a removed shard, which `dfs gc --now` does not reach.
@@ -105,6 +108,7 @@ impl ShardJobs {
         let shard = shard.clone();
         let errors = errors.clone();
         let job = async move {
+            let began = this.env.clock.now();
             let mut has_failed = false;
             for schedule in due {
                 if let Err(error) = this.run_schedule(&shard, &schedule.info).await
@@ -115,9 +119,12 @@ impl ShardJobs {
                     has_failed = true;
                 }
             }
-            if has_failed {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
+            let pause = if has_failed {
+                RETRY_INTERVAL
+            } else {
+                PAUSE_FACTOR * this.env.clock.now().saturating_sub(began)
+            };
+            tokio::time::sleep(pause).await;
             drop(running);
         };
         coordinator
