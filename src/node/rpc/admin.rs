@@ -88,10 +88,12 @@ impl Node {
             AdminRequest::Repair => self.collect_repair_status().await,
             AdminRequest::Users => self.list_users().await.map(AdminResponse::Users),
             AdminRequest::SplitShard(path) => {
+                path.ensure_live()?;
                 let shard = self.coordinator.split_shard(path, caller.uid).await?;
                 Ok(AdminResponse::SplitOff(shard))
             }
             AdminRequest::MergeShard(path) => {
+                path.ensure_live()?;
                 let shard = self
                     .coordinator
                     .merge_shard(path.clone(), caller.uid)

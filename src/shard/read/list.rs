@@ -108,13 +108,8 @@ impl UserView<'_> {
         view.scan(&from, keys::after(&prefix).as_deref(), &mut |key, value| {
             more = page.len() == limit || bytes >= PAGE_BYTES_MAX;
             if !more {
-                let entry = decode(value)?;
-                bytes += key.len();
-                bytes += match entry {
-                    Entry::File { .. } if query.attrs => value.len(),
-                    Entry::Dir { .. } if query.attrs => value.len() + DIR_INFO_BYTES,
-                    _ => BARE_INFO_BYTES,
-                };
+                let entry: Entry = decode(value)?;
+                bytes += key.len() + listed_bytes(&entry, value.len(), query.attrs);
                 page.push((keys::name_of(key)?, entry));
             }
             Ok(!more)
@@ -191,6 +186,15 @@ impl UserView<'_> {
             Ok(true)
         })?;
         Ok(TrashListing { by_age, next })
+    }
+}
+
+/// Returns about how many bytes an entry takes in a page, without its name.
+pub(super) fn listed_bytes(entry: &Entry, stored_bytes: usize, with_attrs: bool) -> usize {
+    match entry {
+        Entry::File { .. } if with_attrs => stored_bytes,
+        Entry::Dir { .. } if with_attrs => stored_bytes + DIR_INFO_BYTES,
+        _ => BARE_INFO_BYTES,
     }
 }
 

@@ -130,6 +130,8 @@ fn changes_are_denied(cluster: &Cluster) {
         "chmod -R 777 @",
         "undelete -r @",
         "mkdir /other/.snap",
+        "shard split @/late",
+        "shard merge @/early",
         "snapshot create @ inner",
         "lock @/late/small -- true",
     ] {

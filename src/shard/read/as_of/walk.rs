@@ -6,7 +6,7 @@ use crate::read::as_of::progress::{
 };
 use crate::read::as_of::reader::SnapshotReader;
 use crate::read::content::{ResolvedContent, splits_after, without_hidden, without_users};
-use crate::read::list::page_limit;
+use crate::read::list::{listed_bytes, page_limit};
 use crate::read::paths::may_read;
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, PageIndex, decode};
@@ -15,7 +15,6 @@ use crate::schema::steps::Principal;
 use crate::state::intents::has_path;
 use crate::state::permission::READ;
 use crate::state::snapshots::{self, ScanEnd};
-use dfs_core::codec;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{
@@ -174,9 +173,9 @@ impl SnapshotReader<'_> {
             if is_full && !entries.is_empty() {
                 return Ok(false);
             }
-            let entry = (name, self.listed_info(row, inode, decode(raw)?, *attrs)?);
-            bytes += codec::encoded_len(&entry);
-            entries.push(entry);
+            let entry: Entry = decode(raw)?;
+            bytes += name.as_str().len() + listed_bytes(&entry, raw.len(), *attrs);
+            entries.push((name, self.listed_info(row, inode, entry, *attrs)?));
             Ok(true)
         };
         let end = snapshots::scan_entries_at(
