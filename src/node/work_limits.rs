@@ -3,6 +3,7 @@
 use dfs_core::limits::{MERGED_ENTRIES_MAX, MOVED_BYTES_MAX};
 use dfs_root::ID_RANGE_LEN;
 use dfs_shard::schema::records::IdRange;
+use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WorkLimits {
@@ -18,6 +19,9 @@ pub(crate) struct WorkLimits {
     pub ids_per_range: u64,
     /// Look for directories to prune after any change. Default: only once a minute.
     pub prunes_eagerly: bool,
+    /// How often a removed shard, which `dfs gc --now` does not reach, asks whether its directory
+    /// snapshots still exist. Default: every minute.
+    pub removed_cleanup_interval: Duration,
 }
 
 impl WorkLimits {
@@ -29,6 +33,7 @@ impl WorkLimits {
         piece_bytes: MOVED_BYTES_MAX,
         ids_per_range: ID_RANGE_LEN,
         prunes_eagerly: false,
+        removed_cleanup_interval: Duration::from_secs(2),
     };
 
     /// Returns the part of an allocated range that a shard uses.
@@ -46,6 +51,7 @@ impl Default for WorkLimits {
             piece_bytes: MOVED_BYTES_MAX,
             ids_per_range: ID_RANGE_LEN,
             prunes_eagerly: false,
+            removed_cleanup_interval: Duration::from_secs(60),
         }
     }
 }

@@ -25,8 +25,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 3;
 /// Interval between the cleanups of a shard with snapshot rows. Each wakes their home shards.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(300);
-/// The same for a removed shard, which `dfs gc --now` does not reach.
-const REMOVED_CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
 /// The same after a new snapshot, for which a schedule has usually removed an old one.
 const EAGER_CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -144,7 +142,7 @@ impl ShardJobs {
         } else if self.newest > self.cleaned_newest {
             EAGER_CLEANUP_INTERVAL
         } else if shard.machine.prefix().is_none() {
-            REMOVED_CLEANUP_INTERVAL
+            coordinator.limits.removed_cleanup_interval
         } else {
             CLEANUP_INTERVAL
         };
