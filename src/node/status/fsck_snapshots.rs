@@ -1,14 +1,14 @@
 //! Finds damaged snapshots for `dfs fsck`: those of which a shard has lost its row in a recovery.
 //!
 //! No record lists the shards of a snapshot. But each shard with a row knows how many further ones
-//! it implies ([`Census`]), so a snapshot is whole if the numbers add up.
+//! it implies ([`Coverage`]), so a snapshot is whole if the numbers add up.
 
 use crate::status::component::Status;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{GroupId, Name, ReadLevel, SnapshotId};
 use dfs_proto::FsckPart;
-use dfs_shard::read::as_of::{Census, snapshot_names};
+use dfs_shard::read::as_of::{Coverage, snapshot_names};
 use dfs_shard::txn::query::{Query, Response};
 use dfs_store::meta::ReadView;
 use futures::future::join_all;
@@ -79,26 +79,28 @@ impl Status {
         let mut failure = None;
         while !pending.is_empty() {
             let shards = pending.split_off(pending.len().saturating_sub(CONCURRENT_SHARDS_MAX));
-            let asked = shards.into_iter().map(|shard| self.census_of(shard, home));
-            for census in join_all(asked).await {
-                let census = census.unwrap_or_else(|error| {
+            let asked = shards
+                .into_iter()
+                .map(|shard| self.coverage_of(shard, home));
+            for coverage in join_all(asked).await {
+                let coverage = coverage.unwrap_or_else(|error| {
                     failure = Some(error);
-                    Census::default()
+                    Coverage::default()
                 });
-                for (id, implied) in census.rows {
+                for (id, implied) in coverage.rows {
                     *missing_shards.entry(id).or_insert(1) += i128::from(implied) - 1;
                 }
-                pending.extend(census.children.into_iter().filter(|it| known.insert(*it)));
+                pending.extend(coverage.children.into_iter().filter(|it| known.insert(*it)));
             }
         }
         suspects.retain(|(_, id)| missing_shards.get(id).is_none_or(|missing| *missing > 0));
         failure
     }
 
-    async fn census_of(&self, shard: GroupId, home: GroupId) -> Result<Census> {
-        let query = Query::Census { home };
+    async fn coverage_of(&self, shard: GroupId, home: GroupId) -> Result<Coverage> {
+        let query = Query::Coverage { home };
         match self.coordinator.send_query(shard, query).await? {
-            Ok(Response::Census(census)) => Ok(census),
+            Ok(Response::Coverage(coverage)) => Ok(coverage),
             _ => Err(Error::failed("unexpected response to a check of snapshots")),
         }
     }

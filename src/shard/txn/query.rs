@@ -3,7 +3,7 @@
 use crate::ops::access;
 use crate::ops::move_across::fingerprint;
 use crate::ops::rename::{authorize_source, find_source, resolve_source, validate_target};
-use crate::read::as_of::{self, Census, PendingRead, ResumedReads};
+use crate::read::as_of::{self, Coverage, PendingRead, ResumedReads};
 use crate::read::{self, Probe, Probed, Trace, Traced};
 use crate::schema::cross_shard::{Incoming, Reattachment};
 use crate::schema::payload::{Piece, SessionSlots};
@@ -106,7 +106,7 @@ pub enum Query {
         reads: Vec<PendingRead>,
     },
     /// The shard's part in the snapshots of a home shard.
-    Census { home: GroupId },
+    Coverage { home: GroupId },
 }
 
 /// The response to the [`Query`] of the same name.
@@ -143,7 +143,7 @@ pub enum Response {
     RemovedSnapshots(Vec<SnapshotId>),
     /// `None`: the shard has no row of the snapshot.
     ResumeReads(Option<ResumedReads>),
-    Census(Census),
+    Coverage(Coverage),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -266,7 +266,7 @@ pub fn respond(
         } => Ok(Response::ResumeReads(as_of::resume_reads(
             view, &user, snapshot, reads,
         )?)),
-        Query::Census { home } => Ok(Response::Census(as_of::census(view, home)?)),
+        Query::Coverage { home } => Ok(Response::Coverage(as_of::coverage(view, home)?)),
         Query::Lookup(wanted) => Ok(Response::Lookup(lookup::look_up(batch, &wanted, now)?)),
     })
 }

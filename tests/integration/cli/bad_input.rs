@@ -196,7 +196,7 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
             (&["chmod", "999", "/f"], 2, "usage", "bad mode `999`"),
             (&["frob"], 2, "usage", "unrecognized subcommand"),
             (
-                &["snapshot", "/f"],
+                &["quota", "/f"],
                 2,
                 "usage",
                 "not implemented in this version",

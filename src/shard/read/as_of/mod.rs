@@ -12,15 +12,15 @@
 //! - `start`: the first step, and `DIR/.snap` itself.
 //! - `reader`: one shard's records as of a snapshot.
 //! - `walk`: the later steps.
-//! - `census`: what `dfs fsck` needs to know about snapshots.
+//! - `coverage`: what `dfs fsck` needs to know about snapshots.
 
-mod census;
+mod coverage;
 mod progress;
 mod reader;
 mod start;
 mod walk;
 
-pub use census::{Census, census, path_in_snapshot};
+pub use coverage::{Coverage, coverage, path_in_snapshot};
 pub use progress::{PendingRead, ReadProgress, ResumedReads, SnapshotAnswer, SnapshotQuery};
 pub use start::{snapshot_names, start_reads};
 pub use walk::resume_reads;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 /// One shard's part in the snapshots of a home shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Census {
+pub struct Coverage {
     /// Each snapshot of which it has a row, with the number of further shards that this implies:
     /// one for each junction at that time, and one for each later split.
     pub rows: Vec<(SnapshotId, u64)>,
@@ -28,7 +28,7 @@ pub struct Census {
 ///
 /// # Errors
 /// `corrupt` for a corrupt record; `busy` if the shard is frozen, and so may be about to get a row.
-pub fn census(view: &dyn KeyspaceRead, home: GroupId) -> Result<Census> {
+pub fn coverage(view: &dyn KeyspaceRead, home: GroupId) -> Result<Coverage> {
     has_path(view)?;
     let header = header(view)?;
     let mut rows = Vec::new();
@@ -41,7 +41,7 @@ pub fn census(view: &dyn KeyspaceRead, home: GroupId) -> Result<Census> {
         rows.push((row.id, implied));
     }
     let children = child_shards(view)?;
-    Ok(Census { rows, children })
+    Ok(Coverage { rows, children })
 }
 
 /// Returns the path of a saved entry in the newest snapshot that shows it; `None` if none does. Only
