@@ -7,10 +7,10 @@ mod space;
 use crate::client::Admin;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, GroupId};
+use dfs_core::types::{DfsPath, FeatureLevel, GroupId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::space::SpaceRequest;
-use dfs_proto::{AdminRequest, ClientRequest, ClientResponse, FsckPart};
+use dfs_proto::{AdminRequest, ClientRequest, ClientResponse, FsckCursor, FsckPart};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -100,7 +100,7 @@ impl<'a> Admin<'a> {
             let path = snapshot.as_ref().map_or(path, |snapshot| &snapshot.dir);
             // Those of these shards that are gone after the first check were merged or removed.
             let mut merged = self.shards_below(path);
-            let mut all = self.fsck_shard(path, chunks).await?;
+            let mut all = self.fsck_shard(path, chunks, None).await?;
             let first = self.rpc.shard_of(path);
             let mut visited = BTreeSet::from([first]);
             // Repeat until no new shard appears: a shard that is split before its check has ended leaves
@@ -116,6 +116,7 @@ impl<'a> Admin<'a> {
                     pending.entry(self.rpc.shard_of(&root)).or_insert(root);
                 }
                 if pending.is_empty() {
+                    self.fsck_detached(path, &mut all).await?;
                     return Ok(all.into_report());
                 }
                 for (shard, root) in pending {
@@ -142,6 +143,23 @@ impl<'a> Admin<'a> {
         })
     }
 
+    /// Adds to a check of `/` the merged and removed shards that snapshots still need.
+    async fn fsck_detached(self, path: &DfsPath, all: &mut FsckPart) -> Result<()> {
+        let level = self.rpc.with_hello(|hello| hello.feature_level());
+        if !path.is_root() || level < FeatureLevel::V0_24 {
+            return Ok(());
+        }
+        let start = FsckCursor::Detached {
+            shard: GroupId::FIRST,
+            from: None,
+        };
+        let mut more = self.fsck_shard(path, false, Some(start)).await?;
+        let known: BTreeSet<&String> = all.report.problems.iter().collect();
+        more.report.problems.retain(|it| !known.contains(it));
+        all.append(more);
+        Ok(())
+    }
+
     /// Returns the shards whose roots are at or below `path`, according to the cached routes.
     fn shards_below(self, path: &DfsPath) -> BTreeMap<GroupId, DfsPath> {
         let all = self.rpc.shard_roots().into_iter();
@@ -154,7 +172,7 @@ impl<'a> Admin<'a> {
     async fn fsck_child_shard(self, mut root: DfsPath, shard: GroupId) -> Result<Option<FsckPart>> {
         let mut lookups = 0;
         loop {
-            match self.fsck_shard(&root, false).await {
+            match self.fsck_shard(&root, false, None).await {
                 Err(error) if error.code == Code::NotFound && lookups < SHARD_LOOKUPS_MAX => {
                     lookups += 1
                 }
@@ -173,9 +191,13 @@ impl<'a> Admin<'a> {
     }
 
     /// Checks the shard that owns `path`, in several requests.
-    async fn fsck_shard(self, path: &DfsPath, chunks: bool) -> Result<FsckPart> {
+    async fn fsck_shard(
+        self,
+        path: &DfsPath,
+        chunks: bool,
+        mut from: Option<FsckCursor>,
+    ) -> Result<FsckPart> {
         let mut all = FsckPart::default();
-        let mut from = None;
         loop {
             let request = call::FsckPart {
                 path: path.clone(),

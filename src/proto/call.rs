@@ -23,6 +23,7 @@ use crate::peer::{
     self, CheckedChunks, CheckedRecords, ChunkCheck, PeerRequest, PeerResponse, RaftMessage,
     SearchStep,
 };
+use crate::read::info::FsckPart;
 use bytes::Bytes;
 use dfs_core::types::{
     ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId, Uid,
@@ -96,6 +97,10 @@ calls! {
     /// Names the first file versions of a shard that contain these chunks.
     NameLostFiles { group: GroupId, hashes: Vec<ChunkHash> } as LostFiles { group, hashes }
         -> Vec<LostFile> { LostFiles(files) => files }
+
+    /// Runs one part of the check of a shard that has no path.
+    FsckDetached { group: GroupId, from: Option<ChunkHash> }
+        -> (FsckPart, Option<ChunkHash>) { FsckDetached(found, next) => (found, next) }
 
     /// Returns a page of the event log.
     Events { query: EventQuery } as Events(query) -> EventPage { Events(page) => page }

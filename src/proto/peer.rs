@@ -22,7 +22,7 @@ use crate::cluster::heartbeat::{
 };
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::view::ClusterView;
-use crate::read::info::FsckReport;
+use crate::read::info::{FsckPart, FsckReport};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::codec::segments::Segments;
@@ -281,6 +281,11 @@ pub enum PeerRequest {
         #[serde(deserialize_with = "codec::at_most::<_, _, PINGED_NODES_MAX>")]
         ping: Vec<NodeId>,
     },
+    /// Has a shard's leader run one part of `FsckCursor::Detached`. Since version 0.24.
+    FsckDetached {
+        group: GroupId,
+        from: Option<ChunkHash>,
+    },
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -368,6 +373,8 @@ pub enum PeerResponse {
         /// The pinged nodes that responded.
         reached: Vec<NodeId>,
     },
+    /// The findings, and where the shard's next part starts.
+    FsckDetached(FsckPart, Option<ChunkHash>),
 }
 
 /// One page of the chunks that shards reference.

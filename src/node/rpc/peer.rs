@@ -201,6 +201,10 @@ impl Node {
                 let files = self.status.lost_files_in_shard(group, hashes).await?;
                 Ok(PeerResponse::LostFiles(files))
             }
+            PeerRequest::FsckDetached { group, from } => {
+                let (found, next) = Box::pin(self.status.fsck_detached_shard(group, from)).await?;
+                Ok(PeerResponse::FsckDetached(found, next))
+            }
             PeerRequest::RepairNow => {
                 self.chunks.repair_queue().request_scan();
                 Ok(PeerResponse::Done)

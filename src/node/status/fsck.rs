@@ -12,7 +12,8 @@ use crate::status::component::Status;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, DfsPath, GroupId, NodeId, ReadLevel};
 use dfs_proto::{
-    CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, LostFile, VersionState, call,
+    CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, LostFile, REMOVED_PREFIX,
+    VersionState, call,
 };
 use dfs_store::meta::ReadView;
 use futures::future::join_all;
@@ -23,6 +24,8 @@ use std::time::Duration;
 const PART_DURATION: Duration = Duration::from_secs(10);
 /// Timeout for a node to verify one batch of chunks.
 const CHUNKS_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for another leader to run one part. Checking millions of records takes minutes.
+const DETACHED_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// References read under one read view.
 const REFERENCES_PER_VIEW: usize = 4_096;
 /// Chunks per request: enough for many small files, and few enough for a slow disk to find in time.
@@ -96,6 +99,9 @@ impl Status {
                 let next = self.fsck_references(shard.id, from, &mut found).await?;
                 next.map(FsckCursor::References)
             }
+            Some(FsckCursor::Detached { shard, from }) => {
+                Box::pin(self.fsck_detached(shard, from, &mut found)).await?
+            }
             Some(FsckCursor::Chunks(nodes)) => {
                 let left = self.fsck_chunk_bytes(nodes, &mut found).await;
                 Some(if left.is_empty() {
@@ -105,6 +111,68 @@ impl Status {
                 })
             }
         };
+        Ok((found, next))
+    }
+
+    /// Runs one part of [`FsckCursor::Detached`], in the first such shard from the id `first` on.
+    async fn fsck_detached(
+        &self,
+        first: GroupId,
+        from: Option<ChunkHash>,
+        found: &mut FsckPart,
+    ) -> Result<Option<FsckCursor>> {
+        let mut groups = self.cluster.located_groups();
+        groups.retain(|group| {
+            let location = self.cluster.location(*group);
+            *group >= first && location.is_some_and(|it| it.prefix == REMOVED_PREFIX)
+        });
+        let Some(group) = groups.pop_first() else {
+            return Ok(None);
+        };
+        let from = from.filter(|_| group == first);
+        // The check of the home shard reports a shard that does not respond.
+        let state = self.coordinator.snapshot_state(group).await;
+        let mut next = None;
+        if state.is_ok_and(|state| state.has_rows) {
+            let checked = if self.replicas.leads(group) {
+                self.fsck_detached_shard(group, from).await
+            } else {
+                let request = call::FsckDetached { group, from };
+                self.cluster
+                    .call_leader(group, request, DETACHED_TIMEOUT)
+                    .await
+            };
+            match checked {
+                Ok((part, rest)) => {
+                    found.add(part);
+                    next = rest;
+                }
+                Err(error) => found.add_problem(format!("shard {group}: not checked ({error})")),
+            }
+        }
+        let shard = GroupId(group.0 + u64::from(next.is_none()));
+        Ok(Some(FsckCursor::Detached { shard, from: next }))
+    }
+
+    /// Checks the records (`from` is `None`) or some references of a shard that this node leads.
+    /// Also returns where the next part starts.
+    pub(crate) async fn fsck_detached_shard(
+        &self,
+        group: GroupId,
+        from: Option<ChunkHash>,
+    ) -> Result<(FsckPart, Option<ChunkHash>)> {
+        let shard = self.replicas.shard(group)?;
+        shard.raft.read_barrier().await?;
+        let mut found = FsckPart::default();
+        let Some(from) = from else {
+            self.fsck_records(group, true, &mut found).await?;
+            // What is left of its tree is a copy, or was removed.
+            found.report.dirs = 0;
+            found.report.files = 0;
+            found.report.versions = 0;
+            return Ok((found, Some(ChunkHash([0; 32]))));
+        };
+        let next = self.fsck_references(group, from, &mut found).await?;
         Ok((found, next))
     }
 

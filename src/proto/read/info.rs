@@ -375,6 +375,13 @@ pub enum FsckCursor {
     References(ChunkHash),
     /// Resume verifying chunk data on each of these nodes, starting at the given hash.
     Chunks(Vec<(NodeId, ChunkHash)>),
+    /// Check the merged and removed shards that snapshots still need, from this id on. They have no
+    /// path. Since version 0.24; a node sends it only to a client that has sent one.
+    Detached {
+        shard: GroupId,
+        /// Resume with the references to this chunk; `None`: start with the shard's records.
+        from: Option<ChunkHash>,
+    },
 }
 
 #[cfg(test)]

@@ -89,6 +89,25 @@ fn fsck_names_a_file_that_only_a_snapshot_holds() {
     assert_eq!(files_without_the_chunk(&mut node), ["/.snap/s/dir/a"]);
 }
 
+#[test]
+fn fsck_checks_a_purged_shard_that_stays_for_a_snapshot() {
+    let mut node = Node::start();
+    node.write("a", &bytes(1, 2_000_000));
+    node.dfs(&["put", "a", "/dir/"]).ok();
+    node.dfs(&["shard", "split", "/dir"]).ok();
+    node.dfs(&["snapshot", "create", "/", "s"]).ok();
+    node.dfs(&["rm", "--purge", "/dir/a"]).ok();
+    node.dfs(&["rm", "-rf", "--purge", "/dir"]).ok();
+    node.dfs(&["gc", "--now"]).ok();
+    assert_eq!(node.stop(), 0);
+    std::fs::remove_file(chunk_file(&node)).unwrap();
+    node.run();
+    until(Duration::from_secs(20), "fsck names the file", || {
+        let report = node.dfs(&["--json", "fsck", "--quick"]);
+        report.stdout.contains(".../dir/a: old version 1")
+    });
+}
+
 /// Deletes the node's only chunk. Returns the files for which fsck reports that.
 fn files_without_the_chunk(node: &mut Node) -> Vec<String> {
     assert_eq!(node.stop(), 0);

@@ -199,7 +199,7 @@ impl Coordinator {
     }
 
     /// Asks a shard's leader for its state. Needs feature level 0.24.
-    pub(in crate::txn) async fn snapshot_state(&self, shard: GroupId) -> Result<SnapshotState> {
+    pub(crate) async fn snapshot_state(&self, shard: GroupId) -> Result<SnapshotState> {
         match self
             .send_query(shard, Query::SnapshotState)
             .await?
