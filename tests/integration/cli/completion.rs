@@ -53,12 +53,14 @@ fn tab_completes_remote_and_local_paths_and_evaluates_no_name() {
     let many = many.iter().map(String::as_str);
     node.dfs(&Vec::from_iter(["mkdir", "-p"].into_iter().chain(many)))
         .ok();
+    node.dfs(&["snapshot", "create", "/", "first"]).ok();
 
     let cases = [
         ("ls /da\t\t", "ls|/data/set/".to_owned()),
         ("cat /o\t", format!("cat|{evil}")),
         ("cat /odd\\ \t", format!("cat|{evil}")),
         ("cat \"/o\t\"", "cat|/o".into()),
+        ("ls /.snap/f\tda\t", "ls|/.snap/first/data/".into()),
         ("ls /li\t", "ls|/li".into()),
         ("ls /many/a\t", "ls|/many/a".into()),
         ("ls /many/ab599\t", "ls|/many/ab599/".into()),
