@@ -231,10 +231,10 @@ fn the_check_finds_any_lost_record() {
         let rows: Vec<_> = whole.0.keys().filter(|key| key[0] == table).collect();
         assert!(!rows.is_empty(), "table {table}");
         for key in rows {
-            let mut damaged = whole.clone();
-            damaged.0.remove(key);
+            let mut corrupt = whole.clone();
+            corrupt.0.remove(key);
             assert!(
-                !check::check(&damaged).unwrap().problems.is_empty(),
+                !check::check(&corrupt).unwrap().problems.is_empty(),
                 "{key:?}"
             );
         }
