@@ -14,6 +14,8 @@
 //!    result `Deferred`. A request under the same id executes them only if it skips every operation
 //!    that is not deferred (`is_continuation`). Any other gets the cached reply.
 
+pub(crate) mod evicted;
+
 use crate::ops::{leases, move_across};
 use crate::read;
 use crate::schema::command::{CHUNK_PIN_MS, MaintenanceProgress, Request};
@@ -24,8 +26,8 @@ use crate::schema::records::{SessionSlotRow, decode, encode};
 use crate::schema::reject::{aborts_request, corrupt_record};
 use crate::state::caller::Caller;
 use crate::state::intents::{AttachState, attach_state};
+use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{evicted, junctions};
 use bytes::Bytes;
 use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::{SESSION_HORIZON_MS, SESSION_ROWS_MAX, SESSION_SLOTS_MAX};

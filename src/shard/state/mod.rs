@@ -11,7 +11,6 @@
 //! - `versions`, `released`: old versions, and the pages of dropped ones.
 //! - `caller`, `changelog`: the user who makes a change, and the row that records it.
 //! - `leases`: the tables of locks and advisory locks.
-//! - `evicted`: session slots that were dropped early.
 //! - [`intents`], [`transactions`]: the locks and records of cross-shard transactions.
 //! - [`junctions`]: the shard's ancestor path and its child shards.
 //! - [`snapshots`]: the rows, history and retained records of directory snapshots.
@@ -25,7 +24,6 @@ pub(crate) mod checksum;
 pub(crate) mod dir_delta;
 pub(crate) mod draft;
 pub(crate) mod entries;
-pub(crate) mod evicted;
 pub mod intents;
 pub mod junctions;
 pub(crate) mod leases;
