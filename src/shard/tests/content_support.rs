@@ -4,12 +4,12 @@ use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
 use crate::state::pages;
-use crate::testing::{TestShard, path, write};
+use crate::testing::{TestShard, admin, create_snapshot, path, remove, write};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{
     ChunkHash, ChunkRange, Extent, FileVersion, PageId, Policy, Precondition, ShardTime, UploadId,
 };
-use dfs_proto::{Body, Data, Edit, Effect, EntryRef, Op, OpOutput, UploadRef};
+use dfs_proto::{Body, Data, Edit, Effect, EntryRef, Op, OpOutput, Removal, UploadRef};
 
 /// The length of each of [`chunks`]: two verification groups.
 pub const CHUNK: u64 = 2 * GROUP_BYTES;
@@ -114,6 +114,24 @@ impl TestShard {
         let page = |id| read::page_extents(&self.keyspace, id).unwrap().unwrap();
         assert_eq!(resolved.extents, page(list[0].id));
         list.iter().flat_map(|listed| page(listed.id)).collect()
+    }
+
+    /// Adds history and retained rows: takes a snapshot, and purges a directory that it shows.
+    pub(super) fn add_snapshot_records(&mut self) {
+        let user = std::mem::replace(&mut self.user, admin());
+        self.mkdir("/retained");
+        self.put("/retained/inline", "text", Precondition::Absent);
+        self.op(append("/retained/paged", data(chunks(0..1))));
+        self.op(create_snapshot("/", "before"));
+        self.op(remove("/retained", Removal::Tree));
+        let mut rows = self.keys(keys::DELETED);
+        rows.retain(|key| keys::name_of(key).unwrap().as_str() == "retained");
+        self.run_task(MaintenanceTask::Purge {
+            rows,
+            records: 100,
+            now: true,
+        });
+        self.user = user;
     }
 
     /// Returns whether GC must keep the chunk with this number.

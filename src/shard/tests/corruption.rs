@@ -167,7 +167,8 @@ fn valid_state_has_no_problems() {
 
 #[test]
 fn loss_of_any_record_is_reported() {
-    let shard = valid_shard();
+    let mut shard = valid_shard();
+    shard.add_snapshot_records();
     for table in TABLES.into_iter().chain([keys::PINS]) {
         assert!(!shard.keys(table).is_empty(), "table {table}");
         for key in shard.keys(table) {

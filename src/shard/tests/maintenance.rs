@@ -91,6 +91,7 @@ fn subtree_can_be_removed_one_record_at_a_time() {
     tree(&mut shard);
     shard.overwrite("/t/f", "small");
     shard.overwrite("/t/f", "releases an index");
+    shard.add_snapshot_records();
     assert!(TABLES.iter().all(|table| !shard.keys(*table).is_empty()));
     while let [key] = &next_keys(&shard.keyspace, Inode::ROOT, 1).unwrap()[..] {
         shard.keyspace.0.remove(key).unwrap();
