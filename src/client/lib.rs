@@ -106,7 +106,7 @@
 //! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
 //! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
-//! | `diff/` | compares two remote trees: [`Snapshots::diff`], [`Snapshots::clone_to`], [`Snapshots::rollback`], [`Snapshots::mirror`] |
+//! | `snapshot/diff/` | compares two remote trees: [`Snapshots::diff`], [`Snapshots::clone_to`], [`Snapshots::rollback`], [`Snapshots::mirror`] |
 //! | `sync/` | [`Files::sync`]: compares two trees, and copies only what differs |
 //! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
 //! | `watch/` | [`Fs::watch`]: the changes of a tree, in order, from a cursor |
@@ -117,7 +117,7 @@
 //! | `rpc/` | `Rpc`: sends a request to the right shard or node, and retries it safely |
 //! | `conn/` | the connection pool: dialling, leader lookup, liveness |
 //! | `state/` | routes, sessions, chunk locations, read watermarks and batches |
-//! | `options`, `report`, `in_flight`, `error` | arguments, results and error classes |
+//! | `options`, `report`, `error` | arguments, results and error classes |
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
 //! goes through [`dfs_env::Env`].
@@ -127,12 +127,10 @@
 pub mod admin;
 mod client;
 mod conn;
-mod diff;
 mod download;
 mod error;
 mod fs;
 mod handle;
-mod in_flight;
 mod local;
 mod lock;
 mod object;
@@ -154,8 +152,6 @@ mod watch;
 pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
-pub use diff::{ApplyOptions, MirrorOptions, MirrorReport, RollbackReport};
-pub use diff::{ChangeKind, SnapshotChange, SnapshotDiff};
 pub use download::GetOptions;
 pub use download::cache::{CacheStats, ChunkCache};
 pub use download::export::{ExportExtent, ExportFile, Exporter};
@@ -167,14 +163,16 @@ pub use fs::posix::Capacity;
 pub use fs::walk::{SortEntries, TreeWalk, WalkEntry, WalkOptions, WalkStep};
 pub use handle::{DirtyBuffers, FileHandle, FileSlice, HandleOptions};
 pub use handle::{Follow, Refreshed};
-pub use in_flight::{InFlightChanges, PendingChange};
 pub use local::remove_part_files;
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
 pub use object::{KeyPage, MultipartRef, ScanOptions};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
+pub use options::in_flight::{InFlightChanges, PendingChange};
 pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
+pub use snapshot::diff::{ApplyOptions, MirrorOptions, MirrorReport, RollbackReport};
+pub use snapshot::diff::{ChangeKind, SnapshotChange, SnapshotDiff};
 pub use snapshot::manage::SnapshotReport;
 pub use snapshot::temporary::TemporarySnapshot;
 pub use sync::{Direction, SyncChange, SyncOptions, SyncProgress, SyncReport};

@@ -1,6 +1,8 @@
 //! The options that callers pass to the client: endpoints, timeouts and operation ids.
 
-use crate::in_flight::InFlightChanges;
+pub(crate) mod in_flight;
+
+use crate::options::in_flight::InFlightChanges;
 use crate::transfer::memory::MemoryPool;
 use dfs_core::config::Congestion;
 use dfs_core::limits::{PAGE_ENTRIES_MAX, REQUEST_TIMEOUT};

@@ -2,7 +2,7 @@
 
 use crate::conn::pool::ConnectionPool;
 use crate::conn::retry::{Backoff, Retry};
-use crate::in_flight::InFlightChanges;
+use crate::options::in_flight::InFlightChanges;
 use crate::state::batcher::Batcher;
 use crate::state::locations::ChunkLocations;
 use crate::state::sessions::Sessions;

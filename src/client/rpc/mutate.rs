@@ -4,7 +4,7 @@
 
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{invalid_response, is_transient};
-use crate::in_flight::PendingChange;
+use crate::options::in_flight::PendingChange;
 use crate::rpc::busy::BusyWait;
 use crate::rpc::call::{Destination, with_previous_error};
 use crate::rpc::change::{ChangeRequest, ChangeResponse};

@@ -1,8 +1,8 @@
 //! What the phases of a job share: sends their operations, and counts the results.
 
-use crate::diff::apply::job::{ApplyJob, ApplyReport};
-use crate::diff::apply::transfer::ContentTransfer;
-use crate::diff::tree::is_fatal;
+use crate::snapshot::diff::apply::job::{ApplyJob, ApplyReport};
+use crate::snapshot::diff::apply::transfer::ContentTransfer;
+use crate::snapshot::diff::tree::is_fatal;
 use crate::sync::{SyncChange, SyncProgress, is_concurrent_change};
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{NotKept, PutReport};

@@ -1,10 +1,10 @@
 //! Makes a live tree like one of its snapshots, after saving its present state.
 
 use crate::client::Snapshots;
-use crate::diff::apply::{ApplyJob, ApplyMode, ApplyOptions};
-use crate::diff::attrs::AttrMapper;
-use crate::diff::tree::RemoteTree;
 use crate::options::OpIds;
+use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions};
+use crate::snapshot::diff::attrs::AttrMapper;
+use crate::snapshot::diff::tree::RemoteTree;
 use crate::sync::{SyncProgress, SyncReport};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Name, SnapshotOrigin, time_in_name};

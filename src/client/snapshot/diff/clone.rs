@@ -1,12 +1,12 @@
 //! Makes a writable copy of a snapshot under a temporary name, and renames it when it is complete.
 
 use crate::client::Snapshots;
-use crate::diff::apply::{ApplyJob, ApplyMode, ApplyOptions};
-use crate::diff::attrs::AttrMapper;
-use crate::diff::compare::attrs_of;
-use crate::diff::tree::RemoteTree;
 use crate::options::OpIds;
 use crate::rpc::change::digest_of;
+use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions};
+use crate::snapshot::diff::attrs::AttrMapper;
+use crate::snapshot::diff::compare::attrs_of;
+use crate::snapshot::diff::tree::RemoteTree;
 use crate::sync::SyncProgress;
 use crate::transfer::report::TreeReport;
 use dfs_core::error::{Code, Error, Reason, Result};

@@ -1,13 +1,13 @@
 //! Brings the content of a regular file from another cluster. Each extent of the source becomes one
 //! extent of the copy, so that later runs, in either direction, can refer to the unchanged ones.
 
-use crate::diff::apply::job::MirrorBase;
-use crate::diff::compare::may_be_copy;
-use crate::diff::tree::{CONCURRENT_READS_MAX, RemoteTree};
-use crate::diff::walk::{DiffStep, DiffWalk, EntryDiff};
 use crate::download::fetch::Fetcher;
 use crate::download::piece::{Piece, PieceSource};
 use crate::download::reader::Reader;
+use crate::snapshot::diff::apply::job::MirrorBase;
+use crate::snapshot::diff::compare::may_be_copy;
+use crate::snapshot::diff::tree::{CONCURRENT_READS_MAX, RemoteTree};
+use crate::snapshot::diff::walk::{DiffStep, DiffWalk, EntryDiff};
 use crate::transfer::pacer::Pacer;
 use crate::upload::pipeline::content::{ContentSummary, StoredContent};
 use crate::upload::pipeline::reservation::Upload;

@@ -1,9 +1,9 @@
 //! Writes the files, links and special files of a window, or only sets their attributes.
 
-use crate::diff::apply::applier::{Applier, PlannedOp};
-use crate::diff::compare::{attrs_of, may_be_copy};
-use crate::diff::tree::CONCURRENT_READS_MAX;
-use crate::diff::walk::EntryDiff;
+use crate::snapshot::diff::apply::applier::{Applier, PlannedOp};
+use crate::snapshot::diff::compare::{attrs_of, may_be_copy};
+use crate::snapshot::diff::tree::CONCURRENT_READS_MAX;
+use crate::snapshot::diff::walk::EntryDiff;
 use crate::sync::SyncChange;
 use crate::transfer::small_files::in_batches;
 use crate::upload::attrs::CopiedAttrs;

@@ -1,10 +1,10 @@
 //! Plans and sends the operations on directories.
 
-use crate::diff::apply::applier::{Applier, PlannedOp};
-use crate::diff::apply::job::ApplyMode;
-use crate::diff::attrs::SHARED_RIGHTS;
-use crate::diff::compare::attrs_of;
-use crate::diff::walk::EntryDiff;
+use crate::snapshot::diff::apply::applier::{Applier, PlannedOp};
+use crate::snapshot::diff::apply::job::ApplyMode;
+use crate::snapshot::diff::attrs::SHARED_RIGHTS;
+use crate::snapshot::diff::compare::attrs_of;
+use crate::snapshot::diff::walk::EntryDiff;
 use crate::sync::SyncChange;
 use crate::upload::tree::read_only::chmod;
 use dfs_core::error::Result;

@@ -1,10 +1,10 @@
 //! Finds changes of a mirror's target that the mirror has not made. Only the entries that differ
 //! from the target's base are read, and each must be a copy of that entry in a snapshot of the source.
 
-use crate::diff::attrs::{AttrMapper, SHARED_RIGHTS};
-use crate::diff::compare::{attrs_of, is_dir, may_be_copy};
-use crate::diff::tree::RemoteTree;
-use crate::diff::walk::{DiffStep, DiffWalk, EntryDiff};
+use crate::snapshot::diff::attrs::{AttrMapper, SHARED_RIGHTS};
+use crate::snapshot::diff::compare::{attrs_of, is_dir, may_be_copy};
+use crate::snapshot::diff::tree::RemoteTree;
+use crate::snapshot::diff::walk::{DiffStep, DiffWalk, EntryDiff};
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, SET_ID_BITS, Xattrs};

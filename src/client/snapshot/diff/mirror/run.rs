@@ -2,13 +2,13 @@
 //! snapshot.
 
 use crate::client::{Client, Snapshots};
-use crate::diff::apply::{ApplyJob, ApplyMode, ApplyOptions, MirrorBase};
-use crate::diff::attrs::AttrMapper;
-use crate::diff::mirror::check::TargetCheck;
-use crate::diff::mirror::history::MirrorHistory;
-use crate::diff::tree::RemoteTree;
 use crate::lock::{LockGuard, LockOptions};
 use crate::options::OpIds;
+use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions, MirrorBase};
+use crate::snapshot::diff::attrs::AttrMapper;
+use crate::snapshot::diff::mirror::check::TargetCheck;
+use crate::snapshot::diff::mirror::history::MirrorHistory;
+use crate::snapshot::diff::tree::RemoteTree;
 use crate::sync::{SyncProgress, SyncReport};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{CopyKind, DfsPath, Name, SnapshotOrigin};

@@ -1,8 +1,8 @@
 //! Decides which attributes the copy of an entry should have, and which of them it lacks.
 
 use crate::client::Client;
-use crate::diff::compare::attrs_of;
 use crate::rpc::call::Destination;
+use crate::snapshot::diff::compare::attrs_of;
 use crate::transfer::owners::OwnerMap;
 use crate::upload::attrs::{CopiedAttrs, Fidelity};
 use crate::upload::options::PutOptions;

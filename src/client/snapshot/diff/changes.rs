@@ -1,9 +1,9 @@
 //! Lists the changes between two snapshots, or between a snapshot and the live tree.
 
 use crate::client::Snapshots;
-use crate::diff::compare::attrs_of;
-use crate::diff::tree::RemoteTree;
-use crate::diff::walk::{DiffStep, DiffWalk, EntryDiff};
+use crate::snapshot::diff::compare::attrs_of;
+use crate::snapshot::diff::tree::RemoteTree;
+use crate::snapshot::diff::walk::{DiffStep, DiffWalk, EntryDiff};
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Name};

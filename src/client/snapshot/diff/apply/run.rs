@@ -1,11 +1,11 @@
 //! Runs a job: takes the steps of its comparison in windows, and applies each.
 
-use crate::diff::apply::applier::{Applier, ApplyTally, PlannedOp, conflict};
-use crate::diff::apply::dirs::DirPlan;
-use crate::diff::apply::job::{ApplyJob, ApplyMode, ApplyReport};
-use crate::diff::apply::transfer::ContentTransfer;
-use crate::diff::compare::{is_dir, may_be_copy};
-use crate::diff::walk::{DiffStep, DiffWalk, EntryDiff};
+use crate::snapshot::diff::apply::applier::{Applier, ApplyTally, PlannedOp, conflict};
+use crate::snapshot::diff::apply::dirs::DirPlan;
+use crate::snapshot::diff::apply::job::{ApplyJob, ApplyMode, ApplyReport};
+use crate::snapshot::diff::apply::transfer::ContentTransfer;
+use crate::snapshot::diff::compare::{is_dir, may_be_copy};
+use crate::snapshot::diff::walk::{DiffStep, DiffWalk, EntryDiff};
 use crate::sync::SyncChange;
 use crate::transfer::report::TreeReport;
 use crate::upload::options::PutOptions;

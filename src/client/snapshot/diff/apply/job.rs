@@ -1,7 +1,7 @@
 //! The arguments and the result of making one tree like another.
 
-use crate::diff::attrs::AttrMapper;
-use crate::diff::tree::RemoteTree;
+use crate::snapshot::diff::attrs::AttrMapper;
+use crate::snapshot::diff::tree::RemoteTree;
 use crate::sync::{SyncProgress, SyncReport};
 use crate::transfer::report::TreeReport;
 use crate::upload::attrs::{CopiedAttrs, without_public_grant};
