@@ -8,10 +8,8 @@ use std::ffi::OsString;
 /// Planned commands and options that this version does not implement, as a user would type them.
 /// Remove an entry when you implement it.
 pub const UNIMPLEMENTED: &[&str] = &[
-    "backup",
     "ca",
     "quota",
-    "snapshot",
     "policy set --compress",
     "policy set --ec",
     "policy set --replicas",
