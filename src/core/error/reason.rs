@@ -290,7 +290,7 @@ pub enum Reason {
     /// A directory with snapshots or schedules cannot be removed, replaced or merged.
     HasSnapshots,
     /// A shard has lost its part of the snapshot in a recovery.
-    SnapshotDamaged,
+    SnapshotCorrupt,
     /// A shard is busy with the creation of a snapshot.
     SnapshotPending,
     TooManySnapshots {
@@ -450,7 +450,7 @@ impl Reason {
             R::SnapshotExists => Code::Exists,
             R::SnapshotReadOnly | R::OnlyOwnerSnapshots | R::AdminsSnapshot => Code::Denied,
             R::HasSnapshots => Code::NotEmpty,
-            R::SnapshotDamaged => Code::Corrupt,
+            R::SnapshotCorrupt => Code::Corrupt,
             R::SnapshotPending => Code::Busy,
             R::TooManySnapshots { .. }
             | R::TooManyHomeShards { .. }

@@ -286,7 +286,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::SnapshotExists => "a snapshot of that name exists already",
         R::SnapshotReadOnly => "snapshots are read-only",
         R::HasSnapshots => "it or a directory below it has snapshots or a snapshot schedule",
-        R::SnapshotDamaged => "the snapshot is damaged (a shard has lost its part of it)",
+        R::SnapshotCorrupt => "the snapshot is corrupt (a shard has lost its part of it)",
         R::SnapshotPending => "a snapshot is being created",
         R::TooManySnapshots { max } => return format!("too many snapshots (the limit is {max})"),
         R::TooManyHomeShards { max } => {
@@ -428,7 +428,7 @@ fn hint(reason: Reason) -> Option<String> {
         R::HasSnapshots => {
             "remove them first with `dfs snapshot rm -r --all` and `dfs snapshot schedule rm`"
         }
-        R::SnapshotDamaged => {
+        R::SnapshotCorrupt => {
             "use another snapshot, and remove this one; `dfs fsck` checks them all"
         }
         R::TooManySnapshots { .. } => "remove some with `dfs snapshot rm`",

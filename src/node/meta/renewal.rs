@@ -117,7 +117,7 @@ impl Meta {
         match results.remove(0) {
             Ok(SnapshotAnswer::Resolve(found)) if found.file.attrs.id == file.id => Ok(file),
             Err(error) if error.code == Code::Denied => Err(Reason::ReadRevoked.into()),
-            Err(error) if error.is(Reason::SnapshotDamaged) => Err(error),
+            Err(error) if error.is(Reason::SnapshotCorrupt) => Err(error),
             // Another snapshot may have taken the name.
             _ => Err(Reason::NoSuchSnapshot.into()),
         }

@@ -162,7 +162,7 @@ impl Meta {
         let home = first.home.origin.shard;
         let at_home = self.resume_at_leader(home, user, first.snapshot, &[]);
         let reason = match at_home.await? {
-            Some(_) => Reason::SnapshotDamaged,
+            Some(_) => Reason::SnapshotCorrupt,
             None => Reason::NoSuchSnapshot,
         };
         reads[0] = ReadProgress::Done(Err(reason.at(&first.path)));

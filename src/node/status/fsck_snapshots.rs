@@ -1,4 +1,4 @@
-//! Finds damaged snapshots for `dfs fsck`: those of which a shard has lost its row in a recovery.
+//! Finds corrupt snapshots for `dfs fsck`: those of which a shard has lost its row in a recovery.
 //!
 //! No record lists the shards of a snapshot. But each shard with a row knows how many further ones
 //! it implies ([`Coverage`]), so a snapshot is whole if the numbers add up.
@@ -30,7 +30,7 @@ impl Status {
         let dir = shard.machine.prefix().unwrap_or_default();
         let problem = match failure {
             Some(error) => format!("not all its shards were checked ({})", error.message),
-            None => Error::from(Reason::SnapshotDamaged).message,
+            None => Error::from(Reason::SnapshotCorrupt).message,
         };
         for (name, _) in incomplete {
             found.add_problem(format!("{dir}/{SNAPSHOTS_NAME}/{name}: {problem}"));
@@ -38,7 +38,7 @@ impl Status {
         Ok(())
     }
 
-    /// Returns the snapshots of a shard's root of which not all shards were found. They are damaged,
+    /// Returns the snapshots of a shard's root of which not all shards were found. They are corrupt,
     /// unless it also returns the error of a shard that has not responded.
     pub(super) async fn incomplete_snapshots(
         &self,

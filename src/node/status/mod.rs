@@ -10,7 +10,7 @@
 //! - `snapshots`: watches the snapshots, schedules, backups and mirrors of directories.
 //! - `redundancy`: how many failures the cluster survives now.
 //! - `fsck`: checks a shard's records and chunks; `chunk_files` names the files of its findings.
-//! - `fsck_snapshots`: finds damaged snapshots.
+//! - `fsck_snapshots`: finds corrupt snapshots.
 //! - `metrics`: counts the requests of clients; `export` renders all metrics for Prometheus.
 
 mod chunk_files;

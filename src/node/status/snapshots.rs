@@ -1,5 +1,5 @@
 //! Keeps the [`SnapshotVitals`] of the shards that this node leads in memory, for its heartbeat and its
-//! metrics. Only a recovery can damage a snapshot, so only a recovered cluster looks for damage.
+//! metrics. Only a recovery can corrupt a snapshot, so only a recovered cluster looks for corruption.
 
 use crate::replica::group::Group;
 use crate::status::component::Status;
@@ -25,7 +25,7 @@ const CHECKS_MAX: usize = 16;
 pub(crate) struct SnapshotVitalsWorker {
     /// The applied index at which each shard was last read, so that an idle one is not read again.
     read_at: BTreeMap<GroupId, u64>,
-    /// The incarnation of the cluster in which each shard was last searched for damage.
+    /// The incarnation of the cluster in which each shard was last searched for corruption.
     searched_in: BTreeMap<GroupId, ClusterIncarnation>,
     /// The shard of the latest search. Searches take turns, because one may keep failing.
     searched_last: GroupId,
@@ -77,7 +77,7 @@ impl SnapshotVitalsWorker {
         Ok(())
     }
 
-    /// Looks for damaged snapshots in one shard that has not been searched since the last recovery.
+    /// Looks for corrupt snapshots in one shard that has not been searched since the last recovery.
     async fn search_next(&mut self, status: &Status) -> Result<()> {
         let incarnation = status.cluster.view().cluster.incarnation;
         let mut due = Vec::from_iter(status.snapshots.lock().keys().copied());
@@ -87,10 +87,10 @@ impl SnapshotVitalsWorker {
             return Ok(());
         };
         self.searched_last = shard;
-        let (damaged, failure) = status.incomplete_snapshots(shard).await?;
+        let (corrupt, failure) = status.incomplete_snapshots(shard).await?;
         failure.map_or(Ok(()), Err)?;
         if let Some(vitals) = status.snapshots.lock().get_mut(&shard) {
-            vitals.damaged = damaged;
+            vitals.corrupt = corrupt;
         }
         // While the recovery is open, further shards may be replaced.
         if !status.cluster.is_recovering() {

@@ -287,12 +287,12 @@ fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
     let found = checked.stdout + &checked.stderr;
     assert!(found.lines().any(names_file), "{found}");
     assert!(
-        found.contains("/.snap/s: the snapshot is damaged"),
+        found.contains("/.snap/s: the snapshot is corrupt"),
         "{found}"
     );
     cluster.dfs(&["ls", "/.snap/s/gone"]).fails(8);
-    until(HEALTHY_WITHIN, "the status names the damage", || {
-        cluster.status().to_string().contains("snapshot_damaged")
+    until(HEALTHY_WITHIN, "the status names the corruption", || {
+        cluster.status().to_string().contains("snapshot_corrupt")
     });
 }
 

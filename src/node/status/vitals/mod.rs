@@ -5,7 +5,7 @@
 //! - `rates`: traffic, errors and disk latency, from counters.
 //! - `lag`: the followers that fall behind this node's leaders.
 //! - `certificates`: certificates that expire soon.
-//! - `snapshots`: overdue schedules and damaged directory snapshots.
+//! - `snapshots`: overdue schedules and corrupt directory snapshots.
 
 pub(super) mod certificates;
 pub(super) mod lag;

@@ -18,16 +18,16 @@ pub(crate) struct SnapshotVitals {
     pub schedules: Vec<ScheduleInfo>,
     pub copies: Vec<(CopyKind, WallTime)>,
     /// The snapshots that lack one of their shards.
-    pub damaged: Vec<(Name, SnapshotId)>,
+    pub corrupt: Vec<(Name, SnapshotId)>,
 }
 
 impl SnapshotVitals {
-    /// Takes over a new listing. A damaged snapshot stays damaged until it is removed.
+    /// Takes over a new listing. A corrupt snapshot stays corrupt until it is removed.
     pub fn update(&mut self, path: &str, listing: DirSnapshots) {
         let all = || listing.snapshots.iter().map(|snapshot| snapshot.attrs);
         self.path = if path.is_empty() { "/" } else { path }.to_owned();
         self.newest = all().rfind(|it| !it.temporary).map(|it| it.created);
-        self.damaged.retain(|(_, id)| all().any(|it| it.id == *id));
+        self.corrupt.retain(|(_, id)| all().any(|it| it.id == *id));
         self.schedules = listing.schedules;
         self.copies = listing.copies;
     }
@@ -44,12 +44,12 @@ impl SnapshotVitals {
             hint: hint.into(),
         };
         let mut checks = Vec::new();
-        if let Some((name, _)) = self.damaged.first() {
-            let count = self.damaged.len();
+        if let Some((name, _)) = self.corrupt.first() {
+            let count = self.corrupt.len();
             let what =
-                format!("{subject}: the snapshot {name} of {path} is damaged ({count} in all)");
+                format!("{subject}: the snapshot {name} of {path} is corrupt ({count} in all)");
             let hint = "`dfs fsck` names them; copy out what you need, and run `dfs snapshot rm`";
-            checks.push(check("snapshot_damaged", Severity::Critical, what, hint));
+            checks.push(check("snapshot_corrupt", Severity::Critical, what, hint));
         }
         let latest = self.schedules.iter().min_by_key(|it| it.next);
         if let Some(schedule) = latest.filter(|it| age(it.next, now) > OVERDUE_AFTER) {
@@ -119,14 +119,14 @@ mod tests {
     }
 
     #[test]
-    fn damage_ends_with_its_snapshot_and_a_temporary_one_is_not_the_newest() {
+    fn corruption_ends_with_its_snapshot_and_a_temporary_one_is_not_the_newest() {
         let listing = |snapshots| DirSnapshots {
             snapshots,
             ..DirSnapshots::default()
         };
         let mut vitals = SnapshotVitals::default();
         vitals
-            .damaged
+            .corrupt
             .push((Name::parse("s").unwrap(), SnapshotId(1)));
         vitals.update("/a", listing(vec![snapshot(1, false), snapshot(2, true)]));
         assert_eq!(vitals.newest, Some(WallTime(1)));

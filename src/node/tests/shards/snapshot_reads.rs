@@ -54,7 +54,7 @@ fn open(paths: &[&str]) -> call::Resolve {
 }
 
 /// Returns why bob cannot open a file.
-async fn refusal(ann: &mut User, at: &str) -> Option<Reason> {
+async fn rejection(ann: &mut User, at: &str) -> Option<Reason> {
     let opened = as_bob(ann, open(&[at])).await.unwrap().remove(0);
     opened.err().map(|error| error.reason.unwrap())
 }
@@ -71,15 +71,15 @@ fn a_reader_passes_the_present_mode_of_the_directory_and_all_modes_in_the_snapsh
             chmod(ann, at, 0o755).await;
         }
         let no_search = |depth| Some(Reason::NoSearchPermission { depth });
-        assert_eq!(refusal(ann, "/a/.snap/top/b/f").await, no_search(3));
-        assert_eq!(refusal(ann, "/a/.snap/dir/b/f").await, no_search(4));
+        assert_eq!(rejection(ann, "/a/.snap/top/b/f").await, no_search(3));
+        assert_eq!(rejection(ann, "/a/.snap/dir/b/f").await, no_search(4));
         let no_read = Some(Reason::NoReadPermission);
-        assert_eq!(refusal(ann, "/a/.snap/file/b/f").await, no_read);
+        assert_eq!(rejection(ann, "/a/.snap/file/b/f").await, no_read);
         chmod(ann, "/a/b", 0o700).await;
-        assert_eq!(refusal(ann, "/a/.snap/open/b/f").await, None);
+        assert_eq!(rejection(ann, "/a/.snap/open/b/f").await, None);
         chmod(ann, "/a", 0o700).await;
-        assert_eq!(refusal(ann, "/a/.snap/open/b/f").await, no_search(1));
-        assert_eq!(refusal(ann, "/a/.snap/none").await, no_search(1));
+        assert_eq!(rejection(ann, "/a/.snap/open/b/f").await, no_search(1));
+        assert_eq!(rejection(ann, "/a/.snap/none").await, no_search(1));
         user.stop();
     });
 }
@@ -101,7 +101,7 @@ fn a_renewal_follows_the_directory_and_ends_with_the_permission_or_the_snapshot(
             .await
             .unwrap();
         let gone = Some(Reason::NoSuchSnapshot);
-        assert_eq!(refusal(ann, "/a/.snap/s/b/f").await, gone);
+        assert_eq!(rejection(ann, "/a/.snap/s/b/f").await, gone);
         chmod(ann, "/x", 0o700).await;
         assert!(
             as_bob(ann, renew())
@@ -136,18 +136,18 @@ fn a_shard_without_the_row_serves_nothing_and_fsck_reports_it() {
         ann.change(put("/a/later/f", "new", Supersede)).await;
         // In the second case, the home shard shares a keyspace with the records.
         for at in ["/a/.snap/first/b/f", "/a/.snap/second/later/f"] {
-            assert_eq!(refusal(ann, at).await, Some(Reason::SnapshotDamaged));
+            assert_eq!(rejection(ann, at).await, Some(Reason::SnapshotCorrupt));
         }
         // One request opens files in several shards.
         let whole = ["/a/.snap/whole/b/f", "/a/.snap/whole/later/f"].repeat(50);
         let opened = as_bob(ann, open(&whole)).await.unwrap();
         assert_eq!(opened.iter().flatten().count(), 100);
         let problems = node.status.fsck(path("/a"), false).await.unwrap().problems;
-        let damaged = problems
+        let corrupt = problems
             .iter()
-            .map(|it| it.split(": the snapshot is damaged").next());
+            .map(|it| it.split(": the snapshot is corrupt").next());
         assert_eq!(
-            Vec::from_iter(damaged.flatten()),
+            Vec::from_iter(corrupt.flatten()),
             ["/a/.snap/first", "/a/.snap/second"]
         );
         user.stop();

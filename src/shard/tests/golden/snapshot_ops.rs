@@ -32,7 +32,7 @@ pub(super) fn reasons() -> Vec<Reason> {
         Reason::SnapshotExists,
         Reason::SnapshotReadOnly,
         Reason::HasSnapshots,
-        Reason::SnapshotDamaged,
+        Reason::SnapshotCorrupt,
         Reason::SnapshotPending,
         Reason::TooManySnapshots { max: 1 },
         Reason::TooManyHomeShards { max: 2 },
