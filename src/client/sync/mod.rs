@@ -28,10 +28,13 @@
 //! - `listing`: the names of both sides; `item`: what both sides have under one name
 //! - `compare`: what to do about it
 //! - `target`: does it, through `push` in the cluster or `pull` on the local side
+//!
+//! `import/` likewise writes only what differs, but its source is a backup.
 
 mod compare;
 mod directory;
 mod files;
+mod import;
 mod item;
 mod listing;
 mod options;

@@ -1,5 +1,5 @@
 //! Describes a tree whose content is stored outside the cluster, as in a backup. It can be written
-//! to a cluster (`upload/tree/import.rs`) or to a local directory (`download/import.rs`).
+//! to a cluster (`sync/import/`) or to a local directory (`download/import.rs`).
 
 use crate::transfer::small_files::in_batches;
 use bytes::Bytes;

@@ -287,7 +287,7 @@ impl<'a> TreeWriter<'a> {
     }
 
     /// Counts an entry that exists already, and is not written.
-    pub(super) fn record_existing(&self, kind: Kind, size: u64, not_kept: NotKept) {
+    pub(crate) fn record_existing(&self, kind: Kind, size: u64, not_kept: NotKept) {
         self.writer.progress.advance(size);
         let mut report = self.report.lock();
         report.count(kind, size);

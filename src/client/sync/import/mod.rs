@@ -1,7 +1,11 @@
 //! Writes an [`ImportTree`] into the cluster. It keeps no state of its own: a repeated run skips the
 //! files that are equal, and the cluster recognises the chunks of an unfinished one.
+//! `compare` decides which files are equal.
+
+mod compare;
 
 use crate::client::Files;
+use crate::sync::import::compare::is_copy;
 use crate::transfer::import::{
     ImportContent, ImportEntry, ImportOptions, ImportTree, PartStore, differs_error, in_jobs,
     read_contents,
@@ -12,7 +16,6 @@ use crate::transfer::report::{NotKept, TreeReport};
 use crate::upload::attrs::{CopiedAttrs, without_public_grant};
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::source::UploadSource;
-use crate::upload::tree::compare::is_copy;
 use crate::upload::tree::read_only::OWNER_RIGHTS;
 use crate::upload::tree::writer::{NewDir, TreeWriter};
 use crate::upload::write::commit::PendingWrite;
