@@ -5,7 +5,9 @@ use crate::format::policy::BackupPolicy;
 use crate::format::values::{Base64, BlobHash, BlobRef, Hex};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::{CHUNK_BYTES_MAX, FILE_BYTES_MAX, LINK_TARGET_BYTES_MAX, XATTRS_BYTES_MAX};
+use dfs_core::limits::{
+    CHUNK_BYTES_MAX, FILE_BYTES_MAX, LINK_TARGET_BYTES_MAX, SNAPSHOTS_NAME, XATTRS_BYTES_MAX,
+};
 use dfs_core::types::{Device, Gid, Kind, MODE_BITS, Name, Timestamp, Uid, Xattrs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -127,6 +129,7 @@ impl BackupEntry {
             .iter()
             .map(|(name, value)| name.len() + value.0.len());
         let is_valid = fits_kind
+            && self.name.as_str() != SNAPSHOTS_NAME
             && self.mode <= MODE_BITS
             && (self.kind == Kind::Dir || self.size <= FILE_BYTES_MAX)
             && self
