@@ -14,11 +14,17 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Files that are opened at a time. A response ends at `PAGE_BYTES_MAX` of inline content, and the
+/// rest of a larger batch would be sent and looked up again.
+const OPENS_MAX: usize = 256;
 
 /// Opens files that share one bandwidth limit. Created by [`Files::exporter`].
 pub struct Exporter {
     client: Client,
     memory: MemoryShare,
+    opens: Semaphore,
     pacer: Arc<Pacer>,
 }
 
@@ -38,6 +44,7 @@ impl Files<'_> {
         Exporter {
             client: self.client.clone(),
             memory: self.client.memory().read.limited_to(window_bytes),
+            opens: Semaphore::new(OPENS_MAX),
             pacer: Arc::new(Pacer::new(window_bytes, bytes_per_second)),
         }
     }
@@ -56,6 +63,7 @@ impl Exporter {
     /// content does not match its hash.
     pub fn open<'a>(&'a self, path: &'a DfsPath) -> BoxFuture<'a, Result<ExportFile>> {
         Box::pin(async move {
+            let _permit = self.opens.acquire().await;
             let rpc = &self.client.rpc;
             let resolved = rpc.resolve_shared((path.clone(), None), ReadLevel::Linearizable);
             let version = OpenVersion::new(&self.client, path, resolved.await?)?;
