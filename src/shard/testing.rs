@@ -22,7 +22,7 @@ use dfs_core::types::{
 };
 use dfs_proto::{
     AttrChanges, Body, DirInfo, EntryInfo, LockToken, LockTokens, Mutation, Op, OpOutput, OpResult,
-    Removal, SnapshotOp, SnapshotStep, Target, Write,
+    Removal, SnapshotOp, SnapshotStep, SubtreeTag, Target, Write,
 };
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
@@ -484,7 +484,7 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
         let [view] = owners[..] else {
             panic!("{} shards have {next}", owners.len());
         };
-        let EntryInfo::Dir(dir) = read::stat(view, &next).unwrap() else {
+        let EntryInfo::Dir(mut dir) = read::stat(view, &next).unwrap() else {
             for file in read::versions(view, &next).unwrap() {
                 let found = read::resolve(view, &next, Some(file.version)).unwrap();
                 let list = file
@@ -506,6 +506,8 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
             }
             continue;
         };
+        // The validator depends on the shard boundaries.
+        dir.attrs.extensions.take::<SubtreeTag>();
         let version = exact.then_some(dir.version);
         let xattrs = read::xattrs(view, &next);
         let keep = read::settings_at(view, &next).unwrap().keep_versions;
