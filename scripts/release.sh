@@ -11,7 +11,7 @@ binary=${DFS:-}
 if [ -z "$binary" ]; then
     . scripts/setup.sh
     target=x86_64-unknown-linux-gnu
-    # Identical code folding saves 0.6 MiB. Packed relocations save 1.2 MiB, and need glibc 2.36 on
+    # Merging equal functions saves 0.6 MiB. Packed relocations save 1.2 MiB, and need glibc 2.36 on
     # the machine that builds.
     linker_flags=--icf=all
     if printf '%s\n' "glibc 2.36" "$(getconf GNU_LIBC_VERSION)" | sort -CV; then

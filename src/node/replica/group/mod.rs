@@ -314,7 +314,7 @@ impl Group {
         self.import_lock.read().await
     }
 
-    /// Waits until the imports that have begun are prepared or rejected.
+    /// Waits until the imports that have started are prepared or rejected.
     pub async fn wait_for_imports(&self) {
         drop(self.import_lock.write().await);
     }
