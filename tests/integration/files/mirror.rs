@@ -213,8 +213,16 @@ fn owners_are_matched_by_name_and_a_user_can_mirror() {
     );
     assert!(mirror(&a, "/ /site").fails(10).contains("dfs user add bob"));
     dfs(&b, "stat /site/bobs").fails(3);
+
+    // What one failed run has written, and the next cannot replace, is no foreign change.
+    script(&a, "append text /ann/d/text; chown bob /ann/d/text");
+    for _ in 0..2 {
+        mirror(&a, "/ /site").fails(10);
+        assert_eq!(mirror_snapshots(&a, "/").len(), 2);
+    }
     script(&b, "user add bob");
     mirror(&a, "/ /site").ok();
+    assert_eq!(mirror_snapshots(&a, "/").len(), 1);
     assert!(!dfs(&b, "policy get /site/ann").ok().contains("77"));
 }
 

@@ -77,7 +77,7 @@ impl MirrorHistory {
         newer.filter(|it| self.is_forward(it)).cloned().collect()
     }
 
-    /// Returns the source's snapshots that no run needs. Those that it has received as a target, and
+    /// Returns the source's snapshots that are superseded. Those that it has received as a target, and
     /// that only it has, stay: they are the history that `--keep` has asked for.
     pub(super) fn obsolete_in_source(&self) -> Vec<SnapshotInfo> {
         let from_base = self

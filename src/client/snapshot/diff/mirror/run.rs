@@ -212,13 +212,12 @@ impl MirrorRun<'_> {
         }))
     }
 
-    /// Checks that only this mirror has written to the target. If not, and with `force`, saves the
-    /// target and rolls it back to the base. Returns whether the target is free of foreign changes now.
-    async fn claim_target(&mut self) -> Result<bool> {
+    /// Returns the relative path of an entry of the target that comes neither from the base nor from
+    /// one of these snapshots.
+    async fn find_foreign_change(&self, pending: &[SnapshotInfo]) -> Result<Option<DfsPath>> {
         let base = self.base(0)?;
-        let pending = self.history.pending();
         let mut sources = Vec::new();
-        for snapshot in &pending {
+        for snapshot in pending {
             sources.push(self.source.snapshot(&snapshot.name)?);
         }
         sources.extend(base.as_ref().map(|base| base.source.clone()));
@@ -228,15 +227,21 @@ impl MirrorRun<'_> {
             is_unfinished: !pending.is_empty(),
             mapper: &self.mapper,
         };
-        let why = match check
-            .find_foreign_change(base.as_ref().map(|base| &base.target))
-            .await?
-        {
-            _ if sources.is_empty() && self.history.has_other_mirror => {
+        let in_target = base.as_ref().map(|base| &base.target);
+        check.find_foreign_change(in_target).await
+    }
+
+    /// Checks that only this mirror has written to the target. If not, and with `force`, saves the
+    /// target and rolls it back to the base. Returns whether the target is free of foreign changes now.
+    async fn claim_target(&mut self) -> Result<bool> {
+        let pending = self.history.pending();
+        let is_first_run = pending.is_empty() && self.history.common().is_empty();
+        let why = match self.find_foreign_change(&pending).await? {
+            _ if is_first_run && self.history.has_other_mirror => {
                 "it belongs to another mirror".to_owned()
             }
             None => return Ok(true),
-            Some(_) if sources.is_empty() => format!(
+            Some(_) if is_first_run => format!(
                 "it is not empty, and has no snapshot in common with {}",
                 self.source.root
             ),
@@ -391,8 +396,23 @@ impl MirrorRun<'_> {
         Ok(difference)
     }
 
+    /// Returns the newest pending snapshot, and the older ones from which the target still has an entry
+    /// that a later run has failed to replace. Without them, that entry would look foreign.
+    async fn pending_in_use(&self) -> Result<Vec<SnapshotInfo>> {
+        let mut in_use = self.history.pending();
+        for index in (1..in_use.len()).rev() {
+            let older = in_use.remove(index);
+            if self.find_foreign_change(&in_use).await?.is_some() {
+                in_use.insert(index, older);
+            }
+        }
+        Ok(in_use)
+    }
+
     async fn remove_obsolete(&mut self) -> Result<()> {
-        let in_source = self.history.obsolete_in_source();
+        let in_use = self.pending_in_use().await?;
+        let mut in_source = self.history.obsolete_in_source();
+        in_source.retain(|snapshot| !in_use.contains(snapshot));
         remove_snapshots(&self.source, in_source, &mut self.history.source).await?;
         let in_target = self.history.obsolete_in_target(self.options.keep);
         remove_snapshots(&self.target, in_target, &mut self.history.target).await
