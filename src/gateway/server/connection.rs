@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use http::header::{CONNECTION, EXPECT};
 use http::{HeaderValue, Request};
 use http_body_util::BodyExt;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -123,13 +123,17 @@ impl Connection {
         let id = RequestId::next(&self.env);
         head.extensions.insert(id);
         let span = tracing::error_span!("request", %id);
-        let (body, unread) = RequestBody::new(incoming, head.headers.contains_key(EXPECT));
+        let expects_continue = head.headers.contains_key(EXPECT);
+        // hyper sends no `100 Continue` for an empty body. As after any response that takes its place,
+        // the connection is closed (RFC 9110, section 10.1.1).
+        let omits_continue = expects_continue && incoming.is_end_stream();
+        let (body, unread) = RequestBody::new(incoming, expects_continue);
         let began = self.env.clock.now();
         let responding = self.handler.call(Request::from_parts(head, body));
         let mut reply = responding.instrument(span.clone()).await;
         let took = self.env.clock.now().saturating_sub(began);
         self.meter.record_request(&mut reply, took);
-        if !unread.discard().await {
+        if omits_continue || !unread.discard().await {
             self.has_unread_bytes.store(true, Ordering::Relaxed);
             let close = HeaderValue::from_static("close");
             reply.headers_mut().insert(CONNECTION, close);

@@ -143,6 +143,16 @@ async fn an_unwanted_body_is_not_asked_for() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_response_in_place_of_100_continue_closes_the_connection() {
+    for (header, closes) in [("expect: 100-continue\r\n", true), ("", false)] {
+        let mut client = start_put("/read", 0, header).await;
+        let text = response(&mut client).await;
+        assert!(text.ends_with("[0]"), "{text}");
+        assert_eq!(text.contains("connection: close"), closes, "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn oversized_headers_get_431() {
     let long = format!("x: {}\r\n", "a".repeat(2 * HEAD_BYTES_MAX));
     for header in [long, "x: a\r\n".repeat(300)] {
