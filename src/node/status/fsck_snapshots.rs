@@ -8,7 +8,7 @@ use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{GroupId, Name, ReadLevel, SnapshotId};
 use dfs_proto::FsckPart;
-use dfs_shard::read::as_of::{Coverage, snapshot_names};
+use dfs_shard::read::as_of::{Coverage, SnapshotPart, snapshot_names};
 use dfs_shard::txn::query::{Query, Response};
 use dfs_store::meta::ReadView;
 use futures::future::join_all;
@@ -75,7 +75,10 @@ impl Status {
         suspects: &mut Vec<(Name, SnapshotId)>,
     ) -> Option<Error> {
         let mut pending = Vec::from_iter(known.iter().copied());
-        let mut missing_shards: BTreeMap<SnapshotId, i128> = BTreeMap::new();
+        let mut missing_rows: BTreeMap<(SnapshotId, SnapshotPart), i64> = BTreeMap::new();
+        for (_, id) in suspects.iter() {
+            missing_rows.insert((*id, SnapshotPart::Shard(home)), 1);
+        }
         let mut failure = None;
         while !pending.is_empty() {
             let shards = pending.split_off(pending.len().saturating_sub(CONCURRENT_SHARDS_MAX));
@@ -87,13 +90,15 @@ impl Status {
                     failure = Some(error);
                     Coverage::default()
                 });
-                for (id, implied) in coverage.rows {
-                    *missing_shards.entry(id).or_insert(1) += i128::from(implied) - 1;
+                for (id, part, expected) in coverage.rows {
+                    *missing_rows.entry((id, part)).or_default() += expected;
                 }
                 pending.extend(coverage.children.into_iter().filter(|it| known.insert(*it)));
             }
         }
-        suspects.retain(|(_, id)| missing_shards.get(id).is_none_or(|missing| *missing > 0));
+        missing_rows.retain(|_, missing| *missing > 0);
+        let incomplete: BTreeSet<SnapshotId> = missing_rows.keys().map(|(id, _)| *id).collect();
+        suspects.retain(|(_, id)| incomplete.contains(id));
         failure
     }
 

@@ -24,6 +24,15 @@ pub struct SnapshotRow {
     pub extensions: Extensions,
 }
 
+/// The extension field of a [`SnapshotRow`] that names the parent which its origin had at the time.
+/// The home shard's row has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotParent(pub GroupId);
+
+impl Extension for SnapshotParent {
+    const TAG: u16 = 89;
+}
+
 /// The extension field of the header of a shard that has ever had a [`SnapshotRow`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotSummary {

@@ -13,6 +13,7 @@ use crate::schema::keys;
 use crate::schema::records::{Deleted, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::snapshot_home::{HomeRecord, PendingSnapshot, SnapshotFreeze, SnapshotTask};
+use crate::schema::snapshots::SnapshotParent;
 use crate::schema::steps::TxnOutput;
 use crate::schema::txn_record::Transaction;
 use crate::sessions::has_final_reply;
@@ -167,7 +168,8 @@ fn freeze(batch: &mut WriteBatch<'_>, request: &SnapshotFreeze) -> StepResult<Tx
     }
     let root = batch.header().root;
     ensure_no_intent_below(batch, root)?;
-    let row = new_row(batch, request.home)?;
+    let mut row = new_row(batch, request.home)?;
+    row.extensions.set(&SnapshotParent(request.parent));
     let txn = TxnId(row.sequence);
     let pending = PendingSnapshot {
         row,

@@ -5,7 +5,7 @@ use crate::read::content::splits_after;
 use crate::read::records::{child_shards, header, prefix};
 use crate::schema::records::Entry;
 use crate::schema::reject::WALK_MAX;
-use crate::schema::snapshots::SnapshotRow;
+use crate::schema::snapshots::{SnapshotParent, SnapshotRow};
 use crate::state::intents::has_path;
 use crate::state::snapshots;
 use dfs_core::error::Result;
@@ -14,12 +14,22 @@ use dfs_core::types::{GroupId, Inode, Name, SnapshotId};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 
+/// Something of a snapshot that one shard refers to and others must supply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SnapshotPart {
+    /// The row of the home shard, or of a shard that was split off later.
+    Shard(GroupId),
+    /// The rows of the children that this shard had at the time.
+    ChildrenOf(GroupId),
+}
+
 /// One shard's part in the snapshots of a home shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Coverage {
-    /// Each snapshot of which it has a row, with the number of further shards that this implies:
-    /// one for each junction at that time, and one for each later split.
-    pub rows: Vec<(SnapshotId, u64)>,
+    /// For each snapshot of which it has a row: the numbers of rows that it expects in other shards,
+    /// and -1 for its own. A single sum would not do, because the children of a lost shard would
+    /// make up for it.
+    pub rows: Vec<(SnapshotId, SnapshotPart, i64)>,
     /// Its present child shards, which usually include those.
     pub children: Vec<GroupId>,
 }
@@ -33,12 +43,23 @@ pub fn coverage(view: &dyn KeyspaceRead, home: GroupId) -> Result<Coverage> {
     let header = header(view)?;
     let mut rows = Vec::new();
     for row in snapshots::rows(view)?.iter().filter(|row| row.home == home) {
-        let mut implied = splits_after(view, row.origin.revision)?.len() as u64;
+        for split in splits_after(view, row.origin.revision)? {
+            rows.push((row.id, SnapshotPart::Shard(split), 1));
+        }
+        let mut own = SnapshotPart::Shard(header.group);
         if row.origin.shard == header.group {
             let root = snapshots::dir_at(view, row.sequence, header.root)?;
-            implied += root.map_or(0, |root| root.stats.junctions);
+            let junctions = root.map_or(0, |root| root.stats.junctions);
+            rows.push((
+                row.id,
+                SnapshotPart::ChildrenOf(header.group),
+                junctions as i64,
+            ));
+            if let Some(SnapshotParent(parent)) = row.extensions.get() {
+                own = SnapshotPart::ChildrenOf(parent);
+            }
         }
-        rows.push((row.id, implied));
+        rows.push((row.id, own, -1));
     }
     let children = child_shards(view)?;
     Ok(Coverage { rows, children })

@@ -20,7 +20,7 @@ mod reader;
 mod start;
 mod walk;
 
-pub use coverage::{Coverage, coverage, path_in_snapshot};
+pub use coverage::{Coverage, SnapshotPart, coverage, path_in_snapshot};
 pub use progress::{PendingRead, ReadProgress, ResumedReads, SnapshotAnswer, SnapshotQuery};
 pub use start::{snapshot_names, start_reads};
 pub use walk::resume_reads;

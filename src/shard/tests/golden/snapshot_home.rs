@@ -6,7 +6,7 @@ use crate::schema::snapshot_home::{
     DirSnapshot, HomeRecord, PendingSnapshot, RecordedCopy, Schedule, ScheduledRun, SnapshotFreeze,
     SnapshotTask, SnapshotTotals,
 };
-use crate::schema::snapshots::SnapshotRow;
+use crate::schema::snapshots::{SnapshotParent, SnapshotRow};
 use crate::schema::steps::TxnStep;
 use crate::schema::txn_record::Transaction;
 use dfs_core::types::{
@@ -71,6 +71,9 @@ fn snapshot_task_encoding_is_stable() {
     let mut extensions = Extensions::default();
     extensions.set(&totals);
     golden("snapshot-totals", &extensions);
+    let mut extensions = Extensions::default();
+    extensions.set(&SnapshotParent(GroupId(7)));
+    golden("snapshot-parent", &extensions);
 }
 
 #[test]
