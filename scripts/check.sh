@@ -41,26 +41,13 @@ check_sources() {
     step benches/run.py --check
 }
 
-# Runs at the lowest priority, in the processor time that the tests leave while they wait.
-check_lints() {
-    local flags=(--locked --profile ci --workspace)
-    step nice -n 19 cargo clippy "${flags[@]}" --all-targets -- -D warnings
-    RUSTDOCFLAGS="-D warnings" step nice -n 19 cargo doc "${flags[@]}" --no-deps --document-private-items --lib
-    step nice -n 19 cargo test "${flags[@]}" --doc
-}
-
-# start_job FUNCTION: runs it in the background.
-start_job() {
-    "$1" &>"$work/job.log" &
-    job=$!
-}
-
-# Waits for the background job and prints its output. Exits if it has failed.
-finish_job() {
+# Waits for `check_sources`, prints its output, and puts the tools on the PATH.
+finish_sources() {
     local status=0
-    wait "$job" || status=$?
-    cat "$work/job.log"
+    wait "$sources_job" || status=$?
+    cat "$work/sources.log"
     [ "$status" = 0 ] || exit "$status"
+    need_tools
 }
 
 # A Rust test that this machine cannot run prints `SKIPPED: REASON` and passes.
@@ -69,20 +56,18 @@ record_rust_skips() {
         target/nextest/default/junit.xml >>"$SKIPS_FILE"
 }
 
-step cargo fmt --all --check
-start_job check_sources
-step cargo test --locked --profile ci --workspace --no-run --quiet
-finish_job
-need_tools
+# In the background, so that the downloads overlap with compiling.
+check_sources &>"$work/sources.log" &
+sources_job=$!
 
-# With this list, nextest does not wait for the lock that the lints hold on the build directory.
-cargo nextest list --locked --cargo-profile ci --workspace --list-type binaries-only \
-    --message-format json >"$work/binaries.json"
-start_job check_lints
+step cargo fmt --all --check
+step cargo clippy --locked --profile ci --workspace --all-targets -- -D warnings
+RUSTDOCFLAGS="-D warnings" step cargo doc --locked --profile ci --workspace --no-deps --document-private-items --lib
+finish_sources
 # Many tests of real clusters spend their time waiting for timeouts, so run more tests than cores.
-step cargo nextest run --binaries-metadata "$work/binaries.json" --test-threads $(($(nproc) + 4))
+step cargo nextest run --locked --cargo-profile ci --workspace --test-threads $(($(nproc) + 4))
 record_rust_skips
+step cargo test --locked --profile ci --workspace --doc
 # The integration tests have built this binary. Each of the three workers has one shared cluster.
 DFS=${CARGO_TARGET_DIR:-target}/ci/dfs step tests/e2e/run.sh --quick -q -n 3 --dist loadfile --no-loadscope-reorder
-finish_job
 report_skips
