@@ -253,10 +253,16 @@ fn the_state_machine_builds_and_installs_raft_snapshots() {
             .await
             .unwrap();
         let machine = &process.shard().machine;
-        let built = machine.build_raft_snapshot().await.unwrap();
-        assert_eq!(built.mark, machine.applied());
+        // The records and the position must be of one state, although a change arrives meanwhile.
+        let state = || (machine.applied(), TreeDump::of(&machine.view().unwrap()));
+        let before = state();
+        let request = Client::default().request(22, &[mkdir("/later")]);
+        let (built, sent) = tokio::join!(machine.build_raft_snapshot(), send(&process, &request));
+        sent.unwrap();
+        let built = built.unwrap();
+        let mut states = [before, state()].into_iter();
+        let (_, expected) = states.find(|(mark, _)| *mark == built.mark).unwrap();
         let bytes = disk.contents(&built.file).unwrap();
-        let expected = TreeDump::of(&machine.view().unwrap());
         let file = built.file.clone();
         let mark = built.mark.clone();
         drop(built);

@@ -129,6 +129,17 @@ fn cached_path_serves_neither_another_user_nor_an_older_mode() {
     let results = shard.command(&shard.proposal(requests, Vec::new()));
     let accepted = results.requests.iter().map(|results| results[0].is_ok());
     assert_eq!(Vec::from_iter(accepted), steps.map(|step| step.2));
+
+    // The same holds within one request.
+    shard.user = ann();
+    let request = shard.request(vec![mkdir("/p/5"), chmod("/p", 0o500), mkdir("/p/6")]);
+    let ops = vec![mkdir("/p/d/5"), chmod("/p", 0o600), mkdir("/p/d/6")];
+    let requests = vec![request, shard.request(ops)];
+    let applied = shard.command(&shard.proposal(requests, Vec::new()));
+    for results in &applied.requests {
+        let accepted = results.iter().map(|result| result.is_ok());
+        assert_eq!(Vec::from_iter(accepted), [true, true, false]);
+    }
 }
 
 #[test]

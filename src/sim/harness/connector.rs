@@ -31,8 +31,14 @@ impl Connector {
 
     /// Returns the connector of a second client in the same process, with another identity.
     pub fn with_identity(&self, tls: ClientTls) -> Connector {
-        let mut second = self.clone();
+        let mut second = self.on_next_port();
         second.options.tls = tls;
+        second
+    }
+
+    /// Returns the connector of another client in the same process. Two clients cannot share a port.
+    pub fn on_next_port(&self) -> Connector {
+        let mut second = self.clone();
         let port = self.sockets.at.port() + SECOND_PORT_OFFSET;
         second.sockets.at.set_port(port);
         second

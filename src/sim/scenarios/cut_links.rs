@@ -6,7 +6,7 @@ use crate::harness::config::SimConfig;
 use crate::harness::host::CrashKind;
 use crate::nemesis::cut::Cut;
 use crate::scenarios::fixture::{
-    NODES, elections, form, leader, noise, pass, run_client, write_file,
+    NODES, elections, form, leader, noise, pass, read_file, run_client, write_file,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -89,6 +89,35 @@ fn a_new_client_finds_the_successor_of_a_deaf_quiesced_leader() {
         write_file(&connector.connect().await, "/file", noise(0, 10)).await;
         let took = started.elapsed();
         assert!(took < Duration::from_millis(1_200), "{took:?}");
+    });
+}
+
+/// The reader still takes the node for the leader, and the node still sees a majority.
+#[test]
+fn a_former_leader_that_is_cut_off_serves_no_stale_read() {
+    let (mut cluster, old) = formed(NODES);
+    let network = cluster.world.network.clone();
+    let cut_from = move |nodes: Vec<usize>| {
+        let links = nodes.iter().flat_map(|&node| [(node, old), (old, node)]);
+        network.update_faults(|faults| faults.blocked_links = links.collect());
+    };
+    run_client(&mut cluster, |connector| async move {
+        let reader = connector.connect().await;
+        write_file(&reader, "/first", noise(0, 10)).await;
+        read_file(&reader, "/first").await.unwrap();
+        let connector = connector.on_next_port();
+        let writer = connector.connect().await;
+        cut_from(vec![(old + 1) % NODES, (old + 2) % NODES]);
+        write_file(&writer, "/elected", noise(1, 10)).await;
+        cut_from(Vec::new());
+        sleep(2 * SECOND).await;
+        let routes = connector.on_next_port().connect().await.who_am_i().routes;
+        let new = routes[0].leader.expect("the shard has a leader").0 as usize - 1;
+        assert_ne!(new, old);
+        cut_from(vec![new]);
+        write_file(&writer, "/missed", noise(2, 10)).await;
+        sleep(3 * SECOND / 2).await;
+        assert_eq!(read_file(&reader, "/missed").await.unwrap(), noise(2, 10));
     });
 }
 
