@@ -120,10 +120,18 @@ pub const EMBEDDED_BYTES_MAX: u64 = 256 * KIB;
 pub const CHUNK_BYTES_DEFAULT: u64 = 16 * MIB;
 /// Largest chunk size that a client may be told to use.
 pub const CHUNK_BYTES_MAX: u64 = 64 * MIB;
-/// Copies of each chunk, if the cluster has enough nodes.
+/// Replicas of a chunk with the default redundancy, if the cluster has enough nodes.
 pub const COPIES: usize = 3;
 /// Most simultaneous node failures that a cluster tolerates: one copy of each chunk must remain.
 pub const FAILURES_MAX: u32 = COPIES as u32 - 1;
+/// Most replicas that a policy may set.
+pub const REPLICAS_MAX: u8 = 5;
+/// Most data fragments of an erasure code.
+pub const DATA_FRAGMENTS_MAX: u8 = 14;
+/// Most parity fragments of an erasure code. Its small chunks get one replica more than this.
+pub const PARITY_FRAGMENTS_MAX: u8 = REPLICAS_MAX - 1;
+/// A chunk is replicated if its fragments would be smaller, since each costs a request and a seek.
+pub const FRAGMENT_BYTES_MIN: u64 = 512 * KIB;
 /// Smallest chunk size that a policy may set. Below it the references would outweigh the data.
 pub const CHUNK_BYTES_MIN: u64 = 4 * KIB;
 /// The unit in which part of a chunk is verified. An extent starts at a multiple of this in its
@@ -281,4 +289,4 @@ pub const RING_MEMBERS_MAX: usize = 20_000;
 /// another round of requests for a reader that has not found its chunk.
 pub const RING_EPOCHS_OPEN_MAX: usize = 8;
 /// Copies or fragments that one ring walk places. Larger requests are capped.
-pub const COPIES_MAX: usize = 16;
+pub const COPIES_MAX: usize = (DATA_FRAGMENTS_MAX + PARITY_FRAGMENTS_MAX) as usize;

@@ -1,11 +1,13 @@
 //! Shared value types: ids, names, paths, times and attributes. Values are valid by construction.
 //!
 //! `path` has names and paths, and `dir` what only directories have. `subject` and `credentials`
-//! describe certificates, and `snapshot` snapshots. The other types are in the folder `values`.
+//! describe certificates, and `snapshot` snapshots. `redundancy` checks and parses redundancies.
+//! The other types are in the folder `values`.
 
 mod credentials;
 mod dir;
 mod path;
+mod redundancy;
 mod secret_key;
 mod snapshot;
 mod subject;

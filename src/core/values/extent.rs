@@ -3,23 +3,10 @@
 
 use crate::limits::{CHUNK_BYTES_MAX, GROUP_BYTES, INLINE_BYTES_MAX};
 use crate::values::ids::{ChunkHash, PageId};
+use crate::values::redundancy::Redundancy;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-
-/// How a chunk is protected: as `data` + `parity` fragments, of which any `data` suffice. So three
-/// copies are 1 + 2. This build stores only [`Redundancy::DEFAULT`].
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct Redundancy {
-    pub data: u8,
-    pub parity: u8,
-}
-
-impl Redundancy {
-    /// As many copies as the cluster keeps of any chunk.
-    pub const DEFAULT: Redundancy = Redundancy { data: 0, parity: 0 };
-}
+use std::fmt;
 
 /// The name of a chunk. It includes the redundancy, so that placement, repair and GC need not look
 /// up any policy.
@@ -33,6 +20,16 @@ impl From<ChunkHash> for ChunkId {
     fn from(hash: ChunkHash) -> ChunkId {
         let redundancy = Redundancy::DEFAULT;
         ChunkId { hash, redundancy }
+    }
+}
+
+impl fmt::Display for ChunkId {
+    /// Writes the hash, followed by the redundancy unless that is the default.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.redundancy == Redundancy::DEFAULT {
+            return write!(f, "{}", self.hash);
+        }
+        write!(f, "{} ({})", self.hash, self.redundancy)
     }
 }
 

@@ -21,6 +21,8 @@ impl FeatureLevel {
     pub const V0_23: Self = Self::new(0, 23);
     /// Snapshots, with state machine version 7.
     pub const V0_24: Self = Self::new(0, 24);
+    /// Replica counts, erasure coding and compression.
+    pub const V0_25: Self = Self::new(0, 25);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }

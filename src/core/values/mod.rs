@@ -6,6 +6,7 @@
 //! | `ids`, `time` | newtypes and timestamps |
 //! | `attrs`, `xattrs`, `extensions` | what files and directories have in common |
 //! | `file`, `extent`, `etag` | a file version, its content, and the conditions that name it |
+//! | `redundancy`, `fragment` | replica counts, erasure codes, and what a node stores of a chunk |
 //! | `policy` | the settings that a directory passes down |
 //! | `levels` | durability of writes and freshness of reads |
 //! | `feature_level` | what a node, a client or a cluster understands |
@@ -16,9 +17,11 @@ mod extensions;
 mod extent;
 mod feature_level;
 mod file;
+mod fragment;
 mod ids;
 mod levels;
 mod policy;
+mod redundancy;
 mod time;
 mod xattrs;
 
@@ -28,9 +31,10 @@ pub use extensions::{
     AccessTime, ChangedRanges, ErasedVersions, Extension, Extensions, Generation, MultipartUpload,
     S3Checksum,
 };
-pub use extent::{ChunkId, ChunkRange, Extent, PageRef, Redundancy};
+pub use extent::{ChunkId, ChunkRange, Extent, PageRef};
 pub use feature_level::FeatureLevel;
 pub use file::{Content, Device, FileInfo, Pages, Special};
+pub use fragment::{FragmentId, FragmentLayout};
 pub use ids::{
     BlobId, CaPin, ChunkHash, ClusterId, ClusterIncarnation, DirVersion, Epoch, FileId,
     FileVersion, Gid, GroupId, Inode, Keyspace, LeaseId, LogIndex, Mac, NodeId, OpSeq, PageId,
@@ -39,5 +43,6 @@ pub use ids::{
 };
 pub use levels::{Ack, ReadLevel, ShardIndex};
 pub use policy::{Chunking, Compression, OverwriteRule, Policy, Quota, Settings};
+pub use redundancy::Redundancy;
 pub use time::Timestamp;
 pub use xattrs::Xattrs;

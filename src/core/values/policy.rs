@@ -2,7 +2,7 @@
 //! nearest ancestor that sets it. The policy of `/` holds the cluster's defaults.
 
 use crate::limits;
-use crate::values::extent::Redundancy;
+use crate::values::redundancy::Redundancy;
 use serde::{Deserialize, Serialize};
 
 /// The fields that one directory sets; `None` inherits. See [`Settings`] for their meanings.
