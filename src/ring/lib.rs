@@ -8,6 +8,7 @@
 //! | `epoch` | [`Epoch`]: the stored members and weights of one epoch |
 //! | `topology` | the members' failure domains |
 //! | `walk`, `owners` | [`Ring`]: tokens, and the walk that finds a chunk's [`Owners`] |
+//! | `fragments` | the [`Placement`] of a chunk of any redundancy, and its [`FailuresSurvived`] |
 //! | `sweep`, `plan` | the owners of all ranges at once: [`Share`] and [`Movement`] |
 //! | `open` | [`OpenEpochs`]: open epochs, and the nodes that a reader tries |
 //!
@@ -36,6 +37,17 @@
 //! 3. No chunk ever moves between two unchanged nodes, unless the base changes.
 //!
 //! `Topology` defines how nodes without a zone or rack are treated.
+//!
+//! # Owners of erasure-coded fragments
+//! Fragments are not interchangeable, so each has its own walk, as in the `indep` mode of CRUSH:
+//! - The position of fragment i of a k+m code is the seahash of the chunk's hash (32 bytes), k, m
+//!   and i (one byte each), without the low 16 bits.
+//! - Fragments are placed in order. Of the nodes without a fragment, those are eligible that have
+//!   the fewest earlier fragments in their zone, then in their rack, then on their host. The walk
+//!   takes the first eligible node.
+//! - An owner that is down is replaced by the same rule, after all other owners are fixed.
+//!
+//! A join or removal can displace later fragments, so it also moves some between unchanged nodes.
 //!
 //! # Why there is no table of owners
 //! A table of 2^16 fixed partitions with owners computed once per epoch would be smaller. But each
@@ -100,6 +112,7 @@
 //!   factor of two in either direction.
 
 mod epoch;
+mod fragments;
 mod open;
 mod owners;
 mod plan;
@@ -111,6 +124,7 @@ mod walk;
 mod tests;
 
 pub use epoch::{Epoch, Member, TOKENS_PER_NODE, UNIT_BYTES, weight_of};
+pub use fragments::{FailuresSurvived, Placement, nodes_of};
 pub use open::OpenEpochs;
 pub use owners::Owners;
 pub use plan::{Movement, NodeMovement, Share, compute_movement};

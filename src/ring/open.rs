@@ -2,10 +2,11 @@
 //! of the root group, which opens and closes epochs. The crate documentation describes the
 //! protocol.
 
+use crate::fragments::Placement;
 use crate::walk::Ring;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::RING_EPOCHS_OPEN_MAX;
-use dfs_core::types::{self, ChunkHash, NodeId};
+use dfs_core::types::{self, ChunkId, NodeId};
 use std::sync::Arc;
 
 /// The open epochs, newest first.
@@ -62,38 +63,34 @@ impl OpenEpochs {
         self.rings.iter()
     }
 
-    /// Returns the nodes to try for a chunk, each once: the live owners in all open epochs, newest
-    /// epoch first; then the handoff nodes for owners that are `down`; then the owners that are
-    /// down, because failure detection can be wrong and they may have the only copy.
-    pub fn read_candidates(
-        &self,
-        hash: &ChunkHash,
-        copies: usize,
-        down: &dyn Fn(NodeId) -> bool,
-    ) -> impl Iterator<Item = NodeId> + use<> {
-        let mut candidates: Vec<NodeId> = Vec::with_capacity(copies);
-        let mut down_owners: Vec<NodeId> = Vec::new();
+    /// Returns where to look for a chunk's fragments, each pair once: the live owners in all open
+    /// epochs, newest epoch first; then the handoff nodes for owners that are `down`; then the
+    /// owners that are down, because failure detection can be wrong and they may have the only copy.
+    pub fn read_candidates(&self, chunk: ChunkId, down: &dyn Fn(NodeId) -> bool) -> Placement {
+        let mut candidates = Placement::new();
+        let mut down_owners = Placement::new();
         for ring in &self.rings {
-            for node in ring.owners(hash, copies).iter() {
-                let list = if down(*node) {
+            for (node, fragment) in ring.placement(chunk) {
+                let list = if down(node) {
                     &mut down_owners
                 } else {
                     &mut candidates
                 };
-                if !list.contains(node) {
-                    list.push(*node);
+                if !list.contains(&(node, fragment)) {
+                    list.push((node, fragment));
                 }
             }
         }
         if !down_owners.is_empty() {
             for ring in &self.rings {
-                for node in ring.owners_without(hash, copies, down).iter() {
-                    if !candidates.contains(node) {
-                        candidates.push(*node);
+                for pair in ring.placement_without(chunk, down) {
+                    if !candidates.contains(&pair) {
+                        candidates.push(pair);
                     }
                 }
             }
         }
-        candidates.into_iter().chain(down_owners)
+        candidates.extend(down_owners);
+        candidates
     }
 }

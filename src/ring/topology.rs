@@ -35,6 +35,8 @@ pub(crate) struct Topology {
     pub(crate) domains: [Vec<u16>; 4],
     /// For each level, the number of domains.
     pub(crate) counts: [usize; 4],
+    /// The number of racks in each zone, of hosts in each rack, and of nodes on each host.
+    pub(crate) children: [Vec<u16>; 3],
 }
 
 /// A failure domain, identified by its name.
@@ -78,13 +80,20 @@ impl Topology {
             tokens: Vec::new(),
             domains: Default::default(),
             counts: [0; 4],
+            children: Default::default(),
         };
         for (member, [zone, rack, host]) in members.clone().zip(number_domains(members)) {
             let node = topology.len();
             topology.nodes.push(member.node);
             topology.weights.push(member.weight);
             topology.tokens.push(epoch.tokens(member.weight));
-            for (level, index) in LEVELS.into_iter().zip([zone, rack, host, node]) {
+            let path = [zone, rack, host, node];
+            for (level, index) in LEVELS.into_iter().zip(path) {
+                if level != ZONES && index == topology.counts[level] {
+                    let children = &mut topology.children[level - 1];
+                    children.resize(topology.counts[level - 1], 0);
+                    children[path[level - 1]] += 1;
+                }
                 topology.counts[level] = topology.counts[level].max(index + 1);
                 let index = u16::try_from(index).expect("an epoch has at most 20,000 members");
                 topology.domains[level].push(index);

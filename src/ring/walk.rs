@@ -11,11 +11,11 @@ use std::cmp::min;
 
 /// Number of low bits of a token that hold the member index instead of the hash.
 pub(crate) const MEMBER_BITS: u32 = 16;
-const MEMBER_MASK: u64 = (1 << MEMBER_BITS) - 1;
+pub(crate) const MEMBER_MASK: u64 = (1 << MEMBER_BITS) - 1;
 
 /// Consecutive tokens without a pick after which a walk searches for eligible members directly. A
 /// walk for a domain with a tenth of the tokens reaches this once in 10^11 times.
-const MISSES_MAX: usize = 256;
+pub(crate) const MISSES_MAX: usize = 256;
 
 /// Cost of computing a token (measured at 12 ns), relative to reading one from memory.
 const TOKEN_COST: u64 = 4;
@@ -91,8 +91,30 @@ impl Ring {
     }
 
     /// Returns the index of the first token at or after a position; may be one past the end.
-    fn at_or_after(&self, position: u64) -> usize {
+    pub(crate) fn at_or_after(&self, position: u64) -> usize {
         self.tokens.partition_point(|token| *token < position)
+    }
+
+    /// Returns the index of the next token at or after `at` of one of these members, which are
+    /// sorted. Walks on if their tokens are frequent, and otherwise computes them directly. Takes
+    /// about √tokens steps at most on average.
+    pub(crate) fn next_token_of(&self, eligible: &[u16], at: usize) -> Option<usize> {
+        let count = |member: &u16| u64::from(self.topology.tokens[usize::from(*member)]);
+        let eligible_tokens: u64 = eligible.iter().map(count).sum();
+        let all = self.tokens.len();
+        if eligible_tokens == 0 {
+            return None;
+        }
+        if eligible_tokens.saturating_mul(eligible_tokens) > all as u64 / TOKEN_COST {
+            let mut circle = (at..all).chain(0..at);
+            return circle.find(|at| eligible.binary_search(&member_of(self.tokens[*at])).is_ok());
+        }
+        let from = self.tokens.get(at).or(self.tokens.first())?;
+        let theirs = eligible
+            .iter()
+            .flat_map(|member| tokens_of(&self.topology, *member));
+        let next = theirs.min_by_key(|token| token.wrapping_sub(*from))?;
+        Some(self.at_or_after(next))
     }
 }
 
@@ -187,28 +209,11 @@ impl TokenWalk<'_> {
     }
 
     /// Returns the next token at or after `at` of an eligible node, or `None` if there is none.
-    /// Walks on if eligible tokens are frequent, and otherwise computes them directly. Takes about
-    /// √tokens steps at most on average, plus one check per member.
     fn search(&self, level: usize, at: usize, picks: &Picks) -> Option<usize> {
         let ring = self.ring;
         let eligible: Vec<u16> = (0..ring.topology.len() as u16)
             .filter(|member| self.is_eligible(level, *member, picks))
             .collect();
-        let count = |member: &u16| u64::from(ring.topology.tokens[usize::from(*member)]);
-        let eligible_tokens: u64 = eligible.iter().map(count).sum();
-        let all = ring.tokens.len();
-        if eligible_tokens == 0 {
-            return None;
-        }
-        if eligible_tokens.saturating_mul(eligible_tokens) > all as u64 / TOKEN_COST {
-            let mut circle = (at..all).chain(0..at);
-            return circle.find(|at| eligible.binary_search(&member_of(ring.tokens[*at])).is_ok());
-        }
-        let from = ring.tokens.get(at).or(ring.tokens.first())?;
-        let theirs = eligible
-            .iter()
-            .flat_map(|member| tokens_of(&ring.topology, *member));
-        let next = theirs.min_by_key(|token| token.wrapping_sub(*from))?;
-        Some(ring.at_or_after(next))
+        ring.next_token_of(&eligible, at)
     }
 }

@@ -89,7 +89,7 @@ fn lookup_time_with_a_small_zone() {
     )];
     let open = OpenEpochs::new(rings).unwrap();
     let took = mean_time(10_000, |number| {
-        std::hint::black_box(open.read_candidates(&chunk(number), 3, &|_| false).count());
+        std::hint::black_box(open.read_candidates(chunk(number).into(), &|_| false).len());
     });
     println!("readers of one epoch: {took:.1?}");
 }

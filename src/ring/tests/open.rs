@@ -54,7 +54,7 @@ fn readers_try_live_owners_then_handoff_nodes_then_down_owners() {
     for number in 0..100 {
         let hash = chunk(number);
         let newest = open.newest().owners(&hash, 3);
-        let all: Vec<NodeId> = open.read_candidates(&hash, 3, &|_| false).collect();
+        let all: Vec<NodeId> = crate::nodes_of(&open.read_candidates(hash.into(), &|_| false));
         let distinct: BTreeSet<_> = all.iter().collect();
         assert_eq!(distinct.len(), all.len());
         assert_eq!(all[..3], newest[..]);
@@ -64,9 +64,8 @@ fn readers_try_live_owners_then_handoff_nodes_then_down_owners() {
         }
 
         let down = newest[0];
-        let readers: Vec<NodeId> = open
-            .read_candidates(&hash, 3, &|node| node == down)
-            .collect();
+        let readers: Vec<NodeId> =
+            crate::nodes_of(&open.read_candidates(hash.into(), &|node| node == down));
         assert_eq!(readers.last(), Some(&down));
         assert_eq!(readers[..2], newest[1..]);
         let with_handoff = rings[3].owners_without(&hash, 3, &|node| node == down);
