@@ -267,7 +267,8 @@ impl<'a> Admin<'a> {
 
 fn destination(request: &ClientRequest) -> Destination<'_> {
     match request {
-        ClientRequest::FsckPart { path, .. } | ClientRequest::Admin(AdminRequest::Locate(path)) => {
+        ClientRequest::FsckPart { path, .. }
+        | ClientRequest::Admin(AdminRequest::Locate(path) | AdminRequest::LocateFragments(path)) => {
             Destination::Path(path)
         }
         ClientRequest::Space(
@@ -308,6 +309,7 @@ fn is_admin_change(request: &AdminRequest) -> bool {
         AdminRequest::Nodes
         | AdminRequest::Ring
         | AdminRequest::Locate(_)
+        | AdminRequest::LocateFragments(_)
         | AdminRequest::Plan(_)
         | AdminRequest::Scrub { .. }
         | AdminRequest::Repair

@@ -4,6 +4,7 @@
 pub(crate) mod control;
 pub(crate) mod doctor;
 pub(crate) mod events;
+pub(crate) mod redundancy;
 pub mod space;
 pub(crate) mod status;
 
@@ -40,7 +41,7 @@ pub enum AdminRequest {
     },
     /// Returns the open epochs of the ring and each node's share.
     Ring,
-    /// Returns the owners of a file's chunks.
+    /// Returns the owners of a file's chunks. From 0.25 on, clients send `LocateFragments`.
     Locate(DfsPath),
     /// Estimates how much data would move if nodes with these weights joined.
     Plan(Vec<u32>),
@@ -100,6 +101,8 @@ pub enum AdminRequest {
     Events(events::EventQuery),
     /// A request about node names, the impact of a change, or the cluster's settings.
     Control(control::ControlRequest),
+    /// Returns the owners and holders of a file's replicas and fragments. From 0.25 on.
+    LocateFragments(DfsPath),
 }
 
 /// The kind of member that a join token admits.
@@ -168,6 +171,7 @@ pub enum AdminResponse {
     Diagnosis(Box<doctor::NodeFacts>),
     Events(events::EventPage),
     Control(control::ControlResponse),
+    LocatedFragments(Vec<redundancy::ChunkLocation>),
 }
 
 /// The responses of all cluster members to one request.

@@ -54,6 +54,10 @@ pub use admin::doctor::{DirectoryFacts, MachineFacts, NodeFacts, Reach};
 pub use admin::events::{
     ClusterEvent, EVENT_PAGE_MAX, EventPage, EventQuery, EventRecord, EventSeverity, Fact, FactKey,
 };
+pub use admin::redundancy::{
+    ChunkBytes, ChunkLocation, FragmentLocation, RedundancyUsage, StoredChunks, ToleratedFailures,
+    UsableSpace,
+};
 pub use admin::space;
 pub use admin::status::{
     CheckRole, ClusterStatus, DiskStatus, Health, HealthCheck, LOST_CHUNKS_MAX, LostFile,

@@ -105,9 +105,9 @@ pub struct Receiver {
 pub struct Risk {
     /// Groups without a majority of voters that are running and up to date.
     pub groups_without_quorum: Vec<GroupId>,
-    /// The share of chunks none of whose owners runs, in millionths, rounded up.
+    /// The share of chunks with too few running owners to be read, in millionths, rounded up.
     pub no_copy_ppm: u32,
-    /// The same for chunks with one running owner.
+    /// The same for chunks that need all of their running owners.
     pub one_copy_ppm: u32,
     /// A lower bound of the further node failures that the cluster tolerates.
     pub failures_tolerated: u32,

@@ -1,9 +1,12 @@
 //! The accounting of space: what `dfs df`, `dfs upload` and `dfs gc` ask a node, and what the node
 //! that counts asks the others. Append variants, never reorder: the position is the wire format.
 
+use crate::admin::redundancy::StoredChunks;
 use crate::change::op::UploadRef;
 use bytes::Bytes;
-use dfs_core::types::{ChunkHash, DfsPath, Extension, Extensions, GroupId, Timestamp, Uid};
+use dfs_core::types::{
+    ChunkHash, ChunkId, DfsPath, Extension, Extensions, GroupId, Redundancy, Timestamp, Uid,
+};
 use serde::{Deserialize, Serialize};
 
 /// A client's request about space.
@@ -54,9 +57,9 @@ pub enum SpaceResponse {
 /// The space of the cluster. `None` is unknown, or not asked for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpaceReport {
-    /// The copies that are stored of each chunk.
+    /// The copies that are stored of a chunk with the default redundancy.
     pub copies: u32,
-    /// In bytes of content.
+    /// In bytes of content with the default redundancy.
     pub usable: Option<Size>,
     /// The sum over the file systems that hold the chunks.
     pub raw: Option<Size>,
@@ -191,6 +194,8 @@ pub enum SpaceQuery {
         cursor: WalkCursor,
         sampling: Sampling,
     },
+    /// Returns what the receiver stores of each redundancy. Sent from feature level 0.25 on.
+    Stored,
 }
 
 /// The response to a [`SpaceQuery`].
@@ -216,6 +221,7 @@ pub enum SpaceAnswer {
         is_counting: bool,
         extensions: Extensions,
     },
+    Stored(StoredChunks),
 }
 
 /// What keeps content stored. Content with several holders counts for the first in this order.
@@ -249,19 +255,49 @@ impl Sampling {
     }
 }
 
-/// A chunk in a count.
+/// A chunk in a count. It is encoded as two numbers: the key, and the length with the redundancy in
+/// bits 32 to 47. Those bits are zero for the default, which nodes before 0.25 can thus decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct SampledChunk {
     /// The first 8 bytes of its hash, big-endian.
     pub key: u64,
+    /// The length of the entire chunk, also if a node has only a fragment.
     pub len: u32,
+    pub redundancy: Redundancy,
 }
 
 impl SampledChunk {
-    pub fn new(hash: &ChunkHash, len: u32) -> SampledChunk {
-        let [a, b, c, d, e, f, g, h, ..] = hash.0;
+    pub fn new(chunk: ChunkId, len: u32) -> SampledChunk {
+        let [a, b, c, d, e, f, g, h, ..] = chunk.hash.0;
         let key = u64::from_be_bytes([a, b, c, d, e, f, g, h]);
-        SampledChunk { key, len }
+        SampledChunk {
+            key,
+            len,
+            redundancy: chunk.redundancy,
+        }
+    }
+}
+
+impl From<SampledChunk> for (u64, u64) {
+    fn from(chunk: SampledChunk) -> (u64, u64) {
+        let Redundancy { data, parity } = chunk.redundancy;
+        let redundancy = (u64::from(data) << 40) | (u64::from(parity) << 32);
+        (chunk.key, redundancy | u64::from(chunk.len))
+    }
+}
+
+impl From<(u64, u64)> for SampledChunk {
+    fn from(encoded: (u64, u64)) -> SampledChunk {
+        let (key, packed) = encoded;
+        SampledChunk {
+            key,
+            len: packed as u32,
+            redundancy: Redundancy {
+                data: (packed >> 40) as u8,
+                parity: (packed >> 32) as u8,
+            },
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use crate::accounts::{
 use crate::admin::control::{self, ControlRequest, ControlResponse, NodeChange, SettingsInfo};
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
+use crate::admin::redundancy::ChunkLocation;
 use crate::admin::{
     AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo,
     RepairInfo, RingInfo, ScrubInfo, TokenInfo, TokenRole, UserInfo,
@@ -35,6 +36,7 @@ calls! {
 
     Ring -> RingInfo { Ring(ring) => ring }
     Locate(path: DfsPath) -> Vec<LocatedChunk> { Located(chunks) => chunks }
+    LocateFragments(path: DfsPath) -> Vec<ChunkLocation> { LocatedFragments(chunks) => chunks }
     Plan(weights: Vec<u32>) -> PlanInfo { Plan(plan) => plan }
     Scrub { now: bool } -> MemberResponses<ScrubInfo> { Scrub(nodes) => nodes }
     Repair -> MemberResponses<RepairInfo> { Repair(nodes) => nodes }

@@ -2,6 +2,7 @@
 //! and the heartbeat that every node sends to the root group's leader once a second.
 
 use crate::admin::RepairInfo;
+use crate::admin::redundancy::StoredChunks;
 use dfs_core::types::{
     ClusterIncarnation, Epoch, Extension, Extensions, GroupId, LogIndex, NodeId, ReplicaId,
     ShardTime, WallTime,
@@ -172,6 +173,12 @@ pub struct ChunkSpace {
 }
 
 impl NodeHeartbeat {
+    /// Returns what the node stores of each redundancy.
+    pub fn stored_chunks(&self) -> StoredChunks {
+        let stored = self.extensions.get();
+        stored.unwrap_or_else(|| StoredChunks::only_default(self.chunks, self.chunk_bytes))
+    }
+
     /// Returns the total and the available bytes of the file systems that hold the node's chunks.
     pub fn space_for_chunks(&self) -> (u64, u64) {
         match self.chunk_space {

@@ -248,7 +248,7 @@ impl SpaceWalkStep<'_> {
                     Extent::Hole(_) => {}
                     Extent::Inline(data) => self.page.inline[*holder as usize] += data.len() as u64,
                     Extent::Chunk(range) => {
-                        let chunk = SampledChunk::new(&range.chunk.hash, range.chunk_len);
+                        let chunk = SampledChunk::new(range.chunk, range.chunk_len);
                         if self.sampling.selects(chunk) {
                             self.page.extents.push((chunk, *holder, range.len));
                         }

@@ -361,7 +361,7 @@ fn administration(request: &AdminRequest) -> Action {
         R::Users | R::RateLimits => named("user ls"),
         R::Tokens => named("token ls"),
         R::Ring => named("ring show"),
-        R::Locate(path) => named("ring locate").at(path),
+        R::Locate(path) | R::LocateFragments(path) => named("ring locate").at(path),
         R::Plan(_) => named("ring plan"),
         R::Repair => named("repair"),
     }
