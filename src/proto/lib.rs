@@ -82,6 +82,7 @@ pub use change::op::{
     AttrChanges, Body, Completion, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
     Mutation, Op, PosixOptions, Removal, Target, UploadRef, Write, XattrChange,
 };
+pub use change::policy::AllowLowerTolerance;
 pub use change::reply::{
     Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_deferred, is_rejected,
     redirect_deferred, was_redirected,

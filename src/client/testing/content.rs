@@ -151,7 +151,9 @@ impl State {
             Op::Posix { op, .. } => return self.store_embedded(op),
             Op::Stage { extents, .. } => vec![extents],
             Op::Write(write) => match &mut write.body {
-                Body::Replace { data, .. } | Body::Object { data, .. } => vec![&mut data.extents],
+                Body::Replace { data, .. }
+                | Body::Object { data, .. }
+                | Body::Rewrite { data, .. } => vec![&mut data.extents],
                 Body::Edit(edits) => {
                     Vec::from_iter(edits.iter_mut().filter_map(|edit| match edit {
                         Edit::Write { data, .. } | Edit::Append(data) => Some(&mut data.extents),

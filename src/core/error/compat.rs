@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 use std::cell::Cell;
 
 /// The last variants of `Reason` and `Invalid` that each level can decode.
-const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 4] = [
+const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 5] = [
     (FeatureLevel::OLDEST, Reason::StalePath, Invalid::Part),
     (
         FeatureLevel::V0_22,
@@ -23,6 +23,11 @@ const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 4] = [
     (
         FeatureLevel::V0_24,
         Reason::InvalidSchedule,
+        Invalid::Snapshot,
+    ),
+    (
+        FeatureLevel::V0_25,
+        Reason::OnlyOwnerRewrites,
         Invalid::Snapshot,
     ),
 ];
@@ -87,11 +92,19 @@ pub(super) fn optional_reason<S: Serializer>(
     shown.serialize(to)
 }
 
-/// Returns whether a reason must be hidden now, and notes that.
+/// Returns whether a value that needs `level` must be serialized in an older form now.
+pub fn is_receiver_before(level: FeatureLevel) -> bool {
+    hide_if(|receiver| receiver < level)
+}
+
+/// Returns whether a reason must be hidden now.
 fn hide(reason: Reason) -> bool {
-    let is_hidden = RECEIVER
-        .get()
-        .is_some_and(|level| !can_decode(level, reason));
+    hide_if(|receiver| !can_decode(receiver, reason))
+}
+
+/// Returns whether the receiver is too old for a value, and notes that.
+fn hide_if(is_too_old: impl FnOnce(FeatureLevel) -> bool) -> bool {
+    let is_hidden = RECEIVER.get().is_some_and(is_too_old);
     if is_hidden {
         HAS_HIDDEN.set(true);
     }

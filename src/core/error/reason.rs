@@ -309,6 +309,10 @@ pub enum Reason {
         max: u64,
     },
     InvalidSchedule,
+
+    // --- since 0.25 ---
+    OnlyAdminSetsRedundancy,
+    OnlyOwnerRewrites,
 }
 
 /// How a request is malformed.
@@ -415,6 +419,8 @@ impl Reason {
             | R::OnlyAdminCreatesDevices
             | R::OnlyAdminSetsPrivilegedXattrs
             | R::OnlyOwnerSetsPolicy
+            | R::OnlyAdminSetsRedundancy
+            | R::OnlyOwnerRewrites
             | R::OnlyOwnerSetsSetId
             | R::NoSearchPermission { .. }
             | R::NoReadPermission

@@ -151,6 +151,12 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::OnlyAdminSetsPrivilegedXattrs => {
             "only an administrator may change `security.*` and `trusted.*` attributes"
         }
+        R::OnlyAdminSetsRedundancy => {
+            "only an administrator may set or reset the redundancy of a directory"
+        }
+        R::OnlyOwnerRewrites => {
+            "only an administrator may rewrite a set-id file, or a file of another user"
+        }
         R::OnlyOwnerSetsPolicy => {
             "only its owner or an administrator may change the policy of a directory"
         }

@@ -2,9 +2,10 @@
 
 use crate::values::attrs::{Attrs, Kind};
 use crate::values::etag::ETag;
-use crate::values::extensions::Generation;
+use crate::values::extensions::{Extension, Generation};
 use crate::values::extent::PageRef;
 use crate::values::ids::{BlobId, ChunkHash, ClusterIncarnation, FileVersion, Uid};
+use crate::values::policy::Compression;
 use crate::values::time::Timestamp;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,18 @@ impl FileInfo {
         })
     }
 
+    /// Returns what is known about the rewrite that made this version, if one did.
+    pub fn rewrite(&self) -> Option<RewriteInfo> {
+        self.attrs.extensions.get()
+    }
+
+    /// Returns the ETag of the version that wrote this content. It differs from the version's own
+    /// only after rewrites by administrators: other users are not trusted to keep the bytes.
+    pub fn content_etag(&self) -> ETag {
+        let trusted = self.rewrite().filter(|rewrite| rewrite.by_admin);
+        trusted.map_or(self.etag(), |rewrite| rewrite.original)
+    }
+
     /// Returns the type of the file; never [`Kind::Dir`].
     pub fn kind(&self) -> Kind {
         match &self.content {
@@ -87,6 +100,21 @@ impl FileInfo {
     pub fn hole_bytes(&self) -> u64 {
         self.content.pages().map_or(0, Pages::hole_bytes)
     }
+}
+
+/// Marks a version that stores the bytes of its predecessor in other chunks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RewriteInfo {
+    /// The last version that was not a rewrite.
+    pub original: ETag,
+    /// Administrators have made all rewrites since.
+    pub by_admin: bool,
+    /// The compression with which all chunks are known to have been written.
+    pub compression: Compression,
+}
+
+impl Extension for RewriteInfo {
+    const TAG: u16 = 5;
 }
 
 /// What a file version holds.

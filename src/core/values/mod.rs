@@ -33,7 +33,7 @@ pub use extensions::{
 };
 pub use extent::{ChunkId, ChunkRange, Extent, PageRef};
 pub use feature_level::FeatureLevel;
-pub use file::{Content, Device, FileInfo, Pages, Special};
+pub use file::{Content, Device, FileInfo, Pages, RewriteInfo, Special};
 pub use fragment::{FragmentId, FragmentLayout};
 pub use ids::{
     BlobId, CaPin, ChunkHash, ClusterId, ClusterIncarnation, DirVersion, Epoch, FileId,

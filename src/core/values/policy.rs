@@ -16,8 +16,9 @@ pub struct Policy {
     pub inline_bytes: Option<u64>,
     pub upload_ttl_ms: Option<u64>,
     pub overwrite: Option<OverwriteRule>,
-    /// This build stores the next three fields, but rejects a request that sets them.
+    /// Only an administrator may change it.
     pub redundancy: Option<Redundancy>,
+    /// This build stores it, but rejects a request that sets it.
     pub chunking: Option<Chunking>,
     pub compression: Option<Compression>,
 }
@@ -47,7 +48,19 @@ impl Policy {
             && (limits::CHUNK_BYTES_MIN..=limits::CHUNK_BYTES_MAX).contains(&settings.chunk_bytes)
             && settings.inline_bytes <= limits::INLINE_BYTES_MAX
             && settings.upload_ttl_ms > 0
-            && (self.redundancy, self.chunking, self.compression) == (None, None, None)
+            && settings.redundancy.is_valid()
+            && self.chunking.is_none()
+    }
+
+    /// Returns whether it sets the redundancy or the compression, which needs dfs 0.25.
+    pub fn sets_storage(&self) -> bool {
+        self.redundancy.is_some() || self.compression.is_some()
+    }
+
+    /// Returns the policy in effect below directories with these policies, which start at `/`.
+    pub fn inherited(policies: impl IntoIterator<Item = Policy>) -> Policy {
+        let inherit = |above: Policy, own: Policy| own.or(&above);
+        policies.into_iter().fold(Policy::default(), inherit)
     }
 
     /// Returns the settings that result if no ancestor sets the remaining fields.
@@ -61,6 +74,8 @@ impl Policy {
             inline_bytes: self.inline_bytes.unwrap_or(limits::INLINE_BYTES_DEFAULT),
             upload_ttl_ms: self.upload_ttl_ms.unwrap_or(limits::UPLOAD_TTL_MS_DEFAULT),
             overwrite: self.overwrite.unwrap_or_default(),
+            redundancy: self.redundancy.unwrap_or_default(),
+            compression: self.compression.unwrap_or_default(),
         }
     }
 }
@@ -84,6 +99,9 @@ pub struct Settings {
     /// How long an idle upload keeps its reservation.
     pub upload_ttl_ms: u64,
     pub overwrite: OverwriteRule,
+    /// The redundancy of new content. See [`Redundancy::for_chunk`] for small chunks.
+    pub redundancy: Redundancy,
+    pub compression: Compression,
 }
 
 impl Default for Settings {
@@ -110,8 +128,9 @@ pub enum Chunking {
 }
 
 /// How nodes compress new chunks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Compression {
+    #[default]
     Off,
     Zstd,
 }

@@ -143,7 +143,9 @@ impl Cutter<'_> {
     fn cut_write(&mut self, write: &mut Write) -> Result<()> {
         let settings = self.settings_of(&write.target)?;
         let size = match &write.body {
-            Body::Replace { data, .. } | Body::Object { data, .. } => size_of_data(data),
+            Body::Replace { data, .. } | Body::Object { data, .. } | Body::Rewrite { data, .. } => {
+                size_of_data(data)
+            }
             Body::Edit(edits) => edits.iter().fold(self.size_of(&write.target)?, size_after),
             Body::Special(_) => 0,
         };
@@ -166,6 +168,7 @@ impl Cutter<'_> {
                     }
                 }
             }
+            Body::Rewrite { data, .. } => self.cut(&mut data.extents, &settings),
             Body::Special(_) => {}
         }
         Ok(())

@@ -6,5 +6,6 @@ pub(crate) mod lookup;
 pub(crate) mod multipart;
 pub(crate) mod object;
 pub(crate) mod op;
+pub(crate) mod policy;
 pub(crate) mod reply;
 pub(crate) mod snapshot;

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
 use dfs_core::types::{
-    ChunkHash, ChunkRange, DfsPath, Extensions, Extent, Gid, Inode, MODE_BITS, Name, OpSeq, Policy,
-    Precondition, Replacement, S3Checksum, SessionId, SessionSlot, ShardTime, Special, Timestamp,
-    Uid, UploadId, Xattrs,
+    ChunkHash, ChunkRange, Compression, DfsPath, Extensions, Extent, Gid, Inode, MODE_BITS, Name,
+    OpSeq, Policy, Precondition, Replacement, S3Checksum, SessionId, SessionSlot, ShardTime,
+    Special, Timestamp, Uid, UploadId, Xattrs,
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -340,13 +340,22 @@ pub enum Body {
         /// The S3 ETag. It is the writer's claim; the shard does not verify it.
         checksum: S3Checksum,
     },
+    /// The same bytes in other chunks, for `dfs policy apply`. The new version keeps all attributes
+    /// and erases the one that `Precondition::Matches` names. Needs state machine version 8.
+    Rewrite {
+        data: Data,
+        /// The compression with which the writer knows all chunks to be written.
+        compression: Compression,
+    },
 }
 
 impl Body {
     /// Returns all data that the body writes.
     pub fn data(&self) -> Vec<&Data> {
         match self {
-            Body::Replace { data, .. } | Body::Object { data, .. } => vec![data],
+            Body::Replace { data, .. } | Body::Object { data, .. } | Body::Rewrite { data, .. } => {
+                vec![data]
+            }
             Body::Edit(edits) => {
                 let data = edits.iter().filter_map(|edit| match edit {
                     Edit::Write { data, .. } | Edit::Append(data) => Some(data),

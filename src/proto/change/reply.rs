@@ -5,10 +5,10 @@ use crate::change::op::Op;
 use crate::change::snapshot::SnapshotAttrs;
 use dfs_core::error::{Error, Reason, compat};
 use dfs_core::types::{
-    Attrs, ClusterIncarnation, DfsPath, ETag, FileId, FileVersion, Generation, Gid, GroupId, Inode,
-    Revision, Timestamp, Uid,
+    Attrs, ClusterIncarnation, Compression, DfsPath, ETag, FeatureLevel, FileId, FileVersion,
+    Generation, Gid, GroupId, Inode, Redundancy, Revision, Timestamp, Uid,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// The result of one operation.
 pub type OpResult = Result<OpOutput, Rejection>;
@@ -19,6 +19,7 @@ pub struct OpOutput {
     /// The file that was created, changed or removed, at its resulting version. For a directory,
     /// only `id` is set; for an operation on an upload or a free name, nothing is.
     pub etag: ETag,
+    #[serde(serialize_with = "compatible_effect")]
     pub effect: Effect,
 }
 
@@ -73,6 +74,43 @@ pub enum Effect {
     ChangedAt(Timestamp),
     /// The snapshot that was created or removed.
     Snapshot(SnapshotAttrs),
+    /// `Reserved` in a directory whose redundancy or compression is not the default. A client before
+    /// 0.25 gets `Reserved` instead, and so writes three uncompressed replicas.
+    ReservedWith {
+        dir: Inode,
+        origin: Origin,
+        chunk_bytes: u64,
+        redundancy: Redundancy,
+        compression: Compression,
+    },
+}
+
+impl Effect {
+    /// Converts `ReservedWith` to `Reserved`. Returns any other effect as it is.
+    pub fn without_storage(self) -> Effect {
+        match self {
+            Effect::ReservedWith {
+                dir,
+                origin,
+                chunk_bytes,
+                ..
+            } => Effect::Reserved {
+                dir,
+                origin,
+                chunk_bytes,
+            },
+            other => other,
+        }
+    }
+}
+
+fn compatible_effect<S: Serializer>(effect: &Effect, to: S) -> Result<S::Ok, S::Error> {
+    if matches!(effect, Effect::ReservedWith { .. })
+        && compat::is_receiver_before(FeatureLevel::V0_25)
+    {
+        return effect.without_storage().serialize(to);
+    }
+    effect.serialize(to)
 }
 
 /// The attributes that a change can affect. The ctime of a new entry is also its time of creation,

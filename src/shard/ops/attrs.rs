@@ -45,7 +45,7 @@ pub(crate) fn set_policy(
     set: &Policy,
     reset: bool,
 ) -> StepResult<OpOutput> {
-    if !set.is_valid() {
+    if !set.is_valid() || set.sets_storage() && !batch.header().has_redundancies() {
         return reject(Reason::Invalid(Invalid::Policy));
     }
     let (location, found) = find_subject(batch, caller, path, Precondition::Any)?;
@@ -58,7 +58,12 @@ pub(crate) fn set_policy(
     if !caller.user.owns(&record.attrs) {
         return reject(Reason::OnlyOwnerSetsPolicy);
     }
-    record.policy = if reset { *set } else { set.or(&record.policy) };
+    let policy = if reset { *set } else { set.or(&record.policy) };
+    // A redundancy restricts which nodes may stop or leave, so it concerns the whole cluster.
+    if policy.redundancy != record.policy.redundancy && !caller.user.admin {
+        return reject(Reason::OnlyAdminSetsRedundancy);
+    }
+    record.policy = policy;
     let is_changed = change_dir(batch, caller, location, inode, record)?;
     Ok(found.entry.output(effect(is_changed)))
 }

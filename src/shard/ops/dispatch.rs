@@ -2,14 +2,14 @@
 //! rejected.
 
 use crate::ops::{
-    attrs, check, dirs, leases, multipart, objects, posix, remove, rename, uploads, write,
+    attrs, check, dirs, leases, multipart, objects, posix, remove, rename, rewrite, uploads, write,
 };
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_attached;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Invalid, Reason, Result};
-use dfs_proto::{Op, OpOutput, OpResult};
+use dfs_proto::{Body, Op, OpOutput, OpResult};
 
 /// Runs one operation within this shard.
 pub(crate) fn run_op(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> Result<OpResult> {
@@ -24,7 +24,12 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             parents,
             attrs,
         } => dirs::mkdir(batch, caller, path, *parents, attrs),
-        Op::Write(op) => write::write(batch, caller, op),
+        Op::Write(op) => match &op.body {
+            Body::Rewrite { data, compression } => {
+                rewrite::rewrite(batch, caller, op, data, *compression)
+            }
+            _ => write::write(batch, caller, op),
+        },
         Op::Reserve {
             path,
             upload,

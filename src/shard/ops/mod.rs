@@ -4,6 +4,7 @@
 //! - `access`: the permission checks that the others call.
 //! - `dirs`: creates directories.
 //! - `write`: creates files and their versions.
+//! - `rewrite`: replaces the chunks of a file, and keeps everything else.
 //! - `uploads`: reserves, stages and aborts uploads.
 //! - `multipart`: uploads in numbered parts, as in S3.
 //! - `objects`: keys and buckets, with their implicit directories.
@@ -32,6 +33,7 @@ pub(crate) mod pins;
 pub(crate) mod posix;
 pub(crate) mod remove;
 pub(crate) mod rename;
+pub(crate) mod rewrite;
 pub(crate) mod snapshots;
 pub(crate) mod uploads;
 pub(crate) mod write;

@@ -18,7 +18,8 @@ use crate::state::{checksum, pages, released};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    DfsPath, ETag, Extensions, Extent, Inode, Kind, OverwriteRule, Precondition, UploadId,
+    Compression, DfsPath, ETag, Extensions, Extent, Inode, Kind, OverwriteRule, Precondition,
+    Redundancy, UploadId,
 };
 use dfs_proto::{Effect, OpOutput, Origin, Staged, UploadRef};
 
@@ -66,14 +67,20 @@ pub(crate) fn reserve_at(
     let old = stored.as_ref().map(|stored| &stored.raw);
     set_row(batch, key, old, Some(&row), None)?;
     let header = batch.header();
-    Ok(output(Effect::Reserved {
+    let effect = Effect::ReservedWith {
         dir: location.parent,
         origin: Origin {
             shard: header.group,
             revision: header.revision,
         },
         chunk_bytes: settings.chunk_bytes,
-    }))
+        redundancy: settings.redundancy,
+        compression: settings.compression,
+    };
+    if settings.redundancy == Redundancy::DEFAULT && settings.compression == Compression::Off {
+        return Ok(output(effect.without_storage()));
+    }
+    Ok(output(effect))
 }
 
 /// Applies `Op::Stage`.

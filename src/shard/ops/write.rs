@@ -66,11 +66,11 @@ pub(crate) fn write(
     }
     let kind = match &write.body {
         Body::Special(special) => special.kind(),
-        Body::Replace { .. } | Body::Object { .. } | Body::Edit(_) => Kind::File,
+        _ => Kind::File,
     };
     let keeps_generation = match &write.body {
         Body::Replace { .. } => caller.posix.is_some_and(|options| options.keeps_generation),
-        Body::Edit(_) => true,
+        Body::Edit(_) | Body::Rewrite { .. } => true,
         Body::Special(_) | Body::Object { .. } => false,
     };
     let mut object = None;
@@ -233,6 +233,8 @@ impl Writer<'_> {
                 let draft = self.data(batch, records, data)?;
                 whole_content(batch, draft, *hash)
             }
+            // `dispatch` passes it to `rewrite`.
+            Body::Rewrite { .. } => reject(Reason::Invalid(Invalid::Payload)),
             Body::Edit(edits) => Ok(NewContent::Regular {
                 draft: self.edit(batch, records, edits)?,
                 packing: Packing::Amortized,
@@ -479,7 +481,7 @@ fn is_equal(batch: &mut WriteBatch<'_>, current: &FileInfo, new: &NewContent) ->
     }
 }
 
-fn output(file: &FileInfo, new_version: bool) -> OpOutput {
+pub(super) fn output(file: &FileInfo, new_version: bool) -> OpOutput {
     OpOutput {
         etag: file.etag(),
         effect: Effect::Written {

@@ -9,6 +9,8 @@ const STATE_MACHINE_VERSION_MIN: u32 = 5;
 const ISOLATION_VERSION: u32 = 6;
 /// The first version that has directory snapshots.
 const SNAPSHOTS_VERSION: u32 = 7;
+/// The first version whose policies set a redundancy or a compression.
+const REDUNDANCIES_VERSION: u32 = 8;
 
 impl Header {
     /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
@@ -20,6 +22,12 @@ impl Header {
     /// Returns whether the shard applies the rules of dfs 0.24, which add directory snapshots.
     pub fn has_snapshots(&self) -> bool {
         self.state_machine >= SNAPSHOTS_VERSION
+    }
+
+    /// Returns whether the shard applies the rules of dfs 0.25, whose policies set the redundancy
+    /// and the compression.
+    pub fn has_redundancies(&self) -> bool {
+        self.state_machine >= REDUNDANCIES_VERSION
     }
 
     /// Checks that this build has the rules of the shard's version. A replica that applied an entry

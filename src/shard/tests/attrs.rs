@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::limits::{CHUNK_BYTES_MAX, INLINE_BYTES_MAX, VERSIONS_MAX, XATTRS_BYTES_MAX};
 use dfs_core::types::{
-    AccessTime, Compression, Gid, GroupId, Inode, Kind, Name, Policy, Precondition, RecursiveStats,
+    AccessTime, Gid, GroupId, Inode, Kind, Name, Policy, Precondition, RecursiveStats, Redundancy,
     Replacement, Timestamp, Uid, Xattrs,
 };
 use dfs_proto::{AttrChanges, Effect, ModeChange, Op, Removal, XattrChange};
@@ -289,7 +289,7 @@ fn policy_is_validated() {
         policy(|it| it.chunk_bytes = Some(CHUNK_BYTES_MAX + 1)),
         policy(|it| it.inline_bytes = Some(INLINE_BYTES_MAX + 1)),
         policy(|it| it.upload_ttl_ms = Some(0)),
-        policy(|it| it.compression = Some(Compression::Zstd)),
+        policy(|it| it.redundancy = Some(Redundancy { data: 1, parity: 2 })),
     ] {
         shard.rejected_with(set_policy("/d", bad), Reason::Invalid(Invalid::Policy));
     }

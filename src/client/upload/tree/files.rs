@@ -135,7 +135,9 @@ impl TreeWriter<'_> {
 fn kind_of(write: &PendingWrite) -> Kind {
     match &write.body {
         Body::Special(special) => special.kind(),
-        Body::Replace { .. } | Body::Object { .. } | Body::Edit(_) => Kind::File,
+        Body::Replace { .. } | Body::Object { .. } | Body::Rewrite { .. } | Body::Edit(_) => {
+            Kind::File
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use dfs_core::error::{Invalid, Reason};
 use dfs_core::limits::{
     EMBEDDED_BYTES_MAX, FILE_BYTES_MAX, INDEX_PAGES_MAX, INLINE_BYTES_MAX, PAGE_EXTENTS_MAX,
 };
-use dfs_core::types::{ChunkHash, Extent, PageId, PageRef, Redundancy, Uid};
+use dfs_core::types::{ChunkHash, Extent, PageId, PageRef, Uid};
 
 /// Pages of each side that [`Draft::equals`] reads at most: half a TiB in chunks of 16 MiB.
 const COMPARED_PAGES_MAX: usize = 128;
@@ -81,7 +81,7 @@ impl Draft {
             let is_valid = match extent {
                 Extent::Hole(bytes) => *bytes > 0,
                 Extent::Chunk(range) => {
-                    range.is_valid() && range.chunk.redundancy == Redundancy::DEFAULT
+                    range.is_valid() && range.chunk.redundancy.is_valid_for(range.chunk_len)
                 }
                 Extent::Inline(data) => {
                     embedded += extent.bytes();

@@ -5,8 +5,8 @@ use super::{golden_by_version, golden_variants, leases, posix, snapshot_ops};
 use crate::testing::path;
 use dfs_core::error::{Invalid, Reason, WatchEnd};
 use dfs_core::types::{
-    ChunkHash, FileId, FileVersion, Gid, GroupId, Inode, Kind, OpSeq, Precondition, Replacement,
-    Revision, Special, Uid, UploadId,
+    ChunkHash, Compression, FileId, FileVersion, Gid, GroupId, Inode, Kind, OpSeq, Precondition,
+    Redundancy, Replacement, Revision, Special, Uid, UploadId,
 };
 use dfs_proto::{
     AttrChanges, Body, Data, Edit, Effect, EntryRef, ModeChange, Op, OpOutput, OpResult, Origin,
@@ -173,8 +173,12 @@ fn argument_encoding_is_stable() {
             hash: None,
             checksum: S3_CHECKSUM,
         },
+        Body::Rewrite {
+            data: Data::default(),
+            compression: Compression::Zstd,
+        },
     ];
-    golden_by_version("bodies", [3, 3, 3, 3, 3, 3], bodies);
+    golden_by_version("bodies", [3, 3, 3, 3, 3, 3, 4], bodies);
 }
 
 #[test]
@@ -205,8 +209,15 @@ fn result_encoding_is_stable() {
         posix::attrs(),
         Effect::ChangedAt(time(1)),
         snapshot_ops::effect(),
+        Effect::ReservedWith {
+            dir: Inode(3),
+            origin,
+            chunk_bytes: 6,
+            redundancy: Redundancy { data: 4, parity: 2 },
+            compression: Compression::Zstd,
+        },
     ];
-    golden_by_version("effects", [5, 6, 6, 8, 8, 8], effects);
+    golden_by_version("effects", [5, 6, 6, 8, 8, 8, 9], effects);
     let results: Vec<OpResult> = vec![
         Ok(OpOutput {
             etag: ETAG,
@@ -260,12 +271,13 @@ fn reason_encoding_is_stable() {
     let sixth = [&fourth[..], &added].concat();
     // This one has a file but no state machine version, so later files are numbered one too high.
     let unstored = [&sixth[..], &[Reason::UnknownRequest]].concat();
-    let counts = [&first, &second, &third, &fourth, &fourth, &sixth, &unstored].map(Vec::len);
-    golden_by_version(
-        "reasons",
-        counts,
-        [unstored, snapshot_ops::reasons()].concat(),
-    );
+    let seventh = [unstored.clone(), snapshot_ops::reasons()].concat();
+    let eighth = vec![Reason::OnlyAdminSetsRedundancy, Reason::OnlyOwnerRewrites];
+    let counts = [
+        &first, &second, &third, &fourth, &fourth, &sixth, &unstored, &seventh,
+    ]
+    .map(Vec::len);
+    golden_by_version("reasons", counts, [seventh, eighth].concat());
 }
 
 fn reasons_of_version_2() -> Vec<Reason> {

@@ -247,6 +247,7 @@ impl Model {
             (Body::Replace { data, .. } | Body::Object { data, .. }, _) => {
                 Version::Regular(bytes_of(&data.extents))
             }
+            (Body::Rewrite { .. }, _) => unreachable!("no step rewrites a file"),
             (Body::Edit(_), Some(Version::Special(_))) => return Err(Code::Conflict),
             (Body::Edit(edits), Some(Version::Regular(bytes))) => edited(bytes.clone(), edits)?,
             (Body::Edit(edits), None) => edited(Vec::new(), edits)?,

@@ -1,0 +1,148 @@
+//! Pure: applies `Body::Rewrite`, which replaces the chunks of a file and keeps everything else.
+//!
+//! The shard cannot verify that the bytes are the same. So a rewrite needs the rights with which the
+//! caller could purge the file and create it again.
+
+use crate::ops::{access, write};
+use crate::schema::records::{Entry, LoggedChange, OldVersion};
+use crate::schema::reject::{StepResult, reject};
+use crate::state::caller::Caller;
+use crate::state::draft::{ContentWriter, Packing};
+use crate::state::leases::ranges;
+use crate::state::resolve::{self, EntryLocation};
+use crate::state::write_batch::WriteBatch;
+use crate::state::{changelog, entries, versions};
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::{
+    Compression, Content, FileInfo, Kind, Pages, Precondition, RewriteInfo, SET_ID_BITS,
+};
+use dfs_proto::{AttrChanges, Data, OpOutput, Target, Write};
+
+/// Applies the write `op`, whose body has `data` and `compression`.
+pub(crate) fn rewrite(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &Write,
+    data: &Data,
+    compression: Compression,
+) -> StepResult<OpOutput> {
+    if !matches!(op.precondition, Precondition::Matches(_)) || op.attrs != AttrChanges::default() {
+        return reject(Reason::Invalid(Invalid::Precondition));
+    }
+    let location = match &op.target {
+        Target::Path(path) => access::target(batch, caller, path)?,
+        Target::Entry(entry) => access::target_entry(batch, caller, entry)?,
+    };
+    let found = resolve::find(batch, location.parent, &location.name)?;
+    let found = access::existing(caller, op.precondition, found)?;
+    let Entry::File {
+        inode,
+        old_versions,
+        file: current,
+    } = &found.entry
+    else {
+        return reject(Reason::IsDir);
+    };
+    if caller.checked {
+        authorize(batch, caller, &location, &found.entry, current)?;
+    }
+    let content = store_content(batch, caller, &location, current, data)?;
+    let mut file = next_version(caller, current, content, compression);
+    file.incarnation = batch.header().incarnation;
+
+    // The replaced version is erased before retention could count it, so no older one is dropped.
+    let mut replaced = OldVersion {
+        file: current.clone(),
+        superseded: batch.header().time,
+        unseen: false,
+    };
+    versions::pass_on_gaps(*old_versions, &mut replaced.file, &mut file);
+    versions::put_old(batch, *inode, &replaced);
+    let file = versions::erase(batch, *inode, old_versions + 1, &file, &replaced.file)?;
+
+    let change = LoggedChange::Wrote(file.version);
+    let stamp = changelog::record(batch, caller, file.attrs.id, &location, change);
+    let output = write::output(&file, true);
+    let entry = Entry::File {
+        inode: *inode,
+        old_versions: *old_versions,
+        file,
+    };
+    entries::set(batch, stamp, &location, Some(&found), Some(&entry))?;
+    Ok(output)
+}
+
+/// Rejects unless the caller may rewrite the file. An advisory lock prevents it too, because its
+/// holder relies on being the only writer.
+fn authorize(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+    file: &FileInfo,
+) -> StepResult<()> {
+    let user = caller.user;
+    if !user.admin && (!user.owns(&file.attrs) || file.attrs.mode & SET_ID_BITS != 0) {
+        return reject(Reason::OnlyOwnerRewrites);
+    }
+    access::unlink(batch, caller, location, entry)?;
+    match ranges::holders(batch, entry)?.first() {
+        None => Ok(()),
+        Some(holder) => reject(Reason::Locked {
+            holder: holder.lease.user,
+            remaining_ms: holder.lease.expires.since(batch.header().time),
+        }),
+    }
+}
+
+/// Stores the new content. Rejects it if its size, its holes or its hash show that it is another.
+fn store_content(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    current: &FileInfo,
+    data: &Data,
+) -> StepResult<Content> {
+    let kind = current.kind();
+    if kind != Kind::File {
+        return reject(Reason::NotRegularFile { kind });
+    }
+    let mut records = ContentWriter::default();
+    let draft = write::draft_of(batch, caller, location, &mut records, data)?;
+    let hashes = draft.hash(batch)?.zip(current.hash());
+    if draft.size() != current.size || hashes.is_some_and(|(new, old)| new != old) {
+        return reject(Reason::HashMismatch);
+    }
+    let content = records.store_content(batch, draft, Packing::Full)?;
+    if content.pages().map_or(0, Pages::hole_bytes) != current.hole_bytes() {
+        return reject(Reason::HashMismatch);
+    }
+    Ok(content)
+}
+
+fn next_version(
+    caller: &Caller<'_>,
+    current: &FileInfo,
+    content: Content,
+    compression: Compression,
+) -> FileInfo {
+    let mut file = FileInfo {
+        version: versions::number_after(current.version, current),
+        content,
+        ..current.clone()
+    };
+    let earlier = current.rewrite();
+    file.attrs.extensions.set(&current.generation());
+    file.attrs.extensions.set(&RewriteInfo {
+        original: earlier.map_or(current.etag(), |it| it.original),
+        by_admin: caller.user.admin && earlier.is_none_or(|it| it.by_admin),
+        compression,
+    });
+    if !caller.user.admin {
+        // Otherwise an owner could change the bytes unnoticed, or in the name of another author.
+        file.author = caller.user.uid;
+        file.rewritten = Some(caller.wall);
+        file.attrs.ctime = caller.wall;
+    }
+    file
+}
