@@ -9,6 +9,7 @@ use crate::boot::config::NodeConfig;
 use crate::boot::data_dir::{Opened, open};
 use crate::boot::handle::NodeHandle;
 use crate::boot::tasks;
+use crate::chunk::erasure::vectors::check_codec;
 use crate::cluster::feature_level::ensure_nodes_supported;
 use crate::local::OnExit;
 use crate::node::Node;
@@ -154,6 +155,7 @@ async fn start(
     settings: &ServerSettings,
     on_exit: OnExit,
 ) -> Result<Server> {
+    check_codec()?;
     let socket = bind(settings)?;
     let opened = open(&env, &raft_env, settings, &socket).await?;
     let Opened {

@@ -5,6 +5,7 @@
 //! - `quorum`: the copies that an ack level requires; `handoff`: gets them despite failed nodes,
 //!   which `unresponsive` detects.
 //! - `read`: serves local chunks; `fetch`: gets a chunk from another node.
+//! - `erasure`: the Reed-Solomon codec.
 //! - `confirm`: checks which nodes store a chunk; `add_copies`: adds those that a commit lacks.
 //! - `pins`: keeps chunks that are in use from being deleted.
 //! - `repair_queue`: the missing and corrupt copies that `Repair` must restore.
@@ -12,6 +13,7 @@
 mod add_copies;
 pub(crate) mod component;
 pub(crate) mod confirm;
+pub(crate) mod erasure;
 pub(crate) mod fetch;
 mod forward;
 mod handoff;
