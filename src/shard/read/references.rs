@@ -86,27 +86,27 @@ fn pages_of_upload(view: &dyn KeyspaceRead, upload: &UploadRef) -> Result<Vec<Pa
 
 /// Returns for each chunk whether the shard references it, counting prepared transactions. If the
 /// shard references few of many chunks, it scans little more than those few.
-pub fn are_referenced(view: &dyn KeyspaceRead, hashes: &[ChunkHash]) -> Result<Vec<bool>> {
+pub fn are_referenced(view: &dyn KeyspaceRead, chunks: &[ChunkId]) -> Result<Vec<bool>> {
     let prepared = prepared_chunks(view)?;
-    let is_prepared = |hash: &ChunkHash| prepared.contains_key(hash);
-    let mut found: Vec<bool> = hashes.iter().map(is_prepared).collect();
-    let mut order: Vec<usize> = (0..hashes.len()).collect();
-    order.sort_unstable_by_key(|index| hashes[*index]);
-    // Probe a range of hashes at once: first one, then twice as many each time that none is
+    let is_prepared = |chunk: &ChunkId| prepared.contains_key(chunk);
+    let mut found: Vec<bool> = chunks.iter().map(is_prepared).collect();
+    let mut order: Vec<usize> = (0..chunks.len()).collect();
+    order.sort_unstable_by_key(|index| chunks[*index]);
+    // Probe a range of chunks at once: first one, then twice as many each time that none is
     // referenced.
     let mut at = 0;
     let mut reach = 1;
     while at < order.len() {
         let range_end = (at + reach).min(order.len());
-        let first = hashes[order[at]];
-        let last = hashes[order[range_end - 1]];
+        let first = chunks[order[at]];
+        let last = chunks[order[range_end - 1]];
         let Some(next) = first_referenced(view, &first, &last)? else {
             at = range_end;
             reach *= 2;
             continue;
         };
-        at += order[at..].partition_point(|index| hashes[*index] < next);
-        while let Some(index) = order.get(at).filter(|index| hashes[**index] == next) {
+        at += order[at..].partition_point(|index| chunks[*index] < next);
+        while let Some(index) = order.get(at).filter(|index| chunks[**index] == next) {
             found[*index] = true;
             at += 1;
         }
@@ -115,12 +115,12 @@ pub fn are_referenced(view: &dyn KeyspaceRead, hashes: &[ChunkHash]) -> Result<V
     Ok(found)
 }
 
-/// Returns the first referenced chunk with a hash from `from` to `last`, inclusive.
+/// Returns the first referenced chunk from `from` to `last`, inclusive.
 fn first_referenced(
     view: &dyn KeyspaceRead,
-    from: &ChunkHash,
-    last: &ChunkHash,
-) -> Result<Option<ChunkHash>> {
+    from: &ChunkId,
+    last: &ChunkId,
+) -> Result<Option<ChunkId>> {
     let from = keys::references_of(from);
     let last = keys::references_of(last);
     let mut found = None;
@@ -131,21 +131,21 @@ fn first_referenced(
     Ok(found)
 }
 
-fn chunk_of(reference: &[u8]) -> Result<ChunkHash> {
-    let hash = keys::chunk_of_reference(reference);
-    hash.ok_or_else(|| corrupt_record("a chunk reference has too short a key"))
+fn chunk_of(reference: &[u8]) -> Result<ChunkId> {
+    let chunk = keys::chunk_of_reference(reference);
+    chunk.ok_or_else(|| corrupt_record("a chunk reference has too short a key"))
 }
 
 /// A page of distinct referenced chunks with their lengths, in hash order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReferencePage {
-    pub chunks: Vec<(ChunkHash, u32)>,
+    pub chunks: Vec<(ChunkId, u32)>,
     /// The hash to resume at; `None` on the last page.
     pub next: Option<ChunkHash>,
 }
 
-/// Returns the referenced chunks from hash `from` on, counting prepared transactions. Scans at most
-/// `rows` references.
+/// Returns the referenced chunks from hash `from` on, counting prepared transactions. The page
+/// ends after `rows` references, but never between two redundancies of one hash.
 ///
 /// # Errors
 /// `corrupt` for a corrupt row.
@@ -154,19 +154,20 @@ pub fn references(view: &dyn KeyspaceRead, from: ChunkHash, rows: usize) -> Resu
     let mut seen = 0;
     let end = keys::after(&keys::table(keys::REFERENCES));
     view.scan(
-        &keys::references_of(&from),
+        // The default redundancy sorts first.
+        &keys::references_of(&from.into()),
         end.as_deref(),
         &mut |key, row| {
-            let hash = chunk_of(key)?;
-            let known = page.chunks.last().is_some_and(|(last, _)| *last == hash);
-            if seen >= rows.max(1) && !known {
-                page.next = Some(hash);
+            let chunk = chunk_of(key)?;
+            let last = page.chunks.last().map(|(last, _)| *last);
+            if seen >= rows && last.is_some_and(|last| last.hash != chunk.hash) {
+                page.next = Some(chunk.hash);
                 return Ok(false);
             }
             seen += 1;
-            if !known {
+            if last != Some(chunk) {
                 let reference: Reference = decode(row)?;
-                page.chunks.push((hash, reference.len));
+                page.chunks.push((chunk, reference.len));
             }
             Ok(true)
         },
@@ -174,16 +175,17 @@ pub fn references(view: &dyn KeyspaceRead, from: ChunkHash, rows: usize) -> Resu
     let next = page.next;
     let is_in_page = |hash: &ChunkHash| *hash >= from && next.is_none_or(|next| *hash < next);
     let mut prepared = prepared_chunks(view)?;
-    prepared.retain(|hash, _| is_in_page(hash));
+    prepared.retain(|chunk, _| is_in_page(&chunk.hash));
     page.chunks.extend(prepared);
-    page.chunks.sort_unstable_by_key(|(hash, _)| *hash);
-    page.chunks.dedup_by_key(|(hash, _)| *hash);
+    page.chunks.sort_unstable_by_key(|(chunk, _)| *chunk);
+    page.chunks.dedup_by_key(|(chunk, _)| *chunk);
     Ok(page)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schema::records::encode;
     use crate::testing::MemKeyspace;
     use bytes::Bytes;
     use dfs_store::VisitRecord;
@@ -219,12 +221,12 @@ mod tests {
         let mut rows = Rows::default();
         for number in (0..=u16::MAX).filter(|number| is(*number)) {
             for file in 0..2 {
-                let key = [&keys::references_of(&hash(number))[..], &[file]].concat();
-                rows.keyspace.0.insert(key.into(), Bytes::new());
+                let key = keys::reference(&hash(number).into(), PageId(file));
+                rows.keyspace.0.insert(key, Bytes::new());
             }
         }
-        let hashes: Vec<ChunkHash> = hashes.iter().map(|number| hash(*number)).collect();
-        (are_referenced(&rows, &hashes).unwrap(), rows.scans.get())
+        let chunks: Vec<ChunkId> = hashes.iter().map(|number| hash(*number).into()).collect();
+        (are_referenced(&rows, &chunks).unwrap(), rows.scans.get())
     }
 
     #[test]
@@ -241,6 +243,31 @@ mod tests {
                 assert!(scans <= hashes.len() + 1, "{scans} scans");
             }
         }
+    }
+
+    #[test]
+    fn the_redundancies_of_one_hash_are_distinct_chunks_on_one_page() {
+        let chunk = |number, redundancy: &str| ChunkId {
+            hash: hash(number),
+            redundancy: redundancy.parse().unwrap(),
+        };
+        let stored = [chunk(1, "2x"), chunk(1, "4+2"), chunk(2, "3x")];
+        let mut keyspace = MemKeyspace::default();
+        for chunk in &stored {
+            let row = encode(&Reference {
+                len: 9,
+                known_to: None,
+            });
+            keyspace.0.insert(keys::reference(chunk, PageId(1)), row);
+        }
+        let asked = ["3x", "2x", "2+1", "4+2", "6+3"].map(|it| chunk(1, it));
+        let referenced = are_referenced(&keyspace, &asked).unwrap();
+        assert_eq!(referenced, [false, true, false, true, false]);
+
+        let first = references(&keyspace, hash(0), 1).unwrap();
+        assert_eq!(first.chunks, [(stored[0], 9), (stored[1], 9)]);
+        let second = references(&keyspace, first.next.unwrap(), 1).unwrap();
+        assert_eq!((second.chunks, second.next), (vec![(stored[2], 9)], None));
     }
 
     #[test]

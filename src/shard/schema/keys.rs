@@ -60,8 +60,8 @@ use crate::schema::reject::corrupt_record;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{
-    BlobId, ChunkHash, ChunkId, FileId, FileVersion, GroupId, Inode, Name, PageId, PinId, Revision,
-    SessionId, SessionSlot, ShardTime, SnapshotId, TxnId, Uid, UploadId,
+    BlobId, ChunkHash, ChunkId, FileId, FileVersion, GroupId, Inode, Name, PageId, PinId,
+    Redundancy, Revision, SessionId, SessionSlot, ShardTime, SnapshotId, TxnId, Uid, UploadId,
 };
 
 // The table bytes. The tables at the top of this file describe each one.
@@ -173,9 +173,10 @@ pub fn reference(chunk: &ChunkId, page: PageId) -> Bytes {
     )
 }
 
-/// Returns the prefix of all references to a chunk, at any redundancy.
-pub fn references_of(chunk: &ChunkHash) -> Bytes {
-    build(REFERENCES, &[&chunk.0])
+/// Returns the prefix of all references to a chunk.
+pub fn references_of(chunk: &ChunkId) -> Bytes {
+    let redundancy = [chunk.redundancy.data, chunk.redundancy.parity];
+    build(REFERENCES, &[&chunk.hash.0, &redundancy])
 }
 
 /// Returns the key of an upload's reservation.
@@ -410,9 +411,14 @@ pub fn name_of(key: &[u8]) -> Result<Name> {
     parse().ok_or_else(|| corrupt_record("a key has no valid name"))
 }
 
-/// Parses the chunk hash from a reference's key.
-pub fn chunk_of_reference(key: &[u8]) -> Option<ChunkHash> {
-    Some(ChunkHash(key.get(1..33)?.try_into().ok()?))
+/// Parses the chunk from a reference's key.
+pub fn chunk_of_reference(key: &[u8]) -> Option<ChunkId> {
+    let (hash, rest) = key.get(1..)?.split_first_chunk()?;
+    let [data, parity] = *rest.first_chunk()?;
+    Some(ChunkId {
+        hash: ChunkHash(*hash),
+        redundancy: Redundancy { data, parity },
+    })
 }
 
 /// Parses the session and slot from a session slot's key.

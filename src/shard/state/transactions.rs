@@ -8,7 +8,7 @@ use crate::schema::steps::Decision;
 use crate::schema::txn_record::{Committed, Transaction};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{ChunkHash, GroupId, Inode, Name, TxnId};
+use dfs_core::types::{ChunkId, GroupId, Inode, Name, TxnId};
 use dfs_proto::RequestId;
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
@@ -107,12 +107,12 @@ fn has_intent_above(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name) -> Resu
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.
-pub fn prepared_chunks(view: &dyn KeyspaceRead) -> Result<BTreeMap<ChunkHash, u32>> {
+pub fn prepared_chunks(view: &dyn KeyspaceRead) -> Result<BTreeMap<ChunkId, u32>> {
     let mut found = BTreeMap::new();
     for (_, row) in transactions(view)? {
         if let Transaction::Prepared(prepared) = row {
             let ranges = prepared.ops.iter().flat_map(|(op, _)| op.chunks());
-            found.extend(ranges.map(|range| (range.chunk.hash, range.chunk_len)));
+            found.extend(ranges.map(|range| (range.chunk, range.chunk_len)));
         }
     }
     Ok(found)

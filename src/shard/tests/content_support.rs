@@ -136,7 +136,7 @@ impl TestShard {
 
     /// Returns whether GC must keep the chunk with this number.
     pub(super) fn refers_to(&self, number: u64) -> bool {
-        read::are_referenced(&self.keyspace, &[hash(number)]).unwrap()[0]
+        read::are_referenced(&self.keyspace, &[hash(number).into()]).unwrap()[0]
     }
 
     /// Proposes that all released rows be dropped, and asserts that exactly those go which the

@@ -113,7 +113,7 @@ fn chunk_that_repeats_in_a_page_has_one_reference() {
     shard.op(append("/f", data(vec![chunks(5..6)[0].clone(); 300])));
     assert_eq!(shard.keys(keys::REFERENCES).len(), 2);
     let page = read::references(&shard.keyspace, ChunkHash([0; 32]), 9).unwrap();
-    assert_eq!(page.chunks, [(hash(5), CHUNK as u32)]);
+    assert_eq!(page.chunks, [(hash(5).into(), CHUNK as u32)]);
 }
 
 /// Applies an operation without checking the shard, and returns the bytes that it writes.

@@ -126,12 +126,12 @@ fn chunks_of_a_prepared_batch_count_as_referenced() {
     let pending = set.prepare(ops, true).unwrap();
     let page = read::references(&set.state(FIRST), ChunkHash([0; 32]), 10).unwrap();
     assert_eq!(
-        page.chunks.iter().map(|it| it.0).collect::<Vec<_>>(),
+        page.chunks.iter().map(|it| it.0.hash).collect::<Vec<_>>(),
         [hash(9)]
     );
     set.finish(&pending);
     assert_eq!(
-        read::are_referenced(&set.state(FIRST), &[hash(9)]),
+        read::are_referenced(&set.state(FIRST), &[hash(9).into()]),
         Ok(vec![false])
     );
 }

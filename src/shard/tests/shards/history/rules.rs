@@ -35,7 +35,7 @@ impl Snapshotted {
     }
 
     fn refers_to(&self, chunk: u64) -> bool {
-        read::are_referenced(&self.set.state(FIRST), &[hash(chunk)]).unwrap()[0]
+        read::are_referenced(&self.set.state(FIRST), &[hash(chunk).into()]).unwrap()[0]
     }
 
     /// Returns the number of history rows, without those of directory records.
