@@ -15,7 +15,8 @@ use crate::work_limits::WorkLimits;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
-    ChunkHash, ClusterId, Credentials, Epoch, GroupId, NodeId, Policy, ReplicaId, Subject,
+    ChunkHash, ClusterId, Compression, Credentials, Epoch, GroupId, NodeId, Policy, ReplicaId,
+    Subject,
 };
 use dfs_env::Env;
 use dfs_env::kv::KvEngine;
@@ -417,7 +418,12 @@ async fn send_stale_epoch_write(node: &Node, to: NodeId) -> Result<()> {
     let len = bytes.len() as u32;
     let epoch = FIRST_EPOCH;
     let mut stream = node.cluster.peers().open(to).await?;
-    let call = call::PutChunk { hash, len, epoch };
+    let call = call::PutChunk {
+        fragment: hash.into(),
+        len,
+        epoch,
+        compression: Compression::Off,
+    };
     stream.send_frame(&call.encode()).await?;
     // A receiver that rejects the chunk need not read it.
     let _ = stream.send_bytes(bytes).await;

@@ -7,6 +7,7 @@
 //! entry to its table, and handle the request in the node's `rpc`.
 
 pub mod admin;
+mod chunk_write;
 pub mod client;
 mod table;
 
@@ -20,8 +21,7 @@ use crate::cluster::heartbeat::{self, HandshakeRequest, HandshakeResponse, Heart
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::view::ClusterView;
 use crate::peer::{
-    self, CheckedChunks, CheckedRecords, ChunkCheck, PeerRequest, PeerResponse, RaftMessage,
-    SearchStep,
+    self, CheckedChunks, CheckedRecords, PeerRequest, PeerResponse, RaftMessage, SearchStep,
 };
 use crate::read::info::FsckPart;
 use bytes::Bytes;
@@ -31,6 +31,7 @@ use dfs_core::types::{
 use table::calls;
 
 pub use crate::peer::ReferencePage;
+pub use chunk_write::{CopyChunk, PinChunks, PutChunk};
 pub use table::{ClientCall, PeerCall};
 
 calls! {
@@ -172,16 +173,9 @@ calls! {
 
     // Chunks: references, backfill and garbage collection.
 
-    /// Pins chunks. Returns the length of each one that the receiver has.
-    PinChunks { hashes: Vec<ChunkHash>, check: ChunkCheck }
-        -> Vec<Option<u64>> { Pinned(lengths) => lengths }
-
     /// Has the receiver connect to the sender's registered address. The code `failed` means that
     /// the sender does not answer there.
     DialBack -> () { Done => () }
-
-    /// Has the receiver fetch a chunk from `source`. Returns once the copy is durable.
-    CopyChunk { hash: ChunkHash, len: u32, source: NodeId } -> () { Done => () }
 
     /// Returns which of these chunks a shard references.
     Referenced { group: GroupId, hashes: Vec<ChunkHash> }
@@ -242,9 +236,6 @@ calls! {
     Space { query: SpaceQuery } as Space(query) -> SpaceAnswer { Space(answer) => answer }
 
     // Calls with raw bytes, which the caller sends and receives on a stream of its own.
-
-    /// Writes the chunk that follows the request.
-    PutChunk { hash: ChunkHash, len: u32, epoch: Epoch } -> () { Done => () }
 
     /// Reads a range of a chunk. Returns the number of bytes that follow the response.
     GetChunk { hash: ChunkHash, offset: u32, len: u32 } -> u32 { Chunk { len } => len }

@@ -28,8 +28,9 @@ use dfs_core::limits::{
     SMALL_REQUEST_BYTES_MAX, STAT_PATHS_MAX,
 };
 use dfs_core::types::{
-    Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, DirTag, FileId, FileInfo, FileVersion, GroupId,
-    Inode, Name, NodeId, PinId, Policy, ReadLevel, ShardIndex, ShardTime, WallTime, Xattrs,
+    Ack, ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FileId, FileInfo,
+    FileVersion, GroupId, Inode, Name, NodeId, PinId, Policy, ReadLevel, ShardIndex, ShardTime,
+    WallTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -268,6 +269,14 @@ pub enum ClientRequest {
     ShardRoots {
         path: DfsPath,
         from: Option<Bytes>,
+    },
+    /// Like `PutChunk`, and has the nodes compress what they store. Since version 0.25.
+    PutChunkWith {
+        ticket: WriteTicket,
+        chunk: ChunkId,
+        len: u32,
+        ack: Ack,
+        compression: Compression,
     },
 }
 

@@ -29,7 +29,8 @@ use dfs_core::codec::segments::Segments;
 use dfs_core::error::Error;
 use dfs_core::limits::{HAVE_HASHES_MAX, RAFT_MESSAGES_MAX};
 use dfs_core::types::{
-    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId, Uid,
+    ChunkHash, Compression, DfsPath, Epoch, FileVersion, FragmentId, GroupId, Inode, LogIndex,
+    NodeId, PinId, ReplicaId, Uid,
 };
 use serde::{Deserialize, Serialize};
 
@@ -285,6 +286,27 @@ pub enum PeerRequest {
     FsckDetached {
         group: GroupId,
         from: Option<ChunkHash>,
+    },
+    /// `PutChunk` for any redundancy. Since version 0.25, like the next two. An erasure-coded
+    /// fragment is followed by a frame with the chunk's outboard, once the sender has verified it.
+    PutFragment {
+        fragment: FragmentId,
+        /// The length of the entire chunk.
+        len: u32,
+        epoch: Epoch,
+        compression: Compression,
+    },
+    /// `PinChunks` for any redundancy. The response has the lengths of the entire chunks.
+    PinFragments {
+        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
+        fragments: Vec<FragmentId>,
+        check: ChunkCheck,
+    },
+    /// `CopyChunk` for any redundancy. An erasure-coded fragment that `source` lacks is rebuilt.
+    CopyFragment {
+        fragment: FragmentId,
+        len: u32,
+        source: NodeId,
     },
 }
 

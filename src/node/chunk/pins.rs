@@ -3,7 +3,7 @@
 //!
 //! A **pin** prevents a chunk's deletion, and releasing it counts as an arrival. A **delete lock**
 //! is the right to delete a chunk; new pins of that chunk wait until it is released. The two are
-//! mutually exclusive.
+//! mutually exclusive. Both apply to one fragment, and not to others with the same hash.
 //!
 //! Arrivals are recorded per hash bucket, not per chunk, so memory is bounded however many chunks
 //! arrive. A collision only delays a deletion. There are two tables, and a chunk is old if either
@@ -20,7 +20,7 @@
 //!    released at or after `T - G`, and `T - G` is not before process start.
 
 use dfs_core::limits::GRACE_MS_DEFAULT;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use dfs_env::Clock;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
@@ -61,8 +61,8 @@ struct State {
     /// Tick of the last arrival in each bucket; empty before the first arrival.
     arrivals: Vec<u32>,
     days: DailyArrivals,
-    pinned: HashMap<ChunkHash, u32>,
-    locked: HashSet<ChunkHash>,
+    pinned: HashMap<FragmentId, u32>,
+    locked: HashSet<FragmentId>,
 }
 
 /// Arrivals on the latest day that had any, and on the day before it.
@@ -82,13 +82,13 @@ struct PositionSet(Vec<u16>);
 /// Keeps a chunk from being deleted. Dropping it counts as an arrival.
 pub struct ChunkPin {
     pins: Arc<Pins>,
-    hash: ChunkHash,
+    fragment: FragmentId,
 }
 
 /// The exclusive right to delete a chunk.
 pub struct DeleteLock {
     pins: Arc<Pins>,
-    hash: ChunkHash,
+    fragment: FragmentId,
 }
 
 impl Pins {
@@ -107,14 +107,14 @@ impl Pins {
         self.start
     }
 
-    fn stripe_and_bucket(hash: &ChunkHash) -> (usize, usize) {
-        let [a, b, c, d, ..] = hash.0;
+    fn stripe_and_bucket(fragment: &FragmentId) -> (usize, usize) {
+        let [a, b, c, d, ..] = arrival_key(fragment);
         let number = |high: u8, low: u8| usize::from(u16::from_be_bytes([high, low]));
         (number(a, b) % STRIPES, number(c, d) % BUCKETS)
     }
 
-    fn stripe(&self, hash: &ChunkHash) -> &Stripe {
-        &self.stripes[Self::stripe_and_bucket(hash).0]
+    fn stripe(&self, fragment: &FragmentId) -> &Stripe {
+        &self.stripes[Self::stripe_and_bucket(fragment).0]
     }
 
     /// Returns the first tick that starts after `time`. Ticks run out after 13 years of uptime;
@@ -125,18 +125,18 @@ impl Pins {
     }
 
     /// Pins a chunk. Waits while it is being deleted.
-    pub async fn pin(self: &Arc<Self>, hash: ChunkHash) -> ChunkPin {
-        let stripe = self.stripe(&hash);
+    pub async fn pin(self: &Arc<Self>, fragment: FragmentId) -> ChunkPin {
+        let stripe = self.stripe(&fragment);
         loop {
             // Register before checking, so that a lock released after the check still wakes this
             // task.
             let unlocked = stripe.unlocked.notified();
             {
                 let mut state = stripe.state.lock();
-                if !state.locked.contains(&hash) {
-                    *state.pinned.entry(hash).or_default() += 1;
+                if !state.locked.contains(&fragment) {
+                    *state.pinned.entry(fragment).or_default() += 1;
                     let pins = self.clone();
-                    return ChunkPin { pins, hash };
+                    return ChunkPin { pins, fragment };
                 }
             }
             unlocked.await;
@@ -144,53 +144,69 @@ impl Pins {
     }
 
     /// Returns whether invariant 2 currently allows a delete lock.
-    pub fn is_old(&self, hash: &ChunkHash, as_of: Duration, grace: Duration) -> bool {
-        let state = self.stripe(hash).state.lock();
-        self.is_deletable(&state, hash, as_of, grace)
+    pub fn is_old(&self, fragment: &FragmentId, as_of: Duration, grace: Duration) -> bool {
+        let state = self.stripe(fragment).state.lock();
+        self.is_deletable(&state, fragment, as_of, grace)
     }
 
     /// Locks a chunk for deletion if it neither arrived nor was pinned within `grace` before
     /// `as_of`. Returns `None` if the chunk must be kept.
     pub fn try_lock_for_delete(
         self: &Arc<Self>,
-        hash: ChunkHash,
+        fragment: FragmentId,
         as_of: Duration,
         grace: Duration,
     ) -> Option<DeleteLock> {
-        let mut state = self.stripe(&hash).state.lock();
-        let free = self.is_deletable(&state, &hash, as_of, grace) && state.locked.insert(hash);
+        let mut state = self.stripe(&fragment).state.lock();
+        let free =
+            self.is_deletable(&state, &fragment, as_of, grace) && state.locked.insert(fragment);
         free.then(|| DeleteLock {
             pins: self.clone(),
-            hash,
+            fragment,
         })
     }
 
     fn is_deletable(
         &self,
         state: &State,
-        hash: &ChunkHash,
+        fragment: &FragmentId,
         as_of: Duration,
         grace: Duration,
     ) -> bool {
         let Some(before) = as_of.checked_sub(grace) else {
             return false;
         };
-        if before < self.start || state.pinned.contains_key(hash) {
+        if before < self.start || state.pinned.contains_key(fragment) {
             return false;
         }
         let Ok(before) = u32::try_from((before - self.start).as_millis() / TICK_MS) else {
             return false;
         };
-        let last = state.arrivals.get(Self::stripe_and_bucket(hash).1).copied();
+        let last = state
+            .arrivals
+            .get(Self::stripe_and_bucket(fragment).1)
+            .copied();
         let last = last.unwrap_or(0);
-        (last <= before && last != u32::MAX) || !state.days.may_have_arrived_since(hash, before)
+        (last <= before && last != u32::MAX) || !state.days.may_have_arrived_since(fragment, before)
     }
+}
+
+/// Returns the bytes that choose a fragment's entries in the arrival tables. They differ between
+/// the fragments of one hash, so that one that is in use does not keep the others for ever.
+fn arrival_key(fragment: &FragmentId) -> [u8; 32] {
+    let mut key = fragment.chunk.hash.0;
+    let redundancy = fragment.chunk.redundancy;
+    // Bytes 0 and 1 choose the stripe, 2 and 3 the bucket, and 4 to 6 the daily position.
+    key[1] ^= (redundancy.data << 4) | redundancy.parity;
+    key[3] ^= fragment.index;
+    key[6] ^= fragment.index;
+    key
 }
 
 impl DailyArrivals {
     /// Uses other hash bytes than the buckets do, so that chunks rarely collide in both tables.
-    fn position(hash: &ChunkHash) -> (usize, u16) {
-        let [_, _, _, _, list, high, low, ..] = hash.0;
+    fn position(fragment: &FragmentId) -> (usize, u16) {
+        let [_, _, _, _, list, high, low, ..] = arrival_key(fragment);
         (
             usize::from(list) % SETS_PER_DAY,
             u16::from_be_bytes([high, low]),
@@ -199,7 +215,7 @@ impl DailyArrivals {
 
     /// Records an arrival at this tick. If a later day has already started, the arrival counts for
     /// that day.
-    fn record(&mut self, hash: &ChunkHash, tick: u32) {
+    fn record(&mut self, fragment: &FragmentId, tick: u32) {
         let day = tick / DAY_TICKS;
         if day > self.last {
             let ended = std::mem::take(&mut self.sets[0]);
@@ -209,13 +225,13 @@ impl DailyArrivals {
             };
             self.last = day;
         }
-        let (list, position) = Self::position(hash);
+        let (list, position) = Self::position(fragment);
         self.sets[0][list].insert(position);
     }
 
     /// Returns false only if the chunk has not arrived at or after this tick.
-    fn may_have_arrived_since(&self, hash: &ChunkHash, tick: u32) -> bool {
-        let (list, position) = Self::position(hash);
+    fn may_have_arrived_since(&self, fragment: &FragmentId, tick: u32) -> bool {
+        let (list, position) = Self::position(fragment);
         let arrived = |day: usize| self.sets[day][list].contains(position);
         match self.last.checked_sub(tick / DAY_TICKS) {
             None => false,
@@ -259,10 +275,10 @@ impl PositionSet {
 impl Drop for ChunkPin {
     fn drop(&mut self) {
         let now = self.pins.tick(self.pins.clock.now());
-        let (_, bucket) = Pins::stripe_and_bucket(&self.hash);
-        let mut state = self.pins.stripe(&self.hash).state.lock();
+        let (_, bucket) = Pins::stripe_and_bucket(&self.fragment);
+        let mut state = self.pins.stripe(&self.fragment).state.lock();
         assert!(
-            !state.locked.contains(&self.hash),
+            !state.locked.contains(&self.fragment),
             "invariant 1: a pinned chunk is locked for deletion"
         );
         if state.arrivals.is_empty() {
@@ -270,11 +286,11 @@ impl Drop for ChunkPin {
         }
         let last = &mut state.arrivals[bucket];
         *last = (*last).max(now);
-        state.days.record(&self.hash, now);
-        match state.pinned.get_mut(&self.hash) {
+        state.days.record(&self.fragment, now);
+        match state.pinned.get_mut(&self.fragment) {
             Some(count) if *count > 1 => *count -= 1,
             _ => {
-                state.pinned.remove(&self.hash);
+                state.pinned.remove(&self.fragment);
             }
         }
     }
@@ -282,13 +298,13 @@ impl Drop for ChunkPin {
 
 impl Drop for DeleteLock {
     fn drop(&mut self) {
-        let stripe = self.pins.stripe(&self.hash);
+        let stripe = self.pins.stripe(&self.fragment);
         let mut state = stripe.state.lock();
         assert!(
-            !state.pinned.contains_key(&self.hash),
+            !state.pinned.contains_key(&self.fragment),
             "invariant 1: a pinned chunk is locked for deletion"
         );
-        state.locked.remove(&self.hash);
+        state.locked.remove(&self.fragment);
         drop(state);
         stripe.unlocked.notify_waiters();
     }
@@ -297,10 +313,17 @@ impl Drop for DeleteLock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::types::{ChunkHash, ChunkId, Redundancy};
     use dfs_env::sim::SimClock;
     use std::collections::BTreeSet;
 
-    const HASH: ChunkHash = ChunkHash([7; 32]);
+    const FRAGMENT: FragmentId = FragmentId {
+        chunk: ChunkId {
+            hash: ChunkHash([7; 32]),
+            redundancy: Redundancy::DEFAULT,
+        },
+        index: 0,
+    };
     const GRACE: Duration = Duration::from_secs(60);
     const HOUR: Duration = Duration::from_secs(3_600);
     const DAY: Duration = Duration::from_secs(24 * 3_600);
@@ -315,33 +338,56 @@ mod tests {
     async fn process_start_counts_as_an_arrival_of_every_chunk() {
         let (pins, clock) = table();
         clock.advance(GRACE - Duration::from_millis(1));
-        assert!(pins.try_lock_for_delete(HASH, clock.now(), GRACE).is_none());
+        assert!(
+            pins.try_lock_for_delete(FRAGMENT, clock.now(), GRACE)
+                .is_none()
+        );
         clock.advance(Duration::from_millis(1));
-        assert!(pins.try_lock_for_delete(HASH, clock.now(), GRACE).is_some());
+        assert!(
+            pins.try_lock_for_delete(FRAGMENT, clock.now(), GRACE)
+                .is_some()
+        );
     }
 
     #[tokio::test]
     async fn a_pinned_chunk_is_kept_and_its_grace_starts_at_release() {
         let (pins, clock) = table();
-        let one = pins.pin(HASH).await;
-        let two = pins.pin(HASH).await;
+        let one = pins.pin(FRAGMENT).await;
+        let two = pins.pin(FRAGMENT).await;
         clock.advance(10 * GRACE);
         drop(one);
         assert!(
-            pins.try_lock_for_delete(HASH, clock.now(), Duration::ZERO)
+            pins.try_lock_for_delete(FRAGMENT, clock.now(), Duration::ZERO)
                 .is_none()
         );
         drop(two);
         let ended = clock.now();
         clock.advance(2 * GRACE);
         // A reference check from before the release proves nothing about later use.
-        assert!(pins.try_lock_for_delete(HASH, ended, GRACE).is_none());
+        assert!(pins.try_lock_for_delete(FRAGMENT, ended, GRACE).is_none());
         assert!(
-            pins.try_lock_for_delete(HASH, ended + GRACE / 2, GRACE)
+            pins.try_lock_for_delete(FRAGMENT, ended + GRACE / 2, GRACE)
                 .is_none()
         );
-        assert!(pins.is_old(&HASH, clock.now(), GRACE));
-        assert!(pins.try_lock_for_delete(HASH, clock.now(), GRACE).is_some());
+        assert!(pins.is_old(&FRAGMENT, clock.now(), GRACE));
+        assert!(
+            pins.try_lock_for_delete(FRAGMENT, clock.now(), GRACE)
+                .is_some()
+        );
+    }
+
+    #[tokio::test]
+    async fn a_pin_keeps_no_other_fragment_of_its_hash() {
+        let (pins, clock) = table();
+        let coded = ChunkId {
+            redundancy: Redundancy { data: 2, parity: 1 },
+            ..FRAGMENT.chunk
+        };
+        clock.advance(2 * GRACE);
+        drop(pins.pin(coded.fragment(0)).await);
+        let fragments = [coded.fragment(0), coded.fragment(1), FRAGMENT];
+        let old = fragments.map(|fragment| pins.is_old(&fragment, clock.now(), GRACE));
+        assert_eq!(old, [false, true, true]);
     }
 
     /// Two clock readings may be equal.
@@ -349,18 +395,18 @@ mod tests {
     async fn a_pin_released_at_the_check_time_counts_as_later() {
         let (pins, clock) = table();
         let as_of = clock.now();
-        drop(pins.pin(HASH).await);
+        drop(pins.pin(FRAGMENT).await);
         assert!(
-            pins.try_lock_for_delete(HASH, as_of, Duration::ZERO)
+            pins.try_lock_for_delete(FRAGMENT, as_of, Duration::ZERO)
                 .is_none()
         );
         clock.advance(Duration::from_millis(100));
         assert!(
-            pins.try_lock_for_delete(HASH, as_of, Duration::ZERO)
+            pins.try_lock_for_delete(FRAGMENT, as_of, Duration::ZERO)
                 .is_none()
         );
         assert!(
-            pins.try_lock_for_delete(HASH, clock.now(), Duration::ZERO)
+            pins.try_lock_for_delete(FRAGMENT, clock.now(), Duration::ZERO)
                 .is_some()
         );
     }
@@ -369,39 +415,47 @@ mod tests {
     async fn a_delete_lock_is_exclusive_and_blocks_pins() {
         let (pins, clock) = table();
         clock.advance(GRACE);
-        let lock = pins.try_lock_for_delete(HASH, clock.now(), GRACE).unwrap();
-        assert!(pins.try_lock_for_delete(HASH, clock.now(), GRACE).is_none());
-        let mut pinning = Box::pin(pins.pin(HASH));
+        let lock = pins
+            .try_lock_for_delete(FRAGMENT, clock.now(), GRACE)
+            .unwrap();
+        assert!(
+            pins.try_lock_for_delete(FRAGMENT, clock.now(), GRACE)
+                .is_none()
+        );
+        let mut pinning = Box::pin(pins.pin(FRAGMENT));
         assert!(futures::poll!(&mut pinning).is_pending());
         drop(lock);
         let pin = pinning.await;
-        assert!(pins.try_lock_for_delete(HASH, clock.now(), GRACE).is_none());
+        assert!(
+            pins.try_lock_for_delete(FRAGMENT, clock.now(), GRACE)
+                .is_none()
+        );
         drop(pin);
     }
     /// Returns chunks that share a bucket but have different positions in the daily sets.
-    fn same_bucket_hash(number: u8) -> ChunkHash {
-        let mut hash = HASH;
-        hash.0[4..].fill(number);
-        hash
+    fn in_same_bucket(number: u8) -> FragmentId {
+        let mut fragment = FRAGMENT;
+        fragment.chunk.hash.0[4..].fill(number);
+        fragment
     }
 
     #[tokio::test]
     async fn an_unused_chunk_becomes_old_even_in_a_busy_bucket() {
         let (pins, clock) = table();
-        drop(pins.pin(same_bucket_hash(1)).await);
+        drop(pins.pin(in_same_bucket(1)).await);
         let mut old_after = None;
         for hours in 1..=72 {
             clock.advance(HOUR);
-            drop(pins.pin(same_bucket_hash(2)).await);
+            drop(pins.pin(in_same_bucket(2)).await);
             let now = clock.now();
-            assert!(!pins.is_old(&same_bucket_hash(2), now, DAY));
-            if old_after.is_none() && pins.is_old(&same_bucket_hash(1), now, DAY) {
+            assert!(!pins.is_old(&in_same_bucket(2), now, DAY));
+            if old_after.is_none() && pins.is_old(&in_same_bucket(1), now, DAY) {
                 old_after = Some(hours);
             }
         }
         assert_eq!(old_after, Some(48));
         assert!(
-            pins.try_lock_for_delete(same_bucket_hash(1), clock.now(), DAY)
+            pins.try_lock_for_delete(in_same_bucket(1), clock.now(), DAY)
                 .is_some()
         );
     }
@@ -425,9 +479,9 @@ mod tests {
             clock.advance(GRACE * random(most) as u32);
             let chunk = random(8) as usize;
             let now = clock.now();
-            let hash = same_bucket_hash(chunk as u8);
+            let fragment = in_same_bucket(chunk as u8);
             if random(2) == 0 {
-                drop(pins.pin(hash).await);
+                drop(pins.pin(fragment).await);
                 last[chunk] = now;
             }
             let grace = GRACE * random(24 * 60 + 1) as u32;
@@ -435,13 +489,13 @@ mod tests {
             let as_of = now.saturating_sub(GRACE * random(200) as u32);
             if last[chunk] + grace > as_of {
                 assert!(
-                    !pins.is_old(&hash, as_of, grace),
+                    !pins.is_old(&fragment, as_of, grace),
                     "{now:?} {as_of:?} {grace:?}"
                 );
                 young += 1;
             }
             if last[chunk] + grace + DAY + GRACE <= now {
-                assert!(pins.is_old(&hash, now, grace), "{now:?} {grace:?}");
+                assert!(pins.is_old(&fragment, now, grace), "{now:?} {grace:?}");
                 old += 1;
             }
         }

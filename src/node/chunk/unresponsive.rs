@@ -45,7 +45,7 @@ impl Chunks {
 
     async fn responds(&self, node: NodeId) -> bool {
         let request = call::PinChunks {
-            hashes: Vec::new(),
+            fragments: Vec::new(),
             check: ChunkCheck::CountOnly,
         };
         let response = self.cluster.peers().call(node, request, PROBE_TIMEOUT);

@@ -57,7 +57,9 @@ impl Cluster {
             ClientRequest::ForShard { request, .. } if !caller.admin => {
                 matches!(codec::decode(request), Ok(ClientRequest::Hello { .. }))
             }
-            ClientRequest::Mutate { .. } | ClientRequest::PutChunk { .. } => false,
+            ClientRequest::Mutate { .. }
+            | ClientRequest::PutChunk { .. }
+            | ClientRequest::PutChunkWith { .. } => false,
             _ => caller.admin,
         };
         if is_exempt || self.views.are_users_trusted(&self.env) {

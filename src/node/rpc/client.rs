@@ -227,7 +227,9 @@ impl Node {
                 Code::Denied,
                 "only a node may act for an access key",
             )),
-            ClientRequest::PutChunk { .. } | ClientRequest::GetChunk { .. } => {
+            ClientRequest::PutChunk { .. }
+            | ClientRequest::PutChunkWith { .. }
+            | ClientRequest::GetChunk { .. } => {
                 unreachable!("requests with raw bytes are handled by the caller")
             }
         }

@@ -15,9 +15,10 @@ use dfs_core::codec;
 use dfs_core::error::compat;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
-use dfs_core::types::{Ack, ChunkRange, FeatureLevel};
+use dfs_core::types::{ChunkRange, Compression, FeatureLevel};
 use dfs_net::{Incoming, Peer, Stream};
-use dfs_proto::{ClientRequest, ClientResponse, WriteTicket};
+use dfs_proto::call::client::PutChunk;
+use dfs_proto::{ClientRequest, ClientResponse};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -250,8 +251,30 @@ impl Node {
                 len,
                 ack,
             } => {
-                let chunk = ChunkRange::entire(chunk, len);
-                Box::pin(self.put_chunk(caller, &ticket, chunk, ack, bill, stream)).await
+                let request = PutChunk {
+                    ticket,
+                    chunk,
+                    len,
+                    ack,
+                    compression: Compression::Off,
+                };
+                Box::pin(self.put_chunk(caller, request, bill, stream)).await
+            }
+            ClientRequest::PutChunkWith {
+                ticket,
+                chunk,
+                len,
+                ack,
+                compression,
+            } => {
+                let request = PutChunk {
+                    ticket,
+                    chunk,
+                    len,
+                    ack,
+                    compression,
+                };
+                Box::pin(self.put_chunk(caller, request, bill, stream)).await
             }
             ClientRequest::GetChunk { proof, range } => {
                 Box::pin(self.chunks.open_range(caller, &proof, range)).await
@@ -289,13 +312,12 @@ impl Node {
     async fn put_chunk(
         &self,
         caller: &Caller,
-        ticket: &WriteTicket,
-        chunk: ChunkRange,
-        ack: Ack,
+        request: PutChunk,
         bill: &mut Bill<'_>,
         stream: &mut Stream,
     ) -> Result<ClientResponse> {
-        let copies = self.chunks.put(caller, ticket, chunk, ack, stream).await?;
+        let chunk = ChunkRange::entire(request.chunk, request.len);
+        let copies = self.chunks.put(caller, request, stream).await?;
         bill.pay_in_full(stream).await?;
         let proof = self.cluster.signer(caller.uid).sign(chunk)?;
         Ok(ClientResponse::PutChunk { copies, proof })

@@ -7,8 +7,9 @@ use crate::rpc::accounts::list_tokens_as_leader;
 use dfs_core::codec;
 use dfs_core::error::compat;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{NodeId, ReadLevel, Subject};
+use dfs_core::types::{Compression, NodeId, ReadLevel, Subject};
 use dfs_net::Stream;
+use dfs_proto::call::PutChunk;
 use dfs_proto::call::{PinVersion, ReferencePage};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
 use std::sync::Arc;
@@ -29,9 +30,27 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
     drop(frame);
     match call {
         PeerRequest::PutChunk { hash, len, epoch } => {
-            let put = Box::pin(node.chunks.receive_copy(hash, len, epoch, stream)).await;
-            let done = put.map_or_else(PeerResponse::Failed, |()| PeerResponse::Done);
-            send_response(&node, stream, &done).await
+            let request = PutChunk {
+                fragment: hash.into(),
+                len,
+                epoch,
+                compression: Compression::Off,
+            };
+            receive_fragment(&node, request, stream).await
+        }
+        PeerRequest::PutFragment {
+            fragment,
+            len,
+            epoch,
+            compression,
+        } => {
+            let request = PutChunk {
+                fragment,
+                len,
+                epoch,
+                compression,
+            };
+            receive_fragment(&node, request, stream).await
         }
         PeerRequest::GetChunk { hash, offset, len } => {
             let range = (u64::from(offset), u64::from(len));
@@ -57,6 +76,12 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
             send_response(&node, stream, &done.unwrap_or_else(PeerResponse::Failed)).await
         }
     }
+}
+
+async fn receive_fragment(node: &Node, request: PutChunk, stream: &mut Stream) -> Result<()> {
+    let put = Box::pin(node.chunks.receive_copy(request, stream)).await;
+    let done = put.map_or_else(PeerResponse::Failed, |()| PeerResponse::Done);
+    send_response(node, stream, &done).await
 }
 
 async fn send_response(node: &Node, stream: &mut Stream, response: &PeerResponse) -> Result<()> {
@@ -115,11 +140,24 @@ impl Node {
             PeerRequest::IsMember { group, replica } => Ok(PeerResponse::IsMember(
                 self.replicas.confirm_membership(group, replica).await?,
             )),
-            PeerRequest::PinChunks { hashes, check } => Ok(PeerResponse::Pinned(
-                self.chunks.confirm_locally(hashes, check).await?,
+            PeerRequest::PinChunks { hashes, check } => {
+                let fragments = hashes.into_iter().map(Into::into).collect();
+                let lengths = self.chunks.confirm_locally(fragments, check).await?;
+                Ok(PeerResponse::Pinned(lengths))
+            }
+            PeerRequest::PinFragments { fragments, check } => Ok(PeerResponse::Pinned(
+                self.chunks.confirm_locally(fragments, check).await?,
             )),
             PeerRequest::CopyChunk { hash, len, source } => {
-                self.chunks.copy_from(source, hash, len).await?;
+                self.chunks.copy_from(source, hash.into(), len).await?;
+                Ok(PeerResponse::Done)
+            }
+            PeerRequest::CopyFragment {
+                fragment,
+                len,
+                source,
+            } => {
+                self.chunks.copy_from(source, fragment, len).await?;
                 Ok(PeerResponse::Done)
             }
             PeerRequest::Referenced { group, hashes } => {
@@ -353,6 +391,7 @@ impl Node {
             }
             PeerRequest::LogEnd(group) => Ok(PeerResponse::LogEnd(self.repair.log_end(group)?)),
             PeerRequest::PutChunk { .. }
+            | PeerRequest::PutFragment { .. }
             | PeerRequest::GetChunk { .. }
             | PeerRequest::RaftSnapshot { .. } => {
                 unreachable!("requests with raw bytes are handled by the caller")

@@ -53,7 +53,7 @@ impl Call {
             R::Stat { .. } | R::StatUnless { .. } | R::StatMany { .. } => Call::Stat,
             R::List { .. } | R::ListWithPosition { .. } | R::Scan(_) => Call::List,
             R::Resolve { .. } | R::ResolveAsOwner { .. } => Call::Resolve,
-            R::PutChunk { .. } => Call::PutChunk,
+            R::PutChunk { .. } | R::PutChunkWith { .. } => Call::PutChunk,
             R::GetChunk { .. } => Call::GetChunk,
             R::Hello { .. } => Call::Hello,
             R::Watch(_) => Call::Watch,

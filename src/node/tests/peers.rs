@@ -147,7 +147,7 @@ impl TestPeer {
     /// Returns the start number of the incarnation of `node` that responds; `None`: none does.
     async fn responding_start(&self, node: NodeId) -> Option<u64> {
         let request = call::PinChunks {
-            hashes: Vec::new(),
+            fragments: Vec::new(),
             check: ChunkCheck::Known,
         };
         match self.peers.call(node, request, WAIT).await {

@@ -66,7 +66,9 @@ impl Cost {
                     (count, ops.iter().map(embedded_bytes).sum(), 0)
                 }
             }
-            ClientRequest::PutChunk { len, .. } => (1, u64::from(*len), 0),
+            ClientRequest::PutChunk { len, .. } | ClientRequest::PutChunkWith { len, .. } => {
+                (1, u64::from(*len), 0)
+            }
             ClientRequest::GetChunk { range, .. } => (1, u64::from(range.len), 0),
             // Its response may hold small files, which `Bill::add_bytes` adds.
             ClientRequest::Resolve { .. } => (1, 1, 0),

@@ -22,8 +22,8 @@ use crate::watch::{Position, WatchRequest, WatchResponse};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    self, Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, DirTag, FileId, FileInfo, FileVersion,
-    GroupId, Inode, LeaseId, Name, NodeId, PinId, ReadLevel, UploadId,
+    self, Ack, ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FileId, FileInfo,
+    FileVersion, GroupId, Inode, LeaseId, Name, NodeId, PinId, ReadLevel, UploadId,
 };
 
 calls! {
@@ -102,7 +102,20 @@ calls! {
     Confirm { proofs: Vec<Proof>, ack: Ack } -> Vec<Option<Proof>> { Proofs(proofs) => proofs }
     Staged { shard: GroupId, upload: UploadRef, chunks: Vec<(u64, ChunkId)> }
         -> Vec<Option<Proof>> { Proofs(proofs) => proofs }
-    PutChunk { ticket: WriteTicket, chunk: ChunkId, len: u32, ack: Ack }
+}
+
+calls! {
+    impl ClientCall;
+    ClientRequest in ClientRequest: request => match request {
+        // Nodes before version 0.25 know only this form.
+        ClientRequest::PutChunkWith { ticket, chunk, len, ack, compression: Compression::Off } =>
+            ClientRequest::PutChunk { ticket, chunk, len, ack },
+        other => other,
+    };
+    ClientResponse in ClientResponse: response => response;
+
+    PutChunk { ticket: WriteTicket, chunk: ChunkId, len: u32, ack: Ack, compression: Compression }
+        as PutChunkWith { ticket, chunk, len, ack, compression }
         -> Proof { PutChunk { proof, .. } => proof }
 }
 

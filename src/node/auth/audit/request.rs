@@ -188,7 +188,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Extents { .. } | R::Pin { .. } | R::RenewTicket(_) => named("read"),
         R::RenewRead(ticket) => named("read").at(&ticket.right.path),
         R::GetChunk { .. } | R::ReadCandidates { .. } => named("chunk read"),
-        R::PutChunk { .. } | R::Owners { .. } => named("chunk write"),
+        R::PutChunk { .. } | R::PutChunkWith { .. } | R::Owners { .. } => named("chunk write"),
         R::UploadTicket(_)
         | R::Known(_)
         | R::Staged { .. }

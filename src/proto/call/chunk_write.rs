@@ -1,0 +1,52 @@
+//! The calls between nodes that store and pin fragments. A call about three uncompressed replicas
+//! is sent as the request that nodes before version 0.25 know.
+
+use crate::call::table::{PeerCall, calls};
+use crate::peer::{ChunkCheck, PeerRequest, PeerResponse};
+use dfs_core::types::{Compression, Epoch, FragmentId, NodeId};
+
+calls! {
+    impl PeerCall;
+    PeerRequest in PeerRequest: request => oldest_form(request);
+    PeerResponse in PeerResponse: response => response;
+
+    /// Pins fragments. Returns the length of the chunk for each one that the receiver has.
+    PinChunks { fragments: Vec<FragmentId>, check: ChunkCheck } as PinFragments { fragments, check }
+        -> Vec<Option<u64>> { Pinned(lengths) => lengths }
+
+    /// Has the receiver copy or rebuild a fragment. Returns once it is durable.
+    CopyChunk { fragment: FragmentId, len: u32, source: NodeId }
+        as CopyFragment { fragment, len, source } -> () { Done => () }
+
+    /// Writes the fragment that follows the request, on a stream of the caller.
+    PutChunk { fragment: FragmentId, len: u32, epoch: Epoch, compression: Compression }
+        as PutFragment { fragment, len, epoch, compression } -> () { Done => () }
+}
+
+fn oldest_form(request: PeerRequest) -> PeerRequest {
+    let is_default = |fragment: &FragmentId| *fragment == FragmentId::from(fragment.chunk.hash);
+    match request {
+        PeerRequest::PinFragments { fragments, check } if fragments.iter().all(is_default) => {
+            let hashes = fragments.iter().map(|one| one.chunk.hash).collect();
+            PeerRequest::PinChunks { hashes, check }
+        }
+        PeerRequest::CopyFragment {
+            fragment,
+            len,
+            source,
+        } if is_default(&fragment) => {
+            let hash = fragment.chunk.hash;
+            PeerRequest::CopyChunk { hash, len, source }
+        }
+        PeerRequest::PutFragment {
+            fragment,
+            len,
+            epoch,
+            compression: Compression::Off,
+        } if is_default(&fragment) => {
+            let hash = fragment.chunk.hash;
+            PeerRequest::PutChunk { hash, len, epoch }
+        }
+        other => other,
+    }
+}
