@@ -26,7 +26,8 @@ use crate::peer::{
 use crate::read::info::FsckPart;
 use bytes::Bytes;
 use dfs_core::types::{
-    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId, Uid,
+    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, Redundancy,
+    ReplicaId, Uid,
 };
 use table::calls;
 
@@ -102,6 +103,10 @@ calls! {
     /// Runs one part of the check of a shard that has no path.
     FsckDetached { group: GroupId, from: Option<ChunkHash> }
         -> (FsckPart, Option<ChunkHash>) { FsckDetached(found, next) => (found, next) }
+
+    /// Returns the redundancies in the policies of one page of a shard's directories.
+    PolicyRedundancies { group: GroupId, from: Inode }
+        -> (Vec<Redundancy>, Option<Inode>) { PolicyRedundancies(named, next) => (named, next) }
 
     /// Returns a page of the event log.
     Events { query: EventQuery } as Events(query) -> EventPage { Events(page) => page }

@@ -99,8 +99,8 @@ pub use cluster::heartbeat::{
 };
 pub use cluster::join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
 pub use cluster::view::{
-    AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState, RingEpoch,
-    RingMember, StoredSettings, UserAccount,
+    AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState,
+    RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
 };
 pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,

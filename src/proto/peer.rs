@@ -30,7 +30,7 @@ use dfs_core::error::Error;
 use dfs_core::limits::{HAVE_HASHES_MAX, RAFT_MESSAGES_MAX};
 use dfs_core::types::{
     ChunkHash, Compression, DfsPath, Epoch, FileVersion, FragmentId, GroupId, Inode, LogIndex,
-    NodeId, PinId, ReplicaId, Uid,
+    NodeId, PinId, Redundancy, ReplicaId, Uid,
 };
 use serde::{Deserialize, Serialize};
 
@@ -308,6 +308,11 @@ pub enum PeerRequest {
         len: u32,
         source: NodeId,
     },
+    /// Has a shard's leader scan the policies of its directories, from this one on. Since 0.25.
+    PolicyRedundancies {
+        group: GroupId,
+        from: Inode,
+    },
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -397,6 +402,8 @@ pub enum PeerResponse {
     },
     /// The findings, and where the shard's next part starts.
     FsckDetached(FsckPart, Option<ChunkHash>),
+    /// The redundancies that the policies name, and the directory to resume at.
+    PolicyRedundancies(Vec<Redundancy>, Option<Inode>),
 }
 
 /// One page of the chunks that shards reference.

@@ -1,7 +1,8 @@
 //! Pure: places the replicas or fragments of a chunk, and computes the failures that they survive.
 //! The crate documentation defines the rules, which are part of the format.
 
-use crate::topology::{HOSTS, LEVELS, NODES, RACKS, ZONES};
+use crate::epoch::Epoch;
+use crate::topology::{HOSTS, LEVELS, NODES, RACKS, Topology, ZONES};
 use crate::walk::{MEMBER_MASK, MISSES_MAX, Ring, member_of};
 use dfs_core::limits::COPIES_MAX;
 use dfs_core::types::{ChunkId, FragmentId, NodeId, Redundancy};
@@ -83,35 +84,45 @@ impl Ring {
 
     /// Returns how many failures a redundancy survives on this ring, whichever nodes they hit.
     pub fn failures_survived(&self, redundancy: Redundancy) -> FailuresSurvived {
-        let topology = &self.topology;
-        let placed = redundancy.width().min(topology.len());
-        let nodes = placed.saturating_sub(redundancy.needed());
-        let has_several = |level: &usize| topology.counts[*level] > 1;
-        let Some(level) = [ZONES, RACKS, HOSTS].into_iter().find(has_several) else {
-            return FailuresSurvived { nodes, domains: 0 };
-        };
-        let mut sizes = vec![0usize; topology.counts[level]];
-        for domain in &topology.domains[level] {
-            sizes[usize::from(*domain)] += 1;
-        }
-        sizes.sort_unstable();
-        // Fragments are spread as evenly as the sizes permit, so every chunk has these loads, in
-        // ascending order. Replicas may be less even, but they use as many domains and need one.
-        let mut loads = Vec::with_capacity(sizes.len());
-        let mut unplaced = placed;
-        for (at, size) in sizes.iter().enumerate() {
-            let load = (unplaced / (sizes.len() - at)).min(*size);
-            unplaced -= load;
-            loads.push(load);
-        }
-        let mut lost = 0;
-        let survived = loads.into_iter().rev().take_while(|load| {
-            lost += load;
-            lost <= nodes
-        });
-        let domains = survived.count();
-        FailuresSurvived { nodes, domains }
+        failures_survived(&self.topology, redundancy)
     }
+}
+
+impl Epoch {
+    /// Like [`Ring::failures_survived`], without building the ring.
+    pub fn failures_survived(&self, redundancy: Redundancy) -> FailuresSurvived {
+        failures_survived(&Topology::of(self), redundancy)
+    }
+}
+
+fn failures_survived(topology: &Topology, redundancy: Redundancy) -> FailuresSurvived {
+    let placed = redundancy.width().min(topology.len());
+    let nodes = placed.saturating_sub(redundancy.needed());
+    let has_several = |level: &usize| topology.counts[*level] > 1;
+    let Some(level) = [ZONES, RACKS, HOSTS].into_iter().find(has_several) else {
+        return FailuresSurvived { nodes, domains: 0 };
+    };
+    let mut sizes = vec![0usize; topology.counts[level]];
+    for domain in &topology.domains[level] {
+        sizes[usize::from(*domain)] += 1;
+    }
+    sizes.sort_unstable();
+    // Fragments are spread as evenly as the sizes permit, so every chunk has these loads, in
+    // ascending order. Replicas may be less even, but they use as many domains and need one.
+    let mut loads = Vec::with_capacity(sizes.len());
+    let mut unplaced = placed;
+    for (at, size) in sizes.iter().enumerate() {
+        let load = (unplaced / (sizes.len() - at)).min(*size);
+        unplaced -= load;
+        loads.push(load);
+    }
+    let mut lost = 0;
+    let survived = loads.into_iter().rev().take_while(|load| {
+        lost += load;
+        lost <= nodes
+    });
+    let domains = survived.count();
+    FailuresSurvived { nodes, domains }
 }
 
 /// Returns the position at which the walk for an erasure-coded fragment starts.

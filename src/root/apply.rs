@@ -83,6 +83,9 @@ impl RootBatch<'_> {
             }
             RootCommand::AppendEvents { after, records } => self.append_events(after, records),
             RootCommand::SetSettings { old, new } => self.set_settings(&old, &new),
+            RootCommand::SetRedundancies { new, view_version } => {
+                self.set_redundancies(&new, view_version)
+            }
             RootCommand::NextReplica => {
                 let allocated = self.cluster.next_replica;
                 self.cluster.next_replica = allocated.next();

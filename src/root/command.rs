@@ -6,8 +6,8 @@ use dfs_core::types::{
     ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, ReplicaId, ShardTime, Uid, WallTime,
 };
 use dfs_proto::{
-    AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RingMember, StoredSettings,
-    UserChange, UserInfo,
+    AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RedundanciesInUse,
+    RingMember, StoredSettings, UserChange, UserInfo,
 };
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -142,6 +142,13 @@ pub enum RootCommand {
         nodes: Vec<NodeId>,
         user: Uid,
         max: u64,
+    },
+    /// Replaces the list of redundancies in use. Since feature level 0.25.
+    SetRedundancies {
+        new: RedundanciesInUse,
+        /// Reject the command unless the cluster view still has this version, because `new` was
+        /// checked against its nodes and its list.
+        view_version: u64,
     },
 }
 

@@ -24,8 +24,8 @@
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.
 //! `read` queries a state, and `bootstrap` builds the first one. `apply` runs each entry on a
-//! `batch`, through `nodes`, `tokens`, `users`, `keys`, `epochs`, `shards`, `events` or `recovery`.
-//! `staged` lets several entries share one read view.
+//! `batch`, through `nodes`, `tokens`, `users`, `keys`, `epochs`, `shards`, `events`, `settings`,
+//! `redundancies` or `recovery`. `staged` lets several entries share one read view.
 //!
 //! # Time
 //! As in a shard, time is a counter in the replicated state: each entry carries its leader's count,
@@ -53,6 +53,7 @@
 //!    Files outlive their owners, and the next holder of the uid would own them.
 //! 9. An access key never creates a wider key. A key is removed with the key that created it, and
 //!    with its user.
+//! 10. Once a policy has set a redundancy or compression, no node before 0.25 joins or starts.
 
 mod apply;
 mod batch;
@@ -69,6 +70,7 @@ mod nodes;
 mod read;
 mod records;
 mod recovery;
+mod redundancies;
 mod settings;
 mod shards;
 mod staged;

@@ -21,6 +21,9 @@ impl RootBatch<'_> {
         if known.state == NodeState::Removed {
             return Ok(Err(Reason::NodeRemoved.into()));
         }
+        if let Some(rejection) = self.reject_if_too_old(&info) {
+            return rejection;
+        }
         let same_incarnation = known.incarnation == info.incarnation;
         if known.incarnation.start >= info.incarnation.start && !same_incarnation {
             let why = if known.incarnation.start == info.incarnation.start {
@@ -122,7 +125,10 @@ impl RootBatch<'_> {
     }
 
     /// Returns a rejection if the command was decided on an older version of the cluster view.
-    fn reject_if_view_changed(&self, view_version: Option<u64>) -> Option<CommandResult> {
+    pub(crate) fn reject_if_view_changed(
+        &self,
+        view_version: Option<u64>,
+    ) -> Option<CommandResult> {
         let changed = view_version.is_some_and(|view_version| view_version != self.cluster.view);
         let why = "the cluster's nodes have changed meanwhile";
         changed.then(|| reject(Code::Conflict, why, "check `dfs node ls` and try again"))

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod events;
+mod redundancies;
 mod settings;
 mod user_shards;
 

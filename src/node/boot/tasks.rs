@@ -19,6 +19,7 @@ use crate::placement::disk_pressure::RaftSnapshotSpaceWorker;
 use crate::placement::epochs::EpochWorker;
 use crate::placement::faults::{FaultWorker, StepDownWorker};
 use crate::placement::membership::{MembershipWorker, StaleReplicaWorker};
+use crate::placement::redundancies::RedundancyWorker;
 use crate::repair::backfill::BackfillWorker;
 use crate::repair::disks::{DiskCheckWorker, DiskDrainWorker};
 use crate::repair::gc::GcWorker;
@@ -58,6 +59,7 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn::<ProbeWorker>(spawn, &node.cluster);
     runner.spawn::<RootViewWorker>(spawn, &node.cluster);
     runner.spawn::<EpochWorker>(spawn, &node.placement);
+    runner.spawn::<RedundancyWorker>(spawn, &node.placement);
     runner.spawn::<MembershipWorker>(spawn, &node.placement);
     runner.spawn::<StaleReplicaWorker>(spawn, &node.placement);
     runner.spawn::<IdentityWorker>(spawn, &node.auth);

@@ -9,6 +9,7 @@
 //! - `faults`: finds faulty and unreachable nodes, and groups without a majority.
 //! - `ban`: the nodes that recoveries have declared lost, and whether a recovery is open.
 //! - `settings`: shows, changes and applies the cluster's settings.
+//! - `redundancies`: registers and checks the redundancies in use.
 //! - `feature_level`: what all nodes understand, and which versions are refused.
 //! - `tickets`: issues and verifies the tickets that give access to chunks.
 
@@ -19,6 +20,7 @@ pub(crate) mod discovery;
 pub(crate) mod faults;
 pub(crate) mod feature_level;
 pub(crate) mod liveness;
+mod redundancies;
 pub(crate) mod root_leader;
 pub(crate) mod routing;
 pub(crate) mod settings;

@@ -9,6 +9,7 @@
 //! - `disk_pressure`: moves leaders and replicas that have no space for a Raft snapshot.
 //! - `autosplit`: decides when shards are split and merged.
 //! - `epochs`: opens and closes ring epochs, and rotates the ticket keys.
+//! - `redundancies`: removes unused redundancies from the cluster's list.
 //! - `decommission`: drains and removes nodes; `drain_progress`: tells how far a drain is.
 //! - `impact`: what a change of the nodes would move and put at risk.
 
@@ -25,5 +26,6 @@ mod impact;
 mod leadership;
 mod member_plan;
 pub(crate) mod membership;
+pub(crate) mod redundancies;
 mod relocate;
 mod replica_requests;

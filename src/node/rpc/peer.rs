@@ -243,6 +243,10 @@ impl Node {
                 let (found, next) = Box::pin(self.status.fsck_detached_shard(group, from)).await?;
                 Ok(PeerResponse::FsckDetached(found, next))
             }
+            PeerRequest::PolicyRedundancies { group, from } => {
+                let (named, next) = self.placement.policy_redundancies(group, from).await?;
+                Ok(PeerResponse::PolicyRedundancies(named, next))
+            }
             PeerRequest::RepairNow => {
                 self.chunks.repair_queue().request_scan();
                 Ok(PeerResponse::Done)

@@ -6,9 +6,10 @@ use crate::cluster::heartbeat::Incarnation;
 use crate::recovery::RecoveryInfo;
 use bytes::Bytes;
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, Epoch, Extensions, Gid, NodeId, ShardTime, Uid,
+    ClusterId, ClusterIncarnation, Epoch, Extensions, Gid, NodeId, Redundancy, ShardTime, Uid,
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The cluster state that every node caches: the root group's records, without any secrets except
@@ -36,6 +37,48 @@ pub struct ClusterView {
     pub time: ShardTime,
     /// Those of the root group's cluster record.
     pub extensions: Extensions,
+}
+
+impl ClusterView {
+    /// Returns the redundancies that stored chunks may have, sorted, starting with the default.
+    pub fn redundancies(&self) -> Vec<Redundancy> {
+        let listed = RedundanciesInUse::of(&self.extensions).listed;
+        std::iter::once(Redundancy::DEFAULT).chain(listed).collect()
+    }
+}
+
+/// The redundancies that policies name or nodes store, in the cluster record. The field appears when
+/// a policy first sets a redundancy or compression, and then stays, even if it is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RedundanciesInUse {
+    /// All but the default, which is always in use.
+    pub listed: BTreeSet<Redundancy>,
+    /// Increases before each policy with a redundancy is proposed.
+    pub registrations: u64,
+}
+
+impl dfs_core::types::Extension for RedundanciesInUse {
+    const TAG: u16 = 162;
+}
+
+impl RedundanciesInUse {
+    /// Returns the list in the extensions of a cluster record or view; empty if there is none.
+    pub fn of(extensions: &Extensions) -> RedundanciesInUse {
+        extensions.get().unwrap_or_default()
+    }
+
+    /// Adds a redundancy and that of its small chunks. Ignores an invalid one.
+    pub fn insert(&mut self, redundancy: Redundancy) {
+        if redundancy.is_valid() {
+            self.listed.extend([redundancy, redundancy.replicated()]);
+            self.listed.remove(&Redundancy::DEFAULT);
+        }
+    }
+
+    /// Returns the listed redundancy that needs the most nodes.
+    pub fn widest(&self) -> Option<Redundancy> {
+        self.listed.iter().copied().max_by_key(|one| one.width())
+    }
 }
 
 /// All users that the cluster has ever had, and its groups.

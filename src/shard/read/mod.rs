@@ -54,7 +54,7 @@ pub use list::{ListQuery, Listing, TrashListing};
 pub use locate::{Probe, Probed, Search, probe};
 pub use metered::Metered;
 pub use paths::{LookupResult, UserView, dir_path};
-pub use policy::{settings_at, settings_in};
+pub use policy::{policy_redundancies, settings_at, settings_in};
 pub(crate) use records::dir_record;
 pub use records::{
     child_shards, deletions, header, parent_link, session_slot, shards_to_destroy, stats,

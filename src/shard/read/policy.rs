@@ -3,11 +3,12 @@
 use crate::read::paths::{LookupResult, UserView};
 use crate::read::records::{dir_record, header, parent_link};
 use crate::schema::keys;
-use crate::schema::records::{Entry, decode};
+use crate::schema::records::{DirRecord, Entry, decode};
+use crate::schema::reject::corrupt_record;
 use crate::state::resolve::{self, inherited_policy};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, Inode, Policy, Settings};
+use dfs_core::types::{DfsPath, Inode, Policy, Redundancy, Settings};
 use dfs_store::KeyspaceRead;
 
 impl UserView<'_> {
@@ -68,4 +69,36 @@ pub fn settings_in(view: &dyn KeyspaceRead, dir: Inode) -> Result<Settings> {
         return Ok(dir.policy.settings());
     }
     Ok(resolve::root_dir(&mut batch)?.policy.settings())
+}
+
+/// Scans up to `limit` directories from inode `from` on. Returns the distinct redundancies that
+/// their own policies name, and where to resume. The scan includes the trash and the other shards of
+/// the keyspace, so replicas may differ.
+///
+/// # Errors
+/// `corrupt` for a corrupt record.
+pub fn policy_redundancies(
+    view: &dyn KeyspaceRead,
+    from: Inode,
+    limit: usize,
+) -> Result<(Vec<Redundancy>, Option<Inode>)> {
+    let mut named = Vec::new();
+    let mut next = None;
+    let mut scanned = 0;
+    let end = keys::after(&keys::table(keys::DIRS));
+    view.scan(&keys::dir(from), end.as_deref(), &mut |key, row| {
+        if scanned == limit {
+            let number = key
+                .last_chunk::<8>()
+                .ok_or_else(|| corrupt_record("a directory has too short a key"))?;
+            next = Some(Inode(u64::from_be_bytes(*number)));
+            return Ok(false);
+        }
+        scanned += 1;
+        named.extend(decode::<DirRecord>(row)?.policy.redundancy);
+        Ok(true)
+    })?;
+    named.sort_unstable();
+    named.dedup();
+    Ok((named, next))
 }

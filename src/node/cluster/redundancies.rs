@@ -1,0 +1,204 @@
+//! The redundancies in use: registers one for a policy, and checks those of new chunks.
+//! `placement::redundancies` removes the unused ones.
+
+use crate::cluster::component::Cluster;
+use crate::cluster::topology::domains::{Level, member, ring_members};
+use crate::cluster::view::ClusterState;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{FeatureLevel, NodeId, Redundancy};
+use dfs_proto::{NodeState, RedundanciesInUse};
+use dfs_root::RootCommand;
+use futures::future::BoxFuture;
+
+/// Attempts at a registration. One fails if the cluster view changes after it was checked.
+const REGISTER_ATTEMPTS: usize = 5;
+
+impl ClusterState {
+    /// Returns the redundancies that stored chunks may have, sorted, starting with the default.
+    pub fn redundancies(&self) -> Vec<Redundancy> {
+        self.cluster.redundancies()
+    }
+
+    /// Returns the redundancy in use that needs the most nodes. The default does not count, because
+    /// it adapts to a smaller cluster.
+    pub fn widest_redundancy(&self) -> Option<Redundancy> {
+        RedundanciesInUse::of(&self.cluster.extensions).widest()
+    }
+
+    /// Returns whether a policy has ever set a redundancy or compression. From then on, the cluster
+    /// admits no node before 0.25.
+    pub fn has_storage_policies(&self) -> bool {
+        self.cluster.extensions.contains::<RedundanciesInUse>()
+    }
+}
+
+impl Cluster {
+    /// Lists a redundancy as in use, with that of its small chunks. Call it right before each
+    /// proposal of a policy that names it: only that stops a concurrent removal from the list.
+    ///
+    /// # Errors
+    /// `usage` if it is invalid. `conflict` if a node is too old, the cluster has too few nodes, or
+    /// the redundancy survives fewer failures than the cluster and that is not allowed.
+    pub(crate) fn register_redundancy(
+        &self,
+        redundancy: Redundancy,
+        allow_lower_tolerance: bool,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            ensure_valid(redundancy)?;
+            for _ in 0..REGISTER_ATTEMPTS {
+                self.catch_up_with_root().await?;
+                let view = self.view();
+                self.ensure_feature_level(FeatureLevel::V0_25, "set a redundancy or compression")?;
+                ensure_fits(&view, redundancy, allow_lower_tolerance)?;
+                let mut new = RedundanciesInUse::of(&view.cluster.extensions);
+                new.insert(redundancy);
+                new.registrations += 1;
+                let view_version = view.cluster.version;
+                match self
+                    .root_command(RootCommand::SetRedundancies { new, view_version })
+                    .await
+                {
+                    Ok(_) => return self.catch_up_with_root().await,
+                    Err(error) if error.code == Code::Conflict => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            let why = format!("cannot register {redundancy} while the cluster keeps changing");
+            Err(Error::new(Code::Busy, why).hint("try again"))
+        })
+    }
+
+    /// Closes the cluster to nodes that cannot read compressed chunks.
+    ///
+    /// # Errors
+    /// `conflict` if it has such a node.
+    pub(crate) async fn enable_compression(&self) -> Result<()> {
+        if self.view().has_storage_policies() {
+            return Ok(());
+        }
+        self.register_redundancy(Redundancy::DEFAULT, false).await
+    }
+
+    /// Checks that a client may store or commit chunks with this redundancy. Without the check, any
+    /// user could block drains with one wide chunk. Reads and repairs never depend on the list.
+    ///
+    /// # Errors
+    /// `usage` if the redundancy is invalid; `denied` if it is not listed.
+    pub(crate) async fn ensure_redundancy_in_use(&self, redundancy: Redundancy) -> Result<()> {
+        let is_listed = || self.view().redundancies().contains(&redundancy);
+        if redundancy == Redundancy::DEFAULT || is_listed() {
+            return Ok(());
+        }
+        ensure_valid(redundancy)?;
+        Box::pin(self.catch_up_with_root()).await?;
+        if is_listed() {
+            return Ok(());
+        }
+        let why = format!("the redundancy {redundancy} is not in use in this cluster");
+        Err(Error::new(Code::Denied, why).hint("an administrator sets it with `dfs policy set`"))
+    }
+}
+
+fn ensure_valid(redundancy: Redundancy) -> Result<()> {
+    if redundancy.is_valid() {
+        return Ok(());
+    }
+    let Redundancy { data, parity } = redundancy;
+    Err(Error::usage(format!(
+        "{data}+{parity} is not a valid redundancy"
+    )))
+}
+
+/// Checks a redundancy against the nodes of the next ring: a node that has just joined counts, and
+/// one that is draining or was evicted does not.
+fn ensure_fits(
+    view: &ClusterState,
+    redundancy: Redundancy,
+    allow_lower_tolerance: bool,
+) -> Result<()> {
+    if redundancy == Redundancy::DEFAULT {
+        return Ok(());
+    }
+    let ring = view.rings.newest().nodes();
+    let storing = view
+        .members()
+        .filter(|info| info.state == NodeState::Member && info.weight > 0)
+        .filter(|info| !view.offline.contains(&info.node) || ring.contains(&info.node));
+    let members = ring_members(storing);
+    let width = redundancy.width();
+    if members.len() < width {
+        let count = members.len();
+        let why = format!(
+            "{redundancy} needs {width} nodes that store chunks, but the cluster has {count}"
+        );
+        return Err(Error::new(Code::Conflict, why)
+            .hint("add nodes, or choose a redundancy that needs fewer"));
+    }
+    if allow_lower_tolerance {
+        return Ok(());
+    }
+    let epoch = dfs_ring::Epoch::first(members.iter().map(member).collect())?;
+    let survived = epoch.failures_survived(redundancy);
+    let default = epoch.failures_survived(Redundancy::DEFAULT);
+    let expected = default.nodes.min(view.tolerance.copies() - 1);
+    let why = if survived.nodes < expected {
+        let nodes = survived.nodes;
+        format!("{redundancy} survives fewer node failures ({nodes}) than the cluster ({expected})")
+    } else if survived.domains == 0 && default.domains > 0 {
+        let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
+        let level = widest_level(view, &nodes);
+        format!("{redundancy} does not survive the loss of a {level}, but three replicas do")
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(Code::Conflict, why)
+        .hint("choose more parity fragments or replicas, or add --allow-lower-tolerance"))
+}
+
+/// Returns the widest level that separates these nodes. An unnamed zone is called a rack or a host.
+fn widest_level(view: &ClusterState, nodes: &[NodeId]) -> Level {
+    let count = |level| view.domains.partition(level, nodes).len();
+    let separating = Level::ALL
+        .into_iter()
+        .rev()
+        .filter(|level| count(*level) > 1);
+    separating
+        .min_by_key(|level| count(*level))
+        .unwrap_or(Level::Host)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::topology::domains::test_nodes;
+    use crate::cluster::view::test_state;
+
+    #[test]
+    fn a_redundancy_needs_enough_nodes_and_the_tolerance_of_the_cluster() {
+        for (layout, text, refusal) in [
+            ("-", "1x", None),
+            ("-", "3x", None),
+            ("- - -", "2+1", None),
+            ("- - -", "2x", None),
+            ("a a b b c c", "4+2", None),
+            ("a a a a a a", "4+2", None),
+            ("- - -", "4x", Some("needs 4 nodes")),
+            ("- - - - -", "4+2", Some("needs 6 nodes")),
+            ("- - -", "1x", Some("(0) than the cluster (1)")),
+            ("- - - - -", "2+1", Some("(1) than the cluster (2)")),
+            ("a a a b b c", "4+2", Some("loss of a zone")),
+            ("@1 @1 @2 @3", "3+1", Some("loss of a host")),
+        ] {
+            let view = test_state(test_nodes(layout), &[1]);
+            let check = |allow| ensure_fits(&view, text.parse().unwrap(), allow);
+            let Some(refusal) = refusal else {
+                assert_eq!(check(false), Ok(()), "{text} on {layout}");
+                continue;
+            };
+            let error = check(false).unwrap_err();
+            assert!(error.message.contains(refusal), "{error}");
+            assert_eq!(check(true).is_err(), refusal.starts_with("needs"));
+        }
+    }
+}

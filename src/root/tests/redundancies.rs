@@ -1,0 +1,72 @@
+//! Tests the list of redundancies in use, and the rejection of nodes that are too old for it.
+
+use super::*;
+use dfs_core::types::{ClusterIncarnation, Redundancy};
+use dfs_proto::RedundanciesInUse;
+
+const CODE: Redundancy = Redundancy { data: 4, parity: 2 };
+
+fn set(listed: &[Redundancy], view_version: u64) -> RootCommand {
+    let new = RedundanciesInUse {
+        listed: listed.iter().copied().collect(),
+        registrations: 1,
+    };
+    RootCommand::SetRedundancies { new, view_version }
+}
+
+#[test]
+fn the_list_changes_only_from_the_checked_view_and_survives_a_recovery() {
+    codec::golden::value("root-redundancies", &set(&[CODE], 7));
+    let mut records = Records::bootstrapped();
+    let version = records.version();
+    for _ in 0..2 {
+        records.apply_now(set(&[CODE], version)).unwrap();
+        assert_eq!(records.version(), version + 1);
+    }
+    let stale = records.apply_now(set(&[], version));
+    assert_eq!(stale.unwrap_err().code, Code::Conflict);
+
+    let rollback = crate::Rollback {
+        view: view(&records).unwrap(),
+        replica: ReplicaId(1),
+        group: GroupId::FIRST,
+        ids_end: 0,
+    };
+    let recover = RootCommand::Recover {
+        incarnation: ClusterIncarnation(rollback.view.incarnation.0 + 1),
+        lost: Vec::new(),
+        rollback: Some(Box::new(rollback)),
+    };
+    let mut survivor = Records::bootstrapped();
+    survivor.apply_now(recover).unwrap();
+    assert_eq!(
+        view(&survivor).unwrap().redundancies(),
+        [Redundancy::DEFAULT, CODE]
+    );
+}
+
+#[test]
+fn an_old_node_neither_joins_nor_returns_once_the_list_exists() {
+    let running = |version: &str, start| NodeInfo {
+        version: version.into(),
+        ..info(1, start)
+    };
+    let mut records = Records::bootstrapped();
+    records
+        .apply_now(RootCommand::NodeStarted(running("0.24.0", 1)))
+        .unwrap();
+    records.apply_now(token(1, Role::Node)).unwrap();
+    records.apply_now(set(&[], records.version())).unwrap();
+    for (version, expected) in [("0.24.9", Some(Code::Denied)), ("0.25.0", None)] {
+        let node = running(version, 2);
+        for command in [
+            RootCommand::NodeStarted(node.clone()),
+            spend(1, 1, Some(node)),
+        ] {
+            assert_eq!(
+                records.apply_now(command).err().map(|error| error.code),
+                expected
+            );
+        }
+    }
+}
