@@ -2,6 +2,7 @@
 //! `placement::redundancies` removes the unused ones.
 
 use crate::cluster::component::Cluster;
+use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::topology::domains::{Level, member, ring_members};
 use crate::cluster::view::ClusterState;
 use dfs_core::error::{Code, Error, Result};
@@ -23,6 +24,20 @@ impl ClusterState {
     /// it adapts to a smaller cluster.
     pub fn widest_redundancy(&self) -> Option<Redundancy> {
         RedundanciesInUse::of(&self.cluster.extensions).widest()
+    }
+
+    /// Returns whether a node outside all open epochs may still hold a fragment that its owner
+    /// lacks, so that its drain must go on. An epoch can close without an owner that is full, which
+    /// only three replicas are sure to tolerate.
+    pub(crate) fn may_lack_fragments(&self, heartbeats: &[LastHeartbeat]) -> bool {
+        let Some(widest) = self.widest_redundancy() else {
+            return false;
+        };
+        let ring = self.rings.newest();
+        let clean = heartbeats.iter().filter(|(node, _, heartbeat)| {
+            heartbeat.clean_epoch >= ring.epoch() && ring.nodes().binary_search(node).is_ok()
+        });
+        clean.count() < ring.nodes().len().max(widest.width())
     }
 
     /// Returns whether a policy has ever set a redundancy or compression. From then on, the cluster
@@ -172,7 +187,34 @@ fn widest_level(view: &ClusterState, nodes: &[NodeId]) -> Level {
 mod tests {
     use super::*;
     use crate::cluster::topology::domains::test_nodes;
-    use crate::cluster::view::test_state;
+    use crate::cluster::view::{ViewCache, test_state};
+    use dfs_core::types::Epoch;
+    use dfs_proto::NodeHeartbeat;
+    use std::path::Path;
+
+    #[test]
+    fn a_drain_waits_until_every_fragment_has_a_clean_owner() {
+        let waits = |code: &str, clean: u64| {
+            let mut view = test_state(test_nodes("- - - -"), &[]).cluster.clone();
+            let mut in_use = RedundanciesInUse::default();
+            in_use.insert(code.parse().unwrap());
+            view.extensions.set(&in_use);
+            view.epochs[0].epoch = Epoch(1);
+            let heartbeats = [1, 2, 3, 4].map(|node| {
+                let heartbeat = NodeHeartbeat {
+                    clean_epoch: Epoch(u64::from(node <= clean)),
+                    ..NodeHeartbeat::default()
+                };
+                (NodeId(node), 0, heartbeat)
+            });
+            let views = ViewCache::new(view, Path::new("/node")).unwrap();
+            views.current().may_lack_fragments(&heartbeats)
+        };
+        assert!(!waits("2+1", 4));
+        assert!(waits("2+1", 3));
+        assert!(waits("3+2", 4));
+        assert!(!waits("3x", 3));
+    }
 
     #[test]
     fn a_redundancy_needs_enough_nodes_and_the_tolerance_of_the_cluster() {

@@ -269,15 +269,30 @@ pub(super) fn ensure_drainable(view: &ClusterState, node: NodeId) -> Result<()> 
     Ok(())
 }
 
-/// Checks that the number of chunk copies can be maintained without this node.
+/// Checks that every replica and fragment still has an owner without this node.
 pub(super) fn ensure_copies_kept(view: &ClusterState, node: NodeId) -> Result<()> {
     // Draining and offline nodes cannot take chunks. A node that has just joined can, because it
     // will be in the next ring.
     let accepts_chunks = |info: &&NodeInfo| {
         info.state == NodeState::Member && info.weight > 0 && !view.offline.contains(&info.node)
     };
-    let accepting = view.members().filter(accepts_chunks).map(|info| info.node);
-    ensure_enough_nodes(view.rings.newest().nodes(), accepting, node)
+    let accepting = || view.members().filter(accepts_chunks).map(|info| info.node);
+    let ring = view.rings.newest().nodes();
+    let left = accepting().filter(|other| *other != node).count();
+    if let Some(widest) = view.widest_redundancy()
+        && left < widest.width()
+        && (ring.contains(&node) || accepting().any(|other| other == node))
+    {
+        let width = widest.width();
+        let why = format!(
+            "{widest} is in use and needs {width} nodes, but without node {node} there would be {left}"
+        );
+        return Err(Error::new(Code::Conflict, why).hint(format!(
+            "join another node first; or change the policies, run `dfs policy apply` and `dfs gc \
+             --now`, and wait until `dfs df` no longer lists {widest}"
+        )));
+    }
+    ensure_enough_nodes(ring, accepting(), node)
 }
 
 /// The check of [`ensure_copies_kept`], given the nodes of the ring and the nodes that accept

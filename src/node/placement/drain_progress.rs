@@ -48,8 +48,15 @@ fn groups_on(view: &ClusterState, node: NodeId) -> impl Iterator<Item = &GroupLo
 /// Describes what a drain waits for that does not resolve by itself soon.
 fn obstacles(view: &ClusterState, heartbeats: &[LastHeartbeat], draining: NodeId) -> Vec<String> {
     let has_replicas = groups_on(view, draining).next().is_some();
-    let has_chunks = view.rings.iter().any(|it| it.nodes().contains(&draining));
+    let has_chunks = view.rings.iter().any(|it| it.nodes().contains(&draining))
+        || view.may_lack_fragments(heartbeats);
     let mut found = Vec::new();
+    if let Some(widest) = view.widest_redundancy()
+        && view.rings.newest().nodes().len() < widest.width()
+    {
+        let width = widest.width();
+        found.push(format!("{widest} needs {width} other nodes; add a node"));
+    }
     for info in view.members().filter(|it| it.state == NodeState::Member) {
         let node = info.node;
         let last = heartbeats.iter().find(|(from, ..)| *from == node);

@@ -2,14 +2,14 @@
 //! once backfill is complete, and rotates the ticket keys.
 
 use crate::cluster::liveness::{ONLINE_WITHIN, rejects_chunks};
-use crate::cluster::topology::domains::{member, ring_members};
+use crate::cluster::topology::domains::member;
 use crate::placement::component::Placement;
+use crate::placement::eviction::{RingCandidate, members_after_eviction, members_of_last_epoch};
 use crate::replica::group::RootGroup;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
-use dfs_core::limits::COPIES;
-use dfs_core::types::{Epoch, NodeId};
-use dfs_proto::{NodeHeartbeat, NodeInfo, NodeState, RingEpoch, RingMember};
+use dfs_core::types::{Epoch, NodeId, Redundancy};
+use dfs_proto::{NodeHeartbeat, NodeInfo, NodeState, RedundanciesInUse, RingEpoch, RingMember};
 use dfs_root::{RootCommand, TicketKey};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,27 +52,25 @@ impl Worker for EpochWorker {
 
 impl Placement {
     async fn maintain_epochs_and_keys(&self, root: &RootGroup) -> Result<()> {
-        let (nodes, epochs, keys, time) = root.read(|view| {
-            let time = dfs_root::cluster(view)?.time;
+        let (nodes, epochs, keys, record) = root.read(|view| {
+            let record = dfs_root::cluster(view)?;
             let keys = dfs_root::ticket_keys(view)?;
             Ok((
                 dfs_root::nodes(view)?,
                 dfs_root::ring_epochs(view)?,
                 keys,
-                time,
+                record,
             ))
         })?;
         let newest = epochs.last().map_or(Epoch(0), |epoch| epoch.epoch);
-        let mut wanted =
-            self.desired_ring_members(root, &nodes, epochs.last().map(|epoch| &epoch.members[..]));
+        let in_use = RedundanciesInUse::of(&record.extensions);
+        let width = in_use.widest().map_or(0, Redundancy::width);
         let current = epochs.last().map(|epoch| &epoch.members);
+        let mut wanted = self.desired_ring_members(root, &nodes, current.map(Vec::as_slice), width);
         if epochs.len() + 1 >= dfs_root::EPOCHS_OPEN_MAX
             && let Some(current) = current
         {
-            // Reserve the last open epoch for removing nodes. Otherwise a node that dies meanwhile
-            // would block all epochs forever.
-            let stays = |member: &&RingMember| wanted.iter().any(|one| one.node == member.node);
-            wanted = current.iter().filter(stays).cloned().collect();
+            wanted = members_of_last_epoch(current, wanted, width);
         }
         if current != Some(&wanted)
             && epochs.len() < dfs_root::EPOCHS_OPEN_MAX
@@ -94,11 +92,11 @@ impl Placement {
             root.propose(command).await?;
             return Ok(());
         }
-        if epochs.len() > 1 && self.is_newest_epoch_clean(root, &nodes, &epochs, &wanted) {
+        if epochs.len() > 1 && self.is_newest_epoch_clean(root, &nodes, &epochs, &wanted, &in_use) {
             tracing::info!(epoch = %newest, "backfill is complete; closing older epochs");
             root.propose(RootCommand::CloseBefore(newest)).await?;
         }
-        let now = root.time().max(time);
+        let now = root.time().max(record.time);
         let age = keys.last().map_or(u64::MAX, |key| now.since(key.created));
         if age >= TICKET_KEY_ROTATION_MS {
             let mut key = [0; 32];
@@ -114,12 +112,13 @@ impl Placement {
     }
 
     /// Returns the nodes that should store chunks: members with a weight that are online, or are
-    /// already in the ring and have not been unresponsive for too long.
+    /// already in the ring and are not evicted. `width` is that of the widest listed redundancy.
     fn desired_ring_members(
         &self,
         root: &RootGroup,
         nodes: &[NodeInfo],
         before: Option<&[RingMember]>,
+        width: usize,
     ) -> Vec<RingMember> {
         let now = self.env.clock.now();
         let liveness = self.cluster.liveness(root);
@@ -128,24 +127,21 @@ impl Placement {
             let mut members = before.unwrap_or_default().iter();
             members.any(|member| member.node == id)
         };
-        let wanted = nodes
+        let eligible = nodes
             .iter()
-            .filter(|node| node.state == NodeState::Member && node.weight > 0)
-            .filter(|node| {
-                if in_ring(node.node) {
-                    liveness.unresponsive_for(node.node, now) < RING_EVICTION_AFTER
-                } else {
-                    online.contains(&node.node)
-                }
-            });
-        // A node whose chunk disks have all failed cannot restore its copies, so others must.
-        let has_disk = |node: &&NodeInfo| {
-            let last = liveness.last(node.node, now);
+            .filter(|info| info.state == NodeState::Member && info.weight > 0)
+            .filter(|info| online.contains(&info.node) || in_ring(info.node));
+        let candidates = eligible.map(|info| {
+            let last = liveness.last(info.node, now);
             let space = last.and_then(|(_, heartbeat)| heartbeat.chunk_space);
-            space.is_none_or(|space| space.total > 0)
-        };
-        let others_suffice = wanted.clone().filter(has_disk).count() >= COPIES;
-        ring_members(wanted.filter(|node| !others_suffice || has_disk(node)))
+            RingCandidate {
+                info,
+                is_in_ring: in_ring(info.node),
+                is_silent: liveness.unresponsive_for(info.node, now) >= RING_EVICTION_AFTER,
+                has_disk: space.is_none_or(|space| space.total > 0),
+            }
+        });
+        members_after_eviction(candidates.collect(), width)
     }
 
     /// Returns whether the nodes of the newest epoch have the chunks that they should; see
@@ -156,6 +152,7 @@ impl Placement {
         nodes: &[NodeInfo],
         epochs: &[RingEpoch],
         wanted: &[RingMember],
+        in_use: &RedundanciesInUse,
     ) -> bool {
         let Some(newest) = epochs.last() else {
             return false;
@@ -181,6 +178,7 @@ impl Placement {
             &members,
             self.cluster.offline_after() + ONLINE_WITHIN,
             at_epoch_limit,
+            in_use,
         )
     }
 }
@@ -236,10 +234,14 @@ fn last_clean_scan_age(heartbeat: &NodeHeartbeat) -> Option<Duration> {
 /// leaves no chunk with a single copy. One other owner is enough with `at_epoch_limit`, which means
 /// that no new epoch can be opened and no node is leaving. Unresponsive owners do not count here,
 /// whatever they reported earlier.
+///
+/// These numbers are those of replicas. An erasure code needs k owners where they need one, and the
+/// condition must hold for every redundancy in use.
 fn can_close_old_epochs(
     members: &[BackfillStatus],
     known_after: Duration,
     at_epoch_limit: bool,
+    in_use: &RedundanciesInUse,
 ) -> bool {
     let unclean: Vec<&BackfillStatus> = members.iter().filter(|member| !member.clean).collect();
     if unclean.iter().any(|member| member.wanted && !member.full) {
@@ -251,7 +253,12 @@ fn can_close_old_epochs(
             |member: &&BackfillStatus| member.clean && member.unresponsive_for > known_after;
         lacking += members.iter().filter(is_unresponsive).count() + usize::from(!at_epoch_limit);
     }
-    if lacking < COPIES.min(members.len()) {
+    let is_readable = |redundancy: &Redundancy| {
+        lacking + redundancy.needed() <= redundancy.width().min(members.len())
+    };
+    if unclean.is_empty()
+        || is_readable(&Redundancy::DEFAULT) && in_use.listed.iter().all(is_readable)
+    {
         return true;
     }
     let is_gone =
@@ -297,7 +304,29 @@ mod tests {
     }
 
     fn can_close(members: &[BackfillStatus]) -> bool {
-        can_close_old_epochs(members, KNOWN_AFTER, false)
+        can_close_old_epochs(members, KNOWN_AFTER, false, &RedundanciesInUse::default())
+    }
+
+    fn can_close_at_limit(members: &[BackfillStatus]) -> bool {
+        can_close_old_epochs(members, KNOWN_AFTER, true, &RedundanciesInUse::default())
+    }
+
+    #[test]
+    fn the_weakest_redundancy_decides_whether_an_epoch_waits_for_a_full_node() {
+        let mut members = [clean_node(900); 6];
+        members[0].clean = false;
+        members[0].full = true;
+        for (redundancy, expected) in [
+            ("4+2", [true, true]),
+            ("2+1", [false, true]),
+            ("5+2", [false, true]),
+            ("1x", [false, false]),
+        ] {
+            let mut in_use = RedundanciesInUse::default();
+            in_use.insert(redundancy.parse().unwrap());
+            let closes = |at_limit| can_close_old_epochs(&members, KNOWN_AFTER, at_limit, &in_use);
+            assert_eq!([false, true].map(closes), expected, "{redundancy}");
+        }
     }
 
     #[test]
@@ -341,13 +370,10 @@ mod tests {
         ];
         for members in few {
             assert!(!can_close(&members), "one copy is left: {members:?}");
-            assert!(
-                can_close_old_epochs(&members, KNOWN_AFTER, true),
-                "{members:?}"
-            );
+            assert!(can_close_at_limit(&members), "{members:?}");
         }
         let nowhere = [clean_node(900), full, full, full];
-        assert!(!can_close_old_epochs(&nowhere, KNOWN_AFTER, true));
+        assert!(!can_close_at_limit(&nowhere));
         let dead = BackfillStatus {
             unresponsive_for: Duration::from_secs(600),
             ..clean_node(900)
@@ -356,16 +382,8 @@ mod tests {
             !can_close(&[clean_node(900), dead, full]),
             "one copy can be read"
         );
-        assert!(can_close_old_epochs(
-            &[clean_node(900), dead, full],
-            KNOWN_AFTER,
-            true
-        ));
-        assert!(!can_close_old_epochs(
-            &[dead, dead, full],
-            KNOWN_AFTER,
-            true
-        ));
+        assert!(can_close_at_limit(&[clean_node(900), dead, full]));
+        assert!(!can_close_at_limit(&[dead, dead, full]));
         assert!(can_close(&[clean_node(900), dead, clean_node(900)]));
     }
 

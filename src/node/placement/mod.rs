@@ -9,6 +9,7 @@
 //! - `disk_pressure`: moves leaders and replicas that have no space for a Raft snapshot.
 //! - `autosplit`: decides when shards are split and merged.
 //! - `epochs`: opens and closes ring epochs, and rotates the ticket keys.
+//! - `eviction`: chooses the failed nodes that leave the ring.
 //! - `redundancies`: removes unused redundancies from the cluster's list.
 //! - `decommission`: drains and removes nodes; `drain_progress`: tells how far a drain is.
 //! - `impact`: what a change of the nodes would move and put at risk.
@@ -21,6 +22,7 @@ pub(crate) mod decommission;
 pub(crate) mod disk_pressure;
 mod drain_progress;
 pub(crate) mod epochs;
+mod eviction;
 pub(crate) mod faults;
 mod impact;
 mod leadership;

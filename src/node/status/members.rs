@@ -25,7 +25,7 @@ impl Status {
             };
             let known = all_locations_known(locations.iter()) && locations.iter().all(is_stable);
             let in_ring = view.rings.iter().any(|ring| ring.nodes().contains(&id));
-            known && !has_replica && !in_ring
+            known && !has_replica && !in_ring && !view.may_lack_fragments(&heartbeats)
         };
         let members = view.cluster.nodes.iter().map(|info| {
             let latest = heartbeats.iter().find(|(node, ..)| *node == info.node);
