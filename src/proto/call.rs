@@ -7,6 +7,7 @@
 //! entry to its table, and handle the request in the node's `rpc`.
 
 pub mod admin;
+mod chunk_read;
 mod chunk_write;
 pub mod client;
 mod table;
@@ -32,6 +33,7 @@ use dfs_core::types::{
 use table::calls;
 
 pub use crate::peer::ReferencePage;
+pub use chunk_read::{FragmentHead, GetChunk, WrongParity};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk};
 pub use table::{ClientCall, PeerCall};
 
@@ -241,9 +243,6 @@ calls! {
     Space { query: SpaceQuery } as Space(query) -> SpaceAnswer { Space(answer) => answer }
 
     // Calls with raw bytes, which the caller sends and receives on a stream of its own.
-
-    /// Reads a range of a chunk. Returns the number of bytes that follow the response.
-    GetChunk { hash: ChunkHash, offset: u32, len: u32 } -> u32 { Chunk { len } => len }
 
     /// Installs the Raft snapshot that follows the request. Returns the encoded reply.
     RaftSnapshot {

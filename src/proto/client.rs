@@ -278,6 +278,12 @@ pub enum ClientRequest {
         ack: Ack,
         compression: Compression,
     },
+    /// `Owners`, or with `to_read` `ReadCandidates`, for any redundancy. Since version 0.25.
+    LocateChunks {
+        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
+        chunks: Vec<ChunkId>,
+        to_read: bool,
+    },
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,

@@ -313,6 +313,10 @@ pub enum PeerRequest {
         group: GroupId,
         from: Inode,
     },
+    /// `GetChunk` for any redundancy, with an offset in the fragment and a length. Since 0.25.
+    GetFragment(FragmentId, u32, u32),
+    /// Reports that the receiver's parity does not match its chunk of this length. Since 0.25.
+    WrongParity(FragmentId, u32),
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -404,6 +408,8 @@ pub enum PeerResponse {
     FsckDetached(FsckPart, Option<ChunkHash>),
     /// The redundancies that the policies name, and the directory to resume at.
     PolicyRedundancies(Vec<Redundancy>, Option<Inode>),
+    /// Like `Chunk`, with the fields of [`crate::call::FragmentHead`].
+    Fragment(u32, Compression, Bytes),
 }
 
 /// One page of the chunks that shards reference.

@@ -71,6 +71,10 @@ impl Load {
         self.in_flight = self.in_flight.saturating_sub(bytes);
     }
 
+    pub(crate) fn in_flight_bytes(&self) -> u64 {
+        self.in_flight
+    }
+
     /// Estimates the seconds needed to transfer `bytes` after those already in flight.
     pub(crate) fn estimate_seconds(&self, bytes: u64) -> f64 {
         let ahead = self.in_flight.saturating_add(bytes) as f64;

@@ -100,6 +100,15 @@ impl ConnectionPool {
         hello.routes.into_iter().next()
     }
 
+    /// Connects to a node that is preferred but not required. `None`: it appears to be down.
+    pub(crate) async fn connect_unless_suspect(&self, node: NodeId) -> Option<Arc<NodeConnection>> {
+        let now = self.env.clock.now();
+        if self.state.lock().peers.get(node)?.is_suspect(now) {
+            return None;
+        }
+        self.connect_briefly(node).await
+    }
+
     /// Connects to a node. Records a timeout as a failed dial, so that the next check is immediate.
     async fn connect_briefly(&self, node: NodeId) -> Option<Arc<NodeConnection>> {
         let error = match self.connect_to(node, self.check_timeout()).await {

@@ -6,6 +6,7 @@ use crate::client::Client;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
 use crate::download::piece::ChunkSource;
+use crate::download::request::{RangeResponse, STALL_TIMEOUT, request_ahead, request_range};
 use crate::download::sink::{MemorySink, Sink};
 use crate::error::{exactly, invalid_response, is_transient, user_error};
 use crate::rpc::busy::BusyWait;
@@ -15,9 +16,9 @@ use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result, nodes_are_down};
 use dfs_core::limits::GROUP_BYTES;
-use dfs_core::types::{ChunkHash, ChunkRange, NodeId};
-use dfs_proto::call::{ClientCall, client as call};
-use dfs_proto::{ClientRequest, LocatedExtent};
+use dfs_core::types::{ChunkId, ChunkRange, NodeId};
+use dfs_proto::LocatedExtent;
+use dfs_proto::call::client as call;
 use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,9 +39,7 @@ const NEW_PROOFS_MAX: u32 = 2;
 const STRIKES_MAX: u32 = 2;
 /// The same limit for a chunk with a single owner.
 const SOLE_OWNER_STRIKES_MAX: u32 = 4;
-/// How long an owner may send nothing before the next is tried. The last owner of a round gets the
-/// second, longer limit; a sole owner gets the client's timeout.
-const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The stall timeout of the last owner of a round. A sole owner gets the client's timeout.
 const LAST_OWNER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed to connect to an owner, which takes several round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,13 +56,15 @@ pub(crate) struct Fetcher<'a> {
     pub(crate) pacer: &'a Pacer,
 }
 
-/// The state of one fetch, over all owners and rounds.
+/// The fetch of a range within one replica or data fragment, over all owners and rounds.
 struct ChunkFetch<'a, S> {
     fetcher: Fetcher<'a>,
     client: &'a Client,
     source: ChunkSource,
     sink: &'a mut S,
     on_progress: &'a mut (dyn FnMut(u64) + Send),
+    /// The response of the fragment's owner, if the range was requested ahead.
+    early_response: Option<RangeResponse>,
     /// Bytes already reported as progress.
     reported: u64,
     /// How often each owner returned corrupt data or lacked the chunk.
@@ -74,6 +75,8 @@ struct ChunkFetch<'a, S> {
     advanced: bool,
     /// An owner lacked the chunk, so it may have moved.
     missed: bool,
+    /// Nodes beyond the first list of owners have been considered.
+    refreshed: bool,
 }
 
 impl<'a> Fetcher<'a> {
@@ -109,20 +112,34 @@ impl<'a> Fetcher<'a> {
         sink: &mut impl Sink,
         on_progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
-        let fetch = ChunkFetch {
-            fetcher: self,
-            client: self.client,
-            source: source.clone(),
-            sink,
-            on_progress,
-            reported: 0,
-            strikes: BTreeMap::new(),
-            failures: 0,
-            advanced: false,
-            missed: false,
-        };
         let _transmission = self.pacer.gate.admit(source.range.len.into()).await;
-        fetch.run().await
+        let fragments = source.fragments();
+        let mut responses = Vec::new().into_iter();
+        if fragments.len() > 1 && self.pacer.burst_bytes().is_none() {
+            responses = request_ahead(self.client, &fragments)
+                .boxed()
+                .await
+                .into_iter();
+        }
+        for source in fragments {
+            let fetch = ChunkFetch {
+                fetcher: self,
+                client: self.client,
+                source,
+                sink: &mut *sink,
+                on_progress: &mut *on_progress,
+                early_response: responses.next().flatten(),
+                reported: 0,
+                strikes: BTreeMap::new(),
+                failures: 0,
+                advanced: false,
+                missed: false,
+                refreshed: false,
+            };
+            fetch.run().await?;
+            sink.checkpoint();
+        }
+        Ok(())
     }
 }
 
@@ -132,7 +149,6 @@ impl<S: Sink> ChunkFetch<'_, S> {
         let mut retry = Retry::within(rpc.timeout());
         let mut busy_wait = BusyWait::begin(rpc);
         let mut rounds = 0;
-        let mut refreshed = false;
         loop {
             let cause = match self.try_owners().await {
                 Ok(()) => {
@@ -144,7 +160,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
             };
             if cause.is(Reason::OwnersDown) {
                 // Only a handoff node can have the chunk now.
-                if std::mem::replace(&mut refreshed, true) {
+                if std::mem::replace(&mut self.refreshed, true) {
                     return Err(cause);
                 }
                 self.refresh_owners().await?;
@@ -153,8 +169,8 @@ impl<S: Sink> ChunkFetch<'_, S> {
             let was_busy = busy_wait.extend_if_busy(&cause, true, &mut retry);
             // The cluster eventually replaces owners that are down.
             let owner_down = is_transient(&cause) && !was_busy && rounds > 0;
-            if self.missed && !refreshed || owner_down {
-                refreshed = true;
+            if self.missed && !self.refreshed || owner_down {
+                self.refreshed = true;
                 self.refresh_owners().await?;
             }
             // The first round may have used up the deadline: a sole owner gets the full timeout,
@@ -205,9 +221,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
     /// that owner will serve the chunk eventually; otherwise the last transient error; otherwise
     /// the last error.
     async fn try_owners(&mut self) -> Result<()> {
-        let len = u64::from(self.source.range.len);
-        let mut order = self.client.rpc.pool().rank_by_load(&self.candidates(), len);
-        self.client.rpc.pool().put_nearest_first(&mut order).await;
+        let order = self.rank_owners().await;
         // No owner has a known address, so the owners must be refreshed.
         self.missed |= order.is_empty();
         let mut transient: Option<Error> = None;
@@ -224,12 +238,25 @@ impl<S: Sink> ChunkFetch<'_, S> {
                 (_, true) => timeout.min(LAST_OWNER_STALL_TIMEOUT),
                 (_, false) => timeout.min(STALL_TIMEOUT),
             };
-            let error = match self.fetch_from(*node, stall_timeout).await {
+            let mut error = match self.fetch_from(*node, stall_timeout).await {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
             tracing::debug!(%error, %node, "cannot fetch a chunk from an owner");
             let is_busy = |error: &Error| error.code == Code::Busy;
+            if is_busy(&error) && self.source.fragment_owner() == Some(*node) {
+                // Another node would only fetch the fragment from this one.
+                return Err(error);
+            }
+            if error.is(Reason::OwnersDown) {
+                // The node has asked all others for fragments. A second such response is final.
+                self.refreshed = true;
+                if self.client.rpc.pool().waits_for_quorum {
+                    error.reason = None;
+                } else if transient.as_ref().is_some_and(|e| e.is(Reason::OwnersDown)) {
+                    return Err(error);
+                }
+            }
             self.failures += u32::from(!is_busy(&error));
             if is_transient(&error) {
                 transient = transient.filter(is_busy).or(Some(error));
@@ -242,22 +269,26 @@ impl<S: Sink> ChunkFetch<'_, S> {
             }
         }
         if !down.is_empty() && transient.is_none() {
-            let is_final = down.len() == order.len();
-            down.sort_unstable();
-            let why = format!(
-                "a part of the file is not available: {}",
-                nodes_are_down(&down)
-            );
-            return Err(if is_final {
-                Error {
-                    message: why,
-                    ..Reason::OwnersDown.into()
-                }
-            } else {
-                Error::unavailable(why)
-            });
+            return Err(owners_down(down, order.len()));
         }
         Err(transient.unwrap_or(bad_copy))
+    }
+
+    /// Returns the remaining owners, best first. That is the fragment's owner unless it seems down.
+    async fn rank_owners(&mut self) -> Vec<NodeId> {
+        let pool = self.client.rpc.pool();
+        let mut preferred = self.source.fragment_owner();
+        if let Some(owner) = preferred
+            && pool.connect_unless_suspect(owner).boxed().await.is_none()
+        {
+            preferred = None;
+        }
+        let mut order = pool.rank_by_load(&self.candidates(), self.source.range.len.into());
+        match order.iter().position(|node| Some(*node) == preferred) {
+            Some(position) => order[..=position].rotate_right(1),
+            None => pool.put_nearest_first(&mut order).await,
+        }
+        order
     }
 
     /// Returns the owners that are below their strike limit.
@@ -267,12 +298,13 @@ impl<S: Sink> ChunkFetch<'_, S> {
             _ => STRIKES_MAX,
         };
         let strikes = |node| self.strikes.get(node).copied().unwrap_or(0);
-        let remaining = self
-            .source
-            .owners
-            .iter()
-            .filter(|node| strikes(node) < strikes_max);
-        remaining.copied().collect()
+        let mut remaining = Vec::new();
+        for node in &self.source.owners {
+            if strikes(node) < strikes_max && !remaining.contains(node) {
+                remaining.push(*node);
+            }
+        }
+        remaining
     }
 
     /// Returns true if every owner has reached its strike limit.
@@ -282,7 +314,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
 
     /// Adds the nodes that may have the chunk now: its current owners and their handoff nodes.
     async fn refresh_owners(&mut self) -> Result<()> {
-        for node in readers_of(self.client, self.source.range.chunk.hash).await? {
+        for node in readers_of(self.client, self.source.range.chunk).await? {
             if !self.source.owners.contains(&node) {
                 self.source.owners.push(node);
             }
@@ -354,25 +386,21 @@ impl<S: Sink> ChunkFetch<'_, S> {
         part: ChunkRange,
         stall_timeout: Duration,
     ) -> Result<Bytes> {
-        let frame = self.client.rpc.encode_request(&ClientRequest::GetChunk {
-            proof: self.source.proof,
-            range: part,
-        });
+        let proof = self.source.proof;
+        let early = self.early_response.take();
+        let early = early.filter(|early| early.node == conn.node && part == self.source.range);
+        let mut response = match early {
+            Some(response) => response,
+            None => request_range(self.client, conn, proof, part, stall_timeout).await?,
+        };
         let wanted = u64::from(part.len);
-        let mut transfer = conn.track_transfer(wanted);
-        let mut stream = conn.open(stall_timeout).await?;
-        stream.send_frame(frame.bytes()).await?;
-        let reply = stream.recv_response().await?;
-        conn.record_response();
-        let (len, outboard) = call::GetChunk::decode_response(&reply)?;
-        if len != part.len {
-            return Err(invalid_response("a chunk of the requested length"));
-        }
         let mut got = 0;
         let mut packets = Vec::new();
         while got < wanted {
             let most = usize::try_from(wanted - got).unwrap_or(RECV_BYTES);
-            let more = stream.recv_packets(&mut packets, most.min(RECV_BYTES));
+            let more = response
+                .stream
+                .recv_packets(&mut packets, most.min(RECV_BYTES));
             let more = more.await? as u64;
             if more == 0 {
                 return Err(Error::unavailable(
@@ -381,11 +409,11 @@ impl<S: Sink> ChunkFetch<'_, S> {
             }
             conn.record_response();
             got += more;
-            transfer.advance(more);
+            response.transfer.advance(more);
             self.sink.write(self.client.env(), &mut packets).await?;
             self.record_received(u64::from(part.offset - self.source.range.offset) + got);
         }
-        Ok(outboard)
+        Ok(response.outboard)
     }
 
     /// Records the bytes received so far in this attempt. Bytes that an earlier attempt already
@@ -400,16 +428,32 @@ impl<S: Sink> ChunkFetch<'_, S> {
 }
 
 /// Returns the nodes that may have a chunk, including handoff nodes.
-async fn readers_of(client: &Client, hash: ChunkHash) -> Result<Vec<NodeId>> {
+async fn readers_of(client: &Client, chunk: ChunkId) -> Result<Vec<NodeId>> {
     if let Some(only) = client.rpc.pool().only_node() {
         return Ok(vec![only]);
     }
-    let request = call::ReadCandidates { hashes: vec![hash] };
+    let request = call::ReadCandidates {
+        chunks: vec![chunk],
+    };
     let (candidates, nodes) = client.rpc.call(Destination::Any, request).await?;
     client.rpc.pool().learn_nodes(&nodes);
     let mut readers = exactly(1, candidates)?.remove(0);
     readers.truncate(READERS_MAX);
     Ok(readers)
+}
+
+/// Returns the error for owners that are down. It is final if all `owners` are.
+fn owners_down(mut down: Vec<NodeId>, owners: usize) -> Error {
+    down.sort_unstable();
+    let nodes = nodes_are_down(&down);
+    let message = format!("a part of the file is not available: {nodes}");
+    if down.len() < owners {
+        return Error::unavailable(message);
+    }
+    Error {
+        message,
+        ..Reason::OwnersDown.into()
+    }
 }
 
 /// Returns true if the node's copy is corrupt or missing; another node may have an intact one. A

@@ -17,6 +17,9 @@
 //! lost only after each owner has returned a missing or corrupt copy twice, the list of owners has
 //! been refreshed, and the cluster has confirmed that it still keeps the version.
 //!
+//! A range of an erasure-coded chunk is fetched fragment by fragment, each from its owner. Any other
+//! node can decode that fragment, so failover works in the same way and the client has no codec.
+//!
 //! # Verification
 //! The client verifies every byte. An entire chunk must match its BLAKE3 hash. Part of a chunk is
 //! fetched in entire groups of 64 KiB, with the outboard that links them to that hash. An entire
@@ -30,6 +33,7 @@
 //! - `stream`: a range in order, as far ahead as `read_ahead` decides
 //! - `reader`: one piece into memory, optionally through the `cache`
 //! - `piece`: what to read of each extent; `fetch`: one range of a chunk, into a `sink`
+//! - `request`: the requests for such a range
 //! - `export`: the extents of files, for a backup; `import`: a backup to a local directory
 //! - `file_hash`: verification of an entire file
 
@@ -48,6 +52,7 @@ pub(crate) mod piece;
 pub(crate) mod place;
 pub(crate) mod read_ahead;
 pub(crate) mod reader;
+mod request;
 mod sink;
 mod stream;
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::version::{OpenVersion, PlacedExtent};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::GROUP_BYTES;
-use dfs_core::types::{ChunkHash, ChunkRange, NodeId};
+use dfs_core::types::{ChunkHash, ChunkRange, FragmentLayout, NodeId};
 use dfs_proto::{LocatedExtent, Proof};
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use std::ops::Range;
@@ -34,6 +34,7 @@ pub(crate) struct ChunkSource {
     /// The offset in the file at which `range` starts.
     pub(crate) file_offset: u64,
     pub(crate) proof: Proof,
+    /// Each can serve any range. With an erasure code, position i is best for data fragment i.
     pub(crate) owners: Vec<NodeId>,
 }
 
@@ -109,6 +110,31 @@ impl ChunkSource {
             file_offset: self.file_offset + from,
             ..self
         }
+    }
+
+    /// Cuts the range at the boundaries of the chunk's data fragments.
+    pub(super) fn fragments(&self) -> Vec<ChunkSource> {
+        let first = u64::from(self.range.offset);
+        let in_file =
+            |at: u32| self.file_offset + u64::from(at).clamp(first, self.range.end()) - first;
+        let layout = self.layout();
+        let ranges = (0..u8::MAX).map_while(|index| layout.data_range(index));
+        ranges
+            .map(|range| in_file(range.start)..in_file(range.end))
+            .filter(|bytes| !bytes.is_empty())
+            .map(|bytes| self.clone().groups_of(&bytes))
+            .collect()
+    }
+
+    /// Returns the owner of the data fragment in which the range starts; `None` for replicas.
+    pub(super) fn fragment_owner(&self) -> Option<NodeId> {
+        let index = self.layout().index_at(self.range.offset);
+        let owner = self.owners.get(usize::from(index)).copied();
+        owner.filter(|_| self.range.chunk.redundancy.is_erasure_coded())
+    }
+
+    fn layout(&self) -> FragmentLayout {
+        FragmentLayout::new(self.range.chunk.redundancy, self.range.chunk_len)
     }
 
     /// Returns where these bytes of the file are within `range`.

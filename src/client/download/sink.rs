@@ -25,7 +25,10 @@ const HASH_INLINE_BYTES_MAX: u32 = 128 << 10;
 /// Receives a range in one or more consecutive responses. The bytes must not be used until each
 /// response has been verified.
 pub(super) trait Sink: Send {
-    /// Discards the bytes of a failed attempt.
+    /// Keeps the bytes received so far, which are those of complete fragments.
+    fn checkpoint(&mut self);
+
+    /// Discards the bytes of a failed attempt, back to the last checkpoint.
     fn restart(&mut self);
 
     /// Starts the response for the next part of the range.
@@ -46,6 +49,7 @@ pub(super) trait Sink: Send {
 pub(super) struct MemorySink {
     buffer: PooledBuffer,
     part: ChunkRange,
+    checkpoint_bytes: usize,
 }
 
 impl MemorySink {
@@ -53,6 +57,7 @@ impl MemorySink {
         MemorySink {
             buffer: memory.buffer(range.len as usize),
             part: range,
+            checkpoint_bytes: 0,
         }
     }
 
@@ -62,8 +67,12 @@ impl MemorySink {
 }
 
 impl Sink for MemorySink {
+    fn checkpoint(&mut self) {
+        self.checkpoint_bytes = self.buffer.bytes.len();
+    }
+
     fn restart(&mut self) {
-        self.buffer.bytes.clear();
+        self.buffer.bytes.truncate(self.checkpoint_bytes);
     }
 
     fn begin(&mut self, part: ChunkRange) {
@@ -98,8 +107,9 @@ impl Sink for MemorySink {
 /// Writes the wanted bytes of a range to a local file.
 pub(super) struct FileSink {
     region: Region,
-    /// The offset of the range in the file's BLAKE3 tree, if it is hashed as a subtree.
-    subtree_offset: Option<u64>,
+    checkpoint_bytes: usize,
+    /// The hasher at the checkpoint, if the range is hashed as a subtree of the file.
+    checkpoint_subtree: Option<Box<Hasher>>,
     /// Moves to the blocking pool for each flush.
     state: Box<WriteState>,
     pending: Vec<Bytes>,
@@ -129,11 +139,12 @@ struct WriteState {
 
 impl FileSink {
     /// With `subtree_offset`, hashes the bytes as that subtree of the file, and skips the
-    /// verification of an entire chunk. The caller must then check the file's hash.
+    /// verification of an entire chunk or of fragments. The caller must then check the file's hash.
     pub(super) fn new(region: Region, subtree_offset: Option<u64>) -> FileSink {
         FileSink {
             region,
-            subtree_offset,
+            checkpoint_bytes: 0,
+            checkpoint_subtree: subtree_offset.map(subtree_hasher).map(Box::new),
             state: Box::default(),
             pending: Vec::new(),
             pending_bytes: 0,
@@ -157,15 +168,21 @@ impl FileSink {
 }
 
 impl Sink for FileSink {
+    fn checkpoint(&mut self) {
+        self.checkpoint_bytes = self.state.position;
+        self.checkpoint_subtree = self.state.subtree.clone().map(Box::new);
+    }
+
     fn restart(&mut self) {
-        self.state.position = 0;
-        self.state.subtree = self.subtree_offset.map(subtree_hasher);
+        self.state.position = self.checkpoint_bytes;
+        self.state.subtree = self.checkpoint_subtree.as_deref().cloned();
         self.pending.clear();
         self.pending_bytes = 0;
     }
 
     fn begin(&mut self, part: ChunkRange) {
-        let is_deferred = self.subtree_offset.is_some() && part.is_entire();
+        let may_defer = part.is_entire() || part.chunk.redundancy.is_erasure_coded();
+        let is_deferred = may_defer && self.state.subtree.is_some();
         self.state.verifier = (!is_deferred).then(|| RangeVerifier::new(part));
     }
 

@@ -138,7 +138,7 @@ impl Place {
 
     async fn fetch(&self, spool: &Spool, range: ChunkRange) -> Result<Bytes> {
         let proof = spool.proofs(&[range]).await?.remove(0);
-        let owners = self.client.rpc.owners_of(range.chunk.hash, false).await?;
+        let owners = self.client.rpc.owners_of(range.chunk, false).await?;
         let source = ChunkSource {
             range,
             file_offset: 0,

@@ -6,38 +6,38 @@ use crate::rpc::call::Destination;
 use crate::rpc::component::Rpc;
 use crate::state::locations::Owners;
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, GroupId};
+use dfs_core::types::{ChunkId, GroupId};
 use dfs_proto::call::client as call;
 use std::sync::Arc;
 
 impl Rpc {
     /// Returns the owners of a chunk in order of preference. `refresh` bypasses the cache. Sends no
     /// request in a single-node cluster.
-    pub(crate) async fn owners_of(&self, hash: ChunkHash, refresh: bool) -> Result<Owners> {
+    pub(crate) async fn owners_of(&self, chunk: ChunkId, refresh: bool) -> Result<Owners> {
         if let Some(only) = self.pool().only_node() {
             return Ok(Arc::new(vec![only]));
         }
         let env = self.env();
-        if !refresh && let Some(owners) = self.state.owners.cached(&hash, env.clock.now()) {
+        if !refresh && let Some(owners) = self.state.owners.cached(&chunk, env.clock.now()) {
             return Ok(owners);
         }
         let rpc = self.clone();
-        let send = move |hashes| rpc.clone().look_up_owners(hashes);
+        let send = move |chunks| rpc.clone().look_up_owners(chunks);
         let lookups = &self.state.owners.lookups;
         lookups
-            .call(env, GroupId::ROOT, size_of::<ChunkHash>(), hash, send)
+            .call(env, GroupId::ROOT, size_of::<ChunkId>(), chunk, send)
             .await
     }
 
-    async fn look_up_owners(self, hashes: Vec<ChunkHash>) -> Result<Vec<Result<Owners>>> {
+    async fn look_up_owners(self, chunks: Vec<ChunkId>) -> Result<Vec<Result<Owners>>> {
         let request = call::Owners {
-            hashes: hashes.clone(),
+            chunks: chunks.clone(),
         };
         let (owners, nodes) = self.call(Destination::Any, request).await?;
-        let owners = exactly(hashes.len(), owners)?;
+        let owners = exactly(chunks.len(), owners)?;
         self.pool().learn_nodes(&nodes);
         let now = self.env().clock.now();
-        let record = |(hash, owners)| Ok(self.state.owners.record(hash, owners, now));
-        Ok(hashes.into_iter().zip(owners).map(record).collect())
+        let record = |(chunk, owners)| Ok(self.state.owners.record(chunk, owners, now));
+        Ok(chunks.into_iter().zip(owners).map(record).collect())
     }
 }

@@ -1,7 +1,7 @@
 //! Caches the owners of chunks. `rpc::locate` looks them up.
 
 use crate::state::batcher::Batcher;
-use dfs_core::types::{ChunkHash, NodeId};
+use dfs_core::types::{ChunkId, NodeId};
 use parking_lot::Mutex;
 use quick_cache::unsync::Cache;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ pub(crate) type Owners = Arc<Vec<NodeId>>;
 pub(crate) struct ChunkLocations {
     /// Each with the time of its lookup. Not the sharded cache, whose evictions depend on random
     /// hashes: the simulation must be deterministic.
-    cache: Mutex<Cache<ChunkHash, (Owners, Duration)>>,
-    pub(crate) lookups: Batcher<ChunkHash, Owners>,
+    cache: Mutex<Cache<ChunkId, (Owners, Duration)>>,
+    pub(crate) lookups: Batcher<ChunkId, Owners>,
 }
 
 impl Default for ChunkLocations {
@@ -37,16 +37,16 @@ impl Default for ChunkLocations {
 
 impl ChunkLocations {
     /// Returns the owners of a chunk, unless they are unknown or have expired.
-    pub(crate) fn cached(&self, hash: &ChunkHash, now: Duration) -> Option<Owners> {
-        let (owners, cached_at) = self.cache.lock().get(hash)?.clone();
+    pub(crate) fn cached(&self, chunk: &ChunkId, now: Duration) -> Option<Owners> {
+        let (owners, cached_at) = self.cache.lock().get(chunk)?.clone();
         (now.saturating_sub(cached_at) < CACHE_TTL).then_some(owners)
     }
 
     /// Caches the result of a lookup, and returns it.
-    pub(crate) fn record(&self, hash: ChunkHash, mut owners: Vec<NodeId>, now: Duration) -> Owners {
+    pub(crate) fn record(&self, chunk: ChunkId, mut owners: Vec<NodeId>, now: Duration) -> Owners {
         owners.truncate(OWNERS_MAX);
         let owners = Arc::new(owners);
-        self.cache.lock().insert(hash, (owners.clone(), now));
+        self.cache.lock().insert(chunk, (owners.clone(), now));
         owners
     }
 }
@@ -54,15 +54,16 @@ impl ChunkLocations {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::types::ChunkHash;
 
     #[test]
     fn cache_is_bounded_and_entries_expire() {
         let locations = ChunkLocations::default();
         for number in 0..CACHE_ENTRIES_MAX + 10 {
-            let hash = ChunkHash::of(&number.to_le_bytes());
-            locations.record(hash, Vec::new(), Duration::ZERO);
-            assert!(locations.cached(&hash, Duration::ZERO).is_some());
-            assert!(locations.cached(&hash, CACHE_TTL).is_none());
+            let chunk = ChunkId::from(ChunkHash::of(&number.to_le_bytes()));
+            locations.record(chunk, Vec::new(), Duration::ZERO);
+            assert!(locations.cached(&chunk, Duration::ZERO).is_some());
+            assert!(locations.cached(&chunk, CACHE_TTL).is_none());
         }
         assert!(locations.cache.lock().len() <= CACHE_ENTRIES_MAX);
     }

@@ -223,6 +223,10 @@ impl State {
                 owners: hashes.iter().map(|hash| self.readers(hash)).collect(),
                 nodes: self.addresses(),
             },
+            ClientRequest::LocateChunks { chunks, .. } => ClientResponse::Owners {
+                owners: chunks.iter().map(|id| self.owners(&id.hash)).collect(),
+                nodes: self.addresses(),
+            },
             ClientRequest::Accounts => ClientResponse::Accounts(Accounts {
                 users: vec![(Uid(0), "root".into()), (Uid(1_000), "ann".into())],
                 groups: vec![(Gid(0), "root".into()), (Gid(1_000), "staff".into())],
@@ -260,6 +264,7 @@ impl State {
             ClientRequest::Hello { .. }
             | ClientRequest::Replicas { .. }
             | ClientRequest::Owners { .. }
+            | ClientRequest::LocateChunks { .. }
             | ClientRequest::ReadCandidates { .. }
             | ClientRequest::Pin { .. }
             | ClientRequest::Extents { .. }

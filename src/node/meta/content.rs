@@ -8,7 +8,7 @@
 use crate::caller::Caller;
 use crate::cluster::tickets::Signer;
 use crate::meta::component::Meta;
-use crate::meta::locate::addresses_of;
+use crate::meta::locate::{addresses_of, nodes_to_read};
 use crate::meta::read::paths_in_one_read;
 use crate::meta::snapshot_reads::unexpected_answer;
 use bytes::Bytes;
@@ -187,7 +187,7 @@ impl Meta {
                 Extent::Hole(bytes) => LocatedExtent::Hole(bytes),
                 Extent::Inline(data) => LocatedExtent::Inline(data),
                 Extent::Chunk(range) => {
-                    let owners = view.read_candidates(&range.chunk.hash);
+                    let owners = nodes_to_read(&view, range.chunk);
                     all_owners.extend(&owners);
                     let proof = signer.sign(range)?;
                     LocatedExtent::Chunk { proof, owners }

@@ -3,8 +3,10 @@
 use crate::caller::Caller;
 use crate::cluster::view::ClusterState;
 use crate::meta::component::Meta;
-use dfs_core::types::{ChunkHash, GroupId, NodeId};
+use dfs_core::error::{Invalid, Reason, Result};
+use dfs_core::types::{ChunkId, GroupId, NodeId};
 use dfs_proto::{ClientResponse, NodeAddress};
+use dfs_ring::nodes_of;
 
 impl Meta {
     /// Returns this node's identity and the routes to all shards, or to one shard only. The short
@@ -37,35 +39,61 @@ impl Meta {
         ClientResponse::Replicas(addresses_of(&self.cluster.view(), nodes))
     }
 
-    /// Returns the current acting set of each chunk, followed by its handoff nodes if all of it is
-    /// down. Without the root group, no node is declared offline and replaced in the acting set.
-    pub(crate) fn locate_chunks_for_write(&self, hashes: &[ChunkHash]) -> ClientResponse {
+    /// Returns for each chunk the nodes to write it to, or with `to_read` all that may have it.
+    ///
+    /// # Errors
+    /// `usage` if a redundancy is not valid.
+    pub(crate) fn locate_chunks(
+        &self,
+        chunks: Vec<impl Into<ChunkId>>,
+        to_read: bool,
+    ) -> Result<ClientResponse> {
         let view = self.cluster.view();
         let down = self.cluster.peers().down();
-        let writers = hashes.iter().map(|hash| {
-            let mut writers = view.acting_set(hash);
-            if writers.iter().all(|node| down.contains(node)) {
-                writers.extend(view.handoff_nodes(hash, &writers));
+        let mut owners = Vec::new();
+        for chunk in chunks {
+            let chunk: ChunkId = chunk.into();
+            if !chunk.redundancy.is_valid() {
+                return Err(Reason::Invalid(Invalid::Extent).into());
             }
-            writers
-        });
-        let owners: Vec<Vec<NodeId>> = writers.collect();
+            let mut nodes = if to_read {
+                nodes_to_read(&view, chunk)
+            } else {
+                nodes_of(&view.acting_set(chunk))
+            };
+            // Without the root group, no node is declared offline and replaced in the acting set.
+            if to_read || nodes.iter().all(|node| down.contains(node)) {
+                nodes.extend(nodes_of(&view.handoff_nodes(chunk, &nodes)));
+            }
+            owners.push(nodes);
+        }
         let nodes = addresses_of(&view, owners.iter().flatten());
-        ClientResponse::Owners { owners, nodes }
+        Ok(ClientResponse::Owners { owners, nodes })
     }
+}
 
-    /// Returns the nodes that may have each chunk, including handoff nodes.
-    pub(crate) fn locate_chunks_for_read(&self, hashes: &[ChunkHash]) -> ClientResponse {
-        let view = self.cluster.view();
-        let readers = hashes.iter().map(|hash| {
-            let mut readers = view.read_candidates(hash);
-            readers.extend(view.handoff_nodes(hash, &readers));
-            readers
-        });
-        let owners: Vec<Vec<NodeId>> = readers.collect();
-        let nodes = addresses_of(&view, owners.iter().flatten());
-        ClientResponse::Owners { owners, nodes }
+/// Returns the nodes from which a client should read a chunk.
+///
+/// With an erasure code, position i < k names the node to ask for data fragment i. If no online node
+/// should have that fragment, it names one that can decode it, which may thus appear twice.
+pub(super) fn nodes_to_read(view: &ClusterState, chunk: ChunkId) -> Vec<NodeId> {
+    let candidates = view.read_candidates(chunk);
+    let mut others = nodes_of(&candidates);
+    if !chunk.redundancy.is_erasure_coded() {
+        return others;
     }
+    let mut online = candidates;
+    online.retain(|(node, _)| !view.is_silent(*node));
+    // Those with parity come first, since they have nothing else to send.
+    let mut decoders = online.iter().rev().cycle();
+    let mut nodes = Vec::new();
+    for index in 0..chunk.redundancy.data {
+        let owner = online.iter().find(|(_, fragment)| fragment.index == index);
+        nodes.extend(owner.or_else(|| decoders.next()).map(|(node, _)| *node));
+    }
+    others.retain(|node| !nodes.contains(node));
+    nodes.extend(others);
+    nodes
 }
 
 /// Returns the addresses of these nodes, without duplicates.

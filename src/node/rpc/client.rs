@@ -192,9 +192,10 @@ impl Node {
                 let text = self.status.metrics_text(caller.admin);
                 Ok(ClientResponse::Metrics(text))
             }
-            ClientRequest::Owners { hashes } => Ok(self.meta.locate_chunks_for_write(&hashes)),
-            ClientRequest::ReadCandidates { hashes } => {
-                Ok(self.meta.locate_chunks_for_read(&hashes))
+            ClientRequest::Owners { hashes } => self.meta.locate_chunks(hashes, false),
+            ClientRequest::ReadCandidates { hashes } => self.meta.locate_chunks(hashes, true),
+            ClientRequest::LocateChunks { chunks, to_read } => {
+                self.meta.locate_chunks(chunks, to_read)
             }
             ClientRequest::Renew { request } => {
                 Box::pin(self.auth.renew_caller_certificate(caller, request)).await

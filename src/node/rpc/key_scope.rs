@@ -66,6 +66,7 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         | ClientRequest::Replicas { .. }
         | ClientRequest::FindDir { .. }
         | ClientRequest::Owners { .. }
+| ClientRequest::LocateChunks { .. }
         | ClientRequest::ReadCandidates { .. }
         // The request inside is checked once it is decoded.
         | ClientRequest::ForShard { .. }

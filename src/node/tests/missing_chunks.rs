@@ -143,7 +143,7 @@ fn handoff_nodes_remain_read_candidates_when_an_owner_dies() {
                 let handoffs = before.handoff_nodes(&hash, &full);
                 let after = with_down(vec![acting_set[dies]]);
                 let ClientResponse::Owners { owners, .. } =
-                    process.node.meta.locate_chunks_for_read(&[hash])
+                    process.node.meta.locate_chunks(vec![hash], true).unwrap()
                 else {
                     panic!("no owners");
                 };

@@ -11,8 +11,7 @@ use crate::change::reply::Origin;
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::client::{ClientRequest, ClientResponse};
 use crate::read::info::{
-    self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, NodeAddress,
-    Page, Resolved,
+    self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, Page, Resolved,
 };
 use crate::read::lock_query::{LockInfo, LockQuery, LockResponse};
 use crate::read::scan::{ScanPage, ScanRequest};
@@ -22,9 +21,11 @@ use crate::watch::{Position, WatchRequest, WatchResponse};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    self, Ack, ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FileId, FileInfo,
-    FileVersion, GroupId, Inode, LeaseId, Name, NodeId, PinId, ReadLevel, UploadId,
+    self, Ack, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FileId, FileInfo, FileVersion,
+    GroupId, Inode, LeaseId, Name, PinId, ReadLevel, UploadId,
 };
+
+pub use crate::call::chunk_read::{Owners, ReadCandidates};
 
 calls! {
     impl ClientCall;
@@ -87,10 +88,6 @@ calls! {
     RenewTicket(ticket: ReadTicket) -> ReadTicket { ReadTicket(ticket) => ticket }
     RenewRead(renewal: Box<RenewalTicket>)
         -> (ReadTicket, Box<RenewalTicket>) { ReadRenewed(ticket, renewal) => (ticket, renewal) }
-    Owners { hashes: Vec<ChunkHash> }
-        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
-    ReadCandidates { hashes: Vec<ChunkHash> }
-        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
     GetChunk { proof: Proof, range: ChunkRange }
         -> (u32, Bytes) { Chunk { len, outboard } => (len, outboard) }
 

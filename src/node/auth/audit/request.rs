@@ -187,8 +187,12 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::FsckPart { path, .. } => named("fsck").at(path),
         R::Extents { .. } | R::Pin { .. } | R::RenewTicket(_) => named("read"),
         R::RenewRead(ticket) => named("read").at(&ticket.right.path),
-        R::GetChunk { .. } | R::ReadCandidates { .. } => named("chunk read"),
-        R::PutChunk { .. } | R::PutChunkWith { .. } | R::Owners { .. } => named("chunk write"),
+        R::GetChunk { .. } | R::ReadCandidates { .. } | R::LocateChunks { to_read: true, .. } => {
+            named("chunk read")
+        }
+        R::PutChunk { .. } | R::PutChunkWith { .. } | R::Owners { .. } | R::LocateChunks { .. } => {
+            named("chunk write")
+        }
         R::UploadTicket(_)
         | R::Known(_)
         | R::Staged { .. }

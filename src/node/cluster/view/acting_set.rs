@@ -71,6 +71,11 @@ impl ClusterState {
             || owners.iter().any(|(node, _)| self.is_down(*node))
     }
 
+    /// Returns whether a node is down or has missed recent heartbeats.
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.is_down(node) || !(self.online.is_empty() || self.online.contains(&node))
+    }
+
     /// Returns the ring epoch under which new chunks are placed.
     pub fn newest_epoch(&self) -> Epoch {
         self.rings.newest().epoch()

@@ -1,0 +1,88 @@
+//! The calls that locate and read chunks. Three replicas use the variants
+//! that nodes before version 0.25 know.
+
+use crate::call::table::{ClientCall, PeerCall, calls};
+use crate::client::{ClientRequest, ClientResponse};
+use crate::peer::{PeerRequest, PeerResponse};
+use crate::read::info::NodeAddress;
+use bytes::Bytes;
+use dfs_core::types::{ChunkId, Compression, FragmentId, NodeId, Redundancy};
+
+calls! {
+    impl ClientCall;
+    ClientRequest in ClientRequest: request => oldest_client_form(request);
+    ClientResponse in ClientResponse: response => response;
+
+    Owners { chunks: Vec<ChunkId> } as LocateChunks { chunks, to_read: false }
+        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
+    ReadCandidates { chunks: Vec<ChunkId> } as LocateChunks { chunks, to_read: true }
+        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
+}
+
+calls! {
+    impl PeerCall;
+    PeerRequest in PeerRequest: request => oldest_peer_form(request);
+    PeerResponse in PeerResponse: response => response;
+
+    /// Reads a range of a fragment that the receiver stores. The bytes follow the response.
+    GetChunk { fragment: FragmentId, offset: u32, len: u32 }
+        as GetFragment(fragment, offset, len) -> FragmentHead {
+        Chunk { len } => FragmentHead { len, ..FragmentHead::default() },
+        Fragment(len, compression, outboard) => FragmentHead { len, compression, outboard },
+    }
+
+    /// Has the receiver compare its parity with the chunk, and replace it if it differs.
+    WrongParity { fragment: FragmentId, chunk_len: u32 } as WrongParity(fragment, chunk_len)
+        -> () { Done => () }
+}
+
+/// What precedes the bytes of a fragment that one node reads from another.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FragmentHead {
+    /// The number of bytes that follow. They are never compressed.
+    pub len: u32,
+    /// What the fragment's writer requested, which a copy inherits.
+    pub compression: Compression,
+    /// The chaining values of all groups of the chunk; empty for a replica.
+    pub outboard: Bytes,
+}
+
+impl From<FragmentHead> for PeerResponse {
+    fn from(head: FragmentHead) -> PeerResponse {
+        // Compression and erasure codes exist only once all nodes know the newer variant.
+        if head.compression == Compression::Off && head.outboard.is_empty() {
+            return PeerResponse::Chunk { len: head.len };
+        }
+        PeerResponse::Fragment(head.len, head.compression, head.outboard)
+    }
+}
+
+fn oldest_peer_form(request: PeerRequest) -> PeerRequest {
+    match request {
+        PeerRequest::GetFragment(FragmentId { chunk, index: 0 }, offset, len)
+            if is_default(&chunk) =>
+        {
+            let hash = chunk.hash;
+            PeerRequest::GetChunk { hash, offset, len }
+        }
+        other => other,
+    }
+}
+
+fn oldest_client_form(request: ClientRequest) -> ClientRequest {
+    match request {
+        ClientRequest::LocateChunks { chunks, to_read } if chunks.iter().all(is_default) => {
+            let hashes = chunks.iter().map(|chunk| chunk.hash).collect();
+            if to_read {
+                ClientRequest::ReadCandidates { hashes }
+            } else {
+                ClientRequest::Owners { hashes }
+            }
+        }
+        other => other,
+    }
+}
+
+fn is_default(chunk: &ChunkId) -> bool {
+    chunk.redundancy == Redundancy::DEFAULT
+}
