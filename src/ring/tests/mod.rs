@@ -2,6 +2,7 @@
 
 mod balance;
 mod format;
+mod fragments;
 mod measure;
 mod open;
 mod properties;

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 /// Generates members with widely varying weights and a few zones and racks, some unnamed. Some
 /// share a host.
-fn members(most: usize) -> impl Strategy<Value = Vec<Member>> {
+pub(super) fn members(most: usize) -> impl Strategy<Value = Vec<Member>> {
     let weight = prop_oneof![Just(0u32), 1..4u32, 50..200u32, Just(100_000u32)];
     let name = prop_oneof![Just(""), Just("a"), Just("b"), Just("c")];
     let names = prop_oneof![
@@ -35,7 +35,7 @@ fn members(most: usize) -> impl Strategy<Value = Vec<Member>> {
 }
 
 /// Builds a ring with few tokens by inflating the base, so that many cases run quickly.
-fn small_ring(members: &[Member]) -> Ring {
+pub(super) fn small_ring(members: &[Member]) -> Ring {
     with_few_tokens(Epoch::first(members.to_vec()).unwrap())
 }
 
