@@ -7,6 +7,7 @@
 //! - `read`: serves local chunks; `fetch`: gets a chunk from another node.
 //! - `erasure`: the Reed-Solomon codec.
 //! - `confirm`: checks which nodes store a chunk; `add_copies`: adds those that a commit lacks.
+//! - `survey`: asks nodes which fragments they store, for repair and `fsck`.
 //! - `pins`: keeps chunks that are in use from being deleted.
 //! - `repair_queue`: the missing and corrupt copies that `Repair` must restore.
 
@@ -21,5 +22,6 @@ pub(crate) mod pins;
 mod quorum;
 mod read;
 pub(crate) mod repair_queue;
+pub(crate) mod survey;
 mod unresponsive;
 mod write;

@@ -1,8 +1,8 @@
-//! Work that the chunk paths leave for the backfill task: chunks to fetch before the next scan,
+//! Work that the chunk paths leave for the backfill task: fragments to fetch before the next scan,
 //! because a read or a scrub found corruption or another node sent a repair hint; hints to send;
 //! and requests for a scan.
 
-use dfs_core::types::{ChunkHash, NodeId};
+use dfs_core::types::{FragmentId, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,27 +10,27 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// Capacity of the queue. Further chunks wait for the next scan.
+/// Capacity of the queue. Further fragments wait for the next scan.
 pub(crate) const QUEUE_LEN_MAX: usize = 1_024;
 
 /// Delay before acting on a repair hint, because hints arrive in bursts.
 pub(crate) const HINT_DELAY: Duration = Duration::from_secs(1);
 
-/// Most chunks that a repair hint lists by hash.
-pub(crate) const HINT_HASHES_MAX: usize = 256;
+/// Most fragments that a repair hint lists.
+pub(crate) const HINT_FRAGMENTS_MAX: usize = 256;
 
 /// A node that is down and was unreachable is not tried again for this long. Chunks that only such
 /// nodes may have must not delay the available ones. The backoff ends when the node is no longer
 /// down.
 const UNREACHABLE_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Chunks to repair before the next backfill scan.
+/// Fragments to repair before the next backfill scan.
 #[derive(Default)]
 pub(crate) struct RepairQueue {
-    /// Chunks to fetch, with their due times.
-    pending: Mutex<BTreeMap<ChunkHash, Duration>>,
+    /// Fragments to fetch, with their due times.
+    pending: Mutex<BTreeMap<FragmentId, Duration>>,
     scan_requested: AtomicBool,
-    /// Repair hints to send, per node. With more than [`HINT_HASHES_MAX`] hashes, the node is asked
+    /// Repair hints to send, per node. With more than [`HINT_FRAGMENTS_MAX`], the node is asked
     /// to scan instead.
     pending_hints: Mutex<Hints>,
     /// Nodes that were unreachable for a fetch, and when.
@@ -38,16 +38,16 @@ pub(crate) struct RepairQueue {
     wake: Notify,
 }
 
-/// The chunks that each node is missing.
-type Hints = BTreeMap<NodeId, BTreeSet<ChunkHash>>;
+/// The fragments that each node is missing.
+type Hints = BTreeMap<NodeId, BTreeSet<FragmentId>>;
 
 impl RepairQueue {
-    /// Queues a chunk. Returns false if the queue is full.
-    pub fn add(&self, hash: ChunkHash, due: Duration) -> bool {
+    /// Queues a fragment. Returns false if the queue is full.
+    pub fn add(&self, fragment: FragmentId, due: Duration) -> bool {
         let mut pending = self.pending.lock();
-        let fits = pending.len() < QUEUE_LEN_MAX || pending.contains_key(&hash);
+        let fits = pending.len() < QUEUE_LEN_MAX || pending.contains_key(&fragment);
         if fits {
-            let at = pending.entry(hash).or_insert(due);
+            let at = pending.entry(fragment).or_insert(due);
             *at = due.min(*at);
         }
         fits
@@ -55,27 +55,27 @@ impl RepairQueue {
 
     /// Queues repair hints for copies that were not written to, or not found on, the nodes where
     /// they belong.
-    pub fn hint_missing(&self, copies: impl IntoIterator<Item = (NodeId, ChunkHash)>) {
+    pub fn hint_missing(&self, copies: impl IntoIterator<Item = (NodeId, FragmentId)>) {
         let mut hints = self.pending_hints.lock();
-        for (node, hash) in copies {
+        for (node, fragment) in copies {
             let missed = hints.entry(node).or_default();
-            if missed.len() <= HINT_HASHES_MAX {
-                missed.insert(hash);
+            if missed.len() <= HINT_FRAGMENTS_MAX {
+                missed.insert(fragment);
             }
         }
     }
 
     /// Puts a missing or corrupt local copy on the repair queue.
-    pub fn enqueue(&self, hash: ChunkHash) {
-        self.add(hash, Duration::ZERO);
+    pub fn enqueue(&self, fragment: FragmentId) {
+        self.add(fragment, Duration::ZERO);
         self.wake.notify_one();
     }
 
     /// Handles a repair hint for chunks that belong here. The fetch is delayed, because the chunks
     /// may still be in flight.
-    pub fn on_hint(&self, missing: Vec<ChunkHash>, now: Duration) {
-        for hash in missing {
-            if !self.add(hash, now + HINT_DELAY) {
+    pub fn on_hint(&self, missing: Vec<FragmentId>, now: Duration) {
+        for fragment in missing {
+            if !self.add(fragment, now + HINT_DELAY) {
                 // The queue is full. A scan will find them all.
                 self.request_scan();
             }
@@ -106,8 +106,8 @@ impl RepairQueue {
         self.scan_requested.swap(false, Ordering::Relaxed)
     }
 
-    /// Removes and returns the chunks that are due.
-    pub fn take_due(&self, now: Duration) -> Vec<ChunkHash> {
+    /// Removes and returns the fragments that are due.
+    pub fn take_due(&self, now: Duration) -> Vec<FragmentId> {
         take_due(&self.pending, now)
     }
 
@@ -122,12 +122,12 @@ impl RepairQueue {
     }
 }
 
-/// Removes and returns the chunks whose time has come.
+/// Removes and returns the fragments whose time has come.
 pub(crate) fn take_due(
-    waiting: &Mutex<BTreeMap<ChunkHash, Duration>>,
+    waiting: &Mutex<BTreeMap<FragmentId, Duration>>,
     now: Duration,
-) -> Vec<ChunkHash> {
+) -> Vec<FragmentId> {
     let mut waiting = waiting.lock();
     let due = waiting.extract_if(.., |_, at| *at <= now);
-    due.map(|(hash, _)| hash).collect()
+    due.map(|(fragment, _)| fragment).collect()
 }

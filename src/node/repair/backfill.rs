@@ -11,21 +11,20 @@
 //!
 //! A **lost** chunk does not keep an epoch open. Lost means that every node of the cluster,
 //! including owners in older epochs and offline nodes, was queried under the newest epoch and
-//! reported no intact copy. Readers thus gain nothing from the older epochs, and a rewritten chunk
-//! goes to its owners in the newest one. If even one node cannot be queried, the chunk counts as
-//! missing instead.
+//! together they have no intact replica, or fewer than k fragments. Readers thus gain nothing from
+//! the older epochs, and a rewritten chunk goes to its owners in the newest one. If even one node
+//! cannot be queried, the chunk counts as missing instead.
 
 use crate::chunk::repair_queue::HINT_DELAY;
-use crate::cluster::view::ClusterState;
+use crate::repair::backlog::Backlog;
 use crate::repair::component::Repair;
 use crate::repair::gc::ALL_SHARDS_QUERY_MAX;
-use crate::repair::scan::{BackfillScan, ColocatedShards, ScanBackoff};
+use crate::repair::scan::{BackfillScan, ColocatedShards, ScanBackoff, ScanTopology};
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, Epoch, GroupId, NodeId};
+use dfs_core::types::{ChunkHash, Epoch, FragmentId, GroupId};
 use dfs_proto::call::{self, ReferencePage};
 use futures::future::select;
-use futures::{StreamExt, stream};
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,27 +34,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// References per request.
 const PAGE_REFERENCES: u32 = 10_000;
-/// Concurrent fetches: enough to keep several nodes busy, and few enough to leave capacity for user
-/// requests.
-const FETCH_CONCURRENCY: usize = 4;
 /// Timeout for one request.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The epoch and the offline nodes that a scan runs under. A change to either invalidates the scan.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct ScanTopology {
-    epoch: Epoch,
-    offline: BTreeSet<NodeId>,
-}
-
-impl ScanTopology {
-    pub fn of(view: &ClusterState) -> ScanTopology {
-        ScanTopology {
-            epoch: view.newest_epoch(),
-            offline: view.offline.clone(),
-        }
-    }
-}
 
 /// What a scan needs of the rest of the cluster. A scan that has failed, or has left chunks missing,
 /// is repeated as soon as more of it is there.
@@ -93,6 +73,8 @@ pub(crate) struct BackfillWorker {
     next: Duration,
     backoff: ScanBackoff,
     sample: MissingSample,
+    /// The backlog with which the next scan starts.
+    backlog: Backlog,
     /// The reach at the last look, if the latest scan has failed or was not clean.
     unfinished: Option<Reach>,
 }
@@ -134,11 +116,16 @@ impl Worker for BackfillWorker {
             return;
         }
         repair.backfill.start_scan(topology_changed);
-        let result = repair.run_backfill_scan(&topology).await;
+        let mut scan = BackfillScan::default();
+        if !topology_changed {
+            scan.backlog = std::mem::take(&mut self.backlog);
+        }
+        let result = repair.run_backfill_scan(&topology, &mut scan).await;
+        self.backlog = scan.backlog.for_next_scan();
         repair.backfill.lock().running = false;
-        self.unfinished = (!result.as_ref().is_ok_and(BackfillScan::is_clean)).then_some(reach);
+        self.unfinished = (result.is_err() || !scan.is_clean()).then_some(reach);
         let pause = match result {
-            Ok(scan) => {
+            Ok(()) => {
                 let pause = self.backoff.after_scan(&scan, topology_changed);
                 self.sample = MissingSample {
                     had_space: repair.storage.ensure_chunk_space().is_ok(),
@@ -161,7 +148,7 @@ impl Worker for BackfillWorker {
 #[derive(Default)]
 struct MissingSample {
     /// Some of the chunks that were missing, with their lengths.
-    chunks: Vec<(ChunkHash, u32)>,
+    chunks: Vec<(FragmentId, u32)>,
     /// Whether the node had free space after that scan.
     had_space: bool,
 }
@@ -175,15 +162,18 @@ impl MissingSample {
         if !self.had_space && repair.storage.ensure_chunk_space().is_ok() {
             return true;
         }
-        let missing = repair.filter_missing_chunks(self.chunks.clone()).await;
+        let missing = repair.filter_missing(&self.chunks).await;
         missing.is_ok_and(|missing| missing.len() < self.chunks.len())
     }
 }
 
 impl Repair {
     /// Runs one backfill scan. Fails if it cannot be completed under the given topology.
-    async fn run_backfill_scan(&self, topology: &ScanTopology) -> Result<BackfillScan> {
-        let mut scan = BackfillScan::default();
+    async fn run_backfill_scan(
+        &self,
+        topology: &ScanTopology,
+        scan: &mut BackfillScan,
+    ) -> Result<()> {
         let began = self.env.clock.now();
         let mut failed = None;
         // List a shard's children only after its references, so that a concurrent split is not
@@ -195,7 +185,7 @@ impl Repair {
             if !visited.insert(group) {
                 continue;
             }
-            match self.backfill_shard(group, topology, &mut scan).await {
+            match self.backfill_shard(group, topology, scan).await {
                 Ok(children) => pending.extend(children),
                 Err(error) => {
                     self.ensure_scan_topology(topology)?;
@@ -206,13 +196,15 @@ impl Repair {
                     pending.extend(known.groups.iter().map(|location| location.group));
                     pending.retain(|group| *group != GroupId::ROOT);
                     failed = Some(error);
+                    self.fetch_backlog(topology, scan, false).await?;
                 }
             }
         }
+        self.fetch_backlog(topology, scan, true).await?;
         if let Some(error) = failed {
             // Excess replicas can still be deleted, because that needs only the acting sets and not
             // the shards.
-            self.delete_excess_replicas(topology, &mut scan).await?;
+            self.delete_excess_replicas(topology, scan).await?;
             return Err(error);
         }
         self.replace_lost_chunks(std::mem::take(&mut scan.lost_chunks));
@@ -235,20 +227,19 @@ impl Repair {
         if scan.is_clean() {
             self.local.heartbeat_now.notify_one();
         }
-        self.delete_excess_replicas(topology, &mut scan).await?;
-        Ok(scan)
+        self.delete_excess_replicas(topology, scan).await
     }
 
-    fn replace_lost_chunks(&self, lost: BTreeSet<ChunkHash>) {
+    fn replace_lost_chunks(&self, lost: BTreeSet<FragmentId>) {
         let lost = Arc::new(lost);
         let before = std::mem::replace(&mut *self.lost_chunks.lock(), lost.clone());
-        for hash in before.difference(&lost) {
+        for fragment in before.difference(&lost) {
             // If its last file was purged, this deletes the corrupt copy.
-            self.chunks.repair_queue().enqueue(*hash);
+            self.chunks.repair_queue().enqueue(*fragment);
         }
     }
 
-    fn ensure_scan_topology(&self, topology: &ScanTopology) -> Result<()> {
+    pub(super) fn ensure_scan_topology(&self, topology: &ScanTopology) -> Result<()> {
         if self.backfill.lock().disk_changes != self.storage.chunk_store().changes() {
             return Err(Error::new(Code::Busy, "a disk has failed or was replaced"));
         }
@@ -259,7 +250,7 @@ impl Repair {
         }
     }
 
-    /// Fetches the missing chunks that one shard references. Returns its child shards.
+    /// Finds the missing fragments of one shard's chunks. Returns its child shards.
     async fn backfill_shard(
         &self,
         group: GroupId,
@@ -276,14 +267,12 @@ impl Repair {
                 .await?;
             from = wanted.next;
             colocated.record(wanted.colocated);
-            for (hash, _) in &wanted.chunks {
-                scan.wanted.add(hash);
-            }
-            let mut missing = self.filter_missing_chunks(wanted.chunks).await?;
-            missing.retain(|(hash, _)| !scan.is_known_missing(hash));
+            self.check_assigned(wanted.chunks, scan).await?;
             // Only the scan is throttled: copying restores redundancy, and runs at full speed.
             let pause = self.throttle.pause_since(began);
-            self.fetch_missing_chunks(missing, scan).await;
+            if scan.backlog.is_due(self.env.clock.now()) {
+                self.fetch_backlog(topology, scan, false).await?;
+            }
             tokio::time::sleep(pause).await;
         }
         scan.covered.extend(colocated.fully_covered());
@@ -313,42 +302,5 @@ impl Repair {
         self.cluster
             .call_leader(group, request, QUERY_TIMEOUT)
             .await
-    }
-
-    /// Returns those of these chunks that are not stored locally.
-    async fn filter_missing_chunks(
-        &self,
-        chunks: Vec<(ChunkHash, u32)>,
-    ) -> Result<Vec<(ChunkHash, u32)>> {
-        let hashes = chunks.iter().map(|(hash, _)| *hash).collect();
-        let stored = self.storage.chunk_store().have_many(hashes).await?;
-        let missing = chunks
-            .into_iter()
-            .zip(stored)
-            .filter(|((_, len), stored)| *stored != Some(u64::from(*len)))
-            .map(|(chunk, _)| chunk);
-        Ok(missing.collect())
-    }
-
-    async fn fetch_missing_chunks(&self, missing: Vec<(ChunkHash, u32)>, scan: &mut BackfillScan) {
-        self.backfill
-            .record_missing(scan.missing + missing.len() as u64);
-        let mut fetches = stream::iter(missing)
-            .map(|(hash, len)| async move {
-                (len, self.chunks.fetch_or_classify(hash, len).await, hash)
-            })
-            .buffer_unordered(FETCH_CONCURRENCY);
-        while let Some((len, fetched, hash)) = fetches.next().await {
-            match fetched {
-                Ok(()) => {
-                    scan.moved += 1;
-                    self.backfill.record_scan_fetch(len);
-                }
-                Err((absence, error)) => {
-                    scan.record_missing(hash, len, absence);
-                    tracing::debug!(%hash, %error, "cannot fetch a chunk");
-                }
-            }
-        }
     }
 }

@@ -6,7 +6,7 @@ use crate::local::Local;
 use crate::repair::progress::BackfillProgress;
 use crate::replica::manager::Replicas;
 use crate::storage::Storage;
-use dfs_core::types::{ChunkHash, Epoch, Extensions};
+use dfs_core::types::{ChunkHash, Epoch, Extensions, FragmentId};
 use dfs_env::{Env, ScanThrottle};
 use dfs_proto::RepairInfo;
 use dfs_proto::space::SpaceCount;
@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Chunks that belong on this node and of which no node has an intact copy.
-pub(crate) type LostChunks = Arc<BTreeSet<ChunkHash>>;
+/// This node's fragments of the chunks that cannot be read from all nodes together.
+pub(crate) type LostChunks = Arc<BTreeSet<FragmentId>>;
 
 /// Restores missing and corrupt data on this node, and deletes what it no longer needs.
 pub(crate) struct Repair {
@@ -32,7 +32,7 @@ pub(crate) struct Repair {
     /// Progress of the backfill task.
     pub(super) backfill: BackfillProgress,
     /// Corrupt copies that no other node could replace, with the time of their next check.
-    pub(super) suspect_chunks: Mutex<BTreeMap<ChunkHash, Duration>>,
+    pub(super) suspect_chunks: Mutex<BTreeMap<FragmentId, Duration>>,
     /// The first lost chunks of the last complete backfill scan.
     pub(super) lost_chunks: Mutex<LostChunks>,
     pub(super) scrub: Scrub,

@@ -1,19 +1,18 @@
-//! Deletes excess replicas: local chunk copies that belong on other nodes. Called at the end of a
-//! backfill scan.
+//! Deletes excess replicas and fragments: those that belong on other nodes. They are left by ring
+//! changes, handoffs and degraded writes. Called at the end of a backfill scan.
 //!
-//! A copy is deleted only if every node of the acting set has confirmed its own copy, which
-//! protects that copy for the grace period, and the local copy has been unused for that long. Each
+//! One is deleted only if every node of a complete acting set has confirmed its own, which protects
+//! that for the grace period, and the local one has been unused for that long. So nothing is deleted
+//! while an owner is down and no node is spare, and a lost chunk keeps its remaining fragments. Each
 //! chunk is decided on its own, regardless of other chunks that are missing here; only that lets a
-//! full disk regain space. While owners are down and no handoff nodes can replace them, the copy is
-//! kept, because it may be one of the last.
+//! full disk regain space.
 
-use crate::chunk::confirm::CopyCount;
-use crate::repair::backfill::ScanTopology;
+use crate::chunk::survey::ChunkSurvey;
+use crate::cluster::view::ClusterState;
 use crate::repair::component::Repair;
-use crate::repair::scan::BackfillScan;
+use crate::repair::scan::{BackfillScan, ScanTopology};
 use dfs_core::error::Result;
-use dfs_core::limits::COPIES;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, FragmentId, Redundancy};
 use dfs_proto::ChunkCheck;
 use dfs_store::chunks;
 use std::time::Duration;
@@ -45,81 +44,70 @@ impl Repair {
                 .await?;
             let last = page.last().filter(|_| page.len() >= PAGE_CHUNKS);
             from = last.and_then(|(hash, _)| chunks::next_hash(*hash));
-            let excess: Vec<(ChunkHash, u64)> = page
-                .into_iter()
-                .filter(|(hash, _)| !view.acting_set(hash).contains(&self.local.id))
-                .collect();
-            scan.excess += excess.len() as u64;
-            if !excess.is_empty() {
-                let (dropped, recent) = self.delete_excess_page(excess, as_of, topology).await?;
-                scan.excess -= dropped;
-                scan.recently_used += recent;
-                scan.moved += dropped;
-            }
+            self.delete_excess_page(page, &view, as_of, scan).await?;
             self.throttle.pause(as_of).await;
         }
         self.backfill.set_excess(scan.excess);
         Ok(())
     }
 
-    /// Deletes those of these copies that are safe to delete. Returns how many were deleted, and
-    /// how many were kept because of recent use.
+    /// Deletes those of these stored fragments that are excess and safe to delete, and counts the
+    /// excess ones that remain.
     async fn delete_excess_page(
         &self,
-        excess: Vec<(ChunkHash, u64)>,
+        page: Vec<(FragmentId, u64)>,
+        view: &ClusterState,
         as_of: Duration,
-        topology: &ScanTopology,
-    ) -> Result<(u64, u64)> {
-        let all = excess.len();
-        let old: Vec<_> = excess
-            .into_iter()
-            .filter(|(hash, _)| self.chunks.pins().is_old(hash, as_of, GRACE))
-            .collect();
-        let mut recent = (all - old.len()) as u64;
-        if old.is_empty() {
-            return Ok((0, recent));
-        }
-        let count = match self
-            .chunks
-            .confirm_on_acting_sets(&old, ChunkCheck::Present)
-            .await
-        {
-            Ok(count) => count,
-            Err(error) => {
-                tracing::debug!(
-                    %error,
-                    "cannot confirm excess replicas with any node of their acting sets"
-                );
-                return Ok((0, recent));
-            }
-        };
-        let mut dropped = 0;
-        for ((hash, _), count) in old.into_iter().zip(count) {
-            // The whole acting set must have confirmed the chunk with the right length. If the ring
-            // has changed since the page was filtered, this node may have counted its own copy.
-            let view = self.cluster.view();
-            let changed = ScanTopology::of(&view) != *topology;
-            if changed || !is_redundant(count, view.rings.newest().nodes().len()) {
+        scan: &mut BackfillScan,
+    ) -> Result<()> {
+        let pins = self.chunks.pins();
+        let ring_nodes = view.rings.newest().nodes().len();
+        let mut fragments = Vec::new();
+        let mut surveys = Vec::new();
+        for (fragment, len) in page {
+            let acting_set = view.acting_set(fragment.chunk);
+            if acting_set.contains(&(self.local.id, fragment)) {
                 continue;
             }
-            let Some(lock) = self.chunks.pins().try_lock_for_delete(hash, as_of, GRACE) else {
-                recent += 1;
+            scan.excess += 1;
+            if acting_set.len() < required_holders(fragment.chunk.redundancy, ring_nodes) {
+                continue;
+            }
+            if pins.is_old(&fragment, as_of, GRACE) {
+                fragments.push(fragment);
+                surveys.push(ChunkSurvey::new(fragment.chunk, len, acting_set));
+            } else {
+                scan.recently_used += 1;
+            }
+        }
+        self.chunks.survey(&mut surveys, ChunkCheck::Present).await;
+        for (fragment, survey) in fragments.into_iter().zip(surveys) {
+            // After a change of the ring, the fragment may belong here again.
+            let changed = ScanTopology::of(&self.cluster.view()) != ScanTopology::of(view);
+            if changed || survey.holders.len() < survey.asked.len() {
+                continue;
+            }
+            let Some(lock) = pins.try_lock_for_delete(fragment, as_of, GRACE) else {
+                scan.recently_used += 1;
                 continue;
             };
-            self.storage.chunk_store().remove(hash).await?;
+            self.storage.chunk_store().remove(fragment).await?;
             drop(lock);
-            dropped += 1;
+            scan.excess -= 1;
+            scan.moved += 1;
         }
-        Ok((dropped, recent))
+        Ok(())
     }
 }
 
-/// Returns whether there are enough copies without the excess one. `ring` is the number of ring
-/// nodes, up or down. Nodes that are down are not in the acting set, so it may be smaller than the
-/// required number of copies.
-fn is_redundant(count: CopyCount, ring: usize) -> bool {
-    let wanted = count.acting_set_size.max(COPIES.min(ring));
-    count.acting_set_size > 0 && count.copies >= wanted
+/// Returns the size of a complete acting set in a ring of this many nodes, up or down. A small ring
+/// has one replica on each node, but an erasure code needs all its fragments.
+fn required_holders(redundancy: Redundancy, ring_nodes: usize) -> usize {
+    if redundancy.is_erasure_coded() {
+        redundancy.width()
+    } else {
+        ring_nodes.clamp(1, redundancy.width())
+    }
 }
 
 #[cfg(test)]
@@ -127,19 +115,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_excess_replica_is_kept_while_owners_are_down() {
-        let count = |copies, acting_set_size| CopyCount {
-            copies,
-            acting_set_size,
-            unresponsive: 0,
+    fn a_small_ring_lowers_the_required_replicas_but_not_the_fragments() {
+        let required = |redundancy: &str| {
+            [0, 2, 3, 9].map(|nodes| required_holders(redundancy.parse().unwrap(), nodes))
         };
-        assert!(is_redundant(count(3, 3), 5));
-        assert!(!is_redundant(count(2, 3), 5));
-        // Two of three owners are down, and there are no handoff nodes.
-        assert!(!is_redundant(count(1, 1), 3));
-        // The ring is smaller because one or two of three nodes are being drained.
-        assert!(is_redundant(count(2, 2), 2));
-        assert!(is_redundant(count(1, 1), 1));
-        assert!(!is_redundant(count(0, 0), 0), "no node stores chunks");
+        assert_eq!(required("1x"), [1, 1, 1, 1]);
+        assert_eq!(required("3x"), [1, 2, 3, 3]);
+        assert_eq!(required("5x"), [1, 2, 3, 5]);
+        assert_eq!(required("4+2"), [6, 6, 6, 6]);
     }
 }

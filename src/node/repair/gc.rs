@@ -7,6 +7,9 @@
 //! chunks, whether it belongs to a current, old or deleted version or to an upload, or is released
 //! and kept only for readers. Removed and merged shards are asked until they are destroyed.
 //!
+//! The same content with two redundancies is two chunks. A reference keeps all fragments of its
+//! chunk, wherever they are and however few are left.
+//!
 //! # Why no commit loses a chunk
 //! A reference arises in three ways. An edit carries extents over from the pages that it replaces,
 //! within one log entry. A cross-shard rename or a merge copies pages, and the source keeps its own
@@ -56,7 +59,7 @@ use crate::worker::detach::detach;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{HAVE_HASHES_MAX, RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS, REQUEST_TIMEOUT};
-use dfs_core::types::{ChunkHash, GroupId};
+use dfs_core::types::{ChunkHash, ChunkId, FragmentId, FragmentLayout, GroupId};
 use dfs_env::{Clock, ScanThrottle};
 use dfs_proto::call;
 use dfs_shard::schema::command::CHUNK_PIN_MS;
@@ -136,13 +139,13 @@ pub(crate) struct GcStats {
 
 /// Looks up which chunks are referenced, in a shard state no older than the query.
 trait ReferenceSource: Send + Sync {
-    fn query_references(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<Vec<bool>>>;
+    fn query_references(&self, chunks: Vec<ChunkId>) -> BoxFuture<'_, Result<Vec<bool>>>;
 }
 
 impl ReferenceSource for Repair {
-    fn query_references(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<Vec<bool>>> {
+    fn query_references(&self, chunks: Vec<ChunkId>) -> BoxFuture<'_, Result<Vec<bool>>> {
         Box::pin(async move {
-            let mut referenced = vec![false; hashes.len()];
+            let mut referenced = vec![false; chunks.len()];
             let began = self.env.clock.now();
             let mut pending = vec![GroupId::FIRST];
             let mut visited = BTreeSet::new();
@@ -156,12 +159,12 @@ impl ReferenceSource for Repair {
                         continue;
                     }
                     // A chunk that one shard references is kept, so skip it in later queries.
-                    let unresolved = (0..hashes.len()).filter(|index| !referenced[*index]);
+                    let unresolved = (0..chunks.len()).filter(|index| !referenced[*index]);
                     let unresolved: Vec<usize> = unresolved.collect();
                     if unresolved.is_empty() {
                         return Ok(referenced);
                     }
-                    let asked = unresolved.iter().map(|index| hashes[*index]).collect();
+                    let asked = unresolved.iter().map(|index| chunks[*index]).collect();
                     queries.push(async move {
                         let one = self.query_shard_references(group, asked).await?;
                         // List the children after the query, to include any that were split off in
@@ -197,25 +200,25 @@ impl Repair {
     async fn query_shard_references(
         &self,
         group: GroupId,
-        hashes: Vec<ChunkHash>,
+        chunks: Vec<ChunkId>,
     ) -> Result<Vec<bool>> {
-        let ask = |part: &[ChunkHash]| self.query_reference_batch(group, part.to_vec());
-        let responses = try_join_all(hashes.chunks(HAVE_HASHES_MAX).map(ask)).await?;
+        let ask = |part: &[ChunkId]| self.query_reference_batch(group, part.to_vec());
+        let responses = try_join_all(chunks.chunks(HAVE_HASHES_MAX).map(ask)).await?;
         Ok(responses.concat())
     }
 
-    /// Sends one request's worth of hashes to a shard, and returns which are referenced.
+    /// Sends one request's worth of chunks to a shard, and returns which are referenced.
     async fn query_reference_batch(
         &self,
         group: GroupId,
-        hashes: Vec<ChunkHash>,
+        chunks: Vec<ChunkId>,
     ) -> Result<Vec<bool>> {
-        let asked = hashes.len();
+        let asked = chunks.len();
         let leads = self.replicas.leads(group);
         let response = if leads {
-            self.check_chunks_referenced(group, hashes).await?
+            self.check_chunks_referenced(group, chunks).await?
         } else {
-            let request = call::Referenced { group, hashes };
+            let request = call::Referenced { group, chunks };
             self.cluster
                 .call_leader(group, request, REQUEST_TIMEOUT)
                 .await?
@@ -271,26 +274,27 @@ impl GcCycle<'_> {
         Ok(stats)
     }
 
-    async fn sweep(&self, page: Vec<(ChunkHash, u64)>, stats: &mut GcStats) -> Result<()> {
+    async fn sweep(&self, page: Vec<(FragmentId, u64)>, stats: &mut GcStats) -> Result<()> {
         // Take the time before the query; see the safety argument in the module docs.
         let as_of = self.clock.now();
         let mut old = page;
-        old.retain(|(hash, _)| self.pins.is_old(hash, as_of, self.grace));
+        old.retain(|(fragment, _)| self.pins.is_old(fragment, as_of, self.grace));
         if old.is_empty() {
             return Ok(());
         }
-        let hashes = old.iter().map(|(hash, _)| *hash).collect();
-        let referenced = self.references.query_references(hashes).await?;
+        let chunks = old.iter().map(|(fragment, _)| fragment.chunk).collect();
+        let referenced = self.references.query_references(chunks).await?;
         let unreferenced = old.into_iter().zip(referenced);
         let unreferenced =
             unreferenced.filter_map(|(chunk, referenced)| (!referenced).then_some(chunk));
-        let removals = unreferenced.map(|(hash, len)| async move {
-            let Some(lock) = self.pins.try_lock_for_delete(hash, as_of, self.grace) else {
+        let removals = unreferenced.map(|(fragment, len)| async move {
+            let Some(lock) = self.pins.try_lock_for_delete(fragment, as_of, self.grace) else {
                 return Ok(None);
             };
-            self.chunks.remove(hash).await?;
+            self.chunks.remove(fragment).await?;
             drop(lock);
-            Ok::<_, Error>(Some(len))
+            let layout = FragmentLayout::new(fragment.chunk.redundancy, len as u32);
+            Ok::<_, Error>(Some(u64::from(layout.fragment_len(fragment.index))))
         });
         let mut removed = stream::iter(removals).buffer_unordered(DELETE_CONCURRENCY);
         let mut failed = None;
@@ -440,8 +444,8 @@ impl Repair {
     }
 
     /// Returns whether any shard references a chunk, or will once its current log is applied.
-    pub(super) async fn is_referenced_anywhere(&self, hash: ChunkHash) -> Result<bool> {
-        Ok(self.query_references(vec![hash]).await? != [false])
+    pub(super) async fn is_referenced_anywhere(&self, chunk: ChunkId) -> Result<bool> {
+        Ok(self.query_references(vec![chunk]).await? != [false])
     }
 }
 

@@ -1,8 +1,9 @@
 //! The `Repair` component: background work that keeps this node's data intact.
 //!
 //! - `component`: the component's state.
-//! - `backfill`: fetches the chunks that belong here; `scan` and `progress` hold its results.
-//! - `queue`: repairs single chunks between scans; `excess`: deletes copies that belong elsewhere.
+//! - `backfill`: finds the fragments that belong here; `scan` and `progress` hold its results.
+//! - `restore`: fetches the missing ones, in the order of `backlog`.
+//! - `queue`: repairs single fragments between scans; `excess`: deletes those that belong elsewhere.
 //! - `disks`: checks, replaces and drains the chunk disks.
 //! - `gc`: deletes unreferenced chunks.
 //! - `references`: the shard leader's side of backfill and garbage collection.
@@ -11,6 +12,7 @@
 //! - `records`, `log`: repair a replica's corrupt records and its corrupt log.
 
 pub(crate) mod backfill;
+mod backlog;
 pub(crate) mod component;
 pub(crate) mod disks;
 mod excess;
@@ -20,6 +22,7 @@ mod progress;
 mod queue;
 pub(crate) mod records;
 mod references;
+mod restore;
 mod scan;
 pub(crate) mod scrub;
 pub(crate) mod space;

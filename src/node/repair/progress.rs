@@ -1,6 +1,6 @@
 //! The counters of the backfill task.
 
-use dfs_core::types::{Epoch, NodeId};
+use dfs_core::types::{Epoch, FragmentId, FragmentLayout, NodeId};
 use dfs_proto::RepairInfo;
 use parking_lot::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -53,8 +53,10 @@ impl BackfillProgress {
         self.progress.lock()
     }
 
-    /// Counts a chunk that was fetched outside a scan.
-    pub fn record_queued_fetch(&self, len: u32) {
+    /// Counts a fragment that was copied or rebuilt.
+    pub fn record_fetch(&self, fragment: FragmentId, chunk_len: u32) {
+        let len =
+            FragmentLayout::new(fragment.chunk.redundancy, chunk_len).fragment_len(fragment.index);
         let mut progress = self.progress.lock();
         progress.copied += 1;
         progress.copied_bytes += u64::from(len);
@@ -75,12 +77,11 @@ impl BackfillProgress {
         progress.missing = progress.missing.max(chunks);
     }
 
-    /// Counts a missing chunk that a scan has fetched.
-    pub fn record_scan_fetch(&self, len: u32) {
+    /// Counts a missing fragment that a scan has fetched.
+    pub fn record_scan_fetch(&self, fragment: FragmentId, chunk_len: u32) {
+        self.record_fetch(fragment, chunk_len);
         let mut progress = self.progress.lock();
         progress.missing = progress.missing.saturating_sub(1);
-        progress.copied += 1;
-        progress.copied_bytes += u64::from(len);
     }
 
     /// Sets the number of remaining excess replicas.

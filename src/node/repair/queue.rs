@@ -1,13 +1,14 @@
-//! Drains the repair queue between backfill scans: fetches the queued chunks and sends repair
+//! Drains the repair queue between backfill scans: fetches the queued fragments and sends repair
 //! hints. Also deletes unreferenced corrupt copies that no other node can replace.
 
 use crate::chunk::fetch::is_lost;
-use crate::chunk::repair_queue::{HINT_HASHES_MAX, QUEUE_LEN_MAX, take_due};
+use crate::chunk::repair_queue::{HINT_FRAGMENTS_MAX, QUEUE_LEN_MAX, take_due};
 use crate::repair::backfill::QUERY_TIMEOUT;
 use crate::repair::component::Repair;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use dfs_proto::{ChunkCheck, call};
+use dfs_ring::nodes_of;
 use dfs_shard::schema::command::CHUNK_PIN_MS;
 use std::time::Duration;
 
@@ -34,18 +35,18 @@ const NO_SPACE_RETRY_DELAY: Duration = Duration::from_secs(60);
 const HINT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Repair {
-    /// Fetches the queued chunks that are due.
+    /// Fetches the queued fragments that are due.
     pub(super) async fn drain_repair_queue(&self) {
         let now = self.env.clock.now();
-        for hash in self.chunks.repair_queue().take_due(now) {
-            match self.fetch_chunk_by_hash(hash).await {
+        for fragment in self.chunks.repair_queue().take_due(now) {
+            match self.fetch_queued_fragment(fragment).await {
                 Ok(()) => {}
                 // Retry later, when there may be space.
                 Err(error) if error.code == Code::NoSpace => {
                     if !self
                         .chunks
                         .repair_queue()
-                        .add(hash, now + NO_SPACE_RETRY_DELAY)
+                        .add(fragment, now + NO_SPACE_RETRY_DELAY)
                     {
                         // The queue is full. A scan will find the chunk.
                         self.chunks.repair_queue().request_scan();
@@ -53,31 +54,31 @@ impl Repair {
                 }
                 // The scans retry it. Each makes the other owners queue their corrupt copies, which
                 // must not start further scans.
-                Err(_) if self.lost_chunks.lock().contains(&hash) => {}
+                Err(_) if self.lost_chunks.lock().contains(&fragment) => {}
                 Err(error) => {
-                    tracing::debug!(%hash, %error, "cannot replace a corrupt or missing copy");
+                    tracing::debug!(%fragment, %error, "cannot replace a corrupt or missing copy");
                     // While a scan has chunks missing, the owners may keep queuing each other.
                     let is_first = self.backfill.lock().missing == 0;
                     if is_first && is_lost(&error) {
-                        self.schedule_suspect_check(hash, now + LOSS_CHECK_DELAY)
+                        self.schedule_suspect_check(fragment, now + LOSS_CHECK_DELAY)
                     } else {
-                        self.schedule_suspect_recheck(hash)
+                        self.schedule_suspect_recheck(fragment)
                     }
                 }
             }
         }
     }
 
-    fn schedule_suspect_recheck(&self, hash: ChunkHash) {
+    fn schedule_suspect_recheck(&self, fragment: FragmentId) {
         let jitter = Duration::from_millis(self.env.rng.u64() % SUSPECT_JITTER_MS);
         let at = self.env.clock.now() + SUSPECT_RECHECK_DELAY + jitter;
-        self.schedule_suspect_check(hash, at);
+        self.schedule_suspect_check(fragment, at);
     }
 
-    fn schedule_suspect_check(&self, hash: ChunkHash, at: Duration) {
+    fn schedule_suspect_check(&self, fragment: FragmentId, at: Duration) {
         let mut suspects = self.suspect_chunks.lock();
         if suspects.len() < QUEUE_LEN_MAX {
-            suspects.insert(hash, at);
+            suspects.insert(fragment, at);
         } else {
             // A scan will find the chunk if it is referenced.
             self.chunks.repair_queue().request_scan()
@@ -88,16 +89,16 @@ impl Repair {
     /// next scan, and the rest are deleted.
     pub(super) async fn resolve_suspect_chunks(&self) {
         let now = self.env.clock.now();
-        for hash in take_due(&self.suspect_chunks, now) {
-            match self.delete_corrupt_if_unreferenced(hash).await {
-                Ok(true) => tracing::info!(%hash, "deleted an unreferenced corrupt copy"),
+        for fragment in take_due(&self.suspect_chunks, now) {
+            match self.delete_corrupt_if_unreferenced(fragment).await {
+                Ok(true) => tracing::info!(%fragment, "deleted an unreferenced corrupt copy"),
                 Ok(false) => self.chunks.repair_queue().request_scan(),
                 Err(error) => {
                     tracing::debug!(
-                        %hash, %error,
+                        %fragment, %error,
                         "cannot resolve a corrupt copy yet; retrying later"
                     );
-                    self.schedule_suspect_recheck(hash);
+                    self.schedule_suspect_recheck(fragment);
                 }
             }
         }
@@ -105,47 +106,49 @@ impl Repair {
 
     /// Deletes a corrupt copy of an unreferenced chunk, which no other node may have and no client
     /// would rewrite. Returns false if the chunk is referenced or is intact by now.
-    async fn delete_corrupt_if_unreferenced(&self, hash: ChunkHash) -> Result<bool> {
-        if self.storage.chunk_store().have(hash).await?.is_some() {
+    async fn delete_corrupt_if_unreferenced(&self, fragment: FragmentId) -> Result<bool> {
+        if self.storage.chunk_store().have(fragment).await?.is_some() {
             return Ok(false);
         }
         let as_of = self.env.clock.now();
-        if self.is_referenced_anywhere(hash).await? {
+        if self.is_referenced_anywhere(fragment.chunk).await? {
             return Ok(false);
         }
         let lock = self
             .chunks
             .pins()
-            .try_lock_for_delete(hash, as_of, CORRUPT_GRACE);
+            .try_lock_for_delete(fragment, as_of, CORRUPT_GRACE);
         let lock = lock.ok_or_else(|| Error::new(Code::Busy, "the chunk is in use"))?;
-        let corrupt = self.storage.chunk_store().have(hash).await?.is_none();
+        let corrupt = self.storage.chunk_store().have(fragment).await?.is_none();
         if corrupt {
-            self.storage.chunk_store().remove(hash).await?;
+            self.storage.chunk_store().remove(fragment).await?;
         }
         drop(lock);
         Ok(corrupt)
     }
 
-    /// Fetches a chunk whose length this node does not know. Nodes that are down are left to the
+    /// Fetches a fragment without knowing its chunk's length. Nodes that are down are left to the
     /// next scan, because the queue may be long and the scan waits for all of it.
-    pub(crate) async fn fetch_chunk_by_hash(&self, hash: ChunkHash) -> Result<()> {
-        if self.storage.chunk_store().have(hash).await?.is_some() {
+    pub(crate) async fn fetch_queued_fragment(&self, fragment: FragmentId) -> Result<()> {
+        if self.storage.chunk_store().have(fragment).await?.is_some() {
             return Ok(());
         }
         // Check first, because querying other nodes extends the grace period of their copies.
         self.storage.ensure_chunk_space()?;
-        if self.chunks.repair_in_place(hash).await? {
+        if self.chunks.repair_in_place(fragment).await? {
             return Ok(());
         }
         let view = self.cluster.view();
-        let mut readers = view.read_candidates(&hash);
+        let chunk = fragment.chunk;
+        let mut readers = view.read_candidates(chunk);
         // Add the handoff nodes: some owners may have been full when the chunk was written.
-        readers.extend(view.handoff_nodes(&hash, &readers));
-        readers.retain(|node| *node != self.local.id && !view.is_down(*node));
-        let mut last = Error::not_found(format!("no other node has chunk {hash}"));
-        for node in readers {
+        readers.extend(view.handoff_nodes(chunk, &nodes_of(&readers)));
+        readers.retain(|(node, _)| *node != self.local.id && !view.is_down(*node));
+        let mut last = Error::not_found(format!("no other node has chunk {chunk}"));
+        // Every fragment records the length of the chunk.
+        for (node, other) in readers {
             let request = call::PinChunks {
-                hashes: vec![hash],
+                fragments: vec![other],
                 check: ChunkCheck::Known,
             };
             match self
@@ -157,8 +160,8 @@ impl Repair {
                 Ok(lengths) => {
                     let len = lengths.first().copied().flatten();
                     if let Some(len) = len.and_then(|len| u32::try_from(len).ok()) {
-                        self.chunks.fetch(hash, len).await?;
-                        self.backfill.record_queued_fetch(len);
+                        self.chunks.fetch(fragment, len).await?;
+                        self.backfill.record_fetch(fragment, len);
                         return Ok(());
                     }
                 }
@@ -173,23 +176,23 @@ impl Repair {
     pub(super) async fn send_repair_hints(&self) {
         let hints = self.chunks.repair_queue().take_hints();
         for (node, missed) in hints {
-            let hashes: Vec<ChunkHash> = missed.iter().copied().collect();
+            let fragments: Vec<FragmentId> = missed.iter().copied().collect();
             if node == self.local.id {
                 self.chunks
                     .repair_queue()
-                    .on_hint(hashes, self.env.clock.now());
+                    .on_hint(fragments, self.env.clock.now());
                 continue;
             }
             let peers = self.cluster.peers();
-            let sent = if hashes.len() > HINT_HASHES_MAX {
+            let sent = if fragments.len() > HINT_FRAGMENTS_MAX {
                 peers.call(node, call::RepairNow, HINT_TIMEOUT).await
             } else {
                 peers
-                    .call(node, call::Missing { hashes }, HINT_TIMEOUT)
+                    .call(node, call::Missing { fragments }, HINT_TIMEOUT)
                     .await
             };
             if sent.is_err() && !self.cluster.view().is_down(node) {
-                let again = missed.into_iter().map(|hash| (node, hash));
+                let again = missed.into_iter().map(|fragment| (node, fragment));
                 self.chunks.repair_queue().hint_missing(again);
             }
         }

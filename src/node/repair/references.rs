@@ -4,7 +4,7 @@
 use crate::repair::component::Repair;
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, Epoch, GroupId, NodeId, ReadLevel};
+use dfs_core::types::{ChunkHash, ChunkId, Epoch, GroupId, NodeId, ReadLevel};
 use dfs_proto::call::ReferencePage;
 use dfs_shard::read;
 use dfs_shard::state::transactions::prepared_chunks;
@@ -29,7 +29,7 @@ impl Repair {
     pub(crate) async fn check_chunks_referenced(
         &self,
         group: GroupId,
-        hashes: Vec<ChunkHash>,
+        chunks: Vec<ChunkId>,
     ) -> Result<Vec<bool>> {
         let shard = self.replicas.shard(group)?;
         shard.proposer.barrier().await?;
@@ -38,14 +38,14 @@ impl Repair {
         let is_held = self.cluster.is_recovering();
         let read = move |view: &StoreView| {
             if is_held {
-                return Ok(vec![true; hashes.len()]);
+                return Ok(vec![true; chunks.len()]);
             }
-            read::are_referenced(view, &hashes)
+            read::are_referenced(view, &chunks)
         };
         shard.read(ReadLevel::Linearizable, read).await
     }
 
-    /// Lists the referenced chunks that belong on a node in the given epoch.
+    /// Lists the fragments of referenced chunks that belong on a node in the given epoch.
     async fn list_assigned_chunks(
         &self,
         group: GroupId,
@@ -73,8 +73,8 @@ impl Repair {
         let read = move |records: &StoreView| {
             let page = read::references(records, from, limit)?;
             let next = page.next;
-            let holds = |hash: &ChunkHash| view.acting_set(hash).contains(&requester);
-            let chunks = page.chunks.into_iter().filter(|(hash, _)| holds(hash));
+            let assigned = |(chunk, len)| Some((view.acting_fragment(chunk, requester)?, len));
+            let chunks = page.chunks.into_iter().filter_map(assigned);
             Ok(ReferencePage {
                 chunks: chunks.collect(),
                 next,
@@ -115,14 +115,14 @@ impl Repair {
             .list_assigned_chunks(group, requester, from, limit, epoch)
             .await?;
         let view = self.cluster.view();
-        for (hash, len) in awaited.into_iter().flatten() {
-            let is_here = hash >= from && next.is_none_or(|next| hash < next);
-            if is_here && view.acting_set(&hash).contains(&requester) {
-                chunks.push((hash, len));
+        for (chunk, len) in awaited.into_iter().flatten() {
+            let is_here = chunk.hash >= from && next.is_none_or(|next| chunk.hash < next);
+            if is_here && let Some(fragment) = view.acting_fragment(chunk, requester) {
+                chunks.push((fragment, len));
             }
         }
-        chunks.sort_unstable_by_key(|(hash, _)| *hash);
-        chunks.dedup_by_key(|(hash, _)| *hash);
+        chunks.sort_unstable_by_key(|(fragment, _)| *fragment);
+        chunks.dedup_by_key(|(fragment, _)| *fragment);
         Ok(ReferencePage {
             chunks,
             next,

@@ -2,7 +2,9 @@
 //! task.
 
 use crate::chunk::fetch::Absence;
-use dfs_core::types::{ChunkHash, GroupId};
+use crate::cluster::view::ClusterState;
+use crate::repair::backlog::Backlog;
+use dfs_core::types::{ChunkId, Epoch, FragmentId, GroupId, NodeId};
 use dfs_proto::LOST_CHUNKS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,21 +32,37 @@ const COUNTED_EXACTLY_MAX: usize = 65_536;
 /// Missing chunks that are remembered, to detect when they arrive.
 const MISSING_SAMPLE_MAX: usize = 64;
 
+/// The epoch and the offline nodes that a scan runs under. A change to either invalidates the scan.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct ScanTopology {
+    pub epoch: Epoch,
+    offline: BTreeSet<NodeId>,
+}
+
+impl ScanTopology {
+    pub fn of(view: &ClusterState) -> ScanTopology {
+        ScanTopology {
+            epoch: view.newest_epoch(),
+            offline: view.offline.clone(),
+        }
+    }
+}
+
 /// What one backfill scan found and did.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BackfillScan {
-    /// Chunks that belong on this node.
+    /// Chunks of which a replica or fragment belongs on this node.
     pub wanted: DistinctChunks,
     /// Wanted chunks that are still missing after the scan.
     pub missing: u64,
-    /// Missing chunks that every node has reported as absent or corrupt.
+    /// Missing chunks of which all nodes together have too few intact fragments.
     pub lost: u64,
-    /// Missing chunks that only offline nodes may have.
+    /// Chunks that cannot be read without offline nodes. This node may have its own fragment.
     pub unavailable: u64,
     /// The first [`LOST_CHUNKS_MAX`] lost chunks.
-    pub lost_chunks: BTreeSet<ChunkHash>,
+    pub lost_chunks: BTreeSet<FragmentId>,
     /// As many of the other missing chunks, so that none counts twice.
-    other_missing: BTreeSet<ChunkHash>,
+    other_missing: BTreeSet<FragmentId>,
     /// Excess replicas that remain after the scan.
     pub excess: u64,
     /// Remaining excess replicas that are kept because they were used recently.
@@ -52,7 +70,9 @@ pub(crate) struct BackfillScan {
     /// Copies that were fetched or deleted.
     pub moved: u64,
     /// The first few missing chunks, with their lengths.
-    pub missing_sample: Vec<(ChunkHash, u32)>,
+    pub missing_sample: Vec<(FragmentId, u32)>,
+    /// Missing fragments that have not been fetched yet.
+    pub(super) backlog: Backlog,
     /// Shards that need no query, because their references came with those of a colocated shard.
     pub covered: BTreeSet<GroupId>,
 }
@@ -70,10 +90,18 @@ pub(crate) struct DistinctChunks {
 }
 
 impl DistinctChunks {
-    pub fn add(&mut self, hash: &ChunkHash) {
+    pub fn add(&mut self, chunk: ChunkId) {
         self.listed += 1;
         // The start of a hash decides its owners, so it is not uniform on one node.
-        let end = hash.0.last_chunk().copied().map_or(0, u64::from_le_bytes);
+        let end = chunk
+            .hash
+            .0
+            .last_chunk()
+            .copied()
+            .map_or(0, u64::from_le_bytes);
+        // The same content with another redundancy is another chunk.
+        let redundancy = u16::from_be_bytes([chunk.redundancy.data, chunk.redundancy.parity]);
+        let end = end ^ (u64::from(redundancy) << 48);
         if end.trailing_zeros() >= self.level {
             self.has_seen_repetition |= !self.sample.insert(end);
         }
@@ -114,12 +142,27 @@ impl ColocatedShards {
 
 impl BackfillScan {
     /// Returns whether this scan has already failed to fetch a chunk, for another shard.
-    pub fn is_known_missing(&self, hash: &ChunkHash) -> bool {
-        self.lost_chunks.contains(hash) || self.other_missing.contains(hash)
+    pub fn is_known_missing(&self, fragment: &FragmentId) -> bool {
+        self.lost_chunks.contains(fragment) || self.other_missing.contains(fragment)
     }
 
-    pub fn record_missing(&mut self, hash: ChunkHash, len: u32, absence: Absence) {
+    /// Records a fragment that could not be fetched.
+    pub fn record_missing(&mut self, fragment: FragmentId, len: u32, absence: Absence) {
         self.missing += 1;
+        self.record_absence(fragment, absence);
+        if self.missing_sample.len() < MISSING_SAMPLE_MAX {
+            self.missing_sample.push((fragment, len));
+        }
+    }
+
+    /// Records a chunk that cannot be read although this node has its fragment. Only a lost one
+    /// counts as missing, so neither kind keeps the scan from being clean.
+    pub fn record_unreadable(&mut self, fragment: FragmentId, absence: Absence) {
+        self.missing += u64::from(absence == Absence::Lost);
+        self.record_absence(fragment, absence);
+    }
+
+    fn record_absence(&mut self, fragment: FragmentId, absence: Absence) {
         self.lost += u64::from(absence == Absence::Lost);
         self.unavailable += u64::from(absence == Absence::Unavailable);
         let known = match absence {
@@ -127,10 +170,7 @@ impl BackfillScan {
             _ => &mut self.other_missing,
         };
         if known.len() < LOST_CHUNKS_MAX {
-            known.insert(hash);
-        }
-        if self.missing_sample.len() < MISSING_SAMPLE_MAX {
-            self.missing_sample.push((hash, len));
+            known.insert(fragment);
         }
     }
 
@@ -141,7 +181,7 @@ impl BackfillScan {
 
     /// Returns the longest delay before the next scan.
     fn max_delay(&self) -> Duration {
-        match (self.missing, self.recently_used) {
+        match (self.missing + self.unavailable, self.recently_used) {
             (0, 0) => SCAN_INTERVAL_MAX,
             (0, _) => EXCESS_RESCAN_DELAY,
             _ => RETRY_DELAY_MAX,
@@ -190,6 +230,7 @@ impl ScanBackoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::types::ChunkHash;
 
     fn scan_with(missing: u64, lost: u64, excess: u64) -> BackfillScan {
         let mut scan = BackfillScan {
@@ -202,7 +243,7 @@ mod tests {
             } else {
                 Absence::Temporary
             };
-            scan.record_missing(ChunkHash::of(&number.to_le_bytes()), 9, absence);
+            scan.record_missing(ChunkHash::of(&number.to_le_bytes()).into(), 9, absence);
         }
         scan
     }
@@ -212,7 +253,7 @@ mod tests {
         let count = |chunks: u64, shards: u64| {
             let mut wanted = DistinctChunks::default();
             for number in (0..shards).flat_map(|_| 0..chunks) {
-                wanted.add(&ChunkHash::of(&number.to_le_bytes()));
+                wanted.add(ChunkHash::of(&number.to_le_bytes()).into());
             }
             assert!(wanted.sample.len() <= COUNTED_EXACTLY_MAX);
             wanted.count()

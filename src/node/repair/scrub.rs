@@ -11,7 +11,7 @@ use crate::repair::component::Repair;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, FragmentId, FragmentLayout};
 use dfs_proto::ScrubInfo;
 use dfs_store::chunks;
 use dfs_store::scrub_checkpoint::{self, ScrubCheckpoint};
@@ -204,11 +204,11 @@ impl Repair {
                 .await?;
             let last = page.last().filter(|_| page.len() >= PAGE_CHUNKS);
             from = last.and_then(|(hash, _)| chunks::next_hash(*hash));
-            for (hash, len) in page {
-                checkpoint.state.next_chunk = Some(hash);
+            for (fragment, len) in page {
+                checkpoint.state.next_chunk = Some(fragment.chunk.hash);
                 checkpoint.tick(self).await;
                 self.scrub_records_if_due(checkpoint).await;
-                self.scrub_chunk(hash, len).await?;
+                self.scrub_chunk(fragment, len).await?;
                 if self.scrub.progress.lock().requested != requested {
                     return Ok(false);
                 }
@@ -228,9 +228,9 @@ impl Repair {
         }
     }
 
-    async fn scrub_chunk(&self, hash: ChunkHash, len: u64) -> Result<()> {
+    async fn scrub_chunk(&self, fragment: FragmentId, chunk_len: u64) -> Result<()> {
         let began = self.env.clock.now();
-        let verified = self.storage.chunk_store().verify(hash).await;
+        let verified = self.storage.chunk_store().verify(fragment).await;
         let requested = {
             let mut progress = self.scrub.progress.lock();
             progress.verified += 1;
@@ -242,15 +242,15 @@ impl Repair {
                 Err(error) if error.code == Code::Corrupt => {
                     progress.corrupt += 1;
                     self.totals().corrupt.inc();
-                    tracing::error!(chunk = %hash, %error, "scrub found a corrupt chunk");
-                    self.chunks.repair_queue().enqueue(hash);
+                    tracing::error!(chunk = %fragment, %error, "scrub found a corrupt chunk");
+                    self.chunks.repair_queue().enqueue(fragment);
                 }
                 // The file cannot be opened. That needs an operator; continue with the other
                 // chunks.
                 Err(error) if error.code == Code::Unavailable => {
                     progress.corrupt += 1;
                     self.totals().corrupt.inc();
-                    tracing::error!(chunk = %hash, %error, "scrub cannot read a chunk");
+                    tracing::error!(chunk = %fragment, %error, "scrub cannot read a chunk");
                 }
                 Err(error) => return Err(error),
             }
@@ -260,6 +260,8 @@ impl Repair {
         if !requested {
             // A periodic scrub is also limited to the rate that finishes it in time.
             let rate = rate(self.storage.chunk_store().totals().1);
+            let layout = FragmentLayout::new(fragment.chunk.redundancy, chunk_len as u32);
+            let len = u64::from(layout.fragment_len(fragment.index));
             let due = began + Duration::from_micros(len.saturating_mul(1_000_000) / rate);
             pause = pause.max(due.saturating_sub(self.env.clock.now()));
         }

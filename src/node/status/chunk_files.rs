@@ -3,7 +3,7 @@
 //! finding.
 
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, FileInfo, FileVersion, Inode, Name, PageId, PageRef, Pages};
+use dfs_core::types::{ChunkId, FileInfo, FileVersion, Inode, Name, PageId, PageRef, Pages};
 use dfs_proto::{LostFile, VersionState};
 use dfs_shard::read::as_of::path_in_snapshot;
 use dfs_shard::read::{dir_path, header, is_own, is_removed, page_index};
@@ -12,7 +12,7 @@ use dfs_shard::schema::records::{Deleted, DirRecord, Entry, OldVersion, decode};
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
 
-type ChunksByPage = BTreeMap<PageId, Vec<ChunkHash>>;
+type ChunksByPage = BTreeMap<PageId, Vec<ChunkId>>;
 
 /// A file of which some versions contain the chunks.
 struct Affected {
@@ -21,7 +21,7 @@ struct Affected {
     /// As its own row says. A directory above it may be in the trash too.
     visibility: Visibility,
     file: FileInfo,
-    chunks: Vec<(FileVersion, ChunkHash)>,
+    chunks: Vec<(FileVersion, ChunkId)>,
 }
 
 /// How an entry appears to users. Later variants override earlier ones.
@@ -48,8 +48,8 @@ impl Visibility {
 /// other shards.
 pub(super) fn files_of(
     view: &dyn KeyspaceRead,
-    chunks: &[ChunkHash],
-) -> Result<BTreeMap<ChunkHash, BTreeSet<LostFile>>> {
+    chunks: &[ChunkId],
+) -> Result<BTreeMap<ChunkId, BTreeSet<LostFile>>> {
     let mut files: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     let by_page = chunks_by_page(view, chunks)?;
     if by_page.is_empty() {
@@ -79,7 +79,7 @@ pub(super) fn files_of(
 fn add_saved_files(
     view: &dyn KeyspaceRead,
     by_page: &ChunksByPage,
-    files: &mut BTreeMap<ChunkHash, BTreeSet<LostFile>>,
+    files: &mut BTreeMap<ChunkId, BTreeSet<LostFile>>,
 ) -> Result<()> {
     scan_prefix(view, &keys::table(keys::HISTORY), |key, value| {
         // A row without a name saves a directory's record, and an empty one saves no entry.
@@ -107,7 +107,7 @@ fn add_saved_files(
 }
 
 fn affected_files(view: &dyn KeyspaceRead, by_page: &ChunksByPage) -> Result<Vec<Affected>> {
-    let mut old: BTreeMap<Inode, Vec<(FileVersion, ChunkHash)>> = BTreeMap::new();
+    let mut old: BTreeMap<Inode, Vec<(FileVersion, ChunkId)>> = BTreeMap::new();
     scan_prefix(view, &keys::table(keys::VERSIONS), |key, value| {
         let chunks = chunks_in(view, &decode::<OldVersion>(value)?.file, by_page)?;
         if !chunks.is_empty() {
@@ -201,7 +201,7 @@ fn dir_visibility(
     Ok(visibility)
 }
 
-fn chunks_by_page(view: &dyn KeyspaceRead, chunks: &[ChunkHash]) -> Result<ChunksByPage> {
+fn chunks_by_page(view: &dyn KeyspaceRead, chunks: &[ChunkId]) -> Result<ChunksByPage> {
     let mut pages = ChunksByPage::new();
     for chunk in chunks {
         scan_prefix(view, &keys::references_of(chunk), |key, _| {
@@ -221,7 +221,7 @@ fn chunks_in(
     view: &dyn KeyspaceRead,
     file: &FileInfo,
     by_page: &ChunksByPage,
-) -> Result<Vec<(FileVersion, ChunkHash)>> {
+) -> Result<Vec<(FileVersion, ChunkId)>> {
     let pages: Vec<PageRef> = match file.content.pages() {
         None => Vec::new(),
         Some(Pages::One(page)) => vec![*page],

@@ -7,10 +7,11 @@
 //! one stopped, and no work continues for a client that has disconnected. The record check is a
 //! single part, because it runs under one read view.
 
+use crate::chunk::survey::ChunkSurvey;
 use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, DfsPath, GroupId, NodeId, ReadLevel};
+use dfs_core::types::{ChunkHash, ChunkId, DfsPath, GroupId, NodeId, ReadLevel, Redundancy};
 use dfs_proto::{
     CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, LostFile, REMOVED_PREFIX,
     VersionState, call,
@@ -28,9 +29,9 @@ const CHUNKS_TIMEOUT: Duration = Duration::from_secs(60);
 const DETACHED_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// References read under one read view.
 const REFERENCES_PER_VIEW: usize = 4_096;
-/// Chunks per request: enough for many small files, and few enough for a slow disk to find in time.
-const CHUNKS_PER_REQUEST: usize = 256;
-/// A part ends once it has found this many chunks without a copy, so that its response can hold
+/// Chunks that are checked together.
+const CHUNKS_PER_BATCH: usize = 256;
+/// A part ends once it has found this many unreadable chunks, so that its response can hold
 /// the names of their files.
 const MISSING_PER_PART: usize = 512;
 
@@ -38,10 +39,51 @@ const FIRST_REFERENCE: FsckCursor = FsckCursor::References(ChunkHash([0; 32]));
 
 /// A chunk that is not on its whole acting set.
 struct Shortfall {
-    hash: ChunkHash,
-    copies: usize,
+    chunk: ChunkId,
+    /// How many more replicas or fragments the acting set has than a read needs. `None`: the chunk
+    /// cannot be read.
+    spare: Option<usize>,
     /// Completes "the chunk is".
     state: String,
+}
+
+impl Shortfall {
+    /// Describes a readable chunk, from a survey of its acting set.
+    fn degraded(survey: &ChunkSurvey) -> Shortfall {
+        let holders = survey.holders.len();
+        let nodes = expected_holders(survey);
+        Shortfall {
+            chunk: survey.chunk,
+            spare: Some(holders.saturating_sub(survey.chunk.redundancy.needed())),
+            state: match survey.unresponsive.len() {
+                0 => format!("on {holders} of {nodes} nodes"),
+                others => format!("on {holders} of {nodes} nodes, and {others} did not respond"),
+            },
+        }
+    }
+
+    /// Describes a chunk that cannot be read, from a survey of all nodes.
+    fn unreadable(survey: &ChunkSurvey) -> Shortfall {
+        Shortfall {
+            chunk: survey.chunk,
+            spare: None,
+            state: match survey.unresponsive.len() {
+                0 => "missing".to_owned(),
+                1 => "unavailable, and 1 node did not respond".to_owned(),
+                nodes => format!("unavailable, and {nodes} nodes did not respond"),
+            },
+        }
+    }
+}
+
+/// Returns on how many nodes a chunk should be, given a survey of its acting set. Only the default
+/// redundancy adapts to a cluster with too few running nodes.
+fn expected_holders(survey: &ChunkSurvey) -> usize {
+    if survey.chunk.redundancy == Redundancy::DEFAULT {
+        survey.asked.len()
+    } else {
+        survey.chunk.redundancy.width()
+    }
 }
 
 impl Status {
@@ -212,19 +254,22 @@ impl Status {
         found: &mut FsckPart,
     ) -> Result<Option<ChunkHash>> {
         let end = self.env.clock.now() + PART_DURATION;
-        let mut problems = Vec::new();
+        let mut problems: Vec<Shortfall> = Vec::new();
         let mut missing = 0;
         let next = 'pages: loop {
             let machine = self.replicas.shard(shard)?.machine.clone();
             let read =
                 move || dfs_shard::read::references(&machine.view()?, from, REFERENCES_PER_VIEW);
             let page = self.env.run_blocking(read).await?;
-            for batch in page.chunks.chunks(CHUNKS_PER_REQUEST) {
+            for batch in page.chunks.chunks(CHUNKS_PER_BATCH) {
                 if missing >= MISSING_PER_PART {
-                    break 'pages batch.first().map(|(hash, _)| *hash);
+                    // The next part checks all redundancies of this hash.
+                    let next = batch.first().map(|(chunk, _)| chunk.hash);
+                    problems.retain(|it| Some(it.chunk.hash) != next);
+                    break 'pages next;
                 }
                 let short = self.fsck_chunk_copies(shard, batch).await?;
-                missing += short.iter().filter(|it| it.copies == 0).count();
+                missing += short.iter().filter(|it| it.spare.is_none()).count();
                 problems.extend(short);
             }
             let Some(next) = page.next else {
@@ -245,48 +290,51 @@ impl Status {
     async fn fsck_chunk_copies(
         &self,
         shard: GroupId,
-        chunks: &[(ChunkHash, u32)],
+        chunks: &[(ChunkId, u32)],
     ) -> Result<Vec<Shortfall>> {
-        let wanted: Vec<_> = chunks
-            .iter()
-            .map(|(hash, len)| (*hash, u64::from(*len)))
-            .collect();
-        let counts = self
-            .chunks
-            .confirm_on_acting_sets(&wanted, ChunkCheck::CountOnly)
-            .await?;
+        let view = self.cluster.view();
+        let mut surveys = Vec::with_capacity(chunks.len());
+        for (chunk, len) in chunks {
+            surveys.push(ChunkSurvey::new(
+                *chunk,
+                u64::from(*len),
+                view.acting_set(*chunk),
+            ));
+        }
+        self.chunks
+            .survey(&mut surveys, ChunkCheck::CountOnly)
+            .await;
+        surveys.retain(|survey| survey.holders.len() < expected_holders(survey));
+        // Former owners and handoff nodes may have what the acting set lacks.
+        let mut searches = Vec::new();
+        for survey in surveys.iter().filter(|survey| !survey.is_readable()) {
+            searches.push(ChunkSurvey::everywhere(&view, survey.chunk, survey.len));
+        }
+        self.chunks
+            .survey(&mut searches, ChunkCheck::CountOnly)
+            .await;
+        searches.retain(|search| !search.is_readable());
         let mut problems = Vec::new();
-        for (&(hash, _), counts) in chunks.iter().zip(counts) {
-            if counts.copies >= counts.acting_set_size
-                || !self.is_referenced_in_shard(shard, hash).await?
-            {
-                // Fully replicated, or purged since its reference was read.
+        for survey in surveys {
+            if !self.is_referenced_in_shard(shard, survey.chunk).await? {
+                // It was purged since its reference was read.
                 continue;
             }
-            if counts.copies > 0 {
-                let acting_set = self.cluster.view().acting_set(&hash);
-                let missed = acting_set.iter().map(|node| (*node, hash));
-                self.chunks.repair_queue().hint_missing(missed);
+            if let Some(search) = searches.iter().find(|it| it.chunk == survey.chunk) {
+                problems.push(Shortfall::unreadable(search));
+                continue;
             }
-            let copies = counts.copies;
-            let nodes = counts.acting_set_size;
-            let state = match (copies, counts.unresponsive) {
-                (0, 0) => "missing".to_owned(),
-                (_, 0) => format!("on {copies} of {nodes} nodes"),
-                (_, others) => {
-                    format!("on {copies} of {nodes} nodes, and {others} did not respond")
-                }
-            };
-            problems.push(Shortfall {
-                hash,
-                copies,
-                state,
-            });
+            problems.push(Shortfall::degraded(&survey));
+            let lacking = survey
+                .asked
+                .iter()
+                .filter(|it| !survey.holders.contains(it));
+            self.chunks.repair_queue().hint_missing(lacking.copied());
         }
         Ok(problems)
     }
 
-    /// Reports chunks under the path and version of their files, those without a copy first. The
+    /// Reports chunks under the path and version of their files, the unreadable ones first. The
     /// chunks of one version that are in the same state share a line.
     async fn report_by_file(
         &self,
@@ -295,24 +343,24 @@ impl Status {
         found: &mut FsckPart,
     ) -> Result<()> {
         let machine = self.replicas.shard(shard)?.machine.clone();
-        let hashes: Vec<_> = problems.iter().map(|problem| problem.hash).collect();
-        let read = move || files_of(&machine.view()?, &hashes);
+        let chunks: Vec<_> = problems.iter().map(|problem| problem.chunk).collect();
+        let read = move || files_of(&machine.view()?, &chunks);
         let files = self.env.run_blocking(read).await?;
-        let mut lines: BTreeMap<_, (ChunkHash, usize)> = BTreeMap::new();
+        let mut lines: BTreeMap<_, (ChunkId, usize)> = BTreeMap::new();
         for problem in &problems {
-            let names = match files.get(&problem.hash) {
+            let names = match files.get(&problem.chunk) {
                 Some(files) => files.iter().map(describe_version).collect(),
                 None => vec!["an upload, a snapshot or a dropped version".to_owned()],
             };
             for name in names {
-                let line = lines.entry((problem.copies, name, &problem.state));
-                line.or_insert((problem.hash, 0)).1 += 1;
+                let line = lines.entry((problem.spare, name, &problem.state));
+                line.or_insert((problem.chunk, 0)).1 += 1;
             }
         }
-        for ((_, name, state), (hash, count)) in lines {
+        for ((_, name, state), (chunk, count)) in lines {
             found.add_problem(match count - 1 {
-                0 => format!("{name}: chunk {hash} is {state}"),
-                more => format!("{name}: chunk {hash}, like {more} more, is {state}"),
+                0 => format!("{name}: chunk {chunk} is {state}"),
+                more => format!("{name}: chunk {chunk}, like {more} more, is {state}"),
             });
         }
         Ok(())
@@ -384,8 +432,8 @@ impl Status {
             .await
     }
 
-    async fn is_referenced_in_shard(&self, shard: GroupId, hash: ChunkHash) -> Result<bool> {
-        let read = move |view: &ReadView| dfs_shard::read::are_referenced(view, &[hash]);
+    async fn is_referenced_in_shard(&self, shard: GroupId, chunk: ChunkId) -> Result<bool> {
+        let read = move |view: &ReadView| dfs_shard::read::are_referenced(view, &[chunk]);
         let shard = self.replicas.shard(shard)?;
         let referenced = shard.read(ReadLevel::Linearizable, read).await?;
         Ok(referenced.contains(&true))

@@ -7,7 +7,7 @@ use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, GroupId};
+use dfs_core::types::{ChunkId, GroupId};
 use dfs_proto::{LOST_CHUNKS_MAX, LostFile, LostFiles, call};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,22 +36,21 @@ impl Worker for LostFilesWorker {
     }
 
     async fn work(&mut self, status: &Arc<Status>, errors: &Errors) {
-        let chunks = status.repair.lost_chunks();
+        let lost = status.repair.lost_chunks();
         let began = status.env.clock.now();
         // The last result is kept: one timeout makes a scan miss a loss that the next finds again.
-        if chunks.is_empty() || began < self.not_before {
+        if lost.is_empty() || began < self.not_before {
             return;
         }
-        let hashes: Vec<ChunkHash> = chunks.iter().copied().collect();
-        let found = match status.search_all_shards(&hashes).await {
+        let chunks: Vec<ChunkId> = lost.iter().map(|fragment| fragment.chunk).collect();
+        let found = match status.search_all_shards(&chunks).await {
             Ok(found) => found,
             // The last result stands.
             Err(error) => return errors.record(&error),
         };
         let now = status.env.clock.now();
         self.not_before = now + (now.saturating_sub(began) * PAUSE_FACTOR).min(PAUSE_MAX);
-        let (_, before) =
-            std::mem::replace(&mut *status.lost_files.lock(), (chunks, found.clone()));
+        let (_, before) = std::mem::replace(&mut *status.lost_files.lock(), (lost, found.clone()));
         if before != found {
             status.local.heartbeat_now.notify_one();
         }
@@ -75,7 +74,7 @@ impl Status {
     }
 
     /// Asks all shards that have a leader. The result is incomplete if there are others.
-    async fn search_all_shards(&self, hashes: &[ChunkHash]) -> Result<LostFiles> {
+    async fn search_all_shards(&self, chunks: &[ChunkId]) -> Result<LostFiles> {
         let view = self.cluster.view();
         let mut found = LostFiles {
             files: Vec::new(),
@@ -84,11 +83,11 @@ impl Status {
         let shards = view.groups.iter().filter(|it| it.group != GroupId::ROOT);
         let shards: Vec<_> = shards.map(|it| (it.group, it.leader)).collect();
         for (group, leader) in shards {
-            let hashes = hashes.to_vec();
+            let chunks = chunks.to_vec();
             if self.replicas.leads(group) {
-                found.extend(self.lost_files_in_shard(group, hashes).await?);
+                found.extend(self.lost_files_in_shard(group, chunks).await?);
             } else if leader.is_some() {
-                let request = call::NameLostFiles { group, hashes };
+                let request = call::NameLostFiles { group, chunks };
                 let files = self.cluster.call_leader(group, request, SEARCH_TIMEOUT);
                 found.extend(files.await?);
             } else {
@@ -102,12 +101,12 @@ impl Status {
     pub(crate) async fn lost_files_in_shard(
         &self,
         group: GroupId,
-        hashes: Vec<ChunkHash>,
+        chunks: Vec<ChunkId>,
     ) -> Result<Vec<LostFile>> {
         let shard = self.replicas.shard(group)?;
         shard.raft.background_read_barrier().await?;
         let machine = shard.machine.clone();
-        let search = move || files_of(&machine.view()?, &hashes);
+        let search = move || files_of(&machine.view()?, &chunks);
         let mut first = LostFiles::default();
         first.extend(self.env.run_blocking(search).await?.into_values().flatten());
         Ok(first.files)

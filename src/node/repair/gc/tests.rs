@@ -131,7 +131,8 @@ impl Fixture {
         // Like the leader: take the time, confirm the chunk, and propose some time later.
         let since = self.shard_now();
         let pin = self.pins.pin(hash).await;
-        let stored = self.chunks.have(hash).await.unwrap() == wanted.get(&hash).copied();
+        let stored =
+            self.chunks.have(hash).await.unwrap() == wanted.get(&ChunkId::from(hash)).copied();
         drop(pin);
         self.pause().await;
         let mut shard = self.shard.lock();
@@ -157,7 +158,7 @@ impl Fixture {
     }
 
     fn is_referenced(&self, hash: &ChunkHash) -> bool {
-        let found = read::are_referenced(&self.shard.lock().keyspace, &[*hash]);
+        let found = read::are_referenced(&self.shard.lock().keyspace, &[(*hash).into()]);
         found.unwrap().contains(&true)
     }
 
@@ -182,10 +183,10 @@ impl Fixture {
 }
 
 impl ReferenceSource for Fixture {
-    fn query_references(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<Vec<bool>>> {
+    fn query_references(&self, chunks: Vec<ChunkId>) -> BoxFuture<'_, Result<Vec<bool>>> {
         Box::pin(async move {
             self.pause().await;
-            let known = read::are_referenced(&self.shard.lock().keyspace, &hashes)?;
+            let known = read::are_referenced(&self.shard.lock().keyspace, &chunks)?;
             // Delay the response, so that it may be outdated on arrival.
             self.pause().await;
             Ok(known)

@@ -1,0 +1,167 @@
+//! Restores the fragments that a backfill scan finds missing: ranks them by what the other nodes
+//! have, and copies or rebuilds them in that order.
+//!
+//! A node restores only its own fragment of a chunk. So the fragment of an offline owner is rebuilt
+//! only if a node is spare, and otherwise causes no work.
+
+use crate::chunk::fetch::Absence;
+use crate::chunk::survey::ChunkSurvey;
+use crate::repair::backlog::Priority;
+use crate::repair::component::Repair;
+use crate::repair::scan::{BackfillScan, ScanTopology};
+use dfs_core::error::{Error, Result};
+use dfs_core::types::FragmentId;
+use dfs_proto::ChunkCheck;
+use futures::{StreamExt, stream};
+
+/// Concurrent fetches: enough to keep several nodes busy, and few enough to leave capacity for user
+/// requests.
+const FETCH_CONCURRENCY: usize = 4;
+/// Chunks that are surveyed together. It bounds the memory of a survey.
+const SURVEYED_CHUNKS_MAX: usize = 1_024;
+
+impl Repair {
+    /// Counts fragments that belong on this node, each given with its chunk's length, and adds the
+    /// missing ones to the backlog.
+    pub(super) async fn check_assigned(
+        &self,
+        mut assigned: Vec<(FragmentId, u32)>,
+        scan: &mut BackfillScan,
+    ) -> Result<()> {
+        for (fragment, _) in &assigned {
+            scan.wanted.add(fragment.chunk);
+        }
+        assigned.retain(|(fragment, _)| !scan.is_known_missing(fragment));
+        let missing = self.filter_missing(&assigned).await?;
+        for part in missing.chunks(SURVEYED_CHUNKS_MAX) {
+            self.add_to_backlog(part, scan).await;
+        }
+        self.backfill
+            .record_missing(scan.missing + scan.backlog.count());
+        assigned.retain(|it| missing.binary_search(it).is_err());
+        for part in assigned.chunks(SURVEYED_CHUNKS_MAX) {
+            self.find_unreadable(part, scan).await;
+        }
+        Ok(())
+    }
+
+    /// Returns those of these fragments that are not stored locally, sorted.
+    pub(super) async fn filter_missing(
+        &self,
+        wanted: &[(FragmentId, u32)],
+    ) -> Result<Vec<(FragmentId, u32)>> {
+        let fragments = wanted.iter().map(|(fragment, _)| *fragment).collect();
+        let stored = self.storage.chunk_store().have_many(fragments).await?;
+        let mut missing: Vec<_> = wanted
+            .iter()
+            .zip(stored)
+            .filter(|((_, len), stored)| *stored != Some(u64::from(*len)))
+            .map(|(wanted, _)| *wanted)
+            .collect();
+        missing.sort_unstable();
+        Ok(missing)
+    }
+
+    async fn add_to_backlog(&self, missing: &[(FragmentId, u32)], scan: &mut BackfillScan) {
+        let view = self.cluster.view();
+        let mut surveys = Vec::with_capacity(missing.len());
+        for (fragment, len) in missing {
+            let candidates = view.read_candidates(fragment.chunk);
+            surveys.push(ChunkSurvey::new(
+                fragment.chunk,
+                u64::from(*len),
+                candidates,
+            ));
+        }
+        // A full node fetches nothing, so it needs no order.
+        if self.storage.ensure_chunk_space().is_ok() {
+            self.chunks
+                .survey(&mut surveys, ChunkCheck::CountOnly)
+                .await;
+        }
+        let now = self.env.clock.now();
+        for ((fragment, len), survey) in missing.iter().zip(&surveys) {
+            scan.backlog.add(*fragment, *len, Priority::of(survey), now);
+        }
+    }
+
+    /// Checks the chunks of these stored fragments if the ring has fewer than k running nodes. A
+    /// failed fetch usually reveals an unreadable chunk, but then no node may have one to make.
+    async fn find_unreadable(&self, stored: &[(FragmentId, u32)], scan: &mut BackfillScan) {
+        let view = self.cluster.view();
+        let ring = view.rings.newest().nodes();
+        let running = ring.iter().filter(|node| !view.is_down(**node)).count();
+        let mut fragments = Vec::new();
+        let mut surveys = Vec::new();
+        for (fragment, len) in stored {
+            if running < fragment.chunk.redundancy.needed() {
+                fragments.push(*fragment);
+                surveys.push(ChunkSurvey::everywhere(
+                    &view,
+                    fragment.chunk,
+                    u64::from(*len),
+                ));
+            }
+        }
+        self.chunks
+            .survey(&mut surveys, ChunkCheck::CountOnly)
+            .await;
+        for (fragment, survey) in fragments.into_iter().zip(surveys) {
+            if survey.is_readable() {
+                continue;
+            }
+            let absence = if survey.unresponsive.is_empty() {
+                Absence::Lost
+            } else {
+                Absence::Unavailable
+            };
+            scan.record_unreadable(fragment, absence);
+        }
+    }
+
+    /// Fetches the fragments of the backlog, the most urgent first.
+    ///
+    /// # Errors
+    /// `busy` if the topology has changed, because other chunks may then be more urgent.
+    pub(super) async fn fetch_backlog(
+        &self,
+        topology: &ScanTopology,
+        scan: &mut BackfillScan,
+        is_last_batch: bool,
+    ) -> Result<()> {
+        for (priority, fragments) in scan.backlog.take() {
+            if scan
+                .backlog
+                .postpone(priority, fragments.len(), is_last_batch)
+            {
+                scan.missing += fragments.len() as u64;
+                continue;
+            }
+            let mut fetches = stream::iter(fragments)
+                .map(|(fragment, len)| async move {
+                    self.ensure_scan_topology(topology)?;
+                    let fetched = self.chunks.fetch_or_classify(fragment, len).await;
+                    Ok::<_, Error>((fragment, len, fetched))
+                })
+                .buffer_unordered(FETCH_CONCURRENCY);
+            let mut outcome: Result<()> = Ok(());
+            while let Some(done) = fetches.next().await {
+                match done {
+                    Ok((fragment, len, Ok(()))) => {
+                        scan.moved += 1;
+                        scan.backlog.record_restored(priority);
+                        self.backfill.record_scan_fetch(fragment, len);
+                    }
+                    Ok((fragment, len, Err((absence, error)))) => {
+                        scan.record_missing(fragment, len, absence);
+                        tracing::debug!(%fragment, %error, "cannot fetch a chunk");
+                    }
+                    // Let the fetches in flight finish.
+                    Err(error) => outcome = Err(error),
+                }
+            }
+            outcome?;
+        }
+        Ok(())
+    }
+}
