@@ -8,6 +8,7 @@ use crate::harness::host::CrashKind;
 use crate::invariants::{self, recovered};
 use crate::run::Run;
 use crate::task::TIMEOUT;
+use crate::workload::redundancies::Redundancies;
 use crate::workload::witnesses::{self, Issued};
 use dfs_client::{Client, admin};
 use dfs_core::error::{Error, Result};
@@ -52,7 +53,8 @@ impl Run {
         let lost = self.lose_quorum(&issued)?;
         self.recover(&lost)?;
         self.recorder.checked("recoveries");
-        let may_be_lost = lost.len() >= COPIES;
+        let tolerance = self.redundancies.as_ref().map(Redundancies::tolerance);
+        let may_be_lost = lost.len() > tolerance.unwrap_or(COPIES - 1);
         let recorder = self.recorder.clone();
         let kept = move |client: Client| async move {
             recovered::check_kept(&client, &recorder, &before, may_be_lost).await

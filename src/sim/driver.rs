@@ -18,6 +18,7 @@ use crate::workload::locks::{self, Locks};
 use crate::workload::modes;
 use crate::workload::objects::{self, state::Objects};
 use crate::workload::recorder::Recorder;
+use crate::workload::redundancies::Redundancies;
 use crate::workload::snapshots::{self, model::SharedModel};
 use crate::workload::subtree_rename::Subtrees;
 use crate::workload::watchers::Watcher;
@@ -109,6 +110,7 @@ pub fn run(seed: u64, size: Size) -> Report {
         watchers: watched
             .map(|top| Watcher::new(top, recorder.clone()))
             .into(),
+        redundancies: Redundancies::of(seed, size.nodes, &schedule, &recorder),
         recorder,
         operator: Operator::default(),
         appends: Appends::default(),
@@ -159,6 +161,7 @@ impl Run {
             invariants::objects::check(self);
             invariants::renames::check(self);
             invariants::health::check(self);
+            invariants::fragments::check(self);
             if self.snapshots.is_some() {
                 // Replicas must agree both with the history and after it is dropped.
                 invariants::replicas::check(self);
@@ -212,7 +215,12 @@ impl Run {
         let watcher = self.watchers[0].clone();
         let shared = self.objects.clone();
         let has_snapshots = self.snapshots.is_some();
+        let redundancies = self.redundancies.clone();
+        let seed = self.seed;
         self.task("preparing the workloads", move |client| async move {
+            if let Some(workload) = &redundancies {
+                workload.prepare(&client, seed).await?;
+            }
             modes::prepare(&client).await?;
             locks::prepare(&client).await?;
             if has_snapshots {

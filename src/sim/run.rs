@@ -12,6 +12,7 @@ use crate::workload::files::{FAR, Worker};
 use crate::workload::locks::Locks;
 use crate::workload::objects::{self, GATEWAY_CLIENT, ObjectWorker, state::Objects};
 use crate::workload::recorder::Recorder;
+use crate::workload::redundancies::Redundancies;
 use crate::workload::snapshots::{self, model::SharedModel};
 use crate::workload::subtree_rename::{self, Subtrees};
 use crate::workload::watchers::Watcher;
@@ -44,6 +45,8 @@ pub struct Run {
     pub objects: Option<Objects>,
     /// `None`: the run lacks the snapshot workload.
     pub snapshots: Option<SharedModel>,
+    /// `None`: the run stores only three uncompressed replicas.
+    pub redundancies: Option<Redundancies>,
     /// One for each client. The first watches `/`.
     pub watchers: Vec<Watcher>,
     /// Whether the run has shards, and so the cross-shard-rename and subtree-rename workloads.
@@ -83,6 +86,7 @@ impl Run {
         let start_shared_use = self.shared_use_workloads(client);
         let start_objects = self.object_workload(client);
         let snapshot_model = self.snapshots.clone();
+        let redundancies = self.redundancies.clone().filter(|_| client == 1);
         let work = move |connector: Connector| async move {
             let mut shared = connector.connect().await;
             // The first client leaves it to the leader to cut content into chunks.
@@ -132,6 +136,10 @@ impl Run {
                     seed(18),
                 ))),
                 None => {}
+            }
+            if let Some(workload) = redundancies {
+                let work = workload.work(client, connection(), is_sharded, seed(19));
+                spawn(Box::pin(work));
             }
             if has_batches {
                 spawn(Box::pin(batch::work(connection(), log(), seed(13))));

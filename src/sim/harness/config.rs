@@ -19,6 +19,9 @@ pub const INLINE_BYTES: u64 = 1_024;
 /// The chunk size, in bytes.
 pub const CHUNK_BYTES: u64 = 4_096;
 
+/// The chunk size of directories with an erasure code, and the largest that nodes accept.
+pub const LARGE_CHUNK_BYTES: u64 = 2 << 20;
+
 /// Parameters of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct SimConfig {

@@ -1,7 +1,7 @@
 //! The main task of a node process on a simulated host; it mirrors `dfs serve`. Started by the
 //! simulated cluster.
 
-use crate::harness::config::{CHUNK_BYTES, DIR, INLINE_BYTES, SimConfig};
+use crate::harness::config::{CHUNK_BYTES, DIR, INLINE_BYTES, LARGE_CHUNK_BYTES, SimConfig};
 use crate::harness::host::ProcessContext;
 use crate::harness::socket::Sockets;
 use dfs_client::{Client, ConnectOptions, admin};
@@ -142,7 +142,7 @@ fn sizes(config: &SimConfig) -> Sizes {
         },
         chunks: ChunkOptions {
             pack_chunk_bytes_max: 3_000,
-            chunk_bytes_max: 64 << 10,
+            chunk_bytes_max: LARGE_CHUNK_BYTES,
             pack_bytes_max: 64 << 10,
             pack_records_max: 64,
             group_bytes: 1_024,

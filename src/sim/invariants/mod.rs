@@ -15,6 +15,7 @@
 //! | `exclusion` | only the newest holder of a lock has written | at the end |
 //! | `mirrors` | a mirror that is kept by a watch equals its tree | at the end, after a recovery |
 //! | `health` | fsck finds nothing, every chunk has its copies, and health is green | at the end |
+//! | `fragments` | large files are readable without as many nodes as their redundancy tolerates | at the end |
 //! | `snapshots` | a snapshot shows one moment and never changes; its removal leaves no record | at each read, at the end |
 //! | `replicas` | replicas reach the same index and have the same records there | at the end |
 //! | `links` | what a shard has stored about its ancestors equals their records | at the end |
@@ -29,6 +30,7 @@
 pub mod contents;
 pub mod epochs;
 pub mod exclusion;
+pub mod fragments;
 pub mod health;
 pub mod histories;
 pub mod links;

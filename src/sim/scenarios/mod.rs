@@ -7,6 +7,7 @@ mod cut_links;
 mod dead_node;
 mod distance;
 mod double_loss;
+mod erasure_codes;
 mod faulty_nodes;
 mod fixture;
 mod full_disks;
