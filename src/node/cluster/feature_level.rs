@@ -8,6 +8,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{FeatureLevel, ReadLevel};
 use dfs_proto::{NodeInfo, NodeState};
 use dfs_shard::schema::command::Command;
+use dfs_shard::schema::records::Header;
 use dfs_shard::{STATE_MACHINE_VERSION, read};
 
 impl Cluster {
@@ -37,12 +38,30 @@ impl Cluster {
     /// # Errors
     /// `conflict` if a node has to be upgraded first; `busy` while one is offline after the upgrade.
     pub(crate) async fn ensure_snapshots_enabled(&self, shard: &Group, what: &str) -> Result<()> {
-        if shard.applied_header()?.has_snapshots() {
+        self.ensure_enabled(shard, Header::has_snapshots, FeatureLevel::V0_24, what)
+            .await
+    }
+
+    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for version 8.
+    pub(crate) async fn ensure_redundancies_enabled(&self, shard: &Group) -> Result<()> {
+        let what = "change the redundancy or the compression";
+        self.ensure_enabled(shard, Header::has_redundancies, FeatureLevel::V0_25, what)
+            .await
+    }
+
+    async fn ensure_enabled(
+        &self,
+        shard: &Group,
+        is_enabled: fn(&Header) -> bool,
+        level: FeatureLevel,
+        what: &str,
+    ) -> Result<()> {
+        if is_enabled(&shard.applied_header()?) {
             return Ok(());
         }
-        self.ensure_feature_level(FeatureLevel::V0_24, what)?;
+        self.ensure_feature_level(level, what)?;
         self.upgrade_state_machine(shard).await?;
-        if shard.applied_header()?.has_snapshots() {
+        if is_enabled(&shard.applied_header()?) {
             Ok(())
         } else {
             Err(upgrade_pending())

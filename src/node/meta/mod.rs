@@ -3,6 +3,7 @@
 //! - `component`: the components that it uses.
 //! - `read`, `write`: namespace reads and mutations.
 //! - `validate`: the checks before a mutation; `embedded`: turns its embedded content into chunks.
+//! - `storage_policy`: the checks before a change of redundancy or compression.
 //! - `division`: the parts of a costly mutation; `turns`: one at a time for each user.
 //! - `content`: opens file versions, and serves their extents and pins by ticket.
 //! - `snapshot_reads`: carries the reads below `.snap` from shard to shard.
@@ -30,6 +31,7 @@ mod read;
 mod renewal;
 mod search;
 mod snapshot_reads;
+mod storage_policy;
 pub(crate) mod sweep;
 mod turns;
 mod unfinished;

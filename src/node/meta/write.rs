@@ -6,6 +6,7 @@ use crate::chunk::confirm::referenced_chunks;
 use crate::meta::component::Meta;
 use crate::meta::division::Division;
 use crate::meta::embedded::cut_embedded;
+use crate::meta::storage_policy::changes_storage;
 use crate::meta::turns::Turn;
 use crate::meta::validate::{count_extents, needs_space, validate_mutation, verify_proofs};
 use crate::replica::group::Group;
@@ -69,6 +70,9 @@ impl Meta {
         if mutation.ops.iter().any(sets_s3_etag) {
             let what = "copy an S3 ETag";
             Box::pin(self.cluster.ensure_snapshots_enabled(&shard, what)).await?;
+        }
+        if mutation.ops.iter().any(changes_storage) {
+            Box::pin(self.admit_storage_changes(caller, &shard, &mutation)).await?;
         }
         mutation.session = user_scoped_session(caller, mutation.session);
         // Only the leader may set this field.

@@ -1,0 +1,57 @@
+//! Checks the operations that set a redundancy or a compression, or that rewrite a file. Every
+//! interface reaches the log through `Meta::mutate`, which calls this.
+
+use crate::caller::Caller;
+use crate::meta::component::Meta;
+use crate::replica::group::Group;
+use dfs_core::error::{Invalid, Reason, Result};
+use dfs_proto::{AllowLowerTolerance, Body, Mutation, Op};
+use std::collections::BTreeSet;
+
+/// Returns whether an operation needs [`Meta::admit_storage_changes`].
+pub(super) fn changes_storage(op: &Op) -> bool {
+    match op.plain() {
+        Op::SetPolicy { set, .. } => set.sets_storage(),
+        Op::Write(write) => matches!(write.body, Body::Rewrite { .. }),
+        _ => false,
+    }
+}
+
+impl Meta {
+    /// Checks that the cluster can store what the request's policies ask for, and registers that with
+    /// the root group.
+    ///
+    /// # Errors
+    /// `usage` for an invalid policy. `conflict` if a node is too old, or if a redundancy needs more
+    /// nodes or survives fewer failures than the cluster.
+    pub(super) async fn admit_storage_changes(
+        &self,
+        caller: &Caller,
+        shard: &Group,
+        mutation: &Mutation,
+    ) -> Result<()> {
+        let mut redundancies = BTreeSet::new();
+        let mut sets_compression = false;
+        for op in &mutation.ops {
+            if let Op::SetPolicy { path, set, .. } = op {
+                if !set.is_valid() {
+                    return Err(Reason::Invalid(Invalid::Policy).at(path));
+                }
+                // The shard lets other users only repeat the redundancy that a directory has.
+                redundancies.extend(set.redundancy.filter(|_| caller.admin));
+                sets_compression |= set.compression.is_some();
+            }
+        }
+        self.cluster.ensure_redundancies_enabled(shard).await?;
+        let allows_lower_tolerance = mutation.extensions.contains::<AllowLowerTolerance>();
+        for redundancy in redundancies {
+            self.cluster
+                .register_redundancy(redundancy, allows_lower_tolerance)
+                .await?;
+        }
+        if sets_compression {
+            self.cluster.enable_compression().await?;
+        }
+        Ok(())
+    }
+}
