@@ -3,6 +3,7 @@
 
 mod renewal;
 mod space;
+mod upgrade;
 
 use crate::client::Admin;
 use crate::rpc::call::Destination;

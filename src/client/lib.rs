@@ -102,6 +102,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `rewrite/` | [`Files::apply_policy`]: gives stored files the redundancy of their policies |
 //! | `snapshot/` | [`Snapshots`]: creates, lists and uses the snapshots of directories |
 //! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
@@ -136,6 +137,7 @@ mod lock;
 mod object;
 mod options;
 mod report;
+mod rewrite;
 mod rpc;
 mod snapshot;
 mod state;
@@ -170,6 +172,7 @@ pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use options::in_flight::{InFlightChanges, PendingChange};
 pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
+pub use rewrite::{RewriteOptions, RewriteReport};
 pub use rpc::mutate::op_status_hint;
 pub use snapshot::diff::{ApplyOptions, MirrorOptions, MirrorReport, RollbackReport};
 pub use snapshot::diff::{ChangeKind, SnapshotChange, SnapshotDiff};

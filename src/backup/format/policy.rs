@@ -1,6 +1,6 @@
 //! Pure: the policy of a directory in a listing.
 
-use dfs_core::types::{OverwriteRule, Policy};
+use dfs_core::types::{Compression, OverwriteRule, Policy, Redundancy};
 use serde::{Deserialize, Serialize};
 
 /// The fields of a [`Policy`] that a backup carries. It is a type of its own, because these names
@@ -15,6 +15,11 @@ pub struct BackupPolicy {
     inline_bytes: Option<u64>,
     upload_ttl_ms: Option<u64>,
     conditional_overwrite: Option<bool>,
+    /// The numbers of data and parity fragments, as in [`Redundancy`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    redundancy: Option<[u8; 2]>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    compress: Option<bool>,
 }
 
 impl From<Policy> for BackupPolicy {
@@ -30,6 +35,8 @@ impl From<Policy> for BackupPolicy {
             conditional_overwrite: policy
                 .overwrite
                 .map(|rule| rule == OverwriteRule::Conditional),
+            redundancy: policy.redundancy.map(|it| [it.data, it.parity]),
+            compress: policy.compression.map(|it| it == Compression::Zstd),
         }
     }
 }
@@ -49,6 +56,16 @@ impl From<BackupPolicy> for Policy {
                 Some(false) => Some(OverwriteRule::Supersede),
                 None => None,
             },
+            redundancy: policy
+                .redundancy
+                .map(|[data, parity]| Redundancy { data, parity }),
+            compression: policy.compress.map(|compress| {
+                if compress {
+                    Compression::Zstd
+                } else {
+                    Compression::Off
+                }
+            }),
             ..Policy::default()
         }
     }

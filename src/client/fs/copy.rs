@@ -26,7 +26,8 @@ pub(crate) type CopySource = (DfsPath, Option<FileVersion>);
 impl<'a> Files<'a> {
     /// Copies a version of `from` (`None`: the current one) to `to`, with its mode and its extended
     /// attributes. With `archive` in `options`, it also keeps its time, owner and set-id bits. A
-    /// symbolic link is copied as a link. No chunk is transferred.
+    /// symbolic link is copied as a link. Only the chunks that survive fewer failures than the policy
+    /// at `to` demands are transferred.
     ///
     /// # Errors
     /// `not_found` for a missing source, and `conflict` for a directory; otherwise as for
@@ -94,7 +95,7 @@ impl<'a> Files<'a> {
 
     /// Writes the contents of 1 to 10,000 regular files, one after the other, as a version of `to`.
     /// That version appears atomically, but the sources are not read at one point in time. `to` may
-    /// be one of them. No chunk is transferred.
+    /// be one of them. Chunks are shared as by [`copy`](Files::copy).
     ///
     /// # Errors
     /// `not_found` or `conflict` if a source is missing or not a regular file; nothing is changed

@@ -18,6 +18,10 @@ use dfs_core::types::{DfsPath, Kind, ReadLevel, Xattrs};
 use dfs_proto::{EntryInfo, snapshot_of};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::collections::BTreeSet;
+
+/// Policies that one batch reads concurrently.
+const POLICY_LOOKUPS_MAX: usize = 32;
 
 /// An entry of the source, and the path of its copy.
 struct Entry {
@@ -161,13 +165,34 @@ impl CopyBatches<'_> {
 
 async fn copy_files(tree: &TreeWriter<'_>, files: Vec<Entry>) -> Result<()> {
     let (mut sources, mut targets): (Vec<CopySource>, Vec<WriteTarget>) = Default::default();
+    let writer = tree.writer;
+    let mut dirs_with_chunks = BTreeSet::new();
     for file in files {
         if tree.admits(&file.to, file.info.kind())? {
+            if matches!(&file.info, EntryInfo::File(info) if info.chunks() > 0) {
+                dirs_with_chunks.extend(file.to.parent());
+            }
             sources.push((file.from, None));
             targets.push(tree.target(&file.to));
         }
     }
-    let writer = tree.writer;
+    // Fills the cache, so that the copies below do not look up one policy after the other.
+    let look_up = move |dir: DfsPath| {
+        async move {
+            drop(
+                writer
+                    .uploader
+                    .policies
+                    .settings_in(writer.client, &dir)
+                    .await,
+            )
+        }
+        .boxed()
+    };
+    stream::iter(dirs_with_chunks)
+        .for_each_concurrent(POLICY_LOOKUPS_MAX, look_up)
+        .boxed()
+        .await;
     let mut writes = Vec::with_capacity(targets.len());
     let preconditions = writer.client.files().preconditions(&targets).await?;
     let mut opener = SourceOpener::new(writer.client, &sources);
@@ -180,7 +205,7 @@ async fn copy_files(tree: &TreeWriter<'_>, files: Vec<Entry>) -> Result<()> {
         let source = opener.open_next().await?;
         let path = target.path.clone();
         let write = async { writer.prepare_copy(target, precondition?, &source?).await };
-        match write.await {
+        match tree.await_preparation(write.boxed(), &mut writes).await? {
             // Commit it at once, while the proofs of its last extents are fresh.
             Ok(write) if write.has_upload() => tree.commit_all(vec![write]).await?,
             Ok(write) => {

@@ -4,6 +4,7 @@
 //! - `snapshot_totals`: the totals of a directory in a snapshot, across shards
 //! - `walk`: walks a tree
 //! - `write`: single changes; `batch`: atomic batches
+//! - `policy`: sets and copies policies
 //! - `remove_tree`, `undelete_tree`: remove and restore a tree entry by entry
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
 //! - `accounts`: the names of users and groups
@@ -17,6 +18,7 @@ pub(crate) mod copy;
 mod copy_tree;
 pub(crate) mod list;
 pub(crate) mod op_status;
+mod policy;
 pub(crate) mod posix;
 pub(crate) mod read;
 mod remove_tree;

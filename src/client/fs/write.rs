@@ -7,7 +7,7 @@ use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::state::opid::display_id;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, Policy, Precondition, Replacement, Special};
+use dfs_core::types::{DfsPath, Precondition, Replacement, Special};
 use dfs_proto::{AttrChanges, Body, Op, OpOutput, Removal, Target, Write, XattrChange};
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -62,7 +62,7 @@ impl<'a> Fs<'a> {
         self.send_and_report(change).await
     }
 
-    fn send_and_report(
+    pub(super) fn send_and_report(
         self,
         mut change: ChangeRequest,
     ) -> BoxFuture<'a, Result<Vec<Result<ChangeReport>>>> {
@@ -182,20 +182,6 @@ impl<'a> Fs<'a> {
             ..AttrChanges::default()
         };
         self.set_attrs(path, attrs, ids).await
-    }
-
-    /// Sets those fields of a directory's policy that are `Some` in `set`. With `reset`, the others
-    /// inherit again; otherwise they stay. Fails like [`change`](Fs::change).
-    pub async fn set_policy(
-        self,
-        path: &DfsPath,
-        set: Policy,
-        reset: bool,
-        ids: &OpIds,
-    ) -> Result<ChangeReport> {
-        let path = path.clone();
-        let set = Box::new(set);
-        self.change(Op::SetPolicy { path, set, reset }, ids).await
     }
 
     /// Restores the most recently deleted entry at `path`. Fails like [`change`](Fs::change).

@@ -236,6 +236,12 @@ impl Content {
         *self = Content::clean(base, self.size);
     }
 
+    /// Takes the base from `equal`, which has no changes and the same bytes as the present base.
+    pub(super) fn replace_base(&mut self, equal: Content) {
+        self.base = equal.base;
+        self.base.split_off(self.kept);
+    }
+
     /// Puts the changes onto `newest`, which has none. The content must not be truncated.
     pub(super) fn rebase(&mut self, newest: Content) {
         let appended = self

@@ -108,6 +108,7 @@ impl<'a> Files<'a> {
             ack: options.ack,
             pacer: options.dirty.pacer(),
             memory: self.client.memory().upload.clone(),
+            policies: Arc::default(),
         };
         let spools = SpoolOptions::new(uploader, options.posix);
         FileHandle {

@@ -178,13 +178,14 @@ impl Planner<'_> {
             rest.start = bytes.end;
             let is_compacted =
                 self.compacted.start <= bytes.start && bytes.end <= self.compacted.end;
+            let is_named = !is_compacted && !self.is_weak_copy(&part.stored).await?;
             match part.stored {
                 Stored::Hole => items.push(Item::Named((Extent::Hole(part.len), None))),
                 Stored::Chunk {
                     extent,
                     skipped,
                     holder,
-                } if !is_compacted => match whole_groups(extent, skipped..skipped + part.len) {
+                } if is_named => match whole_groups(extent, skipped..skipped + part.len) {
                     Some((from, groups)) => {
                         let start = bytes.start + from - skipped;
                         let end = start + groups.bytes();
@@ -198,6 +199,25 @@ impl Planner<'_> {
             }
         }
         Ok(items)
+    }
+
+    /// Returns whether a chunk was copied from another file, and survives fewer failures than the
+    /// policy of this one demands.
+    async fn is_weak_copy(&self, stored: &Stored) -> Result<bool> {
+        let Stored::Chunk { extent, holder, .. } = stored else {
+            return Ok(false);
+        };
+        let path = self.place.path();
+        let is_own = match holder {
+            Holder::Version(reader, _) => reader.version.path == path,
+            Holder::Spool(spool) => spool.upload.path() == path,
+        };
+        if is_own {
+            return Ok(false);
+        }
+        let policies = &self.place.spools.uploader.policies;
+        let tolerance = policies.tolerance_at(&self.place.client, &path).await?;
+        Ok(extent.chunk.redundancy.tolerance() < tolerance)
     }
 
     /// Reads a run, and stores it unless it is embedded. Boxed, because the compiler cannot otherwise

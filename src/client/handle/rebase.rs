@@ -116,10 +116,13 @@ impl FileHandle {
         }
         let version = Version::new(other.etag, &self.place, &self.options, other.resolved());
         let content = Content::of(&version, file.size);
-        if !self.may_rebase(&content, is_same_generation).await? {
+        if base.is_rewritten_as(&file) && !self.is_in_doubt {
+            self.content.replace_base(content);
+        } else if self.may_rebase(&content, is_same_generation).await? {
+            self.content.rebase(content);
+        } else {
             return Ok(self.keep_version(&file));
         }
-        self.content.rebase(content);
         self.version = Some(version);
         self.info = Some(file);
         self.has_foreign_changes = true;

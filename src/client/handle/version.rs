@@ -5,7 +5,7 @@ use crate::handle::options::HandleOptions;
 use crate::handle::place::Place;
 use crate::version::OpenVersion;
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::types::{DfsPath, ETag, ReadLevel};
+use dfs_core::types::{DfsPath, ETag, FileInfo, ReadLevel};
 use std::sync::Arc;
 use tokio::sync::OnceCell;
 
@@ -35,6 +35,18 @@ impl Version {
     /// Returns the reader, if the version has been resolved.
     pub(super) fn resolved(&self) -> Option<Arc<Reader>> {
         self.reader.get().cloned()
+    }
+
+    /// Returns whether `other` has the bytes of this version, because only rewrites lie between them.
+    pub(super) fn is_rewritten_as(&self, other: &FileInfo) -> bool {
+        let own = self
+            .reader
+            .get()
+            .and_then(|reader| reader.version.file.rewrite());
+        let original = own.map_or(self.etag, |rewrite| rewrite.original);
+        other
+            .rewrite()
+            .is_some_and(|rewrite| rewrite.original == original)
     }
 
     /// Takes a reader of this version, unless it has one.
@@ -71,7 +83,9 @@ impl Version {
         let resolved = resolved.map_err(|error| as_stale_path(error, &path))?;
         match resolved.file.etag() {
             found if found.id != self.etag.id => Err(Reason::StalePath.at(&path)),
-            found if found != self.etag => Err(Reason::VersionExpired.at(&path)),
+            found if found != self.etag && !self.is_rewritten_as(&resolved.file) => {
+                Err(Reason::VersionExpired.at(&path))
+            }
             _ => {
                 self.options
                     .open_reader(OpenVersion::new(client, &path, resolved)?)

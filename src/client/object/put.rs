@@ -67,8 +67,8 @@ impl<'a> Objects<'a> {
         Ok(done.await?.etag)
     }
 
-    /// Writes the content of an open version as an object, and returns the new version. No chunk is
-    /// transferred. The source may be the target.
+    /// Writes the content of an open version as an object, and returns the new version. Chunks are
+    /// shared as by [`Files::copy`](crate::Files::copy). The source may be the target.
     ///
     /// # Errors
     /// `conflict` if the source is not a regular file; otherwise as for

@@ -34,6 +34,8 @@ pub(crate) struct ChangeRequest {
     /// How much longer than the client's timeout the request is repeated once it may have been
     /// executed.
     pub(crate) outcome_wait: Duration,
+    /// A policy may get a redundancy that survives fewer failures than the cluster.
+    pub(crate) allows_lower_tolerance: bool,
 }
 
 impl ChangeRequest {
@@ -63,6 +65,7 @@ impl ChangeRequest {
     pub(super) fn select(&self, indices: &[usize]) -> ChangeRequest {
         let mut part = ChangeRequest {
             ack: self.ack,
+            allows_lower_tolerance: self.allows_lower_tolerance,
             path: self.path.clone(),
             ..ChangeRequest::default()
         };

@@ -14,8 +14,8 @@ use crate::state::sessions::SlotLease;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Extensions, Extent, GroupId, OpSeq, SessionId, SessionSlot, ShardTime};
 use dfs_proto::{
-    ClientRequest, ClientResponse, LockToken, LockTokens, Mutation, Op, OpResult, WriteTicket,
-    is_rejected,
+    AllowLowerTolerance, ClientRequest, ClientResponse, LockToken, LockTokens, Mutation, Op,
+    OpResult, WriteTicket, is_rejected,
 };
 use std::time::Duration;
 use tokio::time::Instant;
@@ -321,6 +321,9 @@ fn to_wire(request: Request<'_>, tokens: &[LockToken]) -> ClientRequest {
     let mut extensions = Extensions::default();
     if !tokens.is_empty() {
         extensions.set(&LockTokens(tokens.to_vec()));
+    }
+    if change.allows_lower_tolerance {
+        extensions.set(&AllowLowerTolerance);
     }
     let mutation = Mutation {
         session: id.session,

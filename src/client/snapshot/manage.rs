@@ -4,7 +4,7 @@ use crate::client::Snapshots;
 use crate::error::invalid_response;
 use crate::options::OpIds;
 use crate::report::ChangeReport;
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{CopyKind, DfsPath, FeatureLevel, Name, SnapshotOrigin, WallTime};
 use dfs_proto::{Effect, Op, SnapshotInfo, SnapshotOp, SnapshotStep};
 use futures::future::BoxFuture;
@@ -174,23 +174,10 @@ impl<'a> Snapshots<'a> {
         if !error.is_unknown_request() {
             return error;
         }
-        let needed = FeatureLevel::V0_24;
-        let status = self.client.admin().status().await;
-        let nodes = status.map(|status| status.nodes).unwrap_or_default();
-        let old = match nodes
-            .iter()
-            .find(|node| FeatureLevel::of(&node.version) < needed)
-        {
-            Some(node) => format!("node {} runs dfs {}", node.node, node.version),
-            None => "a node runs an older dfs".to_owned(),
-        };
-        Error {
-            code: Code::Conflict,
-            message: format!("cannot use snapshots while {old}"),
-            hint: Some(format!("upgrade all nodes to {needed} or newer first")),
-            reason: Some(Reason::UnknownRequest),
-            ..error
-        }
+        self.client
+            .admin()
+            .upgrade_needed(error, FeatureLevel::V0_24, "use snapshots")
+            .await
     }
 }
 

@@ -1,6 +1,6 @@
 //! Pure: compares two entries by what their listings show.
 
-use dfs_core::types::{Attrs, Content, FileInfo, Kind, S3Checksum};
+use dfs_core::types::{Attrs, Content, FileInfo, Kind, Policy, S3Checksum};
 use dfs_proto::EntryInfo;
 
 pub(super) fn is_dir(info: &EntryInfo) -> bool {
@@ -12,11 +12,12 @@ pub(super) fn attrs_of(info: &EntryInfo) -> &Attrs {
     info.attrs().expect("only a listing has bare entries")
 }
 
-/// Returns whether two files of one cluster are the same version. The time of the commit tells
+/// Returns whether two files of one cluster are the same version, apart from rewrites.
+/// The time of the commit tells
 /// versions apart whose ETags are withheld from the user.
 pub(super) fn is_same_version(old: &FileInfo, new: &FileInfo) -> bool {
     if old.visible_etag().is_some() && new.visible_etag().is_some() {
-        return old.etag() == new.etag();
+        return old.content_etag() == new.content_etag();
     }
     old.attrs.id == new.attrs.id && old.committed() == new.committed()
 }
@@ -46,4 +47,12 @@ pub(super) fn may_be_copy(one: &FileInfo, other: &FileInfo) -> bool {
         && hashes.is_none_or(|(one, other)| one == other)
         && s3_etag(one) == s3_etag(other)
         && (!is_special || one.content == other.content)
+}
+
+/// Returns the fields of the policy that an entry sets itself.
+pub(super) fn own_policy(info: Option<&EntryInfo>) -> Policy {
+    match info {
+        Some(EntryInfo::Dir(dir)) => dir.own_policy(),
+        _ => Policy::default(),
+    }
 }

@@ -43,6 +43,8 @@ struct TreeImport<'a> {
     owners: OwnerMap,
     /// The last entry that was rejected. Everything below it is skipped.
     rejected: Mutex<Option<DfsPath>>,
+    /// See [`NotKept::storage_policies`].
+    rejected_policies: Mutex<u64>,
 }
 
 impl<'a> Files<'a> {
@@ -78,9 +80,12 @@ impl<'a> Files<'a> {
                 options,
                 owners: OwnerMap::new(&source.accounts, &accounts.into()),
                 rejected: Mutex::default(),
+                rejected_policies: Mutex::default(),
             };
             import.write_entries(source.entries).await?;
-            import.tree.finish().await
+            let mut report = import.tree.finish().await?;
+            report.not_kept.storage_policies = *import.rejected_policies.lock();
+            Ok(report)
         })
     }
 }
@@ -161,9 +166,11 @@ impl TreeImport<'_> {
     async fn make_dirs(&self, dirs: Vec<(ImportEntry, Option<EntryInfo>)>) -> Result<()> {
         let mut new_dirs = Vec::with_capacity(dirs.len());
         let mut policies = Vec::new();
+        // These are sent alone, because a cluster that is too small rejects the entire request.
+        let mut storage_policies = Vec::new();
         for (entry, existing) in dirs {
             // As in a download, a directory with another mode is not from an earlier run.
-            if let Some(EntryInfo::Dir(dir)) = existing
+            if let Some(EntryInfo::Dir(dir)) = &existing
                 && (dir.attrs.mode ^ entry.mode) & !(OWNER_RIGHTS | SET_ID_BITS) != 0
                 && !self.options.archive
             {
@@ -182,6 +189,14 @@ impl TreeImport<'_> {
                 && self.options.archive
                 && *policy != Policy::default()
             {
+                if policy.sets_storage() {
+                    let present = match &existing {
+                        Some(EntryInfo::Dir(dir)) => dir.own_policy(),
+                        _ => Policy::default(),
+                    };
+                    storage_policies.push((entry.path, policy.or(&present), present));
+                    continue;
+                }
                 policies.push(Op::SetPolicy {
                     path: entry.path,
                     set: policy,
@@ -190,6 +205,13 @@ impl TreeImport<'_> {
             }
         }
         self.tree.make_dirs(new_dirs).await?;
+        let fs = self.tree.writer.client.fs();
+        for (path, wanted, present) in storage_policies {
+            match fs.copy_policy(&path, wanted, present).await {
+                Ok(is_kept) => *self.rejected_policies.lock() += u64::from(!is_kept),
+                Err(error) => self.tree.fail(error)?,
+            }
+        }
         self.send(policies).await
     }
 

@@ -58,7 +58,11 @@ pub struct MemoryPermit {
 }
 
 /// One of the uploads among which a share is divided equally.
-pub(crate) struct ShareMember(MemoryShare);
+pub(crate) struct ShareMember {
+    share: MemoryShare,
+    /// Its chunks do not shrink below this size.
+    chunk_bytes_min: u64,
+}
 
 /// A buffer that returns to its share when it is dropped.
 pub(crate) struct PooledBuffer {
@@ -159,7 +163,10 @@ impl MemoryShare {
     /// Counts an upload until the result is dropped.
     pub(crate) fn join(&self) -> ShareMember {
         self.state.members.fetch_add(1, Relaxed);
-        ShareMember(self.clone())
+        ShareMember {
+            share: self.clone(),
+            chunk_bytes_min: SHARE_BYTES_MIN,
+        }
     }
 
     /// Returns an empty buffer for `capacity` bytes, for which the caller holds a permit.
@@ -250,16 +257,22 @@ impl Drop for MemoryPermit {
 }
 
 impl ShareMember {
+    /// Keeps the chunks of this upload from shrinking below `bytes`.
+    pub(crate) fn at_least(mut self, bytes: u64) -> ShareMember {
+        self.chunk_bytes_min = self.chunk_bytes_min.max(bytes);
+        self
+    }
+
     /// Returns `chunk_bytes`, halved until it fits this upload's part of the share. A chunk must be
     /// in memory as a whole before it is sent, because its hash selects its owners.
     pub(crate) fn chunk_bytes(&self, mut chunk_bytes: u64) -> u64 {
-        let state = &self.0.state;
+        let state = &self.share.state;
         let mut fair_bytes = state.limit_bytes / state.members.load(Relaxed);
-        if self.0.limit_bytes < state.limit_bytes {
+        if self.share.limit_bytes < state.limit_bytes {
             // Half, so that one chunk arrives while another is sent.
-            fair_bytes = fair_bytes.min(self.0.limit_bytes / 2);
+            fair_bytes = fair_bytes.min(self.share.limit_bytes / 2);
         }
-        while chunk_bytes > fair_bytes && chunk_bytes / 2 >= SHARE_BYTES_MIN {
+        while chunk_bytes > fair_bytes && chunk_bytes / 2 >= self.chunk_bytes_min {
             chunk_bytes /= 2;
         }
         chunk_bytes
@@ -268,8 +281,8 @@ impl ShareMember {
 
 impl Drop for ShareMember {
     fn drop(&mut self) {
-        self.0.state.members.fetch_sub(1, Relaxed);
-        self.0.state.trim_idle();
+        self.share.state.members.fetch_sub(1, Relaxed);
+        self.share.state.trim_idle();
     }
 }
 

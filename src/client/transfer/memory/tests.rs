@@ -33,6 +33,7 @@ fn chunks_shrink_with_the_number_of_uploads() {
         let members = Vec::from_iter((0..uploads).map(|_| share.join()));
         assert_eq!(members[0].chunk_bytes(16 * MIB), mib * MIB, "{uploads}");
         assert_eq!(members[0].chunk_bytes(4_096), 4_096);
+        assert!(share.join().at_least(7 * MIB).chunk_bytes(16 * MIB) >= 8 * MIB);
     }
 }
 

@@ -10,7 +10,7 @@ use crate::transfer::progress::Progress;
 use crate::upload::pipeline::reservation::Upload;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, GroupId};
+use dfs_core::types::{ChunkId, ChunkRange, GroupId};
 use dfs_proto::Proof;
 use dfs_proto::call::client as call;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,14 +46,12 @@ impl Upload {
     /// skips the deduplication lookup.
     pub(super) async fn store_chunk(
         &self,
-        hash: ChunkHash,
+        range: ChunkRange,
         bytes: Bytes,
         memory: Option<MemoryPermit>,
         is_new: bool,
         progress: &dyn Progress,
     ) -> Result<HeldChunk> {
-        let len = u32::try_from(bytes.len()).expect("a chunk has at most CHUNK_BYTES_MAX");
-        let range = ChunkRange::entire(hash, len);
         let reported = AtomicU64::new(0);
         let report = |done: u64| {
             let before = reported.fetch_max(done, Ordering::Relaxed);
@@ -66,13 +64,15 @@ impl Upload {
             self.look_up(range).await
         };
         // Fetch the owners concurrently, before it is known whether they are needed.
-        let (known, _) =
-            tokio::try_join!(look_up, self.uploader.client.rpc.owners_of(hash, false))?;
+        let (known, _) = tokio::try_join!(
+            look_up,
+            self.uploader.client.rpc.owners_of(range.chunk, false)
+        )?;
         let proof = match known {
             Some(proof) => proof,
             None => self.send_chunk(range, &bytes, &report).await?,
         };
-        report(u64::from(len));
+        report(u64::from(range.len));
         Ok(HeldChunk {
             range,
             bytes,
@@ -124,8 +124,18 @@ impl Upload {
         Ok(confirmed.is_none())
     }
 
+    /// Returns a proof if this user has stored the bytes of `range`, which is an entire chunk of any
+    /// redundancy or cluster, with the redundancy of this upload.
+    pub(crate) async fn look_up_equal(&self, range: ChunkRange) -> Result<Option<Proof>> {
+        if !range.is_entire() {
+            return Ok(None);
+        }
+        self.look_up(self.chunk_of(range.chunk.hash, range.len))
+            .await
+    }
+
     /// Returns a proof if this user has stored the chunk in the shard and it has enough copies.
-    pub(crate) async fn look_up(&self, range: ChunkRange) -> Result<Option<Proof>> {
+    async fn look_up(&self, range: ChunkRange) -> Result<Option<Proof>> {
         let client = &self.uploader.client;
         match client
             .files()
@@ -173,6 +183,7 @@ impl Upload {
                 chunk: range.chunk,
                 len: range.len,
                 ack: self.uploader.ack,
+                compression: self.compression,
             };
             match self
                 .uploader

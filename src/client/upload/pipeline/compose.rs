@@ -1,22 +1,32 @@
 //! Builds a file from the extents of other files. Chunks are named with the proofs that reading
 //! their files has given, so they are not transferred, wherever those files are. Only content that
-//! is stored in the metadata passes through the client.
+//! is stored in the metadata passes through the client, and so do the chunks that survive fewer
+//! failures than the target's policy demands.
 
 use crate::error::is_transient;
+use crate::transfer::pacer::Pacer;
 use crate::upload::pipeline::content::{ChunkRefs, ContentSummary, StoredContent};
 use crate::upload::pipeline::reservation::{ReserveOp, Upload};
+use crate::upload::pipeline::reupload::read_span;
+use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::pipeline::uploader::Uploader;
-use crate::version::OpenVersion;
+use crate::version::{OpenVersion, PlacedExtent};
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::limits::{EMBEDDED_BYTES_MAX, FILE_BYTES_MAX};
+use dfs_core::limits::{EMBEDDED_BYTES_MAX, FILE_BYTES_MAX, WINDOW_BYTES_DEFAULT};
 use dfs_core::types::{ChunkHash, DfsPath, Extent, Pages};
 use dfs_proto::{Data, LocatedExtent, Proof};
-use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Extents in one request. The leader confirms all their chunks before it responds.
 pub(crate) const PENDING_EXTENTS_MAX: usize = 4_096;
+
+/// Returns the bytes that become one new chunk: this extent, and perhaps entire following ones, none
+/// of which is a hole. `None`: the extent is kept.
+pub(crate) type SelectSpan<'a> = &'a (dyn Fn(&PlacedExtent) -> Option<Range<u64>> + Sync);
 
 /// Collects extents. Those that fit in one request go into the write itself; only a larger file
 /// takes an upload.
@@ -70,16 +80,113 @@ impl<'a> Composer<'a> {
         if source.file.size > FILE_BYTES_MAX - self.summary.size {
             return Err(Reason::FileTooLarge.into());
         }
-        // No chunk is read, so only a version with further pages needs a pin.
-        source.expect_to_read(0);
-        let mut extents = source.extents(0..source.file.size);
-        while let Some(placed) = extents.try_next().await? {
-            let proof = match placed.extent {
-                LocatedExtent::Chunk { proof, .. } => Some(proof),
-                LocatedExtent::Hole(_) | LocatedExtent::Inline(_) => None,
-            };
-            self.push(placed.extent.extent(), proof).await?;
+        let mut tolerance = 0;
+        if source.file.chunks() > 0 {
+            let uploader = self.uploader;
+            tolerance = uploader
+                .policies
+                .tolerance_at(&uploader.client, self.path)
+                .await?;
         }
+        let weak_span = |placed: &PlacedExtent| {
+            let is_weak = placed.extent.extent().chunk()?.chunk.redundancy.tolerance() < tolerance;
+            is_weak.then(|| placed.bytes.clone())
+        };
+        self.add_rewriting(source, &weak_span, StoreOptions::default())
+            .await
+    }
+
+    /// Adds the content of a regular file, and stores the spans that `select` returns as new chunks.
+    /// Fails like [`add`](Self::add).
+    pub(crate) fn add_rewriting<'s>(
+        &'s mut self,
+        source: &'s OpenVersion,
+        select: SelectSpan<'s>,
+        options: StoreOptions<'s>,
+    ) -> BoxFuture<'s, Result<()>> {
+        Box::pin(async move {
+            // Unless a chunk is read, only a version with further pages needs a pin.
+            source.expect_to_read(0);
+            let base = self.summary.size;
+            let mut spans = Vec::new();
+            while self.summary.size - base < source.file.size {
+                let placed = source.extent_at(self.summary.size - base).await?;
+                match select(&placed) {
+                    None => {
+                        let proof = match placed.extent {
+                            LocatedExtent::Chunk { proof, .. } => Some(proof),
+                            LocatedExtent::Hole(_) | LocatedExtent::Inline(_) => None,
+                        };
+                        self.push(placed.extent.extent(), proof).await?;
+                    }
+                    // The leader stores embedded bytes as the policy says, so this needs no upload.
+                    Some(span) if source.file.size <= self.uploader.client.embedded_bytes_max() => {
+                        let bytes = Box::pin(read_span(source, span, &self.uploader.pacer)).await?;
+                        options.progress.advance(bytes.len() as u64);
+                        self.push(Extent::Inline(bytes), None).await?;
+                    }
+                    // A hole takes its place for now. The proofs of the other extents could expire
+                    // during the transfer, so those are staged first.
+                    Some(span) => {
+                        self.push(Extent::Hole(span.end - span.start), None).await?;
+                        spans.push(span);
+                    }
+                }
+            }
+            if spans.is_empty() {
+                return Ok(());
+            }
+            Box::pin(self.fill_holes(base, source, spans, options)).await
+        })
+    }
+
+    /// Stores each of these spans of `source`, which starts at `base`, as one chunk.
+    async fn fill_holes(
+        &mut self,
+        base: u64,
+        source: &OpenVersion,
+        spans: Vec<Range<u64>>,
+        options: StoreOptions<'_>,
+    ) -> Result<()> {
+        let bytes: u64 = spans.iter().map(|span| span.end - span.start).sum();
+        source.expect_to_read(bytes);
+        let upload = &self.stage().await?;
+        // The bandwidth limit applies where the bytes are sent.
+        let pacer = &Pacer::new(WINDOW_BYTES_DEFAULT, None);
+        let concurrency = self
+            .uploader
+            .pacer
+            .chunk_concurrency(bytes / spans.len() as u64);
+        let store = move |span: Range<u64>| {
+            async move {
+                let offset = base + span.start;
+                let first = source.extent_at(span.start).await?;
+                // An interrupted run may have stored it, and then it need not even be read.
+                if options.deduplicates
+                    && first.bytes == span
+                    && let Extent::Chunk(range) = first.extent.extent()
+                    && let Some(proof) = upload.look_up_equal(range).await?
+                {
+                    upload
+                        .stage_stored(&[(offset, Extent::Chunk(proof.right), proof)])
+                        .await?;
+                    options.progress.advance(range.len.into());
+                    return Ok(0);
+                }
+                upload
+                    .store_from(offset, source, span, pacer, options)
+                    .await
+            }
+            .boxed()
+        };
+        let stores = stream::iter(spans)
+            .map(store)
+            .buffer_unordered(concurrency)
+            .boxed();
+        let sent: Vec<u64> = upload.run(stores.try_collect()).await?;
+        let sent_bytes: u64 = sent.into_iter().sum();
+        self.summary.sent_bytes += sent_bytes;
+        self.summary.reused_bytes += bytes.saturating_sub(sent_bytes);
         Ok(())
     }
 
@@ -98,7 +205,8 @@ impl<'a> Composer<'a> {
         Ok(())
     }
 
-    async fn stage(&mut self) -> Result<()> {
+    /// Stages the pending extents, and returns the upload.
+    async fn stage(&mut self) -> Result<Arc<Upload>> {
         let upload = match &self.upload {
             Some(upload) => upload,
             None => {
@@ -107,7 +215,8 @@ impl<'a> Composer<'a> {
             }
         };
         let (extents, proofs) = std::mem::take(&mut self.pending).finish();
-        upload.stage_extents(extents, proofs).await
+        upload.stage_extents(extents, proofs).await?;
+        Ok(Arc::clone(upload))
     }
 
     /// Returns all that was added, which has this hash.

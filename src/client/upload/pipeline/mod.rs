@@ -6,12 +6,16 @@
 //! - `chunk`: deduplicates one chunk; `send`: transmits it; `stage`: adds it to the upload
 //! - `content`: the result, and its commit
 //! - `compose`: content that consists of the extents of other files
+//! - `reupload`: stores bytes of another file as a new chunk
+//! - `policies`: the settings of target directories, for writes that reserve no upload
 //! - `spool`: an upload that keeps the spilled chunks of a file handle
 
 mod chunk;
 pub(crate) mod compose;
 pub(crate) mod content;
+pub(crate) mod policies;
 pub(crate) mod reservation;
+mod reupload;
 mod send;
 pub(crate) mod spool;
 mod stage;

@@ -16,7 +16,10 @@ use crate::state::opid::OpId;
 use crate::upload::pipeline::uploader::Uploader;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::{CHUNK_BYTES_MAX, TICKET_TTL_MS};
-use dfs_core::types::{DfsPath, Extent, GroupId, Revision, UploadId};
+use dfs_core::types::{
+    ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, Extent, GroupId, Redundancy, Revision,
+    UploadId,
+};
 use dfs_proto::call::client as call;
 use dfs_proto::{Effect, EntryRef, Op, OpOutput, Origin, Proof, UploadRef, WriteTicket};
 use parking_lot::Mutex;
@@ -36,6 +39,9 @@ pub(crate) struct Upload {
     pub(crate) reference: UploadRef,
     /// The size in which to cut the content.
     pub(super) chunk_bytes: u64,
+    /// How the policy of its directory had new chunks stored when it was reserved.
+    pub(crate) redundancy: Redundancy,
+    pub(super) compression: Compression,
     /// The offsets and proofs of the chunks that wait to be staged.
     pub(super) stager: Batcher<(u64, Proof), ()>,
     pub(super) totals: Mutex<StagedTotals>,
@@ -70,11 +76,20 @@ impl Uploader {
             .await?;
         let ticket = sent.tickets.pop();
         let unexpected = || invalid_response("a reservation");
+        let effect = sent.into_single()?.1.effect;
+        let (redundancy, compression) = match effect {
+            Effect::ReservedWith {
+                redundancy,
+                compression,
+                ..
+            } => (redundancy, compression),
+            _ => (Redundancy::DEFAULT, Compression::Off),
+        };
         let Effect::Reserved {
             dir,
             origin,
             chunk_bytes: chunk_bytes @ 1..=CHUNK_BYTES_MAX,
-        } = sent.into_single()?.1.effect
+        } = effect.without_storage()
         else {
             return Err(unexpected());
         };
@@ -85,6 +100,8 @@ impl Uploader {
             uploader: self.clone(),
             reference: UploadRef { entry, id },
             chunk_bytes,
+            redundancy,
+            compression,
             stager: Batcher::serial(),
             totals: Mutex::default(),
             place: Mutex::new(UploadPlace { origin, path }),
@@ -94,13 +111,19 @@ impl Uploader {
 }
 
 impl Upload {
+    /// Returns the entire chunk that `len` bytes with this hash become in this upload.
+    pub(super) fn chunk_of(&self, hash: ChunkHash, len: u32) -> ChunkRange {
+        let redundancy = self.redundancy.for_chunk(len);
+        ChunkRange::entire(ChunkId { hash, redundancy }, len)
+    }
+
     /// Returns the shard that had the upload when it was last seen.
     pub(super) fn shard(&self) -> GroupId {
         self.place.lock().origin.shard
     }
 
     /// Returns the path that the target had when the upload was last seen.
-    fn path(&self) -> DfsPath {
+    pub(crate) fn path(&self) -> DfsPath {
         self.place.lock().path.clone()
     }
 

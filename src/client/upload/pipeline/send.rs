@@ -51,7 +51,7 @@ impl Uploader {
     ) -> Result<Proof> {
         let client = &self.client;
         let timeout = client.rpc.timeout();
-        let hash = request.chunk.hash;
+        let chunk = request.chunk;
         let mut retry = Retry::within(timeout);
         let mut busy_wait = BusyWait::begin(&client.rpc);
         let mut rounds = 0;
@@ -65,7 +65,7 @@ impl Uploader {
             moving_time: Duration::ZERO,
             was_busy: false,
         };
-        let mut owners = client.rpc.owners_of(hash, false).await?;
+        let mut owners = client.rpc.owners_of(chunk, false).await?;
         loop {
             let cause = match chunk_send.try_owners(&owners).await {
                 Ok(proof) => {
@@ -88,7 +88,7 @@ impl Uploader {
                 .pause(&*client.env().rng, cause, Backoff::Normal)
                 .await;
             paused.map_err(user_error)?;
-            owners = client.rpc.owners_of(hash, true).await?;
+            owners = client.rpc.owners_of(chunk, true).await?;
         }
     }
 }

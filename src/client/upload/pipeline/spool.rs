@@ -29,7 +29,7 @@ const CLOSE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// What the spools of one handle have in common.
 #[derive(Clone)]
 pub(crate) struct SpoolOptions {
-    uploader: Uploader,
+    pub(crate) uploader: Uploader,
     /// The owner of a file may reserve its name whatever the mode.
     posix: bool,
     /// Has a receiver for each upload that has not been aborted.

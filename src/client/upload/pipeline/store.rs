@@ -12,8 +12,8 @@ use crate::upload::source::UploadSource;
 use crate::upload::source::part::{Part, PartBytes};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkHash, ChunkRange, Extent};
+use dfs_core::limits::{FRAGMENT_BYTES_MIN, MIB};
+use dfs_core::types::{ChunkId, ChunkRange, Extent};
 use dfs_proto::Data;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
@@ -46,7 +46,9 @@ pub(crate) struct StoreOptions<'a> {
     /// The target probably does not exist.
     pub(crate) is_new_file: bool,
     /// A chunk that the caller has looked up, and not found.
-    pub(crate) unknown_chunk: Option<ChunkHash>,
+    pub(crate) unknown_chunk: Option<ChunkId>,
+    /// Chunks that the user has stored before are not sent.
+    pub(crate) deduplicates: bool,
     pub(crate) progress: &'a dyn Progress,
 }
 
@@ -94,7 +96,7 @@ impl Upload {
     }
 
     /// Stores `bytes` as one chunk, and stages it at `offset`. Returns the number of bytes sent.
-    pub(crate) async fn store_at(
+    pub(super) async fn store_at(
         self: &Arc<Self>,
         offset: u64,
         bytes: Bytes,
@@ -129,13 +131,17 @@ impl<'a> Pipeline<'a> {
         } else {
             upload.uploader.pacer.chunk_concurrency(upload.chunk_bytes)
         };
+        // Smaller chunks would be replicated instead of erasure coded.
+        let chunk_bytes_min = upload.redundancy.needed() as u64 * FRAGMENT_BYTES_MIN;
         let lacks_hash = options.hashes_content && source.running_hash().is_none();
         Pipeline {
             upload,
             options,
             hashes_parts: lacks_hash && !source.has_holes(),
             slots: Semaphore::new(concurrency),
-            member: source.is_body().then(|| upload.uploader.memory.join()),
+            member: source
+                .is_body()
+                .then(|| upload.uploader.memory.join().at_least(chunk_bytes_min)),
         }
     }
 
@@ -231,15 +237,17 @@ impl<'a> Pipeline<'a> {
             let (bytes, hasher) = bytes
                 .load(hasher, &upload.uploader.memory, client.env())
                 .await?;
-            let hash = hasher.hash();
+            let len = u32::try_from(bytes.len()).expect("a chunk has at most CHUNK_BYTES_MAX");
+            let range = upload.chunk_of(hasher.hash(), len);
             let is_small_file = is_last && span.start == 0 && span.end < LOOKUP_BYTES_MIN;
-            let is_new =
-                (is_small_file && options.is_new_file) || options.unknown_chunk == Some(hash);
+            let is_new = (is_small_file && options.is_new_file)
+                || options.unknown_chunk == Some(range.chunk)
+                || !options.deduplicates;
             let sending = match self.member {
                 Some(_) => Some(client.memory().admit_send().await),
                 None => None,
             };
-            let stored = upload.store_chunk(hash, bytes, memory, is_new, options.progress);
+            let stored = upload.store_chunk(range, bytes, memory, is_new, options.progress);
             let mut chunk = stored.await?;
             drop(sending);
             drop(slot);
@@ -267,6 +275,7 @@ impl Default for StoreOptions<'_> {
             last_chunk: LastChunk::InCommit,
             is_new_file: true,
             unknown_chunk: None,
+            deduplicates: true,
             progress: &NoProgress,
         }
     }

@@ -4,6 +4,7 @@ use crate::client::Client;
 use crate::transfer::memory::MemoryShare;
 use crate::transfer::pacer::Pacer;
 use crate::upload::options::PutOptions;
+use crate::upload::pipeline::policies::PolicyCache;
 use dfs_core::types::Ack;
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ pub(crate) struct Uploader {
     pub(crate) pacer: Arc<Pacer>,
     /// Bounds the chunks that are read from files and streams.
     pub(crate) memory: MemoryShare,
+    pub(crate) policies: Arc<PolicyCache>,
 }
 
 impl Uploader {
@@ -24,6 +26,7 @@ impl Uploader {
         Uploader {
             client: client.clone(),
             ack: options.ack,
+            policies: Arc::default(),
             pacer: Arc::new(Pacer::new(options.window_bytes, options.bytes_per_second)),
             memory: client.memory().upload.limited_to(options.window_bytes),
         }

@@ -11,7 +11,12 @@ use crate::upload::write::target::WriteTarget;
 use dfs_core::error::Result;
 use dfs_core::types::{Content, DfsPath, FileInfo, Kind, ReadLevel};
 use dfs_proto::{Body, Effect, EntryInfo, OpOutput};
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::time::Duration;
+/// How long prepared writes wait for the next. A full batch then waits less than the five minutes
+/// that its proofs have left.
+const PREPARATION_WAIT_MAX: Duration = Duration::from_millis(500);
 
 impl TreeWriter<'_> {
     /// Commits writes, in as few requests as their ids allow.
@@ -55,6 +60,21 @@ impl TreeWriter<'_> {
         }
         let single = stream::iter(single).buffer_unordered(SINGLE_COMMITS_MAX);
         single.boxed().try_collect().await
+    }
+
+    /// Waits for the preparation of a write. If that takes long, commits the `prepared` ones meanwhile,
+    /// because their proofs would expire.
+    pub(crate) async fn await_preparation<T>(
+        &self,
+        mut next: BoxFuture<'_, T>,
+        prepared: &mut Vec<PendingWrite>,
+    ) -> Result<T> {
+        if let Ok(done) = tokio::time::timeout(PREPARATION_WAIT_MAX, &mut next).await {
+            return Ok(done);
+        }
+        let (done, committed) =
+            tokio::join!(next, Box::pin(self.commit_all(std::mem::take(prepared))));
+        committed.map(|()| done)
     }
 
     async fn commit_single(&self, write: PendingWrite) -> Result<()> {

@@ -17,7 +17,7 @@ use crate::upload::write::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkHash, DfsPath, Precondition};
+use dfs_core::types::{ChunkId, DfsPath, Precondition};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::path::Path;
@@ -236,6 +236,7 @@ impl Writer<'_> {
             is_new_file: precondition == Precondition::Absent,
             unknown_chunk,
             progress: self.progress,
+            ..StoreOptions::default()
         };
         let content = upload.store(source, options).await?;
         let mut write = PendingWrite::new(target.clone(), precondition, content);
@@ -258,22 +259,20 @@ impl Writer<'_> {
         path: &DfsPath,
         precondition: Precondition,
         source: &mut UploadSource<'_>,
-    ) -> Option<ChunkHash> {
+    ) -> Option<ChunkId> {
         let client = self.client;
         let pool = client.rpc.pool();
         let is_worth_it = |size: &u64| *size <= PREFETCH_BYTES_MAX && pool.only_node().is_none();
         let size = source.size().filter(is_worth_it)?;
-        let hash = source.identity(client.env()).await.ok()?;
+        // The policy is not known yet, so this guesses the default.
+        let chunk = ChunkId::from(source.identity(client.env()).await.ok()?);
         let is_unknown = async {
             let shard = pool.routes(|routes| routes.shard_of_entry(path));
             (precondition != Precondition::Absent || size >= LOOKUP_BYTES_MIN)
-                && matches!(
-                    client.files().known_chunk(shard, hash.into()).await,
-                    Ok(None)
-                )
+                && matches!(client.files().known_chunk(shard, chunk).await, Ok(None))
         };
-        let (is_unknown, _) = tokio::join!(is_unknown, client.rpc.owners_of(hash, false));
-        is_unknown.then_some(hash)
+        let (is_unknown, _) = tokio::join!(is_unknown, client.rpc.owners_of(chunk, false));
+        is_unknown.then_some(chunk)
     }
 }
 

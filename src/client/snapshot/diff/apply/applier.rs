@@ -97,7 +97,7 @@ impl Applier<'_> {
         }
     }
 
-    fn count(&self, change: SyncChange) {
+    pub(super) fn count(&self, change: SyncChange) {
         self.tally
             .report
             .lock()

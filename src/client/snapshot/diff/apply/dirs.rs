@@ -3,13 +3,13 @@
 use crate::snapshot::diff::apply::applier::{Applier, PlannedOp};
 use crate::snapshot::diff::apply::job::ApplyMode;
 use crate::snapshot::diff::attrs::SHARED_RIGHTS;
-use crate::snapshot::diff::compare::attrs_of;
+use crate::snapshot::diff::compare::{attrs_of, own_policy};
 use crate::snapshot::diff::walk::EntryDiff;
 use crate::sync::SyncChange;
 use crate::upload::tree::read_only::chmod;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Policy, Precondition, Xattrs};
-use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, Removal};
+use dfs_proto::{AttrChanges, ModeChange, Op, Removal};
 use futures::future::try_join;
 use std::collections::BTreeMap;
 
@@ -18,9 +18,19 @@ use std::collections::BTreeMap;
 pub(super) struct DirPlan {
     pub(super) updates: Vec<PlannedOp>,
     pub(super) creations: Vec<PlannedOp>,
-    pub(super) policies: Vec<PlannedOp>,
+    pub(super) policies: Vec<PlannedPolicy>,
     /// The operation that removes or finishes each directory that the walk has not left yet.
     last_ops: BTreeMap<DfsPath, PlannedOp>,
+}
+
+/// The change of a directory's own policy.
+pub(super) struct PlannedPolicy {
+    /// The relative path of the directory.
+    dir: DfsPath,
+    /// See [`PlannedOp::change`].
+    change: Option<SyncChange>,
+    wanted: Policy,
+    present: Policy,
 }
 
 impl DirPlan {
@@ -146,21 +156,57 @@ impl Applier<'_> {
         if is_own {
             plan.end_with(&dir.path, None, set_attrs(last));
         }
-        self.plan_policy(dir, path, is_announced, plan);
+        self.plan_policy(dir, is_announced, plan);
         Ok(())
     }
 
-    fn plan_policy(&self, dir: &EntryDiff, path: DfsPath, is_announced: bool, plan: &mut DirPlan) {
-        let policy = own_policy(dir.new.as_ref());
-        if policy != own_policy(dir.old.as_ref()) && self.job.copies_policy(&dir.path) {
-            let op = Op::SetPolicy {
-                path,
-                set: Box::new(policy),
-                reset: true,
-            };
-            let change = (!is_announced).then_some(SyncChange::Update);
-            plan.policies.push(PlannedOp::new(&dir.path, change, op));
+    fn plan_policy(&self, dir: &EntryDiff, is_announced: bool, plan: &mut DirPlan) {
+        let wanted = own_policy(dir.new.as_ref());
+        let present = own_policy(dir.old.as_ref());
+        if wanted != present && self.job.copies_policy(&dir.path) {
+            plan.policies.push(PlannedPolicy {
+                dir: dir.path.clone(),
+                change: (!is_announced).then_some(SyncChange::Update),
+                wanted,
+                present,
+            });
         }
+    }
+
+    /// Sets policies. One with a redundancy or a compression is sent alone, because the target may
+    /// reject that, and with it the entire request.
+    pub(super) async fn send_policies(&self, policies: Vec<PlannedPolicy>) -> Result<()> {
+        let mut ops = Vec::new();
+        for PlannedPolicy {
+            dir,
+            change,
+            wanted,
+            present,
+        } in policies
+        {
+            let path = self.job.target.path(&dir)?;
+            let has_storage = wanted.sets_storage() || present.sets_storage();
+            if !has_storage || self.job.options.dry_run || self.is_in_failed_dir(&dir) {
+                let op = Op::SetPolicy {
+                    path,
+                    set: Box::new(wanted),
+                    reset: true,
+                };
+                ops.push(PlannedOp::new(&dir, change, op));
+                continue;
+            }
+            let fs = self.tree.writer.client.fs();
+            match (fs.copy_policy(&path, wanted, present).await, change) {
+                (Ok(true), None) => {}
+                (Ok(true), Some(change)) => {
+                    self.announce(change, &dir);
+                    self.count(change);
+                }
+                (Ok(false), _) => self.tally.report.lock().changes.not_kept.storage_policies += 1,
+                (Err(error), _) => self.fail(error)?,
+            }
+        }
+        self.send(ops).await
     }
 
     /// Sends operations on parents before those on their children. The order within a request does
@@ -193,11 +239,4 @@ fn by_depth(ops: Vec<PlannedOp>) -> BTreeMap<usize, Vec<PlannedOp>> {
             .push(planned);
     }
     levels
-}
-
-fn own_policy(info: Option<&EntryInfo>) -> Policy {
-    match info {
-        Some(EntryInfo::Dir(dir)) => dir.own_policy(),
-        _ => Policy::default(),
-    }
 }

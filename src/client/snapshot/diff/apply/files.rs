@@ -11,7 +11,8 @@ use crate::upload::tree::read_only::chmod;
 use crate::upload::write::commit::{EXTENT_COST_BYTES, PendingWrite};
 use crate::version::OpenVersion;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{FileInfo, Kind, Precondition};
+use dfs_core::limits::BATCH_BYTES_MAX;
+use dfs_core::types::{Extent, FileInfo, Kind, Precondition, Redundancy};
 use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, snapshot_of};
 use futures::future::{BoxFuture, try_join};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -83,10 +84,20 @@ impl Applier<'_> {
             .buffer_unordered(CONCURRENT_READS_MAX)
             .boxed();
         let mut writes = Vec::new();
-        while let Some(write) = prepared.next().await {
+        while let Some(write) = self
+            .tree
+            .await_preparation(prepared.next().boxed(), &mut writes)
+            .await?
+        {
             match write {
                 Ok(write) => writes.push(write),
                 Err(error) => self.fail(error)?,
+            }
+            // A copy embeds a small file whose chunk is too weak, which the size of the batch ignores.
+            if self.transfer.is_none()
+                && writes.iter().map(PendingWrite::cost).sum::<u64>() > BATCH_BYTES_MAX as u64
+            {
+                self.tree.commit_all(std::mem::take(&mut writes)).await?;
             }
         }
         self.tree.commit_all(writes).await
@@ -109,7 +120,9 @@ impl Applier<'_> {
         let mut extents = source.extents(0..source.file.size);
         while let Some(wanted) = extents.try_next().await? {
             let found = present.extent_at(wanted.bytes.start).await?;
-            if found.extent.extent() != wanted.extent.extent() {
+            if without_redundancy(found.extent.extent())
+                != without_redundancy(wanted.extent.extent())
+            {
                 return Ok(false);
             }
         }
@@ -185,6 +198,14 @@ impl Applier<'_> {
         };
         write.map_err(|error| error.at(&path))
     }
+}
+
+/// Returns an extent that equals every other with the same bytes of an equal chunk.
+fn without_redundancy(mut extent: Extent) -> Extent {
+    if let Extent::Chunk(range) = &mut extent {
+        range.chunk.redundancy = Redundancy::DEFAULT;
+    }
+    extent
 }
 
 fn file_of(info: Option<&EntryInfo>) -> Option<&FileInfo> {

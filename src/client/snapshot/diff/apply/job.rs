@@ -9,7 +9,7 @@ use dfs_core::limits::WINDOW_BYTES_DEFAULT;
 use dfs_core::types::{DfsPath, WallTime, Xattrs};
 use dfs_proto::EntryInfo;
 
-/// Options for a clone, a rollback or a mirror.
+/// Options for a clone, a rollback, a mirror or a rewrite.
 #[derive(Clone, Debug)]
 pub struct ApplyOptions {
     /// Only announces and counts the changes, and creates no snapshot. Default: false.
@@ -19,7 +19,7 @@ pub struct ApplyOptions {
     pub jobs: usize,
     /// Maximum bytes in flight; one chunk is always allowed. Default: 128 MiB.
     pub window_bytes: u64,
-    /// Maximum bytes of content that a mirror sends per second. `None`: unlimited.
+    /// Maximum bytes of content that are sent per second. `None`: unlimited.
     pub bytes_per_second: Option<u64>,
 }
 

@@ -130,7 +130,7 @@ impl Applier<'_> {
         self.send(removals).await?;
         self.send_bottom_up(dir_removals).await?;
         self.send_top_down(take(&mut plan.creations)).await?;
-        self.send(take(&mut plan.policies)).await?;
+        self.send_policies(take(&mut plan.policies)).await?;
         self.apply_files(files).await?;
         self.send_bottom_up(last_ops).await?;
         self.failed_dirs

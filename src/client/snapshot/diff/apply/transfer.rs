@@ -1,8 +1,6 @@
 //! Brings the content of a regular file from another cluster. Each extent of the source becomes one
 //! extent of the copy, so that later runs, in either direction, can refer to the unchanged ones.
 
-use crate::download::fetch::Fetcher;
-use crate::download::piece::{Piece, PieceSource};
 use crate::download::reader::Reader;
 use crate::snapshot::diff::apply::job::MirrorBase;
 use crate::snapshot::diff::compare::may_be_copy;
@@ -19,7 +17,7 @@ use crate::upload::write::writer::Writer;
 use crate::version::{OpenVersion, PlacedExtent};
 use dfs_core::error::Result;
 use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_EXTENTS_MAX};
-use dfs_core::types::{ChunkId, ChunkRange, DfsPath, Extent, FileId, FileInfo, Precondition};
+use dfs_core::types::{ChunkHash, ChunkRange, DfsPath, Extent, FileId, FileInfo, Precondition};
 use dfs_proto::{EntryInfo, LocatedExtent, Proof};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
@@ -47,7 +45,7 @@ struct BaseVersion {
     /// Its copy in the target's snapshot.
     copy: OpenVersion,
     /// Its ranges of the source's chunks, with their offsets in the file, by where they start.
-    ranges: BTreeMap<(ChunkId, u32), (ChunkRange, u64)>,
+    ranges: BTreeMap<(ChunkHash, u32), (ChunkRange, u64)>,
 }
 
 impl<'a> ContentTransfer<'a> {
@@ -77,7 +75,7 @@ impl<'a> ContentTransfer<'a> {
         let size = source.file.size;
         let earlier = self.open_in_base(entry, &source.file).boxed().await?;
         if let Some((original, copy)) = &earlier
-            && original.file.etag() == source.file.etag()
+            && original.file.content_etag() == source.file.content_etag()
         {
             writer.progress.advance(size);
             return writer
@@ -223,33 +221,24 @@ impl<'a> ContentTransfer<'a> {
         source: &OpenVersion,
         span: Range<u64>,
     ) -> Result<u64> {
-        let mut options = StoreOptions {
-            is_new_file: false,
-            progress: self.writer.progress,
-            ..StoreOptions::default()
-        };
-        let piece = Piece::new(source.extent_at(span.start).await?, &span);
-        let _memory = self
-            .writer
-            .uploader
-            .memory
-            .acquire(piece.fetched_bytes())
-            .await;
-        let bytes = match &piece.source {
-            PieceSource::Hole => {
-                options.progress.advance(piece.len());
+        let progress = self.writer.progress;
+        let deduplicates = match source.extent_at(span.start).await?.extent.extent() {
+            Extent::Hole(bytes) => {
+                progress.advance(bytes);
                 return Ok(0);
             }
-            PieceSource::Inline(bytes) => bytes.clone(),
-            PieceSource::Chunk(chunk) => {
-                options.unknown_chunk = Some(chunk.range.chunk.hash);
-                let fetched = Fetcher::of(source, &self.pacer)
-                    .read(chunk, &mut |_| {})
-                    .await;
-                fetched.map_err(|error| error.at(&source.path))?
-            }
+            Extent::Inline(_) => true,
+            // `find_stored` has looked up an entire chunk.
+            Extent::Chunk(range) => !range.is_entire(),
         };
-        upload.store_at(span.start, bytes, options).await
+        let options = StoreOptions {
+            deduplicates,
+            progress,
+            ..StoreOptions::default()
+        };
+        upload
+            .store_from(span.start, source, span, &self.pacer, options)
+            .await
     }
 }
 
@@ -261,7 +250,10 @@ impl BaseVersion {
             && let Some(placed) = extents.try_next().await?
         {
             if let Extent::Chunk(range) = placed.extent.extent() {
-                ranges.insert((range.chunk, range.offset), (range, placed.bytes.start));
+                ranges.insert(
+                    (range.chunk.hash, range.offset),
+                    (range, placed.bytes.start),
+                );
             }
         }
         Ok(BaseVersion { copy, ranges })
@@ -271,10 +263,13 @@ impl BaseVersion {
     async fn find(&self, wanted: ChunkRange) -> Result<Option<(Extent, Proof)>> {
         let nearest = self
             .ranges
-            .range(..=(wanted.chunk, wanted.offset))
+            .range(..=(wanted.chunk.hash, wanted.offset))
             .next_back();
-        let Some((_, (range, offset))) = nearest.filter(|(_, (range, _))| range.contains(&wanted))
-        else {
+        // The source may have rewritten the chunk with another redundancy.
+        let has_bytes = |range: &ChunkRange| {
+            range.chunk.hash == wanted.chunk.hash && wanted.end() <= range.end()
+        };
+        let Some((_, (range, offset))) = nearest.filter(|(_, (range, _))| has_bytes(range)) else {
             return Ok(None);
         };
         let offset = offset + u64::from(wanted.offset - range.offset);
@@ -300,14 +295,12 @@ async fn find_stored(
     };
     if let Some(base) = base
         && let Some(found) = base.find(range).await?
+        && found.1.right.chunk.redundancy.tolerance() >= upload.redundancy.tolerance()
     {
         return Ok(Some(found));
     }
-    if !range.is_entire() {
-        return Ok(None);
-    }
-    let proof = upload.look_up(range).await?;
-    Ok(proof.map(|proof| (Extent::Chunk(range), proof)))
+    let proof = upload.look_up_equal(range).await?;
+    Ok(proof.map(|proof| (Extent::Chunk(proof.right), proof)))
 }
 
 /// Opens a file; `None` if it is missing or unreadable.

@@ -2,12 +2,12 @@
 //! from the target's base are read, and each must be a copy of that entry in a snapshot of the source.
 
 use crate::snapshot::diff::attrs::{AttrMapper, SHARED_RIGHTS};
-use crate::snapshot::diff::compare::{attrs_of, is_dir, may_be_copy};
+use crate::snapshot::diff::compare::{attrs_of, is_dir, may_be_copy, own_policy};
 use crate::snapshot::diff::tree::RemoteTree;
 use crate::snapshot::diff::walk::{DiffStep, DiffWalk, EntryDiff};
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, SET_ID_BITS, Xattrs};
+use dfs_core::types::{DfsPath, Policy, SET_ID_BITS, Xattrs};
 use dfs_proto::{AttrChanges, EntryInfo};
 use futures::future::{BoxFuture, try_join};
 
@@ -114,7 +114,7 @@ impl<'a> TargetCheck<'a> {
         let has_content = match (copy, original) {
             (EntryInfo::File(copy), EntryInfo::File(original)) => {
                 // An edited file has no hash to compare, and the mirror writes only entire files.
-                let is_edited = copy.generation().version != copy.version;
+                let is_edited = copy.generation().version != copy.content_etag().version;
                 may_be_copy(copy, original) && (entry.is_same_version || !is_edited)
             }
             (EntryInfo::Dir(copy), EntryInfo::Dir(original)) => {
@@ -128,7 +128,11 @@ impl<'a> TargetCheck<'a> {
                 let mut trees = self.sources.iter().chain([self.target]);
                 self.is_unfinished
                     || trees.any(|tree| tree.has_cluster_defaults(&entry.path))
-                    || copy.own_policy() == original.own_policy()
+                    || is_copied_policy(
+                        copy.own_policy(),
+                        original.own_policy(),
+                        own_policy(entry.old.as_ref()),
+                    )
             }
             _ => false,
         };
@@ -138,6 +142,18 @@ impl<'a> TargetCheck<'a> {
         has_content
             && self.mapper.lacking(&wanted, attrs_of(copy), xattrs) == AttrChanges::default()
     }
+}
+
+/// Returns whether the mirror makes `copy` of `original`. A target that rejects a redundancy or a
+/// compression keeps the one that it had `before`.
+fn is_copied_policy(copy: Policy, mut original: Policy, before: Policy) -> bool {
+    if copy.redundancy == before.redundancy {
+        original.redundancy = before.redundancy;
+    }
+    if copy.compression == before.compression {
+        original.compression = before.compression;
+    }
+    copy == original
 }
 
 /// Returns false for the top of a new target, and for a directory that the walk only passes through.

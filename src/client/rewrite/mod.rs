@@ -1,0 +1,9 @@
+//! `dfs policy apply`: stores existing files as the policies of their directories demand.
+//!
+//! - `plan`: which bytes of a file become new chunks
+//! - `run`: walks a tree, and rewrites its files
+
+mod plan;
+mod run;
+
+pub use run::{RewriteOptions, RewriteReport};
