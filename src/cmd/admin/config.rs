@@ -130,7 +130,11 @@ async fn change(
         let set = setting.with_value(if reset { policy } else { Policy::default() }, value);
         let root = DfsPath::root();
         let ids = OpIds::from_flag(None);
-        client.fs().set_policy(&root, set, reset, &ids).await?;
+        // At most this repeats the redundancy that `/` has.
+        client
+            .fs()
+            .set_policy_allowing_lower_tolerance(&root, set, reset, &ids)
+            .await?;
     } else {
         client.admin().call(request(false)).await?;
     }

@@ -10,12 +10,6 @@ use std::ffi::OsString;
 pub const UNIMPLEMENTED: &[&str] = &[
     "ca",
     "quota",
-    "policy set --compress",
-    "policy set --ec",
-    "policy set --replicas",
-    "put --compress",
-    "put --ec",
-    "put --replicas",
     "gc --op-id",
     "node drain --op-id",
     "node remove --op-id",
@@ -116,6 +110,9 @@ pub fn usage_error(error: &clap::Error) -> Error {
     if typed.ends_with("--if-version") {
         return Error::usage("--if-version was replaced by --if-match")
             .hint("pass the ETag that `dfs stat` shows: a version alone also matches a new file");
+    }
+    if ["put --compress", "put --ec", "put --replicas"].contains(&&*typed) {
+        return Error::usage(message).hint("the directory decides; use `dfs policy set`");
     }
     if typed == "umount" || typed == "unmount" {
         return Error::usage(message).hint("run `fusermount3 -u MOUNTPOINT`, or `umount` as root");

@@ -4,5 +4,6 @@
 pub(crate) mod chmod;
 pub(crate) mod chown;
 pub(crate) mod policy;
+mod policy_apply;
 mod set_attrs;
 pub(crate) mod xattr;

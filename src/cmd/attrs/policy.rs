@@ -1,17 +1,19 @@
 //! `dfs policy`: sets and shows the settings that a directory passes down.
 
 use crate::args::globals::{OpFlag, ReadFlag};
-use crate::output::error::Outcome;
+use crate::attrs::policy_apply;
+use crate::output::error::{Outcome, print_note};
 use crate::output::policy::{describe_change, effective_settings, render_policy};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::operands::items::show_changed;
 use clap::builder::RangedI64ValueParser;
 use clap::{Subcommand, value_parser};
+use dfs_client::Client;
 use dfs_core::config::units::{exact_size, parse_duration, parse_size};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, INLINE_BYTES_MAX, VERSIONS_MAX};
-use dfs_core::types::{DfsPath, Policy, ReadLevel};
+use dfs_core::types::{Compression, DfsPath, Policy, ReadLevel, Redundancy};
 use dfs_json::admin::PolicyJson;
 use std::ops::RangeInclusive;
 
@@ -22,6 +24,9 @@ dfs policy set /scratch --max-versions 0 --trash-for 0s
 # Keep the last 50 versions, and all that are younger than 90 days
 dfs policy set /docs --keep-versions 50 --keep-for 90d
 
+# Store new files in 1.5 times their size on six nodes, and compress them
+dfs policy set /archive --ec 4+2 --compress
+
 # Inherit everything from the parent directory again
 dfs policy set /docs --reset";
 
@@ -29,11 +34,11 @@ const GET_EXAMPLES: &str = "\
 # Show the settings of a directory, and where each comes from
 dfs policy get /docs";
 
-/// Set and show the retention and chunk size of directories
+/// Set and show the redundancy, compression and retention of directories
 ///
 /// Each setting comes from the nearest directory on the path that sets it. The policy of / holds
 /// the defaults of the cluster. Only the owner of a directory or an administrator may change its
-/// policy.
+/// policy, and only an administrator its redundancy.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -45,8 +50,9 @@ enum PolicyVerb {
     /// Change the policy of a directory and everything below it
     ///
     /// An old version is kept while it is among the newest --keep-versions or younger than
-    /// --keep-for, but only while it is among the newest --max-versions. Sizes apply to new content
-    /// only. On a terminal, a change that keeps less than before asks first.
+    /// --keep-for, but only while it is among the newest --max-versions. Sizes, redundancy and
+    /// compression apply to new content only; `dfs policy apply` converts stored files.
+    /// On a terminal, a change that keeps less than before asks first.
     #[command(after_help = SET_EXAMPLES)]
     Set {
         #[command(flatten)]
@@ -54,6 +60,9 @@ enum PolicyVerb {
         /// Inherit every setting that this command does not give
         #[arg(long)]
         reset: bool,
+        /// Accept a redundancy that survives fewer failures than the cluster
+        #[arg(long)]
+        allow_lower_tolerance: bool,
         #[command(flatten)]
         confirm: ConfirmFlags,
         #[command(flatten)]
@@ -71,10 +80,23 @@ enum PolicyVerb {
         #[arg(value_name = "PATH")]
         path: String,
     },
+    Apply(policy_apply::Args),
 }
 
 #[derive(clap::Args)]
 struct Fields {
+    /// Store this many copies of new content (1 to 5)
+    #[arg(long, value_name = "N", value_parser = parse_replicas, conflicts_with = "ec")]
+    replicas: Option<Redundancy>,
+    /// Erasure code new content on K+M nodes, of which M may fail (K: 2 to 14; M: 1 to 4)
+    #[arg(long, value_name = "K+M", value_parser = parse_code)]
+    ec: Option<Redundancy>,
+    /// Compress new content with zstd where that saves 20 %
+    #[arg(long, conflicts_with = "no_compress")]
+    compress: bool,
+    /// Do not compress new content
+    #[arg(long)]
+    no_compress: bool,
     /// Keep this many old versions of each file, whatever their age
     #[arg(long, value_name = "N", value_parser = version_count())]
     keep_versions: Option<u32>,
@@ -100,7 +122,10 @@ struct Fields {
 
 impl From<Fields> for Policy {
     fn from(fields: Fields) -> Policy {
+        let compress = fields.compress.then_some(Compression::Zstd);
         Policy {
+            redundancy: fields.replicas.or(fields.ec),
+            compression: compress.or(fields.no_compress.then_some(Compression::Off)),
             keep_versions: fields.keep_versions,
             keep_for_ms: fields.keep_for,
             versions_max: fields.max_versions,
@@ -118,6 +143,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         PolicyVerb::Set {
             fields,
             reset,
+            allow_lower_tolerance,
             confirm,
             op,
             path,
@@ -136,12 +162,20 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
                     return Ok(());
                 }
             }
-            let changed = client
-                .fs()
-                .set_policy(&path, set, reset, &op.single())
-                .await?;
+            let fs = client.fs();
+            let ids = op.single();
+            let changed = if allow_lower_tolerance {
+                fs.set_policy_allowing_lower_tolerance(&path, set, reset, &ids)
+                    .await?
+            } else {
+                fs.set_policy(&path, set, reset, &ids).await?
+            };
+            if !cx.quiet() && (set.redundancy.is_some() || set.chunk_bytes.is_some()) {
+                warn_if_never_coded(&client, &path).await;
+            }
             show_changed(cx, &path, None, &changed)
         }
+        PolicyVerb::Apply(args) => policy_apply::run(args, cx).await,
         PolicyVerb::Get { read, path } => {
             let path = DfsPath::parse(&path)?;
             let policies = cx
@@ -158,6 +192,34 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             }
         }
     }
+}
+
+/// Warns if the chunks of a directory are too small for its erasure code.
+async fn warn_if_never_coded(client: &Client, dir: &DfsPath) {
+    let Ok(policies) = client.fs().policies(dir, ReadLevel::Linearizable).await else {
+        return;
+    };
+    let settings = Policy::inherited(policies.into_iter().map(|(_, own)| own)).settings();
+    let code = settings.redundancy;
+    let stored = code.for_chunk(settings.chunk_bytes as u32);
+    if stored != code {
+        let size = exact_size(settings.chunk_bytes);
+        print_note(format_args!(
+            "{dir}: chunks of {size} are too small for {code}, and are stored as {stored}; raise --chunk-size"
+        ));
+    }
+}
+
+fn parse_replicas(text: &str) -> Result<Redundancy> {
+    let count = text.strip_suffix('x').unwrap_or(text).parse();
+    Redundancy::replicas(count.map_err(|_| Error::usage("expected a number of copies, such as 2"))?)
+}
+
+fn parse_code(text: &str) -> Result<Redundancy> {
+    if !text.contains('+') {
+        return Err(Error::usage("expected K+M, such as 4+2"));
+    }
+    text.parse()
 }
 
 fn version_count() -> RangedI64ValueParser<u32> {

@@ -2,44 +2,55 @@
 
 use crate::output::table::Table;
 use crate::output::text::Escaped;
-use dfs_core::config::cluster::Unit;
 use dfs_core::config::units::{exact_duration, exact_size};
-use dfs_core::types::{DfsPath, Policy, Settings};
+use dfs_core::types::{Compression, DfsPath, Policy};
 use dfs_json::admin::PolicySetting;
+use dfs_json::admin::PolicyValue::{Bytes, Count, Milliseconds, Text};
 use std::time::Duration;
 
 /// Returns the settings that result from the policies on a path, which start at `/`.
 pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'_>> {
-    let setting = |flag, unit, default: u64, field: fn(&Policy) -> Option<u64>| {
-        let mut nearest_first = policies.iter().rev();
-        let set = nearest_first.find_map(|(dir, policy)| Some((field(policy)?, Some(dir))));
-        let (value, from) = set.unwrap_or((default, None));
-        PolicySetting {
-            flag,
-            unit,
-            value,
-            from,
-        }
+    let policy = Policy::inherited(policies.iter().map(|(_, own)| *own));
+    let now = policy.settings();
+    let setting = |flag, value, is_set: fn(&Policy) -> bool| {
+        let from = policies
+            .iter()
+            .rfind(|(_, own)| is_set(own))
+            .map(|(dir, _)| dir);
+        PolicySetting { flag, value, from }
     };
-    let default = Settings::default();
-    let count = Unit::Count;
-    let ms = Unit::Milliseconds;
+    let compression = match now.compression {
+        Compression::Off => "off",
+        Compression::Zstd => "zstd",
+    };
     vec![
-        setting("keep-versions", count, default.keep_versions.into(), |p| {
-            p.keep_versions.map(u64::from)
+        setting("keep-versions", Count(now.keep_versions.into()), |p| {
+            p.keep_versions.is_some()
         }),
-        setting("keep-for", ms, default.keep_for_ms, |p| p.keep_for_ms),
-        setting("max-versions", count, default.versions_max.into(), |p| {
-            p.versions_max.map(u64::from)
+        setting("keep-for", Milliseconds(now.keep_for_ms), |p| {
+            p.keep_for_ms.is_some()
         }),
-        setting("trash-for", ms, default.trash_ms, |p| p.trash_ms),
-        setting("chunk-size", Unit::Bytes, default.chunk_bytes, |p| {
-            p.chunk_bytes
+        setting("max-versions", Count(now.versions_max.into()), |p| {
+            p.versions_max.is_some()
         }),
-        setting("inline-size", Unit::Bytes, default.inline_bytes, |p| {
-            p.inline_bytes
+        setting("trash-for", Milliseconds(now.trash_ms), |p| {
+            p.trash_ms.is_some()
         }),
-        setting("upload-ttl", ms, default.upload_ttl_ms, |p| p.upload_ttl_ms),
+        setting("chunk-size", Bytes(now.chunk_bytes), |p| {
+            p.chunk_bytes.is_some()
+        }),
+        setting("inline-size", Bytes(now.inline_bytes), |p| {
+            p.inline_bytes.is_some()
+        }),
+        setting("upload-ttl", Milliseconds(now.upload_ttl_ms), |p| {
+            p.upload_ttl_ms.is_some()
+        }),
+        setting("redundancy", Text(now.redundancy.to_string()), |p| {
+            p.redundancy.is_some()
+        }),
+        setting("compression", Text(compression.into()), |p| {
+            p.compression.is_some()
+        }),
     ]
 }
 
@@ -69,8 +80,8 @@ pub fn describe_change(
             value_text(old),
             value_text(new)
         ));
-        // The sizes affect only new content; all other settings say how much is kept.
-        keeps_less |= new.value < old.value && !matches!(old.unit, Unit::Bytes);
+        // Counts and durations say how much is kept; the others affect only new content.
+        keeps_less |= new.value < old.value && matches!(old.value, Count(_) | Milliseconds(_));
     }
     let action = match (changes.join(", "), keeps_less) {
         (none, _) if none.is_empty() => format!("change no setting in effect at {path}"),
@@ -84,10 +95,11 @@ pub fn describe_change(
 
 /// Returns the value as `policy set` accepts it.
 fn value_text(setting: &PolicySetting<'_>) -> String {
-    match setting.unit {
-        Unit::Count => setting.value.to_string(),
-        Unit::Bytes => exact_size(setting.value),
-        Unit::Milliseconds => exact_duration(Duration::from_millis(setting.value)),
+    match &setting.value {
+        Count(count) => count.to_string(),
+        Bytes(bytes) => exact_size(*bytes),
+        Milliseconds(ms) => exact_duration(Duration::from_millis(*ms)),
+        Text(text) => text.clone(),
     }
 }
 

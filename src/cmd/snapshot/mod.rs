@@ -8,7 +8,7 @@ pub mod mirror;
 mod rm;
 mod rollback;
 mod schedule;
-mod shared;
+pub mod shared;
 mod unmonitor;
 
 use crate::output::error::Outcome;

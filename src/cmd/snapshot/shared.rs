@@ -23,7 +23,7 @@ impl OpIdFlag {
     }
 }
 
-/// `--jobs` of a clone, a rollback or a mirror.
+/// `--jobs` of a clone, a rollback, a mirror or `policy apply`.
 #[derive(clap::Args)]
 pub struct JobsFlag {
     /// Number of large files, or batches of small ones, to write in parallel

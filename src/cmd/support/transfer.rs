@@ -164,6 +164,11 @@ fn lost(lost: NotKept) -> String {
             "existing directory's mode",
             "existing directories' modes",
         ),
+        Count(
+            lost.storage_policies,
+            "directory's redundancy or compression",
+            "directories' redundancy or compression",
+        ),
     ];
     let counts: Vec<String> = nonzero(counts).collect();
     if counts.is_empty() {

@@ -156,7 +156,7 @@ fn unimplemented_features_get_their_own_hint() {
             "{typed}: remove it from the list of unimplemented features"
         );
     }
-    assert!(has_unimplemented_hint("--json put --ec 4+2 a /a"));
+    assert!(has_unimplemented_hint("--json gc --op-id x"));
     for other in ["ls --ec /", "node add", "shard --op-id x ls", "frob"] {
         assert!(!has_unimplemented_hint(other), "{other}");
     }

@@ -30,6 +30,7 @@ pub use nodes::{
     DoctorJson, FindingJson, ListedNodeJson, MemberJson, StatusWithWorkers, WorkerJson,
 };
 pub use settings::{
-    PolicyJson, PolicySetting, SettingJson, SettingOrigin, SettingValue, SettingsJson,
+    PolicyApplyJson, PolicyJson, PolicySetting, PolicyValue, SettingJson, SettingOrigin,
+    SettingValue, SettingsJson,
 };
 pub use shards::{ExplainJson, FsckJson, ListedShardJson, RecoveryJson, SplitJson};

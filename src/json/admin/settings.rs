@@ -1,5 +1,7 @@
 //! Pure: the JSON forms of cluster settings and directory policies.
 
+use crate::view::json_view;
+use dfs_client::RewriteReport;
 use dfs_core::config::cluster::Unit;
 use dfs_core::types::{DfsPath, NodeId};
 use serde::Serialize;
@@ -42,14 +44,37 @@ pub enum SettingOrigin {
 /// One setting in effect.
 #[derive(Serialize)]
 pub struct PolicySetting<'a> {
-    /// Its flag in `policy set`.
+    /// Its name; for a number, its flag in `policy set`.
     #[serde(skip)]
     pub flag: &'static str,
-    #[serde(skip)]
-    pub unit: Unit,
-    pub value: u64,
+    pub value: PolicyValue,
     /// The directory that sets it; null for the built-in default.
     pub from: Option<&'a DfsPath>,
+}
+
+/// The value of a [`PolicySetting`].
+#[derive(PartialEq, PartialOrd, Serialize)]
+#[serde(untagged)]
+pub enum PolicyValue {
+    Count(u64),
+    Bytes(u64),
+    Milliseconds(u64),
+    Text(String),
+}
+
+json_view! {
+    /// The result of `policy apply`. `snapshots` counts those that may keep the replaced chunks.
+    pub struct PolicyApplyJson(path: DfsPath, it: RewriteReport, snapshots: u64) {
+        "path": path,
+        "rewritten": it.rewritten,
+        "unchanged": it.unchanged,
+        "skipped": it.skipped,
+        "conflicts": it.conflicts,
+        "failed": it.failed,
+        "bytes": it.bytes,
+        "old_versions": it.old_versions,
+        "snapshots": snapshots,
+    }
 }
 
 /// The document of `policy get`. Its keys are the flags in snake case; durations end in `_ms`.
@@ -62,9 +87,9 @@ pub struct PolicyJson<'a> {
 impl<'a> PolicyJson<'a> {
     pub fn new(path: &'a DfsPath, settings: &'a [PolicySetting<'a>]) -> Self {
         let keyed = settings.iter().map(|setting| {
-            let suffix = match setting.unit {
-                Unit::Milliseconds => "_ms",
-                Unit::Count | Unit::Bytes => "",
+            let suffix = match setting.value {
+                PolicyValue::Milliseconds(_) => "_ms",
+                _ => "",
             };
             (setting.flag.replace('-', "_") + suffix, setting)
         });

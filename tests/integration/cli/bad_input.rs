@@ -205,7 +205,7 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
                 &["put", "--ec", "4+2", "f", "/x"],
                 2,
                 "usage",
-                "not implemented in this version",
+                "dfs policy set",
             ),
             (&["ls", "--frob", "/"], 2, "usage", "unexpected argument"),
             (&["delete", "/f"], 2, "usage", "did you mean `rm`?"),

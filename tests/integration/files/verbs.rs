@@ -298,9 +298,12 @@ fn a_policy_is_inherited_across_shards_and_takes_effect() {
     sh.error("policy set /a/b/c/large --keep-for 1h", 4);
     for flags in [
         "",
-        " --replicas 2",
-        " --ec 4+2",
-        " --compress",
+        " --replicas 6",
+        " --ec 1+2",
+        " --ec 3x",
+        " --ec 15+1",
+        " --ec 4+2 --replicas 2",
+        " --compress --no-compress",
         " --chunk-size 1",
     ] {
         sh.error(&format!("policy set /a{flags}"), 2);

@@ -3,16 +3,20 @@
 use crate::args::etag::IfMatch;
 use crate::args::globals::OpFlag;
 use crate::args::operands;
-use crate::output::error::{Outcome, replace_hint};
+use crate::output::error::{Failure, Outcome, print_note, replace_hint};
 use crate::support::context::Context;
 use crate::support::operands::changes::Sender;
 use crate::support::operands::expand::expand_targets;
 use crate::support::operands::items::parse_paths;
 use dfs_client::{Client, OpState};
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, Kind, ReadLevel, Replacement};
-use dfs_proto::Op;
-use std::collections::BTreeSet;
+use dfs_core::types::{DfsPath, Kind, Policy, ReadLevel, Redundancy, Replacement};
+use dfs_proto::{EntryInfo, Op};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a finished command reads policies in order to warn.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "\
 # Rename a directory
@@ -33,6 +37,7 @@ dfs mv --exchange /site/next /site/live";
 /// directory, the sources are moved into it. Moving a large directory is as fast as moving a file,
 /// unless it moves to another shard. A name can have up to 255 bytes, and a path up to 4,096 bytes
 /// and 255 components; these limits also apply to everything inside a moved directory.
+/// Files keep their redundancy; `dfs policy apply` converts them.
 #[derive(clap::Args)]
 #[command(override_usage = "dfs mv [OPTIONS] <SRC>... <DST>", after_help = EXAMPLES)]
 #[command(group(
@@ -88,9 +93,66 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     sender.hint = hint;
     // The targets depend on what DST is, which may differ when the command is repeated.
     sender.command = Some(format!("mv {sources:?} {to:?} {replace:?} {is_exact}"));
-    let pairs = sources.into_iter().zip(targets);
-    let changes = pairs.map(|(from, to)| Op::Rename { from, to, replace });
-    sender.send_all(changes).await
+    let mut moves = Vec::from_iter(sources.into_iter().zip(targets));
+    let changes =
+        Vec::from_iter(
+            moves
+                .iter()
+                .cloned()
+                .map(|(from, to)| Op::Rename { from, to, replace }),
+        );
+    let moved = sender.send_all(changes.into_iter()).await;
+    if args.exchange {
+        moves.extend(moves.first().cloned().map(|(from, to)| (to, from)));
+    }
+    if !cx.quiet() && matches!(moved, Ok(()) | Err(Failure::Reported(Code::Partial))) {
+        // The moves have happened, so a failed read only loses the warning.
+        let _ = tokio::time::timeout(WARNING_TIMEOUT, warn_if_weaker(&client, &moves)).await;
+    }
+    moved
+}
+
+/// Warns about each entry that has moved to a policy which survives more failures than its former
+/// one. A move keeps the chunks.
+async fn warn_if_weaker(client: &Client, moves: &[(DfsPath, DfsPath)]) -> Result<()> {
+    let mut redundancies = BTreeMap::new();
+    for (from, to) in moves {
+        let Some(dirs) = from
+            .parent()
+            .zip(to.parent())
+            .filter(|(old, new)| old != new)
+        else {
+            continue;
+        };
+        let (old, new) = match redundancies.get(&dirs) {
+            Some(known) => *known,
+            None => tokio::try_join!(
+                redundancy_in(client, &dirs.0),
+                redundancy_in(client, &dirs.1)
+            )?,
+        };
+        redundancies.insert(dirs, (old, new));
+        if old.tolerance() >= new.tolerance() {
+            continue;
+        }
+        let is_affected = match client.fs().stat(to, ReadLevel::Linearizable).await {
+            Ok(EntryInfo::File(file)) => file.chunks() > 0,
+            Ok(EntryInfo::Dir(dir)) => dir.own_policy().redundancy.is_none(),
+            _ => false,
+        };
+        if is_affected {
+            print_note(format_args!(
+                "{to}: moved from a directory with {old}, which survives fewer failures than {new}; run `dfs policy apply` on it"
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn redundancy_in(client: &Client, dir: &DfsPath) -> Result<Redundancy> {
+    let policies = client.fs().policies(dir, ReadLevel::Linearizable).await?;
+    let policy = Policy::inherited(policies.into_iter().map(|(_, own)| own));
+    Ok(policy.settings().redundancy)
 }
 
 /// Returns whether the sources go into the destination, by the rules of coreutils.
