@@ -70,3 +70,13 @@ fn an_old_node_neither_joins_nor_returns_once_the_list_exists() {
         }
     }
 }
+
+#[test]
+fn the_messages_that_find_unused_redundancies_are_stable() {
+    let request = dfs_proto::PeerRequest::PolicyRedundancies {
+        group: GroupId(2),
+        from: Inode(3),
+    };
+    let response = dfs_proto::PeerResponse::PolicyRedundancies(vec![CODE], Some(Inode(4)));
+    codec::golden::value("peer-policy-redundancies", &(request, response));
+}
