@@ -1,20 +1,28 @@
-//! Pure: decides whether the nodes that store a chunk satisfy an ack level, and which node should
-//! get a further copy if they do not. Writes and confirmations both use it.
+//! Pure: decides whether the stored fragments of a chunk satisfy an ack level, and which node should
+//! store which fragment if they do not. Writes and confirmations both use it. Replicas are the case
+//! k = 1, in which all nodes store fragment 0.
 //!
 //! # Rules
-//! 1. `--ack quorum` needs one copy more than the failures that the cluster tolerates, however many
-//!    nodes respond. Copies on handoff nodes count.
-//! 2. Two or more required copies span two domains of the widest level at which the ring has two.
-//!    Since domains are nested, they then span two of each narrower level as well.
-//! 3. One copy is on the acting set, where readers ask first.
+//! 1. k distinct fragments survive the loss of any t nodes. For `--ack quorum`, t is the smaller of
+//!    the chunk's tolerance and the cluster's, however many nodes respond. `--ack one` lowers t only
+//!    for replicas. Fragments on handoff nodes count.
+//! 2. Unless t is 0, k fragments survive the loss of any failure domain, at the widest level at
+//!    which those of the owners would. Since domains are nested, that covers the narrower levels.
+//! 3. One fragment is on the acting set, where readers ask first.
 //!
-//! Rules 2 and 3 are waived if every node that could satisfy them is gone. Otherwise a cluster of
+//! Rules 2 and 3 are waived if only nodes that are gone could satisfy them. Otherwise a cluster of
 //! two zones would stop with the smaller one. A node that is merely full or slow is not gone.
+
+#[cfg(test)]
+mod tests;
 
 use crate::cluster::topology::domains::Level;
 use crate::cluster::view::ClusterState;
-use dfs_core::limits::COPIES;
-use dfs_core::types::{Ack, ChunkHash, NodeId};
+use dfs_core::types::{Ack, ChunkId, FragmentId, NodeId};
+use dfs_ring::{Placement, nodes_of};
+
+/// A node with one fragment that it stores or should store.
+pub(super) type Holder = (NodeId, FragmentId);
 
 /// Tells whether a node has been unresponsive for so long that nothing waits for it.
 pub(super) type IsGone<'a> = &'a (dyn Fn(NodeId) -> bool + Sync);
@@ -22,193 +30,229 @@ pub(super) type IsGone<'a> = &'a (dyn Fn(NodeId) -> bool + Sync);
 /// What an ack level requires of one chunk.
 pub(super) struct Quorum<'v> {
     view: &'v ClusterState,
-    pub hash: ChunkHash,
-    pub acting_set: Vec<NodeId>,
-    /// The number of durable copies; at least 1.
-    pub copies: usize,
-    /// The level of which the copies must span two domains.
+    pub chunk: ChunkId,
+    pub acting_set: Placement,
+    /// The number of nodes whose loss the chunk must survive: t in rule 1.
+    losses: usize,
+    /// The level of rule 2.
     level: Option<Level>,
 }
 
 impl<'v> Quorum<'v> {
     /// Computes the requirements. A node without contact to the root group cannot trust which nodes
-    /// are offline, so `--ack all` then needs all copies.
-    pub fn new(view: &'v ClusterState, hash: ChunkHash, ack: Ack, has_root_contact: bool) -> Self {
+    /// are offline, so `--ack all` then needs the chunk's full tolerance.
+    pub fn new(view: &'v ClusterState, chunk: ChunkId, ack: Ack, has_root_contact: bool) -> Self {
         let ring = view.rings.newest();
-        let acting_set = view.acting_set(&hash);
+        let redundancy = chunk.redundancy;
+        let acting_set = view.acting_set(chunk);
+        let surplus = acting_set.len().saturating_sub(redundancy.needed());
+        let failures = redundancy.tolerance().min(view.tolerance.copies() - 1);
         let wanted = match ack {
-            Ack::One => 1,
-            Ack::Quorum => view.tolerance.copies(),
-            Ack::All if has_root_contact => view.tolerance.copies().max(acting_set.len()),
-            Ack::All => COPIES,
+            Ack::One if !redundancy.is_erasure_coded() => 0,
+            Ack::One | Ack::Quorum => failures,
+            Ack::All if has_root_contact => failures.max(surplus),
+            Ack::All => redundancy.tolerance(),
         };
-        let copies = wanted.min(ring.nodes().len()).max(1);
-        // The first two owners are as far apart as any two nodes of the ring.
-        let level = match ring.owners(&hash, copies.min(2))[..] {
-            [first, second] => {
-                let differs = |level: &Level| !view.domains.is_shared(*level, first, second);
-                Level::ALL.into_iter().find(differs)
-            }
-            _ => None,
-        };
-        Quorum {
+        let mut quorum = Quorum {
             view,
-            hash,
+            chunk,
             acting_set,
-            copies,
-            level,
+            losses: wanted.min(ring.nodes().len().saturating_sub(1)),
+            level: None,
+        };
+        if quorum.losses > 0 {
+            let owners = view.owners(chunk);
+            let is_survived = |level: &Level| quorum.domain_deficit(*level, &owners) == 0;
+            quorum.level = Level::ALL.into_iter().find(is_survived);
         }
+        quorum
     }
 
-    /// Returns the nodes outside the acting set that may take a copy. Readers know them.
-    pub fn handoff_nodes(&self) -> Vec<NodeId> {
-        self.view.handoff_nodes(&self.hash, &self.acting_set)
+    /// Returns the other places for the fragments that are not on the acting set, given these
+    /// holders. These are spare nodes, and for an erasure code also the rest of the acting set.
+    pub fn handoff_nodes(&self, holders: &[Holder]) -> Placement {
+        let acting_nodes = nodes_of(&self.acting_set);
+        if !self.chunk.redundancy.is_erasure_coded() {
+            return self.view.handoff_nodes(self.chunk, &acting_nodes);
+        }
+        let acting_set = self.acting_set.iter().copied();
+        let (placed, missing): (Placement, Placement) =
+            acting_set.partition(|holder| holders.contains(holder));
+        let mut handoff = self.view.handoff_nodes(self.chunk, &nodes_of(&missing));
+        for fragment in self.chunk.fragments() {
+            if !placed.is_empty() && copies_of(fragment, &placed) == 0 {
+                let others = acting_nodes.iter().map(|node| (*node, fragment));
+                handoff.extend(others.filter(|holder| !missing.contains(holder)));
+            }
+        }
+        handoff
     }
 
-    /// Returns whether copies on these distinct nodes satisfy all rules.
-    pub fn is_met(&self, holders: &[NodeId]) -> bool {
+    /// Returns whether these distinct holders satisfy all rules.
+    pub fn is_met(&self, holders: &[Holder]) -> bool {
         debug_assert!(
             (0..holders.len()).all(|at| !holders[..at].contains(&holders[at])),
             "system invariant 1: a copy counts twice in {holders:?}"
         );
-        holders.len() >= self.copies && self.is_readable(holders) && self.is_spread(holders)
+        self.survives_node_losses(holders) && self.is_findable(holders) && self.is_spread(holders)
     }
 
     /// Like [`Self::is_met`], but waives the rules that only nodes that are gone could satisfy.
-    pub fn is_met_without(&self, holders: &[NodeId], is_gone: IsGone<'_>) -> bool {
-        if holders.len() < self.copies {
+    pub fn is_met_without(&self, holders: &[Holder], is_gone: IsGone<'_>) -> bool {
+        if self.is_met(holders) {
+            return true;
+        }
+        if !self.survives_node_losses(holders) {
             return false;
         }
-        self.is_met(holders) || {
-            let mut nodes = self.acting_set.iter().copied().chain(self.handoff_nodes());
-            nodes.all(|node| !self.improves(holders, node) || is_gone(node))
-        }
+        let mut candidates = self.handoff_nodes(holders);
+        candidates.extend(&self.acting_set);
+        candidates.retain(|(node, _)| !is_gone(*node));
+        self.next_target(holders, &candidates).is_none()
     }
 
-    /// Returns the candidate that should get the next copy: a node of the acting set, or else the
-    /// first of those that share the fewest domains with the holders. `None` if no further copy is
-    /// needed or none would help.
-    pub fn next_target(&self, holders: &[NodeId], candidates: &[NodeId]) -> Option<NodeId> {
+    /// Returns whether an erasure-coded chunk is readable, and lacks only the fragments of owners
+    /// that are offline or gone. That is enough for a new reference. Otherwise a clone would rebuild
+    /// all its data while one node is down.
+    pub fn is_on_online_owners(&self, holders: &[Holder], is_gone: IsGone<'_>) -> bool {
+        let is_excused = |node| self.view.is_down(node) || is_gone(node);
+        let is_in_order = |owner: &Holder| holders.contains(owner) || is_excused(owner.0);
+        self.chunk.redundancy.is_erasure_coded()
+            && self.is_recoverable(holders)
+            && self.view.owners(self.chunk).iter().all(is_in_order)
+    }
+
+    /// Returns whether these holders have k distinct fragments.
+    pub fn is_recoverable(&self, holders: &[Holder]) -> bool {
+        distinct_fragments(holders.iter()) >= self.chunk.redundancy.needed()
+    }
+
+    /// Returns whether these distinct holders satisfy rule 1.
+    pub fn survives_node_losses(&self, holders: &[Holder]) -> bool {
+        let needed = self.chunk.redundancy.needed();
+        if needed == 1 {
+            return holders.len() > self.losses;
+        }
+        let on_node = |node| fragment_bits(holders.iter().filter(|holder| holder.0 == node));
+        let nodes: Vec<u32> = nodes_of(holders).into_iter().map(on_node).collect();
+        always_remain(needed, 0, &nodes, self.losses)
+    }
+
+    /// Returns the candidate that should be stored next, or `None` if none is needed or would help.
+    /// Prefers the acting set, then a fragment that has no node to itself, then the node with the
+    /// fewest fragments, and then the one that shares the fewest domains with the holders.
+    pub fn next_target(&self, holders: &[Holder], candidates: &[Holder]) -> Option<Holder> {
+        let lacks_copies = !self.survives_node_losses(holders);
+        let is_findable = self.is_findable(holders);
+        let deficit = self.spread_deficit(holders);
+        let can_spread = deficit > 0 && self.is_spread(&[holders, candidates].concat());
+        let helps = |candidate: &Holder| {
+            if lacks_copies {
+                // A fragment on t + 1 nodes survives in any case.
+                return copies_of(candidate.1, holders) <= self.losses;
+            }
+            (!is_findable && self.acting_set.contains(candidate))
+                || (can_spread && self.spread_deficit(&[holders, &[*candidate]].concat()) < deficit)
+        };
+        let nodes: Vec<NodeId> = holders.iter().map(|(node, _)| *node).collect();
+        let load = |node: NodeId| nodes.iter().filter(|other| **other == node).count();
         let candidates = candidates.iter().copied();
         candidates
-            .filter(|node| !holders.contains(node))
-            .filter(|node| holders.len() < self.copies || self.improves(holders, *node))
-            .min_by_key(|node| {
-                let is_handoff = !self.acting_set.contains(node);
-                (is_handoff, self.view.domains.overlap(*node, holders))
+            .filter(|candidate| !holders.contains(candidate) && helps(candidate))
+            .min_by_key(|&(node, fragment)| {
+                let is_handoff = !self.acting_set.contains(&(node, fragment));
+                let has_own_node = holders.iter().any(|it| it.1 == fragment && load(it.0) == 1);
+                let copies = copies_of(fragment, holders);
+                let overlap = self.view.domains.overlap(node, &nodes);
+                (is_handoff, has_own_node, load(node), copies, overlap)
             })
     }
 
-    /// Returns the holders, followed by the candidates that should get a copy.
-    pub fn extended(&self, holders: &[NodeId], candidates: &[NodeId]) -> Vec<NodeId> {
-        let mut nodes = holders.to_vec();
-        while let Some(node) = self.next_target(&nodes, candidates) {
-            nodes.push(node);
+    /// Returns the holders, followed by the candidates that should be stored.
+    pub fn extended(&self, holders: &[Holder], candidates: &[Holder]) -> Placement {
+        let mut all = holders.to_vec();
+        while let Some(holder) = self.next_target(&all, candidates) {
+            all.push(holder);
         }
-        nodes
+        all
     }
 
-    /// Describes why these copies are not enough, to follow "chunk HASH is".
-    pub fn describe_shortfall(&self, holders: &[NodeId]) -> String {
-        let count = holders.len();
-        let needed = self.copies;
-        match self.level {
-            _ if count < needed => format!("durable on {count} of the {needed} required nodes"),
-            Some(level) if !self.is_spread(holders) => format!("durable in only one {level}"),
-            _ => "durable on none of its owners".into(),
+    /// Describes why these holders are not enough, to follow "chunk HASH is".
+    pub fn describe_shortfall(&self, holders: &[Holder]) -> String {
+        let is_coded = self.chunk.redundancy.is_erasure_coded();
+        if !self.survives_node_losses(holders) {
+            let count = nodes_of(holders).len();
+            let losses = self.losses;
+            return if is_coded {
+                format!("durable on {count} of its nodes, too few to survive the loss of {losses}")
+            } else {
+                format!("durable on {count} of the {} required nodes", losses + 1)
+            };
+        }
+        match self.level.filter(|_| !self.is_spread(holders)) {
+            Some(level) if is_coded => {
+                format!("not spread enough to survive the loss of a {level}")
+            }
+            Some(level) => format!("durable in only one {level}"),
+            None => "durable on none of its owners".into(),
         }
     }
 
-    /// Returns whether a copy on this node would satisfy rule 2 or 3, which the holders do not.
-    fn improves(&self, holders: &[NodeId], node: NodeId) -> bool {
-        let with = [holders, &[node]].concat();
-        self.is_readable(&with) && !self.is_readable(holders)
-            || self.is_spread(&with) && !self.is_spread(holders)
+    fn is_findable(&self, holders: &[Holder]) -> bool {
+        holders
+            .iter()
+            .any(|holder| self.acting_set.contains(holder))
     }
 
-    fn is_readable(&self, holders: &[NodeId]) -> bool {
-        holders.iter().any(|node| self.acting_set.contains(node))
+    fn is_spread(&self, holders: &[Holder]) -> bool {
+        self.spread_deficit(holders) == 0
     }
 
-    fn is_spread(&self, holders: &[NodeId]) -> bool {
-        self.level.is_none_or(|level| {
-            let differs = |pair: &[NodeId]| !self.view.domains.is_shared(level, pair[0], pair[1]);
-            holders.windows(2).any(differs)
-        })
+    /// Returns how far these holders are from satisfying rule 2.
+    fn spread_deficit(&self, holders: &[Holder]) -> usize {
+        self.level
+            .map_or(0, |level| self.domain_deficit(level, holders))
+    }
+
+    /// Returns the number of fragments that would be lacking after the loss of one domain, summed
+    /// over the holders' domains.
+    fn domain_deficit(&self, level: Level, holders: &[Holder]) -> usize {
+        let domain = |holder: &Holder| self.view.domains.number(level, holder.0).ok_or(holder.0);
+        let domains: Vec<_> = holders.iter().map(domain).collect();
+        let mut deficit = 0;
+        for (at, lost) in domains.iter().enumerate() {
+            if !domains[..at].contains(lost) {
+                let rest = holders.iter().zip(&domains).filter(|(_, own)| *own != lost);
+                let left = distinct_fragments(rest.map(|(holder, _)| holder));
+                deficit += self.chunk.redundancy.needed().saturating_sub(left);
+            }
+        }
+        deficit
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::topology::domains::test_nodes;
-    use crate::cluster::view::test_state;
-
-    fn quorums(view: &ClusterState, ack: Ack) -> impl Iterator<Item = Quorum<'_>> {
-        (0..40u8).map(move |salt| Quorum::new(view, ChunkHash::of(&[salt]), ack, true))
+/// Returns whether `needed` fragments remain, whichever `losses` of these nodes fail. Each node is
+/// a set of fragments, and `kept` are those on nodes that do not fail.
+fn always_remain(needed: usize, kept: u32, nodes: &[u32], losses: usize) -> bool {
+    if kept.count_ones() as usize >= needed {
+        return true;
     }
+    let Some((first, rest)) = nodes.split_first() else {
+        return false;
+    };
+    (losses == 0 || always_remain(needed, kept, rest, losses - 1))
+        && always_remain(needed, kept | first, rest, losses)
+}
 
-    fn ids(nodes: &[u64]) -> Vec<NodeId> {
-        nodes.iter().copied().map(NodeId).collect()
-    }
+/// Returns the set of the holders' fragments, with one bit for each index.
+fn fragment_bits<'a>(holders: impl Iterator<Item = &'a Holder>) -> u32 {
+    holders.fold(0, |bits, (_, fragment)| bits | (1 << fragment.index))
+}
 
-    #[test]
-    fn five_nodes_need_three_copies_however_many_respond() {
-        for offline in [&[][..], &[1], &[1, 2], &[1, 2, 3], &[1, 2, 3, 4]] {
-            let view = test_state(test_nodes("- - - - -"), offline);
-            for quorum in quorums(&view, Ack::Quorum).chain(quorums(&view, Ack::All)) {
-                assert!(!quorum.is_met_without(&ids(&[4, 5]), &|_| true));
-                assert!(quorum.is_met(&ids(&[3, 4, 5])));
-            }
-            assert!(quorums(&view, Ack::One).all(|quorum| quorum.copies == 1));
-        }
-    }
+fn distinct_fragments<'a>(holders: impl Iterator<Item = &'a Holder>) -> usize {
+    fragment_bits(holders).count_ones() as usize
+}
 
-    #[test]
-    fn smaller_clusters_need_two_copies_or_one() {
-        for (layout, copies, all) in [("-", 1, 1), ("- -", 2, 2), ("- - - -", 2, 3)] {
-            let view = test_state(test_nodes(layout), &[]);
-            assert!(quorums(&view, Ack::Quorum).all(|quorum| quorum.copies == copies));
-            assert!(quorums(&view, Ack::All).all(|quorum| quorum.copies == all));
-        }
-    }
-
-    #[test]
-    fn acknowledged_copies_span_two_zones_and_hosts() {
-        for layout in ["a a a b b c c", "@1 @1 @1 @2 @2", "a@1 a@1 a@1 a@2 a@2"] {
-            let view = test_state(test_nodes(layout), &[]);
-            let together = ids(&[1, 2, 3]);
-            let all = view.rings.newest().nodes();
-            for quorum in quorums(&view, Ack::Quorum) {
-                assert!(!quorum.is_met_without(&together, &|_| false), "{layout}");
-                let extended = quorum.extended(&together, all);
-                assert!(extended.len() == 4 && quorum.is_met(&extended), "{layout}");
-                assert!(quorum.is_met_without(&together, &|node| node.0 > 3));
-            }
-        }
-    }
-
-    #[test]
-    fn handoff_nodes_replace_any_two_owners() {
-        for layout in ["- - - - -", "a a b b c", "a a a a b b b b c c c c"] {
-            let view = test_state(test_nodes(layout), &[]);
-            for quorum in quorums(&view, Ack::Quorum) {
-                let handoff = quorum.handoff_nodes();
-                for owner in &quorum.acting_set {
-                    let targets = quorum.extended(&[*owner], &handoff);
-                    assert!(targets.len() == 3 && quorum.is_met(&targets), "{layout}");
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn handoff_copies_alone_suffice_only_if_the_acting_set_is_gone() {
-        let view = test_state(test_nodes("- - - - - -"), &[]);
-        for quorum in quorums(&view, Ack::Quorum) {
-            let handoff = quorum.handoff_nodes();
-            assert!(!quorum.is_met_without(&handoff, &|node| node != quorum.acting_set[0]));
-            assert!(quorum.is_met_without(&handoff, &|_| true));
-        }
-    }
+fn copies_of(fragment: FragmentId, holders: &[Holder]) -> usize {
+    holders.iter().filter(|holder| holder.1 == fragment).count()
 }

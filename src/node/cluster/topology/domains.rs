@@ -68,6 +68,11 @@ impl Domains {
         self.overlap(one, &[other])[level as usize] > 0
     }
 
+    /// Returns the number of a node's domain at a level; `None` for an unknown node.
+    pub fn number(&self, level: Level, node: NodeId) -> Option<usize> {
+        self.0.get(&node).map(|own| own[level as usize])
+    }
+
     /// Groups nodes by their domain at a level. Omits unknown nodes.
     pub fn partition(&self, level: Level, nodes: &[NodeId]) -> Vec<Vec<NodeId>> {
         let mut groups: BTreeMap<usize, Vec<NodeId>> = BTreeMap::new();
