@@ -4,6 +4,7 @@
 use crate::cluster::component::Cluster;
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::topology::domains::{Level, member, ring_members};
+use crate::cluster::topology::exposure::widest_level;
 use crate::cluster::view::ClusterState;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{FeatureLevel, NodeId, Redundancy};
@@ -162,25 +163,13 @@ fn ensure_fits(
         format!("{redundancy} survives fewer node failures ({nodes}) than the cluster ({expected})")
     } else if survived.domains == 0 && default.domains > 0 {
         let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
-        let level = widest_level(view, &nodes);
+        let level = widest_level(&view.domains, &nodes).unwrap_or(Level::Host);
         format!("{redundancy} does not survive the loss of a {level}, but three replicas do")
     } else {
         return Ok(());
     };
     Err(Error::new(Code::Conflict, why)
         .hint("choose more parity fragments or replicas, or add --allow-lower-tolerance"))
-}
-
-/// Returns the widest level that separates these nodes. An unnamed zone is called a rack or a host.
-fn widest_level(view: &ClusterState, nodes: &[NodeId]) -> Level {
-    let count = |level| view.domains.partition(level, nodes).len();
-    let separating = Level::ALL
-        .into_iter()
-        .rev()
-        .filter(|level| count(*level) > 1);
-    separating
-        .min_by_key(|level| count(*level))
-        .unwrap_or(Level::Host)
 }
 
 #[cfg(test)]

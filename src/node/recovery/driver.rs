@@ -80,7 +80,7 @@ impl Recovery {
         if !outcome.groups.is_empty() {
             outcome.notes = warnings::of_groups(&survey, &outcome.groups);
             let view = self.cluster.view();
-            let chunks = warnings::of_chunks(view.rings.newest(), &ban.lost);
+            let chunks = warnings::of_chunks(&view, &ban.lost);
             outcome.notes.extend(chunks);
         }
         if outcome.is_open && !dry_run {

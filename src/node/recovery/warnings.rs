@@ -1,14 +1,11 @@
 //! Pure: tells the operator what a recovery may cost besides the newest changes of each group.
 
+use crate::cluster::topology::exposure::{Exposure, chunks_with};
+use crate::cluster::view::ClusterState;
 use crate::recovery::survey::Survey;
-use dfs_core::limits::COPIES;
-use dfs_core::types::{ChunkHash, GroupId, NodeId};
+use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::RecoveredGroup;
-use dfs_ring::Ring;
 use std::collections::BTreeSet;
-
-/// Number of hashes from which the share of lost chunks is estimated.
-const SAMPLED_HASHES: u32 = 10_000;
 
 /// Returns the warnings about recovering these groups.
 pub(super) fn of_groups(survey: &Survey, groups: &[RecoveredGroup]) -> Vec<String> {
@@ -64,17 +61,47 @@ fn of_corruption(survey: &Survey, group: GroupId) -> Vec<String> {
 }
 
 /// Returns the warning about the chunks of the lost nodes, if any node is lost.
-pub(super) fn of_chunks(ring: &Ring, lost: &BTreeSet<NodeId>) -> Option<String> {
-    let is_lost = |nth: &u32| {
-        let owners = ring.owners(&ChunkHash::of(&nth.to_le_bytes()), COPIES);
-        owners.iter().all(|node| lost.contains(node))
-    };
-    let count = (0..SAMPLED_HASHES).filter(is_lost).count();
-    let percent = (100 * count).div_ceil(SAMPLED_HASHES as usize);
-    (!lost.is_empty()).then(|| {
-        format!(
-            "about {percent} % of the chunks belong only on lost nodes, and others may not have \
-             reached a survivor yet; afterwards `dfs fsck` names the files that lack one"
-        )
-    })
+pub(super) fn of_chunks(view: &ClusterState, lost: &BTreeSet<NodeId>) -> Option<String> {
+    if lost.is_empty() {
+        return None;
+    }
+    let mut losses = Vec::new();
+    for redundancy in view.redundancies() {
+        let exposure = Exposure::sample(view.rings.newest(), redundancy, &|chunk| {
+            let owners = view.owners(chunk).into_iter();
+            owners.filter(|(node, _)| !lost.contains(node)).count()
+        });
+        let percent = (100.0 * exposure.unreadable).ceil().min(100.0);
+        let fate = if redundancy.is_erasure_coded() {
+            format!("have fewer than {} surviving owners", redundancy.needed())
+        } else {
+            "belong only on lost nodes".to_owned()
+        };
+        losses.push(format!(
+            "about {percent} % of the {} {fate}",
+            chunks_with(redundancy)
+        ));
+    }
+    Some(format!(
+        "{}, and others may not have reached a survivor yet; afterwards `dfs fsck` names the files \
+         that lack one",
+        losses.join(", ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::topology::domains::test_nodes;
+    use crate::cluster::view::test_state_with;
+
+    #[test]
+    fn one_survivor_of_three_has_all_replicated_chunks_and_no_coded_one() {
+        let view = test_state_with(test_nodes("a b c"), &[], &["2+1"]);
+        let warning = of_chunks(&view, &[NodeId(1), NodeId(2)].into()).unwrap();
+        assert!(warning.starts_with("about 0 % of the chunks belong only on lost nodes"));
+        assert!(
+            warning.contains("about 100 % of the chunks with redundancy 2+1 have fewer than 2")
+        );
+    }
 }

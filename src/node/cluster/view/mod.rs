@@ -465,7 +465,22 @@ fn decode_with_checksum(bytes: &[u8]) -> Option<(ClusterView, SavedTimes)> {
 /// nodes that are not `offline` are online.
 #[cfg(test)]
 pub(crate) fn test_state(nodes: Vec<NodeInfo>, offline: &[u64]) -> Arc<ClusterState> {
+    test_state_with(nodes, offline, &[])
+}
+
+/// Like [`test_state`], with these redundancies in use.
+#[cfg(test)]
+pub(crate) fn test_state_with(
+    nodes: Vec<NodeInfo>,
+    offline: &[u64],
+    redundancies: &[&str],
+) -> Arc<ClusterState> {
     let mut view = initial(ClusterId([3; 16]), Bytes::new(), &[]);
+    let mut in_use = dfs_proto::RedundanciesInUse::default();
+    for text in redundancies {
+        in_use.insert(text.parse().expect("the redundancy is valid"));
+    }
+    view.extensions.set_or_remove(&in_use);
     view.epochs[0].members = crate::cluster::topology::domains::ring_members(nodes.iter());
     let ids = nodes.iter().map(|info| info.node);
     let (offline, online) = ids.partition(|node| offline.contains(&node.0));

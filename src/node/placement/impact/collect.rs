@@ -60,7 +60,7 @@ impl Placement {
             survey.live.extend(self.probe_heartbeats(behind).await);
         }
         let calculate = move || -> Result<Impact> {
-            let ring = survey.ring_without(&[])?;
+            let ring = survey.acting_ring()?;
             Ok(Impact {
                 risk: risk::assess(&survey, &ring, &change.absent),
                 moves: moves::estimate(&survey, &ring, &change)?,

@@ -3,12 +3,12 @@
 //! over the ring.
 
 use crate::cluster::topology::domains::{member, ring_members};
+use crate::cluster::topology::exposure::{sample_chunks, write_tolerance};
 use crate::cluster::topology::tolerance::Tolerance;
 use crate::placement::impact::survey::{Survey, TopologyChange};
 use crate::placement::member_plan::{MemberPlanner, MemberState, tie_breaker};
 use dfs_core::error::Result;
-use dfs_core::limits::COPIES;
-use dfs_core::types::{NodeId, ReplicaId};
+use dfs_core::types::{NodeId, Redundancy, ReplicaId};
 use dfs_proto::{GroupLocation, Moves, NodeInfo, NodeState, Receiver};
 use dfs_ring::{Ring, compute_movement};
 use dfs_store::reserve::LOW_SPACE_BYTES;
@@ -18,24 +18,51 @@ use std::collections::{BTreeMap, BTreeSet};
 /// also the space below which it takes no more.
 const FREE_PART_MIN: u64 = 20;
 
+/// What a node receives.
+#[derive(Clone, Copy, Default)]
+struct Gain {
+    fragments: f64,
+    bytes: f64,
+}
+
+/// For each node, shares of the chunks of one redundancy.
+#[derive(Default)]
+struct NodeShares {
+    /// The chunks of which it owns a replica or fragment now.
+    owned: BTreeMap<NodeId, f64>,
+    /// The chunks of which it receives one.
+    gained: BTreeMap<NodeId, f64>,
+}
+
 /// Estimates the moves. `ring` gives the present acting sets.
 pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &TopologyChange) -> Result<Moves> {
-    let after = ring_after(survey, change)?;
+    let is_down = |node: NodeId| survey.view.is_down(node) || change.absent.contains(&node);
+    let epoch = epoch_after(survey, change)?;
+    let mut running = epoch.clone();
+    running.members.retain(|it| !is_down(it.node));
+    let after = Ring::build(&running)?;
     let tolerance = survey.view.tolerance_with(&change.records);
     let (replicas, spare_voters) = replica_moves(survey, change, tolerance);
-    let (chunks, bytes) = distinct_chunks(survey, ring);
-    let copies = COPIES.min(after.nodes().len()) as f64;
-    let gains = compute_movement(ring, &after, COPIES).nodes.into_iter();
-    let gains: BTreeMap<NodeId, f64> = gains.map(|it| (it.node, it.gained * copies)).collect();
+    let mut gains = BTreeMap::new();
+    let mut tolerated = spare_voters;
+    for redundancy in survey.view.redundancies() {
+        let shares = if redundancy.is_erasure_coded() {
+            fragment_shares(survey, &Ring::build(&epoch)?, redundancy, &is_down)
+        } else {
+            replica_shares(ring, &after, redundancy.width())
+        };
+        add_gains(survey, redundancy, &shares, &mut gains);
+        tolerated = tolerated.min(write_tolerance(tolerance, redundancy, after.nodes().len()));
+    }
     let nodes: BTreeSet<NodeId> = gains.keys().chain(replicas.keys()).copied().collect();
     let receiver = |node: NodeId| {
-        let share = gains.get(&node).copied().unwrap_or(0.0);
-        let bytes = (bytes * share).round() as u64;
+        let gain = gains.get(&node).copied().unwrap_or_default();
+        let bytes = gain.bytes.round() as u64;
         let space = survey.last_known(node).map(|it| it.space_for_chunks());
         let space = space.filter(|(total, _)| *total > 0);
         Receiver {
             node,
-            chunks: (chunks * share).round() as u64,
+            chunks: gain.fragments.round() as u64,
             bytes,
             replicas: replicas.get(&node).copied().unwrap_or(0),
             available: space.map(|(_, available)| available),
@@ -48,9 +75,6 @@ pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &TopologyChange) ->
     let receivers = nodes.into_iter().map(receiver);
     let receivers: Vec<Receiver> = receivers.filter(|it| it.bytes + it.replicas > 0).collect();
     let leaders = survey.locations.iter().filter_map(|it| it.leader);
-    let acknowledged = tolerance.copies();
-    let spare_nodes = after.nodes().len().saturating_sub(acknowledged);
-    let tolerated = spare_voters.min(spare_nodes).min(acknowledged - 1);
     Ok(Moves {
         chunks: receivers.iter().map(|it| it.chunks).sum(),
         bytes: receivers.iter().map(|it| it.bytes).sum(),
@@ -61,36 +85,79 @@ pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &TopologyChange) ->
     })
 }
 
-/// Returns the ring of the acting sets after the change.
-fn ring_after(survey: &Survey, change: &TopologyChange) -> Result<Ring> {
+/// Returns the ring's epoch after the change, including the nodes that are down.
+fn epoch_after(survey: &Survey, change: &TopologyChange) -> Result<dfs_ring::Epoch> {
+    let newest = survey.newest_epoch()?;
     if !change.opens_epoch {
-        return survey.ring_without(&change.absent);
+        return Ok(newest);
     }
     let stores = |info: &&NodeInfo| info.state == NodeState::Member && info.weight > 0;
     let members = ring_members(change.records.iter().filter(stores));
-    let members = members.iter().map(member).collect();
-    let mut epoch = survey.newest_epoch()?.next(members)?;
-    epoch.members.retain(|it| !survey.view.is_down(it.node));
-    Ring::build(&epoch)
+    newest.next(members.iter().map(member).collect())
 }
 
-/// Returns the number and the bytes of the cluster's chunks, each counted once.
-fn distinct_chunks(survey: &Survey, ring: &Ring) -> (f64, f64) {
-    let copies = COPIES.min(ring.nodes().len()) as f64;
-    let mut chunks = 0.0;
+/// Computes the shares of a replica count from the rings of the running nodes.
+fn replica_shares(before: &Ring, after: &Ring, copies: usize) -> NodeShares {
+    let placed = |ring: &Ring| copies.min(ring.nodes().len()) as f64;
+    let owned = before.shares(copies).into_iter();
+    let gained = compute_movement(before, after, copies).nodes.into_iter();
+    NodeShares {
+        owned: owned
+            .map(|it| (it.node, it.share * placed(before)))
+            .collect(),
+        gained: gained
+            .map(|it| (it.node, it.gained * placed(after)))
+            .collect(),
+    }
+}
+
+/// Estimates the shares of an erasure code. An owner that gets another index receives a fragment too.
+fn fragment_shares(
+    survey: &Survey,
+    after: &Ring,
+    redundancy: Redundancy,
+    is_down: &dyn Fn(NodeId) -> bool,
+) -> NodeShares {
+    let mut shares = NodeShares::default();
+    for (share, chunk) in sample_chunks(after, redundancy) {
+        let before = survey.view.acting_set(chunk);
+        for (node, _) in &before {
+            *shares.owned.entry(*node).or_default() += share;
+        }
+        for (node, fragment) in after.placement_without(chunk, is_down) {
+            if !before.contains(&(node, fragment)) {
+                *shares.gained.entry(node).or_default() += share;
+            }
+        }
+    }
+    shares
+}
+
+/// Converts the gained shares of one redundancy to fragments and bytes, by what the nodes store for
+/// the shares that they own.
+fn add_gains(
+    survey: &Survey,
+    redundancy: Redundancy,
+    shares: &NodeShares,
+    gains: &mut BTreeMap<NodeId, Gain>,
+) {
+    let mut fragments = 0.0;
     let mut bytes = 0.0;
     let mut covered = 0.0;
-    for share in ring.shares(COPIES) {
-        if let Some(heartbeat) = survey.last_known(share.node) {
-            chunks += heartbeat.chunks as f64;
-            bytes += heartbeat.chunk_bytes as f64;
-            covered += share.share * copies;
+    for (node, share) in &shares.owned {
+        if let Some(heartbeat) = survey.last_known(*node) {
+            let usage = heartbeat.stored_chunks().get(redundancy);
+            fragments += usage.fragments as f64;
+            bytes += usage.disk_bytes as f64;
+            covered += share;
         }
     }
     if covered > 0.0 {
-        (chunks / covered, bytes / covered)
-    } else {
-        (0.0, 0.0)
+        for (node, share) in &shares.gained {
+            let gain = gains.entry(*node).or_default();
+            gain.fragments += fragments * share / covered;
+            gain.bytes += bytes * share / covered;
+        }
     }
 }
 

@@ -4,20 +4,22 @@
 //! There is no reason against their absence only if all of these are certain:
 //! 1. Every group has a leader, and keeps a majority of voters that run, are up to date, can write
 //!    to their disks, and reach one of them.
-//! 2. Every chunk keeps a copy. A write is acknowledged before all owners have the chunk, and the
-//!    others may not know that they lack it. So fewer of a chunk's owners must be unavailable than
-//!    a write needs copies.
+//! 2. Every chunk of every redundancy in use stays readable. A write is acknowledged before all
+//!    owners have their part, and the others may not know that they lack it. So only the failures
+//!    that an acknowledgement covers count. A sample of chunks never decides that they are safe.
 //! 3. Every remaining owner has counted its copies under the present ring, and lacks none that
 //!    another node could provide.
 //! 4. Enough nodes take new chunks, in two failure domains if the ring has two.
 
 use crate::cluster::liveness::{group_name, is_full, rejects_chunks};
 use crate::cluster::topology::domains::Level;
+use crate::cluster::topology::exposure::{
+    Exposure, acknowledged_tolerance, chunks_with, widest_level, writers_needed,
+};
 use crate::cluster::view::locations::all_locations_known;
 use crate::placement::impact::survey::{Survey, is_behind};
-use dfs_core::limits::COPIES;
-use dfs_core::types::{NodeId, ReplicaId};
-use dfs_proto::{GroupLocation, NodeHeartbeat, Risk, UnavailableChunks};
+use dfs_core::types::{NodeId, Redundancy, ReplicaId};
+use dfs_proto::{GroupLocation, NodeHeartbeat, Risk, StoredChunks, UnavailableChunks};
 use dfs_ring::Ring;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -119,58 +121,195 @@ fn voter_fault(
     }
 }
 
-/// Applies rules 2 and 3. Returns how many more copies every chunk can lose.
+/// The owners that chunks cannot rely on.
+struct UnreliableOwners {
+    /// Nodes of the acting sets that are absent or do not respond.
+    stopped: BTreeSet<NodeId>,
+    /// Running nodes that may lack something that belongs on them.
+    incomplete: BTreeSet<NodeId>,
+}
+
+/// The risk to the chunks of one redundancy.
+struct ChunkRisk {
+    exposure: Exposure,
+    /// How many more owners every chunk can lose.
+    spare: usize,
+    reasons: Vec<String>,
+}
+
+/// Applies rules 2 and 3. Returns how many more owners every chunk can lose.
 fn assess_chunks(survey: &Survey, ring: &Ring, absent: &[NodeId], risk: &mut Risk) -> usize {
-    let is_left = |node: &&NodeId| survey.live.contains_key(*node) && !absent.contains(node);
     let offline_for = offline_for(survey);
-    let mut incomplete = BTreeSet::new();
-    let mut reasons = Vec::new();
-    for node in ring.nodes().iter().filter(is_left) {
-        if let Some(fault) = copies_fault(survey, &survey.live[node], offline_for) {
-            incomplete.insert(*node);
-            reasons.push(format!("node {node} {fault}"));
+    let mut owners = UnreliableOwners {
+        stopped: BTreeSet::new(),
+        incomplete: BTreeSet::new(),
+    };
+    let mut node_reasons = Vec::new();
+    for node in ring.nodes() {
+        let Some(heartbeat) = survey.live.get(node).filter(|_| !absent.contains(node)) else {
+            owners.stopped.insert(*node);
+            continue;
+        };
+        if let Some(fault) = copies_fault(survey, heartbeat, offline_for) {
+            owners.incomplete.insert(*node);
+            node_reasons.push(format!("node {node} {fault}"));
         }
     }
-    let acknowledged = acknowledged_copies(survey);
-    let mut no_copy = 0.0;
-    let mut one_copy = 0.0;
-    let mut uncertain = 0.0;
-    let mut fewest = COPIES;
-    ring.for_each_range(COPIES, |share, owners| {
-        let left = owners.iter().filter(is_left);
-        let complete = left.clone().filter(|node| !incomplete.contains(*node));
+    let mut reasons = Vec::new();
+    if survey.live.values().any(has_unavailable_chunks) {
+        let reason =
+            "some chunks are only on nodes that are offline; they are lost unless those return";
+        reasons.push(reason.to_owned());
+    }
+    let mut total = Exposure::default();
+    let mut spare = usize::MAX;
+    for (redundancy, share) in redundancy_shares(survey) {
+        let chunks = if redundancy.is_erasure_coded() {
+            assess_code(survey, ring, redundancy, &owners)
+        } else {
+            assess_replicas(survey, ring, redundancy, &owners)
+        };
+        total.unreadable += share * chunks.exposure.unreadable;
+        total.at_minimum += share * chunks.exposure.at_minimum;
+        spare = spare.min(chunks.spare);
+        reasons.extend(chunks.reasons);
+    }
+    risk.no_copy_ppm = millionths(total.unreadable);
+    risk.one_copy_ppm = millionths(total.at_minimum);
+    // Nodes that store no chunks change nothing about them.
+    if absent.iter().any(|node| stores_chunks(survey, *node)) {
+        risk.reasons.extend(reasons);
+        risk.reasons.extend(abridged(node_reasons, "nodes"));
+    }
+    spare
+}
+
+/// Returns each redundancy in use with its share of all chunks; equal shares if there are no chunks.
+fn redundancy_shares(survey: &Survey) -> Vec<(Redundancy, f64)> {
+    let mut stored = StoredChunks::default();
+    for heartbeat in survey
+        .view
+        .members()
+        .filter_map(|it| survey.last_known(it.node))
+    {
+        stored.merge(&heartbeat.stored_chunks());
+    }
+    let chunks = |it: &Redundancy| stored.get(*it).fragments as f64 / it.width() as f64;
+    let in_use = survey.view.redundancies();
+    let total: f64 = in_use.iter().map(chunks).sum();
+    let share = |it: &Redundancy| {
+        if total > 0.0 {
+            chunks(it) / total
+        } else {
+            1.0 / in_use.len() as f64
+        }
+    };
+    in_use.iter().map(|it| (*it, share(it))).collect()
+}
+
+/// Applies rule 2 to a replica count, exactly, for every range of the ring.
+fn assess_replicas(
+    survey: &Survey,
+    ring: &Ring,
+    redundancy: Redundancy,
+    unreliable: &UnreliableOwners,
+) -> ChunkRisk {
+    let copies = redundancy.width();
+    let acknowledged = nodes_needed(survey, redundancy);
+    let mut exposure = Exposure::default();
+    let mut is_uncertain = false;
+    let mut fewest = copies;
+    ring.for_each_range(copies, |share, owners| {
+        let left = owners
+            .iter()
+            .filter(|node| !unreliable.stopped.contains(*node));
+        let complete = left
+            .clone()
+            .filter(|node| !unreliable.incomplete.contains(*node));
         let left = left.count();
         let of_new_chunks = acknowledged.saturating_sub(owners.len() - left);
         fewest = fewest.min(of_new_chunks).min(complete.count());
-        no_copy += if left == 0 { share } else { 0.0 };
-        one_copy += if left == 1 { share } else { 0.0 };
-        uncertain += if left > 0 && of_new_chunks == 0 {
-            share
-        } else {
-            0.0
-        };
+        exposure.add(redundancy, share, left);
+        is_uncertain |= share > 0.0 && left > 0 && of_new_chunks == 0;
     });
-    risk.no_copy_ppm = millionths(no_copy);
-    risk.one_copy_ppm = millionths(one_copy);
-    // Nodes that store no chunks change nothing about them.
-    if absent.iter().any(|node| stores_chunks(survey, *node)) {
-        if survey.live.values().any(has_unavailable_chunks) {
-            let reason =
-                "some chunks are only on nodes that are offline; they are lost unless those return";
-            risk.reasons.push(reason.into());
-        }
-        if no_copy > 0.0 {
-            (risk.reasons).push("some chunks would have no copy on a running node".into());
-        }
-        if uncertain > 0.0 {
-            risk.reasons.push(format!(
-                "recently written chunks may have no copy on a running node, because a write is \
-                 acknowledged at {acknowledged} of {COPIES} copies"
-            ));
-        }
-        risk.reasons.extend(abridged(reasons, "nodes"));
+    let chunks = chunks_with(redundancy);
+    let mut reasons = Vec::new();
+    if exposure.unreadable > 0.0 {
+        reasons.push(format!(
+            "some {chunks} would have no copy on a running node"
+        ));
     }
-    fewest.saturating_sub(1)
+    if is_uncertain {
+        reasons.push(format!(
+            "recently written {chunks} may have no copy on a running node, because a write is \
+             acknowledged at {acknowledged} of {copies} copies"
+        ));
+    }
+    ChunkRisk {
+        exposure,
+        spare: fewest.saturating_sub(1),
+        reasons,
+    }
+}
+
+/// Applies rule 2 to an erasure code. Fragments are placed independently, so some chunk is assumed to
+/// have one on every stopped node, unless those are all in one failure domain.
+fn assess_code(
+    survey: &Survey,
+    ring: &Ring,
+    redundancy: Redundancy,
+    unreliable: &UnreliableOwners,
+) -> ChunkRisk {
+    let view = &survey.view;
+    let stopped = &unreliable.stopped;
+    let exposure = Exposure::sample(ring, redundancy, &|chunk| {
+        let acting_set = view.acting_set(chunk).into_iter();
+        acting_set
+            .filter(|(node, _)| !stopped.contains(node))
+            .count()
+    });
+    let needed = redundancy.needed();
+    let left = redundancy
+        .width()
+        .min(ring.nodes().len())
+        .saturating_sub(stopped.len());
+    let acknowledged = acknowledged_tolerance(view.tolerance, redundancy);
+    let chunks = chunks_with(redundancy);
+    let shortfall = format!("fewer than {needed} fragments on running nodes");
+    let reason = if exposure.unreadable > 0.0 {
+        Some(format!("some {chunks} would have {shortfall}"))
+    } else if is_survived_domain(survey, redundancy, stopped) {
+        None
+    } else if left < needed {
+        Some(format!("some {chunks} may have {shortfall}"))
+    } else if stopped.len() > acknowledged {
+        Some(format!(
+            "recently written {chunks} may have {shortfall}, because a write is acknowledged once \
+             it survives the loss of {acknowledged} of its nodes"
+        ))
+    } else {
+        None
+    };
+    let spare = left.saturating_sub(unreliable.incomplete.len() + needed);
+    ChunkRisk {
+        exposure,
+        spare: spare.min(acknowledged.saturating_sub(stopped.len())),
+        reasons: Vec::from_iter(reason),
+    }
+}
+
+/// Returns whether the stopped and the offline nodes are all in one domain, and the owners of every
+/// chunk survive the loss of a domain. Acknowledged writes then survive it too.
+fn is_survived_domain(survey: &Survey, redundancy: Redundancy, stopped: &BTreeSet<NodeId>) -> bool {
+    let view = &survey.view;
+    let ring = view.rings.newest();
+    let mut unavailable = ring.nodes().to_vec();
+    unavailable.retain(|node| stopped.contains(node) || view.is_down(*node));
+    ring.failures_survived(redundancy).domains > 0
+        && widest_level(&view.domains, ring.nodes()).is_some_and(|level| {
+            // A removed node is in no domain.
+            view.domains.partition(level, &unavailable).first() == Some(&unavailable)
+        })
 }
 
 /// Returns whether a node owns chunks, or still has some that it has owned.
@@ -228,14 +367,15 @@ fn assess_writes(survey: &Survey, absent: &[NodeId], risk: &mut Risk) -> usize {
     };
     let writable: Vec<NodeId> = all.iter().copied().filter(takes_chunks).collect();
     let left = writable.len();
-    let needed = acknowledged_copies(survey);
+    let in_use = view.redundancies().into_iter();
+    let needed = in_use.map(|it| nodes_needed(survey, it)).max().unwrap_or(1);
     let placed: Vec<NodeId> = all
         .iter()
         .copied()
         .filter(|it| !view.is_down(*it))
         .collect();
     let spans = |level: Level, nodes: &[NodeId]| view.domains.partition(level, nodes).len() > 1;
-    let level = Level::ALL.into_iter().find(|level| spans(*level, &placed));
+    let level = widest_level(&view.domains, &placed);
     if left < needed {
         risk.reasons.push(format!(
             "writes would fail: {left} of the nodes could store new chunks, and a write needs \
@@ -249,11 +389,13 @@ fn assess_writes(survey: &Survey, absent: &[NodeId], risk: &mut Risk) -> usize {
     left.saturating_sub(needed)
 }
 
-/// Returns the copies at which a write is acknowledged.
-fn acknowledged_copies(survey: &Survey) -> usize {
+/// Returns the nodes that a write needs. For replicas, these are the copies that acknowledge it.
+fn nodes_needed(survey: &Survey, redundancy: Redundancy) -> usize {
     let view = &survey.view;
     let nodes = view.rings.newest().nodes().len();
-    view.tolerance.copies().min(nodes).max(1)
+    writers_needed(view.tolerance, redundancy)
+        .min(nodes)
+        .max(redundancy.needed())
 }
 
 /// Converts a share, so that only nothing becomes 0.

@@ -36,11 +36,12 @@ impl Survey {
         newest.ok_or_else(|| Error::unavailable("this node does not know the ring yet"))
     }
 
-    /// Returns the ring of the acting sets if these nodes were offline too.
-    pub fn ring_without(&self, nodes: &[NodeId]) -> Result<Ring> {
+    /// Returns the ring of the nodes that are not offline, which gives the acting sets of replicas.
+    pub fn acting_ring(&self) -> Result<Ring> {
         let mut epoch = self.newest_epoch()?;
-        let is_gone = |node: NodeId| self.view.is_down(node) || nodes.contains(&node);
-        epoch.members.retain(|member| !is_gone(member.node));
+        epoch
+            .members
+            .retain(|member| !self.view.is_down(member.node));
         Ring::build(&epoch)
     }
 

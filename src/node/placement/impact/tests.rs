@@ -1,14 +1,15 @@
 //! Tests the impact calculation on described clusters.
 
 use crate::cluster::topology::domains::test_nodes;
-use crate::cluster::view::test_state;
+use crate::cluster::topology::exposure::sample_chunks;
+use crate::cluster::view::{test_state, test_state_with};
 use crate::placement::impact::survey::{Survey, TopologyChange};
 use crate::placement::impact::{moves, risk};
 use dfs_core::error::Error;
-use dfs_core::types::{Extensions, GroupId, LogIndex, NodeId, ReplicaId, WallTime};
+use dfs_core::types::{Extensions, GroupId, LogIndex, NodeId, Redundancy, ReplicaId, WallTime};
 use dfs_proto::{
     GroupLocation, MachineFacts, Moves, NodeChange, NodeFacts, NodeHeartbeat, NodeSelection, Reach,
-    RepairInfo, ReplicaReport, Risk, UnavailableChunks,
+    RepairInfo, ReplicaReport, Risk, StoredChunks, UnavailableChunks,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -87,12 +88,12 @@ fn healthy(zones: &str) -> Survey {
 
 fn without(survey: &Survey, nodes: &[u64]) -> Risk {
     let absent: Vec<NodeId> = nodes.iter().copied().map(NodeId).collect();
-    risk::assess(survey, &survey.ring_without(&[]).unwrap(), &absent)
+    risk::assess(survey, &survey.acting_ring().unwrap(), &absent)
 }
 
 fn moves_of(survey: &Survey, request: &NodeChange) -> Moves {
     let change = TopologyChange::new(&survey.view, request).unwrap();
-    moves::estimate(survey, &survey.ring_without(&[]).unwrap(), &change).unwrap()
+    moves::estimate(survey, &survey.acting_ring().unwrap(), &change).unwrap()
 }
 
 fn says(risk: &Risk, words: &str) -> bool {
@@ -216,4 +217,79 @@ fn a_zone_selects_its_nodes_and_an_unknown_one_is_an_error() {
     };
     assert_eq!(stop("c").unwrap(), [NodeId(3), NodeId(4)]);
     assert!(stop("x").is_err());
+}
+
+/// Returns a cluster whose chunks all have one redundancy.
+fn storing(policy: &str, zones: &str, offline: &[u64]) -> Survey {
+    let mut survey = healthy(zones);
+    survey.view = test_state_with(test_nodes(zones), offline, &[policy]);
+    survey.live.retain(|node, _| !offline.contains(&node.0));
+    for heartbeat in survey.live.values_mut() {
+        let usage = heartbeat.stored_chunks().get(Redundancy::DEFAULT);
+        let stored = StoredChunks([(policy.parse().unwrap(), usage)].into());
+        heartbeat.extensions.set(&stored);
+    }
+    survey
+}
+
+#[test]
+fn the_weakest_redundancy_decides_which_nodes_can_stop() {
+    let flat = "- - - - - - - - -";
+    let zoned = "a b c a b c a b c";
+    for (policy, zones, offline, absent, reason) in [
+        ("2+1", "a b c", &[][..], &[3][..], None),
+        ("1x", "a b c", &[], &[3], Some("1x would have no copy")),
+        ("2x", flat, &[], &[8, 9], Some("2x would have no copy")),
+        ("4+2", flat, &[], &[8, 9], None),
+        ("4+1", flat, &[], &[8, 9], Some("4+1 would have fewer")),
+        // A spare node has replaced the offline one, unless the code needs all nodes.
+        ("6+2", flat, &[7], &[8, 9], None),
+        ("7+2", flat, &[7], &[8, 9], Some("7+2 would have fewer")),
+        ("6+3", flat, &[], &[7, 8, 9], Some("loss of 2 of its nodes")),
+        ("6+3", zoned, &[], &[3, 6, 9], None),
+        ("4+2", zoned, &[], &[3, 6, 9], None),
+        ("5+2", zoned, &[], &[3, 6, 9], Some("5+2 would have fewer")),
+    ] {
+        let risk = without(&storing(policy, zones, offline), absent);
+        let is_expected = reason.map_or(risk.reasons.is_empty(), |words| says(&risk, words));
+        assert!(is_expected, "{policy} without {absent:?}: {risk:?}");
+    }
+    let risk = without(&storing("2+1", "a b c", &[]), &[3]);
+    assert_eq!((risk.no_copy_ppm, risk.one_copy_ppm), (0, 1_000_000));
+}
+
+#[test]
+fn owners_that_share_no_sampled_chunk_still_cannot_stop_together() {
+    let survey = storing("2+2", &["-"; 60].join(" "), &[]);
+    let sample = sample_chunks(survey.view.rings.newest(), "2+2".parse().unwrap());
+    let mut third: Vec<u64> = (6..39).collect();
+    for (_, chunk) in sample {
+        let owners = dfs_ring::nodes_of(&survey.view.owners(chunk));
+        if owners.contains(&NodeId(39)) && owners.contains(&NodeId(40)) {
+            third.retain(|node| !owners.contains(&NodeId(*node)));
+        }
+    }
+    let risk = without(&survey, &[third[0], 39, 40]);
+    assert!(
+        says(&risk, "some chunks with redundancy 2+2 may have fewer"),
+        "{risk:?}"
+    );
+}
+
+#[test]
+fn a_stop_moves_only_the_fragments_of_the_node_and_a_drain_moves_more() {
+    let stop = NodeChange::Stop(NodeSelection {
+        nodes: vec![NodeId(6)],
+        ..NodeSelection::default()
+    });
+    let seven = storing("4+2", "- - - - - - -", &[]);
+    let stopped = moves_of(&seven, &stop);
+    assert!(stopped.bytes.abs_diff(STORED_BYTES) < STORED_BYTES / 10);
+    assert_eq!(stopped.failures_tolerated, 2);
+    assert!(moves_of(&seven, &NodeChange::Drain(NodeId(6))).bytes > stopped.bytes);
+    let without_spare = moves_of(&storing("4+2", "- - - - - -", &[]), &stop);
+    assert_eq!(
+        (without_spare.bytes, without_spare.failures_tolerated),
+        (0, 1)
+    );
 }
