@@ -19,8 +19,8 @@ use std::time::Duration;
 pub use dfs_proto::call::admin::*;
 // The arguments and results of those calls.
 pub use dfs_proto::{
-    ClusterStatus, FsckReport, GroupInfo, MemberInfo, NewUser, NodeChange, NodeSelection,
-    RecoveryRequest, TokenRole, UserChange, UserInfo,
+    ChunkLocation, ClusterStatus, FsckReport, GroupInfo, MemberInfo, NewUser, NodeChange,
+    NodeSelection, RecoveryRequest, TokenRole, UserChange, UserInfo,
 };
 
 /// Attempt timeout for long-running requests: effectively unlimited while the node is alive.
@@ -55,6 +55,18 @@ impl<'a> Admin<'a> {
                 .call_management(to, &request, changes, timeout)
                 .await
         })
+    }
+
+    /// Returns the owners and holders of the chunks in a file's first page of extents.
+    ///
+    /// # Errors
+    /// `denied` for an ordinary user; `not_found` if there is no such file.
+    pub async fn locate_chunks(self, path: &DfsPath) -> Result<Vec<ChunkLocation>> {
+        if self.rpc.with_hello(|hello| hello.feature_level()) >= FeatureLevel::V0_25 {
+            return self.call(LocateFragments(path.clone())).await;
+        }
+        let chunks = self.call(Locate(path.clone())).await?;
+        Ok(chunks.into_iter().map(ChunkLocation::from).collect())
     }
 
     /// Returns the state of all groups.

@@ -8,7 +8,7 @@ use dfs_client::admin;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, ReadLevel};
 use dfs_json::admin::ExplainJson;
-use dfs_proto::{EntryInfo, GroupInfo, LocatedChunk};
+use dfs_proto::{ChunkLocation, EntryInfo, GroupInfo};
 
 const EXAMPLES: &str = "\
 # Show the shard, its leader and the chunk locations of a file
@@ -38,7 +38,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let mut chunks = Vec::new();
     let mut ring_epochs = Vec::new();
     if matches!(info, EntryInfo::File(_)) {
-        chunks = client.admin().call(admin::Locate(path.clone())).await?;
+        chunks = client.admin().locate_chunks(&path).await?;
     }
     if !chunks.is_empty() {
         ring_epochs = client.admin().call(admin::Ring).await?.epochs;
@@ -63,7 +63,7 @@ fn show(
     path: &DfsPath,
     shard: &GroupInfo,
     ring_epochs: Vec<u64>,
-    chunks: &[LocatedChunk],
+    chunks: &[ChunkLocation],
 ) -> Outcome {
     if cx.json() {
         return cx.out.json(&ExplainJson(path, shard, &ring_epochs, chunks));

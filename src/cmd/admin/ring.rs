@@ -5,9 +5,9 @@ use crate::output::table::Table;
 use crate::support::context::Context;
 use dfs_client::admin;
 use dfs_core::config::units::parse_size;
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, NodeId};
 use dfs_json::admin::{LocatedChunkJson, RingJson, RingPlanJson};
-use dfs_proto::{LocatedChunk, PlanInfo, RingInfo, ShareInfo};
+use dfs_proto::{ChunkLocation, PlanInfo, RingInfo, ShareInfo};
 use dfs_ring::weight_of;
 
 const SHOW_EXAMPLES: &str = "\
@@ -35,6 +35,9 @@ enum Verb {
     #[command(after_help = SHOW_EXAMPLES)]
     Show,
     /// Show which nodes hold a file's chunks (first page of extents only)
+    ///
+    /// For an erasure code, nodes are listed in the order of the fragments: `-` stands for none,
+    /// and `/` separates the holders of one fragment.
     #[command(after_help = LOCATE_EXAMPLES)]
     Locate {
         /// Remote file
@@ -42,6 +45,8 @@ enum Verb {
         path: String,
     },
     /// Estimate how much data would move if nodes were added
+    ///
+    /// The estimate is for three replicas. Erasure-coded chunks move about twice as much.
     #[command(after_help = PLAN_EXAMPLES)]
     Plan {
         /// Capacity of each new node, such as 4TiB
@@ -55,8 +60,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
         Verb::Show => show(cx, &cx.connect().await?.admin().call(admin::Ring).await?),
         Verb::Locate { path } => {
-            let request = admin::Locate(DfsPath::parse(&path)?);
-            show_chunk_locations(cx, &cx.connect().await?.admin().call(request).await?)
+            let path = DfsPath::parse(&path)?;
+            show_chunk_locations(cx, &cx.connect().await?.admin().locate_chunks(&path).await?)
         }
         Verb::Plan { add } => {
             let request = admin::Plan(add.into_iter().map(weight_of).collect());
@@ -93,26 +98,42 @@ fn show(cx: &Context, ring: &RingInfo) -> Outcome {
 }
 
 /// Prints each chunk with its owners and the nodes that currently hold it.
-pub(crate) fn show_chunk_locations(cx: &Context, chunks: &[LocatedChunk]) -> Outcome {
+pub(crate) fn show_chunk_locations(cx: &Context, chunks: &[ChunkLocation]) -> Outcome {
     if cx.json() {
         let chunks = Vec::from_iter(chunks.iter().map(LocatedChunkJson));
         return cx.out.json(&chunks);
     }
-    let mut table = Table::new(&["CHUNK", "BYTES", "OWNERS", "PRESENT ON"]);
-    let text = |nodes: &[dfs_core::types::NodeId]| {
-        let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-        nodes.join(",")
-    };
+    let mut table = Table::new(&["CHUNK", "BYTES", "OWNERS", "PRESENT ON", "REDUNDANCY"]);
     for chunk in chunks {
-        let hash: String = chunk.hash.to_string().chars().take(16).collect();
+        let mut owners = join_nodes(&chunk.owners(), ",");
+        let mut holders = join_nodes(&chunk.present(), ",");
+        if chunk.redundancy.is_erasure_coded() {
+            let fragments = || chunk.fragments.iter();
+            owners =
+                Vec::from_iter(fragments().map(|it| join_nodes(it.owner.as_slice(), ""))).join(",");
+            holders = Vec::from_iter(fragments().map(|it| join_nodes(&it.holders, "/"))).join(",");
+        }
+        let remark = if chunk.is_readable() {
+            ""
+        } else {
+            " (too few found)"
+        };
         table.row(vec![
-            hash,
+            chunk.hash.to_string().chars().take(16).collect(),
             chunk.len.to_string(),
-            text(&chunk.owners),
-            text(&chunk.present),
+            owners,
+            holders,
+            format!("{}{remark}", chunk.redundancy),
         ]);
     }
     cx.out.text(table)
+}
+
+fn join_nodes(nodes: &[NodeId], separator: &str) -> String {
+    if nodes.is_empty() {
+        return "-".into();
+    }
+    Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(separator)
 }
 
 fn show_plan(cx: &Context, plan: &PlanInfo) -> Outcome {

@@ -2,7 +2,9 @@
 
 use crate::view::json_view;
 use dfs_core::types::DfsPath;
-use dfs_proto::{LocatedChunk, PlanInfo, RepairInfo, RingInfo, ScrubInfo, ShareInfo};
+use dfs_proto::{
+    ChunkLocation, FragmentLocation, PlanInfo, RepairInfo, RingInfo, ScrubInfo, ShareInfo,
+};
 use serde::Serialize;
 
 json_view! {
@@ -33,11 +35,22 @@ json_view! {
 
 json_view! {
     /// A chunk, with its owners and the nodes that have it.
-    pub struct LocatedChunkJson(it: LocatedChunk) {
+    pub struct LocatedChunkJson(it: ChunkLocation) {
         "hash": it.hash.to_string(),
         "len": it.len,
-        "owners": it.owners,
-        "present": it.present,
+        "owners": it.owners(),
+        "present": it.present(),
+        "redundancy": it.redundancy.to_string(),
+        "fragments": Vec::from_iter(it.fragments.iter().map(FragmentJson)),
+    }
+}
+
+json_view! {
+    /// A fragment of an erasure code, or a replica, whose index is always 0.
+    struct FragmentJson(it: FragmentLocation) {
+        "index": it.index,
+        "owner": it.owner,
+        "holders": it.holders,
     }
 }
 

@@ -1,8 +1,9 @@
 //! Pure: the JSON forms of shards, their checks and their recovery.
 
+use crate::admin::chunks::LocatedChunkJson;
 use crate::view::json_view;
 use dfs_core::types::{DfsPath, GroupId};
-use dfs_proto::{FsckReport, GroupInfo, LocatedChunk, RecoveredGroup, RecoveryOutcome};
+use dfs_proto::{ChunkLocation, FsckReport, GroupInfo, RecoveredGroup, RecoveryOutcome};
 use serde::Serialize;
 
 json_view! {
@@ -30,7 +31,7 @@ pub struct SplitJson<'a> {
 
 json_view! {
     /// The document of `dfs explain`. The open ring epochs are newest first, and empty without chunks.
-    pub struct ExplainJson(path: DfsPath, it: GroupInfo, epochs: [u64], chunks: [LocatedChunk]) {
+    pub struct ExplainJson(path: DfsPath, it: GroupInfo, epochs: [u64], chunks: [ChunkLocation]) {
         "path": path,
         "shard": it.group,
         "prefix": it.prefix,
@@ -39,6 +40,7 @@ json_view! {
         "replicas": it.replicas,
         "ring_epochs": epochs,
         "chunks": chunks.len(),
+        "locations": Vec::from_iter(chunks.iter().map(LocatedChunkJson)),
     }
 }
 

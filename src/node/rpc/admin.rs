@@ -12,12 +12,12 @@ use crate::placement::decommission::{Decommission, weight_changed_message};
 use crate::replica::group::RootGroup;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::COPIES;
-use dfs_core::types::{DfsPath, Extent, GroupId, NodeId, ReadLevel};
+use dfs_core::types::{GroupId, NodeId, ReadLevel};
 use dfs_identity::JoinToken;
 use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{
-    AdminRequest, AdminResponse, ChunkCheck, ClientResponse, LocatedChunk, MemberResponses,
-    PlanInfo, RingInfo, ShareInfo, TokenRole, UserInfo,
+    AdminRequest, AdminResponse, ClientResponse, MemberResponses, PlanInfo, RingInfo, ShareInfo,
+    TokenRole, UserInfo,
 };
 use dfs_ring::Ring;
 use dfs_root::RootCommand;
@@ -76,10 +76,14 @@ impl Node {
                 Ok(AdminResponse::Done(weight_changed_message(node, weight)))
             }
             AdminRequest::Ring => Ok(AdminResponse::Ring(self.ring_info())),
-            AdminRequest::Locate(path) => self
-                .locate_file_chunks(caller, path)
-                .await
-                .map(AdminResponse::Located),
+            AdminRequest::Locate(path) => {
+                let chunks = self.locate_file_chunks(caller, path).await?.into_iter();
+                Ok(AdminResponse::Located(chunks.map(Into::into).collect()))
+            }
+            AdminRequest::LocateFragments(path) => {
+                let chunks = self.locate_file_chunks(caller, path).await?;
+                Ok(AdminResponse::LocatedFragments(chunks))
+            }
             AdminRequest::Plan(weights) => self.plan_ring_change(&weights).map(AdminResponse::Plan),
             AdminRequest::Scrub { now } => self.collect_scrub_status(now).await,
             AdminRequest::Events(query) => {
@@ -231,42 +235,6 @@ impl Node {
             shares: self.ring_shares(&planned, &epoch.members),
             moved: (dfs_ring::compute_movement(current, &planned, COPIES).copied * MILLION) as u32,
         })
-    }
-
-    /// Returns the locations of the chunks in a file's first page.
-    async fn locate_file_chunks(
-        &self,
-        caller: &Caller,
-        path: DfsPath,
-    ) -> Result<Vec<LocatedChunk>> {
-        let files = vec![(path, None)];
-        let read = self
-            .meta
-            .read_contents(caller, files, ReadLevel::Linearizable, false);
-        let found = read.await?.remove(0)?;
-        let view = self.cluster.view();
-        let mut located = Vec::with_capacity(found.extents.len());
-        for range in found.extents.iter().filter_map(Extent::chunk) {
-            let hash = range.chunk.hash;
-            let owners = view.acting_set(&hash);
-            let mut present = Vec::new();
-            for node in &owners {
-                let held = self
-                    .chunks
-                    .confirm_on(*node, vec![hash], ChunkCheck::Present)
-                    .await;
-                if held.is_ok_and(|held| held.first().copied().flatten().is_some()) {
-                    present.push(*node);
-                }
-            }
-            located.push(LocatedChunk {
-                hash,
-                len: range.chunk_len,
-                owners,
-                present,
-            });
-        }
-        Ok(located)
     }
 
     async fn collect_scrub_status(&self, now: bool) -> Result<AdminResponse> {

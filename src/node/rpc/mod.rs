@@ -6,6 +6,7 @@
 //! - `control`: those about node names, dry runs, drains and the cluster's settings.
 //! - `accounts`: those about users, groups, tokens and keys; `key_scope`: the limits of a key.
 //! - `doctor`: the measurements for `dfs doctor`.
+//! - `locate`: the holders of a file's chunks.
 //! - `space`: those about space and unfinished uploads.
 //! - `peer`: the requests of other nodes.
 
@@ -17,5 +18,6 @@ mod control;
 pub(crate) mod doctor;
 pub(crate) mod exchange;
 mod key_scope;
+mod locate;
 mod peer;
 mod space;
