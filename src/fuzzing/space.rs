@@ -78,6 +78,10 @@ pub(crate) fn peer_requests() -> Vec<PeerRequest> {
         cursor,
         sampling,
     };
-    let queries = [shard, SpaceQuery::Chunks { from, sampling }];
+    let queries = [
+        shard,
+        SpaceQuery::Chunks { from, sampling },
+        SpaceQuery::Stored,
+    ];
     queries.map(PeerRequest::Space).into()
 }

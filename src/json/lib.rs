@@ -55,7 +55,7 @@ pub use listing::{
 pub use lock::{LockJson, ShownLock, Unlocked, lock_scopes, locks_on};
 pub use ready::{DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson};
 pub use snapshot::{ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson};
-pub use space::{DfJson, DuJson};
+pub use space::{DfJson, DuJson, RedundancySpaceJson};
 pub use status::StatusJson;
 pub use timestamp::{Time, time};
 pub use transfer::{GetJson, SyncChangeJson, SyncJson, TreeJson};

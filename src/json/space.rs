@@ -1,23 +1,25 @@
 //! Where the space of the cluster goes.
 
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, Redundancy};
 use dfs_proto::space::{Content, SnapshotBytes, SpaceReport};
+use dfs_proto::{ChunkBytes, StoredChunks, ToleratedFailures, UsableSpace};
 use serde::Serialize;
+use std::collections::BTreeSet;
 use utoipa::ToSchema;
 
 /// The space of the cluster, in bytes. A figure that is unknown is `null`. An ordinary user gets
-/// only `capacity`, `available` and `copies`.
+/// only `capacity`, `available`, `copies` and `failures_tolerated`.
 ///
 /// `capacity`, `available` and the figures from `live` to `dedup_saved` count each byte once,
 /// however many copies it has. `metadata` and the `raw_` figures are sums over all disks.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Space)]
 pub struct DfJson {
-    /// The content that the disks would hold if they were empty.
+    /// The content that the disks would hold if they were empty, with the default redundancy.
     pub capacity: Option<u64>,
     /// The content that they can still take.
     pub available: Option<u64>,
-    /// The copies that are stored of each chunk.
+    /// The copies that are stored of a chunk with the default redundancy.
     pub copies: u32,
     /// The current versions of files.
     pub live: Option<u64>,
@@ -41,7 +43,7 @@ pub struct DfJson {
     pub raw_total: Option<u64>,
     /// Their free space.
     pub raw_available: Option<u64>,
-    /// All copies of all chunks.
+    /// All replicas and fragments of all chunks, after compression.
     pub raw_chunks: Option<u64>,
     /// The databases and logs of all nodes.
     pub metadata: Option<u64>,
@@ -53,6 +55,29 @@ pub struct DfJson {
     pub estimated: bool,
     /// Why figures are unknown.
     pub problems: Vec<String>,
+    /// What `raw_chunks` would be larger by without compression.
+    pub compression_saved: Option<u64>,
+    /// The redundancies that are in use or still on the disks, the default first.
+    pub by_redundancy: Vec<RedundancySpaceJson>,
+}
+
+/// The space of the chunks that have one redundancy. Small chunks of a directory with an erasure code
+/// are replicated, and count for their replica count.
+#[derive(Serialize, ToSchema)]
+#[schema(as = RedundancySpace)]
+pub struct RedundancySpaceJson {
+    /// A replica count such as `3x`, or an erasure code such as `4+2`.
+    pub redundancy: String,
+    /// Its part of `stored`. Inline content has no redundancy of its own.
+    pub bytes: Option<u64>,
+    /// Its part of `raw_chunks`.
+    pub raw_bytes: Option<u64>,
+    /// Any this many more nodes can fail now, and its completely written chunks stay readable.
+    pub failures_tolerated: Option<u32>,
+    /// The content that the empty disks would hold if all of it had this redundancy.
+    pub capacity: Option<u64>,
+    /// The content that they can still take with this redundancy.
+    pub available: Option<u64>,
 }
 
 impl DfJson {
@@ -63,7 +88,7 @@ impl DfJson {
         let of_count = count.iter().flat_map(|count| &count.problems);
         let SnapshotBytes(snapshots) = report.extensions.get().unwrap_or_default();
         let stored = content.and_then(Content::stored);
-        DfJson {
+        let mut df = DfJson {
             capacity: report.usable.map(|it| it.total),
             available: report.usable.map(|it| it.available),
             copies: report.copies,
@@ -84,6 +109,45 @@ impl DfJson {
             counting: report.is_counting,
             estimated: content.is_some_and(|it| it.is_estimate),
             problems: report.problems.iter().chain(of_count).cloned().collect(),
+            compression_saved: None,
+            by_redundancy: Vec::new(),
+        };
+        df.add_redundancies(report);
+        df
+    }
+
+    /// Fills in the figures of each redundancy. A count without them has found only the default.
+    fn add_redundancies(&mut self, report: &SpaceReport) {
+        let extensions = &report.extensions;
+        let on_disk = self.raw_chunks.map(|bytes| {
+            extensions
+                .get()
+                .unwrap_or_else(|| StoredChunks::only_default(0, bytes))
+        });
+        let content = self.stored.zip(self.inline).map(|(stored, inline)| {
+            let only_default = [(Redundancy::DEFAULT, stored.saturating_sub(inline))];
+            extensions
+                .get()
+                .unwrap_or_else(|| ChunkBytes(only_default.into()))
+        });
+        let ToleratedFailures(tolerated) = extensions.get().unwrap_or_default();
+        let UsableSpace(mut usable) = extensions.get().unwrap_or_default();
+        usable.extend(report.usable.map(|size| (Redundancy::DEFAULT, size)));
+        let mut listed = BTreeSet::from([Redundancy::DEFAULT]);
+        listed.extend(tolerated.keys());
+        listed.extend(content.iter().flat_map(|it| it.0.keys()));
+        self.compression_saved = on_disk.as_ref().map(StoredChunks::saved_bytes);
+        for redundancy in listed {
+            self.by_redundancy.push(RedundancySpaceJson {
+                redundancy: redundancy.to_string(),
+                bytes: content
+                    .as_ref()
+                    .map(|it| it.0.get(&redundancy).copied().unwrap_or(0)),
+                raw_bytes: on_disk.as_ref().map(|it| it.get(redundancy).disk_bytes),
+                failures_tolerated: tolerated.get(&redundancy).copied(),
+                capacity: usable.get(&redundancy).map(|it| it.total),
+                available: usable.get(&redundancy).map(|it| it.available),
+            });
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::values::text;
 use dfs_core::types::{ClusterId, GroupId, NodeId};
 use dfs_proto::{
     CheckRole, ClusterStatus, DiskStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, RingHealth,
-    Traffic,
+    ToleratedFailures, Traffic,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -36,10 +36,29 @@ pub struct StatusJson<'a> {
     /// Empty unless the caller is an administrator.
     shards: Vec<ShardJson<'a>>,
     ring: RingJson,
+    /// The redundancies in use, the default first.
+    by_redundancy: Vec<RedundancyStatusJson>,
+}
+
+/// The state of the chunks that have one redundancy.
+#[derive(Serialize, ToSchema)]
+#[schema(as = RedundancyStatus)]
+struct RedundancyStatusJson {
+    /// A replica count such as `3x`, or an erasure code such as `4+2`.
+    redundancy: String,
+    /// Any this many more nodes can fail now, and its completely written chunks stay readable.
+    failures_tolerated: u32,
 }
 
 impl<'a> StatusJson<'a> {
     pub fn new(status: &'a ClusterStatus) -> Self {
+        let ToleratedFailures(in_use) = status.extensions.get().unwrap_or_default();
+        let by_redundancy = in_use
+            .iter()
+            .map(|(redundancy, count)| RedundancyStatusJson {
+                redundancy: redundancy.to_string(),
+                failures_tolerated: *count,
+            });
         StatusJson {
             cluster: status.cluster,
             node: status.node,
@@ -52,6 +71,7 @@ impl<'a> StatusJson<'a> {
             nodes: status.nodes.iter().map(node_json).collect(),
             shards: status.groups.iter().map(shard_json).collect(),
             ring: ring_json(status.ring),
+            by_redundancy: by_redundancy.collect(),
         }
     }
 }
@@ -73,7 +93,7 @@ struct CheckJson<'a> {
     role: &'a str,
 }
 
-/// A file version with a chunk of which no node has an intact copy.
+/// A file version with a chunk that has no intact copy, or too few intact fragments.
 #[derive(Serialize, ToSchema)]
 #[schema(as = LostFile)]
 struct LostFileJson<'a> {
@@ -83,7 +103,8 @@ struct LostFileJson<'a> {
     state: &'a str,
 }
 
-/// Counts of chunk copies, from the latest backfill scan of each node that is up.
+/// Counts of chunk copies, from the latest backfill scan of each node that is up. A fragment of an
+/// erasure code counts as a copy.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Ring)]
 struct RingJson {
@@ -93,7 +114,7 @@ struct RingJson {
     without_node: u64,
     /// Excess replicas: copies on a node that no longer owns them.
     moving: u64,
-    /// Missing copies of chunks that no node has.
+    /// Missing copies that can be neither fetched nor rebuilt.
     lost: u64,
     /// Age of the oldest count; `null` until every node has completed a scan.
     counted_ms_ago: Option<u64>,

@@ -6,6 +6,7 @@ use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_env::{Env, Space};
+use dfs_proto::{RedundancyUsage, StoredChunks};
 use dfs_shard::schema::keys;
 use dfs_shard::state::subtree::next_keys;
 use dfs_store::KeyspaceRead;
@@ -173,6 +174,20 @@ impl Storage {
     pub(crate) fn ensure_chunk_space(&self) -> Result<()> {
         self.ensure_free_space()?;
         self.chunks.ensure_writable()
+    }
+
+    /// Returns what this node stores of each redundancy. The default is always listed.
+    pub(crate) fn stored_chunks(&self) -> StoredChunks {
+        let mut stored = StoredChunks::only_default(0, 0);
+        for (redundancy, usage) in self.chunk_store().usage() {
+            let usage = RedundancyUsage {
+                fragments: usage.fragments,
+                disk_bytes: usage.disk_bytes,
+                saved_bytes: usage.saved_bytes,
+            };
+            stored.0.insert(redundancy, usage);
+        }
+        stored
     }
 
     /// Returns the space of the chunk disks; `None` if all chunks are in the data directory.

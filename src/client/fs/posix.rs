@@ -4,13 +4,12 @@
 use crate::client::Fs;
 use crate::rpc::call::Destination;
 use dfs_core::error::Result;
-use dfs_core::limits::COPIES;
-use dfs_core::types::{DfsPath, FileId};
-use dfs_proto::Located;
+use dfs_core::types::{DfsPath, FileId, ReadLevel, Redundancy};
 use dfs_proto::call::client as call;
 use dfs_proto::space::Detail;
+use dfs_proto::{Located, UsableSpace};
 
-/// The space of a cluster in bytes of file content, with the default number of copies.
+/// The space of a cluster in bytes of file content, before compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capacity {
     /// What its disks would hold if they were empty.
@@ -34,12 +33,25 @@ impl Fs<'_> {
         located.map_err(|error| error.at(last_known))
     }
 
-    /// Returns the usable space, as `dfs df` shows it. Any user may ask.
+    /// Returns the usable space with the redundancy that new files in `dir` get, as `dfs df` shows it.
+    /// Any user may ask.
     ///
     /// # Errors
-    /// As [`Admin::status`](crate::Admin::status).
-    pub async fn capacity(self) -> Result<Capacity> {
-        if let Some(usable) = self.client.admin().space(Detail::Capacity).await?.usable {
+    /// As [`Admin::status`](crate::Admin::status) and [`Fs::policies`].
+    pub async fn capacity(self, dir: &DfsPath) -> Result<Capacity> {
+        let report = self.client.admin().space(Detail::Capacity).await?;
+        let UsableSpace(in_use) = report.extensions.get().unwrap_or_default();
+        let mut redundancy = Redundancy::DEFAULT;
+        // The default is always in use, so a single entry needs no lookup.
+        if in_use.len() != 1 {
+            let policies = self.policies(dir, ReadLevel::Stale).await?;
+            let nearest = policies
+                .iter()
+                .rev()
+                .find_map(|(_, policy)| policy.redundancy);
+            redundancy = nearest.unwrap_or_default();
+        }
+        if let Some(usable) = in_use.get(&redundancy).copied().or(report.usable) {
             return Ok(Capacity {
                 total_bytes: usable.total,
                 available_bytes: usable.available,
@@ -50,22 +62,29 @@ impl Fs<'_> {
         let mut nodes: Vec<_> = status.nodes.iter().filter_map(|node| node.usage).collect();
         nodes.retain(|node| node.disk_total > 0);
         Ok(Capacity {
-            total_bytes: usable_bytes(nodes.iter().map(|node| node.disk_total).collect()),
-            available_bytes: usable_bytes(nodes.iter().map(|node| node.disk_available).collect()),
+            total_bytes: usable_bytes(
+                nodes.iter().map(|node| node.disk_total).collect(),
+                redundancy,
+            ),
+            available_bytes: usable_bytes(
+                nodes.iter().map(|node| node.disk_available).collect(),
+                redundancy,
+            ),
         })
     }
 }
 
-/// Returns how much content fits in the space of these nodes. No node holds two copies, so the
-/// copies that the largest nodes do not take must fit in the others.
-fn usable_bytes(mut nodes: Vec<u64>) -> u64 {
+/// Returns how much content fits in the space of these nodes. No node holds two replicas or
+/// fragments of a chunk, so those that the largest nodes do not take must fit in the others.
+fn usable_bytes(mut nodes: Vec<u64>, redundancy: Redundancy) -> u64 {
     nodes.sort_unstable_by(|one, other| other.cmp(one));
-    let copies = COPIES.min(nodes.len());
+    let copies = redundancy.width().min(nodes.len());
     let without_largest = |count: usize| {
         let others = nodes[count..].iter().copied().fold(0, u64::saturating_add);
         others / (copies - count) as u64
     };
-    (0..copies).map(without_largest).min().unwrap_or(0)
+    let per_fragment = (0..copies).map(without_largest).min().unwrap_or(0);
+    per_fragment.saturating_mul(redundancy.needed() as u64)
 }
 
 #[cfg(test)]
@@ -82,7 +101,12 @@ mod tests {
             (&[30, 30, 30, 30], 40),
             (&[30, 900, 30, 30], 45),
         ] {
-            assert_eq!(usable_bytes(nodes.to_vec()), usable, "{nodes:?}");
+            assert_eq!(
+                usable_bytes(nodes.to_vec(), Redundancy::DEFAULT),
+                usable,
+                "{nodes:?}"
+            );
         }
+        assert_eq!(usable_bytes(vec![90, 30, 60], "2+1".parse().unwrap()), 60);
     }
 }

@@ -1,6 +1,7 @@
 //! `dfs df`: shows the capacity of the cluster, and what uses it.
 
 use crate::output::error::{Failure, Outcome, print_note};
+use crate::output::table::Table;
 use crate::output::text::Count;
 use crate::support::context::Context;
 use dfs_core::config::units::{human_duration, human_size};
@@ -21,6 +22,7 @@ dfs --json df";
 ///
 /// Capacity and content count each byte once, however many copies are stored. Content that several
 /// files share counts in the first line that needs it. An ordinary user sees only the capacity.
+/// If directories have other redundancies than three copies, a table shows each of them.
 ///
 /// If counting takes more than a few seconds, the previous count is shown with its age. Exits with
 /// status 10 if figures are unknown because a node or a shard did not respond.
@@ -74,6 +76,9 @@ fn write_text(out: &mut dyn Write, df: &DfJson) -> io::Result<()> {
         ("available", df.available, &*percent),
     ];
     write_rows(out, &usable)?;
+    if df.by_redundancy.len() > 1 {
+        write!(out, "\n{}", redundancy_table(df))?;
+    }
     let Some(age) = df.counted_ms_ago.map(Duration::from_millis) else {
         return if df.counting {
             writeln!(out, "\nthe first count of what is stored is still running")
@@ -85,6 +90,9 @@ fn write_text(out: &mut dyn Write, df: &DfJson) -> io::Result<()> {
     write_rows(out, &content_rows(df))?;
     writeln!(out)?;
     write_rows(out, &disk_rows(df))?;
+    if let saved @ Some(1..) = df.compression_saved {
+        write_rows(out, &[("compression", saved, "saved on all disks")])?;
+    }
     write!(out, "\ncounted {} ago", human_duration(age))?;
     if df.estimated {
         write!(out, ", from a sample (within about 1% of what is stored)")?;
@@ -93,6 +101,27 @@ fn write_text(out: &mut dyn Write, df: &DfJson) -> io::Result<()> {
         write!(out, "; a new count is running")?;
     }
     writeln!(out)
+}
+
+fn redundancy_table(df: &DfJson) -> Table {
+    let mut table = Table::new(&[
+        "REDUNDANCY",
+        "CAPACITY",
+        "AVAILABLE",
+        "STORED",
+        "ON DISKS",
+        "FAILURES SURVIVED",
+    ]);
+    for it in &df.by_redundancy {
+        let mut row = vec![it.redundancy.clone()];
+        row.extend([it.capacity, it.available, it.bytes, it.raw_bytes].map(size));
+        row.push(
+            it.failures_tolerated
+                .map_or("unknown".into(), |count| count.to_string()),
+        );
+        table.row(row);
+    }
+    table
 }
 
 fn content_rows(df: &DfJson) -> [(&'static str, Option<u64>, &'static str); 8] {

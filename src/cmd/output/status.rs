@@ -7,7 +7,7 @@ use dfs_core::config::units::{human_duration, human_size};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{
     CheckRole, ClusterStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, REMOVED_PREFIX,
-    RingHealth,
+    RingHealth, ToleratedFailures,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -31,7 +31,18 @@ pub fn render_status(status: &ClusterStatus) -> String {
         text += &format!("  note: {}\n", safe(note));
     }
     let tolerated = status.failures_tolerated;
-    text += &format!("node failures that it survives now: {tolerated}\n\n");
+    text += &format!("node failures that it survives now: {tolerated}\n");
+    let ToleratedFailures(in_use) = status.extensions.get().unwrap_or_default();
+    if in_use.len() > 1 {
+        let parts = in_use
+            .iter()
+            .map(|(it, count)| format!("{count} with {it}"));
+        text += &format!(
+            "  stored chunks survive {}\n",
+            Vec::from_iter(parts).join(", ")
+        );
+    }
+    text += "\n";
     text += &render_nodes(&status.nodes);
     // Only administrators see the shards.
     if !status.groups.is_empty() {

@@ -3,7 +3,9 @@
 use crate::caller::Caller;
 use crate::node::Node;
 use crate::repair::space::capacity;
+use crate::status::redundancy::Resilience;
 use dfs_core::error::Result;
+use dfs_core::types::Redundancy;
 use dfs_proto::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse};
 
 impl Node {
@@ -57,9 +59,19 @@ impl Node {
         report.copies = capacity::copies(&view);
         let no_leader = |why| format!("the root leader does not report the disks ({why})");
         let heartbeats = heartbeats.map_err(|error| no_leader(error.message));
+        if let Ok(heartbeats) = &heartbeats {
+            let resilience = Resilience {
+                view: &view,
+                locations: &[],
+                heartbeats,
+                offline_after: self.cluster.offline_after(),
+            };
+            report.extensions.set(&resilience.by_redundancy());
+        }
         match heartbeats.and_then(|all| capacity::measure(&view, &all)) {
             Ok((usable, raw)) => {
-                report.usable = Some(usable);
+                report.usable = usable.0.get(&Redundancy::DEFAULT).copied();
+                report.extensions.set(&usable);
                 report.raw = (detail != Detail::Capacity).then_some(raw);
             }
             Err(problem) => report.problems.push(problem),
@@ -68,7 +80,7 @@ impl Node {
             Ok(latest) => {
                 report.count = latest.count;
                 report.is_counting = latest.is_counting;
-                report.extensions = latest.extensions;
+                report.extensions.extend(&latest.extensions);
             }
             Err(problem) => report.problems.push(problem),
         }

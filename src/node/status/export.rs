@@ -14,7 +14,7 @@ use crate::status::component::Status;
 use crate::worker::{WorkerState, WorkerStats};
 use dfs_core::types::valid_until;
 use dfs_env::metrics::RegisterValues;
-use dfs_proto::{ClusterStatus, Health};
+use dfs_proto::{ClusterStatus, Health, ToleratedFailures};
 use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::registry::Registry;
 
@@ -97,6 +97,12 @@ fn register_health(registry: &mut Registry, status: &ClusterStatus) {
     let help = "Further nodes that can fail without a loss of data or of a quorum";
     let tolerated = status.failures_tolerated.into();
     registry.gauge("dfs_cluster_failures_tolerated", help, tolerated);
+    let ToleratedFailures(tolerated) = status.extensions.get().unwrap_or_default();
+    let tolerated = tolerated
+        .iter()
+        .map(|(it, count)| ([("redundancy", it.to_string())], u64::from(*count)));
+    let help = "Further nodes that can fail while the chunks of a redundancy stay readable";
+    registry.gauges("dfs_redundancy_failures_tolerated", help, tolerated);
 }
 
 /// Registers the workers' metrics. `dfs status --workers` parses their names and labels.

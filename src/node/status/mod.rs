@@ -27,7 +27,7 @@ pub(crate) mod metrics;
 pub(crate) mod monitor;
 mod observe;
 mod own_checks;
-mod redundancy;
+pub(crate) mod redundancy;
 mod report;
 pub(crate) mod snapshots;
 mod vitals;

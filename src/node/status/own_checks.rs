@@ -47,6 +47,7 @@ impl Status {
             }
         }
         extensions.set_or_remove(&self.cluster.faults());
+        extensions.set(&self.storage.stored_chunks());
         extensions.set(&ReportedDisks(self.disks()));
         extensions.set_or_remove(&ReportedChecks(checks));
         extensions.set_or_remove(&self.reported_lost_files());

@@ -7,17 +7,17 @@
 use crate::cluster::liveness::{ONLINE_WITHIN, group_name};
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::topology::domains::{Level, host_of};
+use crate::cluster::topology::exposure::{chunks_with, widest_level, write_tolerance};
 use crate::cluster::topology::tolerance::{Limit, THREE_VOTERS, max_failures};
 use crate::cluster::view::ClusterState;
 use crate::cluster::view::locations::all_locations_known;
-use dfs_core::limits::COPIES;
-use dfs_core::types::NodeId;
-use dfs_proto::{GroupLocation, NodeHeartbeat, NodeInfo, NodeState};
+use dfs_core::types::{NodeId, Redundancy};
+use dfs_proto::{GroupLocation, NodeHeartbeat, NodeInfo, NodeState, ToleratedFailures};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// What the root leader knows about the cluster.
-pub(super) struct Redundancy<'a> {
+pub(crate) struct Resilience<'a> {
     pub view: &'a ClusterState,
     pub locations: &'a [GroupLocation],
     pub heartbeats: &'a [LastHeartbeat],
@@ -28,26 +28,40 @@ pub(super) struct Redundancy<'a> {
 /// The recent heartbeats of the nodes that are not down, with their ages in milliseconds.
 type Live<'a> = BTreeMap<NodeId, (u64, &'a NodeHeartbeat)>;
 
-impl Redundancy<'_> {
+impl Resilience<'_> {
     /// Returns how many more nodes, whichever they are, can fail at once while every group keeps
-    /// its majority, every chunk keeps a copy, and new chunks can be acknowledged.
+    /// its majority, every chunk stays readable, and new chunks can be acknowledged.
     pub fn failures_tolerated(&self) -> u32 {
+        let view = self.view;
+        let live = self.live();
+        let groups = self.locations.iter();
+        let metadata = groups.map(|location| spare_voters(location, &live)).min();
+        let metadata = metadata.filter(|_| all_locations_known(self.locations.iter()));
+        let ring = view.rings.newest().nodes();
+        let writable = ring.iter().filter(|node| live.contains_key(node)).count();
+        let mut least = metadata.unwrap_or(0);
+        for (redundancy, stored) in self.by_redundancy().0 {
+            let written = write_tolerance(view.tolerance, redundancy, writable);
+            least = least.min(stored as usize).min(written);
+        }
+        u32::try_from(least).unwrap_or(u32::MAX)
+    }
+
+    fn live(&self) -> Live<'_> {
         let mut live = Live::new();
         for (node, age, heartbeat) in self.heartbeats {
             if Duration::from_millis(*age) <= ONLINE_WITHIN && !self.view.is_down(*node) {
                 live.insert(*node, (*age, heartbeat));
             }
         }
-        let groups = self.locations.iter();
-        let metadata = groups.map(|location| spare_voters(location, &live)).min();
-        let metadata = metadata.filter(|_| all_locations_known(self.locations.iter()));
-        let least = metadata.unwrap_or(0).min(self.spare_copies(&live));
-        u32::try_from(least).unwrap_or(u32::MAX)
+        live
     }
 
-    /// Returns how many nodes can fail without making content unreadable or unwritable.
-    fn spare_copies(&self, live: &Live<'_>) -> usize {
+    /// Returns for each redundancy in use how many more nodes can fail while its completely written
+    /// chunks stay readable. This does not depend on `locations`.
+    pub fn by_redundancy(&self) -> ToleratedFailures {
         let view = self.view;
+        let live = self.live();
         let ring = view.rings.newest().nodes();
         // A scan says nothing about the copies of a node that went offline after it started.
         let offline = self.heartbeats.iter();
@@ -66,12 +80,18 @@ impl Redundancy<'_> {
         };
         // Handoff nodes have taken over from offline nodes, and report what they still lack.
         let placed = ring.iter().filter(|node| !view.offline.contains(node));
-        let copies = COPIES.min(placed.clone().count());
-        let incomplete = placed.filter(|node| !live.get(node).is_some_and(is_complete));
-        let stored = copies.saturating_sub(incomplete.count());
-        let writable = ring.iter().filter(|node| live.contains_key(node)).count();
-        let acknowledged = view.tolerance.copies();
-        (stored.min(acknowledged).saturating_sub(1)).min(writable.saturating_sub(acknowledged))
+        let nodes = placed.clone().count();
+        let incomplete = placed
+            .filter(|node| !live.get(node).is_some_and(is_complete))
+            .count();
+        let spare = |redundancy: Redundancy| {
+            let stored = redundancy.width().min(nodes).saturating_sub(incomplete);
+            (
+                redundancy,
+                stored.saturating_sub(redundancy.needed()) as u32,
+            )
+        };
+        ToleratedFailures(view.redundancies().into_iter().map(spare).collect())
     }
 
     /// Returns the reasons why the loss of one zone, rack or host could stop the cluster.
@@ -151,7 +171,24 @@ impl Redundancy<'_> {
         if settings.len() > 1 && overridden.is_none() {
             notes.push("the nodes differ in `max_failures`; the highest value applies".into());
         }
+        notes.extend(self.domain_notes());
         notes
+    }
+
+    /// Names the redundancies that do not survive the loss of a domain with several nodes.
+    fn domain_notes(&self) -> Vec<String> {
+        let view = self.view;
+        let ring = view.rings.newest();
+        let nodes = ring.nodes();
+        let is_shared = |level: &Level| view.domains.partition(*level, nodes).len() < nodes.len();
+        let Some(level) = widest_level(&view.domains, nodes).filter(is_shared) else {
+            return Vec::new();
+        };
+        let in_use = view.redundancies().into_iter();
+        in_use
+            .filter(|it| ring.failures_survived(*it).domains == 0)
+            .map(|it| format!("{} do not survive the loss of a {level}", chunks_with(it)))
+            .collect()
     }
 
     fn members(&self) -> impl Iterator<Item = &NodeInfo> {
@@ -193,7 +230,7 @@ fn format_nodes(nodes: &[NodeId]) -> String {
 mod tests {
     use super::*;
     use crate::cluster::topology::domains::test_nodes;
-    use crate::cluster::view::test_state;
+    use crate::cluster::view::{test_state, test_state_with};
     use dfs_core::types::{GroupId, LogIndex, ReplicaId};
     use dfs_proto::RepairInfo;
     use std::sync::Arc;
@@ -254,8 +291,8 @@ mod tests {
             }
         }
 
-        fn redundancy(&self) -> Redundancy<'_> {
-            Redundancy {
+        fn resilience(&self) -> Resilience<'_> {
+            Resilience {
                 view: &self.view,
                 locations: &self.locations,
                 heartbeats: &self.heartbeats,
@@ -264,7 +301,7 @@ mod tests {
         }
 
         fn tolerated(&self) -> u32 {
-            self.redundancy().failures_tolerated()
+            self.resilience().failures_tolerated()
         }
     }
 
@@ -287,6 +324,37 @@ mod tests {
             assert_eq!(world.tolerated(), 2);
             fault(&mut world);
             assert_eq!(world.tolerated(), 1, "fault {number}");
+        }
+    }
+
+    #[test]
+    fn the_weakest_redundancy_limits_the_tolerated_failures() {
+        let layout = "a a b b c c";
+        for (policy, offline, of_policy, overall) in [
+            ("4+2", &[][..], 2, 2),
+            ("4+2", &[6], 1, 1),
+            ("2+2", &[6], 2, 2),
+            ("2+4", &[], 4, 2),
+            ("5+1", &[], 1, 1),
+            ("1x", &[], 0, 0),
+        ] {
+            let mut world = World::new(layout, &FIVE, offline);
+            world.view = test_state_with(test_nodes(layout), offline, &[policy]);
+            world.heartbeats[5].1 = 40_000 * offline.len() as u64;
+            let by_redundancy = world.resilience().by_redundancy().0;
+            assert_eq!(
+                by_redundancy[&policy.parse().unwrap()],
+                of_policy,
+                "{policy}"
+            );
+            assert_eq!(world.tolerated(), overall, "{policy}");
+            let note = format!("chunks with redundancy {policy} do not survive the loss of a zone");
+            let is_weak = ["5+1", "1x"].contains(&policy);
+            assert_eq!(
+                world.resilience().notes().contains(&note),
+                is_weak,
+                "{policy}"
+            );
         }
     }
 
@@ -316,21 +384,21 @@ mod tests {
                 "group 0 (/) has most of its replicas in one zone",
             ),
         ] {
-            let warnings = World::new(layout, &voters, &[]).redundancy().warnings();
+            let warnings = World::new(layout, &voters, &[]).resilience().warnings();
             assert!(warnings[0].starts_with(expected), "{warnings:?}");
         }
         for layout in ["- - - - -", "a a a a a", "a a b b c", "@1 @1 @2 @2 @3"] {
             let world = World::new(layout, &FIVE, &[]);
-            assert_eq!(world.redundancy().warnings(), [""; 0], "{layout}");
-            assert_eq!(world.redundancy().notes(), [""; 0], "{layout}");
+            assert_eq!(world.resilience().warnings(), [""; 0], "{layout}");
+            assert_eq!(world.resilience().notes(), [""; 0], "{layout}");
         }
     }
 
     #[test]
     fn three_voters_on_five_nodes_are_explained() {
         let world = World::new("@1 @1 @1 @2 @3", &[1, 4, 5], &[]);
-        assert_eq!(world.redundancy().warnings(), [""; 0]);
-        let notes = world.redundancy().notes();
+        assert_eq!(world.resilience().warnings(), [""; 0]);
+        let notes = world.resilience().notes();
         assert!(
             notes[0].contains("three of five would be in one host"),
             "{notes:?}"

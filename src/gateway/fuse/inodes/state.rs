@@ -29,7 +29,7 @@ pub struct Inodes {
     /// The mounted directory.
     pub root: FileId,
     /// The mounted directory, or if that is below `DIR/.snap`, DIR.
-    pub(super) live_root: FileId,
+    pub live_root: FileId,
     pub(super) state: Mutex<State>,
     /// Shared by the mount's renames from their request until the table shows their result. Exclusive
     /// while the cluster is asked where a file has gone.

@@ -1,8 +1,9 @@
-//! STATFS: the cluster's capacity, for `df`.
+//! STATFS: the cluster's capacity with the redundancy of the mounted directory, for `df`.
 
 use super::state::Namespace;
 use crate::errno::{self, Result};
 use crate::kernel::Statfs;
+use dfs_client::types::DfsPath;
 use std::time::Duration;
 
 /// How long a capacity is used. The nodes report theirs once a second, and summing them is not cheap.
@@ -37,7 +38,9 @@ impl Namespace {
         let inodes = self.inodes.clone();
         let latest = self.capacity.clone();
         let task = async move {
-            match inodes.client.fs().capacity().await {
+            let fs = inodes.client.fs();
+            let request = move |dir: DfsPath| async move { fs.capacity(&dir).await };
+            match inodes.with_path(inodes.live_root, request).await {
                 Ok(capacity) => *latest.lock() = Some((capacity, inodes.start())),
                 Err(error) => _ = errno::report("statfs", &error),
             }

@@ -38,6 +38,7 @@ impl Repair {
                 self.walk_led_shard(group, walk).await
             }
             SpaceQuery::Chunks { from, sampling } => self.list_sampled(from, sampling).await,
+            SpaceQuery::Stored => Ok(SpaceAnswer::Stored(self.storage.stored_chunks())),
             SpaceQuery::Freed => {
                 let ended = tokio::time::timeout(CYCLE_WAIT_MAX, self.gc.cursor.lock()).await;
                 let freed = ended.ok().and_then(|_cursor| *self.gc.freed_bytes.lock());
@@ -67,10 +68,12 @@ impl Repair {
         let page = (self.storage.chunk_store().list(from, None, PAGE_ITEMS)).await?;
         let last = page.last().filter(|_| page.len() >= PAGE_ITEMS);
         // The sample has no chunk of any length beyond some hash.
-        let may_follow =
-            |hash: &ChunkHash| sampling.selects(SampledChunk::new(hash, CHUNK_BYTES_MAX as u32));
-        let next = last.and_then(|(hash, _)| next_hash(*hash).filter(may_follow));
-        let all = (page.iter()).map(|(hash, len)| SampledChunk::new(hash, *len as u32));
+        let may_follow = |hash: &ChunkHash| {
+            sampling.selects(SampledChunk::new((*hash).into(), CHUNK_BYTES_MAX as u32))
+        };
+        let next = last.and_then(|(fragment, _)| next_hash(fragment.chunk.hash).filter(may_follow));
+        let all =
+            (page.iter()).map(|(fragment, len)| SampledChunk::new(fragment.chunk, *len as u32));
         let chunks = all.filter(|chunk| sampling.selects(*chunk)).collect();
         let disks = match next {
             Some(_) => DiskUse::default(),

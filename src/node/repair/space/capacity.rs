@@ -1,15 +1,17 @@
-//! Pure: how much content fits on the disks of the ring's nodes, with all copies of each chunk in
-//! different failure domains as far as there are enough of them.
+//! Pure: how much content fits on the disks of the ring's nodes, with the replicas or fragments of
+//! each chunk in different failure domains as far as there are enough of them.
 
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::view::{ClusterState, ring_epoch};
 use dfs_core::limits::COPIES;
-use dfs_proto::NodeHeartbeat;
+use dfs_core::types::Redundancy;
 use dfs_proto::space::Size;
+use dfs_proto::{NodeHeartbeat, UsableSpace};
 use dfs_ring::number_domains;
 use dfs_store::chunks::reserved_bytes;
 use dfs_store::reserve::{LOW_SPACE_BYTES, RESERVE_BYTES};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 /// The numbers of a node's zone, rack and host, and of the node itself.
 type Domains = [usize; 4];
@@ -22,16 +24,16 @@ fn ring_members(view: &ClusterState) -> Vec<dfs_ring::Member> {
     members
 }
 
-/// Returns the copies that are stored of each chunk.
+/// Returns the copies that are stored of a chunk with the default redundancy.
 pub(crate) fn copies(view: &ClusterState) -> u32 {
     ring_members(view).len().clamp(1, COPIES) as u32
 }
 
-/// Returns the usable and the raw space, or else why they are unknown.
+/// Returns the usable space of each redundancy in use and the raw space, or else why they are unknown.
 pub(crate) fn measure(
     view: &ClusterState,
     heartbeats: &[LastHeartbeat],
-) -> Result<(Size, Size), String> {
+) -> Result<(UsableSpace, Size), String> {
     let known = heartbeats.iter().filter(|(.., it)| it.disk_total > 0);
     let known: BTreeMap<_, _> = known.map(|(node, _, it)| (*node, it)).collect();
     let members = ring_members(view);
@@ -52,9 +54,15 @@ pub(crate) fn measure(
         raw.total = raw.total.saturating_add(total);
         raw.available = raw.available.saturating_add(available);
     }
-    let total = content_that_fits(&totals);
-    let available = content_that_fits(&available);
-    Ok((Size { total, available }, raw))
+    let mut usable = UsableSpace::default();
+    for redundancy in view.redundancies() {
+        let size = Size {
+            total: content_that_fits(&totals, redundancy),
+            available: content_that_fits(&available, redundancy),
+        };
+        usable.0.insert(redundancy, size);
+    }
+    Ok((usable, raw))
 }
 
 /// Returns the part of a node's disks that chunks may use.
@@ -78,9 +86,12 @@ fn without_reserve(node: &NodeHeartbeat) -> Size {
     }
 }
 
-/// Returns the most content whose copies fit in the space of these nodes.
-fn content_that_fits(nodes: &[(Domains, u64)]) -> u64 {
-    let copies = COPIES.min(nodes.len());
+/// Returns the most content whose replicas or fragments fit in the space of these nodes.
+fn content_that_fits(nodes: &[(Domains, u64)], redundancy: Redundancy) -> u64 {
+    let copies = redundancy.width().min(nodes.len());
+    if copies < redundancy.needed() {
+        return 0;
+    }
     // Every other domain of a level takes a copy before one takes a second.
     let copies_max: [usize; 4] = std::array::from_fn(|level| {
         let domains = BTreeSet::from_iter(nodes.iter().map(|(domains, _)| domains[level]));
@@ -93,13 +104,46 @@ fn content_that_fits(nodes: &[(Domains, u64)]) -> u64 {
     while low < high {
         let content = low + (high - low).div_ceil(2);
         let times = |copies: usize| u128::from(content) * copies as u128;
-        if taken_by(&nodes, 0, &copies_max.map(times)) >= times(copies) {
+        let fits = if redundancy.is_erasure_coded() {
+            let unit = content.div_ceil(redundancy.needed() as u64);
+            fragments_taken_by(&nodes, 0, copies..=copies, unit.into()).is_some()
+        } else {
+            taken_by(&nodes, 0, &copies_max.map(times)) >= times(copies)
+        };
+        if fits {
             low = content;
         } else {
             high = content - 1;
         }
     }
     low
+}
+
+/// Returns the bytes that the sorted nodes of one domain can take, if they get `load` fragments of
+/// each chunk and one fragment of every chunk adds up to `unit` bytes. `None`: this domain or one
+/// inside it has no space for its lowest load.
+fn fragments_taken_by(
+    nodes: &[(Domains, u64)],
+    level: usize,
+    load: RangeInclusive<usize>,
+    unit: u128,
+) -> Option<u128> {
+    let (least, most) = load.into_inner();
+    let mut taken = 0;
+    if let [(_, space)] = nodes {
+        taken = u128::from(*space);
+    } else {
+        // The ring spreads fragments as evenly as the domains' numbers of nodes permit.
+        let domains = || nodes.chunk_by(|one, next| one.0[level] == next.0[level]);
+        let placed = |each: usize| domains().map(|it| it.len().min(each)).sum::<usize>();
+        let low = (0..=least).rfind(|each| placed(*each) <= least)?;
+        let high = (0..=most).find(|each| placed(*each) >= most)?;
+        for domain in domains() {
+            let load = low.min(domain.len())..=high.min(domain.len());
+            taken += fragments_taken_by(domain, level + 1, load, unit)?;
+        }
+    }
+    (taken >= unit * least as u128).then_some(taken.min(unit * most as u128))
 }
 
 /// Returns the bytes that sorted nodes can take, if no domain from `level` down takes more than the
@@ -120,6 +164,10 @@ mod tests {
     use dfs_proto::ChunkSpace;
 
     fn fits(zones: &[&[u64]]) -> u64 {
+        fits_with("3x", zones)
+    }
+
+    fn fits_with(redundancy: &str, zones: &[&[u64]]) -> u64 {
         let mut nodes = Vec::new();
         for (zone, sizes) in zones.iter().enumerate() {
             for size in *sizes {
@@ -127,7 +175,7 @@ mod tests {
                 nodes.push(([zone, node, node, node], *size));
             }
         }
-        content_that_fits(&nodes)
+        content_that_fits(&nodes, redundancy.parse().unwrap())
     }
 
     #[test]
@@ -146,6 +194,23 @@ mod tests {
         assert_eq!(fits(&[&[90, 90, 90], &[20, 20]]), 40);
         assert_eq!(fits(&[&[60, 60], &[90]]), 60);
         assert_eq!(fits(&[&[90, 90], &[90, 90], &[30], &[30]]), 60);
+    }
+
+    #[test]
+    fn each_redundancy_has_its_own_capacity() {
+        assert_eq!(fits_with("1x", &[&[90, 30, 60]]), 180);
+        assert_eq!(fits_with("2x", &[&[90, 30, 60]]), 90);
+        assert_eq!(fits_with("2+1", &[&[90, 30, 60]]), 60);
+        assert_eq!(fits_with("4+2", &[&[60; 7]]), 280);
+        assert_eq!(fits_with("4+2", &[&[60; 3]]), 0);
+        // Each zone takes two fragments, unless it has only one node.
+        assert_eq!(fits_with("4+2", &[&[60; 4], &[60; 4], &[20; 3]]), 120);
+        assert_eq!(fits_with("4+2", &[&[50; 4], &[50; 4], &[900]]), 320);
+        // Each of four zones takes at least one.
+        assert_eq!(
+            fits_with("4+2", &[&[90; 2], &[90; 2], &[90; 2], &[5; 2]]),
+            40
+        );
     }
 
     #[test]

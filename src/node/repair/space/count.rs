@@ -5,8 +5,8 @@ use crate::repair::space::answer::CYCLE_WAIT_MAX;
 use crate::repair::space::tally::Tally;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{ChunkHash, Extensions, FeatureLevel, GroupId, NodeId};
-use dfs_proto::call;
 use dfs_proto::space::{DiskUse, SnapshotBytes, SpaceAnswer, SpaceCount, SpaceQuery, WalkCursor};
+use dfs_proto::{StoredChunks, call};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -50,13 +50,45 @@ impl Repair {
             }
         }
         count.problems.truncate(PROBLEMS_MAX);
+        // Without such policies all chunks have the default, and older nodes may be running.
+        let mut stored = None;
+        if count.disks.is_some() && self.cluster.view().has_storage_policies() {
+            stored = Some(self.count_stored(&mut count).await);
+        }
         match self.count_shards(&tally).await {
             Ok(()) => count.content = Some(tally.lock().finish(count.disks.is_some())),
             Err(problem) => count.problems.push(problem),
         }
         let mut extensions = Extensions::default();
         extensions.set_or_remove(&SnapshotBytes(tally.lock().snapshot_bytes()));
+        if let Some(stored) = stored {
+            extensions.set(&stored);
+            extensions.set(&tally.lock().bytes_by_redundancy());
+        }
         (count, extensions)
+    }
+
+    /// Adds up what all nodes store of each redundancy. Skips the nodes that do not respond, and
+    /// then marks the use of the disks as unknown.
+    async fn count_stored(&self, count: &mut SpaceCount) -> StoredChunks {
+        let nodes = self.member_ids();
+        let mut requests = Vec::new();
+        for node in &nodes {
+            requests.push(self.ask_node(*node, SpaceQuery::Stored, PAGE_TIMEOUT));
+        }
+        let answers = futures::future::join_all(requests).await;
+        let mut all = StoredChunks::default();
+        for (node, answer) in nodes.iter().zip(answers) {
+            if let Ok(SpaceAnswer::Stored(stored)) = &answer {
+                all.merge(stored);
+            } else if count.disks.take().is_some() {
+                let error = answer.err().unwrap_or_else(unexpected_answer);
+                count
+                    .problems
+                    .push(not_counted(format_args!("node {node}"), &error));
+            }
+        }
+        all
     }
 
     /// Returns the bytes that the latest GC cycles of all nodes have freed, if all are known.

@@ -3,6 +3,7 @@
 //! The tally remembers each chunk with its first holder. When that would be too many chunks, it
 //! halves the probability with which it keeps one, and scales the figures to match.
 
+use dfs_proto::ChunkBytes;
 use dfs_proto::space::{Content, Holder, SampledChunk, Sampling, WalkPage};
 use std::collections::BTreeMap;
 
@@ -116,6 +117,16 @@ impl Tally {
             .fold(self.retained_inline, u64::saturating_add)
     }
 
+    /// Returns the length of the chunks of each redundancy, whatever holds them.
+    pub fn bytes_by_redundancy(&self) -> ChunkBytes {
+        let mut bytes = ChunkBytes::default();
+        for chunk in self.chunks.keys() {
+            let sum = bytes.0.entry(chunk.redundancy).or_default();
+            *sum = sum.saturating_add(self.weight(chunk));
+        }
+        bytes
+    }
+
     /// Returns the other figures. Unreferenced chunks are known only if all nodes have listed theirs.
     pub fn finish(&self, has_all_nodes: bool) -> Content {
         let mut held = [0; 6];
@@ -155,7 +166,7 @@ mod tests {
     use dfs_core::types::ChunkHash;
 
     fn chunk(number: u32, len: u32) -> SampledChunk {
-        SampledChunk::new(&ChunkHash::of(&number.to_be_bytes()), len)
+        SampledChunk::new(ChunkHash::of(&number.to_be_bytes()).into(), len)
     }
 
     fn page(extents: Vec<(SampledChunk, Holder, u32)>) -> WalkPage {
@@ -190,6 +201,22 @@ mod tests {
         };
         assert_eq!((content, content.stored()), (expected, Some(127)));
         assert_eq!(tally.finish(false).stored(), None);
+    }
+
+    #[test]
+    fn equal_content_with_two_redundancies_is_stored_twice() {
+        let mut tally = Tally::new(10);
+        let replicated = chunk(1, 100);
+        let coded = SampledChunk {
+            redundancy: "2+1".parse().unwrap(),
+            ..replicated
+        };
+        tally.add_stored(&[replicated, coded, coded]);
+        tally.add_walked(&page(vec![(coded, Holder::Live, 100)]));
+        let content = tally.finish(true);
+        assert_eq!((content.live, content.unreferenced), (100, Some(100)));
+        let expected = [(replicated.redundancy, 100), (coded.redundancy, 100)];
+        assert_eq!(tally.bytes_by_redundancy(), ChunkBytes(expected.into()));
     }
 
     #[test]

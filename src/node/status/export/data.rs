@@ -33,6 +33,16 @@ fn register_disks(registry: &mut Registry, storage: &Storage) {
     let help = "Free space in those file systems";
     registry.gauges("dfs_disk_available_bytes", help, series(|it| it.available));
 
+    let stored = storage.stored_chunks();
+    let by_redundancy = stored
+        .0
+        .iter()
+        .map(|(it, usage)| ([("redundancy", it.to_string())], usage.disk_bytes));
+    let help = "Size on disk of this node's replicas and fragments of a redundancy";
+    registry.gauges("dfs_redundancy_bytes", help, by_redundancy);
+    let help = "Disk space that compression saves on this node";
+    registry.gauge("dfs_compression_saved_bytes", help, stored.saved_bytes());
+
     let mut gauge = |name, help, value| registry.gauge(name, help, value);
     let help = "Chunk disks of this node that have failed or are missing";
     gauge("dfs_disks_failed", help, store.failed_count());
@@ -52,7 +62,7 @@ fn register_backfill(registry: &mut Registry, repair: &Repair) {
     let info = repair.backfill_info();
     let help = "Chunks that belong on this node and are missing";
     registry.gauge("dfs_chunks_missing", help, info.missing);
-    let help = "Chunks that belong on this node and that no node has intact";
+    let help = "Chunks that belong on this node and can be neither copied nor rebuilt";
     registry.gauge("dfs_chunks_lost", help, info.lost);
     let help = "Chunks on this node that belong elsewhere";
     registry.gauge("dfs_chunks_excess", help, info.excess);

@@ -2,9 +2,10 @@
 //! reports the chunks that belong on it and are missing.
 
 use crate::cluster::liveness::rejects_chunks;
+use crate::cluster::topology::exposure::chunks_with;
 use crate::status::health::checks::{Facts, critical, warning};
 use dfs_core::limits::COPIES;
-use dfs_core::types::NodeId;
+use dfs_core::types::{NodeId, Redundancy};
 use dfs_proto::{
     HealthCheck, LostFile, LostFiles, NodeState, RingHealth, UnavailableChunks, VersionState,
 };
@@ -19,9 +20,12 @@ pub(super) fn summarize(
 ) -> (RingHealth, Vec<LostFile>) {
     let in_ring = facts.view.rings.newest().nodes().iter().copied();
     let available: BTreeSet<NodeId> = in_ring.filter(|it| !facts.view.is_down(*it)).collect();
-    let ring = count_copies(facts, &available);
+    let unplaced = count_unplaced(facts, available.len());
+    let without_node = unplaced.values().copied().fold(0, u64::saturating_add);
+    let ring = count_copies(facts, &available, without_node);
     let lost_files = check_lost(facts, ring.lost, checks);
-    check_missing(facts, ring, available.len(), checks);
+    check_missing(facts, ring, checks);
+    check_unplaced(facts, &unplaced, available.len(), checks);
     check_ring_membership(facts, checks);
     check_moves(facts, &available, checks);
     for (node, _, heartbeat) in facts.current_heartbeats() {
@@ -36,21 +40,37 @@ pub(super) fn summarize(
     (ring, lost_files)
 }
 
-/// Sums the counts of the nodes that are up. Each chunk should have [`COPIES`] copies on the
-/// `available` nodes of the ring.
-fn count_copies(facts: &Facts<'_>, available: &BTreeSet<NodeId>) -> RingHealth {
+/// Counts the replicas and fragments that have no owner, for each redundancy that is wider than the
+/// `available` nodes of the ring. Each node then has a part of every such chunk.
+fn count_unplaced(facts: &Facts<'_>, available: usize) -> BTreeMap<Redundancy, u64> {
+    let in_use = facts.view.redundancies();
+    let mut unplaced = BTreeMap::new();
+    for &redundancy in in_use.iter().filter(|it| it.width() > available) {
+        let mut chunks = 0;
+        for (_, _, heartbeat) in facts.current_heartbeats() {
+            let wanted = heartbeat.repair.as_ref().map_or(0, |it| it.wanted);
+            // A scan does not count by redundancy. The store does, but includes garbage.
+            let stored = heartbeat.stored_chunks().get(redundancy).fragments;
+            chunks = u64::max(chunks, if in_use.len() == 1 { wanted } else { stored });
+        }
+        if chunks > 0 {
+            let short = (redundancy.width() - available) as u64;
+            unplaced.insert(redundancy, chunks.saturating_mul(short));
+        }
+    }
+    unplaced
+}
+
+/// Sums the counts of the nodes that are up.
+fn count_copies(facts: &Facts<'_>, available: &BTreeSet<NodeId>, without_node: u64) -> RingHealth {
     let mut ring = RingHealth::default();
-    let mut chunks = 0;
     let current = facts.current_heartbeats();
     for repair in current.filter_map(|(_, _, heartbeat)| heartbeat.repair.as_ref()) {
         ring.under_replicated += repair.missing.saturating_sub(repair.lost);
         ring.moving += repair.excess;
         ring.lost += repair.lost;
-        chunks = chunks.max(repair.wanted);
     }
-    // With fewer nodes than copies every chunk belongs on all of them.
-    let short = COPIES.saturating_sub(available.len()) as u64;
-    ring.without_node = chunks.saturating_mul(short);
+    ring.without_node = without_node;
     ring.under_replicated = ring.under_replicated.saturating_add(ring.without_node);
     let mut ages = BTreeMap::new();
     for (node, age, heartbeat) in &facts.observed.heartbeats {
@@ -88,8 +108,8 @@ fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Ve
         warning("data_lost", "", what, hint)
     } else {
         let what = format!(
-            "data is lost: chunks that files need are missing on every node that responds \
-                 ({lost} copies)"
+            "data is lost: chunks that files need {} that responds ({lost} copies)",
+            describe_absence(facts)
         );
         let hint = "`dfs fsck --quick` lists the files; put each again from a backup, restore \
                         an older version of it, or remove it";
@@ -98,15 +118,16 @@ fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Ve
     all.files
 }
 
-/// Reports copies that are missing but not known to be lost. `nodes` of the ring are available.
-fn check_missing(facts: &Facts<'_>, ring: RingHealth, nodes: usize, checks: &mut Vec<HealthCheck>) {
+/// Reports copies that are missing but not known to be lost.
+fn check_missing(facts: &Facts<'_>, ring: RingHealth, checks: &mut Vec<HealthCheck>) {
     let current = facts.current_heartbeats();
     let counts = current.filter_map(|(_, _, it)| it.extensions.get::<UnavailableChunks>());
     let unavailable = counts.map(|it| it.0).fold(0, u64::saturating_add);
     if unavailable > 0 {
         let what = format!(
-            "chunks that files need are missing on every node that is up ({unavailable} copies); \
-             nodes that are offline may have them"
+            "chunks that files need {} that is up ({unavailable} copies); nodes that are offline \
+             may have them",
+            describe_absence(facts)
         );
         let hint = "start the nodes that are offline; `dfs fsck --quick` lists the files";
         checks.push(critical("data_unavailable", "", what, hint));
@@ -129,14 +150,54 @@ fn check_missing(facts: &Facts<'_>, ring: RingHealth, nodes: usize, checks: &mut
         let what = format!("{missing} copies of chunks are missing and being re-replicated");
         checks.push(warning("under_replicated", "", what, WAIT_HINT));
     }
-    if facts.view.members().count() >= COPIES && ring.without_node > 0 {
-        let what = format!(
-            "{} copies of chunks have no node to be placed on ({nodes} of {COPIES} nodes are \
-             available)",
-            ring.without_node
-        );
-        let hint = "start the nodes that are down, or add a node";
-        checks.push(warning("under_replicated", "", what, hint));
+}
+
+/// Says why chunks cannot be read, up to the word "node".
+fn describe_absence(facts: &Facts<'_>) -> &'static str {
+    if facts
+        .view
+        .redundancies()
+        .iter()
+        .any(|it| it.is_erasure_coded())
+    {
+        "have no copy or too few fragments, counting every node"
+    } else {
+        "are missing on every node"
+    }
+}
+
+/// Reports the redundancies that are wider than the `available` nodes of the ring.
+fn check_unplaced(
+    facts: &Facts<'_>,
+    unplaced: &BTreeMap<Redundancy, u64>,
+    available: usize,
+    checks: &mut Vec<HealthCheck>,
+) {
+    for (&redundancy, count) in unplaced {
+        let chunks = chunks_with(redundancy);
+        let needed = redundancy.needed();
+        // This is certain before any scan has counted them.
+        if redundancy.is_erasure_coded() && available < needed {
+            let what =
+                format!("{chunks} need {needed} nodes to be read, and the ring has {available} up");
+            let hint = "start the nodes that are offline; `dfs fsck --quick` lists the files";
+            checks.push(critical("data_unavailable", "", what, hint));
+        }
+        // `few_nodes` reports a cluster that is too small for the default.
+        if redundancy != Redundancy::DEFAULT || facts.view.members().count() >= COPIES {
+            let parts = if redundancy.is_erasure_coded() {
+                "fragments"
+            } else {
+                "copies"
+            };
+            let what = format!(
+                "{count} {parts} of {chunks} have no node to be placed on ({available} of {} nodes \
+                 are available)",
+                redundancy.width()
+            );
+            let hint = "start the nodes that are down, or add a node";
+            checks.push(warning("under_replicated", "", what, hint));
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::status::health::checks::{Facts, critical, merge, warning};
 use crate::status::health::links::Links;
 use crate::status::health::{copies, groups, nodes};
-use crate::status::redundancy::Redundancy;
+use crate::status::redundancy::Resilience;
 use dfs_core::types::Extensions;
 use dfs_proto::ClusterStatus;
 use std::borrow::Cow;
@@ -38,25 +38,27 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
         let counted = observed.heartbeats.iter().filter(|(node, ..)| counts(node));
         heartbeats = counted.cloned().collect();
     }
-    let redundancy = Redundancy {
+    let resilience = Resilience {
         view: facts.view,
         locations: &observed.locations,
         heartbeats: &heartbeats,
         offline_after: facts.offline_after,
     };
-    for what in redundancy.warnings() {
+    for what in resilience.warnings() {
         checks.push(warning("failure_domain", "", what, ""));
     }
+    let mut extensions = Extensions::default();
+    extensions.set(&resilience.by_redundancy());
     ClusterStatus {
         cluster: facts.cluster,
         node: facts.node,
         checks: merge(checks),
-        notes: redundancy.notes(),
-        failures_tolerated: redundancy.failures_tolerated(),
+        notes: resilience.notes(),
+        failures_tolerated: resilience.failures_tolerated(),
         nodes,
         groups,
         ring,
         lost_files,
-        extensions: Extensions::default(),
+        extensions,
     }
 }

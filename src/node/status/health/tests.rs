@@ -2,14 +2,14 @@
 
 use crate::cluster::liveness::unknown_location;
 use crate::cluster::topology::domains::test_nodes;
-use crate::cluster::view::test_state;
+use crate::cluster::view::test_state_with;
 use crate::status::health::checks::Facts;
 use crate::status::health::evaluate::evaluate;
 use crate::status::observe::Observed;
 use dfs_core::types::{ClusterId, FileVersion, GroupId, NodeId, ReplicaId};
 use dfs_proto::{
     ClusterStatus, GroupLocation, Health, LostFile, LostFiles, NodeHeartbeat, NodeInfo, NodeState,
-    RepairInfo, UnavailableChunks, VersionState,
+    RepairInfo, StoredChunks, UnavailableChunks, VersionState,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use std::time::Duration;
 /// Three nodes in three zones, which have just reported that they lack nothing.
 struct World {
     nodes: Vec<NodeInfo>,
+    policies: &'static [&'static str],
     observed: Observed,
 }
 
@@ -51,6 +52,7 @@ impl World {
         };
         World {
             nodes: test_nodes("a b c"),
+            policies: &[],
             observed: Observed {
                 root_error: None,
                 heartbeats: (1..=3).map(heartbeat).collect(),
@@ -88,7 +90,7 @@ impl World {
         evaluate(&Facts {
             cluster: ClusterId([1; 16]),
             node: NodeId(1),
-            view: &test_state(self.nodes.clone(), &offline),
+            view: &test_state_with(self.nodes.clone(), &offline, self.policies),
             observed: &self.observed,
             is_recovering: false,
             offline_after: Duration::from_secs(30),
@@ -219,4 +221,24 @@ fn a_disk_is_filling_and_then_full() {
         "not_counted node 3",
     ];
     assert_eq!(world.checks(), expected);
+}
+
+#[test]
+fn a_code_is_degraded_below_its_width_and_unavailable_below_its_data_fragments() {
+    let mut world = World::new();
+    world.policies = &["2+1"];
+    let mut stored = StoredChunks::default();
+    stored
+        .0
+        .entry("2+1".parse().unwrap())
+        .or_default()
+        .fragments = 7;
+    world.heartbeat(1).extensions.set(&stored);
+    assert_eq!(world.status().checks, []);
+    world.observed.offline.insert(NodeId(3));
+    assert_eq!(world.checks(), ["node_down node 3", "under_replicated"]);
+    let expected = "7 fragments of chunks with redundancy 2+1 have no node";
+    assert!(world.status().checks[1].message.starts_with(expected));
+    world.observed.offline.insert(NodeId(2));
+    assert!(world.checks().contains(&"data_unavailable".into()));
 }

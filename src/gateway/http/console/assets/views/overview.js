@@ -7,7 +7,7 @@ import { html, useLoad } from "../lib/ui.js";
 import { Chart, COLOURS } from "../parts/chart.js";
 import { Checks, HEALTH, LostFiles, withStatus } from "../parts/health.js";
 import { Icon } from "../parts/icon.js";
-import { Card, Figure, Loaded, Prose } from "../parts/widgets.js";
+import { Card, Figure, Loaded, Prose, Table } from "../parts/widgets.js";
 
 /** Each request may start a count of all shards, so only the result of one is awaited eagerly. */
 const spaceIntervalMs = (space) => (space?.counting ? 2000 : 30_000);
@@ -26,6 +26,8 @@ const USES = [
   ["snapshots", "Snapshots", "#6aa84f"],
   ["garbage", "Garbage", "#8b93a3"],
 ];
+
+const isMixed = (space) => space.by_redundancy.length > 1;
 
 const line = (name, label, colour) => ({ name, label, colour: COLOURS[colour] });
 
@@ -57,11 +59,20 @@ function Figures({ status, space }) {
     <${Figure} label="Shards" value=${count(shards.length || null)}
       note=${leaderless ? `${leaderless} without a leader` : shards.length ? "each has a leader" : ""} />
     <${Figure} label="Available" value=${bytes(space?.available)}
-      note=${space?.capacity != null && `of ${bytes(space.capacity)} usable`} />
+      note=${space?.capacity != null && `of ${bytes(space.capacity)} ${isMixed(space) ? "with 3x" : "usable"}`} />
     <${Figure} label="Missing copies" value=${count(missing)}
       note=${missing === null ? "not counted yet" : html`<a href="#/repair">Repair progress</a>`} />
   </div>`;
 }
+
+const Redundancies = ({ rows }) => html`<${Table} label="Redundancies"
+  headings=${["Redundancy", "#Stored", "#On disks", "#Available", "#Failures survived"]}>
+  ${rows.map((it) => html`<tr>
+    <td>${it.redundancy}</td>
+    ${[it.bytes, it.raw_bytes, it.available].map((size) => html`<td class="number">${bytes(size)}</td>`)}
+    <td class="number">${count(it.failures_tolerated)}</td>
+  </tr>`)}
+<//>`;
 
 function Space({ space }) {
   const parts = USES.filter(([name]) => space[name] > 0);
@@ -75,15 +86,19 @@ function Space({ space }) {
     <dl class="readings spread">
       ${USES.map(([name, label, colour]) => entry(label, bytes(space[name]), colour))}
       ${entry("Deduplication saves", bytes(space.dedup_saved))}
+      ${space.compression_saved > 0 && entry("Compression saves", bytes(space.compression_saved))}
       ${entry("Metadata", bytes(space.metadata))}
     </dl>
+    ${isMixed(space) && html`<${Redundancies} rows=${space.by_redundancy} />`}
     ${space.problems.map((problem) => html`<small><${Prose} of=${problem} /></small>`)}`;
 }
 
-function countNote({ stored, counted_ms_ago: age, estimated, copies, received }) {
+function countNote(space) {
+  const { stored, counted_ms_ago: age, estimated, copies, received } = space;
   if (age === null) return "not counted yet";
   const how = `${estimated ? "estimated" : "counted"} at ${clock(received - age)}`;
-  return stored === null ? how : `${bytes(stored)} in ${plural(copies, "copy", "copies")} · ${how}`;
+  const kept = isMixed(space) ? "" : ` in ${plural(copies, "copy", "copies")}`;
+  return stored === null ? how : `${bytes(stored)}${kept} · ${how}`;
 }
 
 const loadSpace = async (signal) => ({ ...(await get(url("df"), signal)), received: Date.now() });

@@ -51,7 +51,7 @@ function State({ ring, checks, samples }) {
     <//>`;
   return ring.counted_ms_ago === null
     ? html`<${Empty} icon="repair" title="The nodes are counting their copies" />`
-    : html`<${Empty} icon="good" title="Nothing to repair">Every chunk has all its copies.<//>`;
+    : html`<${Empty} icon="good" title="Nothing to repair">Every chunk has all its copies or fragments.<//>`;
 }
 
 export const Repair = withStatus(({ status: { ring, checks, lost_files }, samples }) => {
@@ -66,7 +66,7 @@ export const Repair = withStatus(({ status: { ring, checks, lost_files }, sample
       ${figure("Missing copies", "under_replicated", "not yet on their owner")}
       ${figure("Waiting for a node", "without_node", "no node can take them")}
       ${figure("Excess copies", "moving", "on a former owner")}
-      ${figure("Lost copies", "lost", "no node has their chunk")}
+      ${figure("Lost copies", "lost", "cannot be restored")}
     </div>
     <${LostFiles} files=${lost_files} />
     <${Card} title="Progress" aside=${aside}>
