@@ -193,8 +193,7 @@ impl Creator<'_> {
     ) -> Result<Option<BackupEntry>> {
         let backups = self.repository.backups().await?.backups;
         for Backup { manifest: old, .. } in backups.into_iter().rev() {
-            if old.source() == new.source() && old.user == new.user && old.excludes == new.excludes
-            {
+            if old.series() == new.series() {
                 let is_complete = session.reader.is_complete(&old).await?;
                 return Ok(is_complete.then_some(old.root));
             }

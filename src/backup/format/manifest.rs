@@ -69,6 +69,12 @@ impl Manifest {
     pub fn source(&self) -> (Hex<16>, &DfsPath) {
         (self.cluster, &self.path)
     }
+
+    /// Returns the source, the user and the exclusions. Each of them changes what a backup holds, so
+    /// only a backup of the same *series* can take the place of this one.
+    pub fn series(&self) -> (Hex<16>, &DfsPath, &str, &[String]) {
+        (self.cluster, &self.path, &self.user, &self.excludes)
+    }
 }
 
 /// An entry that a backup lacks because it could not be read.

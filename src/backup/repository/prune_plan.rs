@@ -16,7 +16,7 @@ const UNUSED_PERCENT_MIN: u64 = 5;
 const SMALL_PACK_BYTES: u64 = 1 << 20;
 const SMALL_PACKS_MAX: usize = 32;
 
-/// Which backups of each source to keep: those that either field keeps, the newest, and the newest
+/// Which backups of each series to keep: those that either field keeps, the newest, and the newest
 /// without unreadable entries. Without any field, all are kept.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Retention {
@@ -32,16 +32,16 @@ impl Retention {
             return expired;
         }
         let mut counts = HashMap::new();
-        let mut complete_sources = HashSet::new();
+        let mut complete_series = HashSet::new();
         for backup in backups.iter().rev() {
-            let rank = counts.entry(backup.manifest.source()).or_insert(0u64);
+            let rank = counts.entry(backup.manifest.series()).or_insert(0u64);
             *rank += 1;
             let age_ms = now.0.saturating_sub(backup.manifest.created.0).max(0);
             let is_recent = self
                 .keep_for
                 .is_some_and(|it| Duration::from_millis(age_ms as u64) < it);
             let is_newest_complete =
-                backup.manifest.failed == 0 && complete_sources.insert(backup.manifest.source());
+                backup.manifest.failed == 0 && complete_series.insert(backup.manifest.series());
             if !is_recent && !is_newest_complete && *rank > self.keep_last.unwrap_or(0).max(1) {
                 expired.push(backup.id);
             }

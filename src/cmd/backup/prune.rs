@@ -23,7 +23,8 @@ dfs backup prune s3://backups/dfs";
 /// Remove old backups and unused data
 ///
 /// Of each source (a cluster and a path), it removes the backups that neither option keeps, but never
-/// the newest, nor the newest without unreadable entries. Without options it removes only unused data.
+/// the newest, nor the newest without unreadable entries. Backups by another user or with other
+/// exclusions count separately. Without options it removes only unused data.
 /// It cannot run during a backup, and it may be interrupted at any time.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -66,6 +66,27 @@ async fn retention_and_ids_respect_each_source() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backups_with_other_exclusions_or_of_another_user_displace_none() {
+    let template = Host::new(None, None).await.backup(0..1).await.unwrap();
+    let backup = |number: u8| {
+        let mut manifest = template.manifest.clone();
+        match number {
+            3 | 4 => manifest.excludes = vec!["*.db".to_owned()],
+            5 | 6 => manifest.user = "guest".to_owned(),
+            _ => {}
+        }
+        let id = Hex([number; 16]);
+        Backup { id, manifest }
+    };
+    let backups: Vec<_> = (0..7).map(backup).collect();
+    let retention = Retention {
+        keep_last: Some(2),
+        keep_for: None,
+    };
+    assert_eq!(retention.expired(&backups, WallTime(10)), [backups[0].id]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_pruned_while_a_manifest_or_listing_is_unreadable() {
     for is_manifest in [true, false] {
         let host = Host::new(None, [0..2, 2..4]).await;
