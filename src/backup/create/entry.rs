@@ -24,6 +24,7 @@ pub(super) fn dir_entry(name: Name, dir: &DirInfo, xattrs: &Xattrs) -> BackupEnt
     let policy = dir.own_policy();
     BackupEntry {
         policy: (policy != Policy::default()).then(|| Box::new(policy.into())),
+        origin: dir.origin().unwrap_or_default(),
         validator: dir_validator(dir),
         ..with_attrs(BackupEntry::new(name, Kind::Dir), &dir.attrs, xattrs)
     }
@@ -67,7 +68,9 @@ fn with_attrs(entry: BackupEntry, attrs: &Attrs, xattrs: &Xattrs) -> BackupEntry
 
 /// `None` if a shard lies below the directory, because the tag would miss changes in that shard.
 fn dir_validator(dir: &DirInfo) -> Option<String> {
-    dir.subtree_tag().map(|tag| tag.to_string())
+    // The suffix prevents the reuse of listings from version 0.24, which lack the origins.
+    let suffix = if dir.origin().is_some() { "+" } else { "" };
+    dir.subtree_tag().map(|tag| format!("{tag}{suffix}"))
 }
 
 /// The ETag names the content, and the counter the attributes. The change time is included because

@@ -8,7 +8,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::{
     CHUNK_BYTES_MAX, FILE_BYTES_MAX, LINK_TARGET_BYTES_MAX, SNAPSHOTS_NAME, XATTRS_BYTES_MAX,
 };
-use dfs_core::types::{Device, Gid, Kind, MODE_BITS, Name, Timestamp, Uid, Xattrs};
+use dfs_core::types::{Device, DirOrigin, Gid, Kind, MODE_BITS, Name, Timestamp, Uid, Xattrs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -66,6 +66,9 @@ pub struct BackupEntry {
     /// The fields that a directory sets itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<Box<BackupPolicy>>,
+    /// How S3 shows a directory.
+    #[serde(default, with = "OriginName", skip_serializing_if = "is_plain")]
+    pub origin: DirOrigin,
     /// Opaque text by which the next backup recognizes an unchanged file or subtree.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub validator: Option<String>,
@@ -93,6 +96,7 @@ impl BackupEntry {
             xattrs: BTreeMap::new(),
             s3_etag: None,
             policy: None,
+            origin: DirOrigin::Plain,
             validator: None,
         }
     }
@@ -146,6 +150,19 @@ impl BackupEntry {
             self.name
         )))
     }
+}
+
+/// The spelling of a [`DirOrigin`] in a listing.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "DirOrigin", rename_all = "snake_case")]
+enum OriginName {
+    Plain,
+    Implicit,
+    Marker,
+}
+
+fn is_plain(origin: &DirOrigin) -> bool {
+    *origin == DirOrigin::Plain
 }
 
 fn is_zero(count: &u64) -> bool {

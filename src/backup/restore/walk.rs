@@ -178,7 +178,8 @@ async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<ImportCo
     let special = match entry.kind {
         Kind::Dir => {
             let policy = entry.policy.as_deref().copied().map(Policy::from);
-            return Ok(ImportContent::Dir(Box::new(policy.unwrap_or_default())));
+            let policy = Box::new(policy.unwrap_or_default());
+            return Ok(ImportContent::Dir(policy, entry.origin));
         }
         Kind::File => {
             let extents = reader.extents(entry).await?;

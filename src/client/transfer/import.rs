@@ -6,8 +6,8 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{
-    Attrs, ChunkHash, DfsPath, Extensions, FileId, Gid, Kind, Policy, S3Checksum, Special,
-    Timestamp, Uid, Xattrs,
+    Attrs, ChunkHash, DfsPath, DirOrigin, Extensions, FileId, Gid, Kind, Policy, S3Checksum,
+    Special, Timestamp, Uid, Xattrs,
 };
 use dfs_proto::Accounts;
 use futures::FutureExt;
@@ -61,8 +61,8 @@ pub struct ImportEntry {
 /// The type and the content of an [`ImportEntry`].
 #[derive(Clone, Debug)]
 pub enum ImportContent {
-    /// A directory, with the fields of the policy that it sets.
-    Dir(Box<Policy>),
+    /// A directory, with the fields of the policy that it sets, and its origin.
+    Dir(Box<Policy>, DirOrigin),
     /// A regular file.
     File(Arc<ImportFile>),
     /// A symbolic link or a special file.
@@ -93,7 +93,7 @@ pub struct ImportPart {
 #[derive(Clone, Copy, Debug)]
 pub struct ImportOptions {
     /// Also keeps owners, set-id bits, extended attributes, special files and, in a cluster,
-    /// policies. Also applies attributes to directories that exist already.
+    /// policies and origins. Also applies attributes to directories that exist already.
     pub archive: bool,
     /// Replaces files that differ, but never a directory.
     pub overwrite: bool,
@@ -108,7 +108,7 @@ pub struct ImportOptions {
 impl ImportEntry {
     pub(crate) fn kind(&self) -> Kind {
         match &self.content {
-            ImportContent::Dir(_) => Kind::Dir,
+            ImportContent::Dir(..) => Kind::Dir,
             ImportContent::File(_) => Kind::File,
             ImportContent::Special(special) => special.kind(),
         }
@@ -117,14 +117,14 @@ impl ImportEntry {
     pub(crate) fn file(&self) -> Option<&Arc<ImportFile>> {
         match &self.content {
             ImportContent::File(file) => Some(file),
-            ImportContent::Dir(_) | ImportContent::Special(_) => None,
+            ImportContent::Dir(..) | ImportContent::Special(_) => None,
         }
     }
 
     pub(crate) fn special(&self) -> Option<&Special> {
         match &self.content {
             ImportContent::Special(special) => Some(special),
-            ImportContent::Dir(_) | ImportContent::File(_) => None,
+            ImportContent::Dir(..) | ImportContent::File(_) => None,
         }
     }
 

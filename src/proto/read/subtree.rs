@@ -1,8 +1,8 @@
 //! The fields of a directory in a response that let a diff or a backup avoid requests: the validator
-//! of its subtree, and its own policy. Neither is stored, and nodes before 0.24 send neither.
+//! of its subtree, its own policy and its origin. None is stored, and nodes before 0.24 send none.
 
 use crate::read::info::DirInfo;
-use dfs_core::types::{Extension, Policy};
+use dfs_core::types::{DirOrigin, Extension, Policy};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -32,7 +32,27 @@ impl Extension for OwnPolicy {
     const TAG: u16 = 103;
 }
 
+#[derive(Serialize, Deserialize)]
+struct OriginField(DirOrigin);
+
+impl Extension for OriginField {
+    const TAG: u16 = 109;
+}
+
 impl DirInfo {
+    /// Returns how S3 shows the directory. `None` from a node before 0.25.
+    pub fn origin(&self) -> Option<DirOrigin> {
+        self.attrs
+            .extensions
+            .get()
+            .map(|OriginField(origin)| origin)
+    }
+
+    /// Sets what [`origin`](Self::origin) returns.
+    pub fn set_origin(&mut self, origin: DirOrigin) {
+        self.attrs.extensions.set(&OriginField(origin));
+    }
+
     /// Returns the validator of the subtree. `None` if there is a junction below the directory, or
     /// if the user may not read and search it.
     pub fn subtree_tag(&self) -> Option<SubtreeTag> {

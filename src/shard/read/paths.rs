@@ -242,6 +242,7 @@ pub(super) fn dir_info(
 ) -> DirInfo {
     let tag = subtree_tag(shard, inode, &record);
     let policy = record.policy;
+    let origin = record.origin;
     let mut dir = DirInfo {
         stats: record.shown_stats(),
         version: record.version,
@@ -253,6 +254,7 @@ pub(super) fn dir_info(
         dir.attrs.extensions.set(&tag);
     }
     dir.set_own_policy(policy);
+    dir.set_origin(origin);
     dir
 }
 

@@ -43,3 +43,41 @@ def test_no_request_reaches_a_snapshot_and_its_bucket_stays(cluster, s3, bucket)
     assert "snapshots" in refused.xml().findtext("Message")
     cluster.dfs("snapshot", "rm", "--yes", f"/s3/{bucket}", "s")
     s3.delete_bucket(Bucket=bucket)
+
+
+def test_copies_of_a_snapshot_have_the_same_directory_keys(cluster, s3, bucket, tmp_path):
+    top = f"/s3/{bucket}"
+    cluster.dfs("mkdir", f"{top}/empty", f"{top}/plain")
+    for key in ("gone/deep/x", "marked/", "marked/x", "plain/x", "prefix/x", "shard/deep/x"):
+        s3.put_object(Bucket=bucket, Key=key, Metadata={"a": "b"})
+    cluster.dfs("shard", "split", f"{top}/shard/deep")
+    for key in ("gone/deep/x", "shard/deep/x"):
+        s3.delete_object(Bucket=bucket, Key=key)
+    cluster.dfs("snapshot", "create", top, "s")
+
+    def mirror():
+        cluster.dfs("mirror", "--to", cluster.dir / ".config/dfs/identity.dfs", top, f"{top}-mirror")
+        assert keys_of(s3, f"{bucket}-mirror") == keys_of(s3, bucket)
+
+    mirror()
+    cluster.dfs("snapshot", "clone", top, "s", f"{top}-clone")
+    cluster.dfs("backup", "create", top, str(tmp_path / "repo"))
+    for _ in range(2):
+        cluster.dfs("backup", "restore", "-a", str(tmp_path / "repo"), "latest", f"dfs:{top}-restored")
+
+    for key in ("empty/", "marked/", "prefix/x"):
+        s3.delete_object(Bucket=bucket, Key=key)
+    for key in ("gone/", "plain/", "shard/deep/"):
+        s3.put_object(Bucket=bucket, Key=key)
+    mirror()
+    # The target prunes `prefix` before the source does, which is no foreign change.
+    cluster.dfs("rmdir", f"{top}-mirror/prefix")
+    cluster.dfs("snapshot", "rollback", top, "s")
+    mirror()
+
+    for copy in (bucket, f"{bucket}-clone", f"{bucket}-mirror", f"{bucket}-restored"):
+        assert keys_of(s3, copy) == ["empty/", "marked/", "marked/x", "plain/x", "prefix/x"], copy
+        assert s3.head_object(Bucket=copy, Key="marked/")["Metadata"] == {"a": "b"}, copy
+        for key in ("marked/x", "plain/x", "prefix/x"):
+            s3.delete_object(Bucket=copy, Key=key)
+        assert keys_of(s3, copy) == ["empty/", "marked/", "plain/"], copy

@@ -1,10 +1,23 @@
 //! Pure: compares two entries by what their listings show.
 
-use dfs_core::types::{Attrs, Content, FileInfo, Kind, Policy, S3Checksum};
+use dfs_core::types::{Attrs, Content, DirOrigin, FileInfo, Kind, Policy, S3Checksum};
 use dfs_proto::EntryInfo;
 
 pub(super) fn is_dir(info: &EntryInfo) -> bool {
     info.kind() == Kind::Dir
+}
+
+/// Returns the origin of a directory, if its node has sent it.
+pub(super) fn origin_of(info: &EntryInfo) -> Option<DirOrigin> {
+    match info {
+        EntryInfo::Dir(dir) => dir.origin(),
+        _ => None,
+    }
+}
+
+/// Returns whether the entry is a directory that its shard prunes once it holds nothing.
+pub(super) fn is_implicit(info: &EntryInfo) -> bool {
+    origin_of(info) == Some(DirOrigin::Implicit)
 }
 
 /// Returns the attributes of an entry that a comparison or a stat has returned.

@@ -16,6 +16,7 @@ use crate::transfer::report::{NotKept, TreeReport};
 use crate::upload::attrs::{CopiedAttrs, without_public_grant};
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::source::UploadSource;
+use crate::upload::tree::markers::{delete_marker, put_marker};
 use crate::upload::tree::read_only::OWNER_RIGHTS;
 use crate::upload::tree::writer::{NewDir, TreeWriter};
 use crate::upload::write::commit::PendingWrite;
@@ -24,7 +25,7 @@ use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{
-    DfsPath, ETag, FileInfo, Kind, Policy, Precondition, ReadLevel, SET_ID_BITS,
+    DfsPath, DirOrigin, ETag, FileInfo, Kind, Policy, Precondition, ReadLevel, SET_ID_BITS,
 };
 use dfs_proto::{EntryInfo, Op};
 use futures::future::BoxFuture;
@@ -168,7 +169,9 @@ impl TreeImport<'_> {
         let mut policies = Vec::new();
         // These are sent alone, because a cluster that is too small rejects the entire request.
         let mut storage_policies = Vec::new();
+        let mut origins = Vec::new();
         for (entry, existing) in dirs {
+            origins.extend(self.origin_op(&entry, existing.as_ref()));
             // As in a download, a directory with another mode is not from an earlier run.
             if let Some(EntryInfo::Dir(dir)) = &existing
                 && (dir.attrs.mode ^ entry.mode) & !(OWNER_RIGHTS | SET_ID_BITS) != 0
@@ -185,7 +188,7 @@ impl TreeImport<'_> {
                 path: entry.path.clone(),
                 attrs: self.attrs_of(&entry),
             });
-            if let ImportContent::Dir(policy) = entry.content
+            if let ImportContent::Dir(policy, _) = entry.content
                 && self.options.archive
                 && *policy != Policy::default()
             {
@@ -205,6 +208,7 @@ impl TreeImport<'_> {
             }
         }
         self.tree.make_dirs(new_dirs).await?;
+        self.tree.finish_with(origins);
         let fs = self.tree.writer.client.fs();
         for (path, wanted, present) in storage_policies {
             match fs.copy_policy(&path, wanted, present).await {
@@ -213,6 +217,27 @@ impl TreeImport<'_> {
             }
         }
         self.send(policies).await
+    }
+
+    /// Returns the operation that gives a directory its origin. An existing marker stays, because an
+    /// import removes nothing. The root never becomes implicit, because it may be a bucket.
+    fn origin_op(&self, entry: &ImportEntry, existing: Option<&EntryInfo>) -> Option<Op> {
+        let may_change = match existing {
+            Some(EntryInfo::Dir(dir)) => dir.origin() != Some(DirOrigin::Marker),
+            other => other.is_none(),
+        };
+        if !may_change || !self.options.archive {
+            return None;
+        }
+        match entry.content {
+            ImportContent::Dir(_, DirOrigin::Marker) => {
+                put_marker(&entry.path, &self.attrs_of(entry).changes)
+            }
+            ImportContent::Dir(_, DirOrigin::Implicit) if entry.path != *self.root => {
+                delete_marker(&entry.path)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the files that must be written, and counts the others. With `overwrite`, a file that

@@ -197,6 +197,12 @@ impl<'a> TreeWriter<'a> {
         }
     }
 
+    /// Adds operations to send once the directories that were created so far have their attributes.
+    pub(crate) fn finish_with(&self, mut ops: Vec<Op>) {
+        ops.retain(|op| !op.path().is_some_and(|dir| self.is_below_failed_dir(dir)));
+        self.last_ops.lock().extend(ops);
+    }
+
     fn dir_failed(&self, path: DfsPath, mut error: Error) -> Result<()> {
         if error.current_etag().is_some() || error.is(Reason::NameTaken) {
             error = Error::new(

@@ -48,7 +48,7 @@ impl PlannedOp {
 }
 
 impl Applier<'_> {
-    /// Sends operations that do not depend on each other.
+    /// Sends operations. Only those on the same entry keep their order.
     pub(super) async fn send(&self, planned: Vec<PlannedOp>) -> Result<()> {
         let failures = self.try_send(planned).await?;
         failures

@@ -3,13 +3,14 @@
 use crate::snapshot::diff::apply::applier::{Applier, PlannedOp};
 use crate::snapshot::diff::apply::job::ApplyMode;
 use crate::snapshot::diff::attrs::SHARED_RIGHTS;
-use crate::snapshot::diff::compare::{attrs_of, own_policy};
+use crate::snapshot::diff::compare::{attrs_of, is_implicit, origin_of, own_policy};
 use crate::snapshot::diff::walk::EntryDiff;
 use crate::sync::SyncChange;
+use crate::upload::tree::markers::{delete_marker, put_marker};
 use crate::upload::tree::read_only::chmod;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, Policy, Precondition, Xattrs};
-use dfs_proto::{AttrChanges, ModeChange, Op, Removal};
+use dfs_core::types::{DfsPath, DirOrigin, Policy, Precondition, Xattrs};
+use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, Removal};
 use futures::future::try_join;
 use std::collections::BTreeMap;
 
@@ -19,8 +20,8 @@ pub(super) struct DirPlan {
     pub(super) updates: Vec<PlannedOp>,
     pub(super) creations: Vec<PlannedOp>,
     pub(super) policies: Vec<PlannedPolicy>,
-    /// The operation that removes or finishes each directory that the walk has not left yet.
-    last_ops: BTreeMap<DfsPath, PlannedOp>,
+    /// The operations that remove or finish each directory that the walk has not left yet.
+    last_ops: BTreeMap<DfsPath, Vec<PlannedOp>>,
 }
 
 /// The change of a directory's own policy.
@@ -37,12 +38,13 @@ impl DirPlan {
     /// Takes the last operations of these directories: the removals, and the others.
     pub(super) fn leave(&mut self, dirs: &[DfsPath]) -> (Vec<PlannedOp>, Vec<PlannedOp>) {
         let ops = dirs.iter().filter_map(|dir| self.last_ops.remove(dir));
-        ops.partition(|planned| planned.change == Some(SyncChange::Delete))
+        ops.flatten()
+            .partition(|planned| planned.change == Some(SyncChange::Delete))
     }
 
     fn end_with(&mut self, dir: &DfsPath, change: Option<SyncChange>, op: Op) {
-        self.last_ops
-            .insert(dir.clone(), PlannedOp::new(dir, change, op));
+        let ops = self.last_ops.entry(dir.clone()).or_default();
+        ops.push(PlannedOp::new(dir, change, op));
     }
 }
 
@@ -131,10 +133,29 @@ impl Applier<'_> {
             last.uid = wanted.uid.replace(mapper.caller);
             wanted.mode.set &= !SHARED_RIGHTS;
         }
+        let origin = self.origin_for(dir).filter(|_| is_own);
+        let is_marker = dir.old.as_ref().and_then(origin_of) == Some(DirOrigin::Marker);
+        let changes_marker = origin.is_some_and(|it| (it == DirOrigin::Marker) != is_marker);
+        let mut before_last = None;
+        let mut after_last = None;
+        match origin {
+            Some(DirOrigin::Implicit) => after_last = delete_marker(&path),
+            Some(DirOrigin::Marker) if !is_marker => before_last = put_marker(&path, &wanted),
+            Some(DirOrigin::Plain) if is_marker => {
+                before_last = delete_marker(&path);
+                last.xattrs = wanted.xattrs.clone();
+            }
+            _ => {}
+        }
         let mut is_announced = true;
         if let Some(old) = old {
             let mut changes = mapper.lacking(&wanted, old, old_xattrs);
-            is_announced = changes != AttrChanges::default();
+            is_announced = changes_marker || changes != AttrChanges::default();
+            if changes_marker || origin.is_some() && dir.old.as_ref().is_some_and(is_implicit) {
+                // A new time makes an implicit directory plain: now, so that it is not pruned while
+                // its entries are replaced, and again when `last` follows the deletion of a marker.
+                changes.mtime = Some(self.job.target.client.env().clock.wall().into());
+            }
             let widened = changes.mode.set & !old.mode & SHARED_RIGHTS;
             last.mode.set |= widened;
             changes.mode.set = changes.mode.set & !widened | rights;
@@ -154,10 +175,32 @@ impl Applier<'_> {
                 .push(PlannedOp::new(&dir.path, Some(SyncChange::Mkdir), mkdir));
         }
         if is_own {
-            plan.end_with(&dir.path, None, set_attrs(last));
+            for op in [before_last, Some(set_attrs(last)), after_last]
+                .into_iter()
+                .flatten()
+            {
+                plan.end_with(&dir.path, None, op);
+            }
         }
         self.plan_policy(dir, is_announced, plan);
         Ok(())
+    }
+
+    /// Returns the origin to give to the copy of a directory. `None`: it keeps its own.
+    fn origin_for(&self, dir: &EntryDiff) -> Option<DirOrigin> {
+        let Some(EntryInfo::Dir(new)) = &dir.new else {
+            return None;
+        };
+        let is_rollback = matches!(self.job.mode, ApplyMode::Rollback(_));
+        let is_marker = dir.old.as_ref().and_then(origin_of) == Some(DirOrigin::Marker);
+        let is_empty = new.stats.visible_entries() == 0 && new.stats.junctions == 0;
+        match new.origin()? {
+            // The top of a copy may be a bucket, and must not be pruned.
+            DirOrigin::Implicit if dir.path.is_root() && !is_rollback => None,
+            // S3 shows the key of both, and deleting the marker would prune the directory.
+            DirOrigin::Plain if is_marker && is_empty => None,
+            origin => Some(origin),
+        }
     }
 
     fn plan_policy(&self, dir: &EntryDiff, is_announced: bool, plan: &mut DirPlan) {

@@ -2,7 +2,7 @@
 //! from the target's base are read, and each must be a copy of that entry in a snapshot of the source.
 
 use crate::snapshot::diff::attrs::{AttrMapper, SHARED_RIGHTS};
-use crate::snapshot::diff::compare::{attrs_of, is_dir, may_be_copy, own_policy};
+use crate::snapshot::diff::compare::{attrs_of, is_dir, is_implicit, may_be_copy, own_policy};
 use crate::snapshot::diff::tree::RemoteTree;
 use crate::snapshot::diff::walk::{DiffStep, DiffWalk, EntryDiff};
 use dfs_core::error::Result;
@@ -107,7 +107,7 @@ impl<'a> TargetCheck<'a> {
         let original = original
             .filter(|it| is_dir(it) == is_dir(entry.info()) && self.mapper.keeps(it.kind()));
         let (Some(copy), Some(original)) = (&entry.new, &original) else {
-            return entry.new.is_none() && original.is_none();
+            return entry.new.is_none() && original.as_ref().is_none_or(is_implicit);
         };
         let mut wanted = self.mapper.wanted(original, original_xattrs).changes;
         let mut temporary_bits = self.mapper.missing_rights(wanted.mode.set);
@@ -119,7 +119,10 @@ impl<'a> TargetCheck<'a> {
             }
             (EntryInfo::Dir(copy), EntryInfo::Dir(original)) => {
                 temporary_bits |= SET_ID_BITS;
-                if self.is_unfinished || !self.mapper.controls(&copy.attrs) {
+                // Pruning an implicit directory sets the time of its parent.
+                let may_prune =
+                    matches!(&entry.old, Some(EntryInfo::Dir(old)) if old.stats.implicit_dirs > 0);
+                if self.is_unfinished || may_prune || !self.mapper.controls(&copy.attrs) {
                     wanted.mtime = None;
                 }
                 if self.is_unfinished {
@@ -154,6 +157,38 @@ fn is_copied_policy(copy: Policy, mut original: Policy, before: Policy) -> bool 
         original.compression = before.compression;
     }
     copy == original
+}
+
+/// Returns the relative path of an entry that has changed in `source` since `base`, and is missing
+/// in `target`. Implicit directories do not count, because the target prunes the empty ones.
+pub(super) async fn find_missing_entry(
+    base: Option<&RemoteTree>,
+    source: &RemoteTree,
+    target: &RemoteTree,
+) -> Result<Option<DfsPath>> {
+    let mut walk = DiffWalk::start(base, source).await?;
+    loop {
+        let steps = walk.next_steps(BATCH_ITEMS_MAX).await?;
+        if steps.is_empty() {
+            return Ok(None);
+        }
+        let mut paths = Vec::new();
+        for step in steps {
+            match step {
+                DiffStep::Entry(entry) if entry.new.is_some() && !is_implicit(entry.info()) => {
+                    paths.push(entry.path);
+                }
+                DiffStep::Entry(_) | DiffStep::Leave(_) => {}
+                DiffStep::Failed(error) => return Err(*error),
+            }
+        }
+        let copies = target.find_all(&paths).await?;
+        for (path, copy) in paths.into_iter().zip(copies) {
+            if copy?.is_none() {
+                return Ok(Some(path));
+            }
+        }
+    }
 }
 
 /// Returns false for the top of a new target, and for a directory that the walk only passes through.

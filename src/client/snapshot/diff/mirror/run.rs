@@ -6,7 +6,7 @@ use crate::lock::{LockGuard, LockOptions};
 use crate::options::OpIds;
 use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions, MirrorBase};
 use crate::snapshot::diff::attrs::AttrMapper;
-use crate::snapshot::diff::mirror::check::TargetCheck;
+use crate::snapshot::diff::mirror::check::{TargetCheck, find_missing_entry};
 use crate::snapshot::diff::mirror::history::MirrorHistory;
 use crate::snapshot::diff::tree::RemoteTree;
 use crate::sync::{SyncProgress, SyncReport};
@@ -372,11 +372,16 @@ impl MirrorRun<'_> {
             is_unfinished: false,
             mapper: &self.mapper,
         };
-        let previous = self.base(1)?.map(|previous| previous.target);
-        let mut difference = check.find_foreign_change(previous.as_ref()).await?;
+        let previous = self.base(1)?;
+        let in_target = previous.as_ref().map(|base| &base.target);
+        let mut difference = check.find_foreign_change(in_target).await?;
         // Only the totals reveal that a new entry was removed again. Ordinary users copy no devices.
-        let lacks_entries = self.mapper.is_admin && copy.attrs.entries != original.attrs.entries;
-        if lacks_entries || copy.attrs.bytes != original.attrs.bytes {
+        let lacks_entries = self.mapper.is_admin && copy.attrs.entries < original.attrs.entries;
+        if lacks_entries && difference.is_none() {
+            let in_source = previous.as_ref().map(|base| &base.source);
+            difference = find_missing_entry(in_source, &sources[0], &target).await?;
+        }
+        if copy.attrs.entries > original.attrs.entries || copy.attrs.bytes != original.attrs.bytes {
             difference.get_or_insert_with(DfsPath::root);
         }
         if difference.is_some() {
