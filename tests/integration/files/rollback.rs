@@ -299,3 +299,27 @@ fn listings_are_merged_across_pages_that_end_at_different_names() {
     let expected = "- /w/0000\n- /w/4095\n- /w/4096\nA /w/4097\n+ /w/5000\n";
     assert_eq!(dfs(&node, "snapshot diff /w one").ok(), expected);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_that_is_swapped_during_a_rollback_gets_nothing() {
+    let node = Node::start();
+    let client = connect(&node).await;
+    node.write("text", b"text");
+    script(
+        &node,
+        "put text /t/d/; put text /t/d/sub/; snapshot create /t one",
+    );
+    let top = path("/t");
+    let one = Name::parse("one").unwrap();
+    let options = ApplyOptions::default();
+    let swap = || script(&node, "rm -r /t/d; mkdir /t/d; chmod 700 /t/d");
+    let race = Before("d/sub", &swap);
+    // The rollback finds the directory in the first case, and creates it in the second.
+    for removal in ["rm -r /t/d/text /t/d/sub", "rm -r /t/d"] {
+        script(&node, removal);
+        let raced = client.snapshots().rollback(&top, &one, &options, &race);
+        assert_eq!(raced.await.unwrap().changes.conflicts, 3);
+        assert_eq!(dfs(&node, "ls /t/d").ok(), "");
+        assert!(dfs(&node, "ls -l /t").ok().contains("drwx------"));
+    }
+}

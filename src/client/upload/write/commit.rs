@@ -5,7 +5,7 @@ use crate::rpc::change::ChangeRequest;
 use crate::state::opid::{OpId, display_id};
 use crate::transfer::report::PutReport;
 use crate::upload::pipeline::content::{ChunkRefs, ContentSummary, StoredContent};
-use crate::upload::write::target::{Placement, WriteTarget};
+use crate::upload::write::target::{Placement, WriteTarget, in_dir};
 use crate::upload::write::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -78,13 +78,14 @@ impl PendingWrite {
     }
 
     fn op(&self, target: Target) -> Op {
-        Op::Write(Box::new(Write {
+        let write = Write {
             target,
             precondition: self.precondition,
             attrs: self.target.attrs.changes.clone(),
             body: self.body.clone(),
             skip_if_equal: self.target.skip_if_equal,
-        }))
+        };
+        in_dir(Op::Write(Box::new(write)), self.target.dir)
     }
 
     /// Returns whether the write consumes an upload.
@@ -141,13 +142,15 @@ impl Writer<'_> {
         done: OpOutput,
         content: ContentSummary,
     ) -> Result<PutReport> {
-        let Effect::Written {
-            size,
-            chunks,
-            new_version,
-        } = done.effect
-        else {
-            return Err(invalid_response("the result of a write"));
+        let (size, chunks, new_version) = match done.effect {
+            Effect::Written {
+                size,
+                chunks,
+                new_version,
+            } => (size, chunks, new_version),
+            // The reply to a write that names its directory does not count the chunks.
+            Effect::Attrs(_) if target.dir.is_some() => (content.size, 0, true),
+            _ => return Err(invalid_response("the result of a write")),
         };
         Ok(PutReport {
             path: target.path.clone(),

@@ -5,8 +5,8 @@ use crate::rpc::change::digest_of;
 use crate::upload::attrs::CopiedAttrs;
 use crate::upload::options::Overwrite;
 use dfs_core::error::{Code, Reason, Result};
-use dfs_core::types::{ChunkHash, DfsPath, Precondition, ReadLevel, UploadId};
-use dfs_proto::{Body, Data, Edit, EntryInfo, Op};
+use dfs_core::types::{ChunkHash, DfsPath, FileId, Precondition, ReadLevel, UploadId};
+use dfs_proto::{Body, Data, Edit, EntryInfo, Op, PosixOptions};
 use serde::Serialize;
 
 /// What a write does with the content that its target has.
@@ -21,6 +21,8 @@ pub(crate) enum Placement {
 #[derive(Clone, Debug)]
 pub(crate) struct WriteTarget {
     pub(crate) path: DfsPath,
+    /// The directory that must hold the name at the commit; `None`: any.
+    pub(crate) dir: Option<FileId>,
     pub(crate) placement: Placement,
     pub(crate) attrs: CopiedAttrs,
     /// The permission bits that the caller has named; `None`: `attrs` has those of the source, if any.
@@ -36,11 +38,23 @@ pub(crate) struct WriteTarget {
     pub(crate) is_first_run: bool,
 }
 
+/// Returns `op` with the condition that its name is in the directory `dir`, if there is one.
+pub(crate) fn in_dir(op: Op, dir: Option<FileId>) -> Op {
+    if dir.is_none() {
+        return op;
+    }
+    op.posix(PosixOptions {
+        dir,
+        ..PosixOptions::default()
+    })
+}
+
 impl WriteTarget {
     /// Returns a target that changes no attributes.
     pub(crate) fn new(path: &DfsPath, placement: Placement) -> WriteTarget {
         WriteTarget {
             path: path.clone(),
+            dir: None,
             placement,
             attrs: CopiedAttrs::default(),
             requested_mode: None,

@@ -7,11 +7,12 @@ use crate::sync::{SyncChange, SyncProgress, is_concurrent_change};
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{NotKept, PutReport};
 use crate::upload::tree::writer::TreeWriter;
+use crate::upload::write::target::in_dir;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, FileId, Precondition};
 use dfs_proto::{EntryInfo, Op};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of a running job. An `Err` of any method ends the job; the failure of a single entry
 /// is reported and counted instead.
@@ -23,6 +24,8 @@ pub(super) struct Applier<'a> {
     pub(super) transfer: Option<&'a ContentTransfer<'a>>,
     /// The relative paths of the open directories that could not be created or updated.
     pub(super) failed_dirs: Mutex<BTreeSet<DfsPath>>,
+    /// The ids of the open directories of the target, by relative path.
+    pub(super) dir_ids: Mutex<BTreeMap<DfsPath, FileId>>,
 }
 
 /// An operation without content.
@@ -71,9 +74,12 @@ impl Applier<'_> {
         if self.job.options.dry_run {
             return Ok(failures);
         }
-        let ops = Vec::from_iter(planned.iter().map(|it| it.op.clone()));
+        let ops = Vec::from_iter(planned.iter().map(|it| self.with_ids(it)));
         let results = Box::pin(self.tree.writer.send_unnamed(ops)).await?;
         for (PlannedOp { path, change, .. }, result) in planned.into_iter().zip(results) {
+            if let (Ok(done), Some(SyncChange::Mkdir)) = (&result, change) {
+                self.dir_ids.lock().insert(path.clone(), done.etag.id);
+            }
             match (result, change) {
                 (Ok(_), Some(change)) => self.count(change),
                 (Ok(_), None) => {}
@@ -82,6 +88,27 @@ impl Applier<'_> {
             }
         }
         Ok(failures)
+    }
+
+    /// Returns the operation with conditions on the ids of directories, which a plan lacks for new
+    /// ones. Without them, a user who may rename a directory could put another in its place.
+    fn with_ids(&self, planned: &PlannedOp) -> Op {
+        let mut op = planned.op.clone();
+        if matches!(op, Op::Mkdir { .. }) {
+            return in_dir(op, self.parent_id(&planned.path));
+        }
+        if let Op::SetAttrs { precondition, .. } = &mut op
+            && *precondition == Precondition::Any
+            && let Some(id) = self.dir_ids.lock().get(&planned.path)
+        {
+            *precondition = Precondition::Is(*id);
+        }
+        op
+    }
+
+    /// Returns the id of the directory that must hold an entry. `None` for the top.
+    pub(super) fn parent_id(&self, path: &DfsPath) -> Option<FileId> {
+        self.dir_ids.lock().get(&path.parent()?).copied()
     }
 
     /// Announces a change. A dry run also counts it.
@@ -149,7 +176,8 @@ impl Progress for ApplyTally<'_> {
 
     fn failed(&self, error: &Error) {
         let mut error = error.clone();
-        if is_concurrent_change(&error) && !error.is(Reason::HasSnapshots) {
+        let is_changed = is_concurrent_change(&error) || error.is(Reason::StalePath);
+        if is_changed && !error.is(Reason::HasSnapshots) {
             error = conflict().at(error.path.unwrap_or_default());
         }
         match error.code {

@@ -104,6 +104,9 @@ impl Applier<'_> {
         let mapper = self.job.mapper;
         let path = self.job.target.path(&dir.path)?;
         let old = dir.old.as_ref().map(attrs_of);
+        if let Some(old) = old {
+            self.dir_ids.lock().insert(dir.path.clone(), old.id);
+        }
         let is_own = old.is_none_or(|old| mapper.controls(old));
         let rights = if is_own {
             mapper.missing_rights(wanted.mode.set)

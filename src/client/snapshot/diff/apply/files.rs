@@ -179,6 +179,7 @@ impl Applier<'_> {
         let path = self.job.target.path(&entry.path)?;
         let mut target = self.tree.target(&path);
         target.attrs = attrs;
+        target.dir = self.parent_id(&entry.path);
         let precondition = precondition_of(entry);
         let write = match self.transfer.filter(|_| source.file.kind() == Kind::File) {
             Some(transfer) => {

@@ -52,6 +52,7 @@ impl<'a> ApplyJob<'a> {
                 tree: &tree,
                 transfer: transfer.as_ref(),
                 failed_dirs: Mutex::default(),
+                dir_ids: Mutex::default(),
             };
             let old = match self.mode {
                 ApplyMode::Mirror(Some(base)) => &base.source,
@@ -133,9 +134,10 @@ impl Applier<'_> {
         self.send_policies(take(&mut plan.policies)).await?;
         self.apply_files(files).await?;
         self.send_bottom_up(last_ops).await?;
-        self.failed_dirs
-            .lock()
-            .retain(|dir| !left_dirs.contains(dir));
+        for dir in &left_dirs {
+            self.failed_dirs.lock().remove(dir);
+            self.dir_ids.lock().remove(dir);
+        }
         Ok(())
     }
 
@@ -178,6 +180,10 @@ impl Applier<'_> {
             let present = match present {
                 // The other half of a change between file and directory deals with the other kind.
                 Ok(present) => present.filter(|it| is_dir(it) == is_dir(entry.info())),
+                Err(error) if is_dir(entry.info()) => {
+                    self.fail_dir(&entry.path, error)?;
+                    continue;
+                }
                 Err(error) => {
                     self.fail(error)?;
                     continue;
