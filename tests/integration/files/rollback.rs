@@ -323,3 +323,20 @@ async fn a_directory_that_is_swapped_during_a_rollback_gets_nothing() {
         assert!(dfs(&node, "ls -l /t").ok().contains("drwx------"));
     }
 }
+
+#[test]
+fn a_clone_may_reach_the_limit_of_paths() {
+    let node = Node::start();
+    // With `/t` and `/x`, this makes 4,096 bytes.
+    let deep = format!("/{}", "n".repeat(185)).repeat(22);
+    script(
+        &node,
+        &format!(
+            "mkdir -p /t{deep}/x /flat; snapshot create /t one; snapshot clone /t one /c;
+            snapshot create /flat one; snapshot clone /flat one /c{deep}/y"
+        ),
+    );
+    assert_eq!(dfs(&node, &format!("ls /c{deep}")).ok(), "x/\ny/\n");
+    assert_eq!(dfs(&node, "ls /").ok(), "c/\nflat/\nt/\n");
+    assert!(!dfs(&node, "ls -l /").ok().contains("drwx------"));
+}

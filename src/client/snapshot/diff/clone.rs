@@ -16,7 +16,8 @@ use futures::future::BoxFuture;
 impl<'a> Snapshots<'a> {
     /// Copies the snapshot `name` of `dir` as `to`, with what an archive copy keeps. No chunk is
     /// transferred. The copy is built as `.dfs-clone-ID` beside `to`, and stays there if it is
-    /// interrupted or an entry fails. The same call then completes it.
+    /// interrupted or an entry fails. The same call then completes it. If that name makes a path
+    /// too long, the copy is built as `to`.
     ///
     /// # Errors
     /// `exists` if `to` exists; `not_found` if the snapshot or the parent of `to` does not. Failures
@@ -37,7 +38,18 @@ impl<'a> Snapshots<'a> {
             let mapper = AttrMapper::new(client, client).await?;
             let caller = mapper.caller;
             let id = digest_of(&(&source.root, to, caller));
-            let temporary = parent.join(&Name::parse(&format!(".dfs-clone-{id:016x}"))?)?;
+            let in_place = RemoteTree::new(client, to);
+            let job = ApplyJob {
+                source: &source,
+                target: &in_place,
+                mode: ApplyMode::Clone,
+                mapper: &mapper,
+                options,
+                progress,
+            };
+            let Ok(temporary) = parent.join(&Name::parse(&format!(".dfs-clone-{id:016x}"))?) else {
+                return clone_in_place(job, None).await;
+            };
             let target = RemoteTree::new(client, &temporary);
             // The name is predictable, and the owner of the directory could read or alter the copy.
             // Only an administrator gives it away, as the last step, and takes it back to resume.
@@ -52,15 +64,18 @@ impl<'a> Snapshots<'a> {
                     .at(&temporary)
                     .hint("remove it, or choose another target"));
             }
-            let job = ApplyJob {
-                source: &source,
+            let staged = ApplyJob {
                 target: &target,
-                mode: ApplyMode::Clone,
-                mapper: &mapper,
-                options,
-                progress,
+                ..job
             };
-            let report = job.run().await?.tree;
+            let is_longer = temporary.as_str().len() > to.as_str().len();
+            let report = match staged.run().await {
+                Err(error) if error.code == Code::Usage && is_longer => {
+                    let started = target.find_root().await?.map(|_| &temporary);
+                    return clone_in_place(job, started).await;
+                }
+                applied => applied?.tree,
+            };
             if report.failed > 0 {
                 let why = format!("not created, because the copy in {temporary} is incomplete");
                 let hint = "run the command again to complete it, or rename or remove it";
@@ -97,4 +112,25 @@ impl<'a> Snapshots<'a> {
                 .hint("choose a new name for the clone")),
         }
     }
+}
+
+/// Builds a clone under its final name, because the temporary one makes a path too long. `started`
+/// is the unfinished copy under that name, if any.
+async fn clone_in_place(job: ApplyJob<'_>, started: Option<&DfsPath>) -> Result<TreeReport> {
+    let RemoteTree { client, root } = job.target;
+    if !job.options.dry_run {
+        let ids = OpIds::Automatic;
+        if let Some(started) = started {
+            client
+                .fs()
+                .rename(started, root, Replacement::Never, &ids)
+                .await?;
+        } else {
+            client.fs().mkdir(root, 0o700, false, &ids).await?;
+        }
+        job.progress.note(&format!(
+            "{root}: its paths are too long for a temporary name; if the clone fails, remove it and start again"
+        ));
+    }
+    Ok(job.run().await?.tree)
 }

@@ -145,6 +145,8 @@ impl Applier<'_> {
     fn admit(&self, mut entry: EntryDiff) -> Result<Option<EntryDiff>> {
         let path = match self.job.target.path(&entry.path) {
             Ok(path) => path,
+            // The clone cannot become complete under this name.
+            Err(error) if matches!(self.job.mode, ApplyMode::Clone) => return Err(error),
             Err(error) => return self.fail(error).map(|()| None),
         };
         match &entry.new {
