@@ -50,6 +50,20 @@ impl<'a> Snapshots<'a> {
         top: &'a DfsPath,
     ) -> BoxFuture<'a, Result<BTreeMap<DfsPath, DirSnapshots>>> {
         Box::pin(async move {
+            let mut failures = Vec::new();
+            let dirs = self.list_available(top, &mut failures).await?;
+            failures.into_iter().next().map_or(Ok(dirs), Err)
+        })
+    }
+
+    /// Like [`Snapshots::list_tree`], but goes on if a shard below `top` fails. Its error is added to
+    /// `failures`, and the shards below it are left out too.
+    pub fn list_available(
+        self,
+        top: &'a DfsPath,
+        failures: &'a mut Vec<Error>,
+    ) -> BoxFuture<'a, Result<BTreeMap<DfsPath, DirSnapshots>>> {
+        Box::pin(async move {
             let mut dirs = BTreeMap::new();
             let mut pending = vec![top.clone()];
             while !pending.is_empty() {
@@ -59,6 +73,10 @@ impl<'a> Snapshots<'a> {
                 while let Some((visited, dir)) = visits.next().await {
                     let (listing, roots) = match visited {
                         Err(error) if dir != *top && is_gone_or_hidden(&error) => continue,
+                        Err(error) if dir != *top => {
+                            failures.push(error.at(&dir));
+                            continue;
+                        }
                         visited => visited?,
                     };
                     pending.extend(roots);

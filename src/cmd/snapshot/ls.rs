@@ -2,7 +2,7 @@
 
 use crate::output::error::Outcome;
 use crate::output::table::Table;
-use crate::snapshot::shared::{listings, oldest_first};
+use crate::snapshot::shared::{available_listings, oldest_first};
 use crate::support::context::Context;
 use dfs_core::config::units::human_size;
 use dfs_core::types::DfsPath;
@@ -31,16 +31,18 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect().await?;
-    let snapshots = oldest_first(listings(&client, &path, args.recursive).await?);
+    let (dirs, outcome) = available_listings(cx, &client, &path, args.recursive).await?;
+    let snapshots = oldest_first(dirs);
     let names = client.fs().all_account_names().await?;
     if cx.json() {
         let documents = snapshots
             .iter()
             .map(|(dir, snapshot)| SnapshotJson::new(dir, snapshot, &names));
-        return cx.out.json(&SnapshotsJson {
+        cx.out.json(&SnapshotsJson {
             path: &path,
             snapshots: documents.collect(),
-        });
+        })?;
+        return outcome;
     }
     let mut table = Table::new(&[
         "PATH", "NAME", "CREATED", "AUTHOR", "ORIGIN", "ENTRIES", "SIZE",
@@ -57,5 +59,5 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             human_size(attrs.bytes),
         ]);
     }
-    cx.out.text(table)
+    cx.out.text(table).and(outcome)
 }

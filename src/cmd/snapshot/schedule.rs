@@ -2,7 +2,7 @@
 
 use crate::output::error::Outcome;
 use crate::output::table::Table;
-use crate::snapshot::shared::{OpIdFlag, listings};
+use crate::snapshot::shared::{OpIdFlag, available_listings};
 use crate::support::context::Context;
 use crate::support::operands::items::show_changed;
 use dfs_core::config::units::{exact_duration, parse_duration};
@@ -102,14 +102,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 async fn list(cx: &Context, top: &DfsPath, recursive: bool) -> Outcome {
     let client = cx.connect().await?;
-    let dirs = listings(&client, top, recursive).await?;
+    let (dirs, outcome) = available_listings(cx, &client, top, recursive).await?;
     let schedules = dirs
         .iter()
         .flat_map(|(dir, listing)| listing.schedules.iter().map(move |it| (dir, it)));
     if cx.json() {
         let documents = schedules.map(|(dir, schedule)| ScheduleJson::new(dir, schedule));
         let schedules = documents.collect();
-        return cx.out.json(&SchedulesJson { schedules });
+        return cx.out.json(&SchedulesJson { schedules }).and(outcome);
     }
     let time = |at| Time::human(at).to_string();
     let mut table = Table::new(&["PATH", "EVERY", "KEEP", "LAST", "NEXT", "ERROR"]);
@@ -123,5 +123,5 @@ async fn list(cx: &Context, top: &DfsPath, recursive: bool) -> Outcome {
             schedule.error.clone().unwrap_or_default(),
         ]);
     }
-    cx.out.text(table)
+    cx.out.text(table).and(outcome)
 }

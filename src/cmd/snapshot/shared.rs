@@ -1,10 +1,10 @@
 //! The flags and listings that several snapshot verbs share.
 
-use crate::output::error::Outcome;
+use crate::output::error::{Failure, Outcome, report};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
 use dfs_client::{ApplyOptions, Client, DirSnapshots, OpIds, SnapshotInfo};
-use dfs_core::error::Result;
+use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, Name};
 use std::collections::BTreeMap;
 
@@ -66,6 +66,31 @@ pub async fn listings(
         return client.snapshots().list_tree(dir).await;
     }
     Ok([(dir.clone(), client.snapshots().list(dir).await?)].into())
+}
+
+/// Like [`listings`], but reports each shard below `dir` that fails, and goes on. Also returns the
+/// outcome of the command.
+pub async fn available_listings(
+    cx: &Context,
+    client: &Client,
+    dir: &DfsPath,
+    recursive: bool,
+) -> Result<(BTreeMap<DfsPath, DirSnapshots>, Outcome)> {
+    let mut failures = Vec::new();
+    let dirs = if recursive {
+        client
+            .snapshots()
+            .list_available(dir, &mut failures)
+            .await?
+    } else {
+        listings(client, dir, false).await?
+    };
+    let mut outcome = Ok(());
+    for error in &failures {
+        report(error, cx.json());
+        outcome = Err(Failure::Reported(Code::Partial));
+    }
+    Ok((dirs, outcome))
 }
 
 /// Returns the snapshots of all listings with their directories, oldest first.

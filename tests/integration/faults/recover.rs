@@ -259,11 +259,13 @@ fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
         let root = replicas_of(&cluster, "(root group)");
         lost = replicas_of(&cluster, "/gone");
         let outside: BTreeSet<u64> = (1..=5).filter(|node| !root.contains(node)).collect();
-        let clash = [(1, "/"), (3, "/gone/child")].into_iter();
-        let mut clash = clash.filter(|(_, prefix)| replicas_of(&cluster, prefix) == lost);
+        // `/` must keep its quorum, and `/gone/child` one replica.
+        let clash = [(1, "/", 2), (3, "/gone/child", 1)].into_iter();
+        let mut clash =
+            clash.filter(|(_, dir, left)| (&replicas_of(&cluster, dir) - &lost).len() < *left);
         let (shard, to) = match (&outside - &lost, clash.next()) {
             (to, _) if !to.is_empty() => (2, to),
-            (_, Some((shard, _))) => (shard, &root - &lost),
+            (_, Some((shard, ..))) => (shard, &root - &lost),
             (_, None) => return lost.len() == 3,
         };
         let shard = shard.to_string();
@@ -274,6 +276,10 @@ fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
     assert_eq!(cluster.dfs(&["ls", "/.snap/s/gone/child"]).ok(), "kept/\n");
     let indexes: Vec<usize> = lost.iter().map(|id| *id as usize - 1).collect();
     erase(&mut cluster, &indexes);
+    until(HEALTHY_WITHIN, "the other snapshots are listed", || {
+        let listed = cluster.dfs(&["--timeout", "2s", "snapshot", "ls", "-r", "/"]);
+        listed.status == 10 && listed.stdout.contains("manual") && listed.stderr.contains("/gone")
+    });
     let lost = comma_separated(&lost);
     let plan = cluster.dfs(&["recover", "--lost", &lost, "--dry-run"]).ok();
     assert!(plan.contains("(/gone): has no surviving replica"), "{plan}");
