@@ -6,7 +6,8 @@ use crate::format::values::{Base64, BlobHash, BlobRef, Hex};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{
-    CHUNK_BYTES_MAX, FILE_BYTES_MAX, LINK_TARGET_BYTES_MAX, SNAPSHOTS_NAME, XATTRS_BYTES_MAX,
+    CHUNK_BYTES_MAX, FILE_BYTES_MAX, INDEX_PAGES_MAX, LINK_TARGET_BYTES_MAX, PAGE_EXTENTS_MAX,
+    SNAPSHOTS_NAME, XATTRS_BYTES_MAX,
 };
 use dfs_core::types::{Device, DirOrigin, Gid, Kind, MODE_BITS, Name, Timestamp, Uid, Xattrs};
 use serde::de::DeserializeOwned;
@@ -24,6 +25,8 @@ const PART_ENTRIES_MEAN: u64 = 1_024;
 /// The most extents in a file's own line, and in one of its parts.
 const LINE_EXTENTS_MAX: usize = 256;
 const PART_EXTENTS_MAX: usize = 4_096;
+/// Enough parts for the extents of any file of a cluster.
+const FILE_PARTS_MAX: usize = INDEX_PAGES_MAX * PAGE_EXTENTS_MAX / PART_EXTENTS_MAX;
 
 /// One line of a listing. A decoded entry has passed [`BackupEntry::validate`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,7 +136,9 @@ impl BackupEntry {
             .iter()
             .map(|(name, value)| name.len() + value.0.len());
         let is_valid = fits_kind
+            && self.extents.len() <= LINE_EXTENTS_MAX
             && self.name.as_str() != SNAPSHOTS_NAME
+            && (self.kind == Kind::Dir || self.parts.len() <= FILE_PARTS_MAX)
             && self.mode <= MODE_BITS
             && (self.kind == Kind::Dir || self.size <= FILE_BYTES_MAX)
             && self
@@ -276,6 +281,9 @@ pub fn encode_extents(extents: &[BackupExtent]) -> Vec<Bytes> {
 /// `corrupt` if any line is invalid.
 pub fn decode_extents(part: &[u8]) -> Result<Vec<BackupExtent>> {
     let extents: Vec<BackupExtent> = decode_lines(part)?;
+    if extents.len() > PART_EXTENTS_MAX {
+        return Err(invalid("a part has too many extents"));
+    }
     BackupExtent::total_bytes(&extents).ok_or_else(|| invalid("an extent is out of range"))?;
     Ok(extents)
 }
@@ -299,6 +307,11 @@ fn push_line(part: &mut Vec<u8>, line: &impl Serialize) {
 
 fn decode_lines<T: DeserializeOwned>(part: &[u8]) -> Result<Vec<T>> {
     let text = std::str::from_utf8(part).map_err(invalid)?;
+    // A decoded line can be several times as large as its text.
+    let last_line = text.strip_suffix('\n').unwrap_or(text).rfind('\n');
+    if last_line.is_some_and(|start| start >= PART_BYTES) {
+        return Err(invalid("a part has too many lines"));
+    }
     let lines = text
         .lines()
         .map(|line| serde_json::from_str(line).map_err(invalid));

@@ -3,14 +3,10 @@
 use crate::format::{BackupEntry, BackupExtent, Manifest, decode_entries, decode_extents};
 use crate::repository::reader::BlobReader;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::{INDEX_PAGES_MAX, PAGE_EXTENTS_MAX};
 use dfs_core::types::{DfsPath, Kind, Name};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-
-/// No file of a cluster has more extents.
-const FILE_EXTENTS_MAX: usize = INDEX_PAGES_MAX * PAGE_EXTENTS_MAX;
 
 impl BlobReader {
     /// Yields the entries of a directory in order of name, with one item for each part. The parts
@@ -29,23 +25,41 @@ impl BlobReader {
         file: &'a BackupEntry,
     ) -> BoxFuture<'a, Result<Vec<BackupExtent>>> {
         Box::pin(async move {
-            if file.parts.is_empty() {
-                return Ok(file.extents.clone());
-            }
             let mut extents = Vec::new();
-            let mut parts = self.read_many(file.parts.clone());
-            while extents.len() <= FILE_EXTENTS_MAX
-                && let Some(part) = parts.next().await
-            {
-                extents.extend(decode_extents(&part?)?);
-            }
-            if BackupExtent::total_bytes(&extents) != Some(file.size) {
-                return Err(Error::corrupt(
-                    "its extents in the backup do not add up to its size",
-                ));
-            }
+            self.visit_extents(file, &mut |extent| extents.push(extent))
+                .await?;
             Ok(extents)
         })
+    }
+
+    /// Passes the extents of a file to `visit`, in order. None of them ends beyond its size.
+    ///
+    /// # Errors
+    /// `corrupt` if a part is lost, or the extents do not add up to the size.
+    pub(crate) async fn visit_extents(
+        &self,
+        file: &BackupEntry,
+        visit: &mut (dyn FnMut(BackupExtent) + Send),
+    ) -> Result<()> {
+        let mismatch = || Error::corrupt("its extents in the backup do not add up to its size");
+        if file.parts.is_empty() {
+            file.extents.iter().copied().for_each(visit);
+            return Ok(());
+        }
+        let mut bytes_left = file.size;
+        let mut parts = self.read_many(file.parts.clone());
+        while let Some(part) = parts.next().await {
+            for extent in decode_extents(&part?)? {
+                bytes_left = bytes_left
+                    .checked_sub(extent.bytes())
+                    .ok_or_else(mismatch)?;
+                visit(extent);
+            }
+        }
+        if bytes_left > 0 {
+            return Err(mismatch());
+        }
+        Ok(())
     }
 
     /// Returns the entry at a path within a backup, whose root is `/`. Links are not followed.

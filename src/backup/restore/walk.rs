@@ -182,8 +182,8 @@ async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<ImportCo
             return Ok(ImportContent::Dir(policy, entry.origin));
         }
         Kind::File => {
-            let extents = reader.extents(entry).await?;
-            return Ok(ImportContent::File(Arc::new(file_of(entry, &extents))));
+            let file = file_of(reader, entry).await?;
+            return Ok(ImportContent::File(Arc::new(file)));
         }
         Kind::Symlink => entry
             .target
@@ -199,23 +199,24 @@ async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<ImportCo
     Ok(ImportContent::Special(special))
 }
 
-/// Converts extents that add up to the entry's size.
-fn file_of(entry: &BackupEntry, extents: &[BackupExtent]) -> ImportFile {
-    let mut parts = Vec::with_capacity(extents.len());
+/// Reads the extents of a file, and keeps those that are not holes.
+async fn file_of(reader: &BlobReader, entry: &BackupEntry) -> Result<ImportFile> {
+    let mut parts = Vec::with_capacity(entry.extents.len());
     let mut offset = 0;
-    for extent in extents {
+    let mut add = |extent: BackupExtent| {
         let span = offset..offset + extent.bytes();
         offset = span.end;
         if let Some(blob) = extent.blob() {
             let hash = blob.hash.into();
             parts.push(ImportPart { span, hash });
         }
-    }
-    ImportFile {
+    };
+    reader.visit_extents(entry, &mut add).await?;
+    Ok(ImportFile {
         size: entry.size,
         s3_checksum: entry
             .s3_etag
             .map(|(md5, parts)| S3Checksum { md5: md5.0, parts }),
         parts,
-    }
+    })
 }

@@ -8,7 +8,7 @@ use crate::error::is_transient;
 use crate::local::{Attributes, ContentIdentity, Entry, ExpectedFile, PartFile};
 use crate::transfer::import::{
     ImportEntry, ImportFile, ImportOptions, ImportPart, ImportTree, PartStore, differs_error,
-    in_jobs, read_contents,
+    in_jobs, read_contents, run_jobs,
 };
 use crate::transfer::memory::MemoryShare;
 use crate::transfer::pacer::Pacer;
@@ -142,12 +142,11 @@ impl LocalImport<'_> {
         &'s self,
         entries: BoxStream<'s, Result<ImportEntry>>,
     ) -> BoxFuture<'s, Result<()>> {
-        let plan = move |batch| async move { self.run(move |writer| writer.plan(batch)).await? };
-        let jobs = entries.chunks(BATCH_ENTRIES_MAX).then(plan);
-        let jobs = jobs.map_ok(|jobs| stream::iter(jobs).map(Ok)).try_flatten();
+        let plan =
+            move |batch| async move { self.run(move |writer| writer.plan(batch)).await? }.boxed();
         let write = move |job| self.write(job).boxed();
-        jobs.try_for_each_concurrent(self.writer.options.jobs.max(1), write)
-            .boxed()
+        let jobs = self.writer.options.jobs;
+        run_jobs(entries, BATCH_ENTRIES_MAX, jobs, plan, write)
     }
 
     /// Runs a blocking step, and reports the entries that have failed. Returns a failure instead if

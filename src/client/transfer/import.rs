@@ -10,15 +10,19 @@ use dfs_core::types::{
     Special, Timestamp, Uid, Xattrs,
 };
 use dfs_proto::Accounts;
-use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// An import reads no further entry while its files have this many parts, at 48 bytes each.
+const HELD_PARTS_MAX: usize = 1 << 18;
 
 /// A tree to import.
 pub struct ImportTree<'a> {
@@ -291,7 +295,97 @@ pub(crate) fn in_jobs<T>(
     jobs
 }
 
+/// Reads entries in batches of up to `batch_len`, turns each batch into jobs with `plan`, and runs
+/// up to `jobs` calls of `write` at a time.
+///
+/// It holds fewer than twice [`HELD_PARTS_MAX`] parts, plus those of one file. A small hostile
+/// repository can describe any number of files with millions of parts each.
+pub(crate) fn run_jobs<'a, J: Send + 'a>(
+    entries: BoxStream<'a, Result<ImportEntry>>,
+    batch_len: usize,
+    jobs: usize,
+    plan: impl Fn(Vec<Result<ImportEntry>>) -> BoxFuture<'a, Result<Vec<J>>> + Copy + Send + 'a,
+    write: impl Fn(J) -> BoxFuture<'a, Result<()>> + Send + 'a,
+) -> BoxFuture<'a, Result<()>> {
+    let budget = Arc::new(Semaphore::new(HELD_PARTS_MAX));
+    let planned = stream::try_unfold(entries.fuse(), move |mut entries| {
+        let budget = budget.clone();
+        let next: BoxFuture<'a, Result<_>> = Box::pin(async move {
+            drop(budget.acquire().await);
+            let mut batch = Vec::new();
+            let mut parts = 0;
+            while batch.len() < batch_len
+                && parts < HELD_PARTS_MAX
+                && let Some(entry) = entries.next().await
+            {
+                let file = entry.as_ref().ok().and_then(ImportEntry::file);
+                parts += file.map_or(0, |file| file.parts.len());
+                batch.push(entry);
+            }
+            if batch.is_empty() {
+                return Ok(None);
+            }
+            let permits = parts.min(HELD_PARTS_MAX) as u32;
+            let held = Arc::new(budget.acquire_many_owned(permits).await);
+            let jobs = plan(batch).await?;
+            let jobs = Vec::from_iter(
+                jobs.into_iter()
+                    .map(|job| Ok::<_, Error>((job, held.clone()))),
+            );
+            Ok(Some((stream::iter(jobs), entries)))
+        });
+        next
+    });
+    planned
+        .try_flatten()
+        .try_for_each_concurrent(jobs.max(1), move |(job, held)| {
+            write(job).inspect(move |_| drop(held))
+        })
+        .boxed()
+}
+
 /// Returns the error for a target that is not a copy of its entry.
 pub(crate) fn differs_error() -> Error {
     Error::new(Code::Exists, "a different file exists").hint("use --overwrite to replace it")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[tokio::test(start_paused = true)]
+    async fn files_with_many_parts_are_held_one_at_a_time() {
+        for (parts, expected) in [(1, 20), (HELD_PARTS_MAX, 1)] {
+            let part = ImportPart {
+                span: 0..1,
+                hash: ChunkHash::of(b"x"),
+            };
+            let file = Arc::new(ImportFile {
+                parts: vec![part; parts],
+                ..ImportFile::default()
+            });
+            let mut held = Vec::new();
+            let entries = stream::iter(0..20).map(|_| {
+                held.push(Arc::strong_count(&file));
+                Ok(ImportEntry {
+                    path: DfsPath::root(),
+                    mode: 0,
+                    owner: (Uid(0), Gid(0)),
+                    mtime: Timestamp::default(),
+                    atime: None,
+                    xattrs: Xattrs::default(),
+                    content: ImportContent::File(file.clone()),
+                })
+            });
+            let plan = |batch: Vec<Result<ImportEntry>>| async move { Ok(batch) }.boxed();
+            let write = |job: Result<ImportEntry>| {
+                tokio::time::sleep(Duration::from_secs(1))
+                    .map(move |()| job.map(drop))
+                    .boxed()
+            };
+            run_jobs(entries.boxed(), 4, 32, plan, write).await.unwrap();
+            assert_eq!((held.len(), held.iter().max()), (20, Some(&expected)));
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::host::{Host, affected, content, dir, encode, file, manifest};
 use crate::format::frame::{self, FileCipher};
-use crate::format::{BlobRef, RepositoryKey, decode_entries};
+use crate::format::{BackupExtent, BlobRef, RepositoryKey, decode_entries, decode_extents};
 use crate::repository::BlobKind;
 use dfs_core::error::Code;
 use dfs_core::types::Name;
@@ -120,5 +120,25 @@ async fn a_tree_of_any_depth_and_number_of_paths_is_walked_once() {
             affected(&host.verify().await).first(),
             has_lost_file.then_some(&"/")
         );
+    }
+}
+
+#[test]
+fn lists_of_extents_are_no_longer_than_a_backup_writes_them() {
+    let blob = BlobRef::of(&content(0));
+    for excess in [0, 1] {
+        let mut entry = file("a", blob);
+        entry.extents = vec![BackupExtent::Hole(1); 256 + excess];
+        entry.size = entry.extents.len() as u64;
+        assert_eq!(entry.validate().is_ok(), excess == 0);
+        entry.extents.clear();
+        entry.parts = vec![blob; 4_096 + excess];
+        assert_eq!(entry.validate().is_ok(), excess == 0);
+        let line = "{\"hole\":1}\n";
+        let many = line.repeat(4_096 + excess);
+        let long = " ".repeat(1 << 20) + &line.repeat(1 + excess);
+        for part in [many, long] {
+            assert_eq!(decode_extents(part.as_bytes()).is_ok(), excess == 0);
+        }
     }
 }

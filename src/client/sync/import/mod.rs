@@ -8,7 +8,7 @@ use crate::client::Files;
 use crate::sync::import::compare::is_copy;
 use crate::transfer::import::{
     ImportContent, ImportEntry, ImportOptions, ImportTree, PartStore, differs_error, in_jobs,
-    read_contents,
+    read_contents, run_jobs,
 };
 use crate::transfer::owners::OwnerMap;
 use crate::transfer::progress::Progress;
@@ -96,12 +96,9 @@ impl TreeImport<'_> {
         &'s self,
         entries: stream::BoxStream<'s, Result<ImportEntry>>,
     ) -> BoxFuture<'s, Result<()>> {
-        let batches = entries.chunks(BATCH_ITEMS_MAX);
-        let jobs = batches.then(move |batch| self.plan(batch).boxed());
-        let jobs = jobs.map_ok(|jobs| stream::iter(jobs).map(Ok)).try_flatten();
+        let plan = move |batch| self.plan(batch).boxed();
         let write = move |job| self.write(job).boxed();
-        jobs.try_for_each_concurrent(self.options.jobs.max(1), write)
-            .boxed()
+        run_jobs(entries, BATCH_ITEMS_MAX, self.options.jobs, plan, write)
     }
 
     /// Compares a batch with the cluster, creates its directories, and returns the files to write.
