@@ -102,3 +102,43 @@ async fn renew(client: Client, dir: DfsPath, id: SnapshotId) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestCluster;
+    use dfs_core::types::ShardTime;
+    use dfs_shard::state::snapshots::home;
+
+    /// Lets the paused clock and the shard's time advance, and returns whether the snapshot has
+    /// expired at any time.
+    async fn expires_within(cluster: &TestCluster, renewals: u32) -> bool {
+        for _ in 0..renewals {
+            tokio::time::sleep(RENEW_EVERY).await;
+            let mut state = cluster.state();
+            state.shard.time += RENEW_EVERY.as_millis() as u64;
+            let snapshots = home::by_name(&state.shard.keyspace).unwrap();
+            if snapshots[0].1.has_expired(ShardTime(state.shard.time)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_snapshot_is_renewed_across_an_outage_until_its_guard_is_dropped() {
+        let cluster = TestCluster::one();
+        let client = cluster.client(None).await;
+        let root = DfsPath::root();
+        let created = client
+            .snapshots()
+            .create_temporary(&root, None, SnapshotOrigin::Backup);
+        let guard = created.await.unwrap();
+        cluster.faults(|faults| faults.busy = u32::MAX);
+        assert!(!expires_within(&cluster, 3).await);
+        cluster.faults(|faults| faults.busy = 0);
+        assert!(!expires_within(&cluster, 50).await);
+        drop(guard);
+        assert!(expires_within(&cluster, 25).await);
+    }
+}

@@ -2,7 +2,7 @@
 //! own, so the test is skipped where the system allows no user namespaces.
 
 use crate::support::cluster::{Cluster, READY_WITHIN};
-use crate::support::{bytes, command_result, program, until};
+use crate::support::{Node, bytes, command_result, program, tree, until};
 use rustix::fs::FallocateFlags;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -135,4 +135,46 @@ fn a_flush_that_fills_the_disk_is_repeated_once_there_is_space() {
         node.status_of(&["put", "--overwrite", "tree/0", "/new"]) == 0
     });
     assert_eq!(node.status_of(&["fsck"]), 0);
+}
+
+#[test]
+fn a_restore_and_a_mirror_stop_at_a_full_cluster_and_complete_later() {
+    let Some(target) = SmallDisk::start("1s") else {
+        return;
+    };
+    let source = Node::start();
+    std::fs::copy(target.disk.join("n/admin.dfs"), source.path("target.dfs")).unwrap();
+    let dfs = |line: &str| source.dfs(&Vec::from_iter(line.split(' ')));
+    let copies = [
+        "mirror --to target.dfs /t /mirrored",
+        "--identity target.dfs backup restore repo latest dfs:/restored",
+    ];
+    let store = |name: &str, len: usize| {
+        source.write(&format!("tree/{name}"), &bytes(1, len));
+        dfs(&format!("put tree/{name} /t/")).ok();
+        dfs("backup create /t repo").ok();
+    };
+    store("first", 10);
+    for line in copies {
+        dfs(line).ok();
+    }
+    store("small", FILE_BYTES);
+    store("large", 600_000);
+
+    let probe = || dfs("--identity target.dfs put --overwrite tree/small /probe").status;
+    target.leave(LOW_SPACE_BYTES - 4 * MIB);
+    until(READY_WITHIN, "the node is full", || probe() == 9);
+    for line in copies {
+        dfs(line).fails(9);
+    }
+    let snapshots = dfs("--identity target.dfs ls /mirrored/.snap").ok();
+    assert_eq!(snapshots.lines().count(), 1);
+
+    std::fs::remove_file(target.disk.join("other")).unwrap();
+    until(READY_WITHIN, "the node has space", || probe() == 0);
+    for (line, name) in copies.into_iter().zip(["mirrored", "restored"]) {
+        dfs(line).ok();
+        dfs(&format!("--identity target.dfs get -r /{name} {name}")).ok();
+        assert!(tree(&source.path(name)) == tree(&source.path("tree")));
+    }
 }

@@ -6,7 +6,7 @@ use crate::files::rollback::{
 };
 use crate::support::cluster::{HEALTHY_WITHIN, KillOnDrop, free_address};
 use crate::support::{CommandResult, Node, until};
-use dfs_client::{Code, HandleOptions, MirrorOptions};
+use dfs_client::{Code, HandleOptions, LockOptions, MirrorOptions};
 use serde_json::Value;
 use std::process::{Command, Stdio};
 use tokio::sync::Notify;
@@ -264,4 +264,20 @@ fn a_continuous_mirror_survives_outages_and_a_second_mirror() {
         .status()
         .unwrap();
     assert!(running.0.wait().unwrap().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_gives_up_while_another_holds_its_target() {
+    let node = Node::start();
+    let client = connect(&node).await;
+    script(&node, "mkdir -p /t/d /m");
+    let name = path("/m/.dfs-mirror-lock");
+    let options = LockOptions::default();
+    let lock = client.locks().acquire(&name, &options).await.unwrap();
+    let line = "mirror --to data/admin.dfs /t /m";
+    assert!(dfs(&node, line).fails(7).contains("another mirror"));
+    assert!(mirror_snapshots(&node, "/t").is_empty());
+    lock.release().await.unwrap();
+    script(&node, line);
+    assert_eq!(dfs(&node, "ls /m").ok(), "d/\n");
 }
