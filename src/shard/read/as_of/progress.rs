@@ -124,3 +124,48 @@ pub struct ResumedReads {
     /// If the first has not advanced: the shards that were split off this one after the snapshot.
     pub splits: Vec<GroupId>,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::codec::golden;
+    use dfs_core::types::Revision;
+
+    #[test]
+    fn the_encoding_of_resumed_reads_is_stable() {
+        let origin = |shard, revision| Origin {
+            shard: GroupId(shard),
+            revision: Revision(revision),
+        };
+        let answer = SnapshotAnswer::Xattrs(Xattrs::default());
+        let pending = PendingRead {
+            path: DfsPath::parse("/.snap/s").unwrap(),
+            snapshot: SnapshotId(2),
+            home: SeenAt {
+                origin: origin(3, 4),
+                root_depth: 5,
+            },
+            origin: origin(6, 7),
+            hint: Some(GroupId(8)),
+            steps: 9,
+            query: SnapshotQuery::Xattrs,
+            dir: Inode(10),
+            depth: 11,
+            answer: Some(answer.clone()),
+            missing: vec![
+                ContentRecord::Xattrs(BlobId(12)),
+                ContentRecord::Inline(BlobId(13)),
+                ContentRecord::Index(BlobId(14)),
+                ContentRecord::Page(PageId(15)),
+            ],
+        };
+        let resumed = ResumedReads {
+            reads: vec![
+                ReadProgress::Done(Ok(answer)),
+                ReadProgress::Pending(Box::new(pending)),
+            ],
+            splits: vec![GroupId(16)],
+        };
+        golden::value("wire-snapshot-reads", &resumed);
+    }
+}

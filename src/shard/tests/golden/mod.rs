@@ -13,6 +13,7 @@ mod posix;
 mod records;
 mod snapshot_history;
 mod snapshot_home;
+mod snapshot_messages;
 mod snapshot_ops;
 mod values;
 
