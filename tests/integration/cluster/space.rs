@@ -179,6 +179,73 @@ fn the_parts_add_up_to_what_the_nodes_store() {
 }
 
 #[test]
+fn each_redundancy_is_reported_with_its_space_its_holders_and_its_tolerance() {
+    let mut cluster = Cluster::start_with(3, &[]);
+    dfs(&cluster, "mkdir /coded /compressed").ok();
+    dfs(&cluster, "policy set /coded --ec 2+1").ok();
+    dfs(&cluster, "policy set /compressed --compress").ok();
+    put(&cluster, 1, 2 * MIB, "/plain");
+    put(&cluster, 1, 2 * MIB, "/coded/equal");
+    put(&cluster, 2, 100 * KIB, "/coded/small");
+    let rows = |cluster: &Cluster, verb: &str, fields: &[&str]| -> Value {
+        let output = dfs(cluster, &format!("--json {verb}")).stdout;
+        let document: Value = serde_json::from_str(&output).unwrap_or_default();
+        let rows = document["by_redundancy"].as_array().into_iter().flatten();
+        rows.map(|row| Value::from_iter(fields.iter().map(|name| row[name].clone())))
+            .collect()
+    };
+    let fields = ["redundancy", "bytes", "raw_bytes", "failures_tolerated"];
+    let expected = json!([
+        ["3x", 2 * MIB, 6 * MIB, 2],
+        ["2x", 100 * KIB, 200 * KIB, 1],
+        ["2+1", 2 * MIB, 3 * MIB, 1],
+    ]);
+    until(HEALTHY_WITHIN, "df lists each redundancy", || {
+        rows(&cluster, "df", &fields) == expected
+    });
+    let df = until_df(&cluster, &json!({"compression_saved": 0, "garbage": 0}));
+    assert_eq!(
+        df["by_redundancy"][2]["capacity"],
+        2 * df["capacity"].as_u64().unwrap()
+    );
+
+    let located = dfs(&cluster, "--json ring locate /coded/equal").json();
+    assert_eq!(located[0]["redundancy"], "2+1");
+    for index in 0..3 {
+        let fragment = &located[0]["fragments"][index];
+        assert_eq!(fragment["index"], index);
+        assert!(
+            fragment["holders"]
+                .as_array()
+                .unwrap()
+                .contains(&fragment["owner"])
+        );
+    }
+    let explained = dfs(&cluster, "--json explain /coded/small").json();
+    assert_eq!(explained["locations"][0]["redundancy"], "2x");
+
+    cluster.write("text", &b"abcd".repeat(MIB as usize / 4));
+    dfs(&cluster, "put --ack all text /compressed/text").ok();
+    let df = until_df(&cluster, &json!({"live": 5 * MIB + 100 * KIB}));
+    let saved = df["compression_saved"].as_u64().unwrap();
+    assert!(saved > 2 * MIB, "{df}");
+    assert_eq!(df["by_redundancy"][0]["raw_bytes"], 9 * MIB - saved);
+
+    dfs(
+        &cluster,
+        "policy set /compressed --replicas 1 --allow-lower-tolerance",
+    )
+    .ok();
+    let refusal = dfs(&cluster, "node ok-to-stop 3").stdout;
+    assert!(refusal.contains("1x would have no copy"), "{refusal}");
+    cluster.kill(2);
+    let expected = json!([["3x", 1], ["1x", 0], ["2x", 0], ["2+1", 0]]);
+    until(HEALTHY_WITHIN, "status counts the failure", || {
+        rows(&cluster, "status", &["redundancy", "failures_tolerated"]) == expected
+    });
+}
+
+#[test]
 fn removing_a_snapshot_frees_what_only_it_holds() {
     let cluster = start(1);
     put(&cluster, 1, 300 * KIB, "/shard/file");

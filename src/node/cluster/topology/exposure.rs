@@ -61,13 +61,6 @@ pub(crate) fn acknowledged_tolerance(tolerance: Tolerance, redundancy: Redundanc
     redundancy.tolerance().min(tolerance.copies() - 1)
 }
 
-/// Returns how many nodes must take new chunks for a write to be acknowledged.
-pub(crate) fn writers_needed(tolerance: Tolerance, redundancy: Redundancy) -> usize {
-    redundancy
-        .needed()
-        .max(acknowledged_tolerance(tolerance, redundancy) + 1)
-}
-
 /// Returns how many of `writable` nodes can fail while new chunks are acknowledged, and those that
 /// have just been acknowledged stay readable.
 pub(crate) fn write_tolerance(
@@ -75,8 +68,10 @@ pub(crate) fn write_tolerance(
     redundancy: Redundancy,
     writable: usize,
 ) -> usize {
-    let spare = writable.saturating_sub(writers_needed(tolerance, redundancy));
-    spare.min(acknowledged_tolerance(tolerance, redundancy))
+    // An erasure code needs no more nodes than replicas: a degraded write stores several fragments
+    // on one node.
+    let failures = acknowledged_tolerance(tolerance, redundancy);
+    writable.saturating_sub(failures + 1).min(failures)
 }
 
 /// Returns the widest level that separates these nodes. An unnamed zone is called a rack or a host.

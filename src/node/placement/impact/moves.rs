@@ -52,6 +52,7 @@ pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &TopologyChange) ->
             replica_shares(ring, &after, redundancy.width())
         };
         add_gains(survey, redundancy, &shares, &mut gains);
+        tolerated = tolerated.min(after.failures_survived(redundancy).nodes);
         tolerated = tolerated.min(write_tolerance(tolerance, redundancy, after.nodes().len()));
     }
     let nodes: BTreeSet<NodeId> = gains.keys().chain(replicas.keys()).copied().collect();

@@ -14,7 +14,7 @@
 use crate::cluster::liveness::{group_name, is_full, rejects_chunks};
 use crate::cluster::topology::domains::Level;
 use crate::cluster::topology::exposure::{
-    Exposure, acknowledged_tolerance, chunks_with, widest_level, writers_needed,
+    Exposure, acknowledged_tolerance, chunks_with, widest_level,
 };
 use crate::cluster::view::locations::all_locations_known;
 use crate::placement::impact::survey::{Survey, is_behind};
@@ -393,9 +393,9 @@ fn assess_writes(survey: &Survey, absent: &[NodeId], risk: &mut Risk) -> usize {
 fn nodes_needed(survey: &Survey, redundancy: Redundancy) -> usize {
     let view = &survey.view;
     let nodes = view.rings.newest().nodes().len();
-    writers_needed(view.tolerance, redundancy)
+    (acknowledged_tolerance(view.tolerance, redundancy) + 1)
         .min(nodes)
-        .max(redundancy.needed())
+        .max(1)
 }
 
 /// Converts a share, so that only nothing becomes 0.
