@@ -172,9 +172,8 @@ impl Placement {
             let plan = format!("every group keeps its quorum{warning}");
             return Ok(Attempt::Done(plan));
         }
-        let done = format!(
-            "node {node} is removed; its data is re-replicated from the other nodes{warning}"
-        );
+        let outcome = describe_repair(&self.cluster.view(), node);
+        let done = format!("node {node} is removed; {outcome}{warning}");
         self.set_node_state_if_unchanged(node, NodeState::Removed, view_version, done)
             .await
     }
@@ -243,6 +242,25 @@ impl Placement {
 /// Returns the message for an operator who has changed a node's weight.
 pub(crate) fn weight_changed_message(node: NodeId, weight: u32) -> String {
     format!("node {node} now has weight {weight}; chunks are rebalanced automatically")
+}
+
+/// Describes what happens to the chunks of a node that is removed.
+fn describe_repair(view: &ClusterState, node: NodeId) -> String {
+    let storing = view
+        .members()
+        .filter(|info| info.state == NodeState::Member && info.weight > 0);
+    let left = storing.filter(|info| info.node != node).count();
+    let has_chunks = view.rings.iter().any(|ring| ring.nodes().contains(&node));
+    if has_chunks && view.redundancies().iter().any(|one| one.tolerance() == 0) {
+        return "its 1x chunks had no other replica, and `dfs status` will name their files".into();
+    }
+    match view.widest_redundancy() {
+        Some(widest) if left < widest.width() => format!(
+            "{widest} stays degraded until {} nodes store chunks",
+            widest.width()
+        ),
+        _ => "its data is re-replicated from the other nodes".into(),
+    }
 }
 
 /// Returns an addition to the message for an operator if the cluster tolerates two failures only
