@@ -1,6 +1,8 @@
 //! Well-formed messages about the status of the cluster, as seeds of several targets.
 
-use dfs_core::types::{ChunkHash, ClusterId, Extensions, FileVersion, GroupId, NodeId};
+use dfs_core::types::{
+    ChunkHash, ChunkId, ClusterId, Extensions, FileVersion, GroupId, NodeId, Redundancy,
+};
 use dfs_proto::{
     ClientResponse, ClusterStatus, HealthCheck, LostFile, PeerRequest, RingHealth, Severity,
     VersionState,
@@ -34,9 +36,27 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
     vec![ClientResponse::ClusterStatus(Box::new(status))]
 }
 
-pub(crate) fn peer_request() -> PeerRequest {
-    PeerRequest::LostFiles {
-        group: GroupId::FIRST,
-        hashes: vec![ChunkHash([1; 32])],
-    }
+pub(crate) fn peer_requests() -> Vec<PeerRequest> {
+    let group = GroupId::FIRST;
+    let chunk = ChunkId {
+        hash: ChunkHash([1; 32]),
+        redundancy: Redundancy { data: 4, parity: 2 },
+    };
+    vec![
+        PeerRequest::LostFiles {
+            group,
+            hashes: vec![chunk.hash],
+        },
+        PeerRequest::FilesOfChunks {
+            group,
+            chunks: vec![chunk],
+        },
+        PeerRequest::ReferencedChunks {
+            group,
+            chunks: vec![chunk],
+        },
+        PeerRequest::MissingFragments {
+            fragments: vec![chunk.fragment(5)],
+        },
+    ]
 }

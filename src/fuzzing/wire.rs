@@ -453,8 +453,9 @@ pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
     let space = crate::space::peer_requests();
     let requests = requests.iter().chain(&space).map(codec::encode);
     let messages = requests.chain(responses.iter().map(codec::encode));
-    let lost_files = codec::encode(&crate::status::peer_request());
-    messages.chain([lost_files, codec::encode(&join)]).collect()
+    let repair = crate::status::peer_requests();
+    let messages = messages.chain(repair.iter().map(codec::encode));
+    messages.chain([codec::encode(&join)]).collect()
 }
 
 pub(crate) fn shard_requests() -> Vec<Vec<u8>> {

@@ -8,6 +8,7 @@
 
 pub mod admin;
 mod chunk_read;
+mod chunk_repair;
 mod chunk_write;
 pub mod client;
 mod table;
@@ -15,7 +16,6 @@ mod table;
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
 use crate::admin::space::{SpaceAnswer, SpaceQuery};
-use crate::admin::status::LostFile;
 use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
 use crate::change::reply::Origin;
 use crate::cluster::heartbeat::{self, HandshakeRequest, HandshakeResponse, HeartbeatResponse};
@@ -27,13 +27,14 @@ use crate::peer::{
 use crate::read::info::FsckPart;
 use bytes::Bytes;
 use dfs_core::types::{
-    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, Redundancy,
+    ChunkHash, DfsPath, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, Redundancy,
     ReplicaId, Uid,
 };
 use table::calls;
 
 pub use crate::peer::ReferencePage;
 pub use chunk_read::{FragmentHead, GetChunk, WrongParity};
+pub use chunk_repair::{ListAssigned, Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk};
 pub use table::{ClientCall, PeerCall};
 
@@ -97,10 +98,6 @@ calls! {
 
     /// Lists the admitted users.
     Users -> Vec<UserInfo> { Users(users) => users }
-
-    /// Names the first file versions of a shard that contain these chunks.
-    NameLostFiles { group: GroupId, hashes: Vec<ChunkHash> } as LostFiles { group, hashes }
-        -> Vec<LostFile> { LostFiles(files) => files }
 
     /// Runs one part of the check of a shard that has no path.
     FsckDetached { group: GroupId, from: Option<ChunkHash> }
@@ -183,19 +180,6 @@ calls! {
     /// Has the receiver connect to the sender's registered address. The code `failed` means that
     /// the sender does not answer there.
     DialBack -> () { Done => () }
-
-    /// Returns which of these chunks a shard references.
-    Referenced { group: GroupId, hashes: Vec<ChunkHash> }
-        -> Vec<bool> { Referenced { referenced, uploads: _ } => referenced }
-
-    /// Lists the referenced chunks that belong on the sender, for a shard and its keyspace.
-    ListAssigned { group: GroupId, from: ChunkHash, limit: u32, epoch: Epoch } -> ReferencePage {
-        Assigned { chunks, next, colocated } =>
-            ReferencePage { chunks, next, colocated },
-    }
-
-    /// Queues these chunks for repair on the receiver.
-    Missing { hashes: Vec<ChunkHash> } -> () { Done => () }
 
     /// Starts a backfill scan on the receiver.
     RepairNow -> () { Done => () }

@@ -31,8 +31,8 @@ use dfs_core::codec::segments::Segments;
 use dfs_core::error::Error;
 use dfs_core::limits::{HAVE_HASHES_MAX, RAFT_MESSAGES_MAX};
 use dfs_core::types::{
-    ChunkHash, Compression, DfsPath, Epoch, FileVersion, FragmentId, GroupId, Inode, LogIndex,
-    NodeId, PinId, Redundancy, ReplicaId, Uid,
+    ChunkHash, ChunkId, Compression, DfsPath, Epoch, FileVersion, FragmentId, GroupId, Inode,
+    LogIndex, NodeId, PinId, Redundancy, ReplicaId, Uid,
 };
 use serde::{Deserialize, Serialize};
 
@@ -321,6 +321,23 @@ pub enum PeerRequest {
     GetFragment(FragmentId, u32, u32),
     /// Reports that the receiver's parity does not match its chunk of this length. Since 0.25.
     WrongParity(FragmentId, u32),
+    /// `Referenced` for any redundancy. Since version 0.25, like the next two.
+    ReferencedChunks {
+        group: GroupId,
+        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
+        chunks: Vec<ChunkId>,
+    },
+    /// `Missing` for any redundancy.
+    MissingFragments {
+        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
+        fragments: Vec<FragmentId>,
+    },
+    /// `LostFiles` for any redundancy.
+    FilesOfChunks {
+        group: GroupId,
+        #[serde(deserialize_with = "codec::at_most::<_, _, LOST_CHUNKS_MAX>")]
+        chunks: Vec<ChunkId>,
+    },
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -414,6 +431,8 @@ pub enum PeerResponse {
     PolicyRedundancies(Vec<Redundancy>, Option<Inode>),
     /// Like `Chunk`, with the fields of [`crate::call::FragmentHead`].
     Fragment(u32, Compression, Bytes),
+    /// `Assigned` for any redundancy. Since version 0.25.
+    AssignedFragments(ReferencePage),
 }
 
 /// How thoroughly a node checks that it has a chunk.

@@ -43,7 +43,7 @@ impl Repair {
                 .list(start, None, PAGE_CHUNKS)
                 .await?;
             let last = page.last().filter(|_| page.len() >= PAGE_CHUNKS);
-            from = last.and_then(|(hash, _)| chunks::next_hash(*hash));
+            from = last.and_then(|(fragment, _)| chunks::next_hash(fragment.chunk.hash));
             self.delete_excess_page(page, &view, as_of, scan).await?;
             self.throttle.pause(as_of).await;
         }

@@ -251,7 +251,7 @@ impl GcCycle<'_> {
             let began = self.clock.now();
             let page = self.chunks.list(start, end, PAGE_CHUNKS).await?;
             let last = page.last().filter(|_| page.len() >= PAGE_CHUNKS);
-            next = last.and_then(|(hash, _)| chunks::next_hash(*hash));
+            next = last.and_then(|(fragment, _)| chunks::next_hash(fragment.chunk.hash));
             if next.is_none() && end.is_none() {
                 next = Some(FIRST_HASH);
                 end = Some(first);

@@ -203,7 +203,7 @@ impl Repair {
                 .list(start, None, PAGE_CHUNKS)
                 .await?;
             let last = page.last().filter(|_| page.len() >= PAGE_CHUNKS);
-            from = last.and_then(|(hash, _)| chunks::next_hash(*hash));
+            from = last.and_then(|(fragment, _)| chunks::next_hash(fragment.chunk.hash));
             for (fragment, len) in page {
                 checkpoint.state.next_chunk = Some(fragment.chunk.hash);
                 checkpoint.tick(self).await;

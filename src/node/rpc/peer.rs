@@ -7,10 +7,12 @@ use crate::rpc::accounts::list_tokens_as_leader;
 use dfs_core::codec;
 use dfs_core::error::compat;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{Compression, NodeId, ReadLevel, Subject};
+use dfs_core::types::{
+    ChunkHash, ChunkId, Compression, FragmentId, GroupId, NodeId, ReadLevel, Subject,
+};
 use dfs_net::Stream;
+use dfs_proto::call::PinVersion;
 use dfs_proto::call::PutChunk;
-use dfs_proto::call::{PinVersion, ReferencePage};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
 use std::sync::Arc;
 
@@ -90,7 +92,27 @@ async fn send_response(node: &Node, stream: &mut Stream, response: &PeerResponse
     reply_frame(stream, frame, too_long).await
 }
 
+/// Converts the hashes in a request of the form before version 0.25.
+fn default_ids<Id: From<ChunkHash>>(hashes: Vec<ChunkHash>) -> Vec<Id> {
+    hashes.into_iter().map(Id::from).collect()
+}
+
 impl Node {
+    async fn referenced(&self, group: GroupId, chunks: Vec<ChunkId>) -> Result<PeerResponse> {
+        Ok(PeerResponse::Referenced {
+            referenced: self.repair.check_chunks_referenced(group, chunks).await?,
+            uploads: true,
+        })
+    }
+
+    fn queue_repairs(&self, mut fragments: Vec<FragmentId>) -> PeerResponse {
+        fragments.retain(|fragment| fragment.is_valid());
+        self.chunks
+            .repair_queue()
+            .on_hint(fragments, self.env.clock.now());
+        PeerResponse::Done
+    }
+
     pub(crate) async fn handle_peer_request(
         self: &Arc<Self>,
         from: NodeId,
@@ -161,31 +183,19 @@ impl Node {
                 Ok(PeerResponse::Done)
             }
             PeerRequest::Referenced { group, hashes } => {
-                let referenced = self.repair.check_chunks_referenced(group, hashes).await?;
-                Ok(PeerResponse::Referenced {
-                    referenced,
-                    uploads: true,
-                })
+                self.referenced(group, default_ids(hashes)).await
             }
+            PeerRequest::ReferencedChunks { group, chunks } => self.referenced(group, chunks).await,
             PeerRequest::ListAssigned {
                 group,
                 from: first,
                 limit,
                 epoch,
             } => {
-                let ReferencePage {
-                    chunks,
-                    next,
-                    colocated,
-                } = self
+                let page = self
                     .repair
-                    .list_assigned_colocated(group, from, first, limit, epoch)
-                    .await?;
-                Ok(PeerResponse::Assigned {
-                    chunks,
-                    next,
-                    colocated,
-                })
+                    .list_assigned_colocated(group, from, first, limit, epoch);
+                Ok(page.await?.into())
             }
             PeerRequest::FindRecord { origin, key } => {
                 let found = self.meta.read_record(origin, key, ReadLevel::Linearizable);
@@ -229,15 +239,15 @@ impl Node {
             PeerRequest::RepairStatus => {
                 Ok(PeerResponse::RepairStatus(self.repair.backfill_info()))
             }
-            PeerRequest::Missing { hashes } => {
-                self.chunks
-                    .repair_queue()
-                    .on_hint(hashes, self.env.clock.now());
-                Ok(PeerResponse::Done)
-            }
+            PeerRequest::Missing { hashes } => Ok(self.queue_repairs(default_ids(hashes))),
+            PeerRequest::MissingFragments { fragments } => Ok(self.queue_repairs(fragments)),
             PeerRequest::LostFiles { group, hashes } => {
-                let files = self.status.lost_files_in_shard(group, hashes).await?;
-                Ok(PeerResponse::LostFiles(files))
+                let files = self.status.lost_files_in_shard(group, default_ids(hashes));
+                files.await.map(PeerResponse::LostFiles)
+            }
+            PeerRequest::FilesOfChunks { group, chunks } => {
+                let files = self.status.lost_files_in_shard(group, chunks);
+                files.await.map(PeerResponse::LostFiles)
             }
             PeerRequest::FsckDetached { group, from } => {
                 let (found, next) = Box::pin(self.status.fsck_detached_shard(group, from)).await?;

@@ -1,14 +1,14 @@
 //! The results of the searches and checks that one node asks of another.
 
 use crate::read::info::FsckReport;
-use dfs_core::types::{ChunkHash, GroupId, LogIndex, ReplicaId};
+use dfs_core::types::{ChunkHash, FragmentId, GroupId, LogIndex, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 /// One page of the chunks that shards reference.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReferencePage {
-    /// The chunks that belong on the requester, with their lengths.
-    pub chunks: Vec<(ChunkHash, u32)>,
+    /// The fragments that belong on the requester, with the lengths of their chunks.
+    pub chunks: Vec<(FragmentId, u32)>,
     /// Cursor for the next request; `None`: the listing is complete.
     pub next: Option<ChunkHash>,
     /// See [`crate::PeerResponse::Assigned`].
