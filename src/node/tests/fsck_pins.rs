@@ -24,7 +24,7 @@ fn fsck_does_not_pin_the_chunks_that_it_counts() {
         tokio::time::sleep(2 * MINUTE).await;
         let pins = &process.node.chunks.pins();
         let clock = &process.node.env.clock;
-        let is_old = || pins.is_old(&hash, clock.now(), MINUTE);
+        let is_old = || pins.is_old(&hash.into(), clock.now(), MINUTE);
         assert!(is_old());
         let report = process
             .node
@@ -38,7 +38,7 @@ fn fsck_does_not_pin_the_chunks_that_it_counts() {
         let pinned = process
             .node
             .chunks
-            .confirm_locally(vec![hash], ChunkCheck::Present)
+            .confirm_locally(vec![hash.into()], ChunkCheck::Present)
             .await;
         assert_eq!(pinned.unwrap(), [Some(CHUNK_BYTES as u64)]);
         assert!(!is_old());

@@ -55,13 +55,13 @@ fn a_full_node_does_not_fetch_chunks() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
         let hash = ChunkHash::of(&sample(7, LEN));
-        let fetched = process.node.chunks.fetch(hash, LEN as u32).await;
+        let fetched = process.node.chunks.fetch(hash.into(), LEN as u32).await;
         assert_eq!(fetched.unwrap_err().code, Code::NotFound, "no node has it");
         process.node.storage.set_low_on_space(true);
-        let fetched = process.node.chunks.fetch(hash, LEN as u32).await;
+        let fetched = process.node.chunks.fetch(hash.into(), LEN as u32).await;
         assert_eq!(fetched.unwrap_err().code, Code::NotFound, "it is alone");
         install_three_zone_view(&process).await;
-        let fetched = process.node.chunks.fetch(hash, LEN as u32).await;
+        let fetched = process.node.chunks.fetch(hash.into(), LEN as u32).await;
         assert_eq!(fetched.unwrap_err().code, Code::NoSpace);
         process.stop();
     });
@@ -137,10 +137,10 @@ fn handoff_nodes_remain_read_candidates_when_an_owner_dies() {
         for salt in 0..30 {
             let hash = ChunkHash::of(&sample(salt, 10));
             let before = with_down(Vec::new());
-            let acting_set = before.acting_set(&hash);
+            let acting_set = dfs_ring::nodes_of(&before.acting_set(hash.into()));
             for (full, dies) in [([0, 1], 2), ([0, 2], 1), ([1, 2], 0), ([1, 1], 0)] {
                 let full = full.map(|at| acting_set[at]);
-                let handoffs = before.handoff_nodes(&hash, &full);
+                let handoffs = dfs_ring::nodes_of(&before.handoff_nodes(hash.into(), &full));
                 let after = with_down(vec![acting_set[dies]]);
                 let ClientResponse::Owners { owners, .. } =
                     process.node.meta.locate_chunks(vec![hash], true).unwrap()
@@ -148,7 +148,9 @@ fn handoff_nodes_remain_read_candidates_when_an_owner_dies() {
                     panic!("no owners");
                 };
                 assert!(handoffs.iter().all(|node| owners[0].contains(node)));
-                others += usize::from(!after.read_candidates(&hash).contains(&handoffs[0]));
+                others += usize::from(
+                    !dfs_ring::nodes_of(&after.read_candidates(hash.into())).contains(&handoffs[0]),
+                );
             }
         }
         assert!(others > 0, "the handoff nodes are candidates anyway");
@@ -188,7 +190,7 @@ fn a_node_that_is_down_is_not_dialled_for_each_chunk() {
             process
                 .node
                 .chunks
-                .fetch(hash, LEN as u32)
+                .fetch(hash.into(), LEN as u32)
                 .await
                 .unwrap_err()
         };
@@ -201,7 +203,7 @@ fn a_node_that_is_down_is_not_dialled_for_each_chunk() {
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(fetch().await.message, dialled.message);
         // Many chunks may be queued for repair before a scan starts.
-        let queued = process.node.repair.fetch_chunk_by_hash(hash).await;
+        let queued = process.node.repair.fetch_queued_fragment(hash.into()).await;
         assert_eq!(queued.unwrap_err().code, Code::NotFound);
         process.stop();
     });

@@ -4,7 +4,7 @@ use crate::repair::scrub;
 use crate::tests::{DIR, TestProcess, run, sample};
 use crate::worker::Runner;
 use bytes::Bytes;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, Compression};
 use dfs_env::sim::SimDisk;
 use dfs_store::scrub_checkpoint::{self, ScrubCheckpoint};
 use std::path::Path;
@@ -19,7 +19,10 @@ const INTERVAL_MS: u64 = 30 * 24 * 3_600_000;
 async fn put(process: &TestProcess, bytes: &Bytes) -> ChunkHash {
     let hash = ChunkHash::of(bytes);
     let chunks = &process.node.storage.chunk_store();
-    let mut writer = chunks.begin(hash, bytes.len() as u64).await.unwrap();
+    let mut writer = chunks
+        .begin(hash.into(), bytes.len() as u64, Compression::Off)
+        .await
+        .unwrap();
     writer.write(bytes.clone()).await.unwrap();
     writer.finish().await.unwrap();
     hash
@@ -114,16 +117,28 @@ fn a_corrupt_outboard_is_rebuilt_from_intact_data() {
             .node
             .storage
             .chunk_store()
-            .verify(hash)
+            .verify(hash.into())
             .await
             .unwrap_err();
         assert_eq!(
-            process.node.storage.chunk_store().have(hash).await.unwrap(),
+            process
+                .node
+                .storage
+                .chunk_store()
+                .have(hash.into())
+                .await
+                .unwrap(),
             None
         );
-        process.node.chunks.fetch(hash, 3_000).await.unwrap();
+        process.node.chunks.fetch(hash.into(), 3_000).await.unwrap();
         assert_eq!(
-            process.node.storage.chunk_store().have(hash).await.unwrap(),
+            process
+                .node
+                .storage
+                .chunk_store()
+                .have(hash.into())
+                .await
+                .unwrap(),
             Some(3_000)
         );
         assert_eq!(
@@ -131,7 +146,7 @@ fn a_corrupt_outboard_is_rebuilt_from_intact_data() {
                 .node
                 .storage
                 .chunk_store()
-                .verify(hash)
+                .verify(hash.into())
                 .await
                 .unwrap(),
             3_000

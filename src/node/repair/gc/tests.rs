@@ -6,7 +6,7 @@ use crate::chunk::confirm::referenced_chunks;
 use crate::tests::support::ops::{extents_of, replace, reserve};
 use bytes::Bytes;
 use dfs_core::error::Reason;
-use dfs_core::types::{Inode, Name, ShardTime, UploadId};
+use dfs_core::types::{Compression, Inode, Name, ShardTime, UploadId};
 use dfs_env::sim::{self, Fault, FaultError, OpKind, SimDisk, SimHandles};
 use dfs_proto::{EntryRef, Op, Removal, UploadRef, is_rejected};
 use dfs_shard::read;
@@ -100,8 +100,12 @@ impl Fixture {
 
     async fn put_chunk(&self, bytes: &Bytes) {
         let hash = ChunkHash::of(bytes);
-        let _pin = self.pins.pin(hash).await;
-        let mut writer = self.chunks.begin(hash, bytes.len() as u64).await.unwrap();
+        let _pin = self.pins.pin(hash.into()).await;
+        let mut writer = self
+            .chunks
+            .begin(hash.into(), bytes.len() as u64, Compression::Off)
+            .await
+            .unwrap();
         self.pause().await;
         writer.write(bytes.clone()).await.unwrap();
         writer.finish().await.unwrap();
@@ -130,9 +134,9 @@ impl Fixture {
         let wanted = referenced_chunks(std::slice::from_ref(&op)).unwrap();
         // Like the leader: take the time, confirm the chunk, and propose some time later.
         let since = self.shard_now();
-        let pin = self.pins.pin(hash).await;
-        let stored =
-            self.chunks.have(hash).await.unwrap() == wanted.get(&ChunkId::from(hash)).copied();
+        let pin = self.pins.pin(hash.into()).await;
+        let stored = self.chunks.have(hash.into()).await.unwrap()
+            == wanted.get(&ChunkId::from(hash)).copied();
         drop(pin);
         self.pause().await;
         let mut shard = self.shard.lock();
@@ -166,14 +170,15 @@ impl Fixture {
     async fn check(&self) {
         for content in 0..CONTENTS {
             let hash = ChunkHash::of(&bytes_of(content));
-            if !self.is_referenced(&hash) || self.chunks.have(hash).await.unwrap().is_some() {
+            if !self.is_referenced(&hash) || self.chunks.have(hash.into()).await.unwrap().is_some()
+            {
                 continue;
             }
             // It may have been unreferenced and deleted in between. Check again under a pin, which
             // prevents deletion.
-            let _pin = self.pins.pin(hash).await;
+            let _pin = self.pins.pin(hash.into()).await;
             let referenced = self.is_referenced(&hash);
-            let stored = self.chunks.have(hash).await.unwrap().is_some();
+            let stored = self.chunks.have(hash.into()).await.unwrap().is_some();
             assert!(
                 stored || !referenced,
                 "chunk {content} is referenced but missing"
@@ -308,13 +313,17 @@ async fn only_unreferenced_chunks_are_deleted_after_the_grace_period() {
         (2, 1, gone.len() as u64)
     );
     assert_eq!(
-        fixture.chunks.have(ChunkHash::of(&gone)).await.unwrap(),
+        fixture
+            .chunks
+            .have(ChunkHash::of(&gone).into())
+            .await
+            .unwrap(),
         None
     );
     assert!(
         fixture
             .chunks
-            .have(ChunkHash::of(&kept))
+            .have(ChunkHash::of(&kept).into())
             .await
             .unwrap()
             .is_some()
@@ -406,11 +415,11 @@ async fn a_failed_deletion_releases_no_other_delete_lock() {
     let failed = fixture.try_gc(GcMode::Immediate.grace()).await;
     assert_eq!(failed.unwrap_err().code, Code::NoSpace);
     let hash = ChunkHash::of(&small);
-    let pin = fixture.pins.pin(hash).await;
-    let reported = fixture.chunks.have(hash).await.unwrap();
+    let pin = fixture.pins.pin(hash.into()).await;
+    let reported = fixture.chunks.have(hash.into()).await.unwrap();
     // Wait for everything that was queued earlier.
     fixture.chunks.data_store().roll().await.unwrap();
-    assert_eq!(fixture.chunks.have(hash).await.unwrap(), reported);
+    assert_eq!(fixture.chunks.have(hash.into()).await.unwrap(), reported);
     drop(pin);
     let again = fixture.try_gc(NO_GRACE).await.unwrap();
     assert_eq!(again.removed, 1, "the next cycle deletes the other chunk");

@@ -83,7 +83,7 @@ fn every_chunk_counts_as_referenced_until_the_recovery_is_finished() {
         let process = start(&disk).await;
         let is_referenced = async || {
             let repair = &process.node.repair;
-            let hashes = vec![ChunkHash::of(b"forgotten")];
+            let hashes = vec![ChunkHash::of(b"forgotten").into()];
             let found = repair.check_chunks_referenced(GroupId::FIRST, hashes).await;
             found.unwrap() == [true]
         };
