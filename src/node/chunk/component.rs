@@ -14,7 +14,10 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::sync::{RwLock, RwLockReadGuard, Semaphore};
+
+/// Stripes that a node gathers at once. Each takes 1 to 4 MiB, depending on the code.
+const STRIPES_MAX: usize = 32;
 
 /// Writes, reads and confirms chunks, on this node and on the others.
 pub(crate) struct Chunks {
@@ -32,6 +35,10 @@ pub(crate) struct Chunks {
     pub(super) probed: Mutex<BTreeMap<NodeId, Option<Duration>>>,
     /// The chunks that are being fetched for a confirmation.
     pub(super) copying: Mutex<BTreeSet<ChunkHash>>,
+    /// One permit for each stripe that is being gathered from other nodes.
+    pub(super) stripe_permits: Semaphore,
+    /// Held while a parity fragment that was reported as wrong is checked.
+    pub(super) parity_check_permit: Semaphore,
     /// Held shared by a request that references chunks, from checking their acting sets until it is
     /// applied. Taken exclusively after the ring has changed.
     pub(super) commit_lock: RwLock<()>,
@@ -55,6 +62,8 @@ impl Chunks {
             repair_queue: RepairQueue::default(),
             probed: Mutex::default(),
             copying: Mutex::default(),
+            stripe_permits: Semaphore::new(STRIPES_MAX),
+            parity_check_permit: Semaphore::new(1),
             commit_lock: RwLock::default(),
             fenced: Mutex::default(),
         })

@@ -1,122 +1,133 @@
-//! Fetches a missing or corrupt copy of a chunk from another node. Called by `repair`.
+//! Makes a missing or corrupt fragment durable on this node: copies it from a node that has it, or
+//! else rebuilds it from k others. Called by `repair` and for confirmations.
 
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::{STALL_TIMEOUT, with_timeout};
+use crate::chunk::search::{FIND_TIMEOUT, FragmentSearch};
+use crate::chunk::write::receive_slice;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, NodeId};
-use dfs_proto::ChunkCheck;
-use dfs_proto::call::{self, PeerCall};
-use std::collections::BTreeSet;
-use std::time::Duration;
+use dfs_core::limits::CHUNK_BYTES_MAX;
+use dfs_core::types::{FragmentId, FragmentLayout, NodeId};
+use dfs_net::Stream;
+use dfs_proto::call::{self, FragmentHead, PeerCall};
+use dfs_store::chunks::FragmentTrailer;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use tokio::time::Instant;
 
-/// Timeout for a node to locate a chunk.
-const FIND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Nodes within this round trip are equally near. Beyond it, each doubling counts.
-const NEAR_MS: u128 = 10;
+pub(crate) use crate::chunk::search::{Absence, is_lost};
 
-/// Why a chunk could not be fetched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Absence {
-    /// Another attempt may succeed.
-    Temporary,
-    /// Only nodes that are offline may have an intact copy.
-    Unavailable,
-    /// No node has an intact copy.
-    Lost,
-}
+/// Bytes of a copy that are hashed and written at a time.
+const SLICE_BYTES: usize = 1 << 20;
 
 impl Chunks {
-    /// Fetches a complete chunk from any node that has it and stores it locally.
+    /// Copies or rebuilds a fragment of a chunk of `len` bytes, and stores it locally.
     ///
     /// # Errors
-    /// `not_found` or `corrupt` if every node of the cluster reported that ([`is_lost`]); otherwise
-    /// the error of a node that could not serve it.
-    pub(crate) async fn fetch(&self, hash: ChunkHash, len: u32) -> Result<()> {
-        self.fetch_from_any(hash, len, &mut Absence::Temporary)
-            .await
+    /// `not_found` or `corrupt` if the chunk is lost ([`is_lost`]); otherwise the error of a node.
+    pub(crate) async fn fetch(self: &Arc<Self>, fragment: FragmentId, len: u32) -> Result<()> {
+        let fetched = self.fetch_or_classify(fragment, len).await;
+        fetched.map_err(|(_, error)| error)
     }
 
     /// Like [`Self::fetch`], and says how bad a failure is.
-    pub(crate) async fn fetch_or_classify(
-        &self,
-        hash: ChunkHash,
+    pub(crate) fn fetch_or_classify<'a>(
+        self: &'a Arc<Self>,
+        fragment: FragmentId,
         len: u32,
-    ) -> std::result::Result<(), (Absence, Error)> {
-        let mut absence = Absence::Temporary;
-        let fetched = self.fetch_from_any(hash, len, &mut absence).await;
-        fetched.map_err(|error| {
-            if is_lost(&error) {
-                (Absence::Lost, error)
-            } else {
-                (absence, error)
+    ) -> BoxFuture<'a, std::result::Result<(), (Absence, Error)>> {
+        Box::pin(async move {
+            ensure_valid(fragment, len).map_err(|error| (Absence::Temporary, error))?;
+            let mut search = FragmentSearch::for_repair(self, fragment, len);
+            match self.copy_or_rebuild(fragment, &mut search).await {
+                Ok(true) => Ok(()),
+                Ok(false) => Err((search.absence(), search.error())),
+                // Only the search may declare a chunk lost.
+                Err(error) if is_lost(&error) => {
+                    Err((Absence::Temporary, Error::failed(error.message)))
+                }
+                Err(error) => Err((Absence::Temporary, error)),
             }
         })
     }
 
-    /// Implements [`Self::fetch`]. Sets `absence` if only offline nodes may have the chunk.
-    async fn fetch_from_any(&self, hash: ChunkHash, len: u32, absence: &mut Absence) -> Result<()> {
+    /// Returns false if the search found too few sources. An error is this node's own.
+    async fn copy_or_rebuild(
+        &self,
+        fragment: FragmentId,
+        search: &mut FragmentSearch,
+    ) -> Result<bool> {
         // The only node has nothing to download, and must report a loss also when it is full.
         if (self.cluster.view().members()).any(|member| member.node != self.local.id) {
             self.storage.ensure_chunk_space()?;
         }
-        if self.repair_in_place(hash).await? {
-            return Ok(());
+        if self.repair_in_place(fragment).await? {
+            return Ok(true);
         }
-        let view = self.cluster.view();
-        let mut readers = view.read_candidates(&hash);
-        // Add the handoff nodes: some owners may have been full when the chunk was written.
-        readers.extend(view.handoff_nodes(&hash, &readers));
-        // Skip removed nodes. They stay in open epochs until backfill ends, and never respond.
-        readers.retain(|node| view.address(*node).is_some());
-        // Try all other nodes last, in case a copy was written elsewhere.
-        // Prefer near nodes. The sort is stable, so those of one site keep the order of the ring.
-        let peers = self.cluster.peers();
-        let distance = |node| (peers.round_trip(node).as_millis() / NEAR_MS).checked_ilog2();
-        readers.sort_by_cached_key(|node| (view.is_down(*node), distance(*node)));
-        let likely = readers.len();
-        readers.extend(view.members().map(|node| node.node));
-        let mut seen = BTreeSet::from([self.local.id]);
-        readers.retain(|node| seen.insert(*node));
-        let mut last_error = Error::not_found(format!("no other node has chunk {hash}"));
-        let mut may_be_on_live_node = false;
-        for (at, node) in readers.into_iter().enumerate() {
-            if at >= likely && !is_lost(&last_error) {
-                // Query all nodes only before declaring a chunk lost.
-                break;
-            }
-            match self.fetch_from(node, hash, len).await {
-                Ok(()) => return Ok(()),
-                Err(error) if error.code == Code::NoSpace => return Err(error),
-                // Keep the earlier error: a node that did not respond may have the chunk.
-                Err(error) if is_lost(&error) && !is_lost(&last_error) => {}
-                Err(error) => {
-                    may_be_on_live_node |= !is_lost(&error) && !view.is_down(node);
-                    last_error = error;
+        let mut may_rebuild = fragment.chunk.redundancy.is_erasure_coded();
+        loop {
+            if let Some(holder) = search.holder_of(fragment) {
+                match self.fetch_from(holder.0, fragment, search.chunk_len).await {
+                    Ok(()) => return Ok(true),
+                    Err(error) if error.code == Code::NoSpace => return Err(error),
+                    Err(error) => search.record_failure(holder, error),
                 }
+            } else if may_rebuild && search.decodable_set().is_some() {
+                if self.rebuild(fragment, search).await? {
+                    return Ok(true);
+                }
+                // The rebuild has asked all nodes, and may have come across a copy.
+                may_rebuild = false;
+            } else if !search.widen().await {
+                return Ok(false);
             }
         }
-        if !may_be_on_live_node {
-            *absence = Absence::Unavailable;
-        }
-        Err(last_error)
     }
 
-    /// Tries to repair a copy that is marked corrupt from its own data, which may be intact.
+    /// Tries to repair a fragment that is marked corrupt from its own data, which may be intact.
     /// Returns true if no fetch is needed.
-    pub(crate) async fn repair_in_place(&self, hash: ChunkHash) -> Result<bool> {
-        let _pin = self.pins.pin(hash).await;
-        self.storage.chunk_store().repair_locally(hash).await
+    pub(crate) async fn repair_in_place(&self, fragment: FragmentId) -> Result<bool> {
+        let _pin = self.pins.pin(fragment).await;
+        self.storage.chunk_store().repair_locally(fragment).await
     }
 
-    pub(super) async fn fetch_from(&self, node: NodeId, hash: ChunkHash, len: u32) -> Result<()> {
-        let is_down = self.cluster.view().is_down(node);
-        let now = self.env.clock.now();
-        if is_down && self.repair_queue.was_recently_unreachable(node, now) {
-            // The node may have the chunk, so this error must not mark it as lost.
-            return Err(Error::unavailable(format!("node {node} is down")));
+    /// Stores a fragment block by block, each verified against the chunk's hash. Returns false, and
+    /// stores nothing, if the search finds too few sources.
+    async fn rebuild(&self, fragment: FragmentId, search: &mut FragmentSearch) -> Result<bool> {
+        let len = fragment_len(fragment, search.chunk_len);
+        let Some(first) = search.gather(fragment.index, 0, len).await else {
+            return Ok(false);
+        };
+        let _pin = self.pins.pin(fragment).await;
+        let store = self.storage.chunk_store();
+        let mut writer = store
+            .begin(fragment, search.chunk_len.into(), first.compression)
+            .await?;
+        let mut written = first.bytes.len() as u32;
+        writer.write(first.bytes).await?;
+        while written < len {
+            let Some(block) = search.gather(fragment.index, written, len - written).await else {
+                return Ok(false);
+            };
+            written += block.bytes.len() as u32;
+            writer.write(block.bytes).await?;
         }
+        let trailer = FragmentTrailer::new(first.outboard);
+        writer.finish_with(Some(trailer)).await?;
+        Ok(true)
+    }
+
+    /// Copies a fragment of a chunk of `chunk_len` bytes from one node.
+    pub(super) async fn fetch_from(
+        &self,
+        node: NodeId,
+        fragment: FragmentId,
+        chunk_len: u32,
+    ) -> Result<()> {
+        self.ensure_worth_dialling(node)?;
+        let len = fragment_len(fragment, chunk_len);
         let request = call::GetChunk {
-            hash,
+            fragment,
             offset: 0,
             len,
         };
@@ -133,44 +144,147 @@ impl Chunks {
         let frame = match stream.recv_response().await {
             // Breaking off a stream also discards what its receiver has not read yet.
             Err(error) if self.env.clock.now().saturating_sub(asked) < FIND_TIMEOUT => {
-                return Err(self.explain_broken_transfer(node, hash, error).await);
+                return Err(self.explain_broken_transfer(node, fragment, error).await);
             }
             frame => frame?,
         };
         stream.set_stall_timeout(stall_timeout);
-        let announced = call::GetChunk::decode_response(&frame)?;
-        if announced != len {
+        let head = call::GetChunk::decode_response(&frame)?;
+        if head.len != len {
             return Err(Error::failed(format!(
-                "unexpected response from the node ({announced} bytes instead of {len})"
+                "unexpected response from the node ({} bytes instead of {len})",
+                head.len
             )));
         }
-        let stored = self.store_from_stream(hash, len, &mut stream, &mut [], 0);
-        match stored.await {
+        match self.store_response(fragment, chunk_len, head, stream).await {
             Err(error) if error.code != Code::NoSpace && !is_lost(&error) => {
-                drop(stream);
-                Err(self.explain_broken_transfer(node, hash, error).await)
+                Err(self.explain_broken_transfer(node, fragment, error).await)
             }
             stored => stored,
         }
     }
 
+    /// Receives an entire fragment, and returns once it is verified and durable.
+    async fn store_response(
+        &self,
+        fragment: FragmentId,
+        chunk_len: u32,
+        head: FragmentHead,
+        mut stream: Stream,
+    ) -> Result<()> {
+        let trailer = FragmentTrailer::decode(fragment, chunk_len.into(), &head.trailer)?;
+        let _pin = self.pins.pin(fragment).await;
+        self.storage.ensure_free_space()?;
+        let store = self.storage.chunk_store();
+        let mut writer = store
+            .begin(fragment, chunk_len.into(), head.compression)
+            .await?;
+        let started = Instant::now();
+        let len = head.len as usize;
+        let mut got = 0;
+        while got < len {
+            // Enforce a minimum rate, because the writer holds a write permit of the store.
+            if started.elapsed() > stream.transfer_timeout(got as u64) {
+                return Err(Error::unavailable("a chunk arrives too slowly"));
+            }
+            let wanted = (len - got).min(SLICE_BYTES - got % SLICE_BYTES);
+            let slice = receive_slice(&mut stream, wanted).await?;
+            let slice = slice.ok_or_else(|| Error::unavailable("the chunk's bytes ended early"))?;
+            got += slice.len();
+            writer.write(slice).await?;
+        }
+        writer.finish_with(trailer).await
+    }
+
     /// A node that finds its copy corrupt while it sends it can only break off the stream. Returns
     /// `corrupt` if that is what has happened, and otherwise the error of the stream.
-    async fn explain_broken_transfer(&self, node: NodeId, hash: ChunkHash, error: Error) -> Error {
-        let request = call::PinChunks {
-            hashes: vec![hash],
-            check: ChunkCheck::CountOnly,
-        };
-        match self.cluster.peers().call(node, request, FIND_TIMEOUT).await {
-            Ok(lengths) if lengths == [None] => Error::corrupt(format!(
-                "the copy of chunk {hash} on node {node} is corrupt"
+    async fn explain_broken_transfer(
+        &self,
+        node: NodeId,
+        fragment: FragmentId,
+        error: Error,
+    ) -> Error {
+        match self.fragments_on(node, fragment.chunk, false).await {
+            Ok(intact) if !intact.contains(&fragment) => Error::corrupt(format!(
+                "the copy of chunk {fragment} on node {node} is corrupt"
             )),
             _ => error,
         }
     }
+
+    /// Has a node, which may be this one, replace parity that does not match its chunk. Such parity
+    /// was computed wrongly, so it matches its own checksums and a scrub cannot find it.
+    pub(crate) fn report_wrong_parity(
+        self: &Arc<Self>,
+        node: NodeId,
+        fragment: FragmentId,
+        chunk_len: u32,
+    ) {
+        let this = self.clone();
+        let task = async move {
+            let result = if node == this.local.id {
+                this.replace_wrong_parity(fragment, chunk_len).await
+            } else {
+                let request = call::WrongParity {
+                    fragment,
+                    chunk_len,
+                };
+                this.cluster.peers().call(node, request, FIND_TIMEOUT).await
+            };
+            if let Err(error) = result {
+                tracing::warn!(%node, %fragment, %error, "cannot replace wrong parity");
+            }
+        };
+        self.env.spawn.spawn("replace parity", Box::pin(task));
+    }
+
+    /// Replaces a local fragment if all of it can be rebuilt and it differs from the result. The
+    /// report alone is not enough, because the fault may be the reporter's.
+    async fn replace_wrong_parity(
+        self: &Arc<Self>,
+        fragment: FragmentId,
+        chunk_len: u32,
+    ) -> Result<()> {
+        ensure_valid(fragment, chunk_len)?;
+        if !fragment.is_parity() {
+            return Err(Error::usage("the fragment is not parity"));
+        }
+        // A report that is dropped is repeated by the next read that needs the fragment.
+        let Ok(_permit) = self.parity_check_permit.try_acquire() else {
+            return Ok(());
+        };
+        let mut search = FragmentSearch::for_repair(self, fragment, chunk_len);
+        let stored = self.open_local(fragment).await?;
+        let len = fragment_len(fragment, chunk_len);
+        let mut differs = false;
+        let mut offset = 0;
+        while offset < len {
+            let block = search.gather(fragment.index, offset, len - offset).await;
+            let expected = block.ok_or_else(|| search.error())?.bytes;
+            let end = offset + expected.len() as u32;
+            differs |= stored.read(offset.into()..end.into()).await? != expected;
+            offset = end;
+        }
+        if differs {
+            self.storage.chunk_store().remove(fragment).await?;
+            if !matches!(self.rebuild(fragment, &mut search).await, Ok(true)) {
+                self.repair_queue.enqueue(fragment);
+            }
+        }
+        Ok(())
+    }
 }
 
-/// Returns whether a fetch error means that the chunk is lost: no node has an intact copy.
-pub(crate) fn is_lost(error: &Error) -> bool {
-    matches!(error.code, Code::NotFound | Code::Corrupt)
+fn fragment_len(fragment: FragmentId, chunk_len: u32) -> u32 {
+    FragmentLayout::new(fragment.chunk.redundancy, chunk_len).fragment_len(fragment.index)
+}
+
+fn ensure_valid(fragment: FragmentId, chunk_len: u32) -> Result<()> {
+    let fits = u64::from(chunk_len) <= CHUNK_BYTES_MAX;
+    if fits && fragment.is_valid() && fragment.chunk.redundancy.is_valid_for(chunk_len) {
+        return Ok(());
+    }
+    Err(Error::usage(format!(
+        "chunk {fragment} cannot have {chunk_len} bytes"
+    )))
 }

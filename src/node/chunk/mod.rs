@@ -4,7 +4,8 @@
 //! - `write`: replicates a chunk to its acting set, using `forward`.
 //! - `quorum`: the copies that an ack level requires; `handoff`: gets them despite failed nodes,
 //!   which `unresponsive` detects.
-//! - `read`: serves local chunks; `fetch`: gets a chunk from another node.
+//! - `read`: serves local fragments; `coded_range`: any range of an erasure-coded chunk.
+//! - `fetch`: copies or rebuilds a fragment; `search`: finds its sources; `gather`: decodes from them.
 //! - `erasure`: the Reed-Solomon codec.
 //! - `confirm`: checks which nodes store a chunk; `add_copies`: adds those that a commit lacks.
 //! - `survey`: asks nodes which fragments they store, for repair and `fsck`.
@@ -12,16 +13,19 @@
 //! - `repair_queue`: the missing and corrupt copies that `Repair` must restore.
 
 mod add_copies;
+mod coded_range;
 pub(crate) mod component;
 pub(crate) mod confirm;
 pub(crate) mod erasure;
 pub(crate) mod fetch;
 mod forward;
+mod gather;
 mod handoff;
 pub(crate) mod pins;
 mod quorum;
 mod read;
 pub(crate) mod repair_queue;
+mod search;
 pub(crate) mod survey;
 mod unresponsive;
 mod write;

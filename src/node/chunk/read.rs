@@ -2,15 +2,18 @@
 //! are read. A corrupt or missing local copy is put on the repair queue.
 
 use crate::caller::{Caller, local_failure_as_unavailable};
+use crate::chunk::coded_range::CodedRangeReader;
 use crate::chunk::component::Chunks;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Invalid, Reason, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
-use dfs_core::types::{ChunkHash, ChunkRange};
+use dfs_core::types::{ChunkRange, FragmentId};
 use dfs_net::Stream;
+use dfs_proto::call::FragmentHead;
 use dfs_proto::{ClientResponse, PeerResponse, Proof};
 use dfs_store::chunks::{ChunkDisks, ChunkReader};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +32,8 @@ const BUDGET_WAIT: Duration = Duration::from_millis(500);
 
 impl Chunks {
     /// Checks a client's right to read a range of a chunk. Returns the response that precedes the
-    /// bytes, with the outboard that verifies them.
+    /// bytes, with the outboard that verifies them. For an erasure-coded chunk the outboard is added
+    /// later, because it may have to come from another node.
     pub(crate) async fn open_range(
         &self,
         caller: &Caller,
@@ -39,60 +43,92 @@ impl Chunks {
         self.cluster
             .signer(caller.uid)
             .verify_range(proof, &range)?;
-        if !range.is_valid() {
+        let redundancy = range.chunk.redundancy;
+        if !range.is_valid() || !redundancy.is_valid_for(range.chunk_len) {
             return Err(Reason::Invalid(Invalid::Extent).into());
         }
-        let hash = range.chunk.hash;
         let len = range.len;
-        self.storage.chunk_store().ensure_readable(hash).await?;
+        if redundancy.is_erasure_coded() {
+            let outboard = Bytes::new();
+            return Ok(ClientResponse::Chunk { len, outboard });
+        }
+        let replica = FragmentId::from(range.chunk);
+        self.storage.chunk_store().ensure_readable(replica).await?;
         let outboard = self.storage.chunk_store().outboard(range).await;
-        let outboard = outboard.inspect_err(|error| self.queue_unreadable_chunk(hash, error))?;
+        let outboard = outboard.inspect_err(|error| self.queue_unreadable(replica, error))?;
         Ok(ClientResponse::Chunk { len, outboard })
     }
 
     /// Sends the response of [`Chunks::open_range`] and then the range. Returns the code of the
     /// error if the request failed; `Err` means that the stream itself failed.
     pub(crate) async fn send_to_client(
-        &self,
+        self: &Arc<Self>,
         head: &ClientResponse,
         range: ChunkRange,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
-        let failed =
-            |error| codec::encode(&ClientResponse::Failed(local_failure_as_unavailable(error)));
+        if range.chunk.redundancy.is_erasure_coded() {
+            return Box::pin(self.send_coded_range(range, stream)).await;
+        }
         let head = codec::encode(head);
-        let bytes = (range.offset.into(), range.len.into());
-        self.send_range(range.chunk.hash, bytes, head, failed, stream)
+        let bytes = u64::from(range.offset)..range.end();
+        self.send_range(range.chunk.into(), bytes, head, client_failure, stream)
             .await
     }
 
-    /// Sends `head` followed by a range of a chunk, or an error response. Returns the code of the
-    /// error if the request failed.
+    /// Like [`Chunks::send_range`], for any range of an erasure-coded chunk.
+    async fn send_coded_range(
+        self: &Arc<Self>,
+        range: ChunkRange,
+        stream: &mut Stream,
+    ) -> Result<Option<Code>> {
+        let bytes_max = match wait_for_budget(stream, range.len.into()).await {
+            Ok(bytes_max) => bytes_max,
+            Err(error) => return send_rejection(stream, error.code, &client_failure(error)).await,
+        };
+        let mut pieces = CodedRangeReader::new(self, range);
+        let (head, mut piece) = match pieces.start(bytes_max, stream).await {
+            Ok(started) => started,
+            Err(error) => return send_rejection(stream, error.code, &client_failure(error)).await,
+        };
+        stream.send_frame(&codec::encode(&head)).await?;
+        loop {
+            stream.send_bytes(piece).await?;
+            piece = match pieces.next(bytes_max).await {
+                Ok(Some(piece)) => piece,
+                Ok(None) => return stream.finish().map(|()| None),
+                Err(error) => return Ok(Some(error.code)),
+            };
+        }
+    }
+
+    /// Sends `head` followed by a range of a local fragment, or an error response. Returns the code
+    /// of the error if the request failed.
     async fn send_range(
         &self,
-        hash: ChunkHash,
-        range: (u64, u64),
+        fragment: FragmentId,
+        range: Range<u64>,
         head: Vec<u8>,
         failed: fn(Error) -> Vec<u8>,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
-        let piece_bytes_max = match wait_for_budget(stream, range.1).await {
+        let piece_bytes_max = match wait_for_budget(stream, range.end - range.start).await {
             Ok(piece_bytes_max) => piece_bytes_max,
             Err(error) => return send_rejection(stream, error.code, &failed(error)).await,
         };
         // Read the first piece before responding, so that corruption in it yields an error response
         // instead of a truncated stream.
         let first = async {
-            self.storage.chunk_store().ensure_readable(hash).await?;
-            let mut pieces =
-                PieceReader::open(self.storage.chunk_store(), hash, range, piece_bytes_max).await?;
+            let store = self.storage.chunk_store();
+            store.ensure_readable(fragment).await?;
+            let mut pieces = PieceReader::open(store, fragment, range, piece_bytes_max).await?;
             let first = pieces.next(piece_bytes_max).await?;
             Ok((pieces, first))
         };
         let (mut pieces, mut piece) = match first.await {
             Ok(opened) => opened,
             Err(error) => {
-                self.queue_unreadable_chunk(hash, &error);
+                self.queue_unreadable(fragment, &error);
                 return send_rejection(stream, error.code, &failed(error)).await;
             }
         };
@@ -104,7 +140,7 @@ impl Chunks {
                 Err(error) => {
                     // Leave the stream unfinished, so that the receiver cannot treat it as
                     // complete.
-                    self.queue_unreadable_chunk(hash, &error);
+                    self.queue_unreadable(fragment, &error);
                     return Ok(Some(error.code));
                 }
             };
@@ -113,41 +149,78 @@ impl Chunks {
         Ok(None)
     }
 
-    /// Queues a repair for a copy that is corrupt, or is missing although it belongs on this node.
-    fn queue_unreadable_chunk(&self, hash: ChunkHash, error: &Error) {
+    /// Opens a local fragment, unless its disk is stalled.
+    pub(super) async fn open_local(&self, fragment: FragmentId) -> Result<ChunkReader> {
+        self.storage.chunk_store().ensure_readable(fragment).await?;
+        self.storage.chunk_store().open_read(fragment).await
+    }
+
+    /// Queues a repair for a fragment that is corrupt, or is missing although it belongs on this node.
+    pub(super) fn queue_unreadable(&self, fragment: FragmentId, error: &Error) {
+        let assigned = || {
+            self.cluster
+                .view()
+                .acting_fragment(fragment.chunk, self.local.id)
+        };
         match error.code {
             Code::Corrupt => {
                 // The chunk store has logged it when it found it.
-                tracing::debug!(chunk = %hash, %error, "corrupt chunk");
-                self.repair_queue.enqueue(hash);
+                tracing::debug!(chunk = %fragment, %error, "corrupt chunk");
+                self.repair_queue.enqueue(fragment);
             }
-            Code::NotFound
-                if self
-                    .cluster
-                    .view()
-                    .acting_set(&hash)
-                    .contains(&self.local.id) =>
-            {
-                self.repair_queue.enqueue(hash);
-            }
+            Code::NotFound if assigned() == Some(fragment) => self.repair_queue.enqueue(fragment),
             _ => {}
         }
     }
 
-    /// Sends a range of a chunk to another node, verified as it is read.
+    /// Sends a range of a local fragment to another node, verified as it is read.
     pub(crate) async fn serve_to_peer(
         &self,
-        hash: ChunkHash,
-        range: (u64, u64),
+        fragment: FragmentId,
+        offset: u32,
+        len: u32,
         stream: &mut Stream,
     ) -> Result<()> {
-        let len = range.1 as u32;
-        let head = codec::encode(&PeerResponse::Chunk { len });
         let failed = |error| codec::encode(&PeerResponse::Failed(error));
-        self.send_range(hash, range, head, failed, stream)
+        let head = match self.head_of(fragment, len).await {
+            Ok(head) => codec::encode(&PeerResponse::from(head)),
+            Err(error) => {
+                return send_rejection(stream, error.code, &failed(error))
+                    .await
+                    .map(drop);
+            }
+        };
+        let range = u64::from(offset)..u64::from(offset) + u64::from(len);
+        self.send_range(fragment, range, head, failed, stream)
             .await
             .map(drop)
     }
+
+    /// Returns what another node needs besides the bytes to verify and store a fragment.
+    async fn head_of(&self, fragment: FragmentId, len: u32) -> Result<FragmentHead> {
+        if !fragment.is_valid() {
+            return Err(Reason::Invalid(Invalid::Extent).into());
+        }
+        let mut head = FragmentHead {
+            len,
+            ..FragmentHead::default()
+        };
+        if fragment.chunk.redundancy.is_erasure_coded() {
+            let reader = self.open_local(fragment).await;
+            let reader = reader.inspect_err(|error| self.queue_unreadable(fragment, error))?;
+            head.compression = reader.compression();
+            head.trailer = reader.trailer().map(|it| it.encode()).unwrap_or_default();
+        } else if self.cluster.view().has_storage_policies() {
+            let requested = self.storage.chunk_store().compression(fragment).await?;
+            head.compression = requested.unwrap_or_default();
+        }
+        Ok(head)
+    }
+}
+
+/// Encodes the error response for a client.
+fn client_failure(error: Error) -> Vec<u8> {
+    codec::encode(&ClientResponse::Failed(local_failure_as_unavailable(error)))
 }
 
 /// Sends an error response and finishes the stream. Returns the error's code.
@@ -182,13 +255,13 @@ async fn wait_for_budget(stream: &mut Stream, bytes: u64) -> Result<usize> {
     Ok(SMALL_PIECE_BYTES)
 }
 
-/// Reads a range of a chunk in verified pieces.
+/// Reads a range of a local fragment in verified pieces.
 enum PieceReader {
-    /// The entire chunk, read sequentially once.
+    /// The entire fragment, read sequentially once.
     Full(ChunkReader),
     Range {
         store: Arc<ChunkDisks>,
-        hash: ChunkHash,
+        fragment: FragmentId,
         at: u64,
         end: u64,
     },
@@ -201,26 +274,24 @@ impl PieceReader {
     /// `not_found`, `corrupt`; `usage` if the range extends beyond the chunk.
     async fn open(
         store: &Arc<ChunkDisks>,
-        hash: ChunkHash,
-        range: (u64, u64),
+        fragment: FragmentId,
+        range: Range<u64>,
         piece_bytes_max: usize,
     ) -> Result<PieceReader> {
-        let (at, len) = range;
+        let Range { start: at, end } = range;
+        let len = end - at;
         // A chunk reader buffers all of a small chunk. Without the budget for that, read the chunk
         // again for each piece.
         let may_buffer = piece_bytes_max == PIECE_BYTES || len >= PACK_CHUNK_BYTES_MAX;
         if at == 0 && may_buffer {
-            let reader = store.open_read(hash).await?;
-            if reader.chunk_len() == len {
+            let reader = store.open_read(fragment).await?;
+            if reader.fragment_len() == len {
                 return Ok(PieceReader::Full(reader));
             }
         }
-        let end = at
-            .checked_add(len)
-            .ok_or_else(|| Error::usage("the range is too long"))?;
         Ok(PieceReader::Range {
             store: store.clone(),
-            hash,
+            fragment,
             at,
             end,
         })
@@ -232,12 +303,12 @@ impl PieceReader {
             PieceReader::Range { at, end, .. } if *at >= *end => Ok(None),
             PieceReader::Range {
                 store,
-                hash,
+                fragment,
                 at,
                 end,
             } => {
                 let len = (*end - *at).min(piece_bytes_max as u64);
-                let bytes = store.read(*hash, *at, len).await?;
+                let bytes = store.read(*fragment, *at, len).await?;
                 *at += len;
                 Ok(Some(if len < PIECE_BYTES as u64 {
                     // Copy, or the piece would keep the buffer of the entire small chunk alive.
@@ -253,6 +324,7 @@ impl PieceReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::types::{ChunkHash, Compression};
     use dfs_env::sim;
     use dfs_store::chunks::ChunkStore;
     use std::path::Path;
@@ -265,15 +337,18 @@ mod tests {
         let store = ChunkDisks::new(Path::new("/node"), store.await.unwrap());
         for len in [100_000, PACK_CHUNK_BYTES_MAX as usize + 100_000] {
             let bytes: Bytes = (0..len).map(|at| (at / 7) as u8).collect();
-            let hash = ChunkHash::of(&bytes);
-            let mut writer = store.begin(hash, len as u64).await.unwrap();
+            let fragment = FragmentId::from(ChunkHash::of(&bytes));
+            let mut writer = store
+                .begin(fragment, len as u64, Compression::Off)
+                .await
+                .unwrap();
             writer.write(bytes.clone()).await.unwrap();
             writer.finish().await.unwrap();
             let large = PIECE_BYTES;
             let small = SMALL_PIECE_BYTES;
             for (from, piece_bytes_max) in [(0, large), (0, small), (7, large), (7, small)] {
-                let range = (from as u64, (len - from) as u64);
-                let opened = PieceReader::open(&store, hash, range, piece_bytes_max).await;
+                let range = from as u64..len as u64;
+                let opened = PieceReader::open(&store, fragment, range, piece_bytes_max).await;
                 let mut pieces = opened.unwrap();
                 let mut received = Vec::new();
                 while let Some(piece) = pieces.next(piece_bytes_max).await.unwrap() {

@@ -55,8 +55,10 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
             receive_fragment(&node, request, stream).await
         }
         PeerRequest::GetChunk { hash, offset, len } => {
-            let range = (u64::from(offset), u64::from(len));
-            Box::pin(node.chunks.serve_to_peer(hash, range, stream)).await
+            Box::pin(node.chunks.serve_to_peer(hash.into(), offset, len, stream)).await
+        }
+        PeerRequest::GetFragment(fragment, offset, len) => {
+            Box::pin(node.chunks.serve_to_peer(fragment, offset, len, stream)).await
         }
         PeerRequest::RaftSnapshot {
             group,
@@ -257,6 +259,11 @@ impl Node {
                 let (named, next) = self.placement.policy_redundancies(group, from).await?;
                 Ok(PeerResponse::PolicyRedundancies(named, next))
             }
+            PeerRequest::WrongParity(fragment, len) => {
+                self.chunks
+                    .report_wrong_parity(self.local.id, fragment, len);
+                Ok(PeerResponse::Done)
+            }
             PeerRequest::RepairNow => {
                 self.chunks.repair_queue().request_scan();
                 Ok(PeerResponse::Done)
@@ -407,6 +414,7 @@ impl Node {
             PeerRequest::PutChunk { .. }
             | PeerRequest::PutFragment { .. }
             | PeerRequest::GetChunk { .. }
+            | PeerRequest::GetFragment(..)
             | PeerRequest::RaftSnapshot { .. } => {
                 unreachable!("requests with raw bytes are handled by the caller")
             }

@@ -28,7 +28,7 @@ calls! {
     GetChunk { fragment: FragmentId, offset: u32, len: u32 }
         as GetFragment(fragment, offset, len) -> FragmentHead {
         Chunk { len } => FragmentHead { len, ..FragmentHead::default() },
-        Fragment(len, compression, outboard) => FragmentHead { len, compression, outboard },
+        Fragment(len, compression, trailer) => FragmentHead { len, compression, trailer },
     }
 
     /// Has the receiver compare its parity with the chunk, and replace it if it differs.
@@ -43,17 +43,17 @@ pub struct FragmentHead {
     pub len: u32,
     /// What the fragment's writer requested, which a copy inherits.
     pub compression: Compression,
-    /// The chaining values of all groups of the chunk; empty for a replica.
-    pub outboard: Bytes,
+    /// The encoded `FragmentTrailer`, which has the chunk's outboard; empty for a replica.
+    pub trailer: Bytes,
 }
 
 impl From<FragmentHead> for PeerResponse {
     fn from(head: FragmentHead) -> PeerResponse {
         // Compression and erasure codes exist only once all nodes know the newer variant.
-        if head.compression == Compression::Off && head.outboard.is_empty() {
+        if head.compression == Compression::Off && head.trailer.is_empty() {
             return PeerResponse::Chunk { len: head.len };
         }
-        PeerResponse::Fragment(head.len, head.compression, head.outboard)
+        PeerResponse::Fragment(head.len, head.compression, head.trailer)
     }
 }
 

@@ -7,8 +7,10 @@
 //!
 //! Decoding cannot detect a wrong input. Callers must verify the result against the chunk's hash.
 //!
+//! - `stripe`: decodes with that verification, and finds wrong fragments.
 //! - `vectors`: known parity, which a node checks when it starts.
 
+pub(crate) mod stripe;
 #[cfg(test)]
 mod tests;
 pub(crate) mod vectors;
