@@ -20,8 +20,8 @@ use crate::replica::group::Group;
 use crate::user_limits::rates::{Bill, Cost, Rates};
 use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 use dfs_core::limits::{
-    CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, NEW_SLOTS_PER_SECOND_MAX, PACK_CHUNK_BYTES_MAX,
-    SESSION_ROWS_MAX,
+    CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, NEW_SLOTS_PER_SECOND_MAX,
+    PACK_CHUNK_BYTES_MAX, SESSION_ROWS_MAX,
 };
 use dfs_core::token_bucket::TokenBucket;
 use dfs_core::types::{GroupId, SessionId, SessionSlot};
@@ -37,6 +37,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// shares go to copies that other nodes forward for the same user; the last share is left for other
 /// users.
 const SHARE_DIVISOR: usize = 4;
+/// Memory for the parity of the chunks that a node encodes. A user's share fits the largest, which
+/// is twice `CHUNK_BYTES_MAX` with 2+4.
+pub(crate) const PARITY_BYTES_MAX: usize = SHARE_DIVISOR * 2 * CHUNK_BYTES_MAX as usize;
 /// How long a chunk waits for a permit; enough for one client that puts many small files.
 const PERMIT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent long reads per user; fewer than a shard's read threads.
@@ -54,6 +57,8 @@ pub(crate) struct WritePermits {
     large: Semaphore,
     /// Counts the bytes of small chunks.
     small: Semaphore,
+    /// Counts the bytes of parity.
+    parity: Semaphore,
 }
 
 impl Default for WritePermits {
@@ -61,6 +66,7 @@ impl Default for WritePermits {
         WritePermits {
             large: Semaphore::new(CHUNK_WRITERS_MAX / SHARE_DIVISOR),
             small: Semaphore::new(CHUNKS_QUEUED_BYTES_MAX as usize / SHARE_DIVISOR),
+            parity: Semaphore::new(PARITY_BYTES_MAX / SHARE_DIVISOR),
         }
     }
 }
@@ -142,6 +148,32 @@ impl Caller {
                 let why = format!("too many concurrent chunk writes by {}", self.user);
                 Err(Error::new(Code::Busy, why).hint("try again"))
             }
+        }
+    }
+
+    /// Waits briefly for `bytes` of memory to encode a chunk, from the user's share and from the
+    /// node's `total`.
+    ///
+    /// # Errors
+    /// `busy` if other chunks hold it.
+    pub(crate) async fn acquire_parity_memory<'a>(
+        &'a self,
+        bytes: u32,
+        admin_permits: &'a WritePermits,
+        total: &'a Semaphore,
+    ) -> Result<[SemaphorePermit<'a>; 2]> {
+        let permits = self.limits().map_or(admin_permits, |limits| &limits.writes);
+        let both = async {
+            [
+                permits.parity.acquire_many(bytes).await,
+                total.acquire_many(bytes).await,
+            ]
+        };
+        match tokio::time::timeout(PERMIT_TIMEOUT, both).await {
+            Ok(both) => Ok(both.map(|permit| permit.expect("never closed"))),
+            Err(_) => Err(
+                Error::new(Code::Busy, "the node is encoding too many chunks").hint("try again"),
+            ),
         }
     }
 

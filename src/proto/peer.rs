@@ -292,7 +292,7 @@ pub enum PeerRequest {
         from: Option<ChunkHash>,
     },
     /// `PutChunk` for any redundancy. Since version 0.25, like the next two. An erasure-coded
-    /// fragment is followed by a frame with the chunk's outboard, once the sender has verified it.
+    /// fragment is followed by its trailer, once the sender has verified the chunk.
     PutFragment {
         fragment: FragmentId,
         /// The length of the entire chunk.
@@ -306,7 +306,7 @@ pub enum PeerRequest {
         fragments: Vec<FragmentId>,
         check: ChunkCheck,
     },
-    /// `CopyChunk` for any redundancy. An erasure-coded fragment that `source` lacks is rebuilt.
+    /// `CopyChunk` for any redundancy. An erasure-coded fragment is fetched from any node or rebuilt.
     CopyFragment {
         fragment: FragmentId,
         len: u32,

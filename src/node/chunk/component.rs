@@ -6,9 +6,9 @@ use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::replica::group::Group;
 use crate::storage::Storage;
-use crate::user_limits::WritePermits;
+use crate::user_limits::{PARITY_BYTES_MAX, WritePermits};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, Epoch, GroupId, NodeId};
+use dfs_core::types::{Epoch, FragmentId, GroupId, NodeId};
 use dfs_env::Env;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,12 +29,16 @@ pub(crate) struct Chunks {
     pub(super) pins: Arc<Pins>,
     /// The write permits that all administrators share.
     pub(super) admin_permits: WritePermits,
+    /// Counts the bytes of parity that encoders may still hold.
+    pub(super) parity_memory: Semaphore,
     /// Missing and corrupt copies that were noticed; `Repair` drains it.
     pub(super) repair_queue: RepairQueue,
     /// The nodes that are being probed, each with the time since which it has not responded.
     pub(super) probed: Mutex<BTreeMap<NodeId, Option<Duration>>>,
-    /// The chunks that are being fetched for a confirmation.
-    pub(super) copying: Mutex<BTreeSet<ChunkHash>>,
+    /// The nodes that erasure-coded writes do not rely on, each until some time.
+    pub(super) failing_until: Mutex<BTreeMap<NodeId, Duration>>,
+    /// The fragments that are being fetched for a confirmation or a handoff.
+    pub(super) copying: Mutex<BTreeSet<FragmentId>>,
     /// One permit for each stripe that is being gathered from other nodes.
     pub(super) stripe_permits: Semaphore,
     /// Held while a parity fragment that was reported as wrong is checked.
@@ -59,8 +63,10 @@ impl Chunks {
             storage,
             cluster,
             admin_permits: WritePermits::default(),
+            parity_memory: Semaphore::new(PARITY_BYTES_MAX),
             repair_queue: RepairQueue::default(),
             probed: Mutex::default(),
+            failing_until: Mutex::default(),
             copying: Mutex::default(),
             stripe_permits: Semaphore::new(STRIPES_MAX),
             parity_check_permit: Semaphore::new(1),

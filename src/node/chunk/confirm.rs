@@ -6,18 +6,19 @@
 //! copies even so, the confirmation has more made.
 
 use crate::caller::Caller;
-use crate::chunk::add_copies::COPY_WAIT;
+use crate::chunk::add_copies::{COPY_WAIT, ChunkConfirmation};
 use crate::chunk::component::Chunks;
-use crate::chunk::quorum::Quorum;
+use crate::cluster::view::ClusterState;
 use crate::peers::ensure_result_count;
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::HAVE_HASHES_MAX;
-use dfs_core::types::{Ack, ChunkHash, NodeId, ShardTime};
+use dfs_core::types::{Ack, ChunkId, FragmentId, NodeId, Redundancy, ShardTime};
 use dfs_proto::{ChunkCheck, ClientResponse, Op, Proof, call};
+use dfs_ring::Placement;
 use futures::StreamExt;
 use futures::stream::{self, FuturesUnordered};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,57 +30,45 @@ const HANDOFF_DELAY: Duration = Duration::from_millis(50);
 /// Chunks of one request that get further copies concurrently.
 const COPY_CONCURRENCY: usize = 8;
 
-/// A node's response: the node, the indexes of the chunks it was asked about, and which of them it
-/// has.
-type Confirmation = (NodeId, Vec<usize>, Result<Vec<bool>>);
+/// A fragment that a node is asked for, with the position of its chunk in the confirmation.
+type FragmentQuery = (usize, FragmentId);
 
-/// How many copies of a chunk were confirmed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CopyCount {
-    /// Nodes of the acting set that have the chunk.
-    pub copies: usize,
-    /// Size of the acting set.
-    pub acting_set_size: usize,
-    /// Nodes of the acting set that did not respond. They may have the chunk.
-    pub unresponsive: usize,
-}
-
-/// What the nodes have said about one chunk that is to be referenced.
-struct Confirmed<'v> {
-    quorum: Quorum<'v>,
-    len: u64,
-    holders: Vec<NodeId>,
-    /// The nodes that responded without having the chunk.
-    lacking: Vec<NodeId>,
+/// Why chunks are confirmed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConfirmPurpose {
+    /// A request is about to reference them.
+    Reference,
+    /// An upload would otherwise send them, so they must be as durable as after a write.
+    Deduplication,
 }
 
 impl Chunks {
-    /// Returns the stored length of each of these chunks, for a node that is about to reference
+    /// Returns the chunk's length for each stored fragment, for a node that is about to reference
     /// them or to delete its own copy. Counts as their arrival for GC, except with
     /// [`ChunkCheck::CountOnly`].
     pub(crate) async fn confirm_locally(
         &self,
-        hashes: Vec<ChunkHash>,
+        fragments: Vec<FragmentId>,
         check: ChunkCheck,
     ) -> Result<Vec<Option<u64>>> {
         self.storage.chunk_store().ensure_responsive()?;
         let mut pins = Vec::new();
         if check != ChunkCheck::CountOnly {
-            for hash in &hashes {
-                pins.push(self.pins.pin(*hash).await);
+            for fragment in &fragments {
+                pins.push(self.pins.pin(*fragment).await);
             }
         }
-        let mut stored = Vec::with_capacity(hashes.len());
+        let mut stored = Vec::with_capacity(fragments.len());
         match check {
-            ChunkCheck::Known => stored = self.storage.chunk_store().have_many(hashes).await?,
+            ChunkCheck::Known => stored = self.storage.chunk_store().have_many(fragments).await?,
             ChunkCheck::Present | ChunkCheck::CountOnly => {
-                for hash in hashes {
-                    stored.push(self.storage.chunk_store().confirm_present(hash).await?);
+                for fragment in fragments {
+                    stored.push(self.storage.chunk_store().confirm_present(fragment).await?);
                 }
             }
             ChunkCheck::Read => {
-                for hash in hashes {
-                    stored.push(self.storage.chunk_store().confirm(hash).await?);
+                for fragment in fragments {
+                    stored.push(self.storage.chunk_store().confirm(fragment).await?);
                 }
             }
         }
@@ -87,100 +76,44 @@ impl Chunks {
         Ok(stored)
     }
 
-    /// Counts, for each chunk in order, the nodes of its acting set that store it durably with the
-    /// right length. Confirmed copies are kept for the grace period, unless they are only being
-    /// counted.
-    ///
-    /// # Errors
-    /// No node responded.
-    pub(crate) async fn confirm_on_acting_sets(
-        &self,
-        wanted: &[(ChunkHash, u64)],
-        check: ChunkCheck,
-    ) -> Result<Vec<CopyCount>> {
-        let view = self.cluster.view();
-        let acting_sets: Vec<_> = wanted
-            .iter()
-            .map(|(hash, _)| view.acting_set(hash))
-            .collect();
-        let count = |acting_set: &Vec<NodeId>| CopyCount {
-            copies: 0,
-            acting_set_size: acting_set.len(),
-            unresponsive: 0,
-        };
-        let mut counts: Vec<CopyCount> = acting_sets.iter().map(count).collect();
-        let mut requests = FuturesUnordered::new();
-        for (node, indexes) in indexes_by_node(acting_sets) {
-            requests.push(self.ask(node, indexes, wanted, check));
-        }
-        let mut first_error = None;
-        let mut has_response = false;
-        while let Some((_, indexes, held)) = requests.next().await {
-            match held {
-                Ok(held) => {
-                    has_response = true;
-                    for (at, has) in indexes.into_iter().zip(held) {
-                        counts[at].copies += usize::from(has);
-                    }
-                }
-                Err(error) => {
-                    indexes.iter().for_each(|at| counts[*at].unresponsive += 1);
-                    first_error.get_or_insert(error);
-                }
-            }
-        }
-        first_error
-            .filter(|_| !has_response)
-            .map_or(Ok(counts), Err)
-    }
-
-    /// Asks one node for the chunks at these indexes in `wanted`.
-    async fn ask(
-        &self,
-        node: NodeId,
-        indexes: Vec<usize>,
-        wanted: &[(ChunkHash, u64)],
-        check: ChunkCheck,
-    ) -> Confirmation {
-        let hashes = indexes.iter().map(|at| wanted[*at].0).collect();
-        let held = self.confirm_on(node, hashes, check).await;
-        if let Err(error) = &held {
-            tracing::debug!(%node, %error, "cannot confirm chunks on a node");
-        }
-        let fits = |(at, len): (&usize, Option<u64>)| len == Some(wanted[*at].1);
-        let has = held.map(|held| indexes.iter().zip(held).map(fits).collect());
-        (node, indexes, has)
-    }
-
     /// Confirms that chunks are as durable as `ack` requires, and has copies added where they are
     /// not. Returns, for each chunk in order, `None` or else what it lacks.
     ///
     /// # Errors
-    /// No node responded.
+    /// No node responded, or a redundancy is not in use.
     async fn confirm_quorums(
         self: &Arc<Self>,
-        wanted: &[(ChunkHash, u64)],
-        check: ChunkCheck,
+        wanted: &[(ChunkId, u64)],
+        purpose: ConfirmPurpose,
         ack: Ack,
     ) -> Result<Vec<Option<String>>> {
+        let redundancies: BTreeSet<_> = wanted.iter().map(|(id, _)| id.redundancy).collect();
+        for redundancy in redundancies {
+            self.cluster.ensure_redundancy_in_use(redundancy).await?;
+        }
         let view = self.cluster.view();
         let mut chunks = Vec::with_capacity(wanted.len());
-        for (hash, len) in wanted {
-            chunks.push(Confirmed {
-                quorum: self.quorum(&view, *hash, ack),
+        for (id, len) in wanted {
+            chunks.push(ChunkConfirmation {
+                quorum: self.quorum(&view, *id, ack),
                 len: *len,
+                excuses_offline_owners: purpose == ConfirmPurpose::Reference,
+                asked: Vec::new(),
+                has_asked_handoff_nodes: false,
                 holders: Vec::new(),
+                leaving: Vec::new(),
                 lacking: Vec::new(),
             });
         }
-        self.find_copies(&mut chunks, wanted, check).await?;
+        let check = match purpose {
+            ConfirmPurpose::Reference => ChunkCheck::Known,
+            ConfirmPurpose::Deduplication => ChunkCheck::Read,
+        };
+        self.find_copies(&view, &mut chunks, check).await?;
         let mut copying = Vec::new();
         for chunk in &mut chunks {
-            if !chunk.quorum.is_met(&chunk.holders) {
-                let lacking = chunk.lacking.clone();
-                let quorum = &chunk.quorum;
-                let holders = &mut chunk.holders;
-                copying.push(self.add_copies(quorum, chunk.len, holders, lacking));
+            if !self.is_confirmed(chunk) {
+                copying.push(self.add_copies(chunk));
             }
         }
         let copying = stream::iter(copying).buffer_unordered(COPY_CONCURRENCY);
@@ -190,17 +123,16 @@ impl Chunks {
         for chunk in &chunks {
             let quorum = &chunk.quorum;
             let holders = &chunk.holders;
-            let owners = quorum.acting_set.iter();
-            let lacking =
-                owners.filter(|node| chunk.lacking.contains(node) && !holders.contains(node));
+            let owners = quorum.acting_set.iter().copied();
+            let lacking = owners.filter(|it| chunk.lacking.contains(it) && !holders.contains(it));
             let is_absent = holders.is_empty()
                 && lacking.clone().count() == quorum.acting_set.len()
-                && !view.has_owner_down(&quorum.hash);
-            if !holders.is_empty() {
-                self.repair_queue
-                    .hint_missing(lacking.map(|node| (*node, quorum.hash)));
+                && !view.has_owner_down(quorum.chunk);
+            if quorum.is_recoverable(holders) {
+                self.repair_queue.hint_missing(lacking);
             }
-            shortfalls.push(if self.suffices(quorum, holders) {
+            let is_enough = self.is_confirmed(chunk) || self.suffices(quorum, holders);
+            shortfalls.push(if is_enough {
                 None
             } else if is_absent {
                 Some("not stored".into())
@@ -215,85 +147,100 @@ impl Chunks {
     /// copies are found, or once they can be made without the unresponsive nodes.
     async fn find_copies(
         self: &Arc<Self>,
-        chunks: &mut [Confirmed<'_>],
-        wanted: &[(ChunkHash, u64)],
+        view: &ClusterState,
+        chunks: &mut [ChunkConfirmation<'_>],
         check: ChunkCheck,
     ) -> Result<()> {
-        let is_met = |chunk: &Confirmed<'_>| chunk.quorum.is_met(&chunk.holders);
-        let acting_sets = chunks.iter().map(|chunk| chunk.quorum.acting_set.clone());
-        let mut to_ask = indexes_by_node(acting_sets.collect());
+        let mut to_ask = queries_by_node(chunks, |chunk| chunk.quorum.acting_set.clone());
         let mut requests = FuturesUnordered::new();
         let mut pending = Vec::new();
         let mut first_error = None;
         let mut has_response = false;
-        let mut asked_handoff = false;
-        while !chunks.iter().all(is_met) {
-            for (node, indexes) in std::mem::take(&mut to_ask) {
+        while !chunks.iter().all(|chunk| self.is_confirmed(chunk)) {
+            for (node, queries) in std::mem::take(&mut to_ask) {
                 pending.push(node);
-                requests.push(self.ask(node, indexes, wanted, check));
+                let fragments = queries.iter().map(|(_, fragment)| *fragment).collect();
+                requests.push(async move {
+                    (node, queries, self.confirm_on(node, fragments, check).await)
+                });
             }
-            match tokio::time::timeout(HANDOFF_DELAY, requests.next()).await {
-                Ok(Some((node, indexes, held))) => {
-                    // A node is asked once as an owner and once as a handoff node.
-                    if let Some(at) = pending.iter().position(|other| *other == node) {
-                        pending.swap_remove(at);
-                    }
-                    has_response |= held.is_ok();
-                    let held = held.unwrap_or_else(|error| {
-                        self.probe(node);
-                        first_error.get_or_insert(error);
-                        Vec::new()
-                    });
-                    for (at, has) in indexes.into_iter().zip(held) {
-                        if has {
-                            chunks[at].holders.push(node)
-                        } else {
-                            chunks[at].lacking.push(node)
-                        }
-                    }
+            let response = tokio::time::timeout(HANDOFF_DELAY, requests.next()).await;
+            if let Ok(Some((node, queries, lengths))) = response {
+                // A node is asked once as an owner and again as a handoff node.
+                if let Some(at) = pending.iter().position(|other| *other == node) {
+                    pending.swap_remove(at);
                 }
-                _ if !asked_handoff => {
-                    asked_handoff = true;
-                    let nodes = chunks.iter().map(|chunk| {
-                        if is_met(chunk) {
-                            Vec::new()
-                        } else {
-                            chunk.quorum.handoff_nodes()
-                        }
-                    });
-                    to_ask = indexes_by_node(nodes.collect());
+                has_response |= lengths.is_ok();
+                let lengths = lengths.unwrap_or_else(|error| {
+                    tracing::debug!(%node, %error, "cannot confirm chunks on a node");
+                    self.probe(node);
+                    first_error.get_or_insert(error);
+                    Vec::new()
+                });
+                let is_in_ring = view.rings.newest().nodes().contains(&node);
+                for ((at, fragment), len) in queries.into_iter().zip(lengths) {
+                    chunks[at].record((node, fragment), len, is_in_ring);
                 }
-                Ok(None) => break,
-                Err(_) => {
-                    pending.iter().for_each(|node| self.probe(*node));
-                    let can_be_met = |chunk: &Confirmed<'_>| {
-                        let nodes = chunk.quorum.extended(&chunk.holders, &chunk.lacking);
-                        !chunk.holders.is_empty() && self.suffices(&chunk.quorum, &nodes)
-                    };
-                    if self.responsive(&pending).is_empty() && chunks.iter().all(can_be_met) {
-                        break;
-                    }
-                }
+                continue;
+            }
+            let is_awaited = pending.iter().any(|node| !self.is_unresponsive(*node));
+            to_ask = queries_by_node(chunks, |chunk| self.further_places(view, chunk, is_awaited));
+            if !to_ask.is_empty() {
+                continue;
+            }
+            pending.iter().for_each(|node| self.probe(*node));
+            let can_be_met = |chunk: &ChunkConfirmation<'_>| {
+                let planned = chunk.quorum.extended(&chunk.holders, &chunk.lacking);
+                chunk.sources().is_some() && self.suffices(&chunk.quorum, &planned)
+            };
+            if pending.is_empty() || (!is_awaited && chunks.iter().all(can_be_met)) {
+                break;
             }
         }
         first_error.filter(|_| !has_response).map_or(Ok(()), Err)
     }
 
+    /// Returns the places outside the acting set to ask now. `is_awaited` says whether responses are
+    /// still expected.
+    fn further_places(
+        &self,
+        view: &ClusterState,
+        chunk: &mut ChunkConfirmation<'_>,
+        is_awaited: bool,
+    ) -> Placement {
+        let id = chunk.quorum.chunk;
+        let is_coded = id.redundancy.is_erasure_coded();
+        // Each missing fragment has many possible places, so wait until few are missing.
+        let is_early = is_coded && is_awaited && !chunk.quorum.is_recoverable(&chunk.holders);
+        if chunk.has_asked_handoff_nodes || is_early || self.is_confirmed(chunk) {
+            return Placement::new();
+        }
+        chunk.has_asked_handoff_nodes = true;
+        let mut places = chunk.quorum.handoff_nodes(&chunk.holders);
+        // A ring change can give new owners to the only replica, or to most fragments.
+        if id.redundancy != Redundancy::DEFAULT {
+            let former = view.read_candidates(id).into_iter();
+            places.extend(former.filter(|(node, _)| !view.is_down(*node)));
+        }
+        places
+    }
+
+    /// Runs [`Self::confirm_locally`] on a node, which may be this one.
     pub(crate) async fn confirm_on(
         &self,
         node: NodeId,
-        hashes: Vec<ChunkHash>,
+        fragments: Vec<FragmentId>,
         depth: ChunkCheck,
     ) -> Result<Vec<Option<u64>>> {
         if node == self.local.id {
-            return self.confirm_locally(hashes, depth).await;
+            return self.confirm_locally(fragments, depth).await;
         }
-        let count = hashes.len();
+        let count = fragments.len();
         let mut all = Vec::with_capacity(count);
-        for part in hashes.chunks(HAVE_HASHES_MAX) {
-            let hashes = part.to_vec();
+        for part in fragments.chunks(HAVE_HASHES_MAX) {
+            let fragments = part.to_vec();
             let request = call::PinChunks {
-                hashes,
+                fragments,
                 check: depth,
             };
             let peers = self.cluster.peers();
@@ -313,21 +260,21 @@ impl Chunks {
     pub(crate) async fn confirm_for_request(
         self: &Arc<Self>,
         shard: &Group,
-        chunks: BTreeMap<ChunkHash, u64>,
+        chunks: BTreeMap<ChunkId, u64>,
         ack: Ack,
     ) -> Result<Option<ShardTime>> {
-        let wanted: Vec<(ChunkHash, u64)> = chunks.into_iter().collect();
+        let wanted: Vec<(ChunkId, u64)> = chunks.into_iter().collect();
         if wanted.is_empty() {
             return Ok(None);
         }
         let since = shard.proposer.time();
         let shortfalls = self
-            .confirm_quorums(&wanted, ChunkCheck::Known, ack)
+            .confirm_quorums(&wanted, ConfirmPurpose::Reference, ack)
             .await?;
-        for ((hash, _), shortfall) in wanted.iter().zip(shortfalls) {
+        for ((chunk, _), shortfall) in wanted.iter().zip(shortfalls) {
             if let Some(shortfall) = shortfall {
                 self.repair_queue.request_scan();
-                let why = format!("chunk {hash} is {shortfall}");
+                let why = format!("chunk {chunk} is {shortfall}");
                 return Err(Error::new(Code::NotStored, why));
             }
         }
@@ -355,11 +302,13 @@ impl Chunks {
                 Err(error) => return Err(error),
             }
         }
-        let wanted: Vec<(ChunkHash, u64)> = valid
+        let wanted: Vec<(ChunkId, u64)> = valid
             .iter()
-            .map(|(_, range)| (range.chunk.hash, u64::from(range.chunk_len)))
+            .map(|(_, range)| (range.chunk, u64::from(range.chunk_len)))
             .collect();
-        let shortfalls = self.confirm_quorums(&wanted, ChunkCheck::Read, ack).await?;
+        let shortfalls = self
+            .confirm_quorums(&wanted, ConfirmPurpose::Deduplication, ack)
+            .await?;
         let mut confirmed = vec![None; proofs.len()];
         for ((at, _), shortfall) in valid.into_iter().zip(shortfalls) {
             if shortfall.is_none() {
@@ -370,12 +319,18 @@ impl Chunks {
     }
 }
 
-/// Given the nodes to ask for each chunk, returns the indexes of the chunks for each node.
-fn indexes_by_node(nodes: Vec<Vec<NodeId>>) -> BTreeMap<NodeId, Vec<usize>> {
-    let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-    for (at, nodes) in nodes.into_iter().enumerate() {
-        for node in nodes {
-            by_node.entry(node).or_default().push(at);
+/// Groups the places of all chunks by node, without those that were asked before.
+fn queries_by_node(
+    chunks: &mut [ChunkConfirmation<'_>],
+    places: impl Fn(&mut ChunkConfirmation<'_>) -> Placement,
+) -> BTreeMap<NodeId, Vec<FragmentQuery>> {
+    let mut by_node: BTreeMap<NodeId, Vec<FragmentQuery>> = BTreeMap::new();
+    for (at, chunk) in chunks.iter_mut().enumerate() {
+        for (node, fragment) in places(chunk) {
+            if !chunk.asked.contains(&(node, fragment)) {
+                chunk.asked.push((node, fragment));
+                by_node.entry(node).or_default().push((at, fragment));
+            }
         }
     }
     by_node
@@ -385,13 +340,13 @@ fn indexes_by_node(nodes: Vec<Vec<NodeId>>) -> BTreeMap<NodeId, Vec<usize>> {
 ///
 /// # Errors
 /// `usage` if they give one chunk two lengths.
-pub(crate) fn referenced_chunks(ops: &[Op]) -> Result<BTreeMap<ChunkHash, u64>> {
+pub(crate) fn referenced_chunks(ops: &[Op]) -> Result<BTreeMap<ChunkId, u64>> {
     let mut wanted = BTreeMap::new();
     for range in ops.iter().flat_map(Op::chunks) {
-        let hash = range.chunk.hash;
+        let chunk = range.chunk;
         let len = u64::from(range.chunk_len);
-        if wanted.insert(hash, len).is_some_and(|other| other != len) {
-            return Err(Error::usage(format!("chunk {hash} was given two lengths")));
+        if wanted.insert(chunk, len).is_some_and(|other| other != len) {
+            return Err(Error::usage(format!("chunk {chunk} was given two lengths")));
         }
     }
     Ok(wanted)

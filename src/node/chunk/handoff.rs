@@ -1,18 +1,23 @@
-//! Chooses the nodes that a chunk is written to, and waits until enough copies are durable.
+//! Chooses the nodes that a chunk is written to, and waits until the quorum is met.
 //!
 //! A handoff node replaces a node of the acting set from the start if that node is known to be
 //! unresponsive, and otherwise as soon as its write fails, it fails a probe, or it is far slower
-//! than another node. The nodes of the acting set that missed their copy get a repair hint.
+//! than another node. The nodes of the acting set that missed their fragment get a repair hint.
+//!
+//! The encoder does not keep an erasure-coded chunk, so a late handoff node rebuilds its fragment
+//! from k durable ones. That is expensive, and impossible if more than m writes have failed. So the
+//! next writes, including the client's retry, have handoff nodes for these owners from the start.
 
 use crate::chunk::component::Chunks;
-use crate::chunk::quorum::Quorum;
+use crate::chunk::quorum::{Holder, Quorum};
 use crate::cluster::view::ClusterState;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{Ack, ChunkHash, NodeId};
-use futures::StreamExt;
+use dfs_core::types::{Ack, ChunkId, Compression, NodeId};
+use dfs_ring::Placement;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,56 +26,78 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(150);
 /// A write is slow once it has taken this much more than twice the time of the fastest write to
 /// another node. The factor keeps a slow network from causing further traffic.
 const SLOW_MARGIN: Duration = Duration::from_secs(2);
+/// Timeout for a handoff node to rebuild a fragment.
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A write of one copy, which ends with its node and its result.
-pub(super) type PendingCopy = BoxFuture<'static, (NodeId, Result<()>)>;
+/// What the writes of a chunk need to know about its content.
+#[derive(Clone)]
+pub(super) struct ChunkContent {
+    /// Bytes of the entire chunk.
+    pub len: u32,
+    pub compression: Compression,
+    /// `None` if the chunk is streamed.
+    pub bytes: Option<Bytes>,
+}
 
 /// The writes of one chunk.
 #[derive(Default)]
-pub(super) struct Copies {
-    /// The nodes on which the chunk is durable.
-    holders: Vec<NodeId>,
-    /// The nodes whose write has not ended.
-    pending: Vec<NodeId>,
-    failed: Vec<NodeId>,
-    /// The pending nodes that were found slow. They are replaced only once.
-    slow: Option<Vec<NodeId>>,
-    writes: FuturesUnordered<PendingCopy>,
+pub(super) struct ChunkWrites {
+    /// The time from which their speed is measured.
+    began: Duration,
+    durable: Placement,
+    pending: Placement,
+    failed: Placement,
+    /// The pending writes that were found slow. They are replaced only once.
+    slow: Option<Placement>,
+    results: FuturesUnordered<BoxFuture<'static, (Holder, Result<()>)>>,
     /// Why a write failed; `no_space` only if all failed for that reason.
     error: Option<Error>,
 }
 
-impl Copies {
-    /// Records a copy that is already durable.
-    pub fn add_durable(&mut self, node: NodeId) {
-        self.holders.push(node);
+impl ChunkWrites {
+    pub fn since(began: Duration) -> ChunkWrites {
+        ChunkWrites {
+            began,
+            ..ChunkWrites::default()
+        }
+    }
+
+    /// Records a fragment that is already durable.
+    pub fn add_durable(&mut self, holder: Holder) {
+        self.durable.push(holder);
     }
 
     /// Adds a write that has started.
-    pub fn add_write(&mut self, node: NodeId, write: PendingCopy) {
-        self.pending.push(node);
-        self.writes.push(write);
+    pub fn add(&mut self, holder: Holder, write: BoxFuture<'static, Result<()>>) {
+        self.pending.push(holder);
+        self.results
+            .push(Box::pin(write.map(move |result| (holder, result))));
     }
 
-    fn record(&mut self, node: NodeId, result: Result<()>) {
-        self.pending.retain(|other| *other != node);
+    fn record(&mut self, holder: Holder, result: Result<()>) {
+        self.pending.retain(|other| *other != holder);
         let Err(error) = result else {
-            return self.holders.push(node);
+            return self.durable.push(holder);
         };
-        tracing::debug!(%node, %error, "a node failed to store a chunk");
-        self.failed.push(node);
+        self.failed.push(holder);
         if (self.error.as_ref()).is_none_or(|earlier| earlier.code == Code::NoSpace) {
             self.error = Some(error);
         }
     }
 
-    fn is_slow(&self, node: NodeId) -> bool {
-        self.slow.iter().flatten().any(|slow| *slow == node)
+    fn is_slow(&self, holder: &Holder) -> bool {
+        self.pending.contains(holder) && self.slow.iter().flatten().any(|slow| slow == holder)
     }
 
-    fn was_tried(&self, node: NodeId) -> bool {
-        let lists = [&self.holders, &self.pending, &self.failed];
-        lists.iter().any(|nodes| nodes.contains(&node))
+    /// Returns whether any write to this node has failed or is slow.
+    fn has_trouble_with(&self, node: NodeId) -> bool {
+        let slow = self.pending.iter().filter(|holder| self.is_slow(holder));
+        slow.chain(&self.failed).any(|holder| holder.0 == node)
+    }
+
+    fn was_tried(&self, holder: &Holder) -> bool {
+        let lists = [&self.durable, &self.pending, &self.failed];
+        lists.iter().any(|holders| holders.contains(holder))
     }
 }
 
@@ -79,98 +106,108 @@ impl Chunks {
     pub(super) fn quorum<'v>(
         &self,
         view: &'v ClusterState,
-        hash: ChunkHash,
+        chunk: ChunkId,
         ack: Ack,
     ) -> Quorum<'v> {
         let has_root_contact = self.cluster.views().last_response().is_some()
             && self.cluster.since_root_contact() <= crate::cluster::liveness::ONLINE_WITHIN;
-        Quorum::new(view, hash, ack, has_root_contact)
+        Quorum::new(view, chunk, ack, has_root_contact)
     }
 
-    /// Returns whether copies on these nodes are enough, given the nodes that are gone.
-    pub(super) fn suffices(&self, quorum: &Quorum<'_>, holders: &[NodeId]) -> bool {
+    /// Returns whether these holders are enough, given the nodes that are gone.
+    pub(super) fn suffices(&self, quorum: &Quorum<'_>, holders: &[Holder]) -> bool {
         quorum.is_met_without(holders, &|node| self.is_gone(node))
     }
 
     /// Returns whether this node may take a chunk from a client: it is in the acting set, or is a
     /// handoff node for an acting set of which no node responds.
     pub(super) fn may_lead_write(self: &Arc<Self>, quorum: &Quorum<'_>) -> bool {
-        if quorum.acting_set.contains(&self.local.id) {
+        let is_own = |holder: &Holder| holder.0 == self.local.id;
+        if quorum.acting_set.iter().any(is_own) {
             return true;
         }
-        quorum.acting_set.iter().for_each(|node| self.probe(*node));
+        quorum
+            .acting_set
+            .iter()
+            .for_each(|(node, _)| self.probe(*node));
         self.responsive(&quorum.acting_set).is_empty()
-            && quorum.handoff_nodes().contains(&self.local.id)
+            && quorum.handoff_nodes(&[]).iter().any(is_own)
     }
 
-    /// Returns the nodes to start writing a chunk to: its acting set, with handoff nodes in place
-    /// of unresponsive nodes as far as the ack level needs them. Includes `own`, if given.
-    pub(super) fn write_targets(&self, quorum: &Quorum<'_>, own: Option<NodeId>) -> Vec<NodeId> {
-        let mut targets = self.responsive(&quorum.acting_set);
+    /// Returns the writes to start: to the acting set, and to handoff nodes for its unresponsive and
+    /// failing nodes as far as the ack level needs them. Includes `own`, if given.
+    pub(super) fn write_targets(&self, quorum: &Quorum<'_>, own: Option<Holder>) -> Placement {
+        let mut targets = self.reliable(&quorum.acting_set);
         targets.extend(own.filter(|own| !quorum.acting_set.contains(own)));
-        if quorum.is_met(&targets) {
-            return targets;
+        let mut needs_all = false;
+        if !quorum.is_met(&targets) {
+            let extended =
+                quorum.extended(&targets, &self.reliable(&quorum.handoff_nodes(&targets)));
+            // The unresponsive nodes may be back by now.
+            needs_all = !self.suffices(quorum, &extended);
+            targets = extended;
         }
-        targets = quorum.extended(&targets, &self.responsive(&quorum.handoff_nodes()));
-        if !self.suffices(quorum, &targets) {
-            // The unresponsive nodes are needed, and may be back by now.
-            for node in &quorum.acting_set {
-                if !targets.contains(node) {
-                    targets.push(*node);
-                }
+        for holder in &quorum.acting_set {
+            if !targets.contains(holder) && (needs_all || !self.is_unresponsive(holder.0)) {
+                targets.push(*holder);
             }
         }
         targets
     }
 
-    /// Waits until the copies satisfy the quorum, and returns their number. Handoff nodes get
-    /// `bytes`, or else the local copy. The remaining writes continue in the background.
+    /// Waits until the durable fragments satisfy the quorum, and returns their number. The remaining
+    /// writes continue in the background.
     ///
     /// # Errors
     /// `no_space` if too many nodes are full; otherwise `unavailable`.
     pub(super) async fn await_quorum(
         self: &Arc<Self>,
         quorum: &Quorum<'_>,
-        mut copies: Copies,
-        bytes: Option<&Bytes>,
+        mut writes: ChunkWrites,
+        content: &ChunkContent,
     ) -> Result<u32> {
-        let began = self.env.clock.now();
         let mut slow_at = None;
         let is_enough = loop {
-            if quorum.is_met(&copies.holders) {
+            if quorum.is_met(&writes.durable) {
                 break true;
             }
-            self.start_handoffs(quorum, &mut copies, bytes);
-            let is_awaited = !self.responsive(&copies.pending).is_empty();
-            if !is_awaited && self.suffices(quorum, &copies.holders) {
+            self.start_handoffs(quorum, &mut writes, content);
+            let is_awaited = !self.responsive(&writes.pending).is_empty();
+            if !is_awaited && self.suffices(quorum, &writes.durable) {
                 break true;
             }
-            match tokio::time::timeout(CHECK_INTERVAL, copies.writes.next()).await {
+            match tokio::time::timeout(CHECK_INTERVAL, writes.results.next()).await {
                 Ok(None) => break false,
-                Ok(Some((node, result))) => {
-                    if result.is_err() {
-                        self.probe(node);
-                    } else if node != self.local.id {
+                Ok(Some((holder, result))) => {
+                    if result.is_ok() && holder.0 != self.local.id {
                         let now = self.env.clock.now();
-                        slow_at.get_or_insert(now + now.saturating_sub(began) + SLOW_MARGIN);
+                        slow_at.get_or_insert(now + now.saturating_sub(writes.began) + SLOW_MARGIN);
                     }
-                    copies.record(node, result);
+                    self.note_write_result(holder, &result);
+                    writes.record(holder, result);
                 }
                 Err(_) => {
-                    copies.pending.iter().for_each(|node| self.probe(*node));
+                    writes
+                        .pending
+                        .iter()
+                        .for_each(|(node, _)| self.probe(*node));
                     let is_late = slow_at.is_some_and(|at| self.env.clock.now() >= at);
-                    if is_late && copies.slow.is_none() {
-                        copies.slow = Some(copies.pending.clone());
+                    if is_late && writes.slow.is_none() {
+                        writes.slow = Some(writes.pending.clone());
+                        let owners = quorum.acting_set.iter();
+                        for holder in owners.filter(|holder| writes.is_slow(holder)) {
+                            self.mark_failing(*holder);
+                        }
                     }
                 }
             }
         };
         let result = if is_enough {
-            Ok(u32::try_from(copies.holders.len()).unwrap_or(u32::MAX))
+            Ok(u32::try_from(writes.durable.len()).unwrap_or(u32::MAX))
         } else {
-            Err(shortfall_error(quorum, &copies))
+            Err(self.shortfall_error(quorum, &writes))
         };
-        self.finish_in_background(quorum, copies);
+        self.finish_in_background(quorum, writes);
         result
     }
 
@@ -179,61 +216,68 @@ impl Chunks {
     fn start_handoffs(
         self: &Arc<Self>,
         quorum: &Quorum<'_>,
-        copies: &mut Copies,
-        bytes: Option<&Bytes>,
+        writes: &mut ChunkWrites,
+        content: &ChunkContent,
     ) {
-        let mut expected = self.responsive(&copies.pending);
-        expected.retain(|node| !copies.is_slow(*node));
-        expected.extend(&copies.holders);
-        if quorum.is_met(&expected) {
+        let mut expected = self.responsive(&writes.pending);
+        expected.retain(|holder| !writes.is_slow(holder));
+        expected.extend(&writes.durable);
+        let has_source = content.bytes.is_some() || quorum.is_recoverable(&writes.durable);
+        if !has_source || quorum.is_met(&expected) {
             return;
         }
-        let mut candidates = self.responsive(&quorum.handoff_nodes());
-        candidates.retain(|node| !copies.was_tried(*node));
-        for node in quorum
-            .extended(&expected, &candidates)
+        for holder in self
+            .with_handoffs(quorum, writes, &expected)
             .split_off(expected.len())
         {
             let this = self.clone();
-            let hash = quorum.hash;
-            let bytes = bytes.cloned();
+            let content = content.clone();
             let write = async move {
-                let stored = match bytes {
-                    Some(bytes) => this.store_on(node, hash, &bytes).await,
-                    None => this.copy_to(node, hash).await,
-                };
-                (node, stored)
+                if holder.1.chunk.redundancy.is_erasure_coded() {
+                    this.request_copy(holder, content.len, this.local.id, REBUILD_TIMEOUT)
+                        .await
+                } else {
+                    this.store_replica(holder, &content).await
+                }
             };
-            copies.add_write(node, Box::pin(write));
+            writes.add(holder, Box::pin(write));
         }
     }
 
+    /// Returns these holders, followed by the untried handoff nodes that the quorum needs.
+    fn with_handoffs(
+        &self,
+        quorum: &Quorum<'_>,
+        writes: &ChunkWrites,
+        holders: &[Holder],
+    ) -> Placement {
+        let mut candidates = self.responsive(&quorum.handoff_nodes(holders));
+        candidates.retain(|holder| !writes.was_tried(holder) && !writes.has_trouble_with(holder.0));
+        quorum.extended(holders, &candidates)
+    }
+
     /// Lets the pending writes finish, and sends repair hints to the nodes of the acting set that
-    /// get no copy.
-    fn finish_in_background(self: &Arc<Self>, quorum: &Quorum<'_>, copies: Copies) {
-        // A repair hint is useless if no copy exists.
-        if copies.holders.is_empty() {
+    /// do not get their fragment.
+    fn finish_in_background(self: &Arc<Self>, quorum: &Quorum<'_>, writes: ChunkWrites) {
+        // A repair hint is useless if the chunk cannot be read.
+        if !quorum.is_recoverable(&writes.durable) {
             return;
         }
-        let hash = quorum.hash;
         let acting_set = quorum.acting_set.clone();
         let has_missed =
-            |node: &&NodeId| !copies.holders.contains(node) && !copies.pending.contains(node);
-        let missed = acting_set.iter().filter(has_missed);
+            |holder: &Holder| !writes.durable.contains(holder) && !writes.pending.contains(holder);
         self.repair_queue
-            .hint_missing(missed.map(|node| (*node, hash)));
-        if copies.pending.is_empty() {
+            .hint_missing(acting_set.iter().copied().filter(has_missed));
+        if writes.pending.is_empty() {
             return;
         }
         let this = self.clone();
-        let mut writes = copies.writes;
+        let mut results = writes.results;
         let rest = async move {
-            while let Some((node, result)) = writes.next().await {
-                let Err(error) = result else { continue };
-                tracing::debug!(%node, %hash, %error, "a background chunk write failed");
-                this.probe(node);
-                if acting_set.contains(&node) {
-                    this.repair_queue.hint_missing([(node, hash)]);
+            while let Some((holder, result)) = results.next().await {
+                this.note_write_result(holder, &result);
+                if result.is_err() && acting_set.contains(&holder) {
+                    this.repair_queue.hint_missing([holder]);
                 }
             }
         };
@@ -241,19 +285,23 @@ impl Chunks {
             .spawn
             .spawn("remaining chunk writes", Box::pin(rest));
     }
-}
 
-fn shortfall_error(quorum: &Quorum<'_>, copies: &Copies) -> Error {
-    let mut acting_set = quorum.acting_set.iter();
-    let tried_all = acting_set.all(|node| copies.was_tried(*node));
-    let why = match &copies.error {
-        // A retry would not help.
-        Some(full) if tried_all && full.code == Code::NoSpace => return full.clone(),
-        Some(error) => format!(" ({})", error.message),
-        None => String::new(),
-    };
-    let hash = quorum.hash;
-    let shortfall = quorum.describe_shortfall(&copies.holders);
-    Error::unavailable(format!("chunk {hash} is {shortfall}{why}"))
-        .hint("try again, or require fewer copies with --ack")
+    fn shortfall_error(&self, quorum: &Quorum<'_>, writes: &ChunkWrites) -> Error {
+        let mut acting_set = quorum.acting_set.iter();
+        let may_succeed_later = acting_set.any(|holder| !writes.was_tried(holder))
+            || quorum.is_met(&self.with_handoffs(quorum, writes, &writes.durable));
+        let why = match &writes.error {
+            Some(full) if full.code == Code::NoSpace && !may_succeed_later => return full.clone(),
+            Some(error) => format!(" ({})", error.message),
+            None => String::new(),
+        };
+        let chunk = quorum.chunk;
+        let hint = if chunk.redundancy.is_erasure_coded() {
+            "try again; `dfs status` shows which nodes are offline or full"
+        } else {
+            "try again, or require fewer copies with --ack"
+        };
+        let shortfall = quorum.describe_shortfall(&writes.durable);
+        Error::unavailable(format!("chunk {chunk} is {shortfall}{why}")).hint(hint)
+    }
 }

@@ -1,7 +1,7 @@
 //! The `Chunks` component, the data plane of a node: stores, forwards, reads and pins chunks.
 //!
 //! - `component`: the component's state, and the fence between the commits of two ring epochs.
-//! - `write`: replicates a chunk to its acting set, using `forward`.
+//! - `write`: writes a chunk to its acting set, using `forward`; `encode`: erasure-codes it.
 //! - `quorum`: the copies that an ack level requires; `handoff`: gets them despite failed nodes,
 //!   which `unresponsive` detects.
 //! - `read`: serves local fragments; `coded_range`: any range of an erasure-coded chunk.
@@ -16,6 +16,7 @@ mod add_copies;
 mod coded_range;
 pub(crate) mod component;
 pub(crate) mod confirm;
+mod encode;
 pub(crate) mod erasure;
 pub(crate) mod fetch;
 mod forward;
@@ -28,4 +29,4 @@ pub(crate) mod repair_queue;
 mod search;
 pub(crate) mod survey;
 mod unresponsive;
-mod write;
+pub(crate) mod write;

@@ -1,32 +1,32 @@
-//! Replicates chunks: writes a chunk to its acting set while it arrives.
+//! Writes a chunk to its acting set while it arrives.
 //!
-//! # Writing
-//! A client sends a chunk to one node of its acting set. That node verifies and stores the chunk,
-//! and concurrently forwards it to the others, which verify it too. It responds once the requested
-//! number of copies is durable; the remaining writes continue in the background. `handoff`
-//! replaces the nodes that fail.
+//! A client sends a chunk to one node of its acting set. That node verifies and stores a replicated
+//! chunk, and concurrently forwards it to the others, which verify it too. `encode` does the same
+//! for an erasure code. The node responds once the quorum is met, and the remaining writes continue
+//! in the background. `handoff` replaces the nodes that fail.
 
 use crate::caller::Caller;
 use crate::chunk::component::Chunks;
-use crate::chunk::forward::{STALL_TIMEOUT, SYNC_TIMEOUT, forward_chunk, with_timeout};
-use crate::chunk::handoff::Copies;
-use crate::peers::Peers;
+use crate::chunk::erasure::aligned_buffer;
+use crate::chunk::forward::{
+    Fanout, FragmentWrite, STALL_TIMEOUT, SYNC_TIMEOUT, forward_fragment, with_timeout,
+};
+use crate::chunk::handoff::{ChunkContent, ChunkWrites};
+use crate::chunk::pins::ChunkPin;
+use crate::chunk::quorum::{Holder, Quorum};
 use crate::worker::detach::detach;
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
-use dfs_core::types::{Ack, ChunkHash, ChunkRange, Epoch, NodeId, Redundancy};
-use dfs_env::WRITE_ALIGN;
+use dfs_core::types::{Ack, ChunkId, Compression, FragmentId, FragmentLayout};
 use dfs_net::Stream;
-use dfs_proto::{ChunkCheck, WriteTicket, call};
-use dfs_store::chunks::DiskWriter;
-use futures::future::BoxFuture;
+use dfs_proto::{ChunkCheck, call};
+use dfs_store::chunks::{DiskWriter, FragmentTrailer};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-/// Bytes received or sent in one piece.
+/// Bytes of a stored replica that are read and sent in one piece.
 const PIECE_BYTES: usize = 512 << 10;
 /// Bytes collected before they are passed on: an efficient size for one hash update, write and
 /// send.
@@ -34,362 +34,400 @@ const SLICE_BYTES: usize = 1 << 20;
 /// On a slow link a slice is passed on after this time, however small it is. The nodes that it is
 /// forwarded to would otherwise see a stalled stream.
 const SLICE_TIME_MAX: Duration = Duration::from_secs(2);
-/// To nodes farther away than this, the start of a chunk is passed on in slices of
-/// `FIRST_SLICES_BYTES`. The slow start of their connections then overlaps with that of the client's.
-const FAR_BEYOND: Duration = Duration::from_millis(10);
+/// To distant nodes, the start of a fragment is passed on in slices of this size. The slow start of
+/// their connections then overlaps with that of the client's.
 const FIRST_SLICES_BYTES: usize = SLICE_BYTES / 16;
-/// Pieces queued for one target node. A slow node lags by at most this many.
-const QUEUED_PIECES_MAX: usize = 4;
 
-/// A chunk write in flight to one node.
-pub(super) struct CopyWrite {
-    node: NodeId,
-    pieces: Option<mpsc::Sender<Bytes>>,
-    /// Aborts the write when a value is sent.
-    cancel: Option<oneshot::Sender<()>>,
-    done: BoxFuture<'static, Result<()>>,
+/// How [`Chunks::replicate`] stores a chunk.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ReplicateOptions {
+    pub ack: Ack,
+    pub compression: Compression,
+    /// Ask each node first, and send nothing to one that has an intact copy.
+    pub asks_first: bool,
 }
 
-impl CopyWrite {
-    /// Ends the input and waits until the node has stored the chunk.
-    async fn finish(mut self) -> Result<()> {
-        self.pieces = None;
-        self.done.await
-    }
-
-    /// Aborts the write, and discards what is buffered for it.
-    fn cancel(&mut self) {
-        self.pieces = None;
-        if let Some(cancel) = self.cancel.take() {
-            // The write may have ended.
-            let _ = cancel.send(());
-        }
-    }
-
-    /// Adds this write, whose input is complete, to those of its chunk.
-    fn add_to(self, copies: &mut Copies) {
-        let node = self.node;
-        copies.add_write(node, Box::pin(async move { (node, self.finish().await) }));
-    }
+/// Reads exactly the bytes of one fragment from a stream, slice by slice.
+pub(super) struct SliceReader {
+    len: usize,
+    received: usize,
+    started: Instant,
+    /// The slices are forwarded to a distant node.
+    is_far: bool,
 }
 
 impl Chunks {
     /// Receives one chunk from a client; its bytes follow the request on the stream. Returns the
-    /// number of durable copies once there are as many as `ack` requires.
+    /// number of durable replicas or fragments once they satisfy the request's ack level.
     ///
     /// The client then gets a proof for the chunk, so this node must hash all bytes, even if it has the
     /// chunk already.
+    ///
+    /// # Errors
+    /// `usage` for an invalid length or redundancy; `denied` for a redundancy that is not in use;
+    /// `corrupt` for wrong bytes; `redirect`, `busy`, `no_space` or `unavailable`.
     pub(crate) async fn put(
         self: &Arc<Self>,
         caller: &Caller,
-        ticket: &WriteTicket,
-        chunk: ChunkRange,
-        ack: Ack,
+        request: call::client::PutChunk,
         stream: &mut Stream,
     ) -> Result<u32> {
-        self.cluster.signer(caller.uid).verify(ticket)?;
-        if chunk.chunk.redundancy != Redundancy::DEFAULT {
-            return Err(Error::usage("only the default redundancy is supported"));
-        }
-        let hash = chunk.chunk.hash;
-        let len = chunk.chunk_len;
+        self.cluster.signer(caller.uid).verify(&request.ticket)?;
+        let chunk = request.chunk;
+        let len = request.len;
+        ensure_valid(chunk.into(), len)?;
+        self.cluster
+            .ensure_redundancy_in_use(chunk.redundancy)
+            .await?;
+        let compression = self.usable_compression(request.compression).await;
         let permit = caller
             .acquire_write_permit(len, &self.admin_permits)
             .await?;
         let view = self.cluster.view();
-        let quorum = self.quorum(&view, hash, ack);
+        let quorum = self.quorum(&view, chunk, request.ack);
         if !self.may_lead_write(&quorum) {
-            let why = format!("chunk {hash} does not belong on node {}", self.local.id);
+            let why = format!("chunk {chunk} does not belong on node {}", self.local.id);
             return Err(Error::new(Code::Redirect, why));
         }
-        let epoch = view.newest_epoch();
-        let targets = self.write_targets(&quorum, Some(self.local.id));
-        let others = targets.into_iter().filter(|node| *node != self.local.id);
-        let mut forwards: Vec<CopyWrite> = others
-            .map(|node| self.start_forward(node, hash, len, epoch))
-            .collect();
-        let stored = self
-            .store_from_stream(
-                hash,
-                len,
-                stream,
-                &mut forwards,
-                quorum.copies.saturating_sub(1),
-            )
-            .await;
+        let content = ChunkContent {
+            len,
+            compression,
+            bytes: None,
+        };
+        let writes = if chunk.redundancy.is_erasure_coded() {
+            let parity_bytes = FragmentLayout::new(chunk.redundancy, len).raw_bytes() as u32 - len;
+            let _memory = caller
+                .acquire_parity_memory(parity_bytes, &self.admin_permits, &self.parity_memory)
+                .await?;
+            Box::pin(self.encode_from_stream(&quorum, &content, stream)).await?
+        } else {
+            self.replicate_from_stream(&quorum, &content, stream)
+                .await?
+        };
         drop(permit);
-        // End the forwarded streams even if the local write failed.
-        forwards
-            .iter_mut()
-            .for_each(|forward| forward.pieces = None);
-        stored?;
-        let mut writes = Copies::default();
-        writes.add_durable(self.local.id);
-        for forward in forwards {
-            forward.add_to(&mut writes);
-        }
         let link = self.cluster.peers().link();
-        let durable = self.await_quorum(&quorum, writes, None);
+        let durable = self.await_quorum(&quorum, writes, &content);
         stream.report_progress(&link, Box::pin(durable)).await
     }
 
-    /// Stores in-memory content as a chunk on as many nodes of its acting set, or handoff nodes, as
-    /// `ack` requires. This node need not be one of them. With `asks_first`, a node that has an intact
-    /// copy is not sent another.
+    /// Returns the compression that a client requests, unless no policy has enabled it. The cluster
+    /// may then have a node that cannot read it.
+    async fn usable_compression(&self, requested: Compression) -> Compression {
+        let is_usable =
+            || requested == Compression::Off || self.cluster.view().has_storage_policies();
+        if !is_usable() {
+            // The view may be stale. Without the root group, the chunk stays uncompressed.
+            let _ = Box::pin(self.cluster.catch_up_with_root()).await;
+        }
+        if is_usable() {
+            requested
+        } else {
+            Compression::Off
+        }
+    }
+
+    /// Stores a replica from a stream and forwards its bytes as they arrive. Returns all writes once
+    /// the local copy is verified and durable.
+    async fn replicate_from_stream(
+        &self,
+        quorum: &Quorum<'_>,
+        content: &ChunkContent,
+        stream: &mut Stream,
+    ) -> Result<ChunkWrites> {
+        let replica = FragmentId::from(quorum.chunk);
+        let own = (self.local.id, replica);
+        let mut others = self.write_targets(quorum, Some(own));
+        others.retain(|holder| *holder != own);
+        let mut fanout = Fanout {
+            peers: self.cluster.peers(),
+            quorum,
+            own: Some(own),
+            writes: others
+                .iter()
+                .map(|holder| self.start_forward(*holder, content))
+                .collect(),
+        };
+        let (_pin, mut writer) = self.begin_write(replica, content).await?;
+        let mut slices = SliceReader::new(content.len, fanout.is_far());
+        while let Some(slice) = slices.next(stream).await? {
+            fanout.send(replica, &slice, stream).await;
+            writer.write(slice).await?;
+        }
+        writer.finish().await?;
+        let mut writes = ChunkWrites::since(self.env.clock.now());
+        writes.add_durable(own);
+        for write in fanout.writes {
+            writes.add(write.holder, write.finish(None));
+        }
+        Ok(writes)
+    }
+
+    /// Stores in-memory content as a replicated chunk on as many nodes of its acting set, or handoff
+    /// nodes, as the ack level requires. This node need not be one of them.
     ///
     /// # Errors
     /// `unavailable` or `no_space` if too few nodes stored it.
     pub(crate) async fn replicate(
         self: &Arc<Self>,
-        hash: ChunkHash,
+        chunk: ChunkId,
         bytes: Bytes,
-        ack: Ack,
-        asks_first: bool,
+        options: ReplicateOptions,
     ) -> Result<()> {
+        debug_assert!(!chunk.redundancy.is_erasure_coded());
         let len = u32::try_from(bytes.len())
             .map_err(|_| Error::usage("the chunk is larger than 4 GiB"))?;
+        self.cluster
+            .ensure_redundancy_in_use(chunk.redundancy)
+            .await?;
+        let content = ChunkContent {
+            len,
+            compression: options.compression,
+            bytes: Some(bytes.clone()),
+        };
         let view = self.cluster.view();
-        let quorum = self.quorum(&view, hash, ack);
-        let epoch = view.newest_epoch();
-        let targets = self.write_targets(&quorum, None);
-        if targets.is_empty() {
+        let quorum = self.quorum(&view, chunk, options.ack);
+        let mut others = self.write_targets(&quorum, None);
+        if others.is_empty() {
             return Err(Error::unavailable("no node is available to store chunks"));
         }
-        let mut writes = Copies::default();
-        for node in targets.iter().filter(|node| **node != self.local.id) {
-            if asks_first {
-                let write = self
-                    .clone()
-                    .store_unless_present(*node, hash, bytes.clone());
-                writes.add_write(*node, Box::pin(write));
+        let own = (self.local.id, FragmentId::from(chunk));
+        let is_target = others.contains(&own);
+        others.retain(|holder| *holder != own);
+        let mut writes = ChunkWrites::since(self.env.clock.now());
+        for holder in &others {
+            // A copy that is present may not be compressed yet.
+            if options.asks_first && options.compression == Compression::Off {
+                let write = self.clone().store_unless_present(*holder, content.clone());
+                writes.add(*holder, Box::pin(write));
                 continue;
             }
-            let mut forward = self.start_forward(*node, hash, len, epoch);
-            send_piece(&mut forward, bytes.clone()).await;
-            forward.pieces = None;
-            forward.add_to(&mut writes);
+            let mut forward = self.start_forward(*holder, &content);
+            forward.send(bytes.clone()).await;
+            writes.add(*holder, forward.finish(None));
         }
-        if targets.contains(&self.local.id) {
+        if is_target {
             // If the other nodes suffice, give up early, so that content does not pile up behind a
             // slow local disk.
-            let admit_timeout = if targets.len() > quorum.copies {
+            let admit_timeout = if quorum.survives_node_losses(&others) {
                 STALL_TIMEOUT
             } else {
                 SYNC_TIMEOUT
             };
-            let local = self.start_local_write(hash, bytes.clone(), admit_timeout);
-            local.add_to(&mut writes);
+            let this = self.clone();
+            let content = content.clone();
+            let task = async move {
+                this.store_locally(own.1, &content, bytes, admit_timeout)
+                    .await
+            };
+            writes.add(own, detach(&self.env, "store chunk", Box::pin(task)));
         }
-        let stored = self.await_quorum(&quorum, writes, Some(&bytes));
-        stored.await.map(drop)
+        self.await_quorum(&quorum, writes, &content).await.map(drop)
     }
 
-    /// Stores a chunk on a node, unless the node confirms a copy. Either counts as an arrival for GC.
+    /// Stores a replica on a node, unless the node confirms one. Either counts as an arrival for GC.
     async fn store_unless_present(
         self: Arc<Self>,
-        node: NodeId,
-        hash: ChunkHash,
-        bytes: Bytes,
-    ) -> (NodeId, Result<()>) {
-        let stored = match self.confirm_on(node, vec![hash], ChunkCheck::Read).await {
-            Ok(lengths) if lengths == [Some(bytes.len() as u64)] => Ok(()),
-            _ => self.store_on(node, hash, &bytes).await,
-        };
-        (node, stored)
+        holder: Holder,
+        content: ChunkContent,
+    ) -> Result<()> {
+        let (node, replica) = holder;
+        match self.confirm_on(node, vec![replica], ChunkCheck::Read).await {
+            Ok(lengths) if lengths == [Some(u64::from(content.len))] => Ok(()),
+            _ => self.store_replica(holder, &content).await,
+        }
     }
 
-    /// Returns whether this node stores any of these chunks; false if its index does not tell soon.
-    pub(crate) async fn has_any(&self, hashes: Vec<ChunkHash>) -> bool {
-        let lookup = self.storage.chunk_store().have_many(hashes);
+    /// Returns whether this node stores any of these fragments; false if its index does not tell soon.
+    pub(crate) async fn has_any(&self, fragments: Vec<FragmentId>) -> bool {
+        let lookup = self.storage.chunk_store().have_many(fragments);
         let lengths = with_timeout(STALL_TIMEOUT, lookup).await;
         lengths.is_ok_and(|lengths| lengths.iter().any(Option::is_some))
     }
 
-    /// Receives a chunk that another node forwards or copies.
+    /// Receives a fragment that another node forwards or copies.
     pub(crate) async fn receive_copy(
         &self,
-        hash: ChunkHash,
-        len: u32,
-        epoch: Epoch,
+        request: call::PutChunk,
         stream: &mut Stream,
     ) -> Result<()> {
+        let call::PutChunk {
+            fragment,
+            len,
+            epoch,
+            compression,
+        } = request;
         let view = self.cluster.view();
         if epoch < view.newest_epoch() && !view.rings.is_open(epoch) {
             let why = format!("epoch {epoch} of the ring is closed");
             return Err(Error::new(Code::Conflict, why));
         }
-        self.store_from_stream(hash, len, stream, &mut [], 0).await
+        if fragment.chunk.redundancy.is_erasure_coded() {
+            // Parity and the trailer pause while other parts of the chunk reach the encoder. That
+            // node enforces the client's rate, and resets this stream if the client fails.
+            stream.set_stall_timeout(stream.transfer_timeout(len.into()));
+        }
+        self.store_from_stream(fragment, len, compression, stream)
+            .await
     }
 
-    /// Stores a chunk from a stream and forwards its bytes as they arrive. Returns once the local
-    /// copy is verified and durable. `needed` of the forwards are waited for, however slow they are.
+    /// Stores a fragment of a chunk of `len` bytes from a stream, which has its bytes and then its
+    /// trailer, if any. Returns once it is verified and durable.
     pub(super) async fn store_from_stream(
         &self,
-        hash: ChunkHash,
+        fragment: FragmentId,
         len: u32,
+        compression: Compression,
         stream: &mut Stream,
-        forwards: &mut [CopyWrite],
-        needed: usize,
     ) -> Result<()> {
-        if len == 0 || u64::from(len) > CHUNK_BYTES_MAX {
-            return Err(Error::usage(format!(
-                "a chunk must have 1 to {CHUNK_BYTES_MAX} bytes"
-            )));
-        }
-        // Pin until the end, so that GC cannot delete a copy that this write treats as stored.
-        let _pin = self.pins.pin(hash).await;
-        self.storage.ensure_free_space()?;
-        let mut writer = self
-            .storage
-            .chunk_store()
-            .begin(hash, u64::from(len))
-            .await?;
-        let peers = self.cluster.peers();
-        receive_bytes(&mut writer, len, stream, peers, forwards, needed).await?;
-        writer.finish().await
-    }
-
-    /// Starts forwarding a chunk to another node.
-    fn start_forward(&self, node: NodeId, hash: ChunkHash, len: u32, epoch: Epoch) -> CopyWrite {
-        let (pieces, receive) = mpsc::channel(QUEUED_PIECES_MAX);
-        let (cancel, cancelled) = oneshot::channel();
-        let peers = self.cluster.peers().clone();
-        let task = async move {
-            let request = call::PutChunk { hash, len, epoch };
-            tokio::select! {
-                biased;
-                Ok(()) = cancelled => Err(Error::unavailable(format!("node {node} is too slow"))),
-                forwarded = forward_chunk(&peers, node, request, receive) => forwarded,
-            }
+        ensure_valid(fragment, len)?;
+        let content = ChunkContent {
+            len,
+            compression,
+            bytes: None,
         };
-        let done = detach(&self.env, "forward chunk", Box::pin(task));
-        CopyWrite {
-            node,
-            pieces: Some(pieces),
-            cancel: Some(cancel),
-            done,
+        let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
+        let layout = FragmentLayout::new(fragment.chunk.redundancy, len);
+        let mut slices = SliceReader::new(layout.fragment_len(fragment.index), false);
+        while let Some(slice) = slices.next(stream).await? {
+            writer.write(slice).await?;
         }
+        let mut trailer = BytesMut::new();
+        let mut missing = FragmentTrailer::encoded_len(fragment, len.into());
+        while missing > 0 {
+            match stream.recv_into(&mut trailer, missing).await? {
+                0 => return Err(Error::usage(format!("chunk {fragment} has no trailer"))),
+                received => missing -= received,
+            }
+        }
+        let trailer = FragmentTrailer::decode(fragment, len.into(), &trailer)?;
+        writer.finish_with(trailer).await
     }
 
-    /// Starts storing an in-memory chunk locally in its own task, because this node may be as slow
-    /// as any other in the acting set.
-    fn start_local_write(
-        self: &Arc<Self>,
-        hash: ChunkHash,
-        bytes: Bytes,
-        admit_timeout: Duration,
-    ) -> CopyWrite {
-        let this = self.clone();
-        let task = async move { this.store_locally(hash, &bytes, admit_timeout).await };
-        let done = detach(&self.env, "store chunk", Box::pin(task));
-        CopyWrite {
-            node: self.local.id,
-            pieces: None,
-            cancel: None,
-            done,
-        }
+    /// Opens a local writer. Keep the pin until the write has ended, so that GC cannot delete a copy
+    /// that the write treats as stored.
+    pub(super) async fn begin_write(
+        &self,
+        fragment: FragmentId,
+        content: &ChunkContent,
+    ) -> Result<(ChunkPin, DiskWriter)> {
+        let pin = self.pins.pin(fragment).await;
+        self.storage.ensure_free_space()?;
+        let store = self.storage.chunk_store();
+        let opening = store.begin(fragment, content.len.into(), content.compression);
+        Ok((pin, opening.await?))
     }
 
-    /// Copies a locally stored chunk to another node.
-    pub(super) async fn copy_to(&self, node: NodeId, hash: ChunkHash) -> Result<()> {
-        let mut reader = self.storage.chunk_store().open_read(hash).await?;
-        let len = u32::try_from(reader.chunk_len())
-            .map_err(|_| Error::failed("the chunk is larger than 4 GiB"))?;
-        let epoch = self.cluster.view().newest_epoch();
-        let mut forward = self.start_forward(node, hash, len, epoch);
-        while let Some(bytes) = reader.next(PIECE_BYTES).await? {
-            send_piece(&mut forward, bytes).await;
-        }
-        forward.finish().await
+    /// Starts forwarding a fragment to another node.
+    pub(super) fn start_forward(&self, holder: Holder, content: &ChunkContent) -> FragmentWrite {
+        let (node, fragment) = holder;
+        let peers = self.cluster.peers().clone();
+        let request = call::PutChunk {
+            fragment,
+            len: content.len,
+            epoch: self.cluster.view().newest_epoch(),
+            compression: content.compression,
+        };
+        FragmentWrite::start(&self.env, holder, content.len, |input| {
+            Box::pin(async move { forward_fragment(&peers, node, request, input).await })
+        })
     }
 
-    /// Stores an in-memory chunk locally. The timeout bounds the wait for the store to admit the
+    /// Stores an in-memory replica locally. The timeout bounds the wait for the store to admit the
     /// write.
     async fn store_locally(
         &self,
-        hash: ChunkHash,
-        bytes: &Bytes,
+        replica: FragmentId,
+        content: &ChunkContent,
+        bytes: Bytes,
         admit_timeout: Duration,
     ) -> Result<()> {
-        let _pin = self.pins.pin(hash).await;
-        self.storage.ensure_free_space()?;
-        let opening = self.storage.chunk_store().begin(hash, bytes.len() as u64);
-        let mut writer = with_timeout(admit_timeout, opening).await?;
-        writer.write(bytes.clone()).await?;
+        let opening = self.begin_write(replica, content);
+        let (_pin, mut writer) = with_timeout(admit_timeout, opening).await?;
+        writer.write(bytes).await?;
         writer.finish().await
     }
 
-    /// Stores an in-memory chunk on a node, which may be this one.
-    pub(super) async fn store_on(
-        &self,
-        node: NodeId,
-        hash: ChunkHash,
-        bytes: &Bytes,
-    ) -> Result<()> {
+    /// Stores a replica on a node, from memory or else from the local copy.
+    pub(super) async fn store_replica(&self, holder: Holder, content: &ChunkContent) -> Result<()> {
+        let (node, replica) = holder;
+        let Some(bytes) = content.bytes.clone() else {
+            let mut reader = self.storage.chunk_store().open_read(replica).await?;
+            let mut forward = self.start_forward(holder, content);
+            while let Some(bytes) = reader.next(PIECE_BYTES).await? {
+                forward.send(bytes).await;
+            }
+            return forward.finish(None).await;
+        };
         if node == self.local.id {
-            return self.store_locally(hash, bytes, SYNC_TIMEOUT).await;
+            return self
+                .store_locally(replica, content, bytes, SYNC_TIMEOUT)
+                .await;
         }
-        let len = u32::try_from(bytes.len())
-            .map_err(|_| Error::usage("the chunk is larger than 4 GiB"))?;
-        let epoch = self.cluster.view().newest_epoch();
-        let mut forward = self.start_forward(node, hash, len, epoch);
-        send_piece(&mut forward, bytes.clone()).await;
-        forward.finish().await
+        let mut forward = self.start_forward(holder, content);
+        forward.send(bytes).await;
+        forward.finish(None).await
     }
 }
 
-/// Streams exactly the announced number of bytes to the local writer and to the other nodes, slice
-/// by slice.
-async fn receive_bytes(
-    writer: &mut DiskWriter,
-    len: u32,
-    stream: &mut Stream,
-    peers: &Peers,
-    forwards: &mut [CopyWrite],
-    needed: usize,
-) -> Result<()> {
-    let len = len as usize;
-    let mut got = 0;
-    let started = Instant::now();
-    let is_far = |forward: &CopyWrite| peers.round_trip(forward.node) > FAR_BEYOND;
-    let is_far = forwards.iter().any(is_far);
-    let link = peers.link();
-    let lag_max = peers.with_round_trips(STALL_TIMEOUT);
-    while got < len {
+impl SliceReader {
+    pub fn new(len: u32, is_far: bool) -> SliceReader {
+        SliceReader {
+            len: len as usize,
+            received: 0,
+            started: Instant::now(),
+            is_far,
+        }
+    }
+
+    /// Returns the next slice, or `None` after the last.
+    ///
+    /// # Errors
+    /// `usage` if the stream ends early; `unavailable` if it stalls or is too slow.
+    pub async fn next(&mut self, stream: &mut Stream) -> Result<Option<Bytes>> {
+        let len = self.len;
+        let got = self.received;
+        if got == len {
+            return Ok(None);
+        }
         // Enforce a minimum rate, because the writer holds memory and a write permit of the store.
-        if started.elapsed() > stream.transfer_timeout(got as u64) {
+        if self.started.elapsed() > stream.transfer_timeout(got as u64) {
             let error = format!("a chunk arrives too slowly ({got} of {len} bytes so far)");
             return Err(Error::unavailable(error).hint("try again"));
         }
-        let slice_bytes = if is_far && got < SLICE_BYTES {
+        let slice_bytes = if self.is_far && got < SLICE_BYTES {
             FIRST_SLICES_BYTES
         } else {
             SLICE_BYTES
         };
         let wanted = (len - got).min(slice_bytes - got % slice_bytes);
         let Some(slice) = receive_slice(stream, wanted).await? else {
-            let error = format!("the chunk's bytes ended before the declared {len}");
-            return Err(Error::usage(error));
+            return Err(Error::usage(
+                "the chunk's bytes ended before the declared length",
+            ));
         };
-        got += slice.len();
-        for at in 0..forwards.len() {
-            let live = forwards.iter().filter(|one| one.pieces.is_some()).count();
-            let sending = send_piece(&mut forwards[at], slice.clone());
-            if live <= needed {
-                stream.report_progress(&link, sending).await;
-            } else if timeout(lag_max, sending).await.is_err() {
-                // One node on a slow link must not set the pace. Repair brings it the chunk.
-                forwards[at].cancel();
-            }
-        }
-        writer.write(slice).await?;
+        self.received += slice.len();
+        Ok(Some(slice))
+    }
+}
+
+/// Checks a fragment and the length of its chunk that came from the network.
+pub(super) fn ensure_valid(fragment: FragmentId, len: u32) -> Result<()> {
+    if len == 0 || u64::from(len) > CHUNK_BYTES_MAX {
+        return Err(Error::usage(format!(
+            "a chunk must have 1 to {CHUNK_BYTES_MAX} bytes"
+        )));
+    }
+    if !fragment.is_valid() || !fragment.chunk.redundancy.is_valid_for(len) {
+        return Err(Error::usage(format!(
+            "chunk {fragment} has an invalid redundancy for {len} bytes"
+        )));
     }
     Ok(())
 }
 
 /// Receives `wanted` bytes, or those that arrive within `SLICE_TIME_MAX`. Returns `None` if the stream
 /// ends first.
-async fn receive_slice(stream: &mut Stream, wanted: usize) -> Result<Option<Bytes>> {
+pub(super) async fn receive_slice(stream: &mut Stream, wanted: usize) -> Result<Option<Bytes>> {
     let mut slice = aligned_buffer(wanted);
     let due = Instant::now() + SLICE_TIME_MAX;
     loop {
@@ -400,23 +438,5 @@ async fn receive_slice(stream: &mut Stream, wanted: usize) -> Result<Option<Byte
         if slice.len() == wanted || Instant::now() >= due {
             return Ok(Some(slice.freeze()));
         }
-    }
-}
-
-/// Allocates a block-aligned buffer, so that it can be written to disk without a copy.
-fn aligned_buffer(capacity: usize) -> BytesMut {
-    let mut buffer = BytesMut::with_capacity(capacity + WRITE_ALIGN);
-    let before = buffer.as_ptr().align_offset(WRITE_ALIGN);
-    buffer.resize(before, 0);
-    buffer.advance(before);
-    buffer
-}
-
-/// Queues one piece for a node, unless its write has ended. A write that stalls ends by itself.
-async fn send_piece(forward: &mut CopyWrite, bytes: Bytes) {
-    if let Some(pieces) = &forward.pieces
-        && pieces.send(bytes).await.is_err()
-    {
-        forward.pieces = None;
     }
 }

@@ -275,10 +275,11 @@ async fn a_slow_or_full_leader_disk_does_not_block_embedded_writes() {
     for (salt, is_full) in [(1, false), (2, true)] {
         process.node.storage.set_low_on_space(is_full);
         let data = sample(salt, INLINE_BYTES + 1);
-        let placed = process
-            .node
-            .chunks
-            .replicate(ChunkHash::of(&data), data, Ack::Quorum, false);
+        let placed = process.node.chunks.replicate(
+            ChunkHash::of(&data).into(),
+            data,
+            ReplicateOptions::default(),
+        );
         let placed = tokio::time::timeout(Duration::from_secs(5), placed).await;
         assert_eq!(placed, Ok(Ok(())), "full: {is_full}");
     }

@@ -5,6 +5,7 @@ use crate::cluster::topology::domains::test_nodes;
 use crate::cluster::view::test_state;
 use dfs_core::types::{ChunkHash, Redundancy};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 fn quorums(view: &ClusterState, ack: Ack) -> impl Iterator<Item = Quorum<'_>> {
     (0..40u8).map(move |salt| Quorum::new(view, ChunkHash::of(&[salt]).into(), ack, true))
@@ -16,7 +17,7 @@ fn quorum_of<'v>(view: &'v ClusterState, redundancy: &str, ack: Ack) -> Quorum<'
     Quorum::new(view, ChunkId { hash, redundancy }, ack, true)
 }
 
-fn plain_cluster(nodes: usize, offline: &[u64]) -> ClusterState {
+fn plain_cluster(nodes: usize, offline: &[u64]) -> Arc<ClusterState> {
     test_state(test_nodes(&vec!["-"; nodes].join(" ")), offline)
 }
 
