@@ -10,6 +10,7 @@ mod double_loss;
 mod erasure_codes;
 mod faulty_nodes;
 mod fixture;
+mod fragment_repair;
 mod full_disks;
 mod full_links;
 mod lost_chunks;
