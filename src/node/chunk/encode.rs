@@ -65,7 +65,7 @@ impl Chunks {
             while let Some(slice) = slices.next(stream).await? {
                 fanout.send(*fragment, &slice, stream).await;
                 let update = move || (encoder.update(&slice), encoder);
-                let (stripes, updated) = self.env.blocking(update).await;
+                let (stripes, updated) = self.env.run_blocking(update).await;
                 encoder = updated;
                 for stripe in stripes {
                     for (fragment, block) in parity.iter().zip(stripe) {

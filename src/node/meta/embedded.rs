@@ -1,40 +1,90 @@
 //! Turns the content that is embedded in a request into chunks, unless its file is small enough to
 //! stay in the metadata. The shard's leader calls this before it proposes the request.
 //!
-//! The decision is only about where bytes are best kept, so it is made on the leader's applied
+//! The decision is only about how bytes are stored, so it is made on the leader's applied
 //! state without a barrier. The state machine accepts either form. Two attempts of one request may
 //! even differ, because the shard recognises a retry by the client's digest.
 
+use crate::chunk::write::ReplicateOptions;
 use crate::meta::component::Meta;
 use crate::replica::group::Group;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::EMBEDDED_BYTES_MAX;
-use dfs_core::types::{Ack, ChunkHash, ChunkRange, DfsPath, Extent, Policy, Settings};
-use dfs_proto::{Body, Data, Edit, EntryInfo, MultipartStep, ObjectStep, Op, Target, Write};
+use dfs_core::limits::{ATOMIC_BATCH_SHARDS_MAX, EMBEDDED_BYTES_MAX};
+use dfs_core::types::{
+    Ack, ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, Extent, GroupId, Policy, Settings,
+};
+use dfs_proto::{
+    Body, Data, Edit, EntryInfo, MultipartStep, Mutation, ObjectStep, Op, Target, Write,
+};
 use dfs_shard::read::{self, Metered};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Entry, decode};
+use dfs_shard::txn::query::{Query, Response, SETTINGS_READS_MAX};
 use dfs_store::KeyspaceRead;
+use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Chunks of one request that are stored concurrently.
 const WRITE_CONCURRENCY: usize = 16;
 /// Timeout for all chunks of one request, unless they wait for a slow link. The client retries.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Records that are read for one request: enough for 10,000 writes in different shallow
-/// directories. Further writes get the settings of the last directory, and count as new files.
-const READS_MAX: usize = 1 << 17;
 /// For this long after a failover, a request may be the retry of one to the previous leader. The
 /// largest request takes about half of it at 1 Mbit/s.
 const RETRIES_EXPECTED_FOR: Duration = Duration::from_secs(120);
 
 /// The chunks that were cut from a request's embedded content.
-pub(super) type EmbeddedChunks = BTreeMap<ChunkHash, Bytes>;
+pub(super) type EmbeddedChunks = BTreeMap<ChunkId, (Bytes, Compression)>;
+
+/// The settings of the directories in other shards that a batch writes to; `None`: unknown.
+pub(super) type ForeignSettings = BTreeMap<DfsPath, Option<Settings>>;
 
 impl Meta {
+    /// Asks the other shards of an atomic batch for the settings of its embedded content. Returns
+    /// `None` in a cluster that stores all chunks alike, where any settings are good enough.
+    ///
+    /// # Errors
+    /// `unavailable` or `busy` if one of the shards does not respond.
+    pub(super) async fn foreign_settings(
+        &self,
+        own: GroupId,
+        mutation: &Mutation,
+    ) -> Result<Option<ForeignSettings>> {
+        if !self.cluster.view().has_storage_policies() {
+            return Ok(None);
+        }
+        let mut by_shard: BTreeMap<GroupId, BTreeSet<DfsPath>> = BTreeMap::new();
+        if mutation.atomic {
+            let mut router = self.cluster.path_router();
+            let ops = mutation.ops.iter().filter(|op| has_embedded(op));
+            for dir in ops.filter_map(|op| op.path()?.parent()) {
+                by_shard
+                    .entry(router.shard_for(&dir))
+                    .or_default()
+                    .insert(dir);
+            }
+        }
+        by_shard.remove(&own);
+        let mut queries = Vec::new();
+        // A batch with more shards is rejected later.
+        for (shard, dirs) in by_shard.iter().take(ATOMIC_BATCH_SHARDS_MAX) {
+            let query = Query::Settings(dirs.iter().cloned().collect());
+            queries.push(self.coordinator.send_query(*shard, query));
+        }
+        let responses = try_join_all(queries).await?;
+        let mut foreign = ForeignSettings::new();
+        for (dirs, response) in by_shard.into_values().zip(responses) {
+            let mut settings = match response {
+                Ok(Response::Settings(settings)) => settings.into_iter(),
+                _ => Vec::new().into_iter(),
+            };
+            foreign.extend(dirs.into_iter().map(|dir| (dir, settings.next())));
+        }
+        Ok(Some(foreign))
+    }
+
     /// Stores chunks on as many nodes as `ack` requires.
     ///
     /// # Errors
@@ -46,10 +96,18 @@ impl Meta {
         ack: Ack,
     ) -> Result<()> {
         // Asking costs a round trip, so it takes a sign that the previous leader has stored them.
+        let replicas = || chunks.keys().map(|chunk| chunk.fragment(0)).collect();
         let asks_first = shard.raft.since_following() < RETRIES_EXPECTED_FOR
-            && self.chunks.has_any(chunks.keys().copied().collect()).await;
+            && self.chunks.has_any(replicas()).await;
         let stored = stream::iter(chunks)
-            .map(|(hash, data)| self.chunks.replicate(hash, data, ack, asks_first))
+            .map(|(chunk, (data, compression))| {
+                let options = ReplicateOptions {
+                    ack,
+                    compression,
+                    asks_first,
+                };
+                self.chunks.replicate(chunk, data, options)
+            })
             .buffer_unordered(WRITE_CONCURRENCY)
             .try_collect::<()>();
         let peers = self.cluster.peers();
@@ -67,8 +125,11 @@ impl Meta {
 ///
 /// # Errors
 /// `Reason::HashMismatch` if such a content does not have the hash that its writer claims.
-pub(super) fn cut_embedded(shard: &Group, ops: &mut [Op]) -> Result<EmbeddedChunks> {
-    let has_embedded = |op: &Op| op.extents().into_iter().any(is_inline);
+pub(super) fn cut_embedded(
+    shard: &Group,
+    ops: &mut [Op],
+    foreign: Option<&ForeignSettings>,
+) -> Result<EmbeddedChunks> {
     let mut ops = ops.iter_mut().filter(|op| has_embedded(op)).peekable();
     if ops.peek().is_none() {
         return Ok(EmbeddedChunks::new());
@@ -76,6 +137,7 @@ pub(super) fn cut_embedded(shard: &Group, ops: &mut [Op]) -> Result<EmbeddedChun
     let view = shard.machine.view()?;
     let mut cutter = Cutter {
         view: Metered::new(&view),
+        foreign,
         last_dir: None,
         settings: Policy::default().settings(),
         chunks: EmbeddedChunks::new(),
@@ -93,6 +155,8 @@ pub(super) fn cut_embedded(shard: &Group, ops: &mut [Op]) -> Result<EmbeddedChun
 /// Cuts the embedded content of one request.
 struct Cutter<'v> {
     view: Metered<'v>,
+    /// See [`Meta::foreign_settings`].
+    foreign: Option<&'v ForeignSettings>,
     /// The directory of the previous write, if it named a path. Most requests have only one.
     last_dir: Option<DfsPath>,
     /// The settings of the previous write.
@@ -109,7 +173,9 @@ impl Cutter<'_> {
                 let ObjectStep::Put(put) = &mut op.step else {
                     return Ok(());
                 };
-                let settings = self.settings_of(&Target::Path(op.path.clone()))?;
+                let Some(settings) = self.settings_of(&Target::Path(op.path.clone()))? else {
+                    return Ok(());
+                };
                 if size_of_data(&put.data) <= settings.inline_bytes
                     || self.cut_whole(&mut put.data, put.hash, &settings)
                 {
@@ -120,7 +186,9 @@ impl Cutter<'_> {
             }
             // A small part is nearly always all of its object.
             Op::Multipart(op) => {
-                let settings = self.settings_of(&Target::Path(op.path.clone()))?;
+                let Some(settings) = self.settings_of(&Target::Path(op.path.clone()))? else {
+                    return Ok(());
+                };
                 if let MultipartStep::PutPart { data, .. } = &mut op.step
                     && size_of_data(data) > settings.inline_bytes
                 {
@@ -132,7 +200,9 @@ impl Cutter<'_> {
             Op::Stage {
                 upload, extents, ..
             } => {
-                let settings = self.settings_of(&Target::Entry(upload.entry.clone()))?;
+                let Some(settings) = self.settings_of(&Target::Entry(upload.entry.clone()))? else {
+                    return Ok(());
+                };
                 self.cut(extents, &settings);
                 Ok(())
             }
@@ -141,7 +211,9 @@ impl Cutter<'_> {
     }
 
     fn cut_write(&mut self, write: &mut Write) -> Result<()> {
-        let settings = self.settings_of(&write.target)?;
+        let Some(settings) = self.settings_of(&write.target)? else {
+            return Ok(());
+        };
         let size = match &write.body {
             Body::Replace { data, .. } | Body::Object { data, .. } | Body::Rewrite { data, .. } => {
                 size_of_data(data)
@@ -204,18 +276,32 @@ impl Cutter<'_> {
             };
             while !rest.is_empty() {
                 let chunk = rest.split_to(chunk_bytes.min(rest.len()));
-                let hash = ChunkHash::of(&chunk);
-                extents.push(Extent::Chunk(ChunkRange::entire(hash, chunk.len() as u32)));
-                self.chunks.insert(hash, chunk);
+                let len = chunk.len() as u32;
+                let id = ChunkId {
+                    hash: ChunkHash::of(&chunk),
+                    redundancy: settings.redundancy.for_chunk(len),
+                };
+                extents.push(Extent::Chunk(ChunkRange::entire(id, len)));
+                let (_, compression) = self.chunks.entry(id).or_insert((chunk, Compression::Off));
+                if settings.compression != Compression::Off {
+                    *compression = settings.compression;
+                }
             }
         }
     }
 
-    fn settings_of(&mut self, target: &Target) -> Result<Settings> {
+    /// Returns the settings for a write, or `None` if its content must stay inline because its
+    /// redundancy is unknown.
+    fn settings_of(&mut self, target: &Target) -> Result<Option<Settings>> {
         match target {
-            _ if self.view.lookups() > READS_MAX => {}
+            _ if self.view.lookups() > SETTINGS_READS_MAX => {
+                return Ok(self.foreign.is_none().then_some(self.settings));
+            }
             Target::Path(path) => {
                 let dir = path.parent().unwrap_or_else(DfsPath::root);
+                if let Some(settings) = self.foreign.and_then(|foreign| foreign.get(&dir)) {
+                    return Ok(*settings);
+                }
                 if self.last_dir.as_ref() != Some(&dir) {
                     self.settings = read::settings_at(&self.view, &dir)?;
                     self.last_dir = Some(dir);
@@ -226,13 +312,13 @@ impl Cutter<'_> {
                 self.last_dir = None;
             }
         }
-        Ok(self.settings)
+        Ok(Some(self.settings))
     }
 
     /// Returns the current size of a file; 0 if this shard cannot tell.
     fn size_of(&self, target: &Target) -> Result<u64> {
         Ok(match target {
-            _ if self.view.lookups() > READS_MAX => 0,
+            _ if self.view.lookups() > SETTINGS_READS_MAX => 0,
             Target::Path(path) => match read::stat(&self.view, path) {
                 Ok(EntryInfo::File(file)) => file.size,
                 Err(error) if error.code == Code::Corrupt => return Err(error),
@@ -244,6 +330,10 @@ impl Cutter<'_> {
             },
         })
     }
+}
+
+fn has_embedded(op: &Op) -> bool {
+    op.extents().into_iter().any(is_inline)
 }
 
 fn is_inline(extent: &Extent) -> bool {

@@ -13,7 +13,7 @@ use crate::replica::group::Group;
 use crate::replica::group::clock::Leadership;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Ack, ChunkHash, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId};
+use dfs_core::types::{Ack, ChunkId, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId};
 use dfs_proto::{
     Body, ClientResponse, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof, is_deferred,
     redirect_deferred,
@@ -43,7 +43,7 @@ struct Attempt {
     /// The ring epoch under which its embedded content was stored, if it has any as chunks.
     stored_under: Option<Epoch>,
     /// The chunks that the client named, with their lengths.
-    to_confirm: BTreeMap<ChunkHash, u64>,
+    to_confirm: BTreeMap<ChunkId, u64>,
     /// The work of applying it beyond that of its operations, counted in extents.
     weight: u64,
 }
@@ -216,17 +216,18 @@ impl Meta {
         mut request: Request,
         ack: Ack,
     ) -> Result<Attempt> {
-        let ops = &mut request.mutation.ops;
         let leadership = shard.proposer.leadership();
+        let foreign = self.foreign_settings(shard.id, &request.mutation).await?;
+        let ops = &mut request.mutation.ops;
         let mut to_confirm = referenced_chunks(ops)?;
-        let embedded = cut_embedded(shard, ops)?;
+        let embedded = cut_embedded(shard, ops, foreign.as_ref())?;
         let weight = count_extents(ops)?;
         let mut stored_under = None;
         if !embedded.is_empty() {
             stored_under = Some(self.cluster.view().newest_epoch());
             let time = shard.proposer.time();
             let started = self.env.clock.now();
-            let lengths = (embedded.iter()).map(|(hash, data)| (*hash, data.len() as u64));
+            let lengths = (embedded.iter()).map(|(id, (data, _))| (*id, data.len() as u64));
             let lengths = Vec::from_iter(lengths);
             self.store_embedded(shard, embedded, ack).await?;
             if self.env.clock.now().saturating_sub(started) < CONFIRM_EMBEDDED_AFTER {

@@ -1,5 +1,6 @@
 //! Embedded content: sent inside its request, and stored inline or as chunks.
 
+use crate::chunk::write::ReplicateOptions;
 use crate::tests::support::ops::{embedded, reserve, write};
 use crate::tests::support::user::User;
 use crate::tests::{
@@ -9,9 +10,7 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::REQUEST_EXTENTS_MAX;
-use dfs_core::types::{
-    Ack, ChunkHash, Content, Extent, GroupId, NodeId, Policy, Precondition, Subject,
-};
+use dfs_core::types::{ChunkHash, Content, Extent, GroupId, NodeId, Policy, Precondition, Subject};
 use dfs_env::sim::SimDisk;
 use dfs_identity::Validity;
 use dfs_net::{Endpoint, EndpointOptions, Incoming, ServerParts, ServerTls, Service, Stream};

@@ -24,12 +24,16 @@ use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::MOVED_NAMES_MAX;
 use dfs_core::types::{
-    DfsPath, DirOrigin, GroupId, Inode, Kind, RecursiveStats, Replacement, Revision, ShardTime,
-    SnapshotId, Timestamp, TxnId,
+    DfsPath, DirOrigin, GroupId, Inode, Kind, RecursiveStats, Replacement, Revision, Settings,
+    ShardTime, SnapshotId, Timestamp, TxnId,
 };
 use dfs_proto::Rejection;
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
+
+/// Records that are read to find the settings for one request: enough for 10,000 writes in
+/// different shallow directories.
+pub const SETTINGS_READS_MAX: usize = 1 << 17;
 
 /// A read of one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +111,8 @@ pub enum Query {
     },
     /// The shard's part in the snapshots of a home shard.
     Coverage { home: GroupId },
+    /// The settings in these directories. Needs feature level 0.25.
+    Settings(Vec<DfsPath>),
 }
 
 /// The response to the [`Query`] of the same name.
@@ -144,6 +150,8 @@ pub enum Response {
     /// `None`: the shard has no row of the snapshot.
     ResumeReads(Option<ResumedReads>),
     Coverage(Coverage),
+    /// Those of the first directories, as far as [`SETTINGS_READS_MAX`] permits.
+    Settings(Vec<Settings>),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -242,6 +250,7 @@ pub fn respond(
                 has_snapshot_rows || read::has_live_pins(view, now)?,
             ))
         }
+        Query::Settings(dirs) => Ok(Response::Settings(settings_of(view, &dirs)?)),
         Query::SnapshotState => Ok(Response::SnapshotState(snapshot::state(view)?)),
         Query::RemovedSnapshots(asked) => {
             Ok(Response::RemovedSnapshots(snapshot::removed(view, asked)?))
@@ -269,6 +278,16 @@ pub fn respond(
         Query::Coverage { home } => Ok(Response::Coverage(as_of::coverage(view, home)?)),
         Query::Lookup(wanted) => Ok(Response::Lookup(lookup::look_up(batch, &wanted, now)?)),
     })
+}
+
+fn settings_of(view: &dyn KeyspaceRead, dirs: &[DfsPath]) -> Result<Vec<Settings>> {
+    let view = read::Metered::new(view);
+    let affordable = dirs
+        .iter()
+        .take_while(|_| view.lookups() <= SETTINGS_READS_MAX);
+    affordable
+        .map(|dir| read::settings_at(&view, dir))
+        .collect()
 }
 
 fn may_move(batch: &mut WriteBatch<'_>, user: &Principal, from: &DfsPath) -> StepResult<()> {
