@@ -12,6 +12,7 @@ _NAMES = [
     "mount_programs",
     "mount",
     "cluster",
+    "redundancy",
     "shards",
     "sharing",
     "failover",

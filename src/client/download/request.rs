@@ -89,3 +89,68 @@ pub(super) async fn request_ahead(
     }
     join_all(requests).await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::download::fetch::Fetcher;
+    use crate::testing::TestCluster;
+    use crate::tests::bytes;
+    use crate::transfer::pacer::Pacer;
+    use dfs_core::types::{ChunkHash, ChunkId, Redundancy};
+    use std::ops::Range;
+    use tokio::time::Instant;
+
+    /// Reads part of a 4+1 chunk of 2 MiB that every node can serve. Returns the requests per node.
+    async fn read(cluster: &TestCluster, client: &Client, wanted: Range<u64>) -> [u32; 5] {
+        let data = Bytes::from(bytes(4_099, 1).repeat(512)).slice(..2 << 20);
+        let hash = ChunkHash::of(&data);
+        for node in 1..=5 {
+            cluster.state().node(node).chunks.insert(hash, data.clone());
+        }
+        let redundancy = Redundancy::erasure(4, 1).unwrap();
+        let range = ChunkRange::entire(ChunkId { hash, redundancy }, data.len() as u32);
+        let source = ChunkSource {
+            range,
+            file_offset: 0,
+            proof: cluster.state().sign(range),
+            owners: [5, 4, 3, 2, 1].map(NodeId).to_vec(),
+        };
+        let source = source.groups_of(&wanted);
+        let pacer = Pacer::new(64 * MIB, None);
+        let fetcher = Fetcher {
+            client,
+            version: None,
+            pacer: &pacer,
+        };
+        let read = fetcher.read(&source, &mut |_| {}).await.unwrap();
+        assert!(
+            read[source.position_of(&wanted)] == data[wanted.start as usize..wanted.end as usize]
+        );
+        let gets = cluster.counts().gets;
+        [5, 4, 3, 2, 1].map(|node| gets.get(&NodeId(node)).copied().unwrap_or(0))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_fragment_comes_from_its_owner_and_fails_over_alone() {
+        let cluster = TestCluster::new(5);
+        let client = cluster.client(None).await;
+        assert_eq!(read(&cluster, &client, 0..2 * MIB).await, [1, 1, 1, 1, 0]);
+        assert_eq!(read(&cluster, &client, MIB..MIB + 1).await, [0, 0, 1, 0, 0]);
+        assert_eq!(
+            read(&cluster, &client, MIB - 1..MIB + 1).await,
+            [0, 1, 1, 0, 0]
+        );
+
+        cluster.faults(|faults| faults.flipped = 4);
+        let requests = read(&cluster, &client, 0..2 * MIB).await;
+        assert_eq!(requests.iter().sum::<u32>(), 8);
+
+        cluster.freeze(3);
+        for limit in [2 * STALL_TIMEOUT, STALL_TIMEOUT] {
+            let started = Instant::now();
+            read(&cluster, &client, 0..2 * MIB).await;
+            assert!(started.elapsed() < limit, "{:?}", started.elapsed());
+        }
+    }
+}

@@ -20,7 +20,7 @@ impl State {
         ShardTime(self.started.elapsed().as_millis() as u64)
     }
 
-    pub(super) fn sign<T>(&self, right: T) -> Signed<T> {
+    pub(crate) fn sign<T>(&self, right: T) -> Signed<T> {
         Signed {
             right,
             expires: self.now().plus_ms(TICKET_TTL_MS),

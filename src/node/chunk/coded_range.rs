@@ -23,7 +23,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(300);
 const REPORTS_MAX: u32 = 200;
 
 /// Reads a valid range in verified pieces.
-pub(super) struct CodedRangeReader {
+pub(crate) struct CodedRangeReader {
     chunks: Arc<Chunks>,
     /// The bytes that are still to be read.
     rest: ChunkRange,
@@ -35,7 +35,7 @@ pub(super) struct CodedRangeReader {
 }
 
 impl CodedRangeReader {
-    pub(super) fn new(chunks: &Arc<Chunks>, range: ChunkRange) -> CodedRangeReader {
+    pub(crate) fn new(chunks: &Arc<Chunks>, range: ChunkRange) -> CodedRangeReader {
         CodedRangeReader {
             chunks: chunks.clone(),
             rest: range,
@@ -68,7 +68,7 @@ impl CodedRangeReader {
     }
 
     /// Returns the next piece, or `None` at the end. `bytes_max` is a multiple of a group.
-    pub(super) async fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>> {
+    pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>> {
         if self.rest.len == 0 {
             return Ok(None);
         }

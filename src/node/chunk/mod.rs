@@ -13,7 +13,7 @@
 //! - `repair_queue`: the missing and corrupt copies that `Repair` must restore.
 
 mod add_copies;
-mod coded_range;
+pub(crate) mod coded_range;
 pub(crate) mod component;
 pub(crate) mod confirm;
 mod encode;

@@ -1,6 +1,8 @@
 //! Under-replicated chunks: requests that reference them, and which nodes are contacted to fetch
 //! them.
 
+mod fragments;
+
 use crate::repair::backfill;
 use crate::tests::support::ops::{extents_of, replace};
 use crate::tests::support::script_client::{Client, put_chunk, send};

@@ -185,6 +185,14 @@ impl Stores {
     }
 
     async fn open_with(disk: &SimDisk, accept_lost_tail: bool) -> Result<Stores> {
+        Self::open_sized(disk, accept_lost_tail, small_chunks()).await
+    }
+
+    async fn open_sized(
+        disk: &SimDisk,
+        accept_lost_tail: bool,
+        sizes: ChunkOptions,
+    ) -> Result<Stores> {
         let (env, handles) = sim::env_on(11, disk.clone());
         let dir = Path::new(DIR);
         let marker = Path::new("/node/node");
@@ -208,7 +216,11 @@ impl Stores {
             index: handles.engine(&dir.join("index")),
         };
         let fatal = Fatal::default();
-        let options = options(&fatal, &handles, accept_lost_tail);
+        let mut options = options(&fatal, &handles, accept_lost_tail);
+        options.chunks = ChunkOptions {
+            on_fatal: options.chunks.on_fatal.clone(),
+            ..sizes
+        };
         let core = Core::open(&env, &env, dir, engines, options, bootstrap.as_ref()).await?;
         if first {
             env.disk

@@ -86,3 +86,44 @@ fn oldest_client_form(request: ClientRequest) -> ClientRequest {
 fn is_default(chunk: &ChunkId) -> bool {
     chunk.redundancy == Redundancy::DEFAULT
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::codec::golden;
+    use dfs_core::types::ChunkHash;
+
+    #[test]
+    fn only_other_redundancies_use_the_newer_variants() {
+        let hash = ChunkHash([7; 32]);
+        let messages = |redundancy, index, compression| {
+            let chunk = ChunkId { hash, redundancy };
+            let fragment = chunk.fragment(index);
+            let head = FragmentHead {
+                len: 2,
+                compression,
+                trailer: Bytes::new(),
+            };
+            (
+                ReadCandidates {
+                    chunks: vec![chunk],
+                }
+                .into_request(),
+                GetChunk {
+                    fragment,
+                    offset: 1,
+                    len: 2,
+                }
+                .into_request(),
+                PeerResponse::from(head),
+                PeerRequest::WrongParity(fragment, 3),
+            )
+        };
+        let old = messages(Redundancy::DEFAULT, 0, Compression::Off);
+        assert!(matches!(old.0, ClientRequest::ReadCandidates { .. }));
+        assert!(matches!(old.1, PeerRequest::GetChunk { .. }));
+        assert_eq!(old.2, PeerResponse::Chunk { len: 2 });
+        let code = Redundancy::erasure(4, 2).unwrap();
+        golden::value("wire-fragment-reads", &messages(code, 5, Compression::Zstd));
+    }
+}

@@ -3,6 +3,7 @@
 mod corruption;
 mod disks;
 mod distance;
+mod erasure;
 mod host_faults;
 mod kill;
 mod links;

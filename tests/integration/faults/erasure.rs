@@ -1,0 +1,169 @@
+//! Erasure-coded files on real nodes that are killed, erased or corrupt.
+
+use crate::support::cluster::{Cluster, HEALTHY_WITHIN, command_in, copy_dir};
+use crate::support::{bytes, command_result, flip, program, until};
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+const MIB: usize = 1 << 20;
+/// Time to rebuild two nodes in a debug build.
+const REBUILT_WITHIN: Duration = Duration::from_secs(300);
+
+/// Starts a cluster whose directory `/coded` has this code.
+fn coded_cluster(nodes: usize, code: &str) -> Cluster {
+    let cluster = Cluster::start_with(nodes, &[("DFS_OFFLINE_AFTER", "5s")]);
+    cluster.dfs(&["mkdir", "/coded"]).ok();
+    cluster.dfs(&["policy", "set", "/coded", "--ec", code]).ok();
+    cluster
+}
+
+/// Writes a local tree with zeros, and with sizes around the smallest chunk that has k fragments.
+fn write_boundary_files(cluster: &Cluster, k: usize) {
+    let smallest = k * MIB / 2;
+    for len in [smallest - 1, smallest, smallest + 1, 3 * smallest - 1] {
+        cluster.write(&format!("tree/{len}"), &bytes(len as u64, len));
+    }
+    cluster.write("tree/zeros", &vec![0; smallest]);
+}
+
+fn until_fsck_is_clean(cluster: &Cluster) {
+    cluster.until_health("green", REBUILT_WITHIN);
+    until(HEALTHY_WITHIN, "fsck is clean", || {
+        cluster.dfs(&["fsck"]).status == 0
+    });
+}
+
+/// Sets a flag when it is dropped, so that a failed assertion stops the load too.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Adds a file to the local and the remote tree, and reads an earlier one. Neither may fail.
+fn put_and_read(dir: &Path, mut dfs: impl FnMut(&[&str]) -> Command, number: u64) {
+    let name = format!("tree/load{number}");
+    std::fs::write(dir.join(&name), bytes(number, 2 * MIB + 7)).unwrap();
+    let remote = format!("/coded/{name}");
+    command_result(dfs(&["put", &name, &remote]).output().unwrap()).ok();
+    let earlier = format!("tree/load{}", number / 2);
+    let remote = format!("/coded/{earlier}");
+    command_result(dfs(&["get", "-f", &remote, "read"]).output().unwrap()).ok();
+    assert!(std::fs::read(dir.join("read")).unwrap() == std::fs::read(dir.join(earlier)).unwrap());
+}
+
+/// Kills and erases nodes while a client writes and reads.
+fn erase_under_load(cluster: &mut Cluster, victims: &[usize]) {
+    let dir = cluster.dir.clone();
+    let template = cluster.command(&[]);
+    let dfs = |args: &[&str]| {
+        let mut command = command_in(&dir, args);
+        command.envs(
+            template
+                .get_envs()
+                .filter_map(|(key, value)| Some((key, value?))),
+        );
+        command
+    };
+    let stop = AtomicBool::new(false);
+    let done = AtomicU64::new(0);
+    std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&stop);
+        let load = scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                put_and_read(&dir, dfs, done.load(Ordering::Relaxed));
+                done.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        let wait_for_load = || {
+            let wanted = done.load(Ordering::Relaxed) + 2;
+            until(HEALTHY_WITHIN, "the client makes progress", || {
+                load.is_finished() || done.load(Ordering::Relaxed) >= wanted
+            });
+        };
+        wait_for_load();
+        for index in victims {
+            cluster.kill(*index);
+            std::fs::remove_dir_all(&cluster.members[*index].data).unwrap();
+        }
+        wait_for_load();
+    });
+}
+
+/// Stores the local tree, erases and replaces `victims`, and then loses as many other nodes.
+fn survive_erasure(cluster: &mut Cluster, victims: &[usize]) {
+    cluster.dfs(&["put", "-qr", "tree", "/coded/tree"]).ok();
+    until_fsck_is_clean(cluster);
+    erase_under_load(cluster, victims);
+    cluster.assert_same_tree(0, "tree", "/coded/tree");
+    for index in victims {
+        cluster.join();
+        let id = cluster.members[*index].id.to_string();
+        cluster.dfs(&["node", "remove", "--force", &id]).ok();
+    }
+    until_fsck_is_clean(cluster);
+    // Now the tree can be read only with the rebuilt fragments.
+    for index in victims {
+        cluster.kill(index + victims.len());
+    }
+    cluster.assert_same_tree(0, "tree", "/coded/tree");
+}
+
+#[test]
+fn two_plus_one_survives_an_erased_node() {
+    let mut cluster = coded_cluster(3, "2+1");
+    write_boundary_files(&cluster, 2);
+    survive_erasure(&mut cluster, &[1]);
+}
+
+#[test]
+#[ignore = "takes more than a minute; tests/faults/torture.sh runs it"]
+fn four_plus_two_on_seven_nodes_survives_two_erased_nodes() {
+    let mut cluster = coded_cluster(7, "4+2");
+    write_boundary_files(&cluster, 4);
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    copy_dir(&sources, &cluster.path("tree/src"));
+    std::fs::copy(program(), cluster.path("tree/dfs")).unwrap();
+    survive_erasure(&mut cluster, &[1, 2]);
+}
+
+/// One node is down, and a fragment on another is corrupt.
+#[test]
+fn a_file_with_too_few_fragments_is_named_and_returns_with_a_node() {
+    let mut cluster = coded_cluster(3, "2+1");
+    cluster.write("tree/file", &bytes(1, 3 * MIB));
+    cluster
+        .dfs(&["put", "-qr", "--ack", "all", "tree", "/coded/tree"])
+        .ok();
+    let fragments = cluster.members[1].files("chunks");
+    assert_eq!(fragments.len(), 1, "{fragments:?}");
+    let intact = std::fs::read(&fragments[0]).unwrap();
+    assert!(intact.len() < 3 * MIB / 2 * 101 / 100);
+    cluster.kill(2);
+    flip(&fragments[0], MIB as u64, 1);
+
+    let get = cluster.dfs(&["get", "/coded/tree/file", "back"]);
+    assert!(
+        get.status != 0 && get.stderr.contains("/coded/tree/file"),
+        "{}",
+        get.stderr
+    );
+    assert!(!cluster.path("back").exists());
+    until(
+        HEALTHY_WITHIN,
+        "the status is red and names the file",
+        || {
+            let status = cluster.status();
+            status["health"] == "red" && status.to_string().contains("/coded/tree/file")
+        },
+    );
+
+    cluster.run(2);
+    cluster.assert_same_tree(0, "tree", "/coded/tree");
+    until_fsck_is_clean(&cluster);
+    assert!(std::fs::read(&fragments[0]).unwrap() == intact);
+}
