@@ -3,22 +3,18 @@
 
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::{STALL_TIMEOUT, with_timeout};
+use crate::chunk::handoff::ChunkContent;
 use crate::chunk::search::{FIND_TIMEOUT, FragmentSearch};
-use crate::chunk::write::receive_slice;
+use crate::chunk::write::{SliceReader, ensure_valid};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::CHUNK_BYTES_MAX;
 use dfs_core::types::{FragmentId, FragmentLayout, NodeId};
 use dfs_net::Stream;
 use dfs_proto::call::{self, FragmentHead, PeerCall};
 use dfs_store::chunks::FragmentTrailer;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use tokio::time::Instant;
 
 pub(crate) use crate::chunk::search::{Absence, is_lost};
-
-/// Bytes of a copy that are hashed and written at a time.
-const SLICE_BYTES: usize = 1 << 20;
 
 impl Chunks {
     /// Copies or rebuilds a fragment of a chunk of `len` bytes, and stores it locally.
@@ -98,11 +94,12 @@ impl Chunks {
         let Some(first) = search.gather(fragment.index, 0, len).await else {
             return Ok(false);
         };
-        let _pin = self.pins.pin(fragment).await;
-        let store = self.storage.chunk_store();
-        let mut writer = store
-            .begin(fragment, search.chunk_len.into(), first.compression)
-            .await?;
+        let content = ChunkContent {
+            len: search.chunk_len,
+            compression: first.compression,
+            bytes: None,
+        };
+        let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
         let mut written = first.bytes.len() as u32;
         writer.write(first.bytes).await?;
         while written < len {
@@ -124,6 +121,7 @@ impl Chunks {
         fragment: FragmentId,
         chunk_len: u32,
     ) -> Result<()> {
+        ensure_valid(fragment, chunk_len)?;
         self.ensure_worth_dialling(node)?;
         let len = fragment_len(fragment, chunk_len);
         let request = call::GetChunk {
@@ -173,24 +171,14 @@ impl Chunks {
         mut stream: Stream,
     ) -> Result<()> {
         let trailer = FragmentTrailer::decode(fragment, chunk_len.into(), &head.trailer)?;
-        let _pin = self.pins.pin(fragment).await;
-        self.storage.ensure_free_space()?;
-        let store = self.storage.chunk_store();
-        let mut writer = store
-            .begin(fragment, chunk_len.into(), head.compression)
-            .await?;
-        let started = Instant::now();
-        let len = head.len as usize;
-        let mut got = 0;
-        while got < len {
-            // Enforce a minimum rate, because the writer holds a write permit of the store.
-            if started.elapsed() > stream.transfer_timeout(got as u64) {
-                return Err(Error::unavailable("a chunk arrives too slowly"));
-            }
-            let wanted = (len - got).min(SLICE_BYTES - got % SLICE_BYTES);
-            let slice = receive_slice(&mut stream, wanted).await?;
-            let slice = slice.ok_or_else(|| Error::unavailable("the chunk's bytes ended early"))?;
-            got += slice.len();
+        let content = ChunkContent {
+            len: chunk_len,
+            compression: head.compression,
+            bytes: None,
+        };
+        let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
+        let mut slices = SliceReader::new(head.len, false);
+        while let Some(slice) = slices.next(&mut stream).await? {
             writer.write(slice).await?;
         }
         writer.finish_with(trailer).await
@@ -277,14 +265,4 @@ impl Chunks {
 
 fn fragment_len(fragment: FragmentId, chunk_len: u32) -> u32 {
     FragmentLayout::new(fragment.chunk.redundancy, chunk_len).fragment_len(fragment.index)
-}
-
-fn ensure_valid(fragment: FragmentId, chunk_len: u32) -> Result<()> {
-    let fits = u64::from(chunk_len) <= CHUNK_BYTES_MAX;
-    if fits && fragment.is_valid() && fragment.chunk.redundancy.is_valid_for(chunk_len) {
-        return Ok(());
-    }
-    Err(Error::usage(format!(
-        "chunk {fragment} cannot have {chunk_len} bytes"
-    )))
 }

@@ -5,6 +5,7 @@
 
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::with_timeout;
+use crate::chunk::quorum::Holder;
 use crate::cluster::view::ClusterState;
 use dfs_core::error::{Code, Error, Reason, Result, nodes_are_down};
 use dfs_core::types::{ChunkId, FragmentId, NodeId};
@@ -20,9 +21,6 @@ use std::time::Duration;
 pub(super) const FIND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Nodes within this round trip are equally near. Beyond it, each doubling counts.
 const NEAR_MS: u128 = 10;
-
-/// A node, and a fragment that it may have.
-pub(super) type Holder = (NodeId, FragmentId);
 
 /// Why a fragment could not be fetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -427,7 +427,7 @@ pub(super) fn ensure_valid(fragment: FragmentId, len: u32) -> Result<()> {
 
 /// Receives `wanted` bytes, or those that arrive within `SLICE_TIME_MAX`. Returns `None` if the stream
 /// ends first.
-pub(super) async fn receive_slice(stream: &mut Stream, wanted: usize) -> Result<Option<Bytes>> {
+async fn receive_slice(stream: &mut Stream, wanted: usize) -> Result<Option<Bytes>> {
     let mut slice = aligned_buffer(wanted);
     let due = Instant::now() + SLICE_TIME_MAX;
     loop {

@@ -3,7 +3,6 @@
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, command_in, copy_dir};
 use crate::support::{bytes, command_result, flip, program, until};
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -45,37 +44,30 @@ impl Drop for StopOnDrop<'_> {
 }
 
 /// Adds a file to the local and the remote tree, and reads an earlier one. Neither may fail.
-fn put_and_read(dir: &Path, mut dfs: impl FnMut(&[&str]) -> Command, number: u64) {
+fn put_and_read(dir: &Path, address: &str, number: u64) {
+    let dfs = |args: &[&str]| {
+        let output = command_in(dir, args).env("DFS_CLUSTER", address).output();
+        command_result(output.unwrap()).ok();
+    };
     let name = format!("tree/load{number}");
     std::fs::write(dir.join(&name), bytes(number, 2 * MIB + 7)).unwrap();
-    let remote = format!("/coded/{name}");
-    command_result(dfs(&["put", &name, &remote]).output().unwrap()).ok();
+    dfs(&["put", &name, &format!("/coded/{name}")]);
     let earlier = format!("tree/load{}", number / 2);
-    let remote = format!("/coded/{earlier}");
-    command_result(dfs(&["get", "-f", &remote, "read"]).output().unwrap()).ok();
+    dfs(&["get", "-f", &format!("/coded/{earlier}"), "read"]);
     assert!(std::fs::read(dir.join("read")).unwrap() == std::fs::read(dir.join(earlier)).unwrap());
 }
 
 /// Kills and erases nodes while a client writes and reads.
 fn erase_under_load(cluster: &mut Cluster, victims: &[usize]) {
     let dir = cluster.dir.clone();
-    let template = cluster.command(&[]);
-    let dfs = |args: &[&str]| {
-        let mut command = command_in(&dir, args);
-        command.envs(
-            template
-                .get_envs()
-                .filter_map(|(key, value)| Some((key, value?))),
-        );
-        command
-    };
+    let address = cluster.members[0].address.clone();
     let stop = AtomicBool::new(false);
     let done = AtomicU64::new(0);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&stop);
         let load = scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {
-                put_and_read(&dir, dfs, done.load(Ordering::Relaxed));
+                put_and_read(&dir, &address, done.load(Ordering::Relaxed));
                 done.fetch_add(1, Ordering::Relaxed);
             }
         });
