@@ -3,18 +3,19 @@
 
 use crate::chunks::corruption::{Corruption, ReadFailure};
 use crate::chunks::fail_stop::FailStop;
-use crate::chunks::hash::hash_of;
 use crate::chunks::index::Index;
 use crate::chunks::index::rows::{Location, RecordAddress};
 use crate::chunks::large::LargeFiles;
-use crate::chunks::layout;
+use crate::chunks::large::file::LargeChunk;
+use crate::chunks::layout::{self, Encoding};
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::pack::files::{ActivePack, Packs};
 use crate::chunks::pack::ops::{Op, Put};
+use crate::chunks::pack::record;
 use crate::chunks::quarantine::Quarantine;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use dfs_env::Env;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -50,35 +51,59 @@ pub(super) struct Core {
 
 /// A chunk opened for reading: the verified bytes of a small one, or the file of a large one.
 pub(super) enum ChunkHandle {
-    Small(Bytes),
-    Large(Arc<crate::chunks::large::LargeChunk>),
+    Small(Bytes, Encoding),
+    Large(Arc<LargeChunk>),
 }
 
 impl ChunkHandle {
+    /// Returns the uncompressed bytes of the fragment.
     pub fn len(&self) -> u64 {
         match self {
-            ChunkHandle::Small(bytes) => bytes.len() as u64,
-            ChunkHandle::Large(chunk) => chunk.outboard.len(),
+            ChunkHandle::Small(bytes, _) => bytes.len() as u64,
+            ChunkHandle::Large(chunk) => chunk.data.footer.fragment_len(),
         }
     }
+
+    pub fn encoding(&self) -> Encoding {
+        match self {
+            ChunkHandle::Small(_, encoding) => *encoding,
+            ChunkHandle::Large(chunk) => chunk.data.footer.encoding,
+        }
+    }
+
+    /// Returns the end of the slice that contains `offset`. A slice is read and verified at once.
+    pub fn slice_end(&self, offset: u64) -> u64 {
+        match self {
+            ChunkHandle::Small(..) => self.len(),
+            ChunkHandle::Large(chunk) => (offset + 1)
+                .next_multiple_of(chunk.data.slice_bytes)
+                .min(self.len()),
+        }
+    }
+}
+
+/// The data of a pack record as it is stored, and uncompressed.
+pub(super) struct VerifiedRecord {
+    pub stored: Bytes,
+    pub chunk: Bytes,
 }
 
 impl Core {
     /// Queues a put for the appender, or with `None` a removal. Returns the channel of its reply.
     pub async fn enqueue(
         &self,
-        hash: ChunkHash,
+        id: FragmentId,
         put: Option<Put>,
     ) -> oneshot::Receiver<Result<bool>> {
         let (reply, response) = oneshot::channel();
         // If the appender has stopped, the reply channel closes.
-        let _ = self.ops.send(Op { hash, put, reply }).await;
+        let _ = self.ops.send(Op { id, put, reply }).await;
         response
     }
 
     /// Like [`Core::enqueue`], but waits for the reply: whether anything had to be written.
-    pub async fn submit(&self, hash: ChunkHash, put: Option<Put>) -> Result<bool> {
-        let response = self.enqueue(hash, put).await;
+    pub async fn submit(&self, id: FragmentId, put: Option<Put>) -> Result<bool> {
+        let response = self.enqueue(id, put).await;
         response.await.map_err(|_| stopped())?
     }
 
@@ -104,52 +129,52 @@ impl Core {
     }
 
     /// Returns a chunk's location, or `None` if the chunk is absent or known to be corrupt.
-    pub async fn usable_location(&self, hash: ChunkHash) -> Result<Option<Location>> {
-        let location = self.index.get(hash).await?;
-        Ok(location.filter(|location| !self.is_unusable(&hash, location)))
+    pub async fn usable_location(&self, id: FragmentId) -> Result<Option<Location>> {
+        let location = self.index.get(id).await?;
+        Ok(location.filter(|location| !self.is_unusable(&id, location)))
     }
 
     /// Returns true if the copy is quarantined or its pack cannot be opened.
-    pub fn is_unusable(&self, hash: &ChunkHash, location: &Location) -> bool {
+    pub fn is_unusable(&self, id: &FragmentId, location: &Location) -> bool {
         let unopenable = match location {
             Location::Pack { address, .. } => self.packs.is_unopenable(address.pack),
             Location::File { .. } => false,
         };
-        unopenable || self.quarantine.contains(hash)
+        unopenable || self.quarantine.contains(id)
     }
 
     /// Opens a chunk. Reads and verifies a small one; opens a large one and verifies its outboard.
-    pub async fn open_chunk(&self, hash: ChunkHash) -> Result<ChunkHandle> {
+    pub async fn open_chunk(&self, id: FragmentId) -> Result<ChunkHandle> {
         for _ in 0..MOVES_FOLLOWED_MAX {
-            let Some(location) = self.index.get(hash).await? else {
-                return Err(Error::not_found(format!(
-                    "chunk {hash} is not on this node"
-                )));
+            let Some(location) = self.index.get(id).await? else {
+                return Err(Error::not_found(format!("chunk {id} is not on this node")));
             };
             let handle = match location {
-                Location::Pack { address, len } => {
-                    let read = self.read_record(address, len, hash).await;
-                    read.map(ChunkHandle::Small)
+                Location::Pack { address, encoding } => {
+                    let read = self.read_record(address, encoding, id).await;
+                    read.map(|record| ChunkHandle::Small(record.chunk, encoding))
                 }
-                Location::File { len } => self.large.open(hash, len).await.map(ChunkHandle::Large),
+                Location::File { encoding } => {
+                    self.large.open(id, encoding).await.map(ChunkHandle::Large)
+                }
             };
             match handle {
                 Ok(handle) => return Ok(handle),
                 Err(ReadFailure::Other(error)) => return Err(error),
                 Err(ReadFailure::Corrupt(corruption)) => {
-                    return Err(self.report_corruption(hash, corruption));
+                    return Err(self.report_corruption(id, corruption));
                 }
                 // The chunk was moved or removed since the lookup, or its file is lost.
                 Err(ReadFailure::Missing) => {
-                    self.large.wait_for_directory(hash).await;
-                    if self.index.get(hash).await? == Some(location) {
-                        return Err(self.report_corruption(hash, self.missing_file(hash, location)));
+                    self.large.wait_for_directory(id).await;
+                    if self.index.get(id).await? == Some(location) {
+                        return Err(self.report_corruption(id, self.missing_file(id, location)));
                     }
                 }
             }
         }
         Err(
-            Error::unavailable(format!("chunk {hash} was moved repeatedly during the read"))
+            Error::unavailable(format!("chunk {id} was moved repeatedly during the read"))
                 .hint("try again"),
         )
     }
@@ -157,28 +182,28 @@ impl Core {
     /// Reads a range of an opened chunk. The range must be within bounds.
     pub async fn read_range(
         &self,
-        hash: ChunkHash,
+        id: FragmentId,
         handle: &ChunkHandle,
         range: Range<u64>,
     ) -> Result<Bytes> {
         // Invariant 2: the hash does not cover what follows the data in its file.
         assert!(range.end <= handle.len());
         match handle {
-            ChunkHandle::Small(bytes) => Ok(bytes.slice(range.start as usize..range.end as usize)),
-            ChunkHandle::Large(_) if range.is_empty() => Ok(Bytes::new()),
-            ChunkHandle::Large(chunk) => {
-                self.large.read(chunk, range).await.map_err(|corruption| {
-                    self.large.evict(hash);
-                    self.report_corruption(hash, corruption)
-                })
+            ChunkHandle::Small(bytes, _) => {
+                Ok(bytes.slice(range.start as usize..range.end as usize))
             }
+            ChunkHandle::Large(_) if range.is_empty() => Ok(Bytes::new()),
+            ChunkHandle::Large(chunk) => chunk.read(range).await.map_err(|corruption| {
+                self.large.evict(id);
+                self.report_corruption(id, corruption)
+            }),
         }
     }
 
-    pub fn missing_file(&self, hash: ChunkHash, location: Location) -> Corruption {
+    pub fn missing_file(&self, id: FragmentId, location: Location) -> Corruption {
         let (path, offset) = match location {
             Location::Pack { address, .. } => (self.packs.path(address.pack), address.offset),
-            Location::File { .. } => (self.large.path(hash), 0),
+            Location::File { .. } => (self.large.path(id), 0),
         };
         Corruption::new(&path, offset, "the file is missing")
     }
@@ -187,24 +212,26 @@ impl Core {
     pub async fn read_record(
         &self,
         address: RecordAddress,
-        len: u32,
-        hash: ChunkHash,
-    ) -> Result<Bytes, ReadFailure> {
-        let bytes = self.packs.read_raw(address, len, hash).await?;
-        if hash_of(&self.env, bytes.clone()).await == hash {
-            return Ok(bytes);
+        encoding: Encoding,
+        id: FragmentId,
+    ) -> Result<VerifiedRecord, ReadFailure> {
+        let stored = self.packs.read_raw(address, encoding, id).await?;
+        if let Some(chunk) =
+            record::decode(&self.env, stored.clone(), encoding, id.chunk.hash).await
+        {
+            return Ok(VerifiedRecord { stored, chunk });
         }
         let path = self.packs.path(address.pack);
         Err(Corruption::new(&path, address.offset, "the data does not match its hash").into())
     }
 
     /// Quarantines the copy, logs the corruption once and returns the error for it.
-    pub fn report_corruption(&self, hash: ChunkHash, corruption: Corruption) -> Error {
-        let is_new = !self.quarantine.contains(&hash);
-        self.quarantine.add(hash);
-        let error = corruption.into_error(hash);
+    pub fn report_corruption(&self, id: FragmentId, corruption: Corruption) -> Error {
+        let is_new = !self.quarantine.contains(&id);
+        self.quarantine.add(id);
+        let error = corruption.into_error(id);
         if is_new {
-            tracing::error!(%hash, %error, "a stored chunk is corrupt");
+            tracing::error!(chunk = %id, %error, "a stored chunk is corrupt");
         }
         error
     }

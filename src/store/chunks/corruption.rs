@@ -2,7 +2,7 @@
 
 use crate::retry::is_corruption;
 use dfs_core::error::{Code, Error};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, FragmentId};
 use std::path::{Path, PathBuf};
 
 /// A position on disk that does not hold the expected bytes.
@@ -30,6 +30,16 @@ pub(super) fn open_error(verb: &'static str, path: &Path, e: &std::io::Error) ->
     .hint(hint)
 }
 
+/// Checks the hash of received bytes.
+pub(super) fn ensure_hash_matches(found: ChunkHash, declared: ChunkHash) -> Result<(), Error> {
+    if found == declared {
+        return Ok(());
+    }
+    Err(Error::corrupt(format!(
+        "the received bytes have the hash {found}, not the declared {declared}"
+    )))
+}
+
 impl Corruption {
     pub fn new(path: &Path, offset: u64, reason: impl Into<String>) -> Corruption {
         Corruption {
@@ -39,9 +49,9 @@ impl Corruption {
         }
     }
 
-    pub fn into_error(self, hash: ChunkHash) -> Error {
+    pub fn into_error(self, id: FragmentId) -> Error {
         Error::corrupt(format!(
-            "chunk {hash} is corrupt at byte {} ({})",
+            "chunk {id} is corrupt at byte {} ({})",
             self.offset, self.reason
         ))
         .at(self.path.display())

@@ -1,17 +1,31 @@
 //! Computes chunk hashes and steps through them in order.
 
 use bytes::Bytes;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, FragmentId};
 use dfs_env::Env;
+use std::collections::BTreeMap;
 
 /// The smallest hash, at which a listing of all chunks starts.
 pub(super) const FIRST_HASH: ChunkHash = ChunkHash([0; 32]);
 
 /// Returns where the page after this one starts, or `None` if it has fewer than `limit` chunks and so
 /// is the last.
-pub(super) fn next_page<T>(page: &[(ChunkHash, T)], limit: usize) -> Option<ChunkHash> {
+pub(super) fn next_page<T>(page: &[(FragmentId, T)], limit: usize) -> Option<ChunkHash> {
     let (last, _) = page.last().filter(|_| page.len() >= limit)?;
-    next_hash(*last)
+    next_hash(last.chunk.hash)
+}
+
+/// Returns the first `limit` entries, and any further ones with the same hash as the last, because
+/// the next page starts at the next hash.
+pub(super) fn first_page<T>(
+    entries: BTreeMap<FragmentId, T>,
+    limit: usize,
+) -> Vec<(FragmentId, T)> {
+    let last = entries.keys().nth(limit.max(1) - 1).map(|id| id.chunk.hash);
+    entries
+        .into_iter()
+        .take_while(|(id, _)| last.is_none_or(|last| id.chunk.hash <= last))
+        .collect()
 }
 
 /// Returns the next hash in order, or `None` after the largest.
@@ -42,6 +56,15 @@ pub(super) async fn run_hashing<T: Send + 'static>(
     } else {
         env.run_blocking(work).await
     }
+}
+
+/// Like [`run_hashing`] for zstd, which takes up to eight times as long for `bytes` plain bytes.
+pub(super) async fn run_zstd<T: Send + 'static>(
+    env: &Env,
+    bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    run_hashing(env, bytes * 8, work).await
 }
 
 /// Computes the hash of a chunk.

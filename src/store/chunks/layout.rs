@@ -2,8 +2,9 @@
 //! chunk store's module documentation shows the layout. Decoders accept any bytes and return `None`
 //! for invalid input.
 
-use dfs_core::types::ChunkHash;
-use std::ops::Range;
+use dfs_core::limits::{CHUNK_BYTES_MAX, GROUP_BYTES};
+use dfs_core::types::{ChunkHash, ChunkId, Compression, FragmentId, FragmentLayout, Redundancy};
+use serde::{Deserialize, Serialize};
 
 /// Records and the data area begin at multiples of this.
 pub const ALIGN: u64 = 64;
@@ -20,12 +21,100 @@ const FOOTER_MAGIC: [u8; 8] = *b"\x89dfschk\n";
 /// The tombstone unit that marks the entire pack as retired.
 const RETIRED: u32 = u32::MAX;
 
-/// The bytes of a record header or footer that say how the data represents its chunk: the data and
-/// parity counts of its redundancy, the fragment index, and the compression codec. This build
-/// stores only entire, uncompressed copies of the default redundancy, for which all four are zero.
-const ENCODING: Range<usize> = 56..60;
-
 type Header = [u8; HEADER_BYTES as usize];
+
+/// Whether stored data is compressed. The numbers are part of the format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Codec {
+    Off = 0,
+    /// Compression was requested, but saved too little, so the data is not compressed.
+    Incompressible = 1,
+    Zstd = 2,
+}
+
+/// How a fragment is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Encoding {
+    /// Bytes of the entire chunk, uncompressed.
+    pub chunk_len: u32,
+    /// Bytes of the fragment's data on disk, without headers, hashes and padding.
+    pub stored_len: u32,
+    pub codec: Codec,
+}
+
+impl Encoding {
+    /// Returns the encoding of a replica that was written without compression.
+    pub fn plain(len: u32) -> Encoding {
+        Encoding {
+            chunk_len: len,
+            stored_len: len,
+            codec: Codec::Off,
+        }
+    }
+
+    /// Returns the compression that the writer requested.
+    pub fn compression(self) -> Compression {
+        match self.codec {
+            Codec::Off => Compression::Off,
+            Codec::Incompressible | Codec::Zstd => Compression::Zstd,
+        }
+    }
+
+    fn is_valid_for(self, id: FragmentId) -> bool {
+        if !is_valid_fragment(id, self.chunk_len) {
+            return false;
+        }
+        let len = fragment_len(id, self.chunk_len);
+        match self.codec {
+            Codec::Off | Codec::Incompressible => self.stored_len == len,
+            Codec::Zstd => self.stored_len < len,
+        }
+    }
+}
+
+/// Returns whether a chunk of `chunk_len` bytes can have this fragment.
+pub fn is_valid_fragment(id: FragmentId, chunk_len: u32) -> bool {
+    u64::from(chunk_len) <= CHUNK_BYTES_MAX
+        && id.is_valid()
+        && id.chunk.redundancy.is_valid_for(chunk_len)
+}
+
+/// Returns the uncompressed bytes of a fragment.
+pub fn fragment_len(id: FragmentId, chunk_len: u32) -> u32 {
+    FragmentLayout::new(id.chunk.redundancy, chunk_len).fragment_len(id.index)
+}
+
+/// Returns the bytes that follow the hash in a stored id. They are zero for three replicas.
+pub fn id_suffix(id: FragmentId) -> [u8; 3] {
+    let Redundancy { data, parity } = id.chunk.redundancy;
+    [data, parity, id.index]
+}
+
+/// The inverse of [`id_suffix`]. Returns `None` if the id is invalid.
+pub fn id_from(hash: ChunkHash, suffix: [u8; 3]) -> Option<FragmentId> {
+    let [data, parity, index] = suffix;
+    let redundancy = Redundancy { data, parity };
+    Some(ChunkId { hash, redundancy }.fragment(index)).filter(|id| id.is_valid())
+}
+
+/// Returns the name of a chunk file. Its first two characters name the directory.
+pub fn file_name(id: FragmentId) -> String {
+    match id_suffix(id) {
+        [0, 0, 0] => id.chunk.hash.to_string(),
+        [data, parity, index] => format!("{}.{data}+{parity}.{index}", id.chunk.hash),
+    }
+}
+
+/// The inverse of [`file_name`]. Accepts no other spelling.
+pub fn parse_file_name(name: &str) -> Option<FragmentId> {
+    let mut parts = name.split(['.', '+']);
+    let hash = ChunkHash::parse(parts.next()?)?;
+    let mut suffix = [0u8; 3];
+    for (byte, part) in suffix.iter_mut().zip(parts) {
+        *byte = part.parse().ok()?;
+    }
+    id_from(hash, suffix).filter(|id| file_name(*id) == name)
+}
 
 /// Header of a pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,9 +155,9 @@ pub struct RecordHeader {
     pub pack: u64,
     /// Offset of the header in the pack; a multiple of [`ALIGN`].
     pub offset: u64,
-    /// Bytes of data after the header, without the padding.
-    pub len: u32,
-    pub hash: ChunkHash,
+    /// Always a replica.
+    pub id: FragmentId,
+    pub encoding: Encoding,
 }
 
 /// Returns the space that a record with `len` bytes of data takes in a pack.
@@ -80,23 +169,42 @@ impl RecordHeader {
     pub fn encode(&self) -> Header {
         let mut out = [0; HEADER_BYTES as usize];
         out[..8].copy_from_slice(&RECORD_MAGIC);
-        out[8..12].copy_from_slice(&self.len.to_le_bytes());
+        out[8..12].copy_from_slice(&self.encoding.stored_len.to_le_bytes());
         out[12..16].copy_from_slice(&unit(self.offset).to_le_bytes());
         out[16..24].copy_from_slice(&self.pack.to_le_bytes());
-        out[24..56].copy_from_slice(&self.hash.0);
+        if self.encoding.codec == Codec::Zstd {
+            out[20..24].copy_from_slice(&self.encoding.chunk_len.to_le_bytes());
+        }
+        encode_id_and_codec(&mut out, self.id, self.encoding.codec);
         with_checksum(out)
     }
 
     /// Returns `None` if the header is invalid or was written for another address.
     pub fn decode(bytes: &[u8], pack: u64, offset: u64) -> Option<Self> {
-        let header = verified(bytes, &RECORD_MAGIC).filter(|header| is_plain_copy(header))?;
-        let address_matches =
-            u64_at(header, 16) == pack && u64::from(u32_at(header, 12)) * ALIGN == offset;
-        address_matches.then(|| RecordHeader {
+        let header = verified(bytes, &RECORD_MAGIC)?;
+        let (id, codec) = decode_id_and_codec(header)?;
+        let stored_len = u32_at(header, 8);
+        let mut chunk_len = stored_len;
+        let mut pack_matches = u64_at(header, 16) == pack;
+        if codec == Codec::Zstd {
+            // The chunk's length takes the place of the upper half of the pack's number.
+            chunk_len = u32_at(header, 20);
+            pack_matches = u32_at(header, 16) == pack as u32;
+        }
+        let encoding = Encoding {
+            chunk_len,
+            stored_len,
+            codec,
+        };
+        let is_valid = pack_matches
+            && u64::from(u32_at(header, 12)) * ALIGN == offset
+            && !id.chunk.redundancy.is_erasure_coded()
+            && encoding.is_valid_for(id);
+        is_valid.then_some(RecordHeader {
             pack,
             offset,
-            len: u32_at(header, 8),
-            hash: hash_at(header, 24),
+            id,
+            encoding,
         })
     }
 }
@@ -149,34 +257,72 @@ impl Tombstone {
 /// The last bytes of a chunk file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Footer {
-    /// Length of the chunk data, which starts at offset 0.
-    pub len: u64,
+    pub id: FragmentId,
+    pub encoding: Encoding,
     /// Bytes of an outboard group.
     pub group_bytes: u32,
-    pub hash: ChunkHash,
 }
 
 impl Footer {
+    pub fn chunk_len(&self) -> u64 {
+        self.encoding.chunk_len.into()
+    }
+
+    /// Returns the uncompressed bytes of the fragment.
+    pub fn fragment_len(&self) -> u64 {
+        fragment_len(self.id, self.encoding.chunk_len).into()
+    }
+
+    /// Returns the offset of the fragment in its chunk, or `None` for parity.
+    pub fn data_start(&self) -> Option<u64> {
+        let layout = FragmentLayout::new(self.id.chunk.redundancy, self.encoding.chunk_len);
+        Some(layout.data_range(self.id.index)?.start.into())
+    }
+
+    /// Returns whether the id, the lengths and the group size are in range and consistent.
+    pub fn is_valid(&self) -> bool {
+        let group_min = if self.id.chunk.redundancy.is_erasure_coded() {
+            GROUP_BYTES
+        } else {
+            1_024
+        };
+        self.group_bytes.is_power_of_two()
+            && (group_min..=GROUP_BYTES).contains(&u64::from(self.group_bytes))
+            && self.encoding.is_valid_for(self.id)
+    }
+
     pub fn encode(&self) -> Header {
         let mut out = [0; HEADER_BYTES as usize];
         out[..8].copy_from_slice(&FOOTER_MAGIC);
         out[8..12].copy_from_slice(&FORMAT.to_le_bytes());
         out[12..16].copy_from_slice(&self.group_bytes.to_le_bytes());
-        out[16..24].copy_from_slice(&self.len.to_le_bytes());
-        out[24..56].copy_from_slice(&self.hash.0);
+        out[16..20].copy_from_slice(&self.encoding.chunk_len.to_le_bytes());
+        if self.encoding.codec == Codec::Zstd {
+            out[20..24].copy_from_slice(&self.encoding.stored_len.to_le_bytes());
+        }
+        encode_id_and_codec(&mut out, self.id, self.encoding.codec);
         with_checksum(out)
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let header = verified(bytes, &FOOTER_MAGIC).filter(|header| is_plain_copy(header))?;
-        let group_bytes = u32_at(header, 12);
-        let known =
-            u32_at(header, 8) == FORMAT && group_bytes.is_power_of_two() && group_bytes >= 1_024;
-        known.then(|| Footer {
-            len: u64_at(header, 16),
-            group_bytes,
-            hash: hash_at(header, 24),
-        })
+        let header = verified(bytes, &FOOTER_MAGIC)?;
+        let (id, codec) = decode_id_and_codec(header)?;
+        let chunk_len = u32_at(header, 16);
+        let stored_len = match (codec, u32_at(header, 20)) {
+            (Codec::Zstd, stored_len) => stored_len,
+            (_, 0) => fragment_len(id, chunk_len),
+            _ => return None,
+        };
+        let footer = Footer {
+            id,
+            encoding: Encoding {
+                chunk_len,
+                stored_len,
+                codec,
+            },
+            group_bytes: u32_at(header, 12),
+        };
+        (u32_at(header, 8) == FORMAT && footer.is_valid()).then_some(footer)
     }
 }
 
@@ -208,9 +354,17 @@ fn verified<'a>(bytes: &'a [u8], magic: &[u8; 8]) -> Option<&'a [u8]> {
     fits.then_some(header)
 }
 
-/// Returns whether the data is the chunk itself, and so can be served as it is.
-fn is_plain_copy(header: &[u8]) -> bool {
-    header[ENCODING].iter().all(|byte| *byte == 0)
+/// Writes the fields that record headers and footers share.
+fn encode_id_and_codec(header: &mut Header, id: FragmentId, codec: Codec) {
+    header[24..56].copy_from_slice(&id.chunk.hash.0);
+    header[56..59].copy_from_slice(&id_suffix(id));
+    header[59] = codec as u8;
+}
+
+fn decode_id_and_codec(header: &[u8]) -> Option<(FragmentId, Codec)> {
+    let id = id_from(hash_at(header, 24), [header[56], header[57], header[58]])?;
+    let codecs = [Codec::Off, Codec::Incompressible, Codec::Zstd];
+    Some((id, *codecs.get(usize::from(header[59]))?))
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -233,16 +387,26 @@ mod tests {
     const RECORD: RecordHeader = RecordHeader {
         pack: 3,
         offset: 4_096,
-        len: 100,
-        hash: ChunkHash([7; 32]),
+        id: FragmentId {
+            chunk: ChunkId {
+                hash: ChunkHash([7; 32]),
+                redundancy: Redundancy::DEFAULT,
+            },
+            index: 0,
+        },
+        encoding: Encoding {
+            chunk_len: 100,
+            stored_len: 30,
+            codec: Codec::Zstd,
+        },
     };
 
     #[test]
     fn every_flipped_bit_is_detected() {
         let footer = Footer {
-            len: 9,
+            id: RECORD.id,
+            encoding: RECORD.encoding,
             group_bytes: 65_536,
-            hash: ChunkHash([1; 32]),
         };
         let pack = PackHeader {
             number: 3,
@@ -269,15 +433,33 @@ mod tests {
     }
 
     #[test]
-    fn a_fragment_or_compressed_data_is_not_taken_for_the_chunk() {
+    fn a_fragment_has_exactly_one_file_name() {
+        let hash = RECORD.id.chunk.hash;
+        for (suffix, bytes) in [
+            ("", [0, 0, 0]),
+            (".1+0.0", [1, 0, 0]),
+            (".14+2.15", [14, 2, 15]),
+        ] {
+            let id = id_from(hash, bytes).unwrap();
+            assert_eq!(parse_file_name(&format!("{hash}{suffix}")), Some(id));
+        }
+        for suffix in [
+            ".", ".0+0.0", ".1+2.0", ".2+1", ".2+1.3", ".2.1.0", ".02+1.0",
+        ] {
+            assert_eq!(parse_file_name(&format!("{hash}{suffix}")), None);
+        }
+    }
+
+    #[test]
+    fn an_invalid_length_redundancy_index_or_codec_is_rejected() {
         let footer = Footer {
-            len: 9,
+            id: RECORD.id,
+            encoding: RECORD.encoding,
             group_bytes: 65_536,
-            hash: RECORD.hash,
         };
-        for at in ENCODING {
+        for at in [23, 56, 57, 58, 59] {
             let encoded = |mut header: Header| {
-                header[at] = 1;
+                header[at] = 9;
                 with_checksum(header)
             };
             assert_eq!(Footer::decode(&encoded(footer.encode())), None);

@@ -89,6 +89,7 @@
 
 mod background;
 mod check;
+mod compression;
 mod core;
 mod corruption;
 mod disks;
@@ -116,6 +117,9 @@ pub use disks::{
     DiskOwner, DiskPlan, DiskReport, DiskWriter, MonitoredDisk, Stall,
 };
 pub use hash::next_hash;
+pub use index::rows::ChunkUsage;
+pub use large::outboard::{Outboard, OutboardBuilder};
+pub use large::trailer::{FragmentTrailer, ParityChecksum};
 pub use options::ChunkOptions;
 pub use reader::ChunkReader;
 pub use store::ChunkStore;

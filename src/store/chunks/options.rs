@@ -29,7 +29,7 @@ pub struct ChunkOptions {
     /// Memory budget for small chunks that are waiting to be appended, bytes.
     pub queued_bytes_max: u64,
     /// Maximum number of large chunks being written at once. Each holds an open file and one slice
-    /// of memory.
+    /// of memory, and 2 MiB more while it compresses.
     pub large_writers_max: usize,
     /// Maximum number of large chunks kept open with their outboards (about 8 KiB per 16 MiB
     /// chunk).

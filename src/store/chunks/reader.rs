@@ -1,24 +1,61 @@
 //! Streams a chunk in verified pieces, so that a large chunk is never fully in memory.
 
 use crate::chunks::core::{ChunkHandle, Core};
+use crate::chunks::large::trailer::FragmentTrailer;
 use bytes::Bytes;
-use dfs_core::error::Result;
-use dfs_core::types::ChunkHash;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{Compression, FragmentId};
 use futures::future::BoxFuture;
+use std::ops::Range;
 use std::sync::Arc;
 
-/// Returns a chunk's bytes in order, verifying every piece.
+/// Returns a fragment's bytes in order, verifying every piece.
 pub struct ChunkReader {
     pub(super) core: Arc<Core>,
-    pub(super) hash: ChunkHash,
+    pub(super) id: FragmentId,
     pub(super) handle: ChunkHandle,
     pub(super) offset: u64,
 }
 
 impl ChunkReader {
-    /// Returns the total length of the chunk, not the remaining length.
+    /// Returns the bytes of the entire chunk.
     pub fn chunk_len(&self) -> u64 {
+        self.handle.encoding().chunk_len.into()
+    }
+
+    /// Returns the uncompressed bytes of the fragment, including those already read.
+    pub fn fragment_len(&self) -> u64 {
         self.handle.len()
+    }
+
+    /// Returns the compression that was requested for the fragment, whether or not it shrank.
+    pub fn compression(&self) -> Compression {
+        self.handle.encoding().compression()
+    }
+
+    /// Returns the trailer that a copy of the fragment needs, or `None` for a replica.
+    pub fn trailer(&self) -> Option<FragmentTrailer> {
+        match &self.handle {
+            ChunkHandle::Small(..) => None,
+            ChunkHandle::Large(chunk) => chunk.verifier.trailer(),
+        }
+    }
+
+    /// Reads and verifies a range of the fragment, without moving the position.
+    ///
+    /// # Errors
+    /// `corrupt` with file and offset; `usage` if the range is out of bounds.
+    pub fn read(&self, range: Range<u64>) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            let len = self.fragment_len();
+            if range.start > range.end || range.end > len {
+                return Err(Error::usage(format!(
+                    "chunk {} has {len} bytes; a read of bytes {range:?} is out of bounds",
+                    self.id
+                )));
+            }
+            self.core.read_range(self.id, &self.handle, range).await
+        })
     }
 
     /// Returns the next piece of at most `max` bytes, or `None` at the end. Pieces stop at slice
@@ -32,12 +69,11 @@ impl ChunkReader {
             if self.offset >= len {
                 return Ok(None);
             }
-            let boundary = (self.offset + 1).next_multiple_of(self.core.options.slice_bytes);
             let wanted = self.offset.saturating_add(max.max(1) as u64);
-            let end = wanted.min(boundary).min(len);
+            let end = wanted.min(self.handle.slice_end(self.offset));
             let piece = self
                 .core
-                .read_range(self.hash, &self.handle, self.offset..end)
+                .read_range(self.id, &self.handle, self.offset..end)
                 .await?;
             self.offset = end;
             Ok(Some(piece))

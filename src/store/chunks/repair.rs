@@ -3,7 +3,7 @@
 
 use crate::chunks::store::ChunkStore;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use std::sync::Arc;
 
 /// Bytes copied at once when a chunk is rewritten from its own data.
@@ -16,26 +16,28 @@ impl ChunkStore {
     ///
     /// # Errors
     /// `no_space` and other I/O errors.
-    pub async fn repair_locally(self: &Arc<Self>, hash: ChunkHash) -> Result<bool> {
-        let location = self.core.index.get(hash).await?;
-        if !location.is_some_and(|location| self.core.is_unusable(&hash, &location)) {
+    pub async fn repair_locally(self: &Arc<Self>, id: FragmentId) -> Result<bool> {
+        let location = self.core.index.get(id).await?;
+        if !location.is_some_and(|location| self.core.is_unusable(&id, &location)) {
             return Ok(false);
         }
         // A cached file was verified when it was opened; evict it to read from disk again.
-        self.core.large.evict(hash);
-        match self.rewrite(hash).await {
+        self.core.large.evict(id);
+        match self.rewrite(id).await {
             Ok(()) => Ok(true),
             Err(error) if matches!(error.code, Code::Corrupt | Code::NotFound) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    async fn rewrite(self: &Arc<Self>, hash: ChunkHash) -> Result<()> {
-        let mut reader = self.open_read(hash).await?;
-        let mut writer = self.begin(hash, reader.chunk_len()).await?;
+    async fn rewrite(self: &Arc<Self>, id: FragmentId) -> Result<()> {
+        let mut reader = self.open_read(id).await?;
+        let mut writer = self
+            .begin(id, reader.chunk_len(), reader.compression())
+            .await?;
         while let Some(bytes) = reader.next(REPAIR_STEP_BYTES).await? {
             writer.write(bytes).await?;
         }
-        writer.finish().await
+        writer.finish_with(reader.trailer()).await
     }
 }

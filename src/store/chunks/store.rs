@@ -6,7 +6,7 @@ use crate::chunks::check;
 use crate::chunks::core::{ChunkHandle, Core, stopped};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::Index;
-use crate::chunks::index::rows::Location;
+use crate::chunks::index::rows::{ChunkUsage, Location};
 use crate::chunks::large::LargeFiles;
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::pack::files::Packs;
@@ -16,12 +16,14 @@ use crate::chunks::reader::ChunkReader;
 use crate::chunks::recovery;
 use crate::chunks::recovery::findings::Recovered;
 use bytes::Bytes;
-use dfs_core::error::{Error, Invalid, Reason, Result};
+use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::outboard;
-use dfs_core::types::{ChunkHash, ChunkRange};
+use dfs_core::types::{
+    ChunkHash, ChunkId, ChunkRange, Compression, FragmentId, FragmentLayout, Redundancy,
+};
 use dfs_env::{Env, KvEngine};
 use futures::future::BoxFuture;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
@@ -108,28 +110,28 @@ impl ChunkStore {
         })
     }
 
-    /// Returns the length of a stored chunk in bytes, or `None` if it is absent or known to be
-    /// corrupt. Reads only the index.
-    pub async fn have(&self, hash: ChunkHash) -> Result<Option<u64>> {
-        let location = self.core.usable_location(hash).await?;
-        Ok(location.map(|location| location.len()))
+    /// Returns the bytes of a stored fragment's entire chunk, or `None` if the fragment is absent or
+    /// known to be corrupt. Reads only the index.
+    pub async fn have(&self, id: FragmentId) -> Result<Option<u64>> {
+        let location = self.core.usable_location(id).await?;
+        Ok(location.map(|location| location.chunk_len()))
     }
 
     /// Like [`ChunkStore::have`], but also checks the disk. A small chunk is read and verified. A
     /// large one must have a file with the right length and footer. A copy that fails is
     /// quarantined.
-    pub async fn confirm(&self, hash: ChunkHash) -> Result<Option<u64>> {
-        check::confirm(&self.core, hash, true).await
+    pub async fn confirm(&self, id: FragmentId) -> Result<Option<u64>> {
+        check::confirm(&self.core, id, true).await
     }
 
     /// Like [`ChunkStore::confirm`], but for a small chunk checks only that its pack can be opened.
-    pub async fn confirm_present(&self, hash: ChunkHash) -> Result<Option<u64>> {
-        check::confirm(&self.core, hash, false).await
+    pub async fn confirm_present(&self, id: FragmentId) -> Result<Option<u64>> {
+        check::confirm(&self.core, id, false).await
     }
 
-    /// Returns [`ChunkStore::have`] for many chunks, in the order of `hashes`.
-    pub async fn have_many(&self, hashes: Vec<ChunkHash>) -> Result<Vec<Option<u64>>> {
-        let located = self.core.index.get_many(hashes.clone()).await?;
+    /// Returns [`ChunkStore::have`] for many chunks, in the order of `ids`.
+    pub async fn have_many(&self, ids: Vec<FragmentId>) -> Result<Vec<Option<u64>>> {
+        let located = self.core.index.get_many(ids.clone()).await?;
         let pack_of = |location: &Location| match location {
             Location::Pack { address, .. } => Some(address.pack),
             Location::File { .. } => None,
@@ -141,32 +143,37 @@ impl ChunkStore {
             // the pack unopenable.
             let _ = self.core.packs.file(pack).await;
         }
-        let usable = |(hash, location): (&ChunkHash, Option<Location>)| {
-            let location = location.filter(|location| !self.core.is_unusable(hash, location));
-            location.map(|location| location.len())
+        let usable = |(id, location): (&FragmentId, Option<Location>)| {
+            let location = location.filter(|location| !self.core.is_unusable(id, location));
+            location.map(|location| location.chunk_len())
         };
-        Ok(hashes.iter().zip(located).map(usable).collect())
+        Ok(ids.iter().zip(located).map(usable).collect())
     }
 
-    /// Reads and verifies `offset..offset+len` of a chunk.
+    /// Returns the compression that was requested for a fragment, or `None` as [`ChunkStore::have`] does.
+    pub async fn compression(&self, id: FragmentId) -> Result<Option<Compression>> {
+        let location = self.core.usable_location(id).await?;
+        Ok(location.map(|location| location.encoding().compression()))
+    }
+
+    /// Returns the fragments of a chunk that are stored and not known to be corrupt, in order.
+    pub async fn fragments_of(&self, chunk: ChunkId) -> Result<Vec<FragmentId>> {
+        let lengths = self.have_many(chunk.fragments().collect()).await?;
+        let stored = chunk.fragments().zip(lengths);
+        Ok(stored.filter_map(|(id, len)| len.and(Some(id))).collect())
+    }
+
+    /// Reads and verifies `offset..offset+len` of a fragment.
     ///
     /// # Errors
     /// `not_found`; `corrupt` with file and offset; `usage` if the range is out of bounds.
-    pub async fn read(&self, hash: ChunkHash, offset: u64, len: u64) -> Result<Bytes> {
-        let handle = self.core.open_chunk(hash).await?;
-        let chunk_len = handle.len();
-        let end = offset.checked_add(len).filter(|end| *end <= chunk_len);
-        let end = end.ok_or_else(|| {
-            Error::usage(format!(
-                "chunk {hash} has {chunk_len} bytes; a read of {len} bytes at offset {offset} \
-                 is out of bounds"
-            ))
-        })?;
-        self.core.read_range(hash, &handle, offset..end).await
+    pub async fn read(&self, id: FragmentId, offset: u64, len: u64) -> Result<Bytes> {
+        let reader = self.open_read(id).await?;
+        reader.read(offset..offset.saturating_add(len)).await
     }
 
     /// Returns the chaining values with which a client verifies a range against the chunk's hash;
-    /// see [`dfs_core::outboard`]. An entire chunk needs none, and is not even opened.
+    /// see [`dfs_core::outboard`]. Any fragment of the chunk has them. An entire chunk needs none.
     ///
     /// # Errors
     /// `not_found`; `corrupt` with file and offset; `usage` if it is no valid range of the chunk.
@@ -174,72 +181,92 @@ impl ChunkStore {
         if range.is_entire() {
             return Ok(Bytes::new());
         }
-        let handle = self.core.open_chunk(range.chunk.hash).await?;
-        if !range.is_valid() || handle.len() != u64::from(range.chunk_len) {
+        let handle = self.open_any_fragment(range).await?;
+        if !range.is_valid() || handle.encoding().chunk_len != range.chunk_len {
             return Err(Reason::Invalid(Invalid::Extent).into());
         }
         Ok(match handle {
-            ChunkHandle::Large(chunk) => chunk.outboard.for_range(&range),
-            ChunkHandle::Small(bytes) => {
+            ChunkHandle::Large(chunk) => chunk.verifier.chunk_outboard().for_range(&range),
+            ChunkHandle::Small(bytes, _) => {
                 let hash = move || outboard::from_chunk(&range, &bytes);
                 self.core.env.run_blocking(hash).await
             }
         })
     }
 
-    /// Opens a chunk for streaming.
+    /// Opens the fragment in which a range starts, or else another one of its chunk.
+    async fn open_any_fragment(&self, range: ChunkRange) -> Result<ChunkHandle> {
+        let chunk = range.chunk;
+        let index = FragmentLayout::new(chunk.redundancy, range.chunk_len).index_at(range.offset);
+        let opened = self.core.open_chunk(chunk.fragment(index)).await;
+        if opened.is_err() && chunk.redundancy.is_erasure_coded() {
+            for id in self.fragments_of(chunk).await? {
+                if let Ok(handle) = self.core.open_chunk(id).await {
+                    return Ok(handle);
+                }
+            }
+        }
+        opened
+    }
+
+    /// Opens a fragment for streaming.
     ///
     /// # Errors
     /// `not_found`, `corrupt` with file and offset.
-    pub async fn open_read(&self, hash: ChunkHash) -> Result<ChunkReader> {
-        let handle = self.core.open_chunk(hash).await?;
+    pub async fn open_read(&self, id: FragmentId) -> Result<ChunkReader> {
+        let handle = self.core.open_chunk(id).await?;
         Ok(ChunkReader {
             core: self.core.clone(),
-            hash,
+            id,
             handle,
             offset: 0,
         })
     }
 
     /// Removes a chunk if it is stored. Durable on return; works on a full disk.
-    pub async fn remove(self: &Arc<Self>, hash: ChunkHash) -> Result<()> {
+    pub async fn remove(self: &Arc<Self>, id: FragmentId) -> Result<()> {
         self.core.guard.check()?;
-        if let Some(Location::Pack { .. }) = self.core.index.get(hash).await? {
-            return self.core.submit(hash, None).await.map(drop);
+        if let Some(Location::Pack { .. }) = self.core.index.get(id).await? {
+            return self.core.submit(id, None).await.map(drop);
         }
         let core = self.core.clone();
-        let task = async move { core.large.remove(&core.index, &core.quarantine, hash).await };
+        let task = async move { core.large.remove(&core.index, &core.quarantine, id).await };
         self.run_uncancellable("chunk-remove", task).await
     }
 
-    /// Verifies one chunk as it is on disk now (for the scrub) and returns its length.
+    /// Verifies one fragment as it is on disk now (for the scrub) and returns its length.
     ///
     /// # Errors
     /// `not_found`; `corrupt` with file and offset, even if only the outboard is corrupt.
-    pub async fn verify(&self, hash: ChunkHash) -> Result<u64> {
-        check::verify(&self.core, hash).await
+    pub async fn verify(&self, id: FragmentId) -> Result<u64> {
+        check::verify(&self.core, id).await
     }
 
-    /// Lists the chunks with `from <= hash < to` (`to` `None`: to the end) in order, with their
-    /// lengths, including corrupt ones. Returns at most `limit` (0 counts as 1); fewer means that
-    /// there are no more.
+    /// Lists the fragments with `from <= hash < to` (`to` `None`: to the end) in order, including
+    /// corrupt ones, with the lengths of their chunks. Fewer than `limit` (0 counts as 1) means that
+    /// there are no more. A page exceeds `limit` rather than end between two fragments of one hash.
     pub async fn list(
         &self,
         from: ChunkHash,
         to: Option<ChunkHash>,
         limit: usize,
-    ) -> Result<Vec<(ChunkHash, u64)>> {
+    ) -> Result<Vec<(FragmentId, u64)>> {
         let page = self.core.index.list(from, to, limit.max(1)).await?;
         Ok(page
             .into_iter()
-            .map(|(hash, location)| (hash, location.len()))
+            .map(|(id, location)| (id, location.chunk_len()))
             .collect())
     }
 
-    /// Returns the current number of stored chunks and their bytes.
+    /// Returns the counters of each redundancy that is stored. Reads only memory.
+    pub fn usage(&self) -> BTreeMap<Redundancy, ChunkUsage> {
+        self.core.index.totals().0
+    }
+
+    /// Returns the number of stored fragments and the bytes of their data on disk.
     pub fn totals(&self) -> (u64, u64) {
-        let totals = self.core.index.totals();
-        (totals.chunks, totals.bytes)
+        let totals = self.core.index.totals().sum();
+        (totals.fragments, totals.disk_bytes)
     }
 
     /// Returns the number of copies that are known to be corrupt or missing. They are out of use

@@ -1,19 +1,20 @@
-//! The write path of one chunk. A small chunk is buffered in memory and passed to the appender. A
-//! large one is hashed while it is written to a temporary file.
+//! The write path of one fragment. A small replica is buffered in memory and passed to the appender.
+//! Anything else is written to a temporary file slice by slice.
 
 use crate::chunks::core::acquire;
+use crate::chunks::corruption::ensure_hash_matches;
 use crate::chunks::hash::hash_of;
 use crate::chunks::index::rows::Location;
-use crate::chunks::large::outboard::OutboardBuilder;
-use crate::chunks::large::update_builder;
-use crate::chunks::layout::Footer;
+use crate::chunks::large::temporary::TemporaryFile;
+use crate::chunks::large::trailer::FragmentTrailer;
+use crate::chunks::layout::{Encoding, fragment_len, is_valid_fragment};
 use crate::chunks::pack::ops::Put;
+use crate::chunks::pack::record;
 use crate::chunks::store::ChunkStore;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::ChunkHash;
-use dfs_env::{DiskFile, OpenMode};
-use std::path::PathBuf;
+use dfs_core::types::{Compression, FragmentId};
+use dfs_env::OpenMode;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -21,14 +22,17 @@ use tokio::sync::OwnedSemaphorePermit;
 /// corrupt.
 const APPEND_ATTEMPTS_MAX: u32 = 4;
 
-/// Receives the bytes of one chunk in order. If it is dropped unfinished, nothing is stored.
+/// Receives the bytes of one fragment in order. If it is dropped unfinished, nothing is stored.
 ///
 /// It holds part of the store's memory budget, so the caller must bound the time that it waits for
 /// more bytes.
 pub struct ChunkWriter {
     store: Arc<ChunkStore>,
-    hash: ChunkHash,
-    /// The declared length and the bytes received so far.
+    id: FragmentId,
+    compression: Compression,
+    /// Bytes that are written at once. Unlimited for a small chunk, which stays in memory.
+    slice_bytes: usize,
+    /// The fragment's length and the bytes received so far.
     len: u64,
     received: u64,
     /// Received but not yet written: all of a small chunk, or at most one slice of a large one.
@@ -40,53 +44,64 @@ pub struct ChunkWriter {
     file: Option<TemporaryFile>,
 }
 
-/// The temporary file of a large chunk.
-struct TemporaryFile {
-    path: PathBuf,
-    file: Arc<dyn DiskFile>,
-    /// `None` while a slice is being hashed, and after a failed write.
-    builder: Option<OutboardBuilder>,
-    written: u64,
-}
-
 impl ChunkStore {
-    /// Starts writing a chunk of `len` bytes. Waits while too many bytes are in flight.
+    /// Starts writing a fragment of a chunk of `chunk_len` bytes. Waits while too many bytes are in
+    /// flight. If the fragment is already stored, it ends up compressed if either write requested that.
     ///
     /// # Errors
-    /// `usage` if the chunk is too large; `no_space`.
-    pub async fn begin(self: &Arc<Self>, hash: ChunkHash, len: u64) -> Result<ChunkWriter> {
+    /// `usage` if the chunk is too large or cannot have this fragment; `no_space`.
+    pub async fn begin(
+        self: &Arc<Self>,
+        id: FragmentId,
+        chunk_len: u64,
+        mut compression: Compression,
+    ) -> Result<ChunkWriter> {
         let core = &self.core;
         core.guard.check()?;
         let limit = core.options.chunk_bytes_max;
-        if len > limit {
+        if chunk_len > limit {
             return Err(Error::usage(format!(
-                "a chunk of {len} bytes is too large (at most {limit})"
+                "a chunk of {chunk_len} bytes is too large (at most {limit})"
             )));
         }
-        let (permit, file) = if len < core.options.pack_chunk_bytes_max {
-            let bytes = u32::try_from(len).expect("checked by the options");
-            (acquire(&core.queued_bytes, bytes).await, None)
+        let chunk_len = u32::try_from(chunk_len).expect("checked by the options");
+        if !is_valid_fragment(id, chunk_len) {
+            return Err(Error::usage(format!(
+                "{id} is not a valid id for a chunk of {chunk_len} bytes"
+            )));
+        }
+        let len = fragment_len(id, chunk_len);
+        let is_packed = u64::from(len) < core.options.pack_chunk_bytes_max
+            && !id.chunk.redundancy.is_erasure_coded();
+        // The appender keeps an intact record, so a small chunk normally needs no lookup.
+        if (!is_packed || core.quarantine.contains(&id))
+            && let Some(stored) = core.index.get(id).await?
+        {
+            compression = compression.max(stored.encoding().compression());
+        }
+        let mut slice_bytes = usize::MAX;
+        let (permit, file) = if is_packed {
+            (acquire(&core.queued_bytes, len).await, None)
         } else {
-            core.large
-                .ensure_path_usable(&core.quarantine, hash)
-                .await?;
+            core.large.ensure_path_usable(&core.quarantine, id).await?;
             let permit = acquire(&core.large.writers, 1).await;
             let path = core.large.temporary_path();
             let opened = core.env.disk.open(&path, OpenMode::CreateNew).await;
             let file = opened.map_err(|e| Error::io("create chunk file", &path, &e))?;
-            let builder = Some(OutboardBuilder::new(u64::from(core.options.group_bytes)));
-            let temporary = TemporaryFile {
-                path,
-                file,
-                builder,
-                written: 0,
-            };
-            (permit, Some(temporary))
+            let footer = core.large.new_footer(id, Encoding::plain(chunk_len));
+            let group_bytes = u64::from(footer.group_bytes);
+            slice_bytes = core.options.slice_bytes.next_multiple_of(group_bytes) as usize;
+            (
+                permit,
+                Some(TemporaryFile::new(path, file, footer, compression)),
+            )
         };
         Ok(ChunkWriter {
             store: self.clone(),
-            hash,
-            len,
+            id,
+            compression,
+            slice_bytes,
+            len: len.into(),
             received: 0,
             buffer: BytesMut::new(),
             single_part: Bytes::new(),
@@ -97,6 +112,14 @@ impl ChunkStore {
 }
 
 impl ChunkWriter {
+    /// Saves hashing a data fragment twice. The caller must compute the trailer's outboard from the
+    /// same bytes that it writes. Has no effect on replicas and parity.
+    pub fn skip_hashing(&mut self) {
+        if let Some(file) = &mut self.file {
+            file.skip_hashing();
+        }
+    }
+
     /// Appends the next bytes. A complete small chunk or a full slice is used without copying.
     /// Smaller parts are coalesced, because hashing and writing a few KiB at a time is slow.
     ///
@@ -108,15 +131,11 @@ impl ChunkWriter {
         if total > self.len {
             return Err(Error::usage(format!(
                 "chunk {} has more than the declared {} bytes",
-                self.hash, self.len
+                self.id, self.len
             )));
         }
         self.received = total;
-        // A small chunk stays in memory until it is finished, so it has no slice limit.
-        let slice = match self.file {
-            Some(_) => usize::try_from(self.store.core.options.slice_bytes).unwrap_or(usize::MAX),
-            None => usize::MAX,
-        };
+        let slice = self.slice_bytes;
         let last = self.received == self.len;
         if self.buffer.is_empty() {
             match self.file {
@@ -124,6 +143,7 @@ impl ChunkWriter {
                     self.single_part = bytes;
                     return Ok(());
                 }
+                Some(_) if bytes.is_empty() => return Ok(()),
                 Some(_) if bytes.len() == slice || last && bytes.len() < slice => {
                     return self.write_slice(bytes).await;
                 }
@@ -132,13 +152,7 @@ impl ChunkWriter {
         }
         let mut bytes = &bytes[..];
         if self.buffer.capacity() == 0 {
-            // The options bound this size to what fits in memory.
-            let options = &self.store.core.options;
-            let capacity = self
-                .len
-                .min(options.slice_bytes.max(options.pack_chunk_bytes_max));
-            self.buffer
-                .reserve(usize::try_from(capacity).unwrap_or(usize::MAX));
+            self.buffer.reserve(slice.min(self.len as usize));
         }
         while !bytes.is_empty() {
             let (now, rest) = bytes.split_at(bytes.len().min(slice - self.buffer.len()));
@@ -148,23 +162,40 @@ impl ChunkWriter {
                 self.write_buffer().await?;
             }
         }
+        if last && self.file.is_some() && !self.buffer.is_empty() {
+            self.write_buffer().await?;
+        }
         Ok(())
     }
 
-    /// Verifies length and hash and makes the chunk durable.
+    /// Gives back the memory budget of a chunk file whose bytes have all been written. Call it before
+    /// waiting for a trailer, which may depend on other writers that are waiting for the budget.
+    pub fn release_budget(&mut self) {
+        if self.file.is_some() && self.received == self.len {
+            self.buffer = BytesMut::new();
+            self.permit = None;
+        }
+    }
+
+    /// Like [`ChunkWriter::finish_with`], for a replica.
+    pub async fn finish(self) -> Result<()> {
+        self.finish_with(None).await
+    }
+
+    /// Verifies the fragment and makes it durable. An erasure-coded fragment needs its `trailer`.
     ///
     /// # Errors
-    /// `corrupt` if the length or the hash does not match; `no_space`. Nothing is stored in either
-    /// case.
-    pub async fn finish(mut self) -> Result<()> {
+    /// `corrupt` if the length, the hash or the trailer does not match; `no_space`. Nothing is
+    /// stored in either case.
+    pub async fn finish_with(mut self, trailer: Option<FragmentTrailer>) -> Result<()> {
         if self.received != self.len {
             return Err(Error::corrupt(format!(
                 "chunk {} ended after {} of {} bytes",
-                self.hash, self.received, self.len
+                self.id, self.received, self.len
             )));
         }
         if self.file.is_some() {
-            self.finish_large().await
+            self.finish_large(trailer).await
         } else {
             self.finish_small().await
         }
@@ -177,35 +208,27 @@ impl ChunkWriter {
             std::mem::take(&mut self.buffer).freeze()
         };
         let core = &self.store.core;
-        self.ensure_hash_matches(hash_of(&core.env, data.clone()).await)?;
-        let hash = self.hash;
+        let id = self.id;
+        ensure_hash_matches(hash_of(&core.env, data.clone()).await, id.chunk.hash)?;
+        let (data, encoding) = record::encode(&core.env, data, self.compression).await;
         for _ in 0..APPEND_ATTEMPTS_MAX {
             let put = Put {
                 data: data.clone(),
+                encoding,
                 moved_from: None,
                 _permit: self.permit.take(),
             };
-            let was_appended = core.submit(hash, Some(put)).await?;
+            let was_appended = core.submit(id, Some(put)).await?;
             // An existing copy counts only after it is verified on disk. A corrupt one is
             // quarantined by that check, and the next append replaces it.
-            if was_appended || self.store.confirm(hash).await?.is_some() {
+            if was_appended || self.store.confirm(id).await?.is_some() {
                 return Ok(());
             }
         }
         let error = format!(
-            "chunk {hash} was repeatedly removed or found corrupt while it was being written"
+            "chunk {id} was repeatedly removed or found corrupt while it was being written"
         );
         Err(Error::unavailable(error).hint("try again"))
-    }
-
-    fn ensure_hash_matches(&self, found: ChunkHash) -> Result<()> {
-        if found == self.hash {
-            return Ok(());
-        }
-        Err(Error::corrupt(format!(
-            "the received bytes have the hash {found}, not the declared {}",
-            self.hash
-        )))
     }
 
     /// Writes the buffered bytes.
@@ -219,58 +242,28 @@ impl ChunkWriter {
         Ok(())
     }
 
-    /// Hashes and writes one slice of a large chunk concurrently.
     async fn write_slice(&mut self, slice: Bytes) -> Result<()> {
         let core = &self.store.core;
         let Some(temporary) = &mut self.file else {
             return Ok(());
         };
-        let builder = temporary.builder.take();
-        let builder = builder.ok_or_else(|| Error::failed("the chunk's writer has failed"))?;
-        let parts = vec![slice.clone()];
-        let write = temporary.file.write_behind(temporary.written, parts);
-        let hashing = update_builder(&core.env, builder, slice.clone());
-        let (builder, written) = tokio::join!(hashing, write);
-        written.map_err(|e| core.guard.failed_write("write chunk", &temporary.path, &e))?;
-        temporary.builder = Some(builder);
-        temporary.written += slice.len() as u64;
-        Ok(())
+        temporary.write(&core.env, &core.guard, slice).await
     }
 
-    async fn finish_large(&mut self) -> Result<()> {
-        self.write_buffer().await?;
+    async fn finish_large(&mut self, trailer: Option<FragmentTrailer>) -> Result<()> {
         let core = self.store.core.clone();
         let Some(temporary) = &mut self.file else {
             return Ok(());
         };
-        let builder = temporary.builder.take();
-        let builder = builder.ok_or_else(|| Error::failed("the chunk's writer has failed"))?;
-        let file = temporary.file.clone();
+        let encoding = temporary.finish(&core.guard, trailer).await?;
         let path = temporary.path.clone();
-        let end = temporary.written;
-        let (found, outboard) = builder.finish();
-        self.ensure_hash_matches(found)?;
-        // Invariant 1: the file has every byte that was hashed.
-        assert_eq!(end, outboard.len());
-        let footer = Footer {
-            len: self.len,
-            group_bytes: core.options.group_bytes,
-            hash: self.hash,
-        };
-        let trailer = vec![
-            Bytes::from(outboard.bytes()),
-            Bytes::copy_from_slice(&footer.encode()),
-        ];
-        let synced = file.write_sync(end, trailer).await;
-        synced.map_err(|e| core.guard.failed_write("sync chunk", &path, &e))?;
-        file.drop_cache(0, end);
-        let hash = self.hash;
+        let id = self.id;
         // A pack has this chunk only if the size limit for packing has changed. Keep an intact record.
-        if let Some(Location::Pack { .. }) = core.index.get(hash).await? {
-            if self.store.confirm(hash).await?.is_some() {
+        if let Some(Location::Pack { .. }) = core.index.get(id).await? {
+            if self.store.confirm(id).await?.is_some() {
                 return Ok(());
             }
-            core.submit(hash, None).await?;
+            core.submit(id, None).await?;
         }
         // Run in a separate task, so that a cancelled caller cannot leave a renamed file that is
         // missing from the index.
@@ -279,7 +272,7 @@ impl ChunkWriter {
         let task = async move {
             let installed = core
                 .large
-                .install(&core.index, &core.quarantine, &path, hash, footer.len)
+                .install(&core.index, &core.quarantine, &path, id, encoding)
                 .await;
             if installed.is_err() {
                 let _ = core.env.disk.remove(&path).await;

@@ -9,7 +9,7 @@ use crate::scrub_checkpoint::{self, ScrubCheckpoint};
 use crate::wal::Wal;
 use bytes::Bytes;
 use dfs_core::error::Code;
-use dfs_core::types::{ChunkHash, GroupId, ReplicaId};
+use dfs_core::types::{ChunkHash, Compression, GroupId, ReplicaId};
 use dfs_env::sim::{self, SimDisk};
 use dfs_env::{Disk, Rng};
 use std::path::Path;
@@ -125,14 +125,14 @@ async fn quarantine_file_has_its_pinned_bytes_and_is_ignored_if_corrupt() {
         ChunkStore::open(env, dir, index).await.unwrap()
     };
     let store = open().await;
-    let hash = ChunkHash::of(b"abc");
-    let mut writer = store.begin(hash, 3).await.unwrap();
+    let id = ChunkHash::of(b"abc").into();
+    let mut writer = store.begin(id, 3, Compression::Off).await.unwrap();
     writer.write(Bytes::from_static(b"abc")).await.unwrap();
     writer.finish().await.unwrap();
     let pack = dir.join("packs/0000000001.pack");
     let data_offset = disk.contents(&pack).unwrap().len() as u64 - 64;
     assert!(disk.flip_bit(&pack, data_offset, 0));
-    assert_eq!(store.verify(hash).await.unwrap_err().code, Code::Corrupt);
+    assert_eq!(store.verify(id).await.unwrap_err().code, Code::Corrupt);
     tokio::time::sleep(Duration::from_secs(5)).await;
     drop(store);
     assert_eq!(disk.contents(&path), Some(unhex(QUARANTINE)));

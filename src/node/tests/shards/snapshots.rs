@@ -240,7 +240,11 @@ fn a_purged_shard_keeps_only_what_a_snapshot_needs_and_is_destroyed_after_it() {
             skip_time(&ann, RELEASE_DELAY_MS).await;
             tokio::time::sleep(Duration::from_secs(10)).await;
             ann.gc_now().await;
-            node.storage.chunk_store().read(chunk, 0, 1).await.is_err()
+            node.storage
+                .chunk_store()
+                .read(chunk.into(), 0, 1)
+                .await
+                .is_err()
         };
         eventually(600, is_freed).await;
         let file = ann.open("/h/.snap/s/a/old").await;

@@ -271,7 +271,7 @@ fn only_gc_of_the_first_shard_collects_chunks() {
                 .node
                 .storage
                 .chunk_store()
-                .have(ChunkHash::of(&data))
+                .have(ChunkHash::of(&data).into())
                 .await
                 .unwrap();
             assert_eq!(stored.is_some(), stays, "shard {shard}");

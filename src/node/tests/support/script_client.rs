@@ -9,8 +9,8 @@ use crate::tests::{TestProcess, ann, run};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    Ack, ChunkHash, DfsPath, FileId, GroupId, Inode, LogIndex, Precondition, Revision, SessionSlot,
-    UploadId,
+    Ack, ChunkHash, Compression, DfsPath, FileId, GroupId, Inode, LogIndex, Precondition, Revision,
+    SessionSlot, UploadId,
 };
 use dfs_env::sim::SimDisk;
 use dfs_proto::{ClientResponse, Effect, Mutation, Op, OpResult, Proof, Target};
@@ -83,7 +83,11 @@ pub async fn put_chunk(process: &TestProcess, bytes: &Bytes) -> Result<()> {
         .node
         .storage
         .chunk_store()
-        .begin(ChunkHash::of(bytes), bytes.len() as u64)
+        .begin(
+            ChunkHash::of(bytes).into(),
+            bytes.len() as u64,
+            Compression::Off,
+        )
         .await?;
     for part in bytes.chunks(1_500) {
         writer.write(Bytes::copy_from_slice(part)).await?;
@@ -135,7 +139,10 @@ impl Client {
             Step::Chunks(chunks) => {
                 let mut here = vec![None; chunks.len()];
                 if self.skips_stored_chunks {
-                    let hashes = chunks.iter().map(|bytes| ChunkHash::of(bytes)).collect();
+                    let hashes = chunks
+                        .iter()
+                        .map(|bytes| ChunkHash::of(bytes).into())
+                        .collect();
                     here = process.node.storage.chunk_store().have_many(hashes).await?;
                 }
                 let missing = chunks.iter().zip(here).filter(|(_, here)| here.is_none());
@@ -148,7 +155,7 @@ impl Client {
                         .node
                         .storage
                         .chunk_store()
-                        .remove(ChunkHash::of(bytes))
+                        .remove(ChunkHash::of(bytes).into())
                         .await?;
                 }
                 process

@@ -111,7 +111,7 @@ pub async fn assert_all_readable(process: &TestProcess, what: &str) {
         let bytes = node
             .storage
             .chunk_store()
-            .read(hash, 0, u64::from(len))
+            .read(hash.into(), 0, u64::from(len))
             .await;
         assert_eq!(ChunkHash::of(&bytes.unwrap()), hash, "{what}");
     }

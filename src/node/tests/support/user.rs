@@ -141,7 +141,8 @@ impl User {
                     node.cluster.signer(self.caller.uid).verify(proof)?;
                     let store = node.storage.chunk_store();
                     let range = proof.right;
-                    let read = store.read(range.chunk.hash, range.offset.into(), range.len.into());
+                    let read =
+                        store.read(range.chunk.into(), range.offset.into(), range.len.into());
                     bytes.extend_from_slice(&read.await?);
                 }
             }

@@ -8,12 +8,12 @@
 use crate::chunks::core::Core;
 use crate::chunks::index::batch::IndexBatch;
 use crate::chunks::index::rows::{Location, PackRow, RecordAddress};
-use crate::chunks::layout::{self, RecordHeader, Tombstone};
+use crate::chunks::layout::{self, Encoding, RecordHeader, Tombstone};
 use crate::chunks::pack::files::ActivePack;
 use crate::chunks::pack::ops::{Op, Put, Reply};
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
@@ -42,7 +42,7 @@ pub(crate) struct Appender {
 
 /// A record to append, with the reply channels of all puts of its chunk.
 struct PendingAppend {
-    hash: ChunkHash,
+    id: FragmentId,
     put: Put,
     before: Option<Location>,
     replies: Vec<Reply>,
@@ -50,9 +50,9 @@ struct PendingAppend {
 
 /// A record that needs a tombstone.
 struct PendingTombstone {
-    hash: ChunkHash,
+    id: FragmentId,
     address: RecordAddress,
-    len: u32,
+    encoding: Encoding,
     /// `None` if a newer record replaced this one; the index is then already up to date.
     reply: Option<Reply>,
 }
@@ -80,16 +80,18 @@ impl Appender {
     }
 
     /// Returns how many of the operations form the next batch: at least one, and at most one pack's
-    /// worth. Two operations on the same chunk share a batch only if both are uploads.
+    /// worth. Two operations on the same chunk share a batch only if both are uploads with the same
+    /// codec.
     fn batch_len(&self, ops: &[Op]) -> usize {
         let mut bytes = 0;
         let mut seen = HashMap::new();
         for (at, op) in ops.iter().enumerate() {
             let put = op.put.as_ref();
             bytes += put.map_or(0, |put| layout::record_bytes(put.len()));
-            let is_upload = put.is_some_and(|put| put.moved_from.is_none());
-            let earlier = seen.insert(op.hash, is_upload);
-            let conflicts = earlier.is_some_and(|was_upload| !was_upload || !is_upload);
+            let upload = put.filter(|put| put.moved_from.is_none());
+            let codec = upload.map(|put| put.encoding.codec);
+            let earlier = seen.insert(op.id, codec);
+            let conflicts = earlier.is_some_and(|earlier| codec.is_none() || earlier != codec);
             if conflicts || bytes > self.core.options.pack_bytes_max {
                 return at.max(1);
             }
@@ -128,8 +130,8 @@ impl Appender {
         self.core.index.flush_over(limit, hard_limit).await?;
         // The store may have stopped during the flush.
         self.core.guard.check()?;
-        let hashes = ops.iter().map(|op| op.hash).collect();
-        self.core.index.get_many(hashes).await
+        let ids = ops.iter().map(|op| op.id).collect();
+        self.core.index.get_many(ids).await
     }
 
     /// Splits operations into records to append and tombstones to write. Replies at once to
@@ -141,35 +143,41 @@ impl Appender {
     ) -> (Vec<PendingAppend>, Vec<PendingTombstone>) {
         let mut appends: Vec<PendingAppend> = Vec::new();
         let mut removals = Vec::new();
-        let mut at: HashMap<ChunkHash, usize> = HashMap::new();
-        for (Op { hash, put, reply }, before) in ops.into_iter().zip(located) {
+        let mut at: HashMap<FragmentId, usize> = HashMap::new();
+        for (Op { id, put, reply }, before) in ops.into_iter().zip(located) {
             match (put, before) {
-                (Some(_), _) if at.contains_key(&hash) => appends[at[&hash]].replies.push(reply),
-                (Some(put), _) if self.is_needed(hash, &put, before) => {
-                    at.insert(hash, appends.len());
+                (Some(_), _) if at.contains_key(&id) => appends[at[&id]].replies.push(reply),
+                (Some(put), _) if self.is_needed(id, &put, before) => {
+                    at.insert(id, appends.len());
                     appends.push(PendingAppend {
-                        hash,
+                        id,
                         put,
                         before,
                         replies: vec![reply],
                     });
                 }
-                (None, Some(Location::Pack { address, len })) => removals.push(PendingTombstone {
-                    hash,
-                    address,
-                    len,
-                    reply: Some(reply),
-                }),
+                (None, Some(Location::Pack { address, encoding })) => {
+                    removals.push(PendingTombstone {
+                        id,
+                        address,
+                        encoding,
+                        reply: Some(reply),
+                    })
+                }
                 _ => respond([reply], Ok(false)),
             }
         }
         (appends, removals)
     }
 
-    fn is_needed(&self, hash: ChunkHash, put: &Put, before: Option<Location>) -> bool {
+    fn is_needed(&self, id: FragmentId, put: &Put, before: Option<Location>) -> bool {
         match put.moved_from {
             Some(from) => matches!(before, Some(Location::Pack { address, .. }) if address == from),
-            None => before.is_none_or(|here| self.core.is_unusable(&hash, &here)),
+            None => before.is_none_or(|here| {
+                let adds_compression = matches!(here, Location::Pack { .. })
+                    && put.encoding.compression() > here.encoding().compression();
+                adds_compression || self.core.is_unusable(&id, &here)
+            }),
         }
     }
 
@@ -184,20 +192,20 @@ impl Appender {
         let mut removals = Vec::new();
         let headers = written.as_deref().unwrap_or_default();
         for (append, header) in appends.iter().zip(headers) {
-            index_batch.add_record(header.address(), header.len);
-            index_batch.set_location(append.hash, append.before, Some(header.location()));
+            index_batch.add_record(header.address(), header.encoding.stored_len);
+            index_batch.set_location(append.id, append.before, Some(header.location()));
             // A record that compaction copied needs no tombstone: its pack will be removed.
-            if let Some(Location::Pack { address, len }) = append.before
+            if let Some(Location::Pack { address, encoding }) = append.before
                 && append.put.moved_from.is_none()
             {
                 removals.push(PendingTombstone {
-                    hash: append.hash,
+                    id: append.id,
                     address,
-                    len,
+                    encoding,
                     reply: None,
                 });
             }
-            self.core.quarantine.remove(&append.hash);
+            self.core.quarantine.remove(&append.id);
         }
         index_batch.apply();
         let replies = appends.into_iter().flat_map(|append| append.replies);
@@ -213,20 +221,21 @@ impl Appender {
         let mut parts = Vec::with_capacity(appends.len() * 3);
         let mut headers = Vec::with_capacity(appends.len());
         let mut offset = start;
-        for PendingAppend { hash, put, .. } in appends {
-            debug_assert_eq!(ChunkHash::of(&put.data), *hash, "invariant 1");
+        for PendingAppend { id, put, .. } in appends {
+            assert_eq!(put.data.len(), put.len() as usize, "invariant 1");
             let header = RecordHeader {
                 pack,
                 offset,
-                len: put.len(),
-                hash: *hash,
+                encoding: put.encoding,
+                id: *id,
             };
             parts.push(Bytes::copy_from_slice(&header.encode()));
             parts.push(put.data.clone());
-            let padding = layout::align(u64::from(header.len)) - u64::from(header.len);
+            let padding = layout::align(u64::from(header.encoding.stored_len))
+                - u64::from(header.encoding.stored_len);
             parts.push(Bytes::from_static(&PADDING[..padding as usize]));
             headers.push(header);
-            offset += layout::record_bytes(header.len);
+            offset += layout::record_bytes(header.encoding.stored_len);
         }
         if let Err(error) = file.write_sync(start, parts).await {
             let path = self.core.packs.path(pack);
@@ -290,10 +299,12 @@ impl Appender {
             for removal in &removals {
                 // A replaced record is already dead in the index, with or without its tombstone.
                 if done.is_ok() && removal.reply.is_some() {
-                    let PendingTombstone { address, len, .. } = *removal;
-                    let location = Location::Pack { address, len };
-                    index_batch.set_location(removal.hash, Some(location), None);
-                    self.core.quarantine.remove(&removal.hash);
+                    let PendingTombstone {
+                        address, encoding, ..
+                    } = *removal;
+                    let location = Location::Pack { address, encoding };
+                    index_batch.set_location(removal.id, Some(location), None);
+                    self.core.quarantine.remove(&removal.id);
                 }
             }
             index_batch.apply();

@@ -89,14 +89,14 @@ async fn copy_live(core: &Core, pack: u64, range: std::ops::Range<u64>) -> Resul
         // A record with a corrupt header stays live, so the pack is kept.
         let Step::Record(header) = step else { continue };
         let address = header.address();
-        if core.index.get(header.hash).await? != Some(header.location()) {
+        if core.index.get(header.id).await? != Some(header.location()) {
             continue;
         }
-        let permit = acquire(&core.queued_bytes, header.len).await;
-        let data = match core.read_record(address, header.len, header.hash).await {
-            Ok(data) => data,
+        let permit = acquire(&core.queued_bytes, header.encoding.stored_len).await;
+        let data = match core.read_record(address, header.encoding, header.id).await {
+            Ok(record) => record.stored,
             Err(ReadFailure::Corrupt(corruption)) => {
-                core.report_corruption(header.hash, corruption);
+                core.report_corruption(header.id, corruption);
                 continue;
             }
             Err(ReadFailure::Missing) => continue,
@@ -104,10 +104,11 @@ async fn copy_live(core: &Core, pack: u64, range: std::ops::Range<u64>) -> Resul
         };
         let put = Put {
             data,
+            encoding: header.encoding,
             moved_from: Some(address),
             _permit: Some(permit),
         };
-        moves.push(core.enqueue(header.hash, Some(put)).await);
+        moves.push(core.enqueue(header.id, Some(put)).await);
         if moves.len() >= MOVES_MAX {
             wait_for_moves(&mut moves).await?;
         }

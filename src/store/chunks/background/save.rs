@@ -6,7 +6,9 @@
 //! `DIR/damaged-chunks` is a state file whose body is the 32-byte hashes. If it is lost, the scrub
 //! finds the corrupt copies again.
 
+use crate::chunks::check;
 use crate::chunks::core::Core;
+use crate::chunks::hash::next_hash;
 use crate::chunks::quarantine::QUARANTINED_MAX;
 use crate::state_file::{BodyBytes, StateFile};
 use dfs_core::types::ChunkHash;
@@ -33,7 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 ///
 /// It may include a chunk that was repaired just before the previous process exited. That copy is
 /// intact, and is rewritten once more from its own data.
-pub(crate) async fn restore_quarantine(core: &Core, dir: &Path) {
+pub(crate) async fn restore_quarantine(core: &Arc<Core>, dir: &Path) {
     let hashes = match FILE.read_if_intact(&*core.env.disk, dir).await {
         Ok(hashes) => hashes.unwrap_or_default(),
         Err(error) => {
@@ -43,8 +45,16 @@ pub(crate) async fn restore_quarantine(core: &Core, dir: &Path) {
     };
     for hash in hashes {
         // A chunk with an unreadable row counts as absent anyway.
-        if let Ok(Some(_)) = core.index.get(hash).await {
-            core.quarantine.add(hash);
+        let stored = core
+            .index
+            .list(hash, next_hash(hash), 1)
+            .await
+            .unwrap_or_default();
+        for (id, _) in &stored {
+            // The file has only hashes. If several fragments share one, find the corrupt ones again.
+            if stored.len() == 1 || check::verify(core, *id).await.is_err() {
+                core.quarantine.add(*id);
+            }
         }
     }
 }
@@ -53,7 +63,8 @@ pub(crate) async fn restore_quarantine(core: &Core, dir: &Path) {
 pub(crate) async fn save_quarantine(core: Arc<Core>, dir: PathBuf, mut stop: watch::Receiver<()>) {
     let mut pause = SAVE_DELAY;
     while debounce(&core.quarantine.changed, pause, &mut stop).await {
-        let hashes = core.quarantine.all();
+        let mut hashes = Vec::from_iter(core.quarantine.all().iter().map(|id| id.chunk.hash));
+        hashes.dedup();
         pause = SAVE_DELAY;
         if let Err(error) = FILE.write(&*core.env.disk, &dir, &hashes).await {
             tracing::warn!(%error, "cannot save the list of corrupt chunks; will retry");

@@ -7,7 +7,7 @@ use crate::chunks::disks::files::{DiskList, LIST};
 use crate::chunks::disks::set::{ChunkDisks, Working};
 use crate::chunks::hash::{FIRST_HASH, next_page};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, FragmentId};
 use dfs_env::ScanThrottle;
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
@@ -53,8 +53,8 @@ impl ChunkDisks {
             from = next;
             for batch in misplaced.chunks(CONCURRENCY) {
                 let mut moves = Vec::new();
-                for hash in batch {
-                    moves.push(self.consolidate_chunk(*hash));
+                for id in batch {
+                    moves.push(self.consolidate_chunk(*id));
                 }
                 for result in join_all(moves).await {
                     match result {
@@ -74,28 +74,31 @@ impl ChunkDisks {
 
     /// Returns the chunks of one page that are on a draining disk or on several disks, and the
     /// start of the next page.
-    async fn misplaced_from(&self, from: ChunkHash) -> Result<(Vec<ChunkHash>, Option<ChunkHash>)> {
+    async fn misplaced_from(
+        &self,
+        from: ChunkHash,
+    ) -> Result<(Vec<FragmentId>, Option<ChunkHash>)> {
         let mut is_misplaced = BTreeMap::new();
         let mut end = None;
         for (disk, store) in self.working() {
             let page = store.list(from, end, PAGE_CHUNKS).await?;
             end = next_page(&page, PAGE_CHUNKS).or(end);
-            for (hash, _) in page {
-                let entry = is_misplaced.entry(hash).and_modify(|is| *is = true);
+            for (id, _) in page {
+                let entry = is_misplaced.entry(id).and_modify(|is| *is = true);
                 entry.or_insert(disk.is_draining);
             }
         }
-        is_misplaced.retain(|hash, is| *is && end.is_none_or(|end| *hash < end));
+        is_misplaced.retain(|id, is| *is && end.is_none_or(|end| id.chunk.hash < end));
         Ok((is_misplaced.into_keys().collect(), end))
     }
 
-    async fn consolidate_chunk(&self, hash: ChunkHash) -> Result<()> {
-        let mut holders = self.holders(hash).await?;
-        let mut kept = intact_copy(hash, &holders).await;
+    async fn consolidate_chunk(&self, id: FragmentId) -> Result<()> {
+        let mut holders = self.holders(id).await?;
+        let mut kept = intact_copy(id, &holders).await;
         if kept.is_none() && holders.iter().any(|(disk, _)| disk.is_draining) {
-            self.copy_from_draining(hash, &holders).await?;
-            holders = self.holders(hash).await?;
-            kept = intact_copy(hash, &holders).await;
+            self.copy_from_draining(id, &holders).await?;
+            holders = self.holders(id).await?;
+            kept = intact_copy(id, &holders).await;
         }
         // If all copies are corrupt, repair rewrites one and asks for another pass.
         let Some((disk, store)) = kept else {
@@ -104,34 +107,36 @@ impl ChunkDisks {
         // Invariant 3: the copy that is kept must not be drained later.
         assert!(!disk.is_draining);
         // Otherwise a write could be acknowledged on a disk just before its copy is removed there.
-        let target = self.direct_writes(hash, || Some(disk.clone()));
+        let target = self.direct_writes(id, || Some(disk.clone()));
         let is_target = (target.as_ref()).is_some_and(|target| Arc::ptr_eq(&target.disk, &disk));
-        if !is_target || store.confirm(hash).await?.is_none() || disk.health.has_failed() {
+        if !is_target || store.confirm(id).await?.is_none() || disk.health.has_failed() {
             self.needs_consolidation.store(true, Ordering::Release);
             return Ok(());
         }
         for (other, store) in holders {
             if !Arc::ptr_eq(&other, &disk) {
-                store.remove(hash).await?;
+                store.remove(id).await?;
             }
         }
         Ok(())
     }
 
     /// Copies a chunk from the first draining disk on which it can be read.
-    async fn copy_from_draining(&self, hash: ChunkHash, holders: &[Working]) -> Result<()> {
+    async fn copy_from_draining(&self, id: FragmentId, holders: &[Working]) -> Result<()> {
         let mut result = Ok(());
         for (disk, store) in holders {
             if !disk.is_draining {
                 continue;
             }
             let copy = async {
-                let mut reader = store.open_read(hash).await?;
-                let mut writer = self.begin(hash, reader.chunk_len()).await?;
+                let mut reader = store.open_read(id).await?;
+                let mut writer = self
+                    .begin(id, reader.chunk_len(), reader.compression())
+                    .await?;
                 while let Some(bytes) = reader.next(STEP_BYTES).await? {
                     writer.write(bytes).await?;
                 }
-                writer.finish().await
+                writer.finish_with(reader.trailer()).await
             };
             result = copy.await;
             if result.is_ok() {
@@ -160,11 +165,11 @@ impl ChunkDisks {
 }
 
 /// Returns the first of these disks that is not draining and whose copy passes a full verification.
-async fn intact_copy(hash: ChunkHash, holders: &[Working]) -> Option<Working> {
+async fn intact_copy(id: FragmentId, holders: &[Working]) -> Option<Working> {
     for (disk, store) in holders {
         if !disk.is_draining
-            && matches!(store.have(hash).await, Ok(Some(_)))
-            && store.verify(hash).await.is_ok()
+            && matches!(store.have(id).await, Ok(Some(_)))
+            && store.verify(id).await.is_ok()
         {
             return Some((disk.clone(), store.clone()));
         }

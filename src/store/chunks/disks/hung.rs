@@ -5,7 +5,7 @@ use crate::chunks::disks::disk::write_probe;
 use crate::chunks::disks::set::{ChunkDisks, Working};
 use crate::chunks::disks::stall::{DiskMonitor, hung_error};
 use dfs_core::error::Result;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use dfs_env::Env;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -75,10 +75,10 @@ impl ChunkDisks {
     ///
     /// # Errors
     /// `unavailable` if it would; errors of the indexes.
-    pub async fn ensure_readable(&self, hash: ChunkHash) -> Result<()> {
+    pub async fn ensure_readable(&self, id: FragmentId) -> Result<()> {
         self.ensure_responsive()?;
         if self.working().iter().any(is_hung) {
-            ensure_one_responds(&self.holders(hash).await?)?;
+            ensure_one_responds(&self.holders(id).await?)?;
         }
         Ok(())
     }

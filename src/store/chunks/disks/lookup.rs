@@ -3,12 +3,14 @@
 //! meanwhile is discarded (invariant 1).
 
 use crate::chunks::disks::set::ChunkDisks;
-use crate::chunks::hash::next_page;
+use crate::chunks::hash::{first_page, next_page};
+use crate::chunks::index::rows::ChunkUsage;
+use crate::chunks::layout::fragment_len;
 use crate::chunks::reader::ChunkReader;
 use crate::chunks::store::ChunkStore;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, ChunkRange};
+use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, Compression, FragmentId, Redundancy};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +58,7 @@ impl ChunkDisks {
     /// Like `find`, for operations that report an absent chunk as `not_found`.
     fn read_any<T, F>(
         &self,
-        hash: ChunkHash,
+        id: FragmentId,
         ask: impl Fn(Arc<ChunkStore>) -> F + Send + Sync + 'static,
     ) -> BoxFuture<'_, Result<T>>
     where
@@ -73,7 +75,7 @@ impl ChunkDisks {
                     }
                 }
             });
-            let absent = || Error::not_found(format!("chunk {hash} is not on this node"));
+            let absent = || Error::not_found(format!("chunk {id} is not on this node"));
             found.await?.ok_or_else(absent)
         })
     }
@@ -102,27 +104,27 @@ impl ChunkDisks {
     }
 
     /// See [`ChunkStore::have`].
-    pub fn have(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Option<u64>>> {
-        self.find(move |store| async move { store.have(hash).await })
+    pub fn have(&self, id: FragmentId) -> BoxFuture<'_, Result<Option<u64>>> {
+        self.find(move |store| async move { store.have(id).await })
     }
 
     /// See [`ChunkStore::confirm`].
-    pub fn confirm(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Option<u64>>> {
-        self.find(move |store| async move { store.confirm(hash).await })
+    pub fn confirm(&self, id: FragmentId) -> BoxFuture<'_, Result<Option<u64>>> {
+        self.find(move |store| async move { store.confirm(id).await })
     }
 
     /// See [`ChunkStore::confirm_present`].
-    pub fn confirm_present(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Option<u64>>> {
-        self.find(move |store| async move { store.confirm_present(hash).await })
+    pub fn confirm_present(&self, id: FragmentId) -> BoxFuture<'_, Result<Option<u64>>> {
+        self.find(move |store| async move { store.confirm_present(id).await })
     }
 
     /// See [`ChunkStore::have_many`].
-    pub fn have_many(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<Vec<Option<u64>>>> {
+    pub fn have_many(&self, ids: Vec<FragmentId>) -> BoxFuture<'_, Result<Vec<Option<u64>>>> {
         Box::pin(async move {
-            let mut all = vec![None; hashes.len()];
+            let mut all = vec![None; ids.len()];
             let ask = move |store: Arc<ChunkStore>| {
-                let hashes = hashes.clone();
-                async move { store.have_many(hashes).await }
+                let ids = ids.clone();
+                async move { store.have_many(ids).await }
             };
             for lengths in self.on_each(ask).await? {
                 for (known, len) in all.iter_mut().zip(lengths) {
@@ -133,38 +135,52 @@ impl ChunkDisks {
         })
     }
 
-    /// See [`ChunkStore::read`].
-    pub fn read(&self, hash: ChunkHash, offset: u64, len: u64) -> BoxFuture<'_, Result<Bytes>> {
-        self.read_any(hash, move |store| async move {
-            store.read(hash, offset, len).await
+    /// See [`ChunkStore::compression`].
+    pub fn compression(&self, id: FragmentId) -> BoxFuture<'_, Result<Option<Compression>>> {
+        self.find(move |store| async move { store.compression(id).await })
+    }
+
+    /// See [`ChunkStore::fragments_of`].
+    pub fn fragments_of(&self, chunk: ChunkId) -> BoxFuture<'_, Result<Vec<FragmentId>>> {
+        Box::pin(async move {
+            let ask = move |store: Arc<ChunkStore>| async move { store.fragments_of(chunk).await };
+            let mut ids = self.on_each(ask).await?.concat();
+            ids.sort_unstable();
+            ids.dedup();
+            Ok(ids)
         })
+    }
+
+    /// See [`ChunkStore::read`].
+    pub fn read(&self, id: FragmentId, offset: u64, len: u64) -> BoxFuture<'_, Result<Bytes>> {
+        self.read_any(
+            id,
+            move |store| async move { store.read(id, offset, len).await },
+        )
     }
 
     /// See [`ChunkStore::outboard`].
     pub fn outboard(&self, range: ChunkRange) -> BoxFuture<'_, Result<Bytes>> {
-        self.read_any(range.chunk.hash, move |store| async move {
+        self.read_any(range.chunk.into(), move |store| async move {
             store.outboard(range).await
         })
     }
 
     /// See [`ChunkStore::open_read`].
-    pub fn open_read(&self, hash: ChunkHash) -> BoxFuture<'_, Result<ChunkReader>> {
-        self.read_any(
-            hash,
-            move |store| async move { store.open_read(hash).await },
-        )
+    pub fn open_read(&self, id: FragmentId) -> BoxFuture<'_, Result<ChunkReader>> {
+        self.read_any(id, move |store| async move { store.open_read(id).await })
     }
 
     /// See [`ChunkStore::verify`].
-    pub fn verify(&self, hash: ChunkHash) -> BoxFuture<'_, Result<u64>> {
-        self.read_any(hash, move |store| async move { store.verify(hash).await })
+    pub fn verify(&self, id: FragmentId) -> BoxFuture<'_, Result<u64>> {
+        self.read_any(id, move |store| async move { store.verify(id).await })
     }
 
     /// See [`ChunkStore::repair_locally`].
-    pub fn repair_locally(&self, hash: ChunkHash) -> BoxFuture<'_, Result<bool>> {
+    pub fn repair_locally(&self, id: FragmentId) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let ask = move |store: Arc<ChunkStore>| async move {
-                let repaired = store.repair_locally(hash).await;
+                let repaired = store.repair_locally(id).await;
                 repaired.map(|repaired| repaired.then_some(()))
             };
             match self.find(ask).await {
@@ -177,9 +193,9 @@ impl ChunkDisks {
 
     /// Removes a chunk from all working disks. A copy on a failed disk reappears if that disk
     /// returns; it is unreferenced or in excess then, and is removed again.
-    pub fn remove(&self, hash: ChunkHash) -> BoxFuture<'_, Result<()>> {
+    pub fn remove(&self, id: FragmentId) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let ask = move |store: Arc<ChunkStore>| async move { store.remove(hash).await };
+            let ask = move |store: Arc<ChunkStore>| async move { store.remove(id).await };
             self.on_each(ask).await.map(drop)
         })
     }
@@ -190,13 +206,13 @@ impl ChunkDisks {
         from: ChunkHash,
         to: Option<ChunkHash>,
         limit: usize,
-    ) -> BoxFuture<'_, Result<Vec<(ChunkHash, u64)>>> {
+    ) -> BoxFuture<'_, Result<Vec<(FragmentId, u64)>>> {
         Box::pin(async move {
             let ask =
                 move |store: Arc<ChunkStore>| async move { store.list(from, to, limit).await };
             let pages = self.on_each(ask).await?;
-            let merged: BTreeMap<ChunkHash, u64> = pages.into_iter().flatten().collect();
-            Ok(merged.into_iter().take(limit.max(1)).collect())
+            let merged: BTreeMap<FragmentId, u64> = pages.into_iter().flatten().collect();
+            Ok(first_page(merged, limit))
         })
     }
 
@@ -208,19 +224,22 @@ impl ChunkDisks {
             next: next_page(&page, CHECKED_CHUNKS_MAX),
             ..ChunkCheckReport::default()
         };
-        for (hash, len) in page {
-            if report.bytes >= bytes_max {
-                report.next = Some(hash);
+        let mut previous = None;
+        for (id, chunk_len) in page {
+            let hash = Some(id.chunk.hash);
+            if report.bytes >= bytes_max && hash != previous {
+                report.next = hash;
                 break;
             }
-            match self.verify(hash).await {
+            previous = hash;
+            match self.verify(id).await {
                 // Removed since it was listed.
                 Err(error) if error.code == Code::NotFound => continue,
                 Err(error) => report.problems.push(error.to_string()),
                 Ok(_) => {}
             }
             report.chunks += 1;
-            report.bytes = report.bytes.saturating_add(len);
+            report.bytes += u64::from(fragment_len(id, chunk_len as u32));
         }
         Ok(report)
     }
@@ -233,7 +252,18 @@ impl ChunkDisks {
         })
     }
 
-    /// Returns the number of copies on the working disks, and their bytes.
+    /// Returns the sum of [`ChunkStore::usage`] over the working disks.
+    pub fn usage(&self) -> BTreeMap<Redundancy, ChunkUsage> {
+        let mut all: BTreeMap<Redundancy, ChunkUsage> = BTreeMap::new();
+        for (_, store) in self.working() {
+            for (redundancy, usage) in store.usage() {
+                *all.entry(redundancy).or_default() += usage;
+            }
+        }
+        all
+    }
+
+    /// Returns the number of fragments on the working disks, and the bytes of their data on disk.
     pub fn totals(&self) -> (u64, u64) {
         let chunks = self.sum(|store| store.totals().0);
         (chunks, self.sum(|store| store.totals().1))

@@ -8,7 +8,7 @@ use crate::chunks::disks::watched::WatchedDisk;
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::store::ChunkStore;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use dfs_env::{Disk, Space};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::{Mutex, RwLock};
@@ -26,7 +26,7 @@ const OPEN_FILES_MIN: usize = 16;
 pub(super) type Working = (Arc<ChunkDisk>, Arc<ChunkStore>);
 
 /// For each chunk that is being written: the disk that gets it, and the number of writers.
-pub(super) type Targets = Mutex<BTreeMap<ChunkHash, (Arc<ChunkDisk>, usize)>>;
+pub(super) type Targets = Mutex<BTreeMap<FragmentId, (Arc<ChunkDisk>, usize)>>;
 
 struct Members {
     /// Draining disks come first (invariant 4).

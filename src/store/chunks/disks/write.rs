@@ -7,10 +7,12 @@
 use crate::chunks::disks::disk::{ChunkDisk, describe};
 use crate::chunks::disks::set::{ChunkDisks, Targets, Working};
 use crate::chunks::disks::stall::DiskMonitor;
+use crate::chunks::large::trailer::FragmentTrailer;
+use crate::chunks::layout::fragment_len;
 use crate::chunks::writer::ChunkWriter;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{Compression, FragmentId};
 use futures::future::BoxFuture;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -19,19 +21,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Directs all writes of a chunk to one disk, until it is dropped or that disk fails.
 pub(super) struct Target {
     targets: Arc<Targets>,
-    hash: ChunkHash,
+    id: FragmentId,
     pub disk: Arc<ChunkDisk>,
 }
 
 impl Drop for Target {
     fn drop(&mut self) {
         let mut targets = self.targets.lock();
-        if let Some((disk, users)) = targets.get_mut(&self.hash)
+        if let Some((disk, users)) = targets.get_mut(&self.id)
             && Arc::ptr_eq(disk, &self.disk)
         {
             *users -= 1;
             if *users == 0 {
-                targets.remove(&self.hash);
+                targets.remove(&self.id);
             }
         }
     }
@@ -48,6 +50,11 @@ pub struct DiskWriter {
 }
 
 impl DiskWriter {
+    /// See [`ChunkWriter::skip_hashing`].
+    pub fn skip_hashing(&mut self) {
+        self.writer.skip_hashing();
+    }
+
     /// See [`ChunkWriter::write`].
     ///
     /// # Errors
@@ -58,13 +65,23 @@ impl DiskWriter {
         unless_failed(self.target.as_ref(), written)
     }
 
-    /// See [`ChunkWriter::finish`].
+    /// See [`ChunkWriter::release_budget`].
+    pub fn release_budget(&mut self) {
+        self.writer.release_budget();
+    }
+
+    /// Like [`DiskWriter::finish_with`], for a replica.
+    pub fn finish(self) -> BoxFuture<'static, Result<()>> {
+        self.finish_with(None)
+    }
+
+    /// See [`ChunkWriter::finish_with`].
     ///
     /// # Errors
     /// Also `unavailable` if the disk has failed or hangs; another attempt goes to another disk.
-    pub fn finish(self) -> BoxFuture<'static, Result<()>> {
+    pub fn finish_with(self, trailer: Option<FragmentTrailer>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
-            let finishing = pin!(self.writer.finish());
+            let finishing = pin!(self.writer.finish_with(trailer));
             let finished = unless_hung(&self.data_monitor, self.target.as_ref(), finishing).await;
             if let Some(flag) = &self.needs_consolidation {
                 flag.store(true, Ordering::Release);
@@ -106,17 +123,23 @@ fn unless_failed(target: Option<&Target>, result: Result<()>) -> Result<()> {
 }
 
 impl ChunkDisks {
-    /// Starts writing a chunk of `len` bytes. Waits while too many bytes are in flight.
+    /// Starts writing a fragment of a chunk of `chunk_len` bytes. Waits while too many bytes are in
+    /// flight.
     ///
     /// # Errors
     /// `usage` if the chunk is too large; `no_space` if all disks are full or have failed;
     /// `unavailable` if the disk hangs.
-    pub fn begin(&self, hash: ChunkHash, len: u64) -> BoxFuture<'_, Result<DiskWriter>> {
+    pub fn begin(
+        &self,
+        id: FragmentId,
+        chunk_len: u64,
+        compression: Compression,
+    ) -> BoxFuture<'_, Result<DiskWriter>> {
         Box::pin(async move {
             self.ensure_responsive()?;
             let data_monitor = self.data_monitor.clone();
             let Some(setup) = self.setup.get() else {
-                let opening = pin!(self.data_store().begin(hash, len));
+                let opening = pin!(self.data_store().begin(id, chunk_len, compression));
                 return Ok(DiskWriter {
                     writer: data_monitor.unless_hung(opening).await?,
                     data_monitor,
@@ -124,17 +147,18 @@ impl ChunkDisks {
                     needs_consolidation: None,
                 });
             };
-            let holders = self.holders(hash).await?;
+            let len =
+                u32::try_from(chunk_len).map_or(chunk_len, |len| fragment_len(id, len).into());
+            let holders = self.holders(id).await?;
             // Each further attempt follows the failure of a disk, or finds one full.
             for _ in 0..self.disks().len() {
-                let Some(target) = self.direct_writes(hash, || self.choose(hash, len, &holders))
-                else {
+                let Some(target) = self.direct_writes(id, || self.choose(id, len, &holders)) else {
                     break;
                 };
                 let Some(store) = target.disk.store() else {
                     continue;
                 };
-                let opening = pin!(store.begin(hash, len));
+                let opening = pin!(store.begin(id, chunk_len, compression));
                 let opened = unless_hung(&data_monitor, Some(&target), opening).await;
                 match opened {
                     Ok(writer) => {
@@ -163,10 +187,10 @@ impl ChunkDisks {
     }
 
     /// Returns the working disks that have a copy of the chunk, intact or not.
-    pub(super) async fn holders(&self, hash: ChunkHash) -> Result<Vec<Working>> {
+    pub(super) async fn holders(&self, id: FragmentId) -> Result<Vec<Working>> {
         let mut holders = Vec::new();
         for (disk, store) in self.working() {
-            if store.core.index.get(hash).await?.is_some() {
+            if store.core.index.get(id).await?.is_some() {
                 holders.push((disk, store));
             }
         }
@@ -177,23 +201,23 @@ impl ChunkDisks {
     /// that `choose` returns.
     pub(super) fn direct_writes(
         &self,
-        hash: ChunkHash,
+        id: FragmentId,
         choose: impl FnOnce() -> Option<Arc<ChunkDisk>>,
     ) -> Option<Target> {
         let mut targets = self.targets.lock();
-        let (disk, users) = match targets.get(&hash) {
+        let (disk, users) = match targets.get(&id) {
             Some((disk, users)) if !disk.health.has_failed() => (disk.clone(), *users),
             _ => (choose()?, 0),
         };
-        targets.insert(hash, (disk.clone(), users + 1));
+        targets.insert(id, (disk.clone(), users + 1));
         Some(Target {
             targets: self.targets.clone(),
-            hash,
+            id,
             disk,
         })
     }
 
-    fn choose(&self, hash: ChunkHash, len: u64, holders: &[Working]) -> Option<Arc<ChunkDisk>> {
+    fn choose(&self, id: FragmentId, len: u64, holders: &[Working]) -> Option<Arc<ChunkDisk>> {
         // Rewriting a copy needs space only for a moment, so it may use the reserved part.
         let fits = |disk: &ChunkDisk| disk.space().is_some_and(|space| space.available > len);
         if let Some((disk, _)) = holders.iter().find(|(disk, _)| fits(disk)) {
@@ -210,14 +234,14 @@ impl ChunkDisks {
             disk.free_bytes().div_ceil(sharing.count() as u64)
         };
         let weights: Vec<u64> = disks.iter().map(weight).collect();
-        draw(hash, &weights).map(|at| disks[at].clone())
+        draw(id, &weights).map(|at| disks[at].clone())
     }
 }
 
 /// Returns an index with a probability in proportion to its weight; `None` if all weights are zero.
 /// The end of the hash is the random number.
-fn draw(hash: ChunkHash, weights: &[u64]) -> Option<usize> {
-    let random = u128::from(u32::from_le_bytes(*hash.0.last_chunk()?));
+fn draw(id: FragmentId, weights: &[u64]) -> Option<usize> {
+    let random = u128::from(u32::from_le_bytes(*id.chunk.hash.0.last_chunk()?));
     let total: u128 = weights.iter().map(|weight| u128::from(*weight)).sum();
     let point = (total * random) >> u32::BITS;
     let mut end = 0;

@@ -3,7 +3,7 @@
 use crate::chunks::index::Index;
 use crate::chunks::index::rows::{Location, PackRow, RecordAddress, Update};
 use crate::chunks::layout;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use std::collections::BTreeMap;
 
 /// Stages the index changes of one appender batch or recovery step, so that they become visible
@@ -50,16 +50,16 @@ impl<'a> IndexBatch<'a> {
     /// Changes the location of a chunk, and counts the record that it leaves as dead.
     pub fn set_location(
         &mut self,
-        hash: ChunkHash,
+        id: FragmentId,
         before: Option<Location>,
         after: Option<Location>,
     ) {
-        if let Some(Location::Pack { address, len }) = before
+        if let Some(Location::Pack { address, encoding }) = before
             && before != after
         {
-            self.mark_dead(address, len);
+            self.mark_dead(address, encoding.stored_len);
         }
-        self.update.chunks.push((hash, before, after));
+        self.update.chunks.push((id, before, after));
     }
 
     /// Applies all staged changes to the index.

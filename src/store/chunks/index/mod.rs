@@ -1,4 +1,4 @@
-//! The chunk index: maps each hash to its location. Recent changes are kept in memory, on top of a
+//! The chunk index: maps each fragment to its location. Recent changes are kept in memory, on top of a
 //! KV engine. Used by the store, the appender, recovery and compaction.
 //!
 //! The engine is only a cache of what the packs and chunk files contain. Changes are flushed to it
@@ -18,7 +18,7 @@ use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::engine::{chunk_key, clear, get_row, list_merged, load, ops};
 use crate::chunks::index::rows::{ChunkTotals, Delta, Location, PackRow, Update};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, FragmentId};
 use dfs_env::{Env, KvEngine};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +38,7 @@ struct MemoryState {
     totals: ChunkTotals,
     /// Chunks whose row in the engine is unreadable, until they are rewritten. The totals still
     /// count them.
-    unreadable: BTreeSet<ChunkHash>,
+    unreadable: BTreeSet<FragmentId>,
     /// True if anything else in the engine is unreadable: a pack row, the totals or a key.
     corrupt: bool,
 }
@@ -102,15 +102,15 @@ impl Index {
         self.env.run_blocking(move || clear(engine.as_ref())).await
     }
 
-    fn record_unreadable(&self, unreadable: &[ChunkHash]) {
+    fn record_unreadable(&self, unreadable: &[FragmentId]) {
         let mut memory = self.memory.lock();
-        for hash in unreadable {
+        for id in unreadable {
             // A change made since the read supersedes the unreadable row.
             let still_current =
-                memory.find(hash).is_none() && memory.unreadable.len() < UNREADABLE_MAX;
-            if still_current && memory.unreadable.insert(*hash) {
+                memory.find(id).is_none() && memory.unreadable.len() < UNREADABLE_MAX;
+            if still_current && memory.unreadable.insert(*id) {
                 tracing::error!(
-                    %hash,
+                    chunk = %id,
                     "a row of the pack index cannot be read: its chunk counts as missing until \
                      it is rewritten; a restart rebuilds the index"
                 );
@@ -119,7 +119,7 @@ impl Index {
     }
 
     pub fn totals(&self) -> ChunkTotals {
-        self.memory.lock().totals
+        self.memory.lock().totals.clone()
     }
 
     pub fn rows(&self) -> BTreeMap<u64, PackRow> {
@@ -136,15 +136,15 @@ impl Index {
         memory.active.len() + memory.frozen.as_ref().map_or(0, |f| f.len())
     }
 
-    pub async fn get(&self, hash: ChunkHash) -> Result<Option<Location>> {
-        Ok(self.get_many(vec![hash]).await?.pop().flatten())
+    pub async fn get(&self, id: FragmentId) -> Result<Option<Location>> {
+        Ok(self.get_many(vec![id]).await?.pop().flatten())
     }
 
-    /// Returns the locations in the order of `hashes`.
-    pub async fn get_many(&self, hashes: Vec<ChunkHash>) -> Result<Vec<Option<Location>>> {
+    /// Returns the locations in the order of `ids`.
+    pub async fn get_many(&self, ids: Vec<FragmentId>) -> Result<Vec<Option<Location>>> {
         let known: Vec<Option<Option<Location>>> = {
             let memory = self.memory.lock();
-            hashes.iter().map(|hash| memory.find(hash)).collect()
+            ids.iter().map(|id| memory.find(id)).collect()
         };
         if known.iter().all(Option::is_some) {
             return Ok(known.into_iter().map(Option::flatten).collect());
@@ -153,17 +153,17 @@ impl Index {
         let look_up = move || {
             let read = engine.begin_read()?;
             let mut unreadable = Vec::new();
-            let mut resolve = |(hash, known)| match known {
+            let mut resolve = |(id, known)| match known {
                 Some(known) => Ok(known),
-                None => match get_row(read.as_ref(), &chunk_key(hash)) {
+                None => match get_row(read.as_ref(), &chunk_key(id)) {
                     Err(error) if error.code == Code::Corrupt => {
-                        unreadable.push(*hash);
+                        unreadable.push(*id);
                         Ok(None)
                     }
                     found => found,
                 },
             };
-            let found: Result<Vec<_>> = hashes.iter().zip(known).map(&mut resolve).collect();
+            let found: Result<Vec<_>> = ids.iter().zip(known).map(&mut resolve).collect();
             Ok::<_, Error>((found?, unreadable))
         };
         let (found, unreadable) = self.env.run_blocking(look_up).await?;
@@ -179,27 +179,25 @@ impl Index {
     }
 
     /// Records that the file of a chunk was durably added or removed.
-    pub fn set_file(&self, hash: ChunkHash, before: Option<Location>, after: Option<Location>) {
+    pub fn set_file(&self, id: FragmentId, before: Option<Location>, after: Option<Location>) {
         let mut update = Update::default();
-        update.chunks.push((hash, before, after));
+        update.chunks.push((id, before, after));
         self.apply(update);
     }
 
     /// Makes durable changes visible.
     fn apply(&self, update: Update) {
         let mut memory = self.memory.lock();
-        for (hash, before, after) in update.chunks {
-            let counted = memory.unreadable.remove(&hash);
+        for (id, before, after) in update.chunks {
+            let counted = memory.unreadable.remove(&id);
             let totals = &mut memory.totals;
             if let Some(before) = before {
-                totals.chunks = totals.chunks.saturating_sub(1);
-                totals.bytes = totals.bytes.saturating_sub(before.len());
+                totals.remove(id, before.encoding());
             }
             if let Some(after) = after.filter(|_| !counted) {
-                totals.chunks += 1;
-                totals.bytes += after.len();
+                totals.add(id, after.encoding());
             }
-            memory.active.chunks.insert(hash, after);
+            memory.active.chunks.insert(id, after);
         }
         for (pack, row) in update.packs {
             match row {
@@ -256,14 +254,14 @@ impl Index {
         self.flush_over(0, usize::MAX).await
     }
 
-    /// Lists at most `limit` chunks with `from <= hash < to` in order (`to` `None`: to the end).
+    /// Lists one page of fragments with `from <= hash < to` in order (`to` `None`: to the end).
     /// Skips chunks whose row is unreadable.
     pub async fn list(
         &self,
         from: ChunkHash,
         to: Option<ChunkHash>,
         limit: usize,
-    ) -> Result<Vec<(ChunkHash, Location)>> {
+    ) -> Result<Vec<(FragmentId, Location)>> {
         let changed = self.memory.lock().changed(from, to);
         let engine = self.engine.clone();
         let listing = move || list_merged(engine.as_ref(), changed, from, to, limit);
@@ -281,9 +279,9 @@ impl Index {
 
 impl MemoryState {
     /// Looks up an unflushed change. The outer `None` means that the engine must be consulted.
-    fn find(&self, hash: &ChunkHash) -> Option<Option<Location>> {
-        let frozen = || self.frozen.as_ref().and_then(|f| f.chunks.get(hash));
-        self.active.chunks.get(hash).or_else(frozen).copied()
+    fn find(&self, id: &FragmentId) -> Option<Option<Location>> {
+        let frozen = || self.frozen.as_ref().and_then(|f| f.chunks.get(id));
+        self.active.chunks.get(id).or_else(frozen).copied()
     }
 
     /// Returns the delta to flush next. If none is frozen, freezes the active one with the current
@@ -291,7 +289,7 @@ impl MemoryState {
     fn freeze(&mut self) -> Option<Arc<Delta>> {
         if self.frozen.is_none() && self.active.len() > 0 {
             let mut delta = std::mem::take(&mut self.active);
-            delta.totals = self.totals;
+            delta.totals = self.totals.clone();
             self.frozen = Some(Arc::new(delta));
         }
         self.frozen.clone()
@@ -301,12 +299,13 @@ impl MemoryState {
         &self,
         from: ChunkHash,
         to: Option<ChunkHash>,
-    ) -> BTreeMap<ChunkHash, Option<Location>> {
+    ) -> BTreeMap<FragmentId, Option<Location>> {
+        let from = FragmentId::from(from);
         let mut changed = BTreeMap::new();
         let frozen = self.frozen.iter().flat_map(|f| f.chunks.range(from..));
-        for (hash, location) in frozen.chain(self.active.chunks.range(from..)) {
-            if to.is_none_or(|to| *hash < to) {
-                changed.insert(*hash, *location);
+        for (id, location) in frozen.chain(self.active.chunks.range(from..)) {
+            if to.is_none_or(|to| id.chunk.hash < to) {
+                changed.insert(*id, *location);
             }
         }
         changed

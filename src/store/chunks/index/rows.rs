@@ -1,9 +1,10 @@
 //! Pure: the rows of the chunk index, and sets of changes to them.
 
-use crate::chunks::layout::{self, RecordHeader};
-use dfs_core::types::ChunkHash;
+use crate::chunks::layout::{self, Encoding, RecordHeader};
+use dfs_core::types::{FragmentId, Redundancy};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::AddAssign;
 
 /// The address of a pack record. Ordered by age, since packs are numbered in ascending order and
 /// are append-only.
@@ -14,18 +15,66 @@ pub struct RecordAddress {
     pub offset: u64,
 }
 
-/// Where a chunk is, with its length in bytes.
+/// Where and how a fragment is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "LocationRow", into = "LocationRow")]
 pub enum Location {
-    Pack { address: RecordAddress, len: u32 },
-    File { len: u64 },
+    Pack {
+        address: RecordAddress,
+        encoding: Encoding,
+    },
+    File {
+        encoding: Encoding,
+    },
 }
 
 impl Location {
-    pub fn len(&self) -> u64 {
+    pub fn encoding(&self) -> Encoding {
         match self {
-            Location::Pack { len, .. } => u64::from(*len),
-            Location::File { len } => *len,
+            Location::Pack { encoding, .. } | Location::File { encoding } => *encoding,
+        }
+    }
+
+    /// Returns the bytes of the entire chunk.
+    pub fn chunk_len(&self) -> u64 {
+        self.encoding().chunk_len.into()
+    }
+}
+
+/// The stored form of a [`Location`]. Replicas without compression use the first two variants.
+#[derive(Serialize, Deserialize)]
+enum LocationRow {
+    PlainPack(RecordAddress, u32),
+    PlainFile(u32),
+    Pack(RecordAddress, Encoding),
+    File(Encoding),
+}
+
+impl From<Location> for LocationRow {
+    fn from(location: Location) -> LocationRow {
+        let len = location.encoding().chunk_len;
+        let is_plain = location.encoding() == Encoding::plain(len);
+        match location {
+            Location::Pack { address, .. } if is_plain => LocationRow::PlainPack(address, len),
+            Location::File { .. } if is_plain => LocationRow::PlainFile(len),
+            Location::Pack { address, encoding } => LocationRow::Pack(address, encoding),
+            Location::File { encoding } => LocationRow::File(encoding),
+        }
+    }
+}
+
+impl From<LocationRow> for Location {
+    fn from(row: LocationRow) -> Location {
+        match row {
+            LocationRow::PlainPack(address, len) => Location::Pack {
+                address,
+                encoding: Encoding::plain(len),
+            },
+            LocationRow::PlainFile(len) => Location::File {
+                encoding: Encoding::plain(len),
+            },
+            LocationRow::Pack(address, encoding) => Location::Pack { address, encoding },
+            LocationRow::File(encoding) => Location::File { encoding },
         }
     }
 }
@@ -41,7 +90,7 @@ impl RecordHeader {
     pub fn location(&self) -> Location {
         Location::Pack {
             address: self.address(),
-            len: self.len,
+            encoding: self.encoding,
         }
     }
 }
@@ -74,18 +123,81 @@ impl PackRow {
     }
 }
 
-/// The number of stored chunks and their total size, without headers.
+/// The number and size of stored fragments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChunkTotals {
-    pub chunks: u64,
-    pub bytes: u64,
+pub struct ChunkUsage {
+    pub fragments: u64,
+    /// Bytes of their data after compression, without headers and hashes.
+    pub disk_bytes: u64,
+    /// Bytes that compression saves.
+    pub saved_bytes: u64,
+}
+
+impl ChunkUsage {
+    fn of(id: FragmentId, encoding: Encoding) -> ChunkUsage {
+        let len = layout::fragment_len(id, encoding.chunk_len);
+        ChunkUsage {
+            fragments: 1,
+            disk_bytes: encoding.stored_len.into(),
+            saved_bytes: len.saturating_sub(encoding.stored_len).into(),
+        }
+    }
+}
+
+impl AddAssign for ChunkUsage {
+    fn add_assign(&mut self, other: ChunkUsage) {
+        self.fragments += other.fragments;
+        self.disk_bytes += other.disk_bytes;
+        self.saved_bytes += other.saved_bytes;
+    }
+}
+
+/// The usage of each redundancy that has fragments in the store.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChunkTotals(pub BTreeMap<Redundancy, ChunkUsage>);
+
+impl ChunkTotals {
+    /// Returns the totals of a store with only uncompressed chunks of the default redundancy.
+    pub fn plain(fragments: u64, disk_bytes: u64) -> ChunkTotals {
+        let usage = ChunkUsage {
+            fragments,
+            disk_bytes,
+            saved_bytes: 0,
+        };
+        ChunkTotals(BTreeMap::from_iter(
+            (fragments > 0).then_some((Redundancy::DEFAULT, usage)),
+        ))
+    }
+
+    pub fn sum(&self) -> ChunkUsage {
+        let mut sum = ChunkUsage::default();
+        for usage in self.0.values() {
+            sum += *usage;
+        }
+        sum
+    }
+
+    pub fn add(&mut self, id: FragmentId, encoding: Encoding) {
+        *self.0.entry(id.chunk.redundancy).or_default() += ChunkUsage::of(id, encoding);
+    }
+
+    pub fn remove(&mut self, id: FragmentId, encoding: Encoding) {
+        let removed = ChunkUsage::of(id, encoding);
+        let usage = self.0.entry(id.chunk.redundancy).or_default();
+        usage.fragments = usage.fragments.saturating_sub(1);
+        usage.disk_bytes = usage.disk_bytes.saturating_sub(removed.disk_bytes);
+        usage.saved_bytes = usage.saved_bytes.saturating_sub(removed.saved_bytes);
+        if usage.fragments == 0 {
+            self.0.remove(&id.chunk.redundancy);
+        }
+    }
 }
 
 /// Changes that become visible together.
 #[derive(Default)]
 pub struct Update {
-    /// Hash, location before, location after.
-    pub chunks: Vec<(ChunkHash, Option<Location>, Option<Location>)>,
+    /// Id, location before, location after.
+    pub chunks: Vec<(FragmentId, Option<Location>, Option<Location>)>,
     /// New pack rows; `None` means that the pack was removed.
     pub packs: Vec<(u64, Option<PackRow>)>,
 }
@@ -93,7 +205,7 @@ pub struct Update {
 /// Changes that have not been flushed to the engine.
 #[derive(Default)]
 pub(super) struct Delta {
-    pub chunks: BTreeMap<ChunkHash, Option<Location>>,
+    pub chunks: BTreeMap<FragmentId, Option<Location>>,
     pub packs: BTreeMap<u64, Option<PackRow>>,
     pub totals: ChunkTotals,
 }

@@ -30,21 +30,19 @@ pub struct Outboard {
     values: Vec<ChainingValue>,
 }
 
-/// Returns the number of chaining values of a chunk: one per group, or none if it has only one
-/// group.
-pub fn value_count(len: u64, group_bytes: u64) -> u64 {
+/// Returns the bytes of a chunk's chaining values: one per group, or none if it has only one group.
+pub fn outboard_bytes(len: u64, group_bytes: u64) -> usize {
     if len <= group_bytes {
         0
     } else {
-        len.div_ceil(group_bytes)
+        len.div_ceil(group_bytes) as usize * VALUE_BYTES
     }
 }
 
 impl Outboard {
     /// Parses stored chaining values. Returns `None` if they do not produce `hash`.
     pub fn verified(hash: ChunkHash, len: u64, group_bytes: u64, stored: &[u8]) -> Option<Self> {
-        let count = value_count(len, group_bytes);
-        if u64::try_from(stored.len()).ok()? != count.checked_mul(VALUE_BYTES as u64)? {
+        if stored.len() != outboard_bytes(len, group_bytes) {
             return None;
         }
         let values: Vec<ChainingValue> = stored.as_chunks().0.to_vec();
@@ -59,8 +57,18 @@ impl Outboard {
         })
     }
 
-    pub fn len(&self) -> u64 {
+    /// Returns the bytes of the chunk.
+    pub fn chunk_len(&self) -> u64 {
         self.len
+    }
+
+    /// Returns the hash that the values produce.
+    pub fn hash(&self) -> ChunkHash {
+        self.hash
+    }
+
+    pub(super) fn group_bytes(&self) -> u64 {
+        self.group_bytes
     }
 
     /// Returns the stored form.
@@ -117,6 +125,7 @@ pub struct OutboardBuilder {
     group_bytes: u64,
     /// The group being filled.
     hasher: Hasher,
+    /// The offset in the chunk of the next byte.
     len: u64,
     values: Vec<ChainingValue>,
 }
@@ -124,15 +133,33 @@ pub struct OutboardBuilder {
 impl OutboardBuilder {
     /// `group_bytes` is a power of two, at least 1,024.
     pub fn new(group_bytes: u64) -> Self {
+        Self::starting_at(group_bytes, 0)
+    }
+
+    /// Returns a builder for the groups from `offset` on, for [`OutboardBuilder::matches`].
+    pub(super) fn starting_at(group_bytes: u64, offset: u64) -> Self {
         assert!(group_bytes.is_power_of_two() && group_bytes >= 1_024);
+        let mut hasher = Hasher::new();
+        hasher.set_input_offset(offset);
         OutboardBuilder {
             group_bytes,
-            hasher: Hasher::new(),
-            len: 0,
+            hasher,
+            len: offset,
             values: Vec::new(),
         }
     }
 
+    /// Returns whether the received groups, at least one, match a chunk of several groups.
+    pub(super) fn matches(mut self, outboard: &Outboard) -> bool {
+        self.values.push(self.hasher.finalize_non_root());
+        let end = self.len.div_ceil(self.group_bytes) as usize;
+        outboard
+            .values
+            .get(..end)
+            .is_some_and(|values| values.ends_with(&self.values))
+    }
+
+    /// Hashes the next bytes of the chunk.
     pub fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.hasher.count() == self.group_bytes {

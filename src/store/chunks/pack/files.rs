@@ -4,11 +4,11 @@
 use crate::chunks::corruption::{Corruption, ReadFailure, open_error};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::rows::RecordAddress;
-use crate::chunks::layout::{self, PackHeader, RecordHeader, Tombstone};
+use crate::chunks::layout::{self, Encoding, PackHeader, RecordHeader, Tombstone};
 use crate::retry::{is_corruption, open_with_retries};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use dfs_env::{Disk, DiskFile, OpenMode};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -194,8 +194,8 @@ impl Packs {
     pub async fn read_raw(
         &self,
         address: RecordAddress,
-        len: u32,
-        hash: ChunkHash,
+        encoding: Encoding,
+        id: FragmentId,
     ) -> Result<Bytes, ReadFailure> {
         let path = self.path(address.pack);
         let corrupt =
@@ -208,12 +208,12 @@ impl Packs {
             }
             Err(e) => return Err(ReadFailure::Other(open_error("open pack", &path, &e))),
         };
-        let bytes = layout::HEADER_BYTES as usize + len as usize;
+        let bytes = layout::HEADER_BYTES as usize + encoding.stored_len as usize;
         let read = file.read_at(address.offset, bytes).await;
         let mut read = read.map_err(|e| corrupt(&format!("read error: {e}")))?;
         let header = RecordHeader::decode(&read, address.pack, address.offset);
         let header = header.ok_or_else(|| corrupt("the record's header is corrupt"))?;
-        if header.hash != hash || header.len != len {
+        if header.id != id || header.encoding != encoding {
             return Err(corrupt("another record is at this offset"));
         }
         if read.len() != bytes {

@@ -1,9 +1,10 @@
 //! The requests that the appender accepts.
 
 use crate::chunks::index::rows::RecordAddress;
+use crate::chunks::layout::Encoding;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// Maximum number of requests queued for the appender. `queued_bytes_max` bounds their bytes.
@@ -14,7 +15,7 @@ pub(crate) type Reply = oneshot::Sender<Result<bool>>;
 
 /// Appends or removes the record of one chunk.
 pub(crate) struct Op {
-    pub hash: ChunkHash,
+    pub id: FragmentId,
     /// `None` removes the chunk.
     pub put: Option<Put>,
     pub reply: Reply,
@@ -22,7 +23,9 @@ pub(crate) struct Op {
 
 /// Verified bytes to append.
 pub(crate) struct Put {
+    /// The data of the record, which may be compressed.
     pub data: Bytes,
+    pub encoding: Encoding,
     /// Set for a compaction copy, which is appended only if the chunk is still at this address.
     pub moved_from: Option<RecordAddress>,
     /// Memory budget, released once the bytes are on disk.
@@ -30,8 +33,8 @@ pub(crate) struct Put {
 }
 
 impl Put {
-    /// Returns the length of the chunk in bytes.
+    /// Returns the length of the record's data in bytes.
     pub fn len(&self) -> u32 {
-        u32::try_from(self.data.len()).expect("the options limit the size of a chunk")
+        self.encoding.stored_len
     }
 }

@@ -2,8 +2,8 @@
 //! searching for the next record that contains its own address and whose data matches its hash.
 //! Used by recovery and compaction.
 
-use crate::chunks::hash::hash_of;
 use crate::chunks::layout::{ALIGN, HEADER_BYTES, RecordHeader, record_bytes};
+use crate::chunks::pack::record;
 use crate::retry::read_with_retries;
 use bytes::Bytes;
 use dfs_env::{DiskFile, Env};
@@ -81,12 +81,16 @@ impl Scan {
         let start = self.offset;
         let (end, reason, unreadable) = match self.probe(start, self.verify).await {
             Probe::Valid(header) => {
-                self.offset = start + record_bytes(header.len);
+                self.offset = start + record_bytes(header.encoding.stored_len);
                 return Some(Step::Record(header));
             }
             Probe::BadData(header) => {
-                let reason = format!("the data of chunk {} does not match its hash", header.hash);
-                (start + record_bytes(header.len), reason, false)
+                let reason = format!("the data of chunk {} does not match its hash", header.id);
+                (
+                    start + record_bytes(header.encoding.stored_len),
+                    reason,
+                    false,
+                )
             }
             Probe::NoRecord => (self.search(start).await, "no valid record".into(), false),
             Probe::Unreadable(reason) => (self.search(start).await, reason, true),
@@ -139,18 +143,22 @@ impl Scan {
         let Some(header) = header else {
             return Probe::NoRecord;
         };
-        let len = u64::from(header.len);
-        let fits = len <= self.len_max && at + record_bytes(header.len) <= self.end;
+        let len = u64::from(header.encoding.chunk_len);
+        let fits = len <= self.len_max && at + record_bytes(header.encoding.stored_len) <= self.end;
         if !fits {
             return Probe::NoRecord;
         }
         if !verify {
             return Probe::Valid(header);
         }
-        match self.read(at + HEADER_BYTES, header.len as usize).await {
+        match self
+            .read(at + HEADER_BYTES, header.encoding.stored_len as usize)
+            .await
+        {
             Err(error) => Probe::Unreadable(format!("read error: {error}")),
             Ok(data) => {
-                if hash_of(&self.env, data).await == header.hash {
+                let chunk = record::decode(&self.env, data, header.encoding, header.id.chunk.hash);
+                if chunk.await.is_some() {
                     Probe::Valid(header)
                 } else {
                     Probe::BadData(header)

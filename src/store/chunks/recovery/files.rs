@@ -6,11 +6,13 @@ use crate::chunks::core::Core;
 use crate::chunks::corruption::open_error;
 use crate::chunks::hash::{FIRST_HASH, next_page};
 use crate::chunks::index::rows::Location;
+use crate::chunks::large::file::read_footer;
+use crate::chunks::layout::{Encoding, parse_file_name};
 use crate::chunks::recovery::findings::Recovered;
 use crate::chunks::recovery::index::{PAGE, flush_index_if_needed};
 use crate::retry::{is_corruption, open_with_retries};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, FragmentId};
 use dfs_env::OpenMode;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -67,26 +69,26 @@ pub(super) async fn reconcile_files(core: &Core, out: &mut Recovered) -> Result<
         let mut unknown = Vec::new();
         for name in names {
             let text = name.to_str().map(|rest| format!("{prefix:02x}{rest}"));
-            let Some(hash) = text.as_deref().and_then(ChunkHash::parse) else {
+            let Some(id) = text.as_deref().and_then(parse_file_name) else {
                 let path = dir.join(name);
                 out.report_corruption(format!("{}: not a file of this store", path.display()));
                 continue;
             };
-            if known.remove(&hash).is_none() {
-                unknown.push(hash);
+            if known.remove(&id).is_none() {
+                unknown.push(id);
             }
         }
         if !unknown.is_empty() {
             // Make the entries durable before the chunks are reported as present.
             core.large.sync_dir(&dir).await?;
         }
-        for hash in unknown {
-            index_file(core, hash, out).await?;
+        for id in unknown {
+            index_file(core, id, out).await?;
         }
         // These were removed just before the process exited, or lost; only their references can
         // tell which.
-        for (hash, location) in known {
-            core.index.set_file(hash, Some(location), None);
+        for (id, location) in known {
+            core.index.set_file(id, Some(location), None);
         }
         flush_index_if_needed(core).await?;
     }
@@ -107,7 +109,7 @@ async fn names(core: &Core, dir: &Path) -> Result<Vec<PathBuf>> {
 
 /// Reads the index once from end to end, prefix by prefix.
 struct IndexCursor {
-    page: VecDeque<(ChunkHash, Location)>,
+    page: VecDeque<(FragmentId, Location)>,
     /// Start of the next page; `None` at the end of the index.
     next: Option<ChunkHash>,
 }
@@ -115,16 +117,20 @@ struct IndexCursor {
 impl IndexCursor {
     /// Returns the indexed chunk files with a prefix. Prefixes must be requested in ascending
     /// order.
-    async fn files_of(&mut self, core: &Core, prefix: u8) -> Result<BTreeMap<ChunkHash, Location>> {
+    async fn files_of(
+        &mut self,
+        core: &Core,
+        prefix: u8,
+    ) -> Result<BTreeMap<FragmentId, Location>> {
         let mut files = BTreeMap::new();
         loop {
-            while let Some((hash, location)) = self.page.pop_front() {
-                if hash.0[0] > prefix {
-                    self.page.push_front((hash, location));
+            while let Some((id, location)) = self.page.pop_front() {
+                if id.chunk.hash.0[0] > prefix {
+                    self.page.push_front((id, location));
                     return Ok(files);
                 }
                 if matches!(location, Location::File { .. }) {
-                    files.insert(hash, location);
+                    files.insert(id, location);
                 }
             }
             let Some(from) = self.next else {
@@ -137,31 +143,35 @@ impl IndexCursor {
     }
 }
 
-async fn index_file(core: &Core, hash: ChunkHash, out: &mut Recovered) -> Result<()> {
-    let path = core.large.path(hash);
+async fn index_file(core: &Core, id: FragmentId, out: &mut Recovered) -> Result<()> {
+    let path = core.large.path(id);
     let failed_files = out.corruption.len();
     let opened = open_with_retries(&*core.env.disk, &path, OpenMode::Read, failed_files).await;
     let file = match opened {
         Ok(file) => file,
         Err(e) if is_corruption(&e) => {
             out.report_corruption(open_error("open chunk", &path, &e).to_string());
-            if core.index.get(hash).await?.is_none() {
-                core.quarantine.add(hash);
+            if core.index.get(id).await?.is_none() {
+                core.quarantine.add(id);
             }
             return Ok(());
         }
         Err(e) => return Err(Error::io("open chunk", &path, &e)),
     };
-    let footer = core.large.footer(file.as_ref()).await;
-    let len = match footer.filter(|footer| footer.hash == hash) {
-        Some(footer) => footer.len,
+    let footer = read_footer(file.as_ref()).await;
+    let encoding = match footer.filter(|footer| footer.id == id) {
+        Some(footer) => footer.encoding,
         // The data may be intact and may be the last copy. Index it: it is verified on read, and
         // rewritten.
         None => match core.large.infer_len(file.as_ref()).await {
             Some(len) => {
                 let path = path.display();
                 out.report_crash_leftover(format!("{path} at its end: the footer is corrupt"));
-                len
+                // Its chunk's length is unknown, so it is indexed only to be replaced or collected.
+                if id.chunk.redundancy.is_erasure_coded() {
+                    core.quarantine.add(id);
+                }
+                Encoding::plain(u32::try_from(len).unwrap_or(u32::MAX))
             }
             None => {
                 let path = path.display();
@@ -170,12 +180,12 @@ async fn index_file(core: &Core, hash: ChunkHash, out: &mut Recovered) -> Result
             }
         },
     };
-    if let Some(Location::Pack { .. }) = core.index.get(hash).await? {
+    if let Some(Location::Pack { .. }) = core.index.get(id).await? {
         let path = path.display();
         out.report_corruption(format!("{path}: a second copy of a packed chunk; ignored"));
         return Ok(());
     }
     core.index
-        .set_file(hash, None, Some(Location::File { len }));
+        .set_file(id, None, Some(Location::File { encoding }));
     Ok(())
 }

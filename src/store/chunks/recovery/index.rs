@@ -29,11 +29,11 @@ pub(super) async fn drop_from_index(
         let page = core.index.list(start, None, PAGE).await?;
         from = next_page(&page, PAGE);
         let mut index_batch = IndexBatch::new(&core.index);
-        for (hash, location) in page {
-            if let Location::Pack { address, len } = location
-                && is_lost(address, len)
+        for (id, location) in page {
+            if let Location::Pack { address, encoding } = location
+                && is_lost(address, encoding.stored_len)
             {
-                index_batch.set_location(hash, Some(location), None);
+                index_batch.set_location(id, Some(location), None);
                 chunks += 1;
             }
         }

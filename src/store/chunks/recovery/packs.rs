@@ -18,7 +18,7 @@ use crate::chunks::recovery::index::{drop_from_index, flush_index_if_needed};
 use crate::resync::resync;
 use crate::retry::{is_corruption, read_with_retries};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::types::FragmentId;
 use dfs_env::DiskFile;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -255,8 +255,8 @@ async fn apply_tombstones(core: &Core, recovery: &PackRecovery) -> Result<()> {
             continue;
         };
         let location = header.location();
-        if core.index.get(header.hash).await? == Some(location) {
-            index_batch.set_location(header.hash, Some(location), None);
+        if core.index.get(header.id).await? == Some(location) {
+            index_batch.set_location(header.id, Some(location), None);
         }
     }
     index_batch.apply();
@@ -284,7 +284,7 @@ async fn scan_records(
     while let Some(step) = scan.next().await {
         match step {
             Step::Record(header) => {
-                good_end = header.offset + layout::record_bytes(header.len);
+                good_end = header.offset + layout::record_bytes(header.encoding.stored_len);
                 batch.push(header);
             }
             Step::Corrupt {
@@ -319,30 +319,30 @@ async fn index_records(
     recovery: &PackRecovery,
     headers: Vec<RecordHeader>,
 ) -> Result<()> {
-    let hashes: Vec<ChunkHash> = headers.iter().map(|header| header.hash).collect();
-    let located = core.index.get_many(hashes.clone()).await?;
-    let mut locations: HashMap<ChunkHash, Option<Location>> =
-        hashes.into_iter().zip(located).collect();
+    let ids: Vec<FragmentId> = headers.iter().map(|header| header.id).collect();
+    let located = core.index.get_many(ids.clone()).await?;
+    let mut locations: HashMap<FragmentId, Option<Location>> =
+        ids.into_iter().zip(located).collect();
     let mut index_batch = IndexBatch::new(&core.index);
     for header in headers {
         let address = header.address();
-        index_batch.add_record(address, header.len);
-        let before = locations.get(&header.hash).copied().flatten();
+        index_batch.add_record(address, header.encoding.stored_len);
+        let before = locations.get(&header.id).copied().flatten();
         let newer = match before {
             None => true,
             Some(Location::Pack { address: older, .. }) => older <= address,
             Some(Location::File { .. }) => false,
         };
         if !newer {
-            index_batch.mark_dead(address, header.len);
+            index_batch.mark_dead(address, header.encoding.stored_len);
             continue;
         }
         let mut after = Some(header.location());
-        index_batch.set_location(header.hash, before, after);
+        index_batch.set_location(header.id, before, after);
         if recovery.tombstoned.contains(&header.offset) {
-            index_batch.set_location(header.hash, after.take(), None);
+            index_batch.set_location(header.id, after.take(), None);
         }
-        locations.insert(header.hash, after);
+        locations.insert(header.id, after);
     }
     index_batch.apply();
     flush_index_if_needed(core).await

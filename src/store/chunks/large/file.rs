@@ -1,0 +1,232 @@
+//! Reads one chunk file: its footer, frame table and hashes, and then verified ranges of its data.
+
+use crate::chunks::corruption::Corruption;
+use crate::chunks::hash::{run_hashing, run_zstd};
+use crate::chunks::large::frames::{ENTRY_BYTES, FrameTable};
+use crate::chunks::large::outboard::{Outboard, OutboardBuilder};
+use crate::chunks::large::verifier::Verifier;
+use crate::chunks::layout::{Codec, Footer, HEADER_BYTES};
+use bytes::{Bytes, BytesMut};
+use dfs_env::{DiskFile, Env};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// An open chunk file whose outboard was verified.
+pub struct LargeChunk {
+    pub data: FileData,
+    pub verifier: Verifier,
+    /// The footer or the stored outboard is corrupt, but the data can still be verified.
+    pub outboard_corrupt: bool,
+}
+
+/// The unverified data of a chunk file.
+pub struct FileData {
+    env: Env,
+    pub path: PathBuf,
+    file: Arc<dyn DiskFile>,
+    pub footer: Footer,
+    /// Bytes that are read and verified at once; whole groups.
+    pub slice_bytes: u64,
+    /// `None` if the data is not compressed.
+    frames: Option<FrameTable>,
+    /// Bytes read since the file was opened. The first pass over a chunk is dropped from the page
+    /// cache, so that a scan of all chunks does not evict the frequently read ones.
+    read_bytes: AtomicU64,
+}
+
+impl LargeChunk {
+    /// Reads and verifies what follows the data. The outboard of a replica is recomputed from the
+    /// data if the stored one is corrupt.
+    pub async fn open(mut data: FileData, footer_corrupt: bool) -> Result<Self, Corruption> {
+        let footer = data.footer;
+        if !footer.is_valid() {
+            return Err(Corruption::new(&data.path, 0, "its footer is corrupt"));
+        }
+        data.frames = data.read_frame_table().await?;
+        let at = verifier_offset(&footer);
+        let stored = data.read_exact(at, Verifier::encoded_len(&footer)).await;
+        let stored = stored.ok().and_then(|it| Verifier::decode(&footer, &it));
+        let outboard_corrupt = footer_corrupt || stored.is_none();
+        let verifier = if outboard_corrupt && !footer.id.chunk.redundancy.is_erasure_coded() {
+            Verifier::Replica(data.compute_outboard().await?)
+        } else {
+            stored.ok_or_else(|| Corruption::new(&data.path, at, "its outboard is corrupt"))?
+        };
+        Ok(LargeChunk {
+            data,
+            verifier,
+            outboard_corrupt,
+        })
+    }
+
+    /// Reads and verifies a range that lies within the fragment and is not empty.
+    pub async fn read(self: &Arc<Self>, range: Range<u64>) -> Result<Bytes, Corruption> {
+        let slice_end = |at: u64| (at + 1).next_multiple_of(self.data.slice_bytes);
+        if range.end <= slice_end(range.start) {
+            return self.read_slice(range).await;
+        }
+        let mut out = BytesMut::with_capacity((range.end - range.start) as usize);
+        let mut at = range.start;
+        while at < range.end {
+            let slice = self.read_slice(at..slice_end(at).min(range.end)).await?;
+            at += slice.len() as u64;
+            out.extend_from_slice(&slice);
+        }
+        Ok(out.freeze())
+    }
+
+    /// Reads a range of at most one slice's groups and verifies it.
+    async fn read_slice(self: &Arc<Self>, range: Range<u64>) -> Result<Bytes, Corruption> {
+        let data = &self.data;
+        let aligned = self
+            .verifier
+            .chunk_outboard()
+            .align_to_groups(range.clone());
+        let start = aligned.start;
+        let end = aligned.end.min(data.footer.fragment_len());
+        let read = data.read(start..end).await?;
+        let chunk = self.clone();
+        let slice = read.clone();
+        let check = move || chunk.verifier.check(start, &slice);
+        if let Err(at) = run_hashing(&data.env, read.len(), check).await {
+            let reason = "the data does not match its hash";
+            return Err(Corruption::new(&data.path, data.file_offset(at), reason));
+        }
+        Ok(read.slice((range.start - start) as usize..(range.end - start) as usize))
+    }
+}
+
+impl FileData {
+    pub fn new(
+        env: Env,
+        path: PathBuf,
+        file: Arc<dyn DiskFile>,
+        footer: Footer,
+        slice_bytes: u64,
+    ) -> FileData {
+        FileData {
+            env,
+            path,
+            file,
+            footer,
+            slice_bytes: slice_bytes.next_multiple_of(footer.group_bytes.into()),
+            frames: None,
+            read_bytes: AtomicU64::new(0),
+        }
+    }
+
+    async fn read_frame_table(&self) -> Result<Option<FrameTable>, Corruption> {
+        let footer = &self.footer;
+        if footer.encoding.codec != Codec::Zstd {
+            return Ok(None);
+        }
+        let at = u64::from(footer.encoding.stored_len);
+        let table = self.read_exact(at, frame_table_bytes(footer)).await?;
+        FrameTable::decode(&table, footer.group_bytes.into(), footer.fragment_len(), at)
+            .map(Some)
+            .ok_or_else(|| Corruption::new(&self.path, at, "its frame table is corrupt"))
+    }
+
+    async fn compute_outboard(&self) -> Result<Outboard, Corruption> {
+        let len = self.footer.fragment_len();
+        let mut builder = OutboardBuilder::new(self.footer.group_bytes.into());
+        for at in (0..len).step_by(self.slice_bytes as usize) {
+            let slice = self.read(at..len.min(at + self.slice_bytes)).await?;
+            builder = update_builder(&self.env, builder, slice).await;
+        }
+        let (found, outboard) = builder.finish();
+        if found != self.footer.id.chunk.hash {
+            let reason = "neither its data nor its outboard match its hash";
+            return Err(Corruption::new(&self.path, 0, reason));
+        }
+        Ok(outboard)
+    }
+
+    /// Returns where the group at `offset` of the fragment, or its frame, starts in the file.
+    fn file_offset(&self, offset: u64) -> u64 {
+        match &self.frames {
+            Some(frames) => frames.select(&(offset..offset + 1)).stored_range().start as u64,
+            None => offset,
+        }
+    }
+
+    /// Reads a range of the fragment, and decompresses it if necessary.
+    async fn read(&self, range: Range<u64>) -> Result<Bytes, Corruption> {
+        let wanted = range.start as usize..range.end as usize;
+        let frames = self.frames.as_ref().map(|frames| frames.select(&range));
+        let stored = frames
+            .as_ref()
+            .map_or(wanted.clone(), FrameTable::stored_range);
+        let read = self.read_exact(stored.start as u64, stored.len()).await?;
+        let before = self
+            .read_bytes
+            .fetch_add(wanted.len() as u64, Ordering::Relaxed);
+        let decoded = frames
+            .as_ref()
+            .map_or(wanted.clone(), FrameTable::plain_range);
+        // A frame that continues past the range stays cached for the next read.
+        if before < self.footer.fragment_len() && decoded.end == wanted.end {
+            self.file.drop_cache(stored.start as u64, stored.end as u64);
+        }
+        let Some(frames) = frames else {
+            return Ok(read);
+        };
+        let work = move || {
+            let plain = frames.decompress(read)?;
+            if plain.len() == wanted.len() {
+                return Ok(plain);
+            }
+            // Copy, so that a short read does not hold the memory of a long frame.
+            let from = wanted.start - frames.plain_range().start;
+            Ok(Bytes::copy_from_slice(&plain[from..][..wanted.len()]))
+        };
+        let plain: Result<Bytes, u64> = run_zstd(&self.env, decoded.len(), work).await;
+        plain.map_err(|at| Corruption::new(&self.path, at, "a compressed frame is corrupt"))
+    }
+
+    /// Reads `len` bytes of the file. A failed or short read is corruption.
+    async fn read_exact(&self, at: u64, len: usize) -> Result<Bytes, Corruption> {
+        let read = self.file.read_at(at, len).await;
+        let read = read.map_err(|e| Corruption::new(&self.path, at, format!("read error: {e}")))?;
+        if read.len() != len {
+            let end = at + read.len() as u64;
+            return Err(Corruption::new(&self.path, end, "the file is truncated"));
+        }
+        Ok(read)
+    }
+}
+
+/// Reads the footer of a chunk file. Returns `None` if it is unreadable or does not fit the length
+/// of the file.
+pub async fn read_footer(file: &dyn DiskFile) -> Option<Footer> {
+    let at = file.len().await.ok()?.checked_sub(HEADER_BYTES)?;
+    let footer = Footer::decode(&file.read_at(at, HEADER_BYTES as usize).await.ok()?)?;
+    (verifier_offset(&footer) + Verifier::encoded_len(&footer) as u64 == at).then_some(footer)
+}
+
+fn frame_table_bytes(footer: &Footer) -> usize {
+    if footer.encoding.codec != Codec::Zstd {
+        return 0;
+    }
+    footer.fragment_len().div_ceil(footer.group_bytes.into()) as usize * ENTRY_BYTES
+}
+
+fn verifier_offset(footer: &Footer) -> u64 {
+    u64::from(footer.encoding.stored_len) + frame_table_bytes(footer) as u64
+}
+
+/// Feeds a slice to an outboard builder, on the blocking pool if it is large.
+pub async fn update_builder(
+    env: &Env,
+    mut builder: OutboardBuilder,
+    slice: Bytes,
+) -> OutboardBuilder {
+    let bytes = slice.len();
+    let work = move || {
+        builder.update(&slice);
+        builder
+    };
+    run_hashing(env, bytes, work).await
+}
