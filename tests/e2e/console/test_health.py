@@ -114,3 +114,13 @@ def test_1000_shards_fill_the_map_and_the_table_stays_short(console):
     page.get_by_label("Filter by path").fill("/s997")
     expect(rows).to_have_count(1)
     page.unroute_all(behavior="ignoreErrors")
+
+
+def test_the_overview_lists_each_redundancy(new_cluster, open_console):
+    cluster = new_cluster()
+    cluster.dfs("policy", "set", "/", "--ec", "2+1", "--compress")
+    cluster.dfs("put", "-", "/text", input=b"abcd" * (1 << 19))
+    page = open_console(cluster.nodes[0], cluster.admin_key).page
+    rows = page.get_by_role("group", name="Redundancies").get_by_role("row")
+    expect(rows.filter(has_text="2+1")).to_contain_text("MiB")
+    expect(page.get_by_text("Compression saves")).to_be_visible()

@@ -7,7 +7,7 @@ import stat
 
 import pytest
 
-from e2e.harness import RENAME_EXCHANGE, RENAME_NOREPLACE, errno_of, opened, renameat2, run
+from e2e.harness import RENAME_EXCHANGE, RENAME_NOREPLACE, errno_of, opened, renameat2, run, until
 
 
 def identity(path):
@@ -176,6 +176,15 @@ def test_df_shows_the_capacity_of_the_cluster(a):
     found = os.statvfs(a)
     assert 0 < found.f_bavail <= found.f_blocks
     assert found.f_namemax == 255
+
+
+def test_df_follows_the_redundancy_of_the_mounted_directory(new_cluster, new_mount):
+    cluster = new_cluster()
+    cluster.dfs("mkdir", "/coded")
+    cluster.dfs("policy", "set", "/coded", "--ec", "2+1")
+    plain = new_mount(cluster=cluster).path
+    coded = new_mount(cluster=cluster, remote="/coded").path
+    until(lambda: os.statvfs(coded).f_blocks // 2 == os.statvfs(plain).f_blocks > 0, "2+1 holds twice as much")
 
 
 class Dir:
