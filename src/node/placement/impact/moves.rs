@@ -93,7 +93,10 @@ fn epoch_after(survey: &Survey, change: &TopologyChange) -> Result<dfs_ring::Epo
         return Ok(newest);
     }
     let stores = |info: &&NodeInfo| info.state == NodeState::Member && info.weight > 0;
-    let members = ring_members(change.records.iter().filter(stores));
+    let mut members = ring_members(change.records.iter().filter(stores));
+    // An evicted node stays out of the ring while it is down.
+    let in_ring = survey.view.rings.newest().nodes();
+    members.retain(|it| !survey.view.is_down(it.node) || in_ring.contains(&it.node));
     newest.next(members.iter().map(member).collect())
 }
 
