@@ -48,6 +48,10 @@ impl ChunkConfirmation<'_> {
         }
     }
 
+    pub fn is_met(&self) -> bool {
+        self.quorum.is_met(&self.holders)
+    }
+
     /// Returns the known fragments, if all others can be copied or rebuilt from them.
     pub fn sources(&self) -> Option<Placement> {
         let sources = [&self.holders[..], &self.leaving[..]].concat();
@@ -59,7 +63,7 @@ impl Chunks {
     /// Returns whether a chunk needs no further holder.
     pub(super) fn is_confirmed(&self, chunk: &ChunkConfirmation<'_>) -> bool {
         let is_gone = |node| self.is_gone(node);
-        chunk.quorum.is_met(&chunk.holders)
+        chunk.is_met()
             || (chunk.excuses_offline_owners
                 && chunk.quorum.is_on_online_owners(&chunk.holders, &is_gone))
     }

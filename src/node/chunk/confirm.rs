@@ -156,7 +156,8 @@ impl Chunks {
         let mut pending = Vec::new();
         let mut first_error = None;
         let mut has_response = false;
-        while !chunks.iter().all(|chunk| self.is_confirmed(chunk)) {
+        // Go on even if offline owners are excused, to pin the extra fragments of a degraded write.
+        while !chunks.iter().all(ChunkConfirmation::is_met) {
             for (node, queries) in std::mem::take(&mut to_ask) {
                 pending.push(node);
                 let fragments = queries.iter().map(|(_, fragment)| *fragment).collect();
@@ -212,7 +213,7 @@ impl Chunks {
         let is_coded = id.redundancy.is_erasure_coded();
         // Each missing fragment has many possible places, so wait until few are missing.
         let is_early = is_coded && is_awaited && !chunk.quorum.is_recoverable(&chunk.holders);
-        if chunk.has_asked_handoff_nodes || is_early || self.is_confirmed(chunk) {
+        if chunk.has_asked_handoff_nodes || is_early || chunk.is_met() {
             return Placement::new();
         }
         chunk.has_asked_handoff_nodes = true;
