@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the torture test (tests/faults/torture): clients run a workload against real node processes and
 # verify the results. Meanwhile nodes are killed, suspended and restarted, singly or all at once,
-# stored bits are flipped, and shards are split and merged. As root it also injects network
+# stored bits are flipped, shards are split and merged, and files are converted between
+# replicas, 2+1 and compression. As root it also injects network
 # partitions (full, one-way, between two nodes) and power cuts (ext4 on loop devices). This script
 # creates the network namespaces that the test needs, and removes them and the disks afterwards.
 #

@@ -4,6 +4,7 @@
 
 use crate::driver::{ClusterTarget, Driver, Outcome};
 use crate::model::{ExpectedFile, Files, SUBDIR_PREFIX, content, listed};
+use crate::policies;
 use crate::rng::SeededRng;
 use crate::snapshots::ClientSnapshots;
 use serde_json::{Value, json};
@@ -20,12 +21,16 @@ pub const CONTENDED_FILES: u64 = 3;
 const PARTS_MAX: usize = 4;
 /// Percentage of the operations that are followed by a snapshot.
 const SNAPSHOT_PERCENT: u64 = 2;
+/// Percentage of the operations that are followed by a new policy. Half of these are applied.
+const POLICY_PERCENT: u64 = 3;
 
 /// The final state of a client.
 pub struct ClientReport {
     pub files: Files,
     /// Number of retries of mutations whose outcome was unknown.
     pub retries: u64,
+    /// Number of files that `policy apply` has rewritten.
+    pub rewritten: u64,
 }
 
 /// State shared by all clients.
@@ -68,6 +73,9 @@ impl Client {
             .driver
             .mutate(&["mkdir", "-p", &self.path(SUBDIR_PREFIX)]);
         assert!(matches!(made, Outcome::Done(_)), "{made:?}");
+        let top = format!("/c{}", self.number);
+        policies::set_random(&mut self.driver, &top);
+        let mut rewritten = 0;
         let mut snapshots = ClientSnapshots::default();
         while !self.shared.stop.load(Ordering::Relaxed) {
             match self.driver.rng.below(20) {
@@ -87,12 +95,21 @@ impl Client {
             if self.driver.rng.percent(SNAPSHOT_PERCENT) {
                 snapshots.step(&mut self.driver, self.number, &self.files);
             }
+            if self.driver.rng.percent(POLICY_PERCENT) {
+                let dirs = [top.clone(), format!("{top}/{}", self.files.subdir())];
+                let dir = self.driver.rng.pick(&dirs).clone();
+                policies::set_random(&mut self.driver, &dir);
+                if self.driver.rng.percent(50) {
+                    rewritten += policies::apply(&mut self.driver, &top, &mut self.files);
+                }
+            }
             self.shared.done.fetch_add(1, Ordering::Relaxed);
         }
         snapshots.verify_all(&mut self.driver, self.number);
         ClientReport {
             files: self.files,
             retries: self.driver.retries,
+            rewritten,
         }
     }
 

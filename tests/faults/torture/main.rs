@@ -15,6 +15,7 @@ mod client;
 mod driver;
 mod model;
 mod nemesis;
+mod policies;
 mod rng;
 mod snapshots;
 
@@ -42,8 +43,8 @@ const SERVES_WITHIN: Duration = Duration::from_secs(if cfg!(debug_assertions) { 
 const SCRUBBED_WITHIN: Duration = Duration::from_secs(300);
 const SCRUB_TIME_PER_MINUTE: Duration = Duration::from_secs(15);
 const GREEN_WITHIN: Duration = Duration::from_secs(180);
-/// A run of at least this many minutes must have split and merged shards; otherwise it did not test
-/// them.
+/// A run of at least this many minutes must have split and merged shards and converted files;
+/// otherwise it did not test that.
 const SHARD_OPS_REQUIRED_FROM_MINUTES: f64 = 5.0;
 const SETTINGS: [(&str, &str); 4] = [
     // The default, which `Cluster` would otherwise lower.
@@ -193,8 +194,10 @@ fn torture() {
     let retries: u64 = reports.iter().map(|report| report.retries).sum();
     let done = shared.done.load(Ordering::Relaxed);
     println!("torture: {done} operations, {retries} retries after an unknown outcome");
+    let rewritten: u64 = reports.iter().map(|report| report.rewritten).sum();
+    println!("torture: {rewritten} files converted to another policy");
     println!("torture: shard operations: {admin_stats:?}");
-    let enough = admin_stats.splits > 0 && admin_stats.merges > 0;
+    let enough = admin_stats.splits > 0 && admin_stats.merges > 0 && rewritten > 0;
     assert!(
         minutes < SHARD_OPS_REQUIRED_FROM_MINUTES || enough,
         "{admin_stats:?}"

@@ -9,10 +9,18 @@ pub const SUBDIR_NAMES: [&str; 2] = ["left", "right"];
 /// Model key prefix for files in the subdirectory, whatever its current name is.
 pub const SUBDIR_PREFIX: &str = "below/";
 /// File sizes: empty, inline, packed, one chunk file, and two chunks of the configured chunk size.
+/// The first of those two is just large enough for 2+1.
 const SIZES: [usize; 5] = [0, 900, 40_000, 300_000, 1_300_000];
 
+/// Returns the content for a seed. That of every other seed is compressible.
 pub fn content(seed: u64) -> Vec<u8> {
-    bytes(seed, SIZES[(seed % SIZES.len() as u64) as usize])
+    let mut content = bytes(seed, SIZES[(seed % SIZES.len() as u64) as usize]);
+    if seed.is_multiple_of(2) {
+        content
+            .chunks_exact_mut(256)
+            .for_each(|block| block[128..].fill(0));
+    }
+    content
 }
 
 pub fn hash(seed: u64) -> String {

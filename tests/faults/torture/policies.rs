@@ -1,0 +1,42 @@
+//! Changes the redundancy and the compression of a client's directories, and converts their files.
+
+use crate::driver::{Driver, Outcome};
+use crate::model::Files;
+use serde_json::Value;
+
+/// Each survives the one node whose bits the nemesis flips. The code is drawn most often.
+const REDUNDANCIES: [&str; 4] = ["--ec=2+1", "--ec=2+1", "--replicas=2", "--replicas=3"];
+/// Runs of `policy apply`. One fails if the write of a timed-out run arrives late.
+const APPLY_ATTEMPTS_MAX: usize = 10;
+
+/// Gives a directory a random redundancy and compression.
+pub fn set_random(driver: &mut Driver, dir: &str) {
+    let redundancy = *driver.rng.pick(&REDUNDANCIES);
+    let compression = *driver.rng.pick(&["--compress", "--no-compress"]);
+    let outcome = driver.mutate(&["policy", "set", dir, redundancy, compression]);
+    assert!(matches!(outcome, Outcome::Done(_)), "{dir}: {outcome:?}");
+}
+
+/// Converts the files below `top`, and records their new ETags. Each may get one new version, however
+/// often the command is retried. Returns the number of files that did.
+pub fn apply(driver: &mut Driver, top: &str, files: &mut Files) -> u64 {
+    let is_applied =
+        (0..APPLY_ATTEMPTS_MAX).any(|_| driver.query(&["policy", "apply", top]).is_ok());
+    assert!(is_applied, "cannot apply the policy of {top}");
+    let paths: Vec<String> = files
+        .iter()
+        .map(|(name, _)| format!("{top}/{name}"))
+        .collect();
+    let mut rewritten = 0;
+    for (path, file) in paths.iter().zip(files.all.values_mut()) {
+        let stat = driver.query(&["stat", path]).expect(path);
+        let stat: Value = serde_json::from_slice(&stat).unwrap();
+        if stat["etag"] != file.etag {
+            file.etag = stat["etag"].as_str().unwrap().to_owned();
+            file.version += 1;
+            rewritten += 1;
+        }
+        assert_eq!(stat["version"], file.version, "{path}");
+    }
+    rewritten
+}
