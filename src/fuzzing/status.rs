@@ -1,7 +1,8 @@
 //! Well-formed messages about the status of the cluster, as seeds of several targets.
 
 use dfs_core::types::{
-    ChunkHash, ChunkId, ClusterId, Extensions, FileVersion, GroupId, NodeId, Redundancy,
+    ChunkHash, ChunkId, ClusterId, Compression, Epoch, Extensions, FileVersion, GroupId, NodeId,
+    Redundancy,
 };
 use dfs_proto::{
     ClientResponse, ClusterStatus, HealthCheck, LostFile, PeerRequest, RingHealth, Severity,
@@ -54,6 +55,16 @@ pub(crate) fn peer_requests() -> Vec<PeerRequest> {
         PeerRequest::ReferencedChunks {
             group,
             chunks: vec![chunk],
+        },
+        PeerRequest::PutFragment {
+            fragment: chunk.fragment(4),
+            len: 1 << 21,
+            epoch: Epoch(2),
+            compression: Compression::Zstd,
+        },
+        PeerRequest::PinFragments {
+            fragments: vec![chunk.fragment(3)],
+            check: dfs_proto::ChunkCheck::Known,
         },
         PeerRequest::MissingFragments {
             fragments: vec![chunk.fragment(5)],

@@ -166,3 +166,25 @@ impl ChunkEncoder {
         Ok(trailers)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::error::Code;
+
+    #[test]
+    fn wrong_bytes_get_no_trailer() {
+        let mut bytes = vec![0; 1 << 20];
+        let chunk = ChunkId {
+            hash: ChunkHash::of(&bytes),
+            redundancy: "2+1".parse().unwrap(),
+        };
+        for (last, expected) in [(0, Ok(3)), (1, Err(Code::Corrupt))] {
+            *bytes.last_mut().unwrap() = last;
+            let mut encoder = ChunkEncoder::new(chunk, bytes.len() as u32);
+            encoder.update(&bytes);
+            let trailers = encoder.finish().map(|trailers| trailers.len());
+            assert_eq!(trailers.map_err(|error| error.code), expected);
+        }
+    }
+}

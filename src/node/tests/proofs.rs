@@ -9,7 +9,9 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Reason};
 use dfs_core::limits::GROUP_BYTES;
-use dfs_core::types::{Ack, ChunkHash, ChunkRange, Extent, GroupId, Subject, Uid, UploadId};
+use dfs_core::types::{
+    Ack, ChunkHash, ChunkRange, Extent, GroupId, Redundancy, Subject, Uid, UploadId,
+};
 use dfs_env::sim::SimDisk;
 use dfs_identity::Validity;
 use dfs_net::{
@@ -239,6 +241,49 @@ async fn only_sending_all_bytes_of_a_chunk_gives_the_right_to_read_it() {
         prove(&process, Uid(0), part),
     ] {
         assert_eq!(code(get(proof, range).await), Code::Denied);
+    }
+    process.stop();
+}
+
+#[tokio::test]
+async fn a_client_can_use_no_invalid_unlisted_or_unproven_redundancy() {
+    let process = TestProcess::start(&SimDisk::new(4)).await.unwrap();
+    let (connection, _endpoints) = connect(&process).await;
+    let bytes = sample(1, 100);
+    let signer = process.node.cluster.signer(Uid(0));
+    let proof = signer.sign(entire(&bytes)).unwrap();
+    let cases = [
+        (1, 0, Code::Denied),
+        // A second spelling of three replicas, and a code for a chunk that is too small for it.
+        (1, 2, Code::Usage),
+        (2, 1, Code::Usage),
+        (0, 1, Code::Usage),
+        (255, 255, Code::Usage),
+    ];
+    for (data, parity, code) in cases {
+        let mut range = proof.right;
+        range.chunk.redundancy = Redundancy { data, parity };
+        let request = ClientRequest::PutChunk {
+            ticket: signer.sign(UploadId([1; 16])).unwrap(),
+            chunk: range.chunk,
+            len: range.len,
+            ack: Ack::One,
+        };
+        let response = exchange(&connection, request, bytes.clone()).await;
+        assert!(
+            matches!(&response, ClientResponse::Failed(error) if error.code == code),
+            "{data}+{parity}: {response:?}"
+        );
+        for proof in [
+            proof,
+            Proof {
+                right: range,
+                ..proof
+            },
+        ] {
+            let error = signer.verify_range(&proof, &range).unwrap_err();
+            assert!(error.is(Reason::BadProof));
+        }
     }
     process.stop();
 }

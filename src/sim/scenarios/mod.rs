@@ -5,6 +5,7 @@ mod corrupt_logs;
 mod corrupt_records;
 mod cut_links;
 mod dead_node;
+mod degraded_writes;
 mod distance;
 mod double_loss;
 mod erasure_codes;

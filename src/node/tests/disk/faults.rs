@@ -8,7 +8,7 @@ use crate::tests::{DIR, TestProcess, run, sample};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, GroupId, LogIndex, NodeId, Precondition, ReplicaId};
+use dfs_core::types::{ChunkHash, Compression, GroupId, LogIndex, NodeId, Precondition, ReplicaId};
 use dfs_env::Disk;
 use dfs_env::kv::ModelEngine;
 use dfs_env::sim::{Fault, FaultError, OpKind, SimDisk};
@@ -380,7 +380,10 @@ fn bit_rot_in_the_pack_index_is_reported_as_corruption() {
         let bytes = sample(7, 1_000);
         let hash = ChunkHash::of(&bytes);
         let chunks = &process.node.storage.chunk_store();
-        let mut writer = chunks.begin(hash, 1_000).await.unwrap();
+        let mut writer = chunks
+            .begin(hash.into(), 1_000, Compression::Off)
+            .await
+            .unwrap();
         writer.write(bytes).await.unwrap();
         writer.finish().await.unwrap();
         chunks.flush_index().await.unwrap();
@@ -391,7 +394,7 @@ fn bit_rot_in_the_pack_index_is_reported_as_corruption() {
         let held = process
             .node
             .chunks
-            .confirm_locally(vec![hash], ChunkCheck::Known)
+            .confirm_locally(vec![hash.into()], ChunkCheck::Known)
             .await;
         assert_eq!(held.unwrap(), [None], "the request still succeeds");
         assert!(reported().contains("1 rows of its pack index are corrupt"));

@@ -1,0 +1,84 @@
+//! The requests that store and pin fragments, and their forms for nodes before version 0.25.
+
+use crate::testing::path;
+use crate::txn::query::{Query, Response};
+use dfs_core::codec::golden;
+use dfs_core::types::{
+    Ack, ChunkHash, ChunkId, Compression, Epoch, FragmentId, Mac, NodeId, Redundancy, Settings,
+    ShardTime, UploadId,
+};
+use dfs_proto::call::{self, ClientCall, PeerCall};
+use dfs_proto::{ChunkCheck, ClientRequest, PeerRequest, WriteTicket};
+
+const HASH: ChunkHash = ChunkHash([1; 32]);
+
+fn requests(fragment: FragmentId, compression: Compression) -> (ClientRequest, [PeerRequest; 3]) {
+    let len = 7;
+    let ticket = WriteTicket {
+        right: UploadId([2; 16]),
+        expires: ShardTime(3),
+        key_epoch: 4,
+        mac: Mac(Default::default()),
+    };
+    let put = call::client::PutChunk {
+        ticket,
+        chunk: fragment.chunk,
+        len,
+        ack: Ack::All,
+        compression,
+    };
+    let forward = call::PutChunk {
+        fragment,
+        len,
+        epoch: Epoch(8),
+        compression,
+    };
+    let pin = call::PinChunks {
+        fragments: vec![HASH.into(), fragment],
+        check: ChunkCheck::Read,
+    };
+    let copy = call::CopyChunk {
+        fragment,
+        len,
+        source: NodeId(9),
+    };
+    (
+        put.into_request(),
+        [
+            forward.into_request(),
+            pin.into_request(),
+            copy.into_request(),
+        ],
+    )
+}
+
+#[test]
+fn the_encoding_of_fragment_writes_is_stable() {
+    let redundancy = Redundancy { data: 4, parity: 2 };
+    let fragment = ChunkId {
+        hash: HASH,
+        redundancy,
+    }
+    .fragment(5);
+    golden::value(
+        "wire-fragment-writes",
+        &requests(fragment, Compression::Zstd),
+    );
+    let query = Query::Settings(vec![path("/a")]);
+    let response = Response::Settings(vec![Settings {
+        redundancy,
+        ..Settings::default()
+    }]);
+    golden::value("wire-settings-query", &(query, response));
+}
+
+#[test]
+fn three_uncompressed_replicas_use_the_old_requests() {
+    let (put, [forward, pin, copy]) = requests(HASH.into(), Compression::Off);
+    assert!(matches!(put, ClientRequest::PutChunk { .. }));
+    assert!(matches!(forward, PeerRequest::PutChunk { .. }));
+    assert!(matches!(pin, PeerRequest::PinChunks { .. }));
+    assert!(matches!(copy, PeerRequest::CopyChunk { .. }));
+    let (_, [forward, ..]) = requests(HASH.into(), Compression::Zstd);
+    assert!(matches!(forward, PeerRequest::PutFragment { .. }));
+}
