@@ -5,5 +5,7 @@
 
 mod plan;
 mod run;
+#[cfg(test)]
+mod tests;
 
 pub use run::{RewriteOptions, RewriteReport};

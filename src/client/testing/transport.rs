@@ -4,7 +4,7 @@ use crate::conn::transport::{BulkStream, Dialer, Dialled, Transport};
 use crate::testing::{NodeState, PIECE, PORT, State, TestCluster};
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, ChunkRange, NodeId};
+use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, NodeId};
 use dfs_core::{codec, outboard};
 use dfs_net::ClientTls;
 use dfs_proto::{ClientRequest, ClientResponse};
@@ -232,7 +232,7 @@ impl TestStream {
                     ));
                 }
                 state.counts.acks.push(ack);
-                state.store_chunk(self.transport.node, hash, self.bytes.split().freeze())
+                state.store_chunk(self.transport.node, chunk, self.bytes.split().freeze())
             }
             Some(ClientRequest::GetChunk { proof, range }) => {
                 let hash = range.chunk.hash;
@@ -295,9 +295,10 @@ impl State {
     fn store_chunk(
         &mut self,
         node: NodeId,
-        hash: ChunkHash,
+        chunk: ChunkId,
         bytes: Bytes,
     ) -> Result<ClientResponse> {
+        let hash = chunk.hash;
         if self.faults.chunks_until_down == Some(0) {
             return Err(Error::unavailable("going down"));
         }
@@ -315,7 +316,7 @@ impl State {
                 copies += 1;
             }
         }
-        let proof = self.sign(ChunkRange::entire(hash, bytes.len() as u32));
+        let proof = self.sign(ChunkRange::entire(chunk, bytes.len() as u32));
         Ok(ClientResponse::PutChunk { copies, proof })
     }
 

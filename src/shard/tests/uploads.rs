@@ -1,6 +1,7 @@
 //! Tests uploads: staging, the write that consumes them, aborts and expiry.
 
 mod multipart;
+mod redundancy;
 
 use crate::read;
 use crate::schema::command::MaintenanceTask;

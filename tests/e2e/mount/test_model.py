@@ -35,7 +35,8 @@ def deleted_chunks(cluster):
 def test_short_run(runner):
     runner.run(400)
     runner.compare_contents()
-    assert [operation for operation in [*WEIGHTS, "read_snapshot"] if not runner.succeeded[operation]] == []
+    operations = [*WEIGHTS, "read_snapshot", "apply_policy"]
+    assert [operation for operation in operations if not runner.succeeded[operation]] == []
 
 
 @pytest.mark.slow

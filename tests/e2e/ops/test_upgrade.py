@@ -75,12 +75,33 @@ def check_gateways(cluster):
         assert cluster.api("GET", f"/v1/files/s3{path}", node=(node + 1) % 3).body == body
 
 
-def check_snapshots_are_refused(cluster):
+def check_new_features_are_refused(cluster, old):
     """The two directories have different shards, whose leaders may run either version."""
+    verbs = ["policy set --ec 2+1", "policy set --replicas 2", "policy set --compress"]
+    version = run(old, "--version").stdout.split()[-1]
+    if tuple(map(int, version.split("."))) < (0, 24):
+        verbs += ["snapshot create", "snapshot schedule set --every 1h --keep 1"]
     for directory in ["/old", "/new"]:
-        for verb in ["create", "schedule set --every 1h --keep 1"]:
-            refused = cluster.dfs("snapshot", *verb.split(), directory, status=4)
+        for verb in verbs:
+            refused = cluster.dfs(*verb.split(), directory, status=4)
             assert re.search(rb"node \d runs dfs", refused.stderr)
+
+
+def check_conversion_of_old_data(cluster, old, local):
+    """An old client writes three replicas whatever the policy, and reads every redundancy."""
+
+    def redundancy():
+        return cluster.json("ring", "locate", "/old/late")[0]["redundancy"]
+
+    cluster.dfs("policy", "set", "/", "--ec", "2+1", "--compress")
+    cluster.dfs("put", write_random(local / "old/late", SIZES[-1]), "/old/late", binary=old)
+    assert redundancy() == "3x"
+    cluster.dfs("policy", "apply", "/")
+    assert redundancy() == "2+1"
+    cluster.dfs("policy", "get", "/old", binary=old)
+    cluster.dfs("cp", "-r", "/old", "/converted", binary=old)
+    cluster.dfs("get", "-r", "/converted", local / "converted", binary=old)
+    run("diff", "-r", local / "old", local / "converted")
 
 
 def check_snapshot_of_old_data(cluster, old, local):
@@ -110,7 +131,7 @@ def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(clus
         ]
         wait_for_rounds(clients)
         for node in cluster.nodes:
-            check_snapshots_are_refused(cluster)
+            check_new_features_are_refused(cluster, old)
             assert node.stop() == 0
             wait_for_rounds(clients)
             node.start()
@@ -123,6 +144,7 @@ def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(clus
     for name in ["old", "new"]:
         cluster.dfs("get", "-r", f"/{name}", tmp_path / f"copy-{name}")
         run("diff", "-r", tmp_path / name, tmp_path / f"copy-{name}")
+    check_conversion_of_old_data(cluster, old, tmp_path)
     check_snapshot_of_old_data(cluster, old, tmp_path)
     for command in [
         "fsck",

@@ -8,13 +8,16 @@ use crate::download::cache::ChunkCache;
 use crate::handle::dirty::DirtyBuffers;
 use crate::handle::file::FileHandle;
 use crate::handle::options::HandleOptions;
+use crate::options::OpIds;
+use crate::rewrite::RewriteOptions;
 use crate::testing::TestCluster;
 use crate::tests::{bytes, cat, path, put};
 use crate::transfer::memory::MemoryPool;
+use crate::transfer::progress::NoProgress;
 use crate::upload::options::PutOptions;
 use dfs_core::error::Code;
 use dfs_core::limits::{BATCH_ITEMS_MAX, FILE_BYTES_MAX, GIB, GROUP_BYTES, MIB};
-use dfs_core::types::ReadLevel;
+use dfs_core::types::{Policy, ReadLevel, Redundancy};
 use dfs_proto::EntryInfo;
 use proptest::prelude::*;
 use std::time::Duration;
@@ -76,14 +79,29 @@ async fn uploads(client: &Client) -> u64 {
 
 #[derive(Clone, Debug)]
 enum Step {
-    Read { offset: u64, len: u64 },
-    Write { offset: u64, len: u64 },
+    Read {
+        offset: u64,
+        len: u64,
+    },
+    Write {
+        offset: u64,
+        len: u64,
+    },
     Append(u64),
     Truncate(u64),
     Replace,
-    PunchHole { offset: u64, len: u64 },
-    Copy { from: u64, to: u64, len: u64 },
+    PunchHole {
+        offset: u64,
+        len: u64,
+    },
+    Copy {
+        from: u64,
+        to: u64,
+        len: u64,
+    },
     Commit,
+    /// `dfs policy apply` converts the open file to this many replicas.
+    Rewrite(u8),
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -102,14 +120,35 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         ],
         1 => (bytes(7), bytes(14), len()).prop_map(|(from, to, len)| Step::Copy { from, to, len }),
         3 => Just(Step::Commit),
+        2 => (1..=5u8).prop_map(Step::Rewrite),
     ];
     prop::collection::vec(step, 1..16)
+}
+
+async fn rewrite(client: &Client, replicas: u8) {
+    let policy = Policy {
+        redundancy: Redundancy::replicas(replicas).ok(),
+        ..Policy::default()
+    };
+    client
+        .fs()
+        .set_policy(path("/d"), policy, false, &OpIds::Automatic)
+        .await
+        .unwrap();
+    let options = RewriteOptions::default();
+    let report = client
+        .files()
+        .apply_policy(path("/d"), &options, &NoProgress)
+        .await
+        .unwrap();
+    assert_eq!(report.rewritten + report.unchanged, 1, "{report:?}");
 }
 
 async fn run_model(posix: bool, size: u64, steps: Vec<Step>) {
     let noise = bytes(16 * GROUP_BYTES, 1);
     let mut model = noise[..size as usize].to_vec();
-    let (_cluster, client) = cluster_with(&model).await;
+    let (cluster, client) = cluster_with(&model).await;
+    cluster.state().shard.user.admin = true;
     let options = options(posix);
     let mut committed = model.clone();
     let mut file = client.files().open(path("/d/f"), &options).await.unwrap();
@@ -147,6 +186,9 @@ async fn run_model(posix: bool, size: u64, steps: Vec<Step>) {
                 file.truncate(size).await.unwrap();
                 model.resize(size as usize, 0);
             }
+            Step::Rewrite(replicas) if posix => rewrite(&client, replicas).await,
+            // Any other handle treats every new version as a conflict.
+            Step::Rewrite(_) => {}
             Step::Commit => {
                 assert!(file.read_at(0, usize::MAX).await.unwrap() == model);
                 assert!(stored(&client, "/d/f").await == committed);

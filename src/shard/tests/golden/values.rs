@@ -6,8 +6,9 @@ use dfs_core::types::{
     AccessTime, Attrs, BlobId, ChangedRanges, ChunkHash, ChunkId, ChunkRange, Chunking,
     ClusterIncarnation, Compression, Content, Device, DirOrigin, ETag, Extensions, Extent, FileId,
     FileInfo, FileVersion, Gid, Kind, MultipartUpload, Name, OverwriteRule, PageId, PageRef, Pages,
-    Policy, Redundancy, S3Checksum, Special, Timestamp, Uid, UploadId, Xattrs,
+    Policy, Redundancy, RewriteInfo, S3Checksum, Special, Timestamp, Uid, UploadId, Xattrs,
 };
+use dfs_proto::AllowLowerTolerance;
 
 pub const ETAG: ETag = ETag {
     id: FileId(1),
@@ -146,6 +147,15 @@ fn extension_tags_are_stable() {
     fields.set(&MultipartUpload(UploadId([7; 16])));
     fields.set(&ChangedRanges(vec![(8, 9)]));
     golden("extensions", &fields);
+
+    let mut fields = Extensions::default();
+    fields.set(&RewriteInfo {
+        original: ETAG,
+        by_admin: true,
+        compression: Compression::Zstd,
+    });
+    fields.set(&AllowLowerTolerance);
+    golden("extensions-v8", &fields);
 }
 
 #[test]

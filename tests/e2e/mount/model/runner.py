@@ -26,8 +26,19 @@ SCENARIO_WEIGHTS = {
     "race_to_create": 2,
     "race_to_overwrite": 2,
     "change_shards": 6,
+    "change_policy": 3,
+    "apply_policy": 2,
     "collect_garbage": 0.5,
 }
+# The flags of `dfs policy set`. An erasure code needs larger chunks than the others have.
+POLICIES = [
+    "--ec 2+1 --chunk-size 1MiB",
+    "--ec 2+1 --chunk-size 1MiB --compress",
+    f"--replicas 1 --allow-lower-tolerance --chunk-size {CHUNK_BYTES}",
+    "--replicas 2 --compress",
+    "--replicas 3",
+    "",
+]
 STEPS_PER_COMPARISON = 50
 OPEN_FILES_MAX = 12
 SHARDS_MAX = 6
@@ -91,6 +102,7 @@ class Runner:
         for name in DIRECTORY_NAMES[:2]:
             self.check(self.admin, "mkdir", (name,), 0o777)
         cluster.dfs("shard", "split", f"{self.root}/{DIRECTORY_NAMES[0]}")
+        cluster.dfs("policy", "set", f"{self.root}/{DIRECTORY_NAMES[1]}", *POLICIES[0].split())
         self._store_private_copies()
 
     def _add_user(self, user, node):
@@ -284,6 +296,20 @@ class Runner:
             # It is `not_found` or `conflict` if the users have changed the directory meanwhile.
             assert result.returncode in (0, 3, 4), result
             self.succeeded[result.args[2]] += result.returncode == 0
+
+    def change_policy(self):
+        """Changes the redundancy and the compression of a directory, which no user may notice."""
+        directory = self.admin.remote(self.workload.existing(Directory)[0])
+        flags = self.rng.choice(POLICIES)
+        print("policy set", directory, flags)
+        self.cluster.dfs("policy", "set", "--reset", directory, *flags.split())
+
+    def apply_policy(self):
+        """Rewrites all files, which must keep their contents, attributes and histories."""
+        print("policy apply")
+        command = ["policy", "apply", "--compress", self.root]
+        self.succeeded["apply_policy"] += self.cluster.json(*command)["rewritten"]
+        assert self.cluster.json(*command)["unchanged"] == len(self._files())
 
     def collect_garbage(self):
         """Purges the trash, and deletes the chunks that have been unused for a minute."""

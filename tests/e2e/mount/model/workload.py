@@ -85,7 +85,9 @@ class Workload:
 
     def content(self):
         """Returns new bytes that are stored inline, embedded in the request, or uploaded in chunks."""
-        chunks = self.rng.choices(SHARED_CHUNKS, k=self.choose([0, 0, 1, 5]))
+        # The largest size can be erasure coded.
+        [count] = self.rng.choices([0, 1, 5, 17], [10, 5, 3, 2])
+        chunks = self.rng.choices(SHARED_CHUNKS, k=count)
         return b"".join(chunks) + self.rng.randbytes(self.rng.randrange(8, 3000))
 
     def read(self):
