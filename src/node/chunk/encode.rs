@@ -115,6 +115,7 @@ impl Chunks {
             writer.write(piece).await?;
             next = input.next_piece().await?;
         }
+        writer.release_budget();
         let trailer = input.trailer().await?;
         writer.finish_with(Some(trailer)).await
     }

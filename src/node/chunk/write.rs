@@ -244,7 +244,8 @@ impl Chunks {
         lengths.is_ok_and(|lengths| lengths.iter().any(Option::is_some))
     }
 
-    /// Receives a fragment that another node forwards or copies.
+    /// Receives a fragment that another node forwards or copies, followed by its trailer if it is
+    /// erasure-coded. Returns once it is verified and durable.
     pub(crate) async fn receive_copy(
         &self,
         request: call::PutChunk,
@@ -266,19 +267,6 @@ impl Chunks {
             // node enforces the client's rate, and resets this stream if the client fails.
             stream.set_stall_timeout(stream.transfer_timeout(len.into()));
         }
-        self.store_from_stream(fragment, len, compression, stream)
-            .await
-    }
-
-    /// Stores a fragment of a chunk of `len` bytes from a stream, which has its bytes and then its
-    /// trailer, if any. Returns once it is verified and durable.
-    pub(super) async fn store_from_stream(
-        &self,
-        fragment: FragmentId,
-        len: u32,
-        compression: Compression,
-        stream: &mut Stream,
-    ) -> Result<()> {
         ensure_valid(fragment, len)?;
         let content = ChunkContent {
             len,
@@ -294,6 +282,7 @@ impl Chunks {
         let mut trailer = BytesMut::new();
         let mut missing = FragmentTrailer::encoded_len(fragment, len.into());
         while missing > 0 {
+            writer.release_budget();
             match stream.recv_into(&mut trailer, missing).await? {
                 0 => return Err(Error::usage(format!("chunk {fragment} has no trailer"))),
                 received => missing -= received,

@@ -38,7 +38,7 @@ fn cluster_with(nodes: usize, code: &'static str) -> SimCluster {
     cluster
 }
 
-fn limit(cluster: &SimCluster, link: HostLink, bits_per_second: u64) {
+fn limit(cluster: &SimCluster, link: HostLink, bits_per_second: u32) {
     let limit = LinkLimit {
         bits_per_second,
         queue: SECOND / 10,
