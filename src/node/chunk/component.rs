@@ -41,8 +41,8 @@ pub(crate) struct Chunks {
     pub(super) copying: Mutex<BTreeSet<FragmentId>>,
     /// One permit for each stripe that is being gathered from other nodes.
     pub(super) stripe_permits: Semaphore,
-    /// Held while a parity fragment that was reported as wrong is checked.
-    pub(super) parity_check_permit: Semaphore,
+    /// Held while a parity fragment that was reported as wrong is rebuilt.
+    pub(super) parity_repair_permit: Semaphore,
     /// Held shared by a request that references chunks, from checking their acting sets until it is
     /// applied. Taken exclusively after the ring has changed.
     pub(super) commit_lock: RwLock<()>,
@@ -69,7 +69,7 @@ impl Chunks {
             failing_until: Mutex::default(),
             copying: Mutex::default(),
             stripe_permits: Semaphore::new(STRIPES_MAX),
-            parity_check_permit: Semaphore::new(1),
+            parity_repair_permit: Semaphore::new(1),
             commit_lock: RwLock::default(),
             fenced: Mutex::default(),
         })

@@ -226,38 +226,23 @@ impl Chunks {
         self.env.spawn.spawn("replace parity", Box::pin(task));
     }
 
-    /// Replaces a local fragment if all of it can be rebuilt and it differs from the result. The
-    /// report alone is not enough, because the fault may be the reporter's.
+    /// Rebuilds a local parity fragment. Its file is replaced only once the new one is durable.
     async fn replace_wrong_parity(
         self: &Arc<Self>,
         fragment: FragmentId,
         chunk_len: u32,
     ) -> Result<()> {
-        ensure_valid(fragment, chunk_len)?;
-        if !fragment.is_parity() {
-            return Err(Error::usage("the fragment is not parity"));
+        let stored = self.storage.chunk_store().have(fragment).await?;
+        if !fragment.is_parity() || stored != Some(chunk_len.into()) {
+            return Err(Error::not_found("this node has no such parity"));
         }
         // A report that is dropped is repeated by the next read that needs the fragment.
-        let Ok(_permit) = self.parity_check_permit.try_acquire() else {
+        let Ok(_permit) = self.parity_repair_permit.try_acquire() else {
             return Ok(());
         };
         let mut search = FragmentSearch::for_repair(self, fragment, chunk_len);
-        let stored = self.open_local(fragment).await?;
-        let len = fragment_len(fragment, chunk_len);
-        let mut differs = false;
-        let mut offset = 0;
-        while offset < len {
-            let block = search.gather(fragment.index, offset, len - offset).await;
-            let expected = block.ok_or_else(|| search.error())?.bytes;
-            let end = offset + expected.len() as u32;
-            differs |= stored.read(offset.into()..end.into()).await? != expected;
-            offset = end;
-        }
-        if differs {
-            self.storage.chunk_store().remove(fragment).await?;
-            if !matches!(self.rebuild(fragment, &mut search).await, Ok(true)) {
-                self.repair_queue.enqueue(fragment);
-            }
+        if !self.rebuild(fragment, &mut search).await? {
+            return Err(search.error());
         }
         Ok(())
     }

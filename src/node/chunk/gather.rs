@@ -217,11 +217,7 @@ impl Chunks {
     ) -> Result<FragmentBlock> {
         let reader = self.open_local(fragment).await?;
         let range = stripe.range_in(fragment.index);
-        let bytes = if range.is_empty() {
-            Bytes::new()
-        } else {
-            reader.read(range.start.into()..range.end.into()).await?
-        };
+        let bytes = reader.read(range.start.into()..range.end.into()).await?;
         Ok(FragmentBlock {
             bytes,
             outboard: outboard_of(reader.trailer())?,

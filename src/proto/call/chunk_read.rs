@@ -31,7 +31,7 @@ calls! {
         Fragment(len, compression, trailer) => FragmentHead { len, compression, trailer },
     }
 
-    /// Has the receiver compare its parity with the chunk, and replace it if it differs.
+    /// Has the receiver rebuild a parity fragment that does not match its chunk.
     WrongParity { fragment: FragmentId, chunk_len: u32 } as WrongParity(fragment, chunk_len)
         -> () { Done => () }
 }
