@@ -104,7 +104,8 @@ impl Meta {
                 let options = ReplicateOptions {
                     ack,
                     compression,
-                    asks_first,
+                    // A stored copy may be uncompressed, and must then be replaced.
+                    asks_first: asks_first && compression == Compression::Off,
                 };
                 self.chunks.replicate(chunk, data, options)
             })
