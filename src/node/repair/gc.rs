@@ -138,7 +138,7 @@ pub(crate) struct GcStats {
 }
 
 /// Looks up which chunks are referenced, in a shard state no older than the query.
-trait ReferenceSource: Send + Sync {
+pub(super) trait ReferenceSource: Send + Sync {
     fn query_references(&self, chunks: Vec<ChunkId>) -> BoxFuture<'_, Result<Vec<bool>>>;
 }
 

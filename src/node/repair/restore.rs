@@ -8,8 +8,9 @@ use crate::chunk::fetch::Absence;
 use crate::chunk::survey::ChunkSurvey;
 use crate::repair::backlog::Priority;
 use crate::repair::component::Repair;
+use crate::repair::gc::ReferenceSource;
 use crate::repair::scan::{BackfillScan, ScanTopology};
-use dfs_core::error::{Error, Result};
+use dfs_core::error::Result;
 use dfs_core::types::FragmentId;
 use dfs_proto::ChunkCheck;
 use futures::{StreamExt, stream};
@@ -17,6 +18,8 @@ use futures::{StreamExt, stream};
 /// Concurrent fetches: enough to keep several nodes busy, and few enough to leave capacity for user
 /// requests.
 const FETCH_CONCURRENCY: usize = 4;
+/// After this many fetches, a scan checks the topology and sends the pending repair hints.
+const FETCHES_PER_ROUND: usize = 256;
 /// Chunks that are surveyed together. It bounds the memory of a survey.
 const SURVEYED_CHUNKS_MAX: usize = 1_024;
 
@@ -137,31 +140,52 @@ impl Repair {
                 scan.missing += fragments.len() as u64;
                 continue;
             }
-            let mut fetches = stream::iter(fragments)
-                .map(|(fragment, len)| async move {
-                    self.ensure_scan_topology(topology)?;
-                    let fetched = self.chunks.fetch_or_classify(fragment, len).await;
-                    Ok::<_, Error>((fragment, len, fetched))
-                })
-                .buffer_unordered(FETCH_CONCURRENCY);
-            let mut outcome: Result<()> = Ok(());
-            while let Some(done) = fetches.next().await {
-                match done {
-                    Ok((fragment, len, Ok(()))) => {
-                        scan.moved += 1;
-                        scan.backlog.record_restored(priority);
-                        self.backfill.record_scan_fetch(fragment, len);
-                    }
-                    Ok((fragment, len, Err((absence, error)))) => {
-                        scan.record_missing(fragment, len, absence);
-                        tracing::debug!(%fragment, %error, "cannot fetch a chunk");
-                    }
-                    // Let the fetches in flight finish.
-                    Err(error) => outcome = Err(error),
-                }
+            for part in fragments.chunks(FETCHES_PER_ROUND) {
+                self.ensure_scan_topology(topology)?;
+                self.fetch_fragments(part.to_vec(), priority, scan).await;
+                self.send_repair_hints().await;
             }
-            outcome?;
         }
         Ok(())
+    }
+
+    async fn fetch_fragments(
+        &self,
+        fragments: Vec<(FragmentId, u32)>,
+        priority: Priority,
+        scan: &mut BackfillScan,
+    ) {
+        let mut fetches = stream::iter(fragments)
+            .map(|(fragment, len)| async move {
+                (
+                    fragment,
+                    len,
+                    self.chunks.fetch_or_classify(fragment, len).await,
+                )
+            })
+            .buffer_unordered(FETCH_CONCURRENCY);
+        let mut lost = Vec::new();
+        while let Some((fragment, len, fetched)) = fetches.next().await {
+            match fetched {
+                Ok(()) => {
+                    scan.moved += 1;
+                    scan.backlog.record_restored(priority);
+                    self.backfill.record_scan_fetch(fragment, len);
+                }
+                Err((Absence::Lost, _)) => lost.push((fragment, len)),
+                Err((absence, error)) => {
+                    scan.record_missing(fragment, len, absence);
+                    tracing::debug!(%fragment, %error, "cannot fetch a chunk");
+                }
+            }
+        }
+        // A chunk may have been collected while it waited in the backlog.
+        let chunks = lost.iter().map(|(fragment, _)| fragment.chunk).collect();
+        let referenced = self.query_references(chunks).await.unwrap_or_default();
+        for (at, (fragment, len)) in lost.into_iter().enumerate() {
+            if referenced.get(at) != Some(&false) {
+                scan.record_missing(fragment, len, Absence::Lost);
+            }
+        }
     }
 }
