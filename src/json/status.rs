@@ -155,7 +155,7 @@ struct NodeJson<'a> {
 struct DiskJson<'a> {
     /// Empty unless the caller is an administrator.
     path: &'a str,
-    /// `healthy`, `full`, `draining` or `failed`.
+    /// `healthy`, `rebalancing`, `full`, `draining` or `failed`.
     state: &'a str,
     /// Size in bytes of its file system.
     total: Option<u64>,

@@ -28,7 +28,7 @@ impl Worker for DiskCheckWorker {
     }
 }
 
-/// Moves chunks off draining disks, and removes second copies within the node.
+/// Moves chunks off draining disks, removes second copies within the node, and balances its disks.
 #[derive(Default)]
 pub(crate) struct DiskDrainWorker;
 
@@ -42,12 +42,13 @@ impl Worker for DiskDrainWorker {
     }
 
     async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
-        if let Err(error) = repair
-            .storage
-            .chunk_store()
-            .consolidate(&repair.throttle)
-            .await
-        {
+        let disks = repair.storage.chunk_store();
+        let consolidated = disks.consolidate(&repair.throttle).await;
+        let rebalanced = disks.rebalance(&repair.throttle).await;
+        if let Ok(chunks @ 1..) = rebalanced {
+            tracing::info!(chunks, "rebalanced the chunk disks");
+        }
+        if let Err(error) = consolidated.and(rebalanced) {
             tracing::warn!(%error, "cannot move all chunks between the disks; retrying soon");
             errors.record(&error);
         }

@@ -194,7 +194,10 @@ impl Status {
         let store = self.storage.chunk_store();
         if store.has_chunk_dirs() {
             for disk in store.reports().into_iter().filter(|it| it.dir != *data) {
-                let state = state(disk.has_failed, disk.is_draining, disk.is_full);
+                let state = match state(disk.has_failed, disk.is_draining, disk.is_full) {
+                    "healthy" if disk.incoming_bytes > 0 => "rebalancing",
+                    other => other,
+                };
                 disks.push((disk.dir, state, disk.space));
             }
         }

@@ -206,7 +206,7 @@ pub struct NodeUsage {
 pub struct DiskStatus {
     /// Empty for an ordinary user.
     pub path: String,
-    /// One of `healthy`, `full`, `draining` and `failed`.
+    /// One of `healthy`, `rebalancing`, `full`, `draining` and `failed`.
     pub state: String,
     /// Size in bytes of its file system; `None`: unknown.
     pub total: Option<u64>,

@@ -3,7 +3,7 @@
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, free_address};
 use crate::support::host::{LoopDisk, can_mount, run};
-use crate::support::{bytes, until};
+use crate::support::{bytes, tree, until};
 use std::path::Path;
 
 /// Files in the test tree, each of one chunk.
@@ -100,6 +100,42 @@ fn a_lost_disk_is_copied_again_and_replaced_while_the_node_serves() {
     until_node_has(&cluster, 0, 3 * FILES);
     cluster.assert_same_tree(0, "one", "/one");
     cluster.dfs(&["fsck"]).ok();
+}
+
+#[test]
+fn an_added_disk_takes_its_share_of_compressed_fragments() {
+    let mut cluster = start(3, &["a"]);
+    cluster.dfs(&["mkdir", "/t"]).ok();
+    cluster
+        .dfs(&["policy", "set", "/t", "--ec", "2+1", "--compress"])
+        .ok();
+    for at in 0..12 {
+        // Half of each block is zeros.
+        let blocks = (0..64).map(|block| [bytes(64 * at + block, 8_192), vec![0; 8_192]].concat());
+        cluster.write(&format!("t/{at}"), &Vec::from_iter(blocks).concat());
+    }
+    cluster.dfs(&["put", "-q", "-r", "t", "/t"]).ok();
+    until_node_has(&cluster, 0, 12);
+    let dirs = ["a/chunks", "b/chunks"].map(|dir| cluster.path(dir));
+    let bytes_in = |dir: &Path| tree(dir).values().map(Vec::len).sum::<usize>();
+    let before = bytes_in(&dirs[0]);
+    assert!(before < 12 << 19, "{before}");
+
+    cluster.kill(0);
+    cluster.run_with(0, &flags(&["b", "a"]));
+    cluster.assert_same_tree(0, "t", "/t");
+    until(HEALTHY_WITHIN, "the chunks have moved", || {
+        cluster.log(0).contains("rebalanced the chunk disks")
+    });
+    let [old, new] = dirs.map(|dir| bytes_in(&dir));
+    assert!(
+        old + new == before && new > before / 4 && old >= new,
+        "{old} {new} {before}"
+    );
+    cluster.until_health("green", HEALTHY_WITHIN);
+    // Every read needs the fragments of the first node now.
+    cluster.kill(2);
+    cluster.assert_same_tree(0, "t", "/t");
 }
 
 #[test]

@@ -46,6 +46,9 @@ fn register_disks(registry: &mut Registry, storage: &Storage) {
     let mut gauge = |name, help, value| registry.gauge(name, help, value);
     let help = "Chunk disks of this node that have failed or are missing";
     gauge("dfs_disks_failed", help, store.failed_count());
+    let help = "Chunk bytes that this node is still moving to the disks that it is filling";
+    let incoming = store.reports().into_iter().map(|disk| disk.incoming_bytes);
+    gauge("dfs_disk_rebalance_bytes", help, incoming.sum::<u64>());
     let (chunks, bytes) = store.totals();
     gauge("dfs_chunks", "Chunks stored on this node", chunks);
     gauge("dfs_chunk_bytes", "Size of the chunks on this node", bytes);

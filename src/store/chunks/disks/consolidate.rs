@@ -6,6 +6,7 @@ use crate::chunks::disks::disk::Setup;
 use crate::chunks::disks::files::{DiskList, LIST};
 use crate::chunks::disks::set::{ChunkDisks, Working};
 use crate::chunks::hash::{FIRST_HASH, next_page};
+use crate::chunks::store::ChunkStore;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{ChunkHash, FragmentId};
 use dfs_env::ScanThrottle;
@@ -17,7 +18,7 @@ use std::sync::atomic::Ordering;
 /// Chunks listed per page.
 const PAGE_CHUNKS: usize = 1_024;
 /// Chunks handled at once, so that small ones share their syncs.
-const CONCURRENCY: usize = 8;
+pub(super) const CONCURRENCY: usize = 8;
 /// Bytes copied at once.
 const STEP_BYTES: usize = 1 << 20;
 
@@ -48,7 +49,7 @@ impl ChunkDisks {
         let mut from = Some(FIRST_HASH);
         let mut first_error = None;
         while let Some(start) = from {
-            let began = throttle.now();
+            let mut began = throttle.now();
             let (misplaced, next) = self.misplaced_from(start).await?;
             from = next;
             for batch in misplaced.chunks(CONCURRENCY) {
@@ -64,6 +65,8 @@ impl ChunkDisks {
                         result => first_error = first_error.or(result.err()),
                     }
                 }
+                throttle.pause(began).await;
+                began = throttle.now();
             }
             if from.is_some() {
                 throttle.pause(began).await;
@@ -93,6 +96,7 @@ impl ChunkDisks {
     }
 
     async fn consolidate_chunk(&self, id: FragmentId) -> Result<()> {
+        let _moving = self.moves.lock(id).await;
         let mut holders = self.holders(id).await?;
         let mut kept = intact_copy(id, &holders).await;
         if kept.is_none() && holders.iter().any(|(disk, _)| disk.is_draining) {
@@ -101,24 +105,38 @@ impl ChunkDisks {
             kept = intact_copy(id, &holders).await;
         }
         // If all copies are corrupt, repair rewrites one and asks for another pass.
-        let Some((disk, store)) = kept else {
+        let Some(kept) = kept else {
             return Ok(());
         };
+        self.keep_only(id, &kept, &holders).await.map(drop)
+    }
+
+    /// Removes a fragment from all `holders` but `kept`, whose copy the caller has verified. Returns
+    /// false if that must wait for another pass.
+    pub(super) async fn keep_only(
+        &self,
+        id: FragmentId,
+        kept: &Working,
+        holders: &[Working],
+    ) -> Result<bool> {
+        let (disk, store) = kept;
+        // Invariant 4: a running lookup may have asked that disk before it had the fragment.
+        self.moves.wait_for_lookups().await;
         // Invariant 3: the copy that is kept must not be drained later.
         assert!(!disk.is_draining);
         // Otherwise a write could be acknowledged on a disk just before its copy is removed there.
         let target = self.direct_writes(id, || Some(disk.clone()));
-        let is_target = (target.as_ref()).is_some_and(|target| Arc::ptr_eq(&target.disk, &disk));
+        let is_target = (target.as_ref()).is_some_and(|target| Arc::ptr_eq(&target.disk, disk));
         if !is_target || store.confirm(id).await?.is_none() || disk.health.has_failed() {
             self.needs_consolidation.store(true, Ordering::Release);
-            return Ok(());
+            return Ok(false);
         }
         for (other, store) in holders {
-            if !Arc::ptr_eq(&other, &disk) {
+            if !Arc::ptr_eq(other, disk) {
                 store.remove(id).await?;
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Copies a chunk from the first draining disk on which it can be read.
@@ -128,22 +146,26 @@ impl ChunkDisks {
             if !disk.is_draining {
                 continue;
             }
-            let copy = async {
-                let mut reader = store.open_read(id).await?;
-                let mut writer = self
-                    .begin(id, reader.chunk_len(), reader.compression())
-                    .await?;
-                while let Some(bytes) = reader.next(STEP_BYTES).await? {
-                    writer.write(bytes).await?;
-                }
-                writer.finish_with(reader.trailer()).await
-            };
-            result = copy.await;
+            result = self.copy_from(id, store).await;
             if result.is_ok() {
                 break;
             }
         }
         result
+    }
+
+    /// Writes a fragment of one disk again, with its compression, to the disk that gets its writes.
+    pub(super) async fn copy_from(&self, id: FragmentId, store: &ChunkStore) -> Result<()> {
+        let mut reader = store.open_read(id).await?;
+        let mut writer = self
+            .begin(id, reader.chunk_len(), reader.compression())
+            .await?;
+        // The caller removes the other copies, so no pass over the indexes has to find them.
+        writer.needs_consolidation = None;
+        while let Some(bytes) = reader.next(STEP_BYTES).await? {
+            writer.write(bytes).await?;
+        }
+        writer.finish_with(reader.trailer()).await
     }
 
     async fn detach_drained(&self, setup: &Setup) -> Result<()> {

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 /// Space that new chunks leave free, so that packs can be compacted: two packs, but at most a
 /// twentieth of a small disk.
@@ -102,6 +103,8 @@ pub(super) struct ChunkDisk {
     pub is_draining: bool,
     pub file_system: u64,
     pub health: Arc<Health>,
+    /// While rebalancing fills the disk: the bytes that it lacks of its share. Otherwise 0.
+    pub incoming_bytes: AtomicU64,
     open: Mutex<Option<OpenDisk>>,
     /// The last measurement, less the chunks admitted since.
     space: Mutex<Option<Space>>,
@@ -120,6 +123,7 @@ impl ChunkDisk {
             is_draining,
             file_system: 0,
             health: Health::new(),
+            incoming_bytes: AtomicU64::new(0),
             open: Mutex::default(),
             space: Mutex::default(),
             replacement: Mutex::default(),

@@ -33,7 +33,7 @@ pub struct ChunkCheckReport {
 
 impl ChunkDisks {
     /// Returns the first disk's result that is not `None`. Otherwise returns the first error.
-    fn find<T, F>(
+    pub(super) fn find<T, F>(
         &self,
         ask: impl Fn(Arc<ChunkStore>) -> F + Send + Sync + 'static,
     ) -> BoxFuture<'_, Result<Option<T>>>
@@ -43,6 +43,7 @@ impl ChunkDisks {
     {
         Box::pin(async move {
             let mut first_error = None;
+            let _lookup = self.has_chunk_dirs().then(|| self.moves.begin_lookup());
             for (disk, store) in self.working() {
                 match ask(store).await {
                     _ if disk.health.has_failed() => {}
@@ -91,6 +92,7 @@ impl ChunkDisks {
     {
         Box::pin(async move {
             let mut results = Vec::new();
+            let _lookup = self.has_chunk_dirs().then(|| self.moves.begin_lookup());
             for (disk, store) in self.working() {
                 results.push((ask(store).await, disk));
             }
@@ -195,6 +197,12 @@ impl ChunkDisks {
     /// returns; it is unreferenced or in excess then, and is removed again.
     pub fn remove(&self, id: FragmentId) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            // Invariant 5.
+            let _removing = if self.has_chunk_dirs() {
+                Some(self.moves.lock(id).await)
+            } else {
+                None
+            };
             let ask = move |store: Arc<ChunkStore>| async move { store.remove(id).await };
             self.on_each(ask).await.map(drop)
         })

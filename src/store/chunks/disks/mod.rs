@@ -4,11 +4,13 @@
 //!
 //! # Files
 //! Each line uses only the lines below it.
+//! - `rebalance`: gives each disk the share of the chunks that `balance` computes.
 //! - `lookup`, `write`, `consolidate`: the operations on chunks. `hung`: the disks that hang.
 //! - `set`: `ChunkDisks`, its free space, and the check and replacement of its disks.
 //! - `plan`: decides at startup which directory is which disk, and rejects bad ones.
 //! - `disk`: one disk and its store. `simulated`: `access` on a simulated host.
 //! - `watched` (timeouts and fencing), `files` (the formats), `access` (what the host provides).
+//! - `moves`: the locks of a chunk that moves between disks.
 //! - `stall`: measures for how long a disk has made no progress.
 //!
 //! # Layout
@@ -29,15 +31,20 @@
 //! 3. A chunk may be on several disks. [`ChunkDisks::remove`] removes all its copies. Otherwise a
 //!    copy is removed only while an intact one is on another disk, to which all writes of the chunk
 //!    are directed.
-//! 4. Lookups visit draining disks first, so they cannot miss a chunk that is being moved.
+//! 4. A move removes the old copy only after all lookups that began before the new one have ended.
+//!    So no lookup misses a chunk that is being moved.
+//! 5. A removal waits for a move of its chunk, which would otherwise bring the chunk back.
 
 mod access;
+mod balance;
 mod consolidate;
 mod disk;
 mod files;
 mod hung;
 mod lookup;
+mod moves;
 mod plan;
+mod rebalance;
 mod set;
 #[cfg(any(test, feature = "testing"))]
 mod simulated;

@@ -2,6 +2,7 @@
 
 use crate::chunks::disks::disk::{ChunkDisk, LockedDir, Setup, describe, total_space};
 use crate::chunks::disks::files::{DiskOwner, INDEX_DIR, LIST, REPLACE, index_path};
+use crate::chunks::disks::moves::MoveLocks;
 use crate::chunks::disks::plan::{DirContents, DiskPlan, PlannedDisk, foreign_disk_error, inspect};
 use crate::chunks::disks::stall::DiskMonitor;
 use crate::chunks::disks::watched::WatchedDisk;
@@ -29,7 +30,6 @@ pub(super) type Working = (Arc<ChunkDisk>, Arc<ChunkStore>);
 pub(super) type Targets = Mutex<BTreeMap<FragmentId, (Arc<ChunkDisk>, usize)>>;
 
 struct Members {
-    /// Draining disks come first (invariant 4).
     disks: Vec<Arc<ChunkDisk>>,
     /// Failed disks that were replaced.
     replaced: u64,
@@ -42,6 +42,8 @@ pub struct DiskReport {
     pub has_failed: bool,
     pub is_draining: bool,
     pub is_full: bool,
+    /// While rebalancing fills the disk: the bytes that it lacks of its share. Otherwise 0.
+    pub incoming_bytes: u64,
     /// Of its file system; `None` unless it is measured and takes new chunks.
     pub space: Option<Space>,
     /// For a failed or draining disk: what has happened, and what to do.
@@ -59,6 +61,7 @@ pub struct ChunkDisks {
     pub(super) targets: Arc<Targets>,
     /// A chunk may be on a draining disk, or on several disks.
     pub(super) needs_consolidation: Arc<AtomicBool>,
+    pub(super) moves: MoveLocks,
     checks: AtomicU64,
 }
 
@@ -84,6 +87,7 @@ impl ChunkDisks {
             setup: OnceLock::new(),
             targets: Arc::default(),
             needs_consolidation: Arc::default(),
+            moves: MoveLocks::new(),
             checks: AtomicU64::new(0),
         })
     }
@@ -120,7 +124,6 @@ impl ChunkDisks {
                 own.file_system = setup.access.file_system(&self.data);
                 disks.push(Arc::new(own));
             }
-            disks.sort_by_key(|disk| !disk.is_draining);
             self.members.write().disks = disks;
             // Set only here, and this is called once.
             let _ = self.setup.set(setup);
@@ -150,11 +153,9 @@ impl ChunkDisks {
         self.members.read().disks.clone()
     }
 
-    /// Returns the disks that have not failed, draining ones first.
+    /// Returns the disks that have not failed.
     pub(super) fn working(&self) -> Vec<Working> {
         let members = self.members.read();
-        // Invariant 4.
-        debug_assert!(members.disks.is_sorted_by_key(|disk| !disk.is_draining));
         let with_store = |disk: &Arc<ChunkDisk>| Some((disk.clone(), disk.store()?));
         members.disks.iter().filter_map(with_store).collect()
     }
@@ -260,6 +261,7 @@ impl ChunkDisks {
             has_failed: disk.health.has_failed(),
             is_draining: disk.is_draining,
             is_full: disk.space().is_some() && disk.free_bytes() == 0,
+            incoming_bytes: disk.incoming_bytes.load(Ordering::Relaxed),
             space: disk.space(),
             warning: describe(disk),
         };

@@ -1,5 +1,7 @@
 //! Tests of a node's chunk disks, each on a simulated disk of its own.
 
+mod rebalancing;
+
 use crate::chunks::disks::files::{DiskList, DiskOwner, LIST, MARKER, Marker};
 use crate::chunks::disks::plan::DiskPlan;
 use crate::chunks::disks::set::ChunkDisks;

@@ -46,7 +46,7 @@ pub struct DiskWriter {
     /// `None` if all chunks are in the data directory.
     target: Option<Target>,
     /// The flag to set after the write, if another disk has a copy.
-    needs_consolidation: Option<Arc<AtomicBool>>,
+    pub(super) needs_consolidation: Option<Arc<AtomicBool>>,
 }
 
 impl DiskWriter {

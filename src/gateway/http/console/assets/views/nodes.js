@@ -6,7 +6,7 @@ import { html } from "../lib/ui.js";
 import { Checks, withStatus } from "../parts/health.js";
 import { Badge, Facts, Meter, Name } from "../parts/widgets.js";
 
-const TONES = { healthy: "good", warning: "warning", draining: "warning" };
+const TONES = { healthy: "good", rebalancing: "good", warning: "warning", draining: "warning" };
 
 const toneOf = (state) => TONES[state] ?? "critical";
 
