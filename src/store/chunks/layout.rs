@@ -1,6 +1,6 @@
-//! Pure: encodes and decodes the headers, tombstones and footers of packs and chunk files. The
-//! chunk store's module documentation shows the layout. Decoders accept any bytes and return `None`
-//! for invalid input.
+//! Pure: encodes and decodes the names, headers, tombstones and footers of packs and chunk files, as
+//! `docs/reference/formats.md` shows them. Decoders accept any bytes and return `None` for invalid
+//! input.
 
 use dfs_core::limits::{CHUNK_BYTES_MAX, GROUP_BYTES};
 use dfs_core::types::{ChunkHash, ChunkId, Compression, FragmentId, FragmentLayout, Redundancy};

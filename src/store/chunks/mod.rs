@@ -1,6 +1,9 @@
 //! The chunk store of one node: content-addressed, verified on every read, durable on return.
 //! Called by `node`; knows nothing of files, placement or the network.
 //!
+//! It stores fragments, by `FragmentId`. A replica is the fragment that holds its entire chunk.
+//! Below, "chunk" stands for either.
+//!
 //! # Files
 //! Each line uses only the lines below it.
 //! - `disks/`: one store on each of the node's disks. The rest of this page is about one store.
@@ -10,8 +13,9 @@
 //!   quarantine.
 //! - `core`: the state that all of the above share, and the read path.
 //! - `pack/`, `large/`: the two kinds of file that hold chunks.
-//! - `index/`: the map from hash to location.
-//! - `layout` (the format), `options`, `hash`, `corruption`, `quarantine`, `fail_stop`.
+//! - `index/`: the map from id to location.
+//! - `layout` (the format), `options`, `hash`, `compression`, `corruption`, `quarantine`,
+//!   `fail_stop`.
 //!
 //! # Writing
 //! A chunk of `pack_chunk_bytes_max` (1 MiB) or more gets its own file. Its bytes are hashed while
@@ -21,8 +25,11 @@
 //! and one sync. Receiving, hashing and syncing of different chunks thus overlap, and syncs are
 //! shared.
 //!
-//! Writes are idempotent: a file is replaced by an identical one, and a record is appended again
-//! only if the stored one is known to be corrupt.
+//! An erasure-coded fragment always gets a file, and is verified by its [`FragmentTrailer`].
+//! Compression is invisible to callers: hashes, offsets and lengths refer to uncompressed bytes.
+//!
+//! Writes are idempotent: a file is replaced by an equivalent one, and a record is appended again
+//! only if the stored one is known to be corrupt or the write adds compression.
 //!
 //! # Removing
 //! A chunk file is unlinked and its directory is synced. A pack record gets a tombstone in a slot
@@ -31,7 +38,7 @@
 //! modified. When half of a pack is dead, compaction copies its live records and removes it.
 //!
 //! # Index
-//! The index maps hashes to locations. It is a cache: changes are flushed to its KV engine in
+//! The index maps ids to locations. It is a cache: changes are flushed to its KV engine in
 //! batches, after they are durable. At open, recovery scans each pack past its indexed end (all of
 //! it, if the index was lost) and reconciles the chunk directories with the index. A corrupt index
 //! is rebuilt.
@@ -44,7 +51,7 @@
 //! A small chunk is verified in full. A large one is verified group by group against its outboard,
 //! which is first verified against the hash. A mismatch is a `corrupt` error that names file and
 //! offset, and the chunk then counts as absent ([`ChunkStore::have`]) until it is rewritten. If
-//! only the outboard is corrupt, it is recomputed, and the chunk is rewritten from its own data
+//! only a replica's outboard is corrupt, it is recomputed, and the file is rewritten from its own data
 //! ([`ChunkStore::repair_locally`]). The quarantine persists across restarts. A pack scan skips
 //! corrupt bytes by searching for the next record header that contains its own address.
 //!
@@ -60,31 +67,14 @@
 //! caused it.
 //!
 //! # Format
-//! All numbers are little-endian. Each CRC is the CRC-32C of the 60 bytes before it.
-//!
-//! ```text
-//! chunks/tmp/N                 being written; removed at open
-//! chunks/ab/cdef…              hash abcdef…:
-//!   data                       len bytes
-//!   outboard                   32 bytes per group, if more than one: BLAKE3 chaining values
-//!   footer (64)                magic[8] format u32  group_bytes u32  len u64
-//!                              hash[32] encoding[4] crc u32
-//!
-//! packs/0000000001.pack
-//!   header (64)                magic[8] format u32  slots u32        number u64  0[36]   crc u32
-//!   tombstones                 slots × { unit u32, crc u32 of (number u64, unit) }; 0: free;
-//!                              unit = record's offset / 64; 2^32-1: the pack is retired
-//!   records, 64-byte aligned   magic[8] len u32     offset / 64 u32  number u64
-//!                              hash[32] encoding[4] crc u32
-//!                              data, zeros up to the next multiple of 64
-//! ```
-//! `encoding` is reserved for redundancy (2 bytes), fragment index and codec, and must be zero.
+//! See `docs/reference/formats.md`.
 //!
 //! # Invariants
 //! 1. A chunk that [`ChunkWriter::finish`] acknowledged is readable after any crash.
-//! 2. Every returned byte has been verified against the chunk's hash.
+//! 2. Every returned byte has been verified against the chunk's hash, or its parity checksum.
 //! 3. A chunk whose removal [`ChunkStore::remove`] acknowledged does not reappear after a crash.
-//! 4. An index rebuilt from scratch equals the incrementally maintained one.
+//! 4. An index rebuilt from scratch equals the incrementally maintained one. After a crash, the row
+//!    of a file that was just compressed is stale until the file is confirmed or scrubbed.
 //! 5. Memory use is bounded by the options, not by the number of chunks or waiting requests.
 
 mod background;
