@@ -2,10 +2,13 @@
 //! input is written to a file on a simulated disk and opened the way a node opens it.
 
 use bytes::Bytes;
-use dfs_core::types::{ChunkHash, GroupId, Keyspace, LogIndex, ReplicaId};
+use dfs_core::limits::GROUP_BYTES;
+use dfs_core::types::{
+    ChunkHash, ChunkId, Compression, FragmentId, GroupId, Keyspace, LogIndex, Redundancy, ReplicaId,
+};
 use dfs_env::sim::{self, SimHandles};
 use dfs_env::{Env, OpenMode};
-use dfs_store::chunks::{ChunkOptions, ChunkStore};
+use dfs_store::chunks::{ChunkOptions, ChunkStore, FragmentTrailer, OutboardBuilder};
 use dfs_store::meta::snapshot::{self, RaftSnapshotMeta, RaftSnapshotReader};
 use dfs_store::meta::{
     FlushOptions, MetaStore, ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord,
@@ -16,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const DIR: &str = "/node";
+const SAMPLE_BYTE: u8 = 7;
 const RAFT_SNAPSHOT: &str = "/node/snapshot";
 const PACK: &str = "/node/packs/0000000001.pack";
 const SEGMENT_BYTES: usize = 8 << 10;
@@ -187,7 +191,7 @@ pub(crate) fn log_segments() -> Vec<Vec<u8>> {
 fn chunk_options() -> ChunkOptions {
     ChunkOptions {
         pack_chunk_bytes_max: 2_048,
-        chunk_bytes_max: 64 << 10,
+        chunk_bytes_max: 1 << 20,
         pack_bytes_max: 6 << 10,
         pack_records_max: 12,
         group_bytes: 1_024,
@@ -230,31 +234,22 @@ async fn exercise_chunk_store(env: Env, handles: &SimHandles) {
         .list(ChunkHash([0; 32]), None, 1_000)
         .await
         .unwrap_or_default();
-    for (hash, len) in listed {
-        if let Ok(bytes) = store.read(hash, 0, len).await {
+    for (id, len) in listed {
+        if let Ok(bytes) = store.read(id, 0, len).await {
             assert_eq!(
                 ChunkHash::of(&bytes),
-                hash,
+                id.chunk.hash,
                 "the bytes do not match the chunk's hash"
             );
         }
-        let _ = store.verify(hash).await;
+        let _ = store.verify(id).await;
     }
-    let more = Bytes::from_static(b"one more");
-    let mut writer = store
-        .begin(ChunkHash::of(&more), 8)
-        .await
-        .expect("the disk has free space");
-    writer
-        .write(more.clone())
-        .await
-        .expect("the length is as declared");
-    writer.finish().await.expect("a fault-free disk");
+    let id = put_sample(&store, 8, Compression::Off).await;
     let read = store
-        .read(ChunkHash::of(&more), 0, 8)
+        .read(id, 0, 8)
         .await
         .expect("the chunk was just written");
-    assert_eq!(read, more);
+    assert_eq!(read, vec![SAMPLE_BYTE; 8]);
     drop(store);
     assert_no_panics_and_stop(handles);
 }
@@ -275,24 +270,24 @@ pub(crate) fn pack(bytes: &[u8]) {
     });
 }
 
-/// Opens the input as a chunk file, named after the hash in its footer. The first byte selects
+/// Opens the input as a chunk file, named after the id in its footer. The first byte selects
 /// whether checksums are fixed.
 pub(crate) fn chunk_file(bytes: &[u8]) {
     let Some((fix_checksums, bytes)) = bytes.split_first() else {
         return;
     };
+    let (data, footer) = bytes.split_at(bytes.len().saturating_sub(64));
     let bytes = if fix_checksums & 1 == 1 {
-        with_checksums(bytes)
+        [data, &with_checksums(footer)[..]].concat()
     } else {
         bytes.to_vec()
     };
-    let mut hash = ChunkHash([0; 32]);
-    if let Some(at) = bytes.len().checked_sub(64 - 24)
-        && let Some(named) = bytes.get(at..at + 32)
-    {
-        hash.0.copy_from_slice(named);
-    }
-    let text = hash.to_string();
+    let hash = footer.get(24..56).and_then(|hash| hash.try_into().ok());
+    let hash = ChunkHash(hash.unwrap_or([0; 32]));
+    let text = match footer.get(56..59) {
+        Some(&[data, parity, index]) if data > 0 => format!("{hash}.{data}+{parity}.{index}"),
+        _ => hash.to_string(),
+    };
     run(async {
         let path = Path::new(DIR)
             .join("chunks")
@@ -303,47 +298,60 @@ pub(crate) fn chunk_file(bytes: &[u8]) {
     });
 }
 
-/// Builds a store with two small chunks (one removed again) and a large one, and returns one of its
-/// files as an input.
-async fn sample_store_file(path: impl Fn(ChunkHash) -> PathBuf) -> Vec<u8> {
+/// Stores the last fragment of a chunk of `len` equal bytes under 2+2: parity, or a replica if the
+/// chunk is small.
+async fn put_sample(store: &Arc<ChunkStore>, len: usize, compression: Compression) -> FragmentId {
+    let chunk = Bytes::from(vec![SAMPLE_BYTE; len]);
+    let mut builder = OutboardBuilder::new(GROUP_BYTES);
+    builder.update(&chunk);
+    let (hash, outboard) = builder.finish();
+    let redundancy = Redundancy { data: 2, parity: 2 }.for_chunk(len as u32);
+    let id = ChunkId { hash, redundancy }
+        .fragments()
+        .last()
+        .expect("at least one");
+    let trailer = id
+        .is_parity()
+        .then(|| FragmentTrailer::new(Arc::new(outboard)));
+    let put = async {
+        let mut writer = store.begin(id, len as u64, compression).await?;
+        writer
+            .write(chunk.slice(..len / redundancy.needed()))
+            .await?;
+        writer.finish_with(trailer).await
+    };
+    put.await.expect("a fault-free disk");
+    id
+}
+
+/// Stores chunks of these lengths, removes all but the first, and returns the only file as an input.
+async fn sample_store_file(lengths: &[usize], compression: Compression) -> Vec<u8> {
     let (env, handles) = sim::env(1);
     let store = chunk_store(env, &handles).await.expect("a new store");
-    let mut large = ChunkHash([0; 32]);
-    for (salt, len) in [(1u8, 70usize), (2, 5), (3, 2_100)] {
-        let data = Bytes::from(vec![salt; len]);
-        let hash = ChunkHash::of(&data);
-        let mut writer = store
-            .begin(hash, len as u64)
-            .await
-            .expect("the disk has free space");
-        writer
-            .write(data.clone())
-            .await
-            .expect("the length is as declared");
-        writer.finish().await.expect("a fault-free disk");
-        if salt == 2 {
-            store.remove(hash).await.expect("a fault-free disk");
+    for (at, len) in lengths.iter().enumerate() {
+        let id = put_sample(&store, *len, compression).await;
+        if at > 0 {
+            store.remove(id).await.expect("a fault-free disk");
         }
-        large = hash;
     }
-    let bytes = handles.disk.contents(&path(large)).expect("it was written");
+    let (path, _) = handles.disk.files().remove(0);
+    let bytes = handles.disk.contents(&path).expect("it was written");
     [&[1][..], &bytes].concat()
 }
 
 pub(crate) fn packs() -> Vec<Vec<u8>> {
-    let contents = run(sample_store_file(|_| PathBuf::from(PACK)));
-    let plain = [&[0][..], &contents[1..]].concat();
-    vec![contents, plain]
+    let contents = run(sample_store_file(&[70, 5], Compression::Off));
+    let unfixed = [&[0][..], &contents[1..]].concat();
+    let compressed = run(sample_store_file(&[700, 5], Compression::Zstd));
+    vec![contents, unfixed, compressed]
 }
 
 pub(crate) fn chunk_files() -> Vec<Vec<u8>> {
-    vec![run(sample_store_file(|hash| {
-        let text = hash.to_string();
-        Path::new(DIR)
-            .join("chunks")
-            .join(&text[..2])
-            .join(&text[2..])
-    }))]
+    vec![
+        run(sample_store_file(&[2_100], Compression::Off)),
+        run(sample_store_file(&[2_100], Compression::Zstd)),
+        run(sample_store_file(&[1 << 20], Compression::Zstd)),
+    ]
 }
 
 /// Reads the input as a Raft snapshot, to its end.

@@ -13,7 +13,7 @@ use crate::chunks::store::ChunkStore;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkHash, ClusterId, NodeId};
+use dfs_core::types::{ChunkHash, ClusterId, Compression, FragmentId, NodeId};
 use dfs_env::sim::{self, Fault, OpKind, SimDisk, SimHandles};
 use dfs_env::{Disk, OpenMode, ScanThrottle};
 use std::collections::BTreeMap;
@@ -116,13 +116,15 @@ fn content(number: u64) -> Bytes {
     number.to_le_bytes().repeat(words).into()
 }
 
-fn hash(number: u64) -> ChunkHash {
-    ChunkHash::of(&content(number))
+fn id(number: u64) -> FragmentId {
+    ChunkHash::of(&content(number)).into()
 }
 
 async fn put(set: &ChunkDisks, number: u64) -> Result<()> {
     let bytes = content(number);
-    let mut writer = set.begin(hash(number), bytes.len() as u64).await?;
+    let mut writer = set
+        .begin(id(number), bytes.len() as u64, Compression::Off)
+        .await?;
     writer.write(bytes).await?;
     writer.finish().await
 }
@@ -140,17 +142,17 @@ async fn put_all(set: &ChunkDisks, count: u64) {
 
 /// Returns how many of the first chunks are stored, and asserts that all operations agree on it.
 async fn stored(set: &ChunkDisks, count: u64) -> u64 {
-    let many = set.have_many((0..count).map(hash).collect()).await.unwrap();
+    let many = set.have_many((0..count).map(id).collect()).await.unwrap();
     let listed = set.list(ChunkHash([0; 32]), None, 10_000).await.unwrap();
     for (number, len) in (0..count).zip(&many) {
-        let hash = hash(number);
+        let id = id(number);
         let bytes = content(number);
-        assert_eq!(set.have(hash).await.unwrap(), *len);
-        assert_eq!(set.confirm(hash).await.unwrap(), *len);
-        assert_eq!(set.confirm_present(hash).await.unwrap(), *len);
-        let times_listed = listed.iter().filter(|(other, _)| *other == hash).count();
+        assert_eq!(set.have(id).await.unwrap(), *len);
+        assert_eq!(set.confirm(id).await.unwrap(), *len);
+        assert_eq!(set.confirm_present(id).await.unwrap(), *len);
+        let times_listed = listed.iter().filter(|(other, _)| *other == id).count();
         assert_eq!(times_listed, usize::from(len.is_some()));
-        let read = set.read(hash, 0, bytes.len() as u64).await;
+        let read = set.read(id, 0, bytes.len() as u64).await;
         let expected = len.map(|_| bytes).ok_or(Code::NotFound);
         assert_eq!(read.map_err(|error| error.code), expected);
     }
@@ -219,7 +221,7 @@ async fn a_full_disk_is_skipped_and_has_not_failed() {
     set.check().await;
     assert_eq!(put(&set, 20).await.unwrap_err().code, Code::NoSpace);
     assert_eq!(set.ensure_writable().unwrap_err().code, Code::NoSpace);
-    set.remove(hash(0)).await.unwrap();
+    set.remove(id(0)).await.unwrap();
     assert_eq!((stored(&set, 20).await, set.changes()), (19, 0));
     host.disks["/a"].set_limit(None);
     set.check().await;
@@ -245,7 +247,7 @@ async fn a_failed_disk_confirms_nothing_and_costs_only_its_own_chunks() {
         assert_warns(&set, "disk /a has failed");
         let mutations = host.disks["/a"].mutations();
         put_all(&set, 40).await;
-        set.remove(hash(100)).await.unwrap();
+        set.remove(id(100)).await.unwrap();
         assert_eq!(stored(&set, 40).await, 40);
         assert_eq!(host.disks["/a"].mutations(), mutations, "{op:?}");
     }
@@ -290,9 +292,9 @@ async fn a_disk_with_more_corrupt_chunks_than_the_quarantine_holds_fails() {
     let set = host.start(&["/a", "/b"]).await;
     let store = store_of(&set, "/a");
     let add = |number: usize| {
-        let mut hash = ChunkHash([0; 32]);
-        hash.0[..8].copy_from_slice(&(number as u64).to_be_bytes());
-        store.core.quarantine.add(hash);
+        let mut id = FragmentId::from(ChunkHash([0; 32]));
+        id.chunk.hash.0[..8].copy_from_slice(&(number as u64).to_be_bytes());
+        store.core.quarantine.add(id);
     };
     (0..QUARANTINED_MAX).chain([0]).for_each(add);
     set.check().await;
@@ -408,13 +410,16 @@ async fn concurrent_writes_share_a_disk_and_their_copy_is_not_removed() {
     let len = content(1).len() as u64;
     host.disks["/a"].set_limit(Some(1));
     set.check().await;
-    let mut slow = set.begin(hash(1), len).await.unwrap();
+    let mut slow = set.begin(id(1), len, Compression::Off).await.unwrap();
     host.disks["/a"].set_limit(None);
     host.disks["/b"].set_limit(Some(MIB));
     set.check().await;
     put(&set, 1).await.unwrap();
     assert_eq!((count_on(&set, "/a"), count_on(&set, "/b")), (0, 1));
-    let mut second = store_of(&set, "/a").begin(hash(1), len).await.unwrap();
+    let mut second = store_of(&set, "/a")
+        .begin(id(1), len, Compression::Off)
+        .await
+        .unwrap();
     second.write(bytes.clone()).await.unwrap();
     second.finish().await.unwrap();
     consolidate(&set).await.unwrap();
@@ -422,7 +427,7 @@ async fn concurrent_writes_share_a_disk_and_their_copy_is_not_removed() {
     slow.write(bytes).await.unwrap();
     slow.finish().await.unwrap();
     assert!(set.targets.lock().is_empty());
-    set.remove(hash(1)).await.unwrap();
+    set.remove(id(1)).await.unwrap();
     assert_eq!(set.totals(), (0, 0));
 }
 
@@ -458,7 +463,7 @@ async fn a_drain_loses_and_hides_nothing_whichever_operation_fails() {
         disk.crash_at(disk.mutations() + point);
         let lookups = async {
             for number in (0..6).cycle().take(60) {
-                let found = set.have(hash(number)).await.unwrap();
+                let found = set.have(id(number)).await.unwrap();
                 assert!(found.is_some() || set.changes() > 0, "{dir} {point}");
                 tokio::time::sleep(Duration::from_micros(300)).await;
             }

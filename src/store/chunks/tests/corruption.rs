@@ -1,10 +1,10 @@
 //! Flips a bit or truncates at every offset. The store must never return wrong bytes or panic, must
 //! lose no unrelated chunk, and must accept a rewrite of each lost chunk.
 
-use crate::chunks::tests::{Fixture, INDEX, dump, get, put, sample, small_options};
+use crate::chunks::tests::{Fixture, INDEX, dump, get, id_of, put, sample, small_options};
 use bytes::Bytes;
 use dfs_core::error::Code;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, FragmentId};
 use dfs_env::kv::ModelEngine;
 use dfs_env::sim::SimDisk;
 use std::path::{Path, PathBuf};
@@ -38,9 +38,9 @@ async fn check_recovery(disk: SimDisk, index: &str, chunks: &[Bytes], what: &str
     let fixture = Fixture::open(disk, index, small_options()).await.unwrap();
     let mut lost = 0;
     for bytes in chunks {
-        let hash = ChunkHash::of(bytes);
-        let have = fixture.store.have(hash).await.unwrap();
-        match get(&fixture.store, hash).await {
+        let id = id_of(bytes);
+        let have = fixture.store.have(id).await.unwrap();
+        match get(&fixture.store, id).await {
             Ok(got) => {
                 assert_eq!(got, bytes, "{what}: wrong bytes");
                 assert_eq!(have, Some(bytes.len() as u64), "{what}");
@@ -50,7 +50,7 @@ async fn check_recovery(disk: SimDisk, index: &str, chunks: &[Bytes], what: &str
                     matches!(error.code, Code::Corrupt | Code::NotFound),
                     "{what}: {error}"
                 );
-                assert_eq!(fixture.store.have(hash).await.unwrap(), None, "{what}");
+                assert_eq!(fixture.store.have(id).await.unwrap(), None, "{what}");
                 lost += 1;
             }
         }
@@ -65,10 +65,10 @@ async fn check_recovery(disk: SimDisk, index: &str, chunks: &[Bytes], what: &str
     );
     for bytes in chunks {
         put(&fixture.store, bytes).await.unwrap();
-        let hash = ChunkHash::of(bytes);
-        assert_eq!(get(&fixture.store, hash).await.unwrap(), bytes, "{what}");
+        let id = id_of(bytes);
+        assert_eq!(get(&fixture.store, id).await.unwrap(), bytes, "{what}");
         assert_eq!(
-            fixture.store.have(hash).await.unwrap(),
+            fixture.store.have(id).await.unwrap(),
             Some(bytes.len() as u64)
         );
     }
@@ -153,14 +153,14 @@ async fn corrupt_group_fails_only_the_reads_that_overlap_it() {
     let (disk, path) = disk_with(&chunks).await;
     disk.flip_bit(&path, 1_500, 3);
     let fixture = Fixture::open(disk, INDEX, small_options()).await.unwrap();
-    let hash = ChunkHash::of(&chunks[0]);
-    let healthy = fixture.store.read(hash, 2_100, 2_900).await.unwrap();
+    let id = id_of(&chunks[0]);
+    let healthy = fixture.store.read(id, 2_100, 2_900).await.unwrap();
     assert_eq!(healthy, chunks[0].slice(2_100..));
-    let error = fixture.store.read(hash, 1_900, 300).await.unwrap_err();
+    let error = fixture.store.read(id, 1_900, 300).await.unwrap_err();
     assert_eq!(error.code, Code::Corrupt);
     assert!(error.to_string().contains("at byte 1024"), "{error}");
     assert_eq!(error.path, Some(path.display().to_string()));
-    assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+    assert_eq!(fixture.store.have(id).await.unwrap(), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -175,7 +175,7 @@ async fn check_reports_every_corrupt_copy_with_file_and_offset() {
     let disk = &fixture.handles.disk;
     let pack = Path::new("/node/packs/0000000001.pack");
     assert!(disk.flip_bit(pack, 400, 1));
-    let file = fixture.store.core.large.path(ChunkHash::of(&large));
+    let file = fixture.store.core.large.path(id_of(&large));
     // Corrupt the outboard. It is reported although the data is intact.
     assert!(disk.flip_bit(&file, 3_010, 1));
     let report = fixture.store.check().await.unwrap();
@@ -208,10 +208,7 @@ async fn records_inside_chunk_data_are_not_recovered_as_records() {
         .await
         .unwrap();
     for bytes in chunks {
-        assert_eq!(
-            fixture.store.have(ChunkHash::of(&bytes)).await.unwrap(),
-            None
-        );
+        assert_eq!(fixture.store.have(id_of(&bytes)).await.unwrap(), None);
     }
 }
 
@@ -247,11 +244,11 @@ async fn torn_record_in_the_newest_pack_is_not_reported_as_corruption() {
     let fixture = Fixture::open(disk, "/lost", small_options()).await.unwrap();
     assert!(fixture.store.corruption_at_open().is_empty());
     assert_eq!(fixture.store.problems_at_open().len(), 1);
-    let hash = ChunkHash::of(&first);
-    assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+    let id = id_of(&first);
+    assert_eq!(fixture.store.have(id).await.unwrap(), None);
     for seed in 2..4 {
         let good = sample(seed, 500);
-        let got = get(&fixture.store, ChunkHash::of(&good)).await;
+        let got = get(&fixture.store, id_of(&good)).await;
         assert_eq!(got.unwrap(), good);
     }
 }
@@ -261,7 +258,7 @@ async fn torn_record_in_the_newest_pack_is_not_reported_as_corruption() {
 async fn put_repairs_a_copy_that_was_corrupted_before_startup() {
     for len in [500, 3_000] {
         let chunks = [sample(1, len)];
-        let hash = ChunkHash::of(&chunks[0]);
+        let id = id_of(&chunks[0]);
         let (disk, path) = disk_with(&chunks).await;
         let record = disk.contents(&path).unwrap();
         let at = record
@@ -271,10 +268,10 @@ async fn put_repairs_a_copy_that_was_corrupted_before_startup() {
         assert!(disk.flip_bit(&path, at as u64 + 100, 2));
         let fixture = Fixture::open(disk, INDEX, small_options()).await.unwrap();
         fixture.put(&chunks[0]).await.unwrap();
-        assert_eq!(get(&fixture.store, hash).await.unwrap(), chunks[0]);
+        assert_eq!(get(&fixture.store, id).await.unwrap(), chunks[0]);
         assert_eq!(fixture.store.quarantined_count(), 0);
         let fixture = fixture.restart(INDEX).await;
-        assert_eq!(get(&fixture.store, hash).await.unwrap(), chunks[0]);
+        assert_eq!(get(&fixture.store, id).await.unwrap(), chunks[0]);
         assert!(fixture.store.check().await.unwrap().problems.is_empty());
     }
 }
@@ -285,26 +282,26 @@ async fn confirm_checks_the_disk_instead_of_trusting_the_index() {
     let small = sample(1, 500);
     let large = sample(2, 3_000);
     for bytes in [&small, &large] {
-        let hash = fixture.put(bytes).await.unwrap();
+        let id = fixture.put(bytes).await.unwrap();
         assert_eq!(
-            fixture.store.confirm(hash).await.unwrap(),
+            fixture.store.confirm(id).await.unwrap(),
             Some(bytes.len() as u64)
         );
     }
     let disk = &fixture.handles.disk;
     assert!(disk.flip_bit(Path::new("/node/packs/0000000001.pack"), 400, 1));
-    let small = ChunkHash::of(&small);
+    let small = id_of(&small);
     assert_eq!(
         fixture.store.confirm_present(small).await.unwrap(),
         Some(500)
     );
     assert_eq!(fixture.store.confirm(small).await.unwrap(), None);
-    let hash = ChunkHash::of(&large);
-    let file = fixture.store.core.large.path(hash);
+    let id = id_of(&large);
+    let file = fixture.store.core.large.path(id);
     assert!(disk.truncate(&file, 3_000));
-    assert_eq!(fixture.store.have(hash).await.unwrap(), Some(3_000));
-    assert_eq!(fixture.store.confirm_present(hash).await.unwrap(), None);
-    assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+    assert_eq!(fixture.store.have(id).await.unwrap(), Some(3_000));
+    assert_eq!(fixture.store.confirm_present(id).await.unwrap(), None);
+    assert_eq!(fixture.store.have(id).await.unwrap(), None);
     use dfs_env::Disk;
     for cut_short in [false, true] {
         fixture.put(&large).await.unwrap();
@@ -313,13 +310,13 @@ async fn confirm_checks_the_disk_instead_of_trusting_the_index() {
         } else {
             disk.remove(&file).await.unwrap()
         }
-        assert_eq!(fixture.store.have(hash).await.unwrap(), Some(3_000));
-        assert_eq!(fixture.store.confirm_present(hash).await.unwrap(), None);
-        assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+        assert_eq!(fixture.store.have(id).await.unwrap(), Some(3_000));
+        assert_eq!(fixture.store.confirm_present(id).await.unwrap(), None);
+        assert_eq!(fixture.store.have(id).await.unwrap(), None);
     }
     assert_eq!(fixture.store.quarantined_count(), 2);
     fixture.put(&large).await.unwrap();
-    assert_eq!(fixture.store.confirm(hash).await.unwrap(), Some(3_000));
+    assert_eq!(fixture.store.confirm(id).await.unwrap(), Some(3_000));
     assert_eq!(fixture.store.quarantined_count(), 1);
 }
 
@@ -330,8 +327,8 @@ async fn missing_chunk_file_is_absent_and_torn_tail_is_not_corruption() {
     use dfs_env::Disk;
     disk.remove(&path).await.unwrap();
     let fixture = Fixture::open(disk, INDEX, small_options()).await.unwrap();
-    let hash = ChunkHash::of(&large[0]);
-    assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+    let id = id_of(&large[0]);
+    assert_eq!(fixture.store.have(id).await.unwrap(), None);
     assert_eq!(fixture.store.totals(), (0, 0));
 
     let chunks = packed();
@@ -356,8 +353,8 @@ async fn unindexed_chunk_with_a_corrupt_footer_is_readable() {
             .await
             .unwrap();
         assert_eq!(fixture.store.corruption_at_open(), Vec::<String>::new());
-        let hash = ChunkHash::of(&chunk);
-        assert_eq!(get(&fixture.store, hash).await.unwrap(), chunk);
+        let id = id_of(&chunk);
+        assert_eq!(get(&fixture.store, id).await.unwrap(), chunk);
         // A full check quarantines the chunk, so that it gets rewritten.
         assert_eq!(fixture.store.check().await.unwrap().problems.len(), 1);
         assert_eq!(fixture.store.quarantined_count(), 1);
@@ -368,8 +365,8 @@ async fn unindexed_chunk_with_a_corrupt_footer_is_readable() {
 }
 
 /// Returns the key of a chunk's row in the index.
-fn row_of(hash: ChunkHash) -> Vec<u8> {
-    [&b"c"[..], &hash.0].concat()
+fn row_of(id: FragmentId) -> Vec<u8> {
+    [&b"c"[..], &id.chunk.hash.0].concat()
 }
 
 #[tokio::test(start_paused = true)]
@@ -378,14 +375,14 @@ async fn corrupt_index_row_affects_only_its_own_chunk() {
         let fixture = Fixture::new(6).await;
         let corrupt = sample(1, len);
         let healthy = sample(2, len);
-        let hash = fixture.put(&corrupt).await.unwrap();
+        let id = fixture.put(&corrupt).await.unwrap();
         let other = fixture.put(&healthy).await.unwrap();
         fixture.store.flush_index().await.unwrap();
         let totals = fixture.store.totals();
         let engine = ModelEngine::open(&fixture.handles.disk, Path::new(INDEX));
-        assert!(engine.flip_bit(&row_of(hash), 1, 3));
+        assert!(engine.flip_bit(&row_of(id), 1, 3));
         let stored = Some(len as u64);
-        let both = fixture.store.have_many(vec![hash, other]).await.unwrap();
+        let both = fixture.store.have_many(vec![id, other]).await.unwrap();
         assert_eq!(both, [None, stored]);
         let all = fixture
             .store
@@ -394,7 +391,7 @@ async fn corrupt_index_row_affects_only_its_own_chunk() {
             .unwrap();
         assert_eq!(all, [(other, len as u64)]);
         assert_eq!(get(&fixture.store, other).await.unwrap(), healthy);
-        let lost = get(&fixture.store, hash).await.unwrap_err();
+        let lost = get(&fixture.store, id).await.unwrap_err();
         assert_eq!(lost.code, Code::NotFound);
         assert_eq!(fixture.store.unreadable_rows(), 1);
         // Repair rewrites the chunk, in one batch with another.
@@ -403,13 +400,13 @@ async fn corrupt_index_row_affects_only_its_own_chunk() {
         for done in futures::future::join_all(puts).await {
             done.unwrap();
         }
-        assert_eq!(get(&fixture.store, hash).await.unwrap(), corrupt);
+        assert_eq!(get(&fixture.store, id).await.unwrap(), corrupt);
         assert_eq!(fixture.store.unreadable_rows(), 0);
         let (chunks, bytes) = totals;
         assert_eq!(fixture.store.totals(), (chunks + 1, bytes + len as u64));
         fixture.store.flush_index().await.unwrap();
         let fixture = fixture.restart(INDEX).await;
-        assert_eq!(get(&fixture.store, hash).await.unwrap(), corrupt);
+        assert_eq!(get(&fixture.store, id).await.unwrap(), corrupt);
         assert_eq!(fixture.store.corruption_at_open(), Vec::<String>::new());
         fixture.assert_healthy();
     }
@@ -425,13 +422,13 @@ async fn corrupt_index_is_rebuilt_at_open() {
         fixture.put(bytes).await.unwrap();
     }
     for bytes in &chunks[..5] {
-        fixture.store.remove(ChunkHash::of(bytes)).await.unwrap();
+        fixture.store.remove(id_of(bytes)).await.unwrap();
     }
     fixture.store.flush_index().await.unwrap();
     let before = dump(&fixture.store).await;
     let first_pack = [&b"p"[..], &1u64.to_be_bytes()].concat();
-    let packed = ChunkHash::of(&chunks[6]);
-    let large = ChunkHash::of(&chunks[29]);
+    let packed = id_of(&chunks[6]);
+    let large = id_of(&chunks[29]);
     let keys = [b"t".to_vec(), first_pack, row_of(packed), row_of(large)];
     let disk = fixture.handles.disk.crash();
     for key in keys {
@@ -465,7 +462,7 @@ async fn power_cut_during_an_index_rebuild_loses_nothing() {
     fixture.store.flush_index().await.unwrap();
     let before = dump(&fixture.store).await;
     let disk = fixture.handles.disk.crash();
-    let corrupt = row_of(ChunkHash::of(&chunks[3]));
+    let corrupt = row_of(id_of(&chunks[3]));
     for cut in 1.. {
         let copy = disk.if_crashed(0);
         assert!(ModelEngine::open(&copy, Path::new(INDEX)).flip_bit(&corrupt, 2, 1));
@@ -489,25 +486,25 @@ async fn power_cut_during_an_index_rebuild_loses_nothing() {
 #[tokio::test(start_paused = true)]
 async fn chunk_with_a_corrupt_outboard_is_repaired_from_its_own_data() {
     let chunks = [sample(1, 3_000)];
-    let hash = ChunkHash::of(&chunks[0]);
+    let id = id_of(&chunks[0]);
     let (disk, path) = disk_with(&chunks).await;
     for (offset, intact) in [(3_010, true), (1_500, false)] {
         let copy = disk.if_crashed(0);
         assert!(copy.flip_bit(&path, offset, 1));
         let fixture = Fixture::open(copy, INDEX, small_options()).await.unwrap();
         assert!(
-            !fixture.store.repair_locally(hash).await.unwrap(),
+            !fixture.store.repair_locally(id).await.unwrap(),
             "not detected yet"
         );
         assert_eq!(
-            fixture.store.verify(hash).await.unwrap_err().code,
+            fixture.store.verify(id).await.unwrap_err().code,
             Code::Corrupt
         );
-        assert_eq!(fixture.store.have(hash).await.unwrap(), None);
-        assert_eq!(fixture.store.repair_locally(hash).await.unwrap(), intact);
+        assert_eq!(fixture.store.have(id).await.unwrap(), None);
+        assert_eq!(fixture.store.repair_locally(id).await.unwrap(), intact);
         let stored = intact.then_some(3_000);
-        assert_eq!(fixture.store.have(hash).await.unwrap(), stored);
-        assert_eq!(fixture.store.verify(hash).await.is_ok(), intact);
+        assert_eq!(fixture.store.have(id).await.unwrap(), stored);
+        assert_eq!(fixture.store.verify(id).await.is_ok(), intact);
         fixture.assert_healthy();
     }
 }
@@ -517,23 +514,23 @@ async fn quarantine_survives_a_restart() {
     for len in [100, 5_000] {
         let fixture = Fixture::new(3).await;
         let bytes = sample(1, len);
-        let hash = fixture.put(&bytes).await.unwrap();
+        let id = fixture.put(&bytes).await.unwrap();
         fixture.store.flush_index().await.unwrap();
         let (path, size) = fixture.handles.disk.files()[0].clone();
         // The data of a small chunk is at the end of its pack; that of a large one is at the start
         // of its file.
         let at = if len < 2_048 { size - 100 } else { 10 };
         assert!(fixture.handles.disk.flip_bit(&path, at, 1));
-        let failure = fixture.store.verify(hash).await.unwrap_err();
+        let failure = fixture.store.verify(id).await.unwrap_err();
         assert_eq!(failure.code, Code::Corrupt, "{failure}");
         tokio::time::sleep(Duration::from_secs(1)).await;
         let fixture = fixture.restart(INDEX).await;
-        assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+        assert_eq!(fixture.store.have(id).await.unwrap(), None);
         assert_eq!(fixture.store.quarantined_count(), 1);
         fixture.put(&bytes).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         let fixture = fixture.restart(INDEX).await;
-        assert_eq!(fixture.store.have(hash).await.unwrap(), Some(len as u64));
+        assert_eq!(fixture.store.have(id).await.unwrap(), Some(len as u64));
         assert_eq!(fixture.store.quarantined_count(), 0);
         fixture.assert_healthy();
     }

@@ -1,9 +1,10 @@
 //! Cuts the power at every disk operation of a script, and checks that all acknowledged changes
 //! survive.
 
-use crate::chunks::tests::{Fixture, INDEX, dump, get, put, sample, small_options};
+use crate::chunks::tests::samples::{CODE, CODED_BYTES, SampleFragment, TWO_REPLICAS, text};
+use crate::chunks::tests::{Fixture, INDEX, dump, get, id_of, put, sample, small_options};
 use bytes::Bytes;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{Compression, FragmentId};
 use dfs_env::sim::SimDisk;
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ enum Expected {
     Unknown,
 }
 
-type Expectations = BTreeMap<ChunkHash, (Expected, Bytes)>;
+type Expectations = BTreeMap<FragmentId, (Expected, Bytes)>;
 
 fn sizes() -> [(u64, usize); 12] {
     [
@@ -43,13 +44,13 @@ async fn script(fixture: &Fixture, expected: &mut Expectations) -> Option<()> {
         .collect();
     for pair in chunks.chunks(3) {
         for bytes in pair {
-            expected.insert(ChunkHash::of(bytes), (Expected::Unknown, bytes.clone()));
+            expected.insert(id_of(bytes), (Expected::Unknown, bytes.clone()));
         }
         let puts = pair.iter().map(|bytes| put(&fixture.store, bytes));
         let done = futures::future::join_all(puts).await;
         let failed = done.iter().any(Result::is_err);
-        for hash in done.into_iter().flatten() {
-            expected.get_mut(&hash)?.0 = Expected::Present;
+        for id in done.into_iter().flatten() {
+            expected.get_mut(&id)?.0 = Expected::Present;
         }
         if failed {
             return None;
@@ -63,9 +64,9 @@ async fn script(fixture: &Fixture, expected: &mut Expectations) -> Option<()> {
     }
     fixture.store.compact().await.ok()?;
     for at in [1, 5] {
-        expected.get_mut(&ChunkHash::of(&chunks[at]))?.0 = Expected::Unknown;
-        let hash = put(&fixture.store, &chunks[at]).await.ok()?;
-        expected.get_mut(&hash)?.0 = Expected::Present;
+        expected.get_mut(&id_of(&chunks[at]))?.0 = Expected::Unknown;
+        let id = put(&fixture.store, &chunks[at]).await.ok()?;
+        expected.get_mut(&id)?.0 = Expected::Present;
     }
     fixture.store.roll().await.ok()?;
     for at in [3, 1, 10, 11] {
@@ -76,10 +77,10 @@ async fn script(fixture: &Fixture, expected: &mut Expectations) -> Option<()> {
 }
 
 async fn remove(fixture: &Fixture, expected: &mut Expectations, bytes: &Bytes) -> Option<()> {
-    let hash = ChunkHash::of(bytes);
-    expected.get_mut(&hash)?.0 = Expected::Unknown;
-    fixture.store.remove(hash).await.ok()?;
-    expected.get_mut(&hash)?.0 = Expected::Removed;
+    let id = id_of(bytes);
+    expected.get_mut(&id)?.0 = Expected::Unknown;
+    fixture.store.remove(id).await.ok()?;
+    expected.get_mut(&id)?.0 = Expected::Removed;
     Some(())
 }
 
@@ -87,17 +88,17 @@ async fn check_invariants(disk: SimDisk, expected: &Expectations, what: &str) {
     // Recover twice: with the existing index, and from an empty one.
     let rebuilt = disk.if_crashed(0);
     let fixture = Fixture::open(disk, INDEX, small_options()).await.unwrap();
-    for (hash, (state, bytes)) in expected {
-        let have = fixture.store.have(*hash).await.unwrap();
+    for (id, (state, bytes)) in expected {
+        let have = fixture.store.have(*id).await.unwrap();
         match state {
-            Expected::Present => assert!(have.is_some(), "{what}: invariant 1: {hash} is lost"),
+            Expected::Present => assert!(have.is_some(), "{what}: invariant 1: {id} is lost"),
             Expected::Removed => {
-                assert_eq!(have, None, "{what}: invariant 3: {hash} has reappeared")
+                assert_eq!(have, None, "{what}: invariant 3: {id} has reappeared")
             }
             Expected::Unknown => {}
         }
         if have.is_some() {
-            assert_eq!(get(&fixture.store, *hash).await.unwrap(), bytes, "{what}");
+            assert_eq!(get(&fixture.store, *id).await.unwrap(), bytes, "{what}");
         }
     }
     assert!(
@@ -124,8 +125,8 @@ async fn check_invariants(disk: SimDisk, expected: &Expectations, what: &str) {
         fixture.put(bytes).await.unwrap();
     }
     fixture.store.compact().await.unwrap();
-    for (hash, (_, bytes)) in expected {
-        assert_eq!(get(&fixture.store, *hash).await.unwrap(), bytes, "{what}");
+    for (id, (_, bytes)) in expected {
+        assert_eq!(get(&fixture.store, *id).await.unwrap(), bytes, "{what}");
     }
     fixture.assert_healthy();
 }
@@ -187,5 +188,69 @@ async fn recovery_survives_a_power_cut_at_every_operation() {
             &format!("power cut at {at} of the recovery"),
         )
         .await;
+    }
+}
+
+/// Stores fragments, and then replaces them with compressed ones.
+#[tokio::test(start_paused = true)]
+async fn fragments_survive_a_power_cut_at_every_operation_of_their_compression() {
+    let fragments = [
+        SampleFragment::new(&text(1, 900), TWO_REPLICAS, 0),
+        SampleFragment::replica(&text(2, 5_000)),
+        SampleFragment::new(&vec![7; CODED_BYTES].into(), CODE, 2),
+    ];
+    let fixture = Fixture::new(5).await;
+    for fragment in &fragments {
+        fragment
+            .put(&fixture.store, Compression::Off)
+            .await
+            .unwrap();
+    }
+    fixture.store.flush_index().await.unwrap();
+    for at in 1.. {
+        let disk = fixture.handles.disk.if_crashed(0);
+        let running = Fixture::open(disk.clone(), INDEX, small_options())
+            .await
+            .unwrap();
+        disk.crash_at(disk.mutations() + at);
+        let mut compressed = Vec::new();
+        for fragment in &fragments {
+            if fragment
+                .put(&running.store, Compression::Zstd)
+                .await
+                .is_ok()
+            {
+                compressed.push(fragment.id);
+            }
+        }
+        running.handles.spawn.stop();
+        for variant in 0..3 {
+            let crashed = disk.crash_variant(variant);
+            let rebuilt = Fixture::open(crashed.if_crashed(0), "/node/empty", small_options())
+                .await
+                .unwrap();
+            let kept = Fixture::open(crashed, INDEX, small_options())
+                .await
+                .unwrap();
+            for fragment in &fragments {
+                fragment.read_back(&kept.store).await.unwrap();
+            }
+            assert!(kept.store.check().await.unwrap().problems.is_empty());
+            for id in &compressed {
+                assert_eq!(
+                    kept.store.compression(*id).await.unwrap(),
+                    Some(Compression::Zstd)
+                );
+            }
+            assert_eq!(
+                dump(&kept.store).await,
+                dump(&rebuilt.store).await,
+                "at {at}"
+            );
+        }
+        if compressed.len() == fragments.len() {
+            assert!(at > 10, "{at}");
+            break;
+        }
     }
 }

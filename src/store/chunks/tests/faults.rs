@@ -1,10 +1,10 @@
 //! Tests of full and failing disks, bounded queues, shared syncs and abandoned writers.
 
-use crate::chunks::tests::{Fixture, INDEX, dump, get, put, sample, small_options};
+use crate::chunks::tests::{Fixture, INDEX, dump, get, id_of, put, sample, small_options};
 use crate::retry::READ_ATTEMPTS;
 use bytes::Bytes;
 use dfs_core::error::Code;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::Compression;
 use dfs_env::sim::{Fault, FaultError, OpKind, SimDisk};
 use std::path::Path;
 use std::time::Duration;
@@ -38,16 +38,13 @@ async fn a_failed_sync_stops_the_store_and_acknowledges_nothing() {
         let error = fixture.put(&bytes).await.unwrap_err();
         assert_eq!(error.code, Code::Failed, "{op:?} {path}: {error}");
         assert_eq!(fixture.fatal.lock().len(), 1, "{op:?} {path}");
-        assert_eq!(
-            fixture.store.have(ChunkHash::of(&bytes)).await.unwrap(),
-            None
-        );
+        assert_eq!(fixture.store.have(id_of(&bytes)).await.unwrap(), None);
         // All later changes are rejected, although the disk works again.
         assert_eq!(
             fixture.put(&bytes).await.unwrap_err().code,
             Code::Unavailable
         );
-        let removal = fixture.store.remove(ChunkHash::of(&large)).await;
+        let removal = fixture.store.remove(id_of(&large)).await;
         assert_eq!(removal.unwrap_err().code, Code::Unavailable);
         assert_eq!(fixture.fatal.lock().len(), 1);
     }
@@ -91,10 +88,10 @@ async fn full_disk_rejects_puts_but_allows_reads_and_removals() {
         "{files:?}"
     );
     for bytes in &chunks {
-        let hash = ChunkHash::of(bytes);
-        assert_eq!(get(&fixture.store, hash).await.unwrap(), bytes);
-        fixture.store.remove(hash).await.unwrap();
-        assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+        let id = id_of(bytes);
+        assert_eq!(get(&fixture.store, id).await.unwrap(), bytes);
+        fixture.store.remove(id).await.unwrap();
+        assert_eq!(fixture.store.have(id).await.unwrap(), None);
     }
     fixture.store.roll().await.unwrap();
     fixture.handles.disk.set_limit(None);
@@ -116,13 +113,13 @@ async fn full_index_rejects_puts_when_too_many_changes_are_unflushed() {
     let mut stored = Vec::new();
     for bytes in &chunks {
         match fixture.put(bytes).await {
-            Ok(hash) => stored.push(hash),
+            Ok(id) => stored.push(id),
             Err(error) => assert_eq!(error.code, Code::NoSpace),
         }
     }
     assert!(stored.len() < 20, "{}", stored.len());
-    for hash in &stored {
-        fixture.store.remove(*hash).await.unwrap();
+    for id in &stored {
+        fixture.store.remove(*id).await.unwrap();
     }
     fixture.handles.disk.clear_faults();
     for bytes in &chunks {
@@ -136,18 +133,18 @@ async fn read_error_counts_as_corruption_of_that_copy() {
     for len in [500, 3_000] {
         let fixture = Fixture::new(1).await;
         let bytes = sample(1, len);
-        let hash = fixture.put(&bytes).await.unwrap();
+        let id = fixture.put(&bytes).await.unwrap();
         let path = if len == 500 { "packs" } else { "chunks/" };
         fixture
             .handles
             .disk
             .add_fault(always(OpKind::Read, path, FaultError::Eio));
-        let error = fixture.store.read(hash, 0, len as u64).await.unwrap_err();
+        let error = fixture.store.read(id, 0, len as u64).await.unwrap_err();
         assert_eq!(error.code, Code::Corrupt, "{error}");
         assert!(fixture.fatal.lock().is_empty());
         fixture.handles.disk.clear_faults();
         fixture.put(&bytes).await.unwrap();
-        assert_eq!(get(&fixture.store, hash).await.unwrap(), bytes);
+        assert_eq!(get(&fixture.store, id).await.unwrap(), bytes);
     }
 }
 
@@ -173,10 +170,7 @@ async fn an_unreadable_tail_is_kept() {
     let fixture = fixture.restart(INDEX).await;
     let fixture = fixture.restart("/node/empty").await;
     for bytes in &chunks {
-        assert_eq!(
-            get(&fixture.store, ChunkHash::of(bytes)).await.unwrap(),
-            bytes
-        );
+        assert_eq!(get(&fixture.store, id_of(bytes)).await.unwrap(), bytes);
     }
 }
 
@@ -219,8 +213,8 @@ async fn bad_sector_loses_only_the_records_on_its_page() {
     let disk = fixture.handles.disk.crash();
     disk.add_bad_range(Path::new("/node/packs/0000000001.pack"), 12_800..13_312);
     let fixture = Fixture::open(disk, "/node/empty", options).await.unwrap();
-    let hashes = chunks.iter().map(|bytes| ChunkHash::of(bytes)).collect();
-    let stored = fixture.store.have_many(hashes).await.unwrap();
+    let ids = chunks.iter().map(|bytes| id_of(bytes)).collect();
+    let stored = fixture.store.have_many(ids).await.unwrap();
     let lost = stored.iter().filter(|len| len.is_none()).count();
     assert!((1..=5).contains(&lost), "{stored:?}");
     assert_eq!(stored.last(), Some(&Some(1_000)));
@@ -242,20 +236,26 @@ fn corrupt_inode(disk: &SimDisk, path: &Path) {
 async fn corrupt_inode_loses_its_chunk_but_does_not_stop_the_node() {
     let fixture = Fixture::new(1).await;
     let bytes = sample(1, 3_000);
-    let hash = fixture.put(&bytes).await.unwrap();
+    let id = fixture.put(&bytes).await.unwrap();
     fixture.store.flush_index().await.unwrap();
-    let path = fixture.store.core.large.path(hash);
+    let path = fixture.store.core.large.path(id);
     corrupt_inode(&fixture.handles.disk, &path);
     // The first put fails at the rename, the second before any byte is sent.
     for _ in 0..2 {
         let error = fixture.put(&bytes).await.unwrap_err();
         assert_eq!(error.code, Code::Unavailable, "{error}");
         assert!(error.to_string().contains("fsck"), "{error}");
-        assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+        assert_eq!(fixture.store.have(id).await.unwrap(), None);
     }
-    assert!(fixture.store.begin(hash, 3_000).await.is_err());
+    assert!(
+        fixture
+            .store
+            .begin(id, 3_000, Compression::Off)
+            .await
+            .is_err()
+    );
     // An unwanted chunk can still be removed, so it is not checked again and again.
-    fixture.store.remove(hash).await.unwrap();
+    fixture.store.remove(id).await.unwrap();
     assert_eq!(fixture.store.totals(), (0, 0));
     fixture.put(&sample(2, 500)).await.unwrap();
     fixture.store.flush_index().await.unwrap();
@@ -268,12 +268,18 @@ async fn corrupt_inode_loses_its_chunk_but_does_not_stop_the_node() {
         reported.len() == 1 && reported[0].contains("fsck"),
         "{reported:?}"
     );
-    assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+    assert_eq!(fixture.store.have(id).await.unwrap(), None);
     assert_eq!(fixture.store.quarantined_count(), 1);
-    assert!(fixture.store.begin(hash, 3_000).await.is_err());
+    assert!(
+        fixture
+            .store
+            .begin(id, 3_000, Compression::Off)
+            .await
+            .is_err()
+    );
     fixture.handles.disk.clear_faults();
     fixture.put(&bytes).await.unwrap();
-    assert_eq!(get(&fixture.store, hash).await.unwrap(), bytes);
+    assert_eq!(get(&fixture.store, id).await.unwrap(), bytes);
     assert_eq!(fixture.store.quarantined_count(), 0);
     fixture.assert_healthy();
 }
@@ -283,7 +289,10 @@ async fn corrupt_inode_loses_its_chunk_but_does_not_stop_the_node() {
 async fn corrupt_inode_of_a_temporary_file_does_not_block_startup() {
     let fixture = Fixture::new(1).await;
     let bytes = sample(1, 3_000);
-    let writer = fixture.store.begin(ChunkHash::of(&bytes), 3_000).await;
+    let writer = fixture
+        .store
+        .begin(id_of(&bytes), 3_000, Compression::Off)
+        .await;
     let disk = fixture.handles.disk.kill();
     drop(writer);
     let left = disk.files()[0].0.clone();
@@ -337,32 +346,29 @@ async fn fixture_with_one_open_pack() -> Fixture {
 async fn pack_that_becomes_unopenable_counts_as_corrupt() {
     let fixture = fixture_with_one_open_pack().await;
     let chunks: Vec<Bytes> = (0..5).map(|salt| sample(salt, 500)).collect();
-    let mut hashes = Vec::new();
+    let mut ids = Vec::new();
     for bytes in &chunks {
-        hashes.push(fixture.put(bytes).await.unwrap());
+        ids.push(fixture.put(bytes).await.unwrap());
     }
     fixture.store.roll().await.unwrap();
     fixture.put(&sample(9, 500)).await.unwrap();
     let fault = always(OpKind::Open, "0000000001.pack", FaultError::Eio);
     fixture.handles.disk.add_fault(fault);
-    assert_eq!(
-        fixture.store.confirm_present(hashes[0]).await.unwrap(),
-        None
-    );
-    let error = fixture.store.read(hashes[1], 0, 500).await.unwrap_err();
+    assert_eq!(fixture.store.confirm_present(ids[0]).await.unwrap(), None);
+    let error = fixture.store.read(ids[1], 0, 500).await.unwrap_err();
     assert_eq!(error.code, Code::Corrupt, "{error}");
-    let stored = fixture.store.have_many(hashes.clone()).await.unwrap();
+    let stored = fixture.store.have_many(ids.clone()).await.unwrap();
     assert!(stored.iter().all(Option::is_none), "{stored:?}");
     // Rewrite the two chunks that were accessed, and one that was not.
-    for (bytes, hash) in chunks.iter().zip(&hashes).take(3) {
+    for (bytes, id) in chunks.iter().zip(&ids).take(3) {
         fixture.put(bytes).await.unwrap();
-        assert_eq!(get(&fixture.store, *hash).await.unwrap(), bytes);
+        assert_eq!(get(&fixture.store, *id).await.unwrap(), bytes);
     }
-    fixture.store.remove(hashes[3]).await.unwrap();
-    assert!(!fixture.store.repair_locally(hashes[4]).await.unwrap());
+    fixture.store.remove(ids[3]).await.unwrap();
+    assert!(!fixture.store.repair_locally(ids[4]).await.unwrap());
     fixture.handles.disk.clear_faults();
-    assert!(fixture.store.repair_locally(hashes[4]).await.unwrap());
-    let stored = fixture.store.have_many(hashes).await.unwrap();
+    assert!(fixture.store.repair_locally(ids[4]).await.unwrap());
+    let stored = fixture.store.have_many(ids).await.unwrap();
     let size = Some(500u64);
     assert_eq!(stored, [size, size, size, None, size]);
     assert_eq!(fixture.store.quarantined_count(), 0);
@@ -374,20 +380,20 @@ async fn pack_that_becomes_unopenable_counts_as_corrupt() {
 #[tokio::test(start_paused = true)]
 async fn have_many_retries_unopenable_packs() {
     let fixture = fixture_with_one_open_pack().await;
-    let mut hashes = Vec::new();
+    let mut ids = Vec::new();
     for salt in 0..3 {
-        hashes.push(fixture.put(&sample(salt, 500)).await.unwrap());
+        ids.push(fixture.put(&sample(salt, 500)).await.unwrap());
     }
     fixture.store.roll().await.unwrap();
     fixture.put(&sample(9, 500)).await.unwrap();
     let fault = always(OpKind::Open, "0000000001.pack", FaultError::Eio);
     fixture.handles.disk.add_fault(fault);
     // This read quarantines the chunk itself.
-    assert!(fixture.store.read(hashes[0], 0, 500).await.is_err());
-    let stored = fixture.store.have_many(hashes.clone()).await.unwrap();
+    assert!(fixture.store.read(ids[0], 0, 500).await.is_err());
+    let stored = fixture.store.have_many(ids.clone()).await.unwrap();
     assert_eq!(stored, [None; 3]);
     fixture.handles.disk.clear_faults();
-    let stored = fixture.store.have_many(hashes).await.unwrap();
+    let stored = fixture.store.have_many(ids).await.unwrap();
     assert_eq!(stored, [None, Some(500), Some(500)]);
     fixture.assert_healthy();
 }
@@ -397,9 +403,9 @@ async fn have_many_retries_unopenable_packs() {
 async fn chunks_are_available_once_their_pack_can_be_opened_again() {
     for times in [READ_ATTEMPTS - 1, READ_ATTEMPTS] {
         let fixture = fixture_with_one_open_pack().await;
-        let mut hashes = Vec::new();
+        let mut ids = Vec::new();
         for salt in 0..3 {
-            hashes.push(fixture.put(&sample(salt, 500)).await.unwrap());
+            ids.push(fixture.put(&sample(salt, 500)).await.unwrap());
         }
         fixture.store.roll().await.unwrap();
         fixture.put(&sample(9, 500)).await.unwrap();
@@ -408,14 +414,14 @@ async fn chunks_are_available_once_their_pack_can_be_opened_again() {
             ..Fault::once(OpKind::Open, "0000000001.pack")
         });
         let transient = times < READ_ATTEMPTS;
-        let first = fixture.store.read(hashes[0], 0, 500).await;
+        let first = fixture.store.read(ids[0], 0, 500).await;
         assert_eq!(first.is_ok(), transient, "{first:?}");
-        let stored = fixture.store.have(hashes[1]).await.unwrap();
+        let stored = fixture.store.have(ids[1]).await.unwrap();
         assert_eq!(stored.is_some(), transient);
-        fixture.store.read(hashes[2], 0, 500).await.unwrap();
-        assert_eq!(fixture.store.have(hashes[1]).await.unwrap(), Some(500));
+        fixture.store.read(ids[2], 0, 500).await.unwrap();
+        assert_eq!(fixture.store.have(ids[1]).await.unwrap(), Some(500));
         assert_eq!(
-            fixture.store.repair_locally(hashes[0]).await.unwrap(),
+            fixture.store.repair_locally(ids[0]).await.unwrap(),
             !transient
         );
         assert_eq!(fixture.store.quarantined_count(), 0);
@@ -427,9 +433,9 @@ async fn chunks_are_available_once_their_pack_can_be_opened_again() {
 async fn unopenable_pack_does_not_block_compaction() {
     let fixture = fixture_with_one_open_pack().await;
     for salt in 0..2 {
-        let hash = fixture.put(&sample(salt, 500)).await.unwrap();
+        let id = fixture.put(&sample(salt, 500)).await.unwrap();
         fixture.store.roll().await.unwrap();
-        fixture.store.remove(hash).await.unwrap();
+        fixture.store.remove(id).await.unwrap();
     }
     fixture.put(&sample(9, 500)).await.unwrap();
     let fault = always(OpKind::Open, "0000000001.pack", FaultError::Eio);
@@ -466,20 +472,35 @@ async fn wrong_length_or_hash_is_rejected_and_leaves_no_file() {
     let fixture = Fixture::new(1).await;
     for len in [500usize, 3_000] {
         let bytes = sample(1, len);
-        let hash = ChunkHash::of(&bytes);
-        let mut writer = fixture.store.begin(hash, len as u64).await.unwrap();
+        let id = id_of(&bytes);
+        let mut writer = fixture
+            .store
+            .begin(id, len as u64, Compression::Off)
+            .await
+            .unwrap();
         writer.write(bytes.slice(1..)).await.unwrap();
         assert_eq!(writer.finish().await.unwrap_err().code, Code::Corrupt);
-        let mut writer = fixture.store.begin(hash, len as u64).await.unwrap();
+        let mut writer = fixture
+            .store
+            .begin(id, len as u64, Compression::Off)
+            .await
+            .unwrap();
         let more = writer.write(sample(1, len + 1)).await;
         assert_eq!(more.unwrap_err().code, Code::Usage);
         drop(writer);
-        let mut writer = fixture.store.begin(hash, len as u64).await.unwrap();
+        let mut writer = fixture
+            .store
+            .begin(id, len as u64, Compression::Off)
+            .await
+            .unwrap();
         writer.write(sample(2, len)).await.unwrap();
         assert_eq!(writer.finish().await.unwrap_err().code, Code::Corrupt);
-        assert_eq!(fixture.store.have(hash).await.unwrap(), None);
+        assert_eq!(fixture.store.have(id).await.unwrap(), None);
     }
-    let too_large = fixture.store.begin(ChunkHash([0; 32]), 1 << 40).await;
+    let too_large = fixture
+        .store
+        .begin(id_of(b""), 1 << 40, Compression::Off)
+        .await;
     assert_eq!(too_large.err().unwrap().code, Code::Usage);
     tokio::time::sleep(Duration::from_millis(1)).await;
     assert!(fixture.handles.disk.files().is_empty());
@@ -518,12 +539,18 @@ async fn begin_waits_while_too_many_bytes_are_in_flight() {
     let fixture = Fixture::new(1).await;
     let mut writers = Vec::new();
     for salt in 0..8 {
-        let hash = ChunkHash::of(&sample(salt, 2_047));
-        writers.push(fixture.store.begin(hash, 2_047).await.unwrap());
+        let id = id_of(&sample(salt, 2_047));
+        writers.push(
+            fixture
+                .store
+                .begin(id, 2_047, Compression::Off)
+                .await
+                .unwrap(),
+        );
     }
     let bytes = sample(9, 2_047);
-    let hash = ChunkHash::of(&bytes);
-    let mut waiting = Box::pin(fixture.store.begin(hash, 2_047));
+    let id = id_of(&bytes);
+    let mut waiting = Box::pin(fixture.store.begin(id, 2_047, Compression::Off));
     let early = tokio::time::timeout(Duration::from_secs(5), &mut waiting).await;
     assert!(early.is_err(), "the limit is 16 KiB");
     writers.pop();
@@ -542,11 +569,11 @@ async fn cancelled_finish_is_atomic() {
             .disk
             .set_sync_latency(Duration::from_millis(5));
         let bytes = sample(1, 3_000);
-        let hash = ChunkHash::of(&bytes);
+        let id = id_of(&bytes);
         let timeout = Duration::from_millis(wait_ms);
         let _ = tokio::time::timeout(timeout, put(&fixture.store, &bytes)).await;
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let have = fixture.store.have(hash).await.unwrap();
+        let have = fixture.store.have(id).await.unwrap();
         let files = fixture.handles.disk.files();
         assert_eq!(files.len(), usize::from(have.is_some()), "{files:?}");
         fixture.assert_healthy();
@@ -566,16 +593,16 @@ async fn chunk_stays_readable_while_its_pack_is_compacted() {
         fixture.put(bytes).await.unwrap();
     }
     for bytes in &chunks[..3] {
-        fixture.store.remove(ChunkHash::of(bytes)).await.unwrap();
+        fixture.store.remove(id_of(bytes)).await.unwrap();
     }
     fixture.store.roll().await.unwrap();
     fixture.put(&sample(9, 100)).await.unwrap();
-    let hash = ChunkHash::of(&chunks[3]);
+    let id = id_of(&chunks[3]);
     let mut compaction = Box::pin(fixture.store.compact());
     loop {
         let step = Duration::from_millis(1);
         let done = tokio::time::timeout(step, &mut compaction).await;
-        assert_eq!(get(&fixture.store, hash).await.unwrap(), chunks[3]);
+        assert_eq!(get(&fixture.store, id).await.unwrap(), chunks[3]);
         if let Ok(done) = done {
             assert_eq!(done.unwrap(), 1);
             break;
@@ -597,7 +624,7 @@ async fn half_dead_packs_are_compacted_in_the_background() {
     }
     let packs = fixture.handles.disk.files().len();
     for bytes in chunks.iter().filter(|bytes| bytes[0] % 4 != 0) {
-        fixture.store.remove(ChunkHash::of(bytes)).await.unwrap();
+        fixture.store.remove(id_of(bytes)).await.unwrap();
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(fixture.handles.disk.files().len() < packs);
@@ -615,16 +642,16 @@ async fn removing_the_chunks_of_the_active_pack_frees_its_space() {
     let fixture = Fixture::open(SimDisk::new(1), INDEX, options)
         .await
         .unwrap();
-    let mut hashes = Vec::new();
+    let mut ids = Vec::new();
     for salt in 0..12 {
-        hashes.push(fixture.put(&sample(salt, 512 << 10)).await.unwrap());
+        ids.push(fixture.put(&sample(salt, 512 << 10)).await.unwrap());
     }
-    for hash in &hashes[1..] {
-        fixture.store.remove(*hash).await.unwrap();
+    for id in &ids[1..] {
+        fixture.store.remove(*id).await.unwrap();
     }
     assert_eq!(fixture.store.compact().await.unwrap(), 1);
     let fixture = fixture.restart(INDEX).await;
-    let kept = get(&fixture.store, hashes[0]).await.unwrap();
+    let kept = get(&fixture.store, ids[0]).await.unwrap();
     assert!(kept == sample(0, 512 << 10));
     fixture.assert_healthy();
 }
@@ -633,8 +660,8 @@ async fn removing_the_chunks_of_the_active_pack_frees_its_space() {
 #[tokio::test(start_paused = true)]
 async fn a_closed_pack_is_compacted_without_a_successor() {
     let fixture = Fixture::new(1).await;
-    let hash = fixture.put(&sample(1, 500)).await.unwrap();
-    fixture.store.remove(hash).await.unwrap();
+    let id = fixture.put(&sample(1, 500)).await.unwrap();
+    fixture.store.remove(id).await.unwrap();
     fixture.store.roll().await.unwrap();
     assert_eq!(fixture.store.compact().await.unwrap(), 1);
 }

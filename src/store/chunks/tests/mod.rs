@@ -1,12 +1,15 @@
 //! Tests of the chunk store on a simulated disk. The fixture can be reopened, killed and powered
 //! off, and uses sizes so small that every byte can be corrupted in turn.
 
+mod compression;
 mod corruption;
 mod crash;
 mod faults;
+mod fragments;
 mod golden;
 mod model;
 mod real;
+mod samples;
 
 use crate::chunks::disks::{ChunkCheckReport, ChunkDisks};
 use crate::chunks::index::rows::{ChunkTotals, Location, PackRow};
@@ -14,7 +17,7 @@ use crate::chunks::options::ChunkOptions;
 use crate::chunks::store::ChunkStore;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, Compression, FragmentId};
 use dfs_env::sim::{self, SimDisk, SimHandles};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -29,7 +32,7 @@ pub(super) const INDEX: &str = "/node/index";
 pub(super) fn small_options() -> ChunkOptions {
     ChunkOptions {
         pack_chunk_bytes_max: 2_048,
-        chunk_bytes_max: 64 << 10,
+        chunk_bytes_max: 2 << 20,
         pack_bytes_max: 6 << 10,
         pack_records_max: 12,
         group_bytes: 1_024,
@@ -101,19 +104,26 @@ impl Fixture {
         assert_eq!(*self.fatal.lock(), Vec::<String>::new());
     }
 
-    pub async fn put(&self, bytes: &Bytes) -> Result<ChunkHash> {
+    pub async fn put(&self, bytes: &Bytes) -> Result<FragmentId> {
         put(&self.store, bytes).await
     }
 }
 
-pub(super) async fn put(store: &Arc<ChunkStore>, bytes: &Bytes) -> Result<ChunkHash> {
-    let hash = ChunkHash::of(bytes);
-    let mut writer = store.begin(hash, bytes.len() as u64).await?;
+pub(super) async fn put(store: &Arc<ChunkStore>, bytes: &Bytes) -> Result<FragmentId> {
+    let id = id_of(bytes);
+    let mut writer = store
+        .begin(id, bytes.len() as u64, Compression::Off)
+        .await?;
     for part in bytes.chunks(1_500) {
         writer.write(Bytes::copy_from_slice(part)).await?;
     }
     writer.finish().await?;
-    Ok(hash)
+    Ok(id)
+}
+
+/// Returns the id of a chunk with three replicas.
+pub(super) fn id_of(bytes: &[u8]) -> FragmentId {
+    ChunkHash::of(bytes).into()
 }
 
 /// Returns pseudo-random bytes that differ for each `salt`.
@@ -127,21 +137,21 @@ pub(super) fn sample(salt: u64, len: usize) -> Bytes {
 }
 
 /// Reads a complete chunk through the streaming reader.
-pub(super) async fn get(store: &ChunkStore, hash: ChunkHash) -> Result<Bytes> {
-    let mut reader = store.open_read(hash).await?;
+pub(super) async fn get(store: &ChunkStore, id: FragmentId) -> Result<Bytes> {
+    let mut reader = store.open_read(id).await?;
     let mut out = Vec::new();
     while let Some(piece) = reader.next(1_700).await? {
         assert!(!piece.is_empty() && piece.len() <= 1_700);
         out.extend_from_slice(&piece);
     }
-    assert_eq!(out.len() as u64, reader.chunk_len());
+    assert_eq!(out.len() as u64, reader.fragment_len());
     Ok(Bytes::from(out))
 }
 
 /// The full contents of the index.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Dump {
-    pub chunks: BTreeMap<ChunkHash, Location>,
+    pub chunks: BTreeMap<FragmentId, Location>,
     rows: BTreeMap<u64, PackRow>,
     totals: ChunkTotals,
 }

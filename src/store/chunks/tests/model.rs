@@ -1,20 +1,24 @@
 //! Model-based test: runs random operation sequences against the store and a map.
 
-use crate::chunks::tests::{Fixture, INDEX, dump, get, sample};
-use bytes::Bytes;
+use crate::chunks::hash::{FIRST_HASH, next_page};
+use crate::chunks::tests::samples::{CODE, CODED_BYTES, SampleFragment, TWO_REPLICAS, text};
+use crate::chunks::tests::{Fixture, INDEX, dump, sample};
 use dfs_core::error::Code;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{Compression, FragmentId, Redundancy};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+/// The stored fragments, each with the strongest compression that was requested.
+type Model = BTreeMap<FragmentId, (&'static SampleFragment, Compression)>;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Put(u64),
     /// Concurrent puts, which share batches.
-    PutAll(Vec<u64>),
-    Get(u64),
-    Range(u64, u16, u16),
-    Remove(u64),
+    Put(Vec<(usize, Compression)>),
+    Get(usize),
+    Range(usize, u16, u16),
+    Remove(usize),
     Compact,
     Roll,
     FlushIndex,
@@ -24,13 +28,15 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let salt = 0u64..24;
+    let at = 0..FRAGMENTS.len();
+    let compression = prop::sample::select(vec![Compression::Off, Compression::Zstd]);
+    let put = (at.clone(), compression);
     prop_oneof![
-        6 => salt.clone().prop_map(Step::Put),
-        2 => prop::collection::vec(salt.clone(), 1..8).prop_map(Step::PutAll),
-        3 => salt.clone().prop_map(Step::Get),
-        3 => (salt.clone(), any::<u16>(), any::<u16>()).prop_map(|(s, a, b)| Step::Range(s, a, b)),
-        5 => salt.prop_map(Step::Remove),
+        6 => put.clone().prop_map(|put| Step::Put(vec![put])),
+        2 => prop::collection::vec(put, 1..8).prop_map(Step::Put),
+        3 => at.clone().prop_map(Step::Get),
+        3 => (at.clone(), any::<u16>(), any::<u16>()).prop_map(|(s, a, b)| Step::Range(s, a, b)),
+        5 => at.prop_map(Step::Remove),
         2 => Just(Step::Compact),
         1 => Just(Step::Roll),
         1 => Just(Step::FlushIndex),
@@ -39,53 +45,55 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Returns chunk number `salt`. The sizes cover empty, tiny, small and large chunks, and group and
-/// slice boundaries.
-fn chunk(salt: u64) -> Bytes {
-    let sizes = [
-        0, 1, 63, 64, 900, 1_024, 2_047, 2_048, 2_049, 4_096, 4_097, 9_500,
-    ];
-    sample(salt, sizes[salt as usize % sizes.len()])
-}
+/// The sizes cover empty, tiny, small and large chunks, and group and slice boundaries. Each hash has
+/// two ids.
+static FRAGMENTS: LazyLock<Vec<SampleFragment>> = LazyLock::new(|| {
+    let random = [0, 1, 63, 64, 1_024, 2_047, 2_048, 4_097].map(|len| sample(1, len));
+    let compressible = [900, 2_047, 2_049, 4_096, 9_500].map(|len| text(2, len));
+    let mut all = Vec::new();
+    for chunk in random.iter().chain(&compressible) {
+        all.push(SampleFragment::replica(chunk));
+        all.push(SampleFragment::new(chunk, TWO_REPLICAS, 0));
+    }
+    let chunk = sample(3, CODED_BYTES);
+    all.extend([1, 2].map(|index| SampleFragment::new(&chunk, CODE, index)));
+    all
+});
 
 async fn run(steps: Vec<Step>) {
     let mut fixture = Fixture::new(1).await;
-    let mut model: BTreeMap<ChunkHash, Bytes> = BTreeMap::new();
+    let mut model = Model::new();
     let mut indexes = 0;
     let mut index = INDEX.to_string();
     for step in steps {
         match step {
-            Step::Put(salt) => {
-                let hash = fixture.put(&chunk(salt)).await.unwrap();
-                model.insert(hash, chunk(salt));
-            }
-            Step::PutAll(salts) => {
-                let chunks: Vec<Bytes> = salts.into_iter().map(chunk).collect();
-                let puts = chunks.iter().map(|bytes| fixture.put(bytes));
-                for (put, bytes) in futures::future::join_all(puts)
-                    .await
-                    .into_iter()
-                    .zip(&chunks)
-                {
-                    model.insert(put.unwrap(), bytes.clone());
+            Step::Put(puts) => {
+                let mut running = Vec::new();
+                for (at, compression) in puts {
+                    let fragment = &FRAGMENTS[at];
+                    let (_, strongest) =
+                        model.entry(fragment.id).or_insert((fragment, compression));
+                    *strongest = compression.max(*strongest);
+                    running.push(fragment.put(&fixture.store, compression));
                 }
+                futures::future::try_join_all(running).await.unwrap();
             }
-            Step::Get(salt) => {
-                let hash = ChunkHash::of(&chunk(salt));
-                let got = get(&fixture.store, hash).await;
-                match model.get(&hash) {
-                    Some(bytes) => assert_eq!(got.unwrap(), bytes),
-                    None => assert_eq!(got.unwrap_err().code, Code::NotFound),
-                }
+            Step::Get(at) => {
+                let read = FRAGMENTS[at].read_back(&fixture.store).await;
+                let expected = model
+                    .get(&FRAGMENTS[at].id)
+                    .map(|_| ())
+                    .ok_or(Code::NotFound);
+                assert_eq!(read.map_err(|error| error.code), expected);
             }
-            Step::Range(salt, a, b) => {
-                let bytes = chunk(salt);
-                let hash = ChunkHash::of(&bytes);
+            Step::Range(at, a, b) => {
+                let bytes = &FRAGMENTS[at].bytes;
+                let id = FRAGMENTS[at].id;
                 let from = u64::from(a) % 9_600;
                 let len = u64::from(b) % 9_600;
-                let got = fixture.store.read(hash, from, len).await;
+                let got = fixture.store.read(id, from, len).await;
                 let fits = from + len <= bytes.len() as u64;
-                match (model.contains_key(&hash), fits) {
+                match (model.contains_key(&id), fits) {
                     (false, _) => assert_eq!(got.unwrap_err().code, Code::NotFound),
                     (true, false) => assert_eq!(got.unwrap_err().code, Code::Usage),
                     (true, true) => {
@@ -94,10 +102,10 @@ async fn run(steps: Vec<Step>) {
                     }
                 }
             }
-            Step::Remove(salt) => {
-                let hash = ChunkHash::of(&chunk(salt));
-                fixture.store.remove(hash).await.unwrap();
-                model.remove(&hash);
+            Step::Remove(at) => {
+                let id = FRAGMENTS[at].id;
+                fixture.store.remove(id).await.unwrap();
+                model.remove(&id);
             }
             Step::Compact => {
                 fixture.store.compact().await.unwrap();
@@ -123,23 +131,28 @@ async fn run(steps: Vec<Step>) {
     fixture.assert_healthy();
 }
 
-async fn assert_matches_model(fixture: &Fixture, model: &BTreeMap<ChunkHash, Bytes>) {
-    let bytes = model.values().map(|bytes| bytes.len() as u64).sum();
-    assert_eq!(fixture.store.totals(), (model.len() as u64, bytes));
+async fn assert_matches_model(fixture: &Fixture, model: &Model) {
+    let store = &fixture.store;
+    let mut expected: BTreeMap<Redundancy, (u64, u64)> = BTreeMap::new();
+    for (id, (fragment, compression)) in model {
+        assert_eq!(store.compression(*id).await.unwrap(), Some(*compression));
+        let (fragments, bytes) = expected.entry(id.chunk.redundancy).or_default();
+        *fragments += 1;
+        *bytes += fragment.bytes.len() as u64;
+    }
+    let usage = store.usage().into_iter();
+    let usage = usage.map(|(key, it)| (key, (it.fragments, it.disk_bytes + it.saved_bytes)));
+    assert_eq!(BTreeMap::from_iter(usage), expected);
     let mut listed = Vec::new();
-    let mut from = Some(ChunkHash([0; 32]));
+    let mut from = Some(FIRST_HASH);
     while let Some(start) = from {
-        let page = fixture.store.list(start, None, 3).await.unwrap();
-        from = (page.len() == 3)
-            .then(|| crate::chunks::hash::next_hash(page[2].0))
-            .flatten();
+        let page = store.list(start, None, 3).await.unwrap();
+        assert!(page.len() <= 4);
+        from = next_page(&page, 3);
         listed.extend(page);
     }
-    let expected: Vec<(ChunkHash, u64)> = model
-        .iter()
-        .map(|(hash, bytes)| (*hash, bytes.len() as u64))
-        .collect();
-    assert_eq!(listed, expected);
+    let expected = model.values().map(|(it, _)| (it.id, it.chunk_len));
+    assert_eq!(listed, Vec::from_iter(expected));
 }
 
 proptest! {

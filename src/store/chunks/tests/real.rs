@@ -2,12 +2,12 @@
 
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::store::ChunkStore;
-use crate::chunks::tests::{get, put, sample};
+use crate::chunks::tests::{get, id_of, put, sample};
 use bytes::Bytes;
 use dfs_core::error::Code;
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::outboard;
-use dfs_core::types::{ChunkHash, ChunkRange};
+use dfs_core::types::ChunkRange;
 use dfs_env::kv::LmdbEngine;
 use dfs_env::real;
 use std::sync::Arc;
@@ -36,13 +36,13 @@ async fn stores_reads_removes_and_reopens_on_a_real_disk() {
             done.unwrap();
         }
         for bytes in &chunks {
-            let hash = ChunkHash::of(bytes);
-            assert_eq!(get(&store, hash).await.unwrap(), bytes);
+            let id = id_of(bytes);
+            assert_eq!(get(&store, id).await.unwrap(), bytes);
         }
         assert_eq!(store.totals().0, chunks.len() as u64);
         assert!(store.check().await.unwrap().problems.is_empty());
-        store.remove(ChunkHash::of(&chunks[1])).await.unwrap();
-        store.remove(ChunkHash::of(&chunks[4])).await.unwrap();
+        store.remove(id_of(&chunks[1])).await.unwrap();
+        store.remove(id_of(&chunks[4])).await.unwrap();
         assert_eq!(store.totals().0, chunks.len() as u64 - 2);
     }
 }
@@ -58,7 +58,7 @@ async fn packed_and_large_chunks_have_the_outboard_that_readers_expect() {
     let group = GROUP_BYTES as u32;
     for chunk_len in [3 * group + 5, 21 * group + 5] {
         let bytes = sample(1, chunk_len as usize);
-        let entire = ChunkRange::entire(put(&store, &bytes).await.unwrap(), chunk_len);
+        let entire = ChunkRange::entire(put(&store, &bytes).await.unwrap().chunk.hash, chunk_len);
         let part = |offset, len| ChunkRange {
             offset,
             len,
