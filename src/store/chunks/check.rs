@@ -57,12 +57,12 @@ pub(super) async fn confirm(
             opened => opened.map(|_| Some(location.chunk_len())),
         };
     };
-    let corruption = match core.large.check_footer(id, encoding.chunk_len).await {
+    let corruption = match core.large.check_footer(id).await {
         Ok(stored) => {
             if stored != encoding {
                 core.large.reindex(&core.index, id).await?;
             }
-            return Ok(Some(location.chunk_len()));
+            return Ok(Some(stored.chunk_len.into()));
         }
         Err(ReadFailure::Other(error)) => return Err(error),
         Err(ReadFailure::Corrupt(corruption)) => corruption,

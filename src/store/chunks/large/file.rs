@@ -1,7 +1,8 @@
 //! Reads one chunk file: its footer, frame table and hashes, and then verified ranges of its data.
 
 use crate::chunks::corruption::Corruption;
-use crate::chunks::hash::{run_hashing, run_zstd};
+use crate::chunks::hash::run_hashing;
+use crate::chunks::large::frame_cache::FrameCache;
 use crate::chunks::large::frames::{ENTRY_BYTES, FrameTable};
 use crate::chunks::large::outboard::{Outboard, OutboardBuilder};
 use crate::chunks::large::verifier::Verifier;
@@ -31,6 +32,8 @@ pub struct FileData {
     pub slice_bytes: u64,
     /// `None` if the data is not compressed.
     frames: Option<FrameTable>,
+    cache: Arc<FrameCache>,
+    cache_key: u64,
     /// Bytes read since the file was opened. The first pass over a chunk is dropped from the page
     /// cache, so that a scan of all chunks does not evict the frequently read ones.
     read_bytes: AtomicU64,
@@ -105,6 +108,7 @@ impl FileData {
         file: Arc<dyn DiskFile>,
         footer: Footer,
         slice_bytes: u64,
+        cache: Arc<FrameCache>,
     ) -> FileData {
         FileData {
             env,
@@ -113,6 +117,8 @@ impl FileData {
             footer,
             slice_bytes: slice_bytes.next_multiple_of(footer.group_bytes.into()),
             frames: None,
+            cache_key: cache.new_file_key(),
+            cache,
             read_bytes: AtomicU64::new(0),
         }
     }
@@ -155,35 +161,42 @@ impl FileData {
     /// Reads a range of the fragment, and decompresses it if necessary.
     async fn read(&self, range: Range<u64>) -> Result<Bytes, Corruption> {
         let wanted = range.start as usize..range.end as usize;
-        let frames = self.frames.as_ref().map(|frames| frames.select(&range));
-        let stored = frames
-            .as_ref()
-            .map_or(wanted.clone(), FrameTable::stored_range);
-        let read = self.read_exact(stored.start as u64, stored.len()).await?;
+        let Some(table) = &self.frames else {
+            return self.read_stored(wanted).await;
+        };
+        let frames = table.select(&range);
+        let covered = frames.plain_range();
+        if covered == wanted {
+            return self.read_frames(frames).await;
+        }
+        let plain = match self.cache.get(self.cache_key, &covered) {
+            Some(plain) => plain,
+            None => self.read_frames(frames).await?,
+        };
+        // Copy, so that a short read does not hold the memory of a long frame.
+        let part = Bytes::copy_from_slice(&plain[wanted.start - covered.start..][..wanted.len()]);
+        self.cache.insert(self.cache_key, covered.start, plain);
+        Ok(part)
+    }
+
+    async fn read_frames(&self, frames: FrameTable) -> Result<Bytes, Corruption> {
+        let stored = self.read_stored(frames.stored_range()).await?;
+        let len = frames.plain_range().len();
+        // Decompression is about half as fast as hashing.
+        let plain = run_hashing(&self.env, 2 * len, move || frames.decompress(stored)).await;
+        plain.map_err(|at| Corruption::new(&self.path, at, "a compressed frame is corrupt"))
+    }
+
+    /// Reads a range of the data as it is stored.
+    async fn read_stored(&self, range: Range<usize>) -> Result<Bytes, Corruption> {
+        let read = self.read_exact(range.start as u64, range.len()).await?;
         let before = self
             .read_bytes
-            .fetch_add(wanted.len() as u64, Ordering::Relaxed);
-        let decoded = frames
-            .as_ref()
-            .map_or(wanted.clone(), FrameTable::plain_range);
-        // A frame that continues past the range stays cached for the next read.
-        if before < self.footer.fragment_len() && decoded.end == wanted.end {
-            self.file.drop_cache(stored.start as u64, stored.end as u64);
+            .fetch_add(range.len() as u64, Ordering::Relaxed);
+        if before < u64::from(self.footer.encoding.stored_len) {
+            self.file.drop_cache(range.start as u64, range.end as u64);
         }
-        let Some(frames) = frames else {
-            return Ok(read);
-        };
-        let work = move || {
-            let plain = frames.decompress(read)?;
-            if plain.len() == wanted.len() {
-                return Ok(plain);
-            }
-            // Copy, so that a short read does not hold the memory of a long frame.
-            let from = wanted.start - frames.plain_range().start;
-            Ok(Bytes::copy_from_slice(&plain[from..][..wanted.len()]))
-        };
-        let plain: Result<Bytes, u64> = run_zstd(&self.env, decoded.len(), work).await;
-        plain.map_err(|at| Corruption::new(&self.path, at, "a compressed frame is corrupt"))
+        Ok(read)
     }
 
     /// Reads `len` bytes of the file. A failed or short read is corruption.

@@ -3,9 +3,10 @@
 //!
 //! - `temporary` writes one file, and `file` reads one.
 //! - `verifier`: the hashes in a file, made of an `outboard` or a fragment's `trailer`.
-//! - `frames`: compressed data.
+//! - `frames`, `frame_cache`: compressed data.
 
 pub(super) mod file;
+mod frame_cache;
 pub(super) mod frames;
 pub(super) mod outboard;
 pub(super) mod temporary;
@@ -24,6 +25,7 @@ use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::FragmentId;
 use dfs_env::{DiskFile, Env, OpenMode};
 use file::{FileData, LargeChunk, read_footer};
+use frame_cache::FrameCache;
 use outboard::VALUE_BYTES;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -46,6 +48,7 @@ pub(super) struct LargeFiles {
     /// once the directory is known to exist.
     prefixes: Vec<tokio::sync::Mutex<bool>>,
     next_temporary: AtomicU64,
+    frame_cache: Arc<FrameCache>,
     pub writers: Arc<Semaphore>,
 }
 
@@ -63,6 +66,7 @@ impl LargeFiles {
             slice_bytes: options.slice_bytes,
             open_max: options.open_chunks_max,
             open: Mutex::default(),
+            frame_cache: Arc::default(),
             prefixes: (0..256).map(|_| tokio::sync::Mutex::new(false)).collect(),
             next_temporary: AtomicU64::new(0),
             writers: Arc::new(Semaphore::new(options.large_writers_max)),
@@ -179,35 +183,37 @@ impl LargeFiles {
         let path = self.path(id);
         let file = self.open_file(&path).await?;
         let stored = read_footer(file.as_ref()).await;
-        let stored = stored.filter(|it| it.id == id && it.encoding.chunk_len == indexed.chunk_len);
+        let stored = stored.filter(|it| it.id == id);
         let footer = stored.unwrap_or_else(|| self.new_footer(id, indexed));
-        let data = FileData::new(self.env.clone(), path, file, footer, self.slice_bytes);
+        let data = FileData::new(
+            self.env.clone(),
+            path,
+            file,
+            footer,
+            self.slice_bytes,
+            self.frame_cache.clone(),
+        );
         Ok(LargeChunk::open(data, stored.is_none()).await?)
     }
 
     /// Checks the length and footer of a chunk file, and returns its encoding. Does not read the data.
-    pub async fn check_footer(
-        &self,
-        id: FragmentId,
-        chunk_len: u32,
-    ) -> Result<Encoding, ReadFailure> {
+    pub async fn check_footer(&self, id: FragmentId) -> Result<Encoding, ReadFailure> {
         let path = self.path(id);
         let file = self.open_file(&path).await?;
         match read_footer(file.as_ref()).await {
-            Some(footer) if footer.id == id && footer.encoding.chunk_len == chunk_len => {
-                Ok(footer.encoding)
-            }
+            Some(footer) if footer.id == id => Ok(footer.encoding),
             _ => Err(Corruption::new(&path, 0, "the file was truncated or overwritten").into()),
         }
     }
 
     /// Copies a file's encoding from its footer to the index. They differ if the process died between
-    /// replacing the file with a compressed one and flushing the index.
+    /// replacing the file with a compressed one and flushing the index, or if recovery could not read
+    /// the footer.
     pub async fn reindex(&self, index: &Index, id: FragmentId) -> Result<()> {
         let _held = self.prefixes[usize::from(id.chunk.hash.0[0])].lock().await;
         let before = index.get(id).await?;
-        if let Some(Location::File { encoding: indexed }) = before
-            && let Ok(encoding) = self.check_footer(id, indexed.chunk_len).await
+        if let Some(Location::File { .. }) = before
+            && let Ok(encoding) = self.check_footer(id).await
         {
             index.set_file(id, before, Some(Location::File { encoding }));
         }
@@ -258,6 +264,15 @@ impl LargeFiles {
         }
         let path = self.path(id);
         let before = index.get(id).await?;
+        // A concurrent write has just installed a compressed copy.
+        if let Some(Location::File { encoding: stored }) = before
+            && stored.compression() > encoding.compression()
+            && !quarantine.contains(&id)
+        {
+            // If this fails, the next open removes the file.
+            let _ = self.env.disk.remove(temporary).await;
+            return Ok(());
+        }
         if let Err(e) = self.env.disk.rename(temporary, &path).await {
             if self.has_corrupt_inode(&path).await {
                 quarantine.add(id);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dfs_core::error::Code;
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::Compression::Zstd;
-use dfs_env::sim::SimDisk;
+use dfs_env::sim::{OpKind, SimDisk};
 use proptest::prelude::*;
 
 const MIB: usize = 1 << 20;
@@ -82,6 +82,20 @@ async fn a_range_read_touches_only_the_frame_of_its_group() {
     let read = store.read(chunk.id, 530_000, 4_096).await.unwrap();
     assert_eq!(read, chunk.bytes.slice(530_000..534_096));
     assert!(store.read(chunk.id, 500_000, 1).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_frame_is_read_once_for_all_its_pieces_but_again_by_the_scrub() {
+    let fixture = Fixture::new(1).await;
+    let disk = &fixture.handles.disk;
+    let chunk = SampleFragment::replica(&text(1, 1_000).repeat(60).into());
+    chunk.put(&fixture.store, Zstd).await.unwrap();
+    fixture.store.open_read(chunk.id).await.unwrap();
+    let before = disk.count(OpKind::Read);
+    chunk.read_back(&fixture.store).await.unwrap();
+    assert_eq!(disk.count(OpKind::Read) - before, 2);
+    assert!(disk.flip_bit(&fixture.store.core.large.path(chunk.id), 0, 0));
+    assert!(fixture.store.verify(chunk.id).await.is_err());
 }
 
 #[test]

@@ -187,3 +187,21 @@ async fn fragments_of_one_hash_are_checked_together_and_quarantined_separately()
         [good.id]
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_fragment_whose_footer_was_unreadable_at_open_is_repaired_locally() {
+    let fixture = Fixture::new(1).await;
+    let fragment = SampleFragment::new(&sample(1, CODED_BYTES), CODE, 1);
+    fragment.put(&fixture.store, Off).await.unwrap();
+    let (path, len) = fixture.handles.disk.files().remove(0);
+    assert!(fixture.handles.disk.flip_bit(&path, len - 1, 0));
+    let fixture = fixture.restart("/node/empty").await;
+    assert_eq!(fixture.store.have(fragment.id).await.unwrap(), None);
+    assert!(!fixture.store.repair_locally(fragment.id).await.unwrap());
+    assert!(fixture.handles.disk.flip_bit(&path, len - 1, 0));
+    assert!(fixture.store.repair_locally(fragment.id).await.unwrap());
+    assert_eq!(
+        fixture.store.have(fragment.id).await.unwrap(),
+        Some(fragment.chunk_len)
+    );
+}
