@@ -16,6 +16,7 @@ dfs snapshot clone /datasets yesterday /scratch/trial";
 ///
 /// The copy keeps what `dfs cp -a` keeps. DST must not exist, and appears only when it is complete.
 /// Until then it is called `.dfs-clone-ID`. To complete an interrupted clone, run it again.
+/// Only data that survives fewer failures than the target's policy demands is stored again.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

@@ -18,7 +18,8 @@ dfs snapshot rollback /projects before-cleanup";
 /// Make a directory like one of its snapshots
 ///
 /// The present state is first saved as the snapshot before-rollback-TIME, so a rollback can be undone.
-/// Later snapshots stay. No data is copied. With -v, each change is printed.
+/// Later snapshots stay. With -v, each change is printed.
+/// Only data that survives fewer failures than the target's policy demands is stored again.
 ///
 /// A rollback is not atomic. An entry that someone else changes meanwhile is reported as a conflict
 /// and left alone, and the exit status is 10. To complete an interrupted rollback, run it again.

@@ -14,8 +14,8 @@ use dfs_core::types::{DfsPath, Name, ReadLevel, Replacement};
 use futures::future::BoxFuture;
 
 impl<'a> Snapshots<'a> {
-    /// Copies the snapshot `name` of `dir` as `to`, with what an archive copy keeps. No chunk is
-    /// transferred. The copy is built as `.dfs-clone-ID` beside `to`, and stays there if it is
+    /// Copies the snapshot `name` of `dir` as `to`, with what an archive copy keeps. It shares
+    /// chunks as a copy does. The copy is built as `.dfs-clone-ID` beside `to`, and stays there if it is
     /// interrupted or an entry fails. The same call then completes it. If that name makes a path
     /// too long, the copy is built as `to`.
     ///

@@ -23,7 +23,7 @@ pub struct RollbackReport {
 
 impl<'a> Snapshots<'a> {
     /// Creates the snapshot `before-rollback-TIME` of a directory, and then makes the directory like
-    /// its snapshot `name`. No chunk is transferred. The rollback is not atomic; to complete an
+    /// its snapshot `name`. It shares chunks as a copy does. The rollback is not atomic; to complete an
     /// interrupted one, call it again. A file that is written meanwhile is left alone.
     ///
     /// # Errors

@@ -32,6 +32,7 @@ dfs cp -r -a /photos /backups/";
 /// attributes. A recursive copy is not a snapshot: each entry is copied as it is when the copy
 /// reaches it. To resume an interrupted one, run it again with the --op-id shown in the error
 /// message.
+/// Only data that survives fewer failures than the target's policy demands is stored again.
 #[derive(clap::Args)]
 #[command(override_usage = "dfs cp [OPTIONS] <SRC>... <DST>", after_help = EXAMPLES)]
 pub struct Args {
