@@ -73,7 +73,10 @@ impl FragmentSearch {
                 .or_else(|| self.decodable_set())
             {
                 match self.try_sources(&sources, stripe, index).await {
-                    Attempt::Verified(block) => return Some(block),
+                    Attempt::Verified(block) => {
+                        self.record_progress();
+                        return Some(block);
+                    }
                     Attempt::HolderDropped => continue,
                     Attempt::Mismatch => {}
                 }
@@ -145,7 +148,7 @@ impl FragmentSearch {
         let chunks = self.chunks.clone();
         let mut reads = Vec::new();
         for holder in holders {
-            let timeout = if self.has_asked(holder.0) {
+            let timeout = if self.has_responded(holder.0) {
                 FIND_TIMEOUT
             } else {
                 FIRST_TRY_TIMEOUT

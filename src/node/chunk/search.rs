@@ -41,10 +41,11 @@ pub(super) struct FragmentSearch {
     view: Arc<ClusterState>,
     /// The holders that have not failed, best first.
     holders: Vec<Holder>,
-    /// The holders whose fragment is corrupt, or is the one under repair.
+    /// The holders that are not tried again, including the one under repair.
     rejected: BTreeSet<Holder>,
-    /// The nodes that have been asked what they have. None is asked twice, which bounds the search.
+    /// The nodes that were asked what they have. Each is asked once per block, which bounds the search.
     asked: BTreeSet<NodeId>,
+    responded: BTreeSet<NodeId>,
     /// The nodes that failed without saying what they have, in the order of their failures.
     failed: Vec<(NodeId, Error)>,
     /// The latest report of a missing or corrupt fragment.
@@ -73,6 +74,7 @@ impl FragmentSearch {
             holders,
             rejected: BTreeSet::new(),
             asked: BTreeSet::new(),
+            responded: BTreeSet::new(),
             failed: Vec::new(),
             last_loss: None,
             is_repair: false,
@@ -134,16 +136,24 @@ impl FragmentSearch {
         (chosen.len() == needed).then_some(chosen)
     }
 
-    /// Returns whether a node has been asked what it has, and so gets no further chance.
-    pub(super) fn has_asked(&self, node: NodeId) -> bool {
-        self.asked.contains(&node)
+    /// Returns whether a node has said what it has, and so is known to be alive.
+    pub(super) fn has_responded(&self, node: NodeId) -> bool {
+        self.responded.contains(&node)
+    }
+
+    /// Lets all nodes be asked again, because a block was read. A holder may have been only busy.
+    pub(super) fn record_progress(&mut self) {
+        self.asked.clear();
     }
 
     /// Stops using a holder.
     pub(super) fn record_failure(&mut self, holder: Holder, error: Error) {
         self.holders.retain(|other| *other != holder);
         if is_lost(&error) {
-            self.rejected.insert(holder);
+            // Backfill may bring a missing fragment there, which the node's listing then shows.
+            if error.code == Code::Corrupt || !self.chunk.redundancy.is_erasure_coded() {
+                self.rejected.insert(holder);
+            }
             self.last_loss = Some(error);
         } else {
             self.failed.push((holder.0, error));
@@ -190,7 +200,7 @@ impl FragmentSearch {
     fn unasked_nodes(&self) -> Vec<NodeId> {
         let likely = nodes_of(&self.view.read_candidates(self.chunk));
         let mut nodes: Vec<NodeId> = self.view.members().map(|member| member.node).collect();
-        nodes.retain(|node| !self.has_asked(*node));
+        nodes.retain(|node| !self.asked.contains(node));
         nodes.sort_by_cached_key(|node| (self.view.is_silent(*node), !likely.contains(node)));
         nodes
     }
@@ -200,6 +210,7 @@ impl FragmentSearch {
         self.failed.retain(|(other, _)| *other != node);
         match listing {
             Ok(fragments) => {
+                self.responded.insert(node);
                 for holder in fragments.into_iter().map(|fragment| (node, fragment)) {
                     if !self.rejected.contains(&holder) && !self.holders.contains(&holder) {
                         self.holders.push(holder);
