@@ -110,7 +110,8 @@ def incremental_copies(bench, cluster, files):
 @once
 def below_snapshots(bench):
     """Each write is the first to its name since a snapshot of its directory, so each saves history."""
-    files = bench.scaled(20_000)
+    # With fewer files, the result depends on which run a flush of the memtable falls into.
+    files = bench.scaled(100_000)
     cluster = bench.cluster(env=STEADY)
     trees = {
         step: write_tree(bench.memory / step, [1000] * files, FILES_PER_DIRECTORY, 10_000)
@@ -201,13 +202,11 @@ def against_restic(bench):
             return times | {"restore": seconds_of(run, *restic, "restore", "latest", "--target", path)}
 
     tree = "`/usr/share`" if bench.scale >= 1 else f"{bench.scale:.0%} of `/usr/share`"
-    for number in range(bench.rounds):
-        results = {}
-        for measure in [with_restic, with_dfs] if number % 2 else [with_dfs, with_restic]:
-            results[measure] = measure()
-            shutil.rmtree(repository)
-        for step, own in results[with_dfs].items():
-            compare(bench, f"{step} of {tree}", own, "restic 0.18.1", results[with_restic][step])
+    # One round only: restic's restore through the mount takes about ten minutes.
+    own = with_dfs()
+    shutil.rmtree(repository)
+    for step, other in with_restic().items():
+        compare(bench, f"{step} of {tree}", own[step], "restic 0.18.1", other)
 
 
 PARTS = [large_tree, below_snapshots, against_restic]
