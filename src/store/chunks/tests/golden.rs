@@ -110,7 +110,8 @@ async fn index_rows_match_golden_bytes() {
             .unwrap()
             .get(key)
             .unwrap()?;
-        Some(record::verify(key, &stored).unwrap().to_vec())
+        // Without the codec's version byte.
+        Some(record::verify(key, &stored).unwrap()[1..].to_vec())
     };
     let chunk_row = |chunk: &[u8], suffix: &[u8]| {
         row(&[&b"c"[..], &ChunkHash::of(chunk).0[..], suffix].concat()).unwrap()
