@@ -74,7 +74,7 @@
 //! 2. Every returned byte has been verified against the chunk's hash, or its parity checksum.
 //! 3. A chunk whose removal [`ChunkStore::remove`] acknowledged does not reappear after a crash.
 //! 4. An index rebuilt from scratch equals the incrementally maintained one. After a crash, the row
-//!    of a file that was just compressed is stale until the file is confirmed or scrubbed.
+//!    of a file whose compression was interrupted may be stale until it is confirmed or scrubbed.
 //! 5. Memory use is bounded by the options, not by the number of chunks or waiting requests.
 
 mod background;

@@ -284,6 +284,11 @@ impl LargeFiles {
         self.sync_dir(&dir).await?;
         index.set_file(id, before, Some(Location::File { encoding }));
         quarantine.remove(&id);
+        drop(dir_exists);
+        // Recovery does not open indexed files, so it would not notice the new encoding.
+        if before.is_some_and(|before| before.encoding() != encoding) {
+            index.flush_if_space().await?;
+        }
         Ok(())
     }
 

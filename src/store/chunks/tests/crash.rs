@@ -235,13 +235,14 @@ async fn fragments_survive_a_power_cut_at_every_operation_of_their_compression()
             for fragment in &fragments {
                 fragment.read_back(&kept.store).await.unwrap();
             }
-            assert!(kept.store.check().await.unwrap().problems.is_empty());
             for id in &compressed {
                 assert_eq!(
                     kept.store.compression(*id).await.unwrap(),
                     Some(Compression::Zstd)
                 );
             }
+            // The scrub corrects the row of a file whose replacement was interrupted.
+            assert!(kept.store.check().await.unwrap().problems.is_empty());
             assert_eq!(
                 dump(&kept.store).await,
                 dump(&rebuilt.store).await,
