@@ -119,7 +119,8 @@ fn four_plus_two_on_seven_nodes_survives_two_erased_nodes() {
     write_boundary_files(&cluster, 4);
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     copy_dir(&sources, &cluster.path("tree/src"));
-    std::fs::copy(program(), cluster.path("tree/dfs")).unwrap();
+    let binary = std::fs::read(program()).unwrap();
+    cluster.write("tree/dfs", &binary[..binary.len().min(40 * MIB)]);
     survive_erasure(&mut cluster, &[1, 2]);
 }
 
@@ -145,13 +146,13 @@ fn a_file_with_too_few_fragments_is_named_and_returns_with_a_node() {
         get.stderr
     );
     assert!(!cluster.path("back").exists());
-    until(
-        HEALTHY_WITHIN,
-        "the status is red and names the file",
-        || {
-            let status = cluster.status();
-            status["health"] == "red" && status.to_string().contains("/coded/tree/file")
-        },
+    cluster.until_health("red", HEALTHY_WITHIN);
+    let fsck = cluster.dfs(&["--json", "fsck", "--quick"]);
+    assert!(
+        fsck.stdout.contains("/coded/tree/file"),
+        "{}{}",
+        fsck.stdout,
+        fsck.stderr
     );
 
     cluster.run(2);
