@@ -11,7 +11,7 @@ pub(crate) mod status;
 use crate::accounts::{RateLimits, UserChange};
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use dfs_core::error::Error;
-use dfs_core::types::{ChunkHash, DfsPath, Gid, GroupId, NodeId, Uid};
+use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, Uid};
 use serde::{Deserialize, Serialize};
 
 /// A request that only administrators may send.
@@ -152,7 +152,7 @@ pub enum AdminResponse {
     /// The operation is complete or has started; the text tells the operator what happens next.
     Done(String),
     Ring(RingInfo),
-    Located(Vec<LocatedChunk>),
+    Located(Vec<redundancy::LocatedChunk>),
     Plan(PlanInfo),
     Scrub(MemberResponses<ScrubInfo>),
     Repair(MemberResponses<RepairInfo>),
@@ -223,16 +223,6 @@ pub struct ShareInfo {
     pub share: u32,
     /// The ideal share for its weight, as far as zones allow, in millionths.
     pub fair: u32,
-}
-
-/// One chunk of a file and the nodes that store it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LocatedChunk {
-    pub hash: ChunkHash,
-    pub len: u32,
-    pub owners: Vec<NodeId>,
-    /// The owners that have the chunk.
-    pub present: Vec<NodeId>,
 }
 
 /// The estimated effect of adding nodes to the ring.

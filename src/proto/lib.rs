@@ -55,18 +55,17 @@ pub use admin::events::{
     ClusterEvent, EVENT_PAGE_MAX, EventPage, EventQuery, EventRecord, EventSeverity, Fact, FactKey,
 };
 pub use admin::redundancy::{
-    ChunkBytes, ChunkLocation, FragmentLocation, RedundancyUsage, StoredChunks, ToleratedFailures,
-    UsableSpace,
+    ChunkLocation, FragmentLocation, LocatedChunk, RedundancyUsage, StoredChunks, ToleratedFailures,
 };
-pub use admin::space;
+pub use admin::space::{self, ChunkBytes, UsableSpace};
 pub use admin::status::{
     CheckRole, ClusterStatus, DiskStatus, Health, HealthCheck, LOST_CHUNKS_MAX, LostFile,
     LostFiles, NodeStatus, NodeUsage, REMOVED_PREFIX, ReportedChecks, ReportedDisks, Severity,
     Traffic, UnavailableChunks, VersionState,
 };
 pub use admin::{
-    AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo,
-    RepairInfo, RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
+    AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, RepairInfo,
+    RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
 };
 pub use change::data::{Data, Staged};
 pub use change::lease::{

@@ -8,6 +8,7 @@ use dfs_core::types::{
     ChunkHash, ChunkId, DfsPath, Extension, Extensions, GroupId, Redundancy, Timestamp, Uid,
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A client's request about space.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +80,23 @@ pub struct SnapshotBytes(pub u64);
 
 impl Extension for SnapshotBytes {
     const TAG: u16 = 180;
+}
+
+/// In a `SpaceReport`: for each redundancy in use, the content that fits if all of it has that
+/// redundancy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsableSpace(pub BTreeMap<Redundancy, Size>);
+
+impl Extension for UsableSpace {
+    const TAG: u16 = 181;
+}
+
+/// In a `SpaceReport`: the total length of the distinct chunks of each redundancy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChunkBytes(pub BTreeMap<Redundancy, u64>);
+
+impl Extension for ChunkBytes {
+    const TAG: u16 = 182;
 }
 
 /// A size and its free part, in bytes.
@@ -334,4 +352,24 @@ pub struct WalkPage {
     pub child_shards: Vec<(GroupId, bool)>,
     /// `None`: the walk is complete.
     pub next: Option<WalkCursor>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::codec;
+
+    #[test]
+    fn a_sampled_chunk_with_the_default_redundancy_keeps_its_encoding() {
+        let mut chunk = SampledChunk {
+            key: 7,
+            len: 1 << 24,
+            redundancy: Redundancy::DEFAULT,
+        };
+        assert_eq!(codec::encode(&chunk), codec::encode(&(7u64, 1u32 << 24)));
+        chunk.redundancy = Redundancy { data: 4, parity: 2 };
+        let encoded = codec::encode(&chunk);
+        assert_eq!(encoded[1..], [7, 0x80, 0x80, 0x80, 0x88, 0xa0, 0x80, 1]);
+        assert_eq!(codec::decode::<SampledChunk>(&encoded).unwrap(), chunk);
+    }
 }

@@ -7,10 +7,10 @@ use crate::accounts::{
 use crate::admin::control::{self, ControlRequest, ControlResponse, NodeChange, SettingsInfo};
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
-use crate::admin::redundancy::ChunkLocation;
+use crate::admin::redundancy::{ChunkLocation, LocatedChunk};
 use crate::admin::{
-    AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo,
-    RepairInfo, RingInfo, ScrubInfo, TokenInfo, TokenRole, UserInfo,
+    AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, RepairInfo,
+    RingInfo, ScrubInfo, TokenInfo, TokenRole, UserInfo,
 };
 use crate::call::table::{ClientCall, calls};
 use crate::client::{ClientRequest, ClientResponse};

@@ -236,8 +236,8 @@ fn each_redundancy_is_reported_with_its_space_its_holders_and_its_tolerance() {
         "policy set /compressed --replicas 1 --allow-lower-tolerance",
     )
     .ok();
-    let refusal = dfs(&cluster, "node ok-to-stop 3").stdout;
-    assert!(refusal.contains("1x would have no copy"), "{refusal}");
+    let rejection = dfs(&cluster, "node ok-to-stop 3").stdout;
+    assert!(rejection.contains("1x would have no copy"), "{rejection}");
     cluster.kill(2);
     let expected = json!([["3x", 1], ["1x", 0], ["2x", 0], ["2+1", 0]]);
     until(HEALTHY_WITHIN, "status counts the failure", || {
