@@ -146,7 +146,8 @@ impl Client {
                     here = process.node.storage.chunk_store().have_many(hashes).await?;
                 }
                 let missing = chunks.iter().zip(here).filter(|(_, here)| here.is_none());
-                let puts = missing.map(|(bytes, _)| put_chunk(process, bytes));
+                // A fatal error in one put must stop the others, even within the same poll.
+                let puts = missing.map(|(bytes, _)| process.while_alive(put_chunk(process, bytes)));
                 futures::future::join_all(puts).await.into_iter().collect()
             }
             Step::Drop(chunks) => {
