@@ -168,11 +168,15 @@ impl Placement {
             }
         }
         let warning = tolerance_warning(&self.cluster.view(), node);
+        let loss = describe_loss(&self.cluster.view(), node);
         if dry_run {
-            let plan = format!("every group keeps its quorum{warning}");
+            let loss = loss.map(|text| format!("; {text}")).unwrap_or_default();
+            let plan = format!("every group keeps its quorum{loss}{warning}");
             return Ok(Attempt::Done(plan));
         }
-        let outcome = describe_repair(&self.cluster.view(), node);
+        let outcome = loss
+            .as_deref()
+            .unwrap_or("its data is re-replicated from the other nodes");
         let done = format!("node {node} is removed; {outcome}{warning}");
         self.set_node_state_if_unchanged(node, NodeState::Removed, view_version, done)
             .await
@@ -244,23 +248,20 @@ pub(crate) fn weight_changed_message(node: NodeId, weight: u32) -> String {
     format!("node {node} now has weight {weight}; chunks are rebalanced automatically")
 }
 
-/// Describes what happens to the chunks of a node that is removed.
-fn describe_repair(view: &ClusterState, node: NodeId) -> String {
+/// Describes what repair cannot restore after a node is removed, if anything.
+fn describe_loss(view: &ClusterState, node: NodeId) -> Option<String> {
     let storing = view
         .members()
         .filter(|info| info.state == NodeState::Member && info.weight > 0);
     let left = storing.filter(|info| info.node != node).count();
     let has_chunks = view.rings.iter().any(|ring| ring.nodes().contains(&node));
     if has_chunks && view.redundancies().iter().any(|one| one.tolerance() == 0) {
-        return "its 1x chunks had no other replica, and `dfs status` will name their files".into();
+        let text = "its 1x chunks have no other replica, and `dfs status` will name their files";
+        return Some(text.into());
     }
-    match view.widest_redundancy() {
-        Some(widest) if left < widest.width() => format!(
-            "{widest} stays degraded until {} nodes store chunks",
-            widest.width()
-        ),
-        _ => "its data is re-replicated from the other nodes".into(),
-    }
+    let widest = view.widest_redundancy()?;
+    let width = widest.width();
+    (left < width).then(|| format!("{widest} stays degraded until {width} nodes store chunks"))
 }
 
 /// Returns an addition to the message for an operator if the cluster tolerates two failures only

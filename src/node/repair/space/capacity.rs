@@ -3,7 +3,7 @@
 
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::view::{ClusterState, ring_epoch};
-use dfs_core::limits::COPIES;
+use dfs_core::limits::{COPIES, FAILURES_MAX};
 use dfs_core::types::Redundancy;
 use dfs_proto::space::Size;
 use dfs_proto::{NodeHeartbeat, UsableSpace};
@@ -116,7 +116,13 @@ fn content_that_fits(nodes: &[(Domains, u64)], redundancy: Redundancy) -> u64 {
             high = content - 1;
         }
     }
-    low
+    if !redundancy.is_erasure_coded() {
+        return low;
+    }
+    // A write stores each fragment that has no owner on one node more than the failures tolerated.
+    let failures = redundancy.tolerance().min(FAILURES_MAX as usize);
+    let stored = copies + (redundancy.width() - copies) * (failures + 1);
+    (u128::from(low) * copies as u128 / stored as u128) as u64
 }
 
 /// Returns the bytes that the sorted nodes of one domain can take, if they get `load` fragments of
@@ -202,6 +208,7 @@ mod tests {
         assert_eq!(fits_with("2x", &[&[90, 30, 60]]), 90);
         assert_eq!(fits_with("2+1", &[&[90, 30, 60]]), 60);
         assert_eq!(fits_with("4+2", &[&[60; 7]]), 280);
+        assert_eq!(fits_with("4+2", &[&[60; 5]]), 150);
         assert_eq!(fits_with("4+2", &[&[60; 3]]), 0);
         // Each zone takes two fragments, unless it has only one node.
         assert_eq!(fits_with("4+2", &[&[60; 4], &[60; 4], &[20; 3]]), 120);

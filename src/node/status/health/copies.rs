@@ -49,9 +49,16 @@ fn count_unplaced(facts: &Facts<'_>, available: usize) -> BTreeMap<Redundancy, u
         let mut chunks = 0;
         for (_, _, heartbeat) in facts.current_heartbeats() {
             let wanted = heartbeat.repair.as_ref().map_or(0, |it| it.wanted);
-            // A scan does not count by redundancy. The store does, but includes garbage.
+            // A scan does not count by redundancy. The store does, but includes garbage and excess.
             let stored = heartbeat.stored_chunks().get(redundancy).fragments;
-            chunks = u64::max(chunks, if in_use.len() == 1 { wanted } else { stored });
+            chunks = u64::max(
+                chunks,
+                if in_use.len() == 1 {
+                    wanted
+                } else {
+                    stored.min(wanted)
+                },
+            );
         }
         if chunks > 0 {
             let short = (redundancy.width() - available) as u64;
