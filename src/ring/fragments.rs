@@ -31,7 +31,7 @@ pub struct FailuresSurvived {
 
 impl Ring {
     /// Returns a chunk's owners, which are distinct: for replicas in order of preference, and for an
-    /// erasure code in the order of the fragments. In a small ring the last fragments have none.
+    /// erasure code in the order of the fragments. In a small ring some fragments have none.
     pub fn placement(&self, chunk: ChunkId) -> Placement {
         self.placement_without(chunk, &|_| false)
     }
@@ -42,6 +42,12 @@ impl Ring {
         if !chunk.redundancy.is_erasure_coded() {
             let owners = self.owners_without(&chunk.hash, chunk.redundancy.width(), down);
             return owners.iter().map(|node| (*node, chunk.into())).collect();
+        }
+        if let Some(before) = &self.before_removals
+            && self.topology.len() < chunk.redundancy.width()
+        {
+            let is_absent = |node: NodeId| !self.nodes().contains(&node) || down(node);
+            return before.placement_without(chunk, &is_absent);
         }
         let mut walk = FragmentWalk::new(self, std::iter::empty());
         let fragments = chunk.fragments().take(COPIES_MAX.min(self.topology.len()));

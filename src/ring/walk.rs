@@ -31,6 +31,8 @@ pub struct Ring {
     pub(crate) topology: Topology,
     /// Each token takes 8 bytes: the upper 48 bits of a hash, then the member index.
     pub(crate) tokens: Vec<u64>,
+    /// See [`Ring::with_vacancies`].
+    pub(crate) before_removals: Option<Box<Ring>>,
 }
 
 impl Ring {
@@ -48,7 +50,15 @@ impl Ring {
             epoch: epoch.epoch,
             topology,
             tokens,
+            before_removals: None,
         })
+    }
+
+    /// Places the codes that are wider than this ring on `before_removals`, which also has removed
+    /// nodes. Their fragments get no owner, and all other fragments stay where they are.
+    pub fn with_vacancies(mut self, before_removals: Ring) -> Ring {
+        self.before_removals = Some(Box::new(before_removals));
+        self
     }
 
     /// Returns the epoch number.

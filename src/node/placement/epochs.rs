@@ -4,7 +4,9 @@
 use crate::cluster::liveness::{ONLINE_WITHIN, rejects_chunks};
 use crate::cluster::topology::domains::member;
 use crate::placement::component::Placement;
-use crate::placement::eviction::{RingCandidate, members_after_eviction, members_of_last_epoch};
+use crate::placement::eviction::{
+    RingCandidate, add_vacancies, members_after_eviction, members_of_last_epoch,
+};
 use crate::replica::group::RootGroup;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
@@ -72,9 +74,12 @@ impl Placement {
         {
             wanted = members_of_last_epoch(current, wanted, width);
         }
+        if let Some(current) = current {
+            add_vacancies(&mut wanted, current, &nodes, &in_use);
+        }
         if current != Some(&wanted)
             && epochs.len() < dfs_root::EPOCHS_OPEN_MAX
-            && !wanted.is_empty()
+            && wanted.iter().any(|member| member.weight > 0)
         {
             tracing::info!(after = %newest, members = wanted.len(), "opening a new ring epoch");
             let base = match epochs.last() {
@@ -160,9 +165,11 @@ impl Placement {
         let at_epoch_limit =
             no_node_is_leaving(nodes, epochs) && epochs.len() + 1 >= dfs_root::EPOCHS_OPEN_MAX;
         let now = self.env.clock.now();
-        let wanted: BTreeSet<NodeId> = wanted.iter().map(|member| member.node).collect();
+        let wanted = wanted.iter().filter(|member| member.weight > 0);
+        let wanted: BTreeSet<NodeId> = wanted.map(|member| member.node).collect();
         let liveness = self.cluster.liveness(root);
-        let members = newest.members.iter().map(|member| {
+        let owners = newest.members.iter().filter(|member| member.weight > 0);
+        let members = owners.map(|member| {
             let last = liveness.last(member.node, now);
             BackfillStatus {
                 wanted: wanted.contains(&member.node),
