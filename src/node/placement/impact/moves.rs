@@ -47,7 +47,14 @@ pub(super) fn estimate(survey: &Survey, ring: &Ring, change: &TopologyChange) ->
     let mut tolerated = spare_voters;
     for redundancy in survey.view.redundancies() {
         let shares = if redundancy.is_erasure_coded() {
-            fragment_shares(survey, &Ring::build(&epoch)?, redundancy, &is_down)
+            let planned = Ring::build(&epoch)?;
+            // A removal below the code's width leaves a vacancy, so the other owners stay the same.
+            let owners: &Ring = if planned.nodes().len() < redundancy.width() {
+                survey.view.rings.newest()
+            } else {
+                &planned
+            };
+            fragment_shares(survey, owners, redundancy, &is_down)
         } else {
             replica_shares(ring, &after, redundancy.width())
         };
