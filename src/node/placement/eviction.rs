@@ -88,7 +88,7 @@ pub(super) fn add_vacancies(
 mod tests {
     use super::*;
     use crate::cluster::topology::domains::test_nodes;
-    use crate::cluster::view::build_ring;
+    use crate::cluster::view::epochs::build_ring;
     use dfs_core::types::{ChunkHash, ChunkId, Epoch, Redundancy};
     use dfs_proto::RingEpoch;
 

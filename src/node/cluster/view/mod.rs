@@ -3,16 +3,21 @@
 //! responses and from the root group's records.
 //!
 //! - `acting_set`: maps chunks to nodes.
+//! - `epochs`: builds the rings.
 //! - `locations`: distributes the locations of groups as deltas.
 //! - `reports`: the locations that nodes report while the root group is unreachable.
 
 mod acting_set;
+pub(crate) mod epochs;
 pub(crate) mod locations;
 pub(crate) mod reports;
 
+pub use epochs::ring_epoch;
+
 use crate::cluster::tickets::Tickets;
-use crate::cluster::topology::domains::{Domains, member};
+use crate::cluster::topology::domains::Domains;
 use crate::cluster::topology::tolerance::Tolerance;
+use crate::cluster::view::epochs::rings;
 use crate::cluster::view::locations::LocationCache;
 use bytes::Bytes;
 use dfs_core::codec;
@@ -26,7 +31,7 @@ use dfs_proto::{
     ClusterView, GroupLocation, Incarnation, LocationCursor, LocationDelta, NodeAddress, NodeInfo,
     NodeState, RingEpoch, StoredSettings,
 };
-use dfs_ring::{OpenEpochs, Ring};
+use dfs_ring::OpenEpochs;
 use dfs_root::TicketKey;
 use dfs_store::replace::replace;
 use parking_lot::{Mutex, RwLock};
@@ -351,41 +356,6 @@ pub fn ticket_keys(view: &ClusterView) -> Vec<TicketKey> {
 fn settings(view: &ClusterView) -> Arc<Values> {
     let stored: StoredSettings = view.extensions.get().unwrap_or_default();
     Arc::new(stored.0)
-}
-
-fn rings(view: &ClusterView) -> Result<OpenEpochs> {
-    let epochs = view.epochs.iter().rev();
-    let epochs = epochs.map(|epoch| build_ring(epoch, &view.nodes).map(Arc::new));
-    let epochs: Result<Vec<Arc<Ring>>> = epochs.collect();
-    OpenEpochs::new(epochs?)
-}
-
-/// Builds the ring of an epoch. A member of weight 0 is a vacancy: a removed node whose fragments
-/// wait for a replacement. Its record has its last weight, which can no longer change.
-pub(crate) fn build_ring(epoch: &RingEpoch, nodes: &[NodeInfo]) -> Result<Ring> {
-    let mut epoch = ring_epoch(epoch);
-    let ring = Ring::build(&epoch)?;
-    if ring.nodes().len() == epoch.members.len() {
-        return Ok(ring);
-    }
-    for vacancy in epoch.members.iter_mut().filter(|one| one.weight == 0) {
-        let info = nodes.iter().find(|info| info.node == vacancy.node);
-        vacancy.weight = info.map_or(0, |info| info.weight);
-    }
-    // This fails, on all nodes alike, if the removed nodes are too large for the epoch's base.
-    Ok(match Ring::build(&epoch) {
-        Ok(before_removals) => ring.with_vacancies(before_removals),
-        Err(_) => ring,
-    })
-}
-
-/// Converts an epoch to the type from which a ring is built.
-pub fn ring_epoch(epoch: &RingEpoch) -> dfs_ring::Epoch {
-    dfs_ring::Epoch {
-        epoch: epoch.epoch,
-        base: epoch.base,
-        members: epoch.members.iter().map(member).collect(),
-    }
 }
 
 /// Returns the placeholder view of a node that has none yet, with only the given peer addresses.
