@@ -67,7 +67,11 @@ def measure(bench, policy, source):
         if policy == COMPRESSED:
             return figures
         if policy == CODED:
-            bench.record("disk used by 2+1, against 1.5 times the size", 100 * disk_bytes(cluster) / 1.5 / size, "%")
+            bench.record(
+                "disk used by 2+1 beyond 1.5 times the size",
+                100 * disk_bytes(cluster) / 1.5 / size - 100,
+                "%",
+            )
         figures["the nodes' memory in that put", "MiB"] = max(memory.results)
         figures["get", "s"] = get_seconds(cluster, source)
         figures["4 KiB range read", "ms"] = range_read_ms(cluster, size, bench.scaled(500, least=20))
