@@ -45,7 +45,7 @@ impl Chunks {
     ) -> Result<ChunkWrites> {
         self.storage.ensure_free_space()?;
         let chunk = quorum.chunk;
-        // The fragments start at different times, so their speed is judged from the chunk's start.
+        // The fragments start at different times, so their speed is measured from the chunk's start.
         let mut writes = ChunkWrites::since(self.env.clock.now());
         let targets = self.write_targets(quorum, None).into_iter();
         let mut fanout = Fanout {

@@ -90,7 +90,7 @@ impl ChunkWrites {
     }
 
     /// Returns whether any write to this node has failed or is slow.
-    fn has_trouble_with(&self, node: NodeId) -> bool {
+    fn has_failed_or_lags(&self, node: NodeId) -> bool {
         let slow = self.pending.iter().filter(|holder| self.is_slow(holder));
         slow.chain(&self.failed).any(|holder| holder.0 == node)
     }
@@ -252,7 +252,8 @@ impl Chunks {
         holders: &[Holder],
     ) -> Placement {
         let mut candidates = self.responsive(&quorum.handoff_nodes(holders));
-        candidates.retain(|holder| !writes.was_tried(holder) && !writes.has_trouble_with(holder.0));
+        candidates
+            .retain(|holder| !writes.was_tried(holder) && !writes.has_failed_or_lags(holder.0));
         quorum.extended(holders, &candidates)
     }
 

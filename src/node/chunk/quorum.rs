@@ -45,12 +45,12 @@ impl<'v> Quorum<'v> {
         let ring = view.rings.newest();
         let redundancy = chunk.redundancy;
         let acting_set = view.acting_set(chunk);
-        let surplus = acting_set.len().saturating_sub(redundancy.needed());
+        let acting_tolerance = acting_set.len().saturating_sub(redundancy.needed());
         let failures = redundancy.tolerance().min(view.tolerance.copies() - 1);
         let wanted = match ack {
             Ack::One if !redundancy.is_erasure_coded() => 0,
             Ack::One | Ack::Quorum => failures,
-            Ack::All if has_root_contact => failures.max(surplus),
+            Ack::All if has_root_contact => failures.max(acting_tolerance),
             Ack::All => redundancy.tolerance(),
         };
         let mut quorum = Quorum {

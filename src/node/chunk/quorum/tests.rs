@@ -58,7 +58,7 @@ fn plan_without(quorum: &Quorum<'_>, failed: &[NodeId]) -> Placement {
 }
 
 #[test]
-fn every_set_of_holders_is_judged_like_the_model() {
+fn every_set_of_holders_agrees_with_the_model() {
     // The nodes, the redundancy, and the losses to survive at one, quorum and all.
     let cases = [
         (3, "1x", [0, 0, 0]),
