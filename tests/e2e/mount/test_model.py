@@ -34,6 +34,7 @@ def deleted_chunks(cluster):
 @pytest.mark.parametrize("seed", [0])
 def test_short_run(runner):
     runner.run(400)
+    runner.run_missing_operations()
     runner.compare_contents()
     operations = [*WEIGHTS, "read_snapshot", "apply_policy"]
     assert [operation for operation in operations if not runner.succeeded[operation]] == []

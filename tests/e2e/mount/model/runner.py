@@ -40,6 +40,7 @@ POLICIES = [
     "",
 ]
 STEPS_PER_COMPARISON = 50
+ATTEMPTS_MAX = 200
 OPEN_FILES_MAX = 12
 SHARDS_MAX = 6
 # The cluster's limit on the shards that an ordinary user's snapshots split off. The model has no shards.
@@ -138,6 +139,13 @@ class Runner:
                     getattr(self, name)()
             if step % STEPS_PER_COMPARISON == 0:
                 self.compare_entries()
+
+    def run_missing_operations(self):
+        """Tries each operation that has never succeeded some more, so that no seed has to be lucky."""
+        for operation in ATTEMPTS_MAX * [*WEIGHTS]:
+            if not self.succeeded[operation]:
+                with contextlib.suppress(NoCandidate):
+                    self._run_operation(operation)
 
     def close(self):
         while self.open_files:
