@@ -2,12 +2,13 @@
 
 Three nodes on loopback. Each policy gets a new cluster and the same random file, and each ratio compares
 runs of one round. A put waits for all owners. Memory is the peak of the nodes' sum. The range reads go
-through the HTTP API to random offsets. A node counts as down once `dfs status` shows that.
+through the HTTP API to random offsets. The last get starts once all nodes know that one is down.
 """
 
 import filecmp
 import random
 import statistics
+import time
 
 from bench import STEADY, once, seconds_of
 from e2e.harness import MIB, Cluster, Repeater, provide, run, write_random
@@ -51,6 +52,7 @@ def kill_follower(cluster):
         return any(node["state"] in ("silent", "offline") for node in status["nodes"])
 
     cluster.wait_for_status(is_down, "the node is down")
+    time.sleep(1.5)  # The other nodes learn it with their next heartbeat.
 
 
 def measure(bench, policy, source):
