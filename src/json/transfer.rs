@@ -33,7 +33,7 @@ json_view! {
         "xattrs": it.xattrs,
         "holes": it.holes,
         "dir_attrs": it.dir_attrs,
-        "storage_policies": it.storage_policies,
+        "policies": it.policies,
     }
 }
 

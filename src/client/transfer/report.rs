@@ -124,8 +124,8 @@ pub struct NotKept {
     pub holes: u64,
     /// Directories that existed locally with another mode, and kept their own attributes.
     pub dir_attrs: u64,
-    /// Directories whose redundancy or compression the target cluster has rejected.
-    pub storage_policies: u64,
+    /// Directories whose policy was left out, or was rejected in part by the target cluster.
+    pub policies: u64,
 }
 
 impl AddAssign for NotKept {
@@ -137,6 +137,6 @@ impl AddAssign for NotKept {
         self.xattrs += more.xattrs;
         self.holes += more.holes;
         self.dir_attrs += more.dir_attrs;
-        self.storage_policies += more.storage_policies;
+        self.policies += more.policies;
     }
 }

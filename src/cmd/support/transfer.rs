@@ -164,11 +164,7 @@ fn lost(lost: NotKept) -> String {
             "existing directory's mode",
             "existing directories' modes",
         ),
-        Count(
-            lost.storage_policies,
-            "directory's redundancy or compression",
-            "directories' redundancy or compression",
-        ),
+        Count(lost.policies, "policy", "policies"),
     ];
     let counts: Vec<String> = nonzero(counts).collect();
     if counts.is_empty() {

@@ -342,6 +342,21 @@ def test_a_different_file_is_replaced_only_with_overwrite(subject):
     subject.restore("-", "--path", "/missing", status=3)
 
 
+def test_a_second_restore_with_archive_adds_what_the_first_left_out(subject):
+    cluster = subject.cluster
+    copy = f"{subject.directory}-copy"
+    subject.put({"program": b"code"})
+    cluster.dfs("chmod", "4755", f"{subject.directory}/program")
+    cluster.dfs("policy", "set", subject.directory, "--keep-versions", "50")
+    subject.create()
+    restore = ["backup", "restore", subject.repository, "latest", f"dfs:{copy}"]
+    summary = json.loads(cluster.dfs("--json", *restore).stdout.splitlines()[-1])
+    assert (summary["not_kept"]["set_id_bits"], summary["not_kept"]["policies"]) == (1, 1)
+    cluster.dfs(*restore, "-a")
+    assert cluster.dfs("ls", "-l", copy).stdout.startswith(b"-rwsr-xr-x")
+    assert cluster.json("policy", "get", copy)["keep_versions"]["value"] == 50
+
+
 def test_a_file_with_the_right_size_and_time_is_compared_by_content(subject):
     original = write_tree(
         subject.work / "original", {"in-data": b"data", "in-hole": b"data", "same": b"data"}

@@ -218,7 +218,7 @@ def test_backups_and_mirrors_carry_the_policy_where_it_fits(cluster, new_cluster
     assert apply(cluster, "/site")["rewritten"] == 1
     cluster.dfs("cp", "/site/d/f", "/site/d/copy")
     run = cluster.json(*mirror)
-    assert (run["sent_bytes"], run["not_kept"]["storage_policies"]) == (0, 1)
+    assert (run["sent_bytes"], run["not_kept"]["policies"]) == (0, 1)
     check(single, "/mirror/d/copy", data, "3x")
     # A rewrite in the target is not a foreign change.
     assert apply(single, "--compress", "/mirror")["rewritten"] == 2

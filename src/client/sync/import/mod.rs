@@ -44,8 +44,8 @@ struct TreeImport<'a> {
     owners: OwnerMap,
     /// The last entry that was rejected. Everything below it is skipped.
     rejected: Mutex<Option<DfsPath>>,
-    /// See [`NotKept::storage_policies`].
-    rejected_policies: Mutex<u64>,
+    /// See [`NotKept::policies`].
+    dropped_policies: Mutex<u64>,
 }
 
 impl<'a> Files<'a> {
@@ -81,11 +81,11 @@ impl<'a> Files<'a> {
                 options,
                 owners: OwnerMap::new(&source.accounts, &accounts.into()),
                 rejected: Mutex::default(),
-                rejected_policies: Mutex::default(),
+                dropped_policies: Mutex::default(),
             };
             import.write_entries(source.entries).await?;
             let mut report = import.tree.finish().await?;
-            report.not_kept.storage_policies = *import.rejected_policies.lock();
+            report.not_kept.policies = *import.dropped_policies.lock();
             Ok(report)
         })
     }
@@ -169,6 +169,16 @@ impl TreeImport<'_> {
         let mut origins = Vec::new();
         for (entry, existing) in dirs {
             origins.extend(self.origin_op(&entry, existing.as_ref()));
+            let present = match &existing {
+                Some(EntryInfo::Dir(dir)) => dir.own_policy(),
+                _ => Policy::default(),
+            };
+            if let ImportContent::Dir(policy, _) = &entry.content
+                && !self.options.archive
+                && policy.or(&present) != present
+            {
+                *self.dropped_policies.lock() += 1;
+            }
             // As in a download, a directory with another mode is not from an earlier run.
             if let Some(EntryInfo::Dir(dir)) = &existing
                 && (dir.attrs.mode ^ entry.mode) & !(OWNER_RIGHTS | SET_ID_BITS) != 0
@@ -190,10 +200,6 @@ impl TreeImport<'_> {
                 && *policy != Policy::default()
             {
                 if policy.sets_storage() {
-                    let present = match &existing {
-                        Some(EntryInfo::Dir(dir)) => dir.own_policy(),
-                        _ => Policy::default(),
-                    };
                     storage_policies.push((entry.path, policy.or(&present), present));
                     continue;
                 }
@@ -209,7 +215,7 @@ impl TreeImport<'_> {
         let fs = self.tree.writer.client.fs();
         for (path, wanted, present) in storage_policies {
             match fs.copy_policy(&path, wanted, present).await {
-                Ok(is_kept) => *self.rejected_policies.lock() += u64::from(!is_kept),
+                Ok(is_kept) => *self.dropped_policies.lock() += u64::from(!is_kept),
                 Err(error) => self.tree.fail(error)?,
             }
         }
@@ -237,8 +243,8 @@ impl TreeImport<'_> {
         }
     }
 
-    /// Returns the files that must be written, and counts the others. With `overwrite`, a file that
-    /// has the content gets the attributes too.
+    /// Returns the files that must be written, and counts the others. With `overwrite` or `archive`,
+    /// a file that has the content gets the attributes too.
     async fn select_files(&self, files: Vec<(ImportEntry, Option<EntryInfo>)>) -> Result<Job> {
         let overwrite = self.options.overwrite;
         let mut selected = Vec::with_capacity(files.len());
@@ -259,7 +265,7 @@ impl TreeImport<'_> {
                     let attrs = self.attrs_of(&entry);
                     self.tree
                         .record_existing(entry.kind(), entry.size(), attrs.not_kept);
-                    if overwrite && may_differ_in_attrs(&file, &entry) {
+                    if (overwrite || self.options.archive) && may_differ_in_attrs(&file, &entry) {
                         attr_changes.push(Op::SetAttrs {
                             path: entry.path,
                             precondition: Precondition::Matches(file.etag()),

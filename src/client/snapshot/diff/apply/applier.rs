@@ -177,7 +177,12 @@ impl Progress for ApplyTally<'_> {
     fn failed(&self, error: &Error) {
         let mut error = error.clone();
         let is_changed = is_concurrent_change(&error) || error.is(Reason::StalePath);
-        if is_changed && !error.is(Reason::HasSnapshots) {
+        if error.is(Reason::HasSnapshots) {
+            error = error.hint(
+                "to keep them, move the directory out of the tree, or back in place of its new \
+                 copy if it was renamed; otherwise use `dfs snapshot rm -r --all`",
+            );
+        } else if is_changed {
             error = conflict().at(error.path.unwrap_or_default());
         }
         match error.code {

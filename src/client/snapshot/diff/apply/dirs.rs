@@ -248,7 +248,7 @@ impl Applier<'_> {
                     self.announce(change, &dir);
                     self.count(change);
                 }
-                (Ok(false), _) => self.tally.report.lock().changes.not_kept.storage_policies += 1,
+                (Ok(false), _) => self.tally.report.lock().changes.not_kept.policies += 1,
                 (Err(error), _) => self.fail(error)?,
             }
         }
