@@ -125,8 +125,9 @@ impl Chunks {
             let holders = &chunk.holders;
             let owners = quorum.acting_set.iter().copied();
             let lacking = owners.filter(|it| chunk.lacking.contains(it) && !holders.contains(it));
-            let is_absent = holders.is_empty()
-                && lacking.clone().count() == quorum.acting_set.len()
+            let has_responded = |it| chunk.lacking.contains(it) || holders.contains(it);
+            let is_absent = chunk.sources().is_none()
+                && quorum.acting_set.iter().all(has_responded)
                 && !view.has_owner_down(quorum.chunk);
             if quorum.is_recoverable(holders) {
                 self.repair_queue.hint_missing(lacking);
@@ -134,8 +135,10 @@ impl Chunks {
             let is_enough = self.is_confirmed(chunk) || self.suffices(quorum, holders);
             shortfalls.push(if is_enough {
                 None
-            } else if is_absent {
+            } else if is_absent && holders.is_empty() {
                 Some("not stored".into())
+            } else if is_absent {
+                Some("not stored: too few of its fragments are left".into())
             } else {
                 Some(quorum.describe_shortfall(holders))
             });
