@@ -6,6 +6,9 @@
 //! while an owner is down and no node is spare, and a lost chunk keeps its remaining fragments. Each
 //! chunk is decided on its own, regardless of other chunks that are missing here; only that lets a
 //! full disk regain space.
+//!
+//! There is one exception. A ring change can give a full node another fragment of the same chunk,
+//! for which it has no space while it keeps the old one. See [`can_make_room`].
 
 use crate::chunk::survey::ChunkSurvey;
 use crate::cluster::view::ClusterState;
@@ -14,6 +17,7 @@ use crate::repair::scan::{BackfillScan, ScanTopology};
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, FragmentId, Redundancy};
 use dfs_proto::ChunkCheck;
+use dfs_ring::nodes_of;
 use dfs_store::chunks;
 use std::time::Duration;
 
@@ -80,6 +84,9 @@ impl Repair {
                 scan.recently_used += 1;
             }
         }
+        if self.storage.ensure_chunk_space().is_err() {
+            self.narrow_to_new_owners(&fragments, &mut surveys).await;
+        }
         self.chunks.survey(&mut surveys, ChunkCheck::Present).await;
         for (fragment, survey) in fragments.into_iter().zip(surveys) {
             // After a change of the ring, the fragment may belong here again.
@@ -98,6 +105,43 @@ impl Repair {
         }
         Ok(())
     }
+
+    /// Reduces the survey of each fragment that [`can_make_room`] to that fragment's new owner.
+    async fn narrow_to_new_owners(&self, fragments: &[FragmentId], surveys: &mut [ChunkSurvey]) {
+        let mut searches = Vec::with_capacity(surveys.len());
+        for survey in surveys.iter() {
+            let nodes = nodes_of(&survey.asked);
+            let mut asked = Vec::new();
+            if nodes.contains(&self.local.id) {
+                for node in nodes {
+                    asked.extend(survey.chunk.fragments().map(|fragment| (node, fragment)));
+                }
+            }
+            searches.push(ChunkSurvey::new(survey.chunk, survey.len, asked));
+        }
+        self.chunks
+            .survey(&mut searches, ChunkCheck::CountOnly)
+            .await;
+        for ((fragment, survey), search) in fragments.iter().zip(surveys).zip(&searches) {
+            let owner = survey.asked.iter().copied().find(|it| it.1 == *fragment);
+            if let Some(owner) = owner
+                && can_make_room(search)
+            {
+                survey.asked = vec![owner];
+            }
+        }
+    }
+}
+
+/// Returns whether a duplicated fragment can be deleted without lowering the number of failures that
+/// its chunk survives, given all that the acting set stores. That is so if no node has two fragments
+/// and fewer than k are duplicates: the worst failures then hit only fragments that exist once.
+fn can_make_room(search: &ChunkSurvey) -> bool {
+    let stored = search.holders.len();
+    search.unresponsive.is_empty()
+        && search.is_readable()
+        && nodes_of(&search.holders).len() == stored
+        && stored - search.found() < search.chunk.redundancy.needed()
 }
 
 /// Returns the size of a complete acting set in a ring of this many nodes, up or down. A small ring
@@ -113,6 +157,27 @@ fn required_holders(redundancy: Redundancy, ring_nodes: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::types::{ChunkId, NodeId};
+
+    #[test]
+    fn a_full_node_gives_up_only_a_duplicate_that_adds_no_tolerance() {
+        let can = |nodes: &[&[u8]]| {
+            let chunk = ChunkId {
+                hash: ChunkHash([1; 32]),
+                redundancy: Redundancy { data: 2, parity: 2 },
+            };
+            let mut search = ChunkSurvey::new(chunk, 9, Vec::new());
+            for (node, indexes) in (1..).zip(nodes) {
+                let held = indexes.iter().map(|it| (NodeId(node), chunk.fragment(*it)));
+                search.holders.extend(held);
+            }
+            can_make_room(&search)
+        };
+        assert!(can(&[&[0], &[0], &[1]]));
+        assert!(!can(&[&[0], &[0]]), "the chunk is lost");
+        assert!(!can(&[&[0], &[0, 1], &[2]]));
+        assert!(!can(&[&[0], &[0], &[1], &[1]]));
+    }
 
     #[test]
     fn a_small_ring_lowers_the_required_replicas_but_not_the_fragments() {
