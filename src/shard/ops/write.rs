@@ -87,6 +87,16 @@ pub(crate) fn write(
         keeps_generation,
         location,
     };
+    // A precondition survives a rewrite, but edits depend on the old boundaries of the chunks.
+    if keeps_generation
+        && let Precondition::Matches(etag) = write.precondition
+        && let Some(file) = writer.current()
+        && file.rewrite().is_some()
+        && file.etag() != etag
+    {
+        let current = file.etag();
+        return reject(Reason::VersionMismatch { current });
+    }
     let mut records = ContentWriter::default();
     let new = writer.build(batch, &mut records, &write.body)?;
     if write.skip_if_equal

@@ -4,7 +4,7 @@
 use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::Precondition;
+use dfs_core::types::{ETag, FileInfo, Precondition};
 
 /// Rejects unless the precondition holds for what a name refers to; `None`: the name is free. `Any`
 /// and `Supersede` always hold.
@@ -32,13 +32,24 @@ pub(crate) fn check(precondition: Precondition, entry: Option<&Entry>) -> StepRe
         P::Any | P::Supersede | P::Exists => Ok(()),
         P::Absent => reject(Reason::FileExists { current }),
         P::Is(id) if id == current.id => Ok(()),
-        P::Matches(etag) if etag == current => Ok(()),
+        P::Matches(etag) if etag == current || is_rewrite_of(file, etag) => Ok(()),
         P::MatchesS3(checksum) if file.attrs.extensions.get() == Some(checksum) => Ok(()),
         P::Matches(etag) if etag.id == current.id => reject(Reason::VersionMismatch { current }),
         P::DiffersFromS3(checksum) if file.attrs.extensions.get() != Some(checksum) => Ok(()),
         P::MatchesS3(_) | P::DiffersFromS3(_) => reject(Reason::VersionMismatch { current }),
         P::Is(_) | P::Matches(_) => reject(Reason::Replaced { current }),
     }
+}
+
+/// Returns whether `file` is only a rewrite of the version `etag`. A condition on that version still
+/// holds then, or `dfs policy apply` would make a running overwrite fail.
+fn is_rewrite_of(file: &FileInfo, etag: ETag) -> bool {
+    // Version N + 1 is always made from version N.
+    let is_predecessor = etag.id == file.attrs.id
+        && etag.incarnation == file.incarnation
+        && etag.version.0.checked_add(1) == Some(file.version.0);
+    file.rewrite()
+        .is_some_and(|rewrite| is_predecessor || rewrite.original == etag)
 }
 
 /// Rejects a precondition that makes no sense for an operation that needs an entry.

@@ -9,7 +9,7 @@ use crate::tests::lease_support::set_range;
 use dfs_core::codec;
 use dfs_core::error::{Code, Invalid, Reason, compat};
 use dfs_core::types::{Compression, Extent, FeatureLevel, Policy, Precondition, Redundancy};
-use dfs_proto::{AttrChanges, Body, Effect, Op, OpOutput, RangeMode};
+use dfs_proto::{AttrChanges, Body, Edit, Effect, Op, OpOutput, RangeMode};
 
 const CODE: Redundancy = Redundancy { data: 4, parity: 2 };
 
@@ -167,4 +167,26 @@ fn a_file_with_an_advisory_lock_is_not_rewritten() {
     shard.hold(set_range(file, 1, 0..1, Some(RangeMode::Shared)));
     let reason = shard.rejected(rewrite(chunks(3..5), shard.current("/d/f")));
     assert_eq!(reason.code(), Code::Locked);
+}
+
+#[test]
+fn one_overwrite_that_started_before_a_rewrite_succeeds() {
+    for winner in 0..2 {
+        let mut shard = shard_with_file();
+        let mut read = Vec::new();
+        for numbers in [3..5, 5..7] {
+            read.push(shard.current("/d/f"));
+            shard.op(rewrite(chunks(numbers), shard.current("/d/f")));
+        }
+        let current = shard.etag("/d/f");
+        let edit = write("/d/f", Body::Edit(vec![Edit::Truncate(0)]), read[winner]);
+        shard.rejected_with(edit, Reason::VersionMismatch { current });
+        let current = shard.put("/d/f", "new", read[winner]).etag;
+        for stale in read {
+            shard.rejected_with(
+                replace("/d/f", data(chunks(0..1)), stale),
+                Reason::VersionMismatch { current },
+            );
+        }
+    }
 }
