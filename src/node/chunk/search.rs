@@ -1,4 +1,4 @@
-//! Finds the nodes from which one read or repair gets the fragments of a chunk, and judges a failure.
+//! Finds the nodes from which one read or repair gets the fragments of a chunk, and classifies a failure.
 //!
 //! A search starts where the ring expects the fragments. It asks all other nodes before it gives up,
 //! because a degraded write may have left a fragment anywhere.
@@ -221,7 +221,7 @@ impl FragmentSearch {
         }
     }
 
-    /// Judges a search that cannot be widened.
+    /// Classifies a search that cannot be widened.
     pub(super) fn absence(&self) -> Absence {
         if self.failed.is_empty() {
             Absence::Lost

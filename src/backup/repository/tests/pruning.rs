@@ -72,7 +72,7 @@ async fn backups_with_other_exclusions_or_of_another_user_displace_none() {
         let mut manifest = template.manifest.clone();
         match number {
             3 | 4 => manifest.excludes = vec!["*.db".to_owned()],
-            5 | 6 => manifest.user = "guest".to_owned(),
+            5 | 6 => manifest.user = "another".to_owned(),
             _ => {}
         }
         let id = Hex([number; 16]);
