@@ -34,7 +34,7 @@ const GET_EXAMPLES: &str = "\
 # Show the settings of a directory, and where each comes from
 dfs policy get /docs";
 
-/// Set and show the redundancy, compression and retention of directories
+/// Manage the redundancy, compression and retention of directories
 ///
 /// Each setting comes from the nearest directory on the path that sets it. The policy of / holds
 /// the defaults of the cluster. Only the owner of a directory or an administrator may change its
