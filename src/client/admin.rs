@@ -2,6 +2,7 @@
 //! None of these has an operation id; each is safe to repeat if its response is lost.
 
 mod renewal;
+pub(crate) mod rewrite;
 mod space;
 mod upgrade;
 

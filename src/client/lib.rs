@@ -102,7 +102,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `rewrite/` | [`Files::apply_policy`]: gives stored files the redundancy of their policies |
+//! | `admin/rewrite/` | [`Files::apply_policy`]: gives stored files the redundancy of their policies |
 //! | `snapshot/` | [`Snapshots`]: creates, lists and uses the snapshots of directories |
 //! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
@@ -137,7 +137,6 @@ mod lock;
 mod object;
 mod options;
 mod report;
-mod rewrite;
 mod rpc;
 mod snapshot;
 mod state;
@@ -151,6 +150,7 @@ mod upload;
 mod version;
 mod watch;
 
+pub use admin::rewrite::{RewriteOptions, RewriteReport};
 pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
@@ -159,7 +159,6 @@ pub use download::cache::{CacheStats, ChunkCache};
 pub use download::export::{ExportExtent, ExportFile, Exporter};
 pub use error::lacks_permission;
 pub use fs::accounts::AccountNames;
-pub use fs::batch::{BatchContent, BatchError, BatchOp};
 pub use fs::list::Pages;
 pub use fs::posix::Capacity;
 pub use fs::walk::{SortEntries, TreeWalk, WalkEntry, WalkOptions, WalkStep};
@@ -172,7 +171,6 @@ pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use options::in_flight::{InFlightChanges, PendingChange};
 pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
-pub use rewrite::{RewriteOptions, RewriteReport};
 pub use rpc::mutate::op_status_hint;
 pub use snapshot::diff::{ApplyOptions, MirrorOptions, MirrorReport, RollbackReport};
 pub use snapshot::diff::{ChangeKind, SnapshotChange, SnapshotDiff};
@@ -185,6 +183,7 @@ pub use transfer::import::{ImportOptions, ImportTree, PartStore};
 pub use transfer::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
 pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
+pub use upload::batch::{BatchContent, BatchError, BatchOp};
 pub use upload::options::{Overwrite, PutOptions};
 pub use upload::write::put::Input;
 pub use watch::stream::{Watch, WatchOptions};

@@ -18,6 +18,8 @@
 //!
 //! # Modules
 //! From the top layer down:
+//! - `batch/`: atomic batches
+//! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
 //! - `tree/`: many writes, and their directories
 //! - `write/`: one write of a command, under its operation id
 //! - `pipeline/`: stores and commits content; objects and file handles use it directly
@@ -25,6 +27,9 @@
 //! - `options`: the settings of a command; `attrs`: the attributes that a copy keeps
 
 pub(crate) mod attrs;
+pub(crate) mod batch;
+pub(crate) mod copy;
+mod copy_tree;
 pub(crate) mod options;
 pub(crate) mod pipeline;
 pub(crate) mod source;

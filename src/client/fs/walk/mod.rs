@@ -238,7 +238,7 @@ impl OpenDir {
 
 /// Returns whether a directory was removed, or replaced by a file or a link. The rest of a removed
 /// snapshot must not count as empty.
-pub(super) fn is_gone(error: &Error) -> bool {
+pub(crate) fn is_gone(error: &Error) -> bool {
     (error.code == Code::NotFound && !error.is(Reason::NoSuchSnapshot))
         || matches!(
             error.reason,

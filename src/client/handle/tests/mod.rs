@@ -2,6 +2,7 @@
 
 mod posix;
 
+use crate::admin::rewrite::RewriteOptions;
 use crate::client::Client;
 use crate::download::GetOptions;
 use crate::download::cache::ChunkCache;
@@ -9,7 +10,6 @@ use crate::handle::dirty::DirtyBuffers;
 use crate::handle::file::FileHandle;
 use crate::handle::options::HandleOptions;
 use crate::options::OpIds;
-use crate::rewrite::RewriteOptions;
 use crate::testing::TestCluster;
 use crate::tests::{bytes, cat, path, put};
 use crate::transfer::memory::MemoryPool;

@@ -3,7 +3,7 @@
 
 use crate::client::Client;
 use crate::error::is_transient;
-use crate::fs::copy::SourceOpener;
+use crate::upload::copy::SourceOpener;
 use crate::version::OpenVersion;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{ClusterId, DfsPath, Kind, Name, ReadLevel, Xattrs};

@@ -3,11 +3,11 @@
 //! each way, concurrently with other batches.
 
 use crate::client::Files;
-use crate::fs::copy::{CopySource, SourceOpener};
 use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep, is_gone};
 use crate::transfer::progress::Progress;
 use crate::transfer::report::TreeReport;
 use crate::upload::attrs::CopiedAttrs;
+use crate::upload::copy::{CopySource, SourceOpener};
 use crate::upload::options::PutOptions;
 use crate::upload::tree::writer::{NewDir, TreeWriter};
 use crate::upload::write::target::WriteTarget;

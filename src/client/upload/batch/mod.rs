@@ -11,12 +11,12 @@ pub use op::{BatchContent, BatchError, BatchOp};
 
 use crate::client::Fs;
 use crate::error::is_transient;
-use crate::fs::copy::{CopySource, SourceOpener};
 use crate::options::OpIds;
 use crate::rpc::change::{ChangeRequest, digest_of};
 use crate::state::opid::display_id;
 use crate::transfer::progress::Progress;
 use crate::upload::attrs::CopiedAttrs;
+use crate::upload::copy::{CopySource, SourceOpener};
 use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::pipeline::store::LastChunk;
 use crate::upload::source::UploadSource;

@@ -1,10 +1,10 @@
 //! Walks a tree and rewrites its files. It keeps no state: a repeated run finds nothing to do in a
 //! finished file, and the cluster recognises the chunks of an unfinished one.
 
+use crate::admin::rewrite::plan::RewritePlanner;
 use crate::client::Files;
 use crate::error::{is_transient, lacks_permission};
 use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
-use crate::rewrite::plan::RewritePlanner;
 use crate::rpc::change::ChangeRequest;
 use crate::snapshot::diff::ApplyOptions;
 use crate::sync::{SyncChange, SyncProgress, is_concurrent_change};
