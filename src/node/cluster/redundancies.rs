@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_redundancy_needs_enough_nodes_and_the_tolerance_of_the_cluster() {
-        for (layout, text, refusal) in [
+        for (layout, text, rejection) in [
             ("-", "1x", None),
             ("-", "3x", None),
             ("- - -", "2+1", None),
@@ -223,13 +223,13 @@ mod tests {
         ] {
             let view = test_state(test_nodes(layout), &[1]);
             let check = |allow| ensure_fits(&view, text.parse().unwrap(), allow);
-            let Some(refusal) = refusal else {
+            let Some(rejection) = rejection else {
                 assert_eq!(check(false), Ok(()), "{text} on {layout}");
                 continue;
             };
             let error = check(false).unwrap_err();
-            assert!(error.message.contains(refusal), "{error}");
-            assert_eq!(check(true).is_err(), refusal.starts_with("needs"));
+            assert!(error.message.contains(rejection), "{error}");
+            assert_eq!(check(true).is_err(), rejection.starts_with("needs"));
         }
     }
 }

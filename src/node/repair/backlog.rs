@@ -3,7 +3,7 @@
 //! A scan collects missing fragments in a bounded backlog, and fetches them sorted by priority. If
 //! it has more than one batch, sorting is not enough: an endangered chunk at the end of the scan
 //! would wait for all earlier batches. So once the scan has restored a fragment of some priority, it
-//! **postpones** less urgent ones to the next scan. That scan does not postpone the most urgent of
+//! **postpones** less endangered ones to the next scan. That scan does not postpone the most endangered of
 //! those again, so there is at most one scan for each priority, and none starves.
 
 use crate::chunk::survey::ChunkSurvey;
@@ -17,7 +17,7 @@ const BATCH_AGE_MAX: Duration = Duration::from_secs(10);
 /// Fewer fragments of one priority are not postponed, because they delay the others very little.
 const POSTPONED_MIN: usize = 256;
 
-/// How urgent a missing fragment is. The lowest value comes first.
+/// How soon a missing fragment is fetched. The lowest value comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Priority {
     /// The chunk survives the loss of only this many further replicas or fragments.
@@ -46,9 +46,9 @@ pub(super) struct Backlog {
     batch: BTreeMap<FragmentId, (Priority, u32)>,
     /// When the first fragment of the batch was added.
     since: Option<Duration>,
-    /// The most urgent priority of which this scan has restored a fragment.
+    /// The highest priority of which this scan has restored a fragment.
     restored: Option<Priority>,
-    /// The most urgent priority that this scan has postponed, and that the previous one had.
+    /// The highest priority that this scan has postponed, and that the previous one had.
     postponed: Option<Priority>,
     overdue: Option<Priority>,
 }
@@ -95,7 +95,7 @@ impl Backlog {
     }
 
     /// Decides whether `count` fragments of a batch wait for the next scan. Those of the scan's last
-    /// batch wait only behind more urgent ones that were postponed.
+    /// batch wait only behind more endangered ones that were postponed.
     pub fn postpone(&mut self, priority: Priority, count: usize, is_last_batch: bool) -> bool {
         let waiting = if is_last_batch {
             self.postponed

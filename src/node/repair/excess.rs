@@ -8,7 +8,7 @@
 //! full disk regain space.
 //!
 //! There is one exception. A ring change can give a full node another fragment of the same chunk,
-//! for which it has no space while it keeps the old one. See [`can_make_room`].
+//! for which it has no space while it keeps the old one. See [`is_expendable`].
 
 use crate::chunk::survey::ChunkSurvey;
 use crate::cluster::view::ClusterState;
@@ -106,7 +106,7 @@ impl Repair {
         Ok(())
     }
 
-    /// Reduces the survey of each fragment that [`can_make_room`] to that fragment's new owner.
+    /// Reduces the survey of each fragment that [`is_expendable`] to that fragment's new owner.
     async fn narrow_to_new_owners(&self, fragments: &[FragmentId], surveys: &mut [ChunkSurvey]) {
         let mut searches = Vec::with_capacity(surveys.len());
         for survey in surveys.iter() {
@@ -125,7 +125,7 @@ impl Repair {
         for ((fragment, survey), search) in fragments.iter().zip(surveys).zip(&searches) {
             let owner = survey.asked.iter().copied().find(|it| it.1 == *fragment);
             if let Some(owner) = owner
-                && can_make_room(search)
+                && is_expendable(search)
             {
                 survey.asked = vec![owner];
             }
@@ -136,7 +136,7 @@ impl Repair {
 /// Returns whether a duplicated fragment can be deleted without lowering the number of failures that
 /// its chunk survives, given all that the acting set stores. That is so if no node has two fragments
 /// and fewer than k are duplicates: the worst failures then hit only fragments that exist once.
-fn can_make_room(search: &ChunkSurvey) -> bool {
+fn is_expendable(search: &ChunkSurvey) -> bool {
     let stored = search.holders.len();
     search.unresponsive.is_empty()
         && search.is_readable()
@@ -171,7 +171,7 @@ mod tests {
                 let held = indexes.iter().map(|it| (NodeId(node), chunk.fragment(*it)));
                 search.holders.extend(held);
             }
-            can_make_room(&search)
+            is_expendable(&search)
         };
         assert!(can(&[&[0], &[0], &[1]]));
         assert!(!can(&[&[0], &[0]]), "the chunk is lost");

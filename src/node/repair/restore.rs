@@ -122,10 +122,10 @@ impl Repair {
         }
     }
 
-    /// Fetches the fragments of the backlog, the most urgent first.
+    /// Fetches the fragments of the backlog, the most endangered first.
     ///
     /// # Errors
-    /// `busy` if the topology has changed, because other chunks may then be more urgent.
+    /// `busy` if the topology has changed, because other chunks may then be more endangered.
     pub(super) async fn fetch_backlog(
         &self,
         topology: &ScanTopology,

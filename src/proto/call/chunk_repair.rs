@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn golden_bytes_of_the_old_and_the_new_forms() {
-        let around_hash = |before: &[u8], after: &[u8]| [before, &HASH[..], after].concat();
+        let around_hash = |before: &[u8], after: &[u8]| [&[2], before, &HASH[..], after].concat();
         let old = [
             around_hash(&[13, 9, 1], &[]),
             around_hash(&[40, 1], &[]),

@@ -9,7 +9,7 @@ use crate::state::draft::{self, ContentWriter, Draft, Packing};
 use crate::state::permission::{READ, STICKY};
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, changelog, entries, versions};
+use crate::state::{attrs, changelog, entries, precondition, versions};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
@@ -87,15 +87,8 @@ pub(crate) fn write(
         keeps_generation,
         location,
     };
-    // A precondition survives a rewrite, but edits depend on the old boundaries of the chunks.
-    if keeps_generation
-        && let Precondition::Matches(etag) = write.precondition
-        && let Some(file) = writer.current()
-        && file.rewrite().is_some()
-        && file.etag() != etag
-    {
-        let current = file.etag();
-        return reject(Reason::VersionMismatch { current });
+    if keeps_generation && let Some(file) = writer.current() {
+        precondition::ensure_not_rewritten(write.precondition, file)?;
     }
     let mut records = ContentWriter::default();
     let new = writer.build(batch, &mut records, &write.body)?;

@@ -52,6 +52,18 @@ fn is_rewrite_of(file: &FileInfo, etag: ETag) -> bool {
         .is_some_and(|rewrite| is_predecessor || rewrite.original == etag)
 }
 
+/// Rejects a precondition that holds only because `file` is a rewrite of the version that it names.
+/// Edits need this, because they depend on the boundaries of that version's chunks.
+pub(crate) fn ensure_not_rewritten(precondition: Precondition, file: &FileInfo) -> StepResult<()> {
+    let current = file.etag();
+    match precondition {
+        Precondition::Matches(etag) if etag != current && file.rewrite().is_some() => {
+            reject(Reason::VersionMismatch { current })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Rejects a precondition that makes no sense for an operation that needs an entry.
 pub(crate) fn validate_for_existing(precondition: Precondition) -> StepResult<()> {
     match precondition {

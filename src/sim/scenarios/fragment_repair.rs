@@ -333,7 +333,7 @@ fn chunks_with_one_replica_left_are_restored_before_those_with_two() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
-    let mut urgent = Vec::new();
+    let mut expected_first = Vec::new();
     let mut others = Vec::new();
     for file in &files {
         let path = file.on_node(&mut cluster, 2).remove(0);
@@ -343,15 +343,15 @@ fn chunks_with_one_replica_left_are_restored_before_those_with_two() {
         if file.redundancy == Redundancy::DEFAULT {
             others.push(path);
         } else {
-            urgent.push(path);
+            expected_first.push(path);
         }
     }
-    assert!(urgent.len() > 8);
+    assert!(expected_first.len() > 8);
     cluster.start_node(2);
     let disk = cluster.node(2).disk.clone();
     let exists = |path: &PathBuf| disk.contents(path).is_some();
     assert!(cluster.run_until(PAST_GRACE, |_| others.iter().any(exists)));
-    assert!(urgent.iter().all(exists));
+    assert!(expected_first.iter().all(exists));
     assert_intact(&mut cluster, &files);
 }
 
