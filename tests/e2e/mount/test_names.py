@@ -184,7 +184,9 @@ def test_df_follows_the_redundancy_of_the_mounted_directory(new_cluster, new_mou
     cluster.dfs("policy", "set", "/coded", "--ec", "2+1")
     plain = new_mount(cluster=cluster).path
     coded = new_mount(cluster=cluster, remote="/coded").path
-    until(lambda: os.statvfs(coded).f_blocks // 2 == os.statvfs(plain).f_blocks > 0, "2+1 holds twice as much")
+    until(
+        lambda: os.statvfs(coded).f_blocks // 2 == os.statvfs(plain).f_blocks > 0, "2+1 holds twice as much"
+    )
 
 
 class Dir:
