@@ -144,7 +144,11 @@ fn a_restore_and_a_mirror_stop_at_a_full_cluster_and_complete_later() {
     };
     let source = Node::start();
     std::fs::copy(target.disk.join("n/admin.dfs"), source.path("target.dfs")).unwrap();
-    let dfs = |line: &str| source.dfs(&Vec::from_iter(line.split(' ')));
+    let dfs = |line: &str| {
+        let mut command = source.command(&Vec::from_iter(line.split(' ')));
+        // Each identity file has the address of its cluster.
+        command_result(command.env_remove("DFS_CLUSTER").output().unwrap())
+    };
     let copies = [
         "mirror --to target.dfs /t /mirrored",
         "--identity target.dfs backup restore repo latest dfs:/restored",

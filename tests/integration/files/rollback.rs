@@ -307,7 +307,7 @@ async fn a_directory_that_is_swapped_during_a_rollback_gets_nothing() {
     node.write("text", b"text");
     script(
         &node,
-        "put text /t/d/; put text /t/d/sub/; snapshot create /t one",
+        "mkdir -p /t/d/sub; put text /t/d/; put text /t/d/sub/; snapshot create /t one",
     );
     let top = path("/t");
     let one = Name::parse("one").unwrap();
