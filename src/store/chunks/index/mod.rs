@@ -136,6 +136,11 @@ impl Index {
         memory.active.len() + memory.frozen.as_ref().map_or(0, |f| f.len())
     }
 
+    /// Returns whether the engine may still have a row for a fragment that was removed.
+    pub fn has_unflushed_removal(&self, id: FragmentId) -> bool {
+        self.memory.lock().find(&id) == Some(None)
+    }
+
     pub async fn get(&self, id: FragmentId) -> Result<Option<Location>> {
         Ok(self.get_many(vec![id]).await?.pop().flatten())
     }

@@ -282,11 +282,13 @@ impl LargeFiles {
         }
         self.evict(id);
         self.sync_dir(&dir).await?;
+        let has_stale_row = index.has_unflushed_removal(id)
+            || before.is_some_and(|before| before.encoding() != encoding);
         index.set_file(id, before, Some(Location::File { encoding }));
         quarantine.remove(&id);
         drop(dir_exists);
         // Recovery does not open indexed files, so it would not notice the new encoding.
-        if before.is_some_and(|before| before.encoding() != encoding) {
+        if has_stale_row {
             index.flush_if_space().await?;
         }
         Ok(())

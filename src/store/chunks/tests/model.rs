@@ -155,6 +155,19 @@ async fn assert_matches_model(fixture: &Fixture, model: &Model) {
     assert_eq!(listed, Vec::from_iter(expected));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_file_that_returns_compressed_after_its_removal_is_indexed_as_such() {
+    let large_text = 25;
+    let steps = vec![
+        Step::Put(vec![(large_text, Compression::Off)]),
+        Step::FlushIndex,
+        Step::Remove(large_text),
+        Step::Put(vec![(large_text, Compression::Zstd)]),
+        Step::Restart,
+    ];
+    run(steps).await;
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     #[test]
