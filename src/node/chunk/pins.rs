@@ -143,6 +143,12 @@ impl Pins {
         }
     }
 
+    /// Returns whether a write or a confirmation of a fragment is in progress.
+    pub fn is_pinned(&self, fragment: &FragmentId) -> bool {
+        let state = self.stripe(fragment).state.lock();
+        state.pinned.contains_key(fragment)
+    }
+
     /// Returns whether invariant 2 currently allows a delete lock.
     pub fn is_old(&self, fragment: &FragmentId, as_of: Duration, grace: Duration) -> bool {
         let state = self.stripe(fragment).state.lock();

@@ -39,6 +39,12 @@ impl Repair {
     pub(super) async fn drain_repair_queue(&self) {
         let now = self.env.clock.now();
         for fragment in self.chunks.repair_queue().take_due(now) {
+            // A read can overtake the last copy of a write. A fetch would then transfer it twice.
+            // Scans do not wait, so a stalled write cannot prevent the repair.
+            if self.chunks.pins().is_pinned(&fragment) {
+                self.chunks.repair_queue().on_hint(vec![fragment], now);
+                continue;
+            }
             match self.fetch_queued_fragment(fragment).await {
                 Ok(()) => {}
                 // Retry later, when there may be space.

@@ -142,7 +142,9 @@ impl Repair {
             }
             for part in fragments.chunks(FETCHES_PER_ROUND) {
                 self.ensure_scan_topology(topology)?;
-                self.fetch_fragments(part.to_vec(), priority, scan).await;
+                // Some may have arrived while they waited in the backlog.
+                let missing = self.filter_missing(part).await?;
+                self.fetch_fragments(missing, priority, scan).await;
                 self.send_repair_hints().await;
             }
         }
