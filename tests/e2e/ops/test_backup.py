@@ -354,7 +354,7 @@ def test_a_second_restore_with_archive_adds_what_the_first_left_out(subject):
     assert (summary["not_kept"]["set_id_bits"], summary["not_kept"]["policies"]) == (1, 1)
     cluster.dfs(*restore, "-a")
     assert cluster.dfs("ls", "-l", copy).stdout.startswith(b"-rwsr-xr-x")
-    assert cluster.json("policy", "get", copy)["keep_versions"]["value"] == 50
+    assert cluster.json("policy", "get", copy)["policy"]["keep_versions"]["value"] == 50
 
 
 def test_a_file_with_the_right_size_and_time_is_compared_by_content(subject):

@@ -228,5 +228,5 @@ def test_backups_and_mirrors_carry_the_policy_where_it_fits(cluster, new_cluster
 
     for target, redundancy in [(cluster, "2+1"), (single, "3x")]:
         output = target.dfs("backup", "restore", "-a", repository, "latest", "dfs:/restored").stdout
-        assert (b"redundancy" in output) == (target is single)
+        assert (b"not kept: 1 policy" in output) == (target is single)
         check(target, "/restored/d/f", data, redundancy)
