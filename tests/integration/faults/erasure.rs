@@ -95,7 +95,10 @@ fn survive_erasure(cluster: &mut Cluster, victims: &[usize]) {
     for index in victims {
         cluster.join();
         let id = cluster.members[*index].id.to_string();
-        cluster.dfs(&["node", "remove", "--force", &id]).ok();
+        // The join changes the voters, and a removal is refused during a joint configuration.
+        until(HEALTHY_WITHIN, "the erased node is removed", || {
+            cluster.dfs(&["node", "remove", "--force", &id]).status == 0
+        });
     }
     until_fsck_is_clean(cluster);
     // Now the tree can be read only with the rebuilt fragments.
