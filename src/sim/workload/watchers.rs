@@ -155,7 +155,22 @@ impl Watcher {
             self.apply(event?);
         }
         self.advance(watch.cursor());
-        let (tree, _) = self.list(client).await?;
+        let tree = match self.list(client).await {
+            Ok((tree, _)) => tree,
+            // Maintenance may prune an implicit directory during the listing. The watch must show it.
+            Err(error) if error.code == Code::NotFound => {
+                while let Ok(event) = timeout(silence, watch.next()).await {
+                    let event = event?;
+                    let is_explained = error.path == Some(event.path.to_string());
+                    self.apply(event);
+                    if is_explained {
+                        return Ok(Some(error.to_string()));
+                    }
+                }
+                return Err(error);
+            }
+            Err(error) => return Err(error),
+        };
         let state = self.state.lock();
         let (mirror, _) = state.mirror.as_ref().expect("a watch has a mirror");
         Ok(mirror.difference(&tree))
