@@ -17,7 +17,7 @@
 
 use crate::chunk::repair_queue::HINT_DELAY;
 use crate::repair::backlog::Backlog;
-use crate::repair::component::Repair;
+use crate::repair::component::{Repair, UnreadableChunks};
 use crate::repair::gc::ALL_SHARDS_QUERY_MAX;
 use crate::repair::scan::{BackfillScan, ColocatedShards, ScanBackoff, ScanTopology};
 use crate::worker::{Errors, Worker};
@@ -207,7 +207,7 @@ impl Repair {
             self.delete_excess_replicas(topology, scan).await?;
             return Err(error);
         }
-        self.replace_lost_chunks(std::mem::take(&mut scan.lost_chunks));
+        self.replace_unreadable_chunks(scan);
         {
             let now = self.env.clock.now();
             let mut progress = self.backfill.lock();
@@ -230,10 +230,13 @@ impl Repair {
         self.delete_excess_replicas(topology, scan).await
     }
 
-    fn replace_lost_chunks(&self, lost: BTreeSet<FragmentId>) {
-        let lost = Arc::new(lost);
-        let before = std::mem::replace(&mut *self.lost_chunks.lock(), lost.clone());
-        for fragment in before.difference(&lost) {
+    fn replace_unreadable_chunks(&self, scan: &mut BackfillScan) {
+        let found = Arc::new(UnreadableChunks {
+            lost: std::mem::take(&mut scan.lost_chunks),
+            unavailable: std::mem::take(&mut scan.unavailable_chunks),
+        });
+        let before = std::mem::replace(&mut *self.unreadable_chunks.lock(), found.clone());
+        for fragment in before.lost.difference(&found.lost) {
             // If its last file was purged, this deletes the corrupt copy.
             self.chunks.repair_queue().enqueue(*fragment);
         }

@@ -17,8 +17,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// This node's fragments of the chunks that cannot be read from all nodes together.
-pub(crate) type LostChunks = Arc<BTreeSet<FragmentId>>;
+/// The first chunks that a backfill scan has found to be unreadable.
+#[derive(Default)]
+pub(crate) struct UnreadableChunks {
+    /// All nodes have responded, and too few have them.
+    pub lost: BTreeSet<FragmentId>,
+    /// Offline nodes may have them.
+    pub unavailable: BTreeSet<FragmentId>,
+}
+
+impl UnreadableChunks {
+    /// Returns the chunks whose files are reported: the lost ones, or else the unavailable ones.
+    pub(crate) fn reported(&self) -> &BTreeSet<FragmentId> {
+        if self.lost.is_empty() {
+            &self.unavailable
+        } else {
+            &self.lost
+        }
+    }
+}
 
 /// Restores missing and corrupt data on this node, and deletes what it no longer needs.
 pub(crate) struct Repair {
@@ -33,8 +50,8 @@ pub(crate) struct Repair {
     pub(super) backfill: BackfillProgress,
     /// Corrupt copies that no other node could replace, with the time of their next check.
     pub(super) suspect_chunks: Mutex<BTreeMap<FragmentId, Duration>>,
-    /// The first lost chunks of the last complete backfill scan.
-    pub(super) lost_chunks: Mutex<LostChunks>,
+    /// Those of the last complete backfill scan.
+    pub(super) unreadable_chunks: Mutex<Arc<UnreadableChunks>>,
     pub(super) scrub: Scrub,
     /// State of chunk garbage collection.
     pub(super) gc: GcState,
@@ -60,7 +77,7 @@ impl Repair {
             chunks,
             backfill: BackfillProgress::default(),
             suspect_chunks: Mutex::default(),
-            lost_chunks: Mutex::default(),
+            unreadable_chunks: Mutex::default(),
             scrub: Scrub::default(),
             gc: GcState::new(),
             space: SpaceCounts::default(),
@@ -80,9 +97,9 @@ impl Repair {
         self.backfill.info(self.local.id, now, disks)
     }
 
-    /// Returns the first lost chunks that the last complete backfill scan has found.
-    pub(crate) fn lost_chunks(&self) -> LostChunks {
-        self.lost_chunks.lock().clone()
+    /// Returns the first unreadable chunks that the last complete backfill scan has found.
+    pub(crate) fn unreadable_chunks(&self) -> Arc<UnreadableChunks> {
+        self.unreadable_chunks.lock().clone()
     }
 
     /// Returns the number of chunks that, by that scan, only offline nodes may have.

@@ -60,7 +60,7 @@ impl Repair {
                 }
                 // The scans retry it. Each makes the other owners queue their corrupt copies, which
                 // must not start further scans.
-                Err(_) if self.lost_chunks.lock().contains(&fragment) => {}
+                Err(_) if self.unreadable_chunks().lost.contains(&fragment) => {}
                 Err(error) => {
                     tracing::debug!(%fragment, %error, "cannot replace a corrupt or missing copy");
                     // While a scan has chunks missing, the owners may keep queuing each other.

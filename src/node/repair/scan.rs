@@ -61,6 +61,8 @@ pub(crate) struct BackfillScan {
     pub unavailable: u64,
     /// The first [`LOST_CHUNKS_MAX`] lost chunks.
     pub lost_chunks: BTreeSet<FragmentId>,
+    /// As many of the unavailable chunks.
+    pub unavailable_chunks: BTreeSet<FragmentId>,
     /// As many of the other missing chunks, so that none counts twice.
     other_missing: BTreeSet<FragmentId>,
     /// Excess replicas that remain after the scan.
@@ -143,7 +145,9 @@ impl ColocatedShards {
 impl BackfillScan {
     /// Returns whether this scan has already failed to fetch a chunk, for another shard.
     pub fn is_known_missing(&self, fragment: &FragmentId) -> bool {
-        self.lost_chunks.contains(fragment) || self.other_missing.contains(fragment)
+        [&self.lost_chunks, &self.unavailable_chunks, &self.other_missing]
+            .iter()
+            .any(|known| known.contains(fragment))
     }
 
     /// Records a fragment that could not be fetched.
@@ -167,7 +171,8 @@ impl BackfillScan {
         self.unavailable += u64::from(absence == Absence::Unavailable);
         let known = match absence {
             Absence::Lost => &mut self.lost_chunks,
-            _ => &mut self.other_missing,
+            Absence::Unavailable => &mut self.unavailable_chunks,
+            Absence::Temporary => &mut self.other_missing,
         };
         if known.len() < LOST_CHUNKS_MAX {
             known.insert(fragment);

@@ -4,7 +4,7 @@ use crate::auth::component::Auth;
 use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
 use crate::local::Local;
-use crate::repair::component::{LostChunks, Repair};
+use crate::repair::component::{Repair, UnreadableChunks};
 use crate::replica::manager::Replicas;
 use crate::status::metrics::Metrics;
 use crate::status::vitals::Vitals;
@@ -39,8 +39,8 @@ pub(crate) struct Status {
     pub(super) vitals: Mutex<Vitals>,
     /// For each shard that this node leads and that has snapshots, schedules or recorded copies.
     pub(super) snapshots: Mutex<BTreeMap<GroupId, SnapshotVitals>>,
-    /// The lost chunks whose files were looked up last, and those files.
-    pub(super) lost_files: Mutex<(LostChunks, dfs_proto::LostFiles)>,
+    /// The chunks whose files were looked up last, and those files.
+    pub(super) lost_files: Mutex<(Arc<UnreadableChunks>, dfs_proto::LostFiles)>,
     pub(super) metrics: Metrics,
     pub(super) runner: Runner,
     /// The monitor's latest evaluation, and the monotonic time at which it expires.

@@ -1,6 +1,6 @@
-//! Finds the files that this node's lost chunks belong to, for its heartbeat. It asks the leader of
-//! every shard, and repeats that while chunks are lost, because files get renamed, replaced and
-//! removed. A cluster without lost chunks does none of this.
+//! Finds the files that this node's lost chunks belong to, for its heartbeat; without lost chunks,
+//! those of its unavailable chunks. It asks the leader of every shard, and repeats that while it has
+//! such chunks, because files get renamed, replaced and removed.
 
 use crate::cluster::view::locations::all_locations_known;
 use crate::status::chunk_files::files_of;
@@ -36,13 +36,13 @@ impl Worker for LostFilesWorker {
     }
 
     async fn work(&mut self, status: &Arc<Status>, errors: &Errors) {
-        let lost = status.repair.lost_chunks();
+        let unreadable = status.repair.unreadable_chunks();
         let began = status.env.clock.now();
         // The last result is kept: one timeout makes a scan miss a loss that the next finds again.
-        if lost.is_empty() || began < self.not_before {
+        if unreadable.reported().is_empty() || began < self.not_before {
             return;
         }
-        let chunks: Vec<ChunkId> = lost.iter().map(|fragment| fragment.chunk).collect();
+        let chunks: Vec<ChunkId> = unreadable.reported().iter().map(|it| it.chunk).collect();
         let found = match status.search_all_shards(&chunks).await {
             Ok(found) => found,
             // The last result stands.
@@ -50,7 +50,7 @@ impl Worker for LostFilesWorker {
         };
         let now = status.env.clock.now();
         self.not_before = now + (now.saturating_sub(began) * PAUSE_FACTOR).min(PAUSE_MAX);
-        let (_, before) = std::mem::replace(&mut *status.lost_files.lock(), (lost, found.clone()));
+        let (_, before) = std::mem::replace(&mut *status.lost_files.lock(), (unreadable, found.clone()));
         if before != found {
             status.local.heartbeat_now.notify_one();
         }
@@ -62,14 +62,17 @@ impl Worker for LostFilesWorker {
 }
 
 impl Status {
-    /// Returns what the heartbeat says about the files of this node's lost chunks.
+    /// Returns what the heartbeat says about the files of this node's unreadable chunks.
     pub(super) fn reported_lost_files(&self) -> LostFiles {
-        let lost = self.repair.lost_chunks();
+        let current = self.repair.unreadable_chunks();
         let (searched, mut found) = self.lost_files.lock().clone();
-        if lost.is_disjoint(&searched) {
+        let chunks = current.reported();
+        // The files of unavailable chunks must not be reported as lost.
+        let is_same_kind = current.lost.is_empty() == searched.lost.is_empty();
+        if !is_same_kind || chunks.is_disjoint(searched.reported()) {
             return LostFiles::default();
         }
-        found.is_complete &= lost.len() < LOST_CHUNKS_MAX && lost.is_subset(&searched);
+        found.is_complete &= chunks.len() < LOST_CHUNKS_MAX && chunks.is_subset(searched.reported());
         found
     }
 

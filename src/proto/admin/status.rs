@@ -289,7 +289,8 @@ impl Extension for ReportedChecks {
     const TAG: u16 = 142;
 }
 
-/// In a heartbeat: the file versions that contain the lost chunks that belong on the node.
+/// In a heartbeat: the file versions that contain the lost chunks that belong on the node. If it has
+/// none, those that contain its [`UnavailableChunks`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostFiles {
     /// The first [`LostFiles::LISTED_MAX`], in order.

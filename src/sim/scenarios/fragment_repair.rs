@@ -259,10 +259,12 @@ fn a_chunk_without_spare_nodes_is_lost_only_once_its_offline_owners_are_removed(
     cluster.stop_node(3, CrashKind::Killed, None);
     cluster.stop_node(4, CrashKind::Killed, None);
     pass(&mut cluster, PAST_GRACE / 2);
+    let named = format!("unreadable: {} (version 1)", file.path);
     run_client(&mut cluster, |connector| async move {
         let client = connector.connect().await;
         let status = client.admin().status().await.unwrap();
-        assert!(status.checks.iter().any(|it| it.code == "data_unavailable"));
+        let check = status.checks.iter().find(|it| it.code == "data_unavailable");
+        assert!(check.unwrap().message.contains(&named), "{check:?}");
         assert!(status.lost_files.is_empty(), "{:?}", status.lost_files);
     });
     assert_fsck_says(

@@ -11,6 +11,9 @@ use dfs_proto::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Files that the check `data_unavailable` names. Its message is one line.
+const UNAVAILABLE_FILES_NAMED_MAX: usize = 3;
+
 const WAIT_HINT: &str = "this ends by itself; `dfs repair` shows the progress";
 
 /// Returns the counts of copies and the first lost files, and adds the checks about chunks.
@@ -137,7 +140,7 @@ fn check_missing(facts: &Facts<'_>, ring: RingHealth, checks: &mut Vec<HealthChe
             describe_absence(facts)
         );
         let hint = "start the nodes that are offline; `dfs fsck --quick` lists the files";
-        checks.push(critical("data_unavailable", "", what, hint));
+        checks.push(critical("data_unavailable", "", what + &name_unavailable_files(facts), hint));
     }
     let missing =
         (ring.under_replicated.saturating_sub(ring.without_node)).saturating_sub(unavailable);
@@ -156,6 +159,24 @@ fn check_missing(facts: &Facts<'_>, ring: RingHealth, checks: &mut Vec<HealthChe
     if missing > 0 {
         let what = format!("{missing} copies of chunks are missing and being re-replicated");
         checks.push(warning("under_replicated", "", what, WAIT_HINT));
+    }
+}
+
+/// Returns the end of a message that names the first files with unavailable chunks, if any are known.
+fn name_unavailable_files(facts: &Facts<'_>) -> String {
+    let mut all = LostFiles::default();
+    for (_, _, heartbeat) in facts.current_heartbeats() {
+        if heartbeat.repair.as_ref().is_some_and(|it| it.lost == 0) {
+            let found: LostFiles = heartbeat.extensions.get().unwrap_or_default();
+            all.extend(found.files);
+        }
+    }
+    let named = all.files.iter().take(UNAVAILABLE_FILES_NAMED_MAX);
+    let names: Vec<String> = named.map(LostFile::to_string).collect();
+    match all.files.len() {
+        0 => String::new(),
+        1..=UNAVAILABLE_FILES_NAMED_MAX => format!("; unreadable: {}", names.join(", ")),
+        _ => format!("; unreadable: {}, and more", names.join(", ")),
     }
 }
 
