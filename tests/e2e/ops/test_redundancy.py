@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from e2e.harness import MIB, Cluster, Mount, opened, until, why_no_fuse, write_random
+from e2e.harness import MIB, Cluster, Mount, opened, random_bytes, run, until, why_no_fuse, write_random
 
 # Just large enough for 2+1. A small file is embedded in its request, and gets two replicas.
 LARGE, SMALL = MIB + 5, 100_000
@@ -230,3 +230,55 @@ def test_backups_and_mirrors_carry_the_policy_where_it_fits(cluster, new_cluster
         output = target.dfs("backup", "restore", "-a", repository, "latest", "dfs:/restored").stdout
         assert (b"not kept: 1 policy" in output) == (target is single)
         check(target, "/restored/d/f", data, redundancy)
+
+
+@pytest.fixture
+def small_cluster():
+    """Three nodes, each with its chunks on a tmpfs of 24 MiB."""
+    with Cluster(os.environ["DFS"]) as cluster, contextlib.ExitStack() as mounts:
+        cluster.env["DFS_LOG_SEGMENT_SIZE"] = "2MiB"
+        for index in range(3):
+            disk = cluster.dir / f"disk{index}"
+            disk.mkdir()
+            if run("mount", "-t", "tmpfs", "-o", "size=24m", "chunks", disk, status=None).returncode != 0:
+                pytest.skip("cannot mount a tmpfs")
+            mounts.callback(run, "umount", "--lazy", disk)
+            cluster.add_node(args=["--chunks", disk / "chunks", "--capacity", "1GiB"])
+        cluster.wait_until_healthy()
+        yield cluster
+
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_full_survivors_exchange_their_fragments_when_a_node_is_replaced(small_cluster):
+    cluster, files = small_cluster, {}
+    make(cluster, "/full", CODED)
+    # One at a time and of one size, so that the space of an old fragment suffices for a new one.
+    for number in range(60):
+        path, data = f"/full/{number}", random_bytes(MIB, number)
+        result = cluster.dfs("put", "--ack", "all", "-", path, input=data, status=None)
+        if result.returncode != 0:
+            break
+        files[path] = data
+    assert result.returncode == 9, result.stderr
+
+    *survivors, lost = cluster.nodes
+    lost.kill()
+    cluster.add_node(args=["--capacity", "1GiB"])
+    remove = ["node", "remove", lost.id, "--force"]
+    until(lambda: cluster.dfs(*remove, status=None).returncode == 0, "the node is removed", interval=1)
+
+    def is_restored(status):
+        full = [check["subject"] for check in status["checks"] if check["code"] == "disk_full"]
+        return len(full) == len(status["checks"]) == 2 and status["failures_tolerated"] == 1
+
+    # An old fragment stays for a minute after its last use.
+    cluster.wait_for_status(is_restored, "only the two full disks are reported", seconds=300)
+    copied = {report["node"]: report["copied"] for report in cluster.json("repair")}
+    assert all(copied[node.id] for node in survivors), "the ring gave a survivor no other fragment"
+    cluster.dfs("fsck", "/")
+    for node in cluster.running:
+        node.kill()
+        assert cluster.dfs("cat", *files).stdout == b"".join(files.values()), f"without node {node.id}"
+        node.start()
+        cluster.wait_for_status(is_restored, f"node {node.id} is back")
