@@ -50,7 +50,8 @@ impl Worker for LostFilesWorker {
         };
         let now = status.env.clock.now();
         self.not_before = now + (now.saturating_sub(began) * PAUSE_FACTOR).min(PAUSE_MAX);
-        let (_, before) = std::mem::replace(&mut *status.lost_files.lock(), (unreadable, found.clone()));
+        let (_, before) =
+            std::mem::replace(&mut *status.lost_files.lock(), (unreadable, found.clone()));
         if before != found {
             status.local.heartbeat_now.notify_one();
         }
@@ -72,7 +73,8 @@ impl Status {
         if !is_same_kind || chunks.is_disjoint(searched.reported()) {
             return LostFiles::default();
         }
-        found.is_complete &= chunks.len() < LOST_CHUNKS_MAX && chunks.is_subset(searched.reported());
+        found.is_complete &=
+            chunks.len() < LOST_CHUNKS_MAX && chunks.is_subset(searched.reported());
         found
     }
 

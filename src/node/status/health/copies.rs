@@ -140,7 +140,12 @@ fn check_missing(facts: &Facts<'_>, ring: RingHealth, checks: &mut Vec<HealthChe
             describe_absence(facts)
         );
         let hint = "start the nodes that are offline; `dfs fsck --quick` lists the files";
-        checks.push(critical("data_unavailable", "", what + &name_unavailable_files(facts), hint));
+        checks.push(critical(
+            "data_unavailable",
+            "",
+            what + &name_unavailable_files(facts),
+            hint,
+        ));
     }
     let missing =
         (ring.under_replicated.saturating_sub(ring.without_node)).saturating_sub(unavailable);

@@ -28,6 +28,12 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
     let nodes = nodes::summarize(facts, &mut checks);
     let groups = groups::summarize(facts, &mut checks);
     let (ring, lost_files) = copies::summarize(facts, &mut checks);
+    if checks.iter().any(|check| check.code == "data_unavailable") {
+        let advice = "; do not remove or erase it, because it may have data that no other node has";
+        for check in &mut checks {
+            check.hint = check.hint.replace(nodes::REMOVE_HINT, advice);
+        }
+    }
     // A node that has just gone silent, or whose disk hangs, has a recent heartbeat, which must not
     // count.
     let mut failed = facts.failed();

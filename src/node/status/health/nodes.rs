@@ -12,6 +12,9 @@ use dfs_proto::{
 };
 use std::collections::BTreeMap;
 
+/// The end of the hint for a node that is offline.
+pub(super) const REMOVE_HINT: &str = "; if it is lost for good, run `dfs node remove --force`";
+
 /// Disk usage, in percent, above which a node's state is warning or critical.
 const DISK_WARNING_PERCENT: u64 = 85;
 const DISK_CRITICAL_PERCENT: u64 = 95;
@@ -165,7 +168,7 @@ fn check_absent(
     let mut hint = "start it, or check its machine and network".to_owned();
     // Before that, the other nodes may not have found out yet that it is running.
     if is_offline {
-        hint += "; if it is lost for good, run `dfs node remove --force`";
+        hint += REMOVE_HINT;
     }
     let what = format!("{subject} is {state}");
     checks.push(warning("node_down", &subject, what, &hint));

@@ -241,4 +241,6 @@ fn a_code_is_degraded_below_its_width_and_unavailable_below_its_data_fragments()
     assert!(world.status().checks[1].message.starts_with(expected));
     world.observed.offline.insert(NodeId(2));
     assert!(world.checks().contains(&"data_unavailable".into()));
+    let checks = world.status().checks;
+    assert!(checks.iter().all(|it| !it.hint.contains("node remove")));
 }
