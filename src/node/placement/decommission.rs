@@ -260,6 +260,23 @@ fn describe_loss(view: &ClusterState, node: NodeId) -> Option<String> {
         return Some(text.into());
     }
     let widest = view.widest_redundancy()?;
+    let is_running = |id: &&NodeId| **id != node && !view.is_down(**id);
+    let running = view
+        .rings
+        .newest()
+        .nodes()
+        .iter()
+        .filter(is_running)
+        .count();
+    let in_use = view.redundancies();
+    let mut codes = in_use.iter().filter(|it| it.is_erasure_coded());
+    if has_chunks && let Some(code) = codes.find(|it| running < it.needed()) {
+        return Some(format!(
+            "{code} needs {} nodes to be read and only {running} others are up, so its files are \
+             lost unless an offline node returns",
+            code.needed()
+        ));
+    }
     let width = widest.width();
     (left < width).then(|| format!("{widest} stays degraded until {width} nodes store chunks"))
 }

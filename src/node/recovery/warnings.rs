@@ -1,6 +1,6 @@
 //! Pure: tells the operator what a recovery may cost besides the newest changes of each group.
 
-use crate::cluster::topology::exposure::{Exposure, chunks_with};
+use crate::cluster::topology::exposure::Exposure;
 use crate::cluster::view::ClusterState;
 use crate::recovery::survey::Survey;
 use dfs_core::types::{GroupId, NodeId};
@@ -66,7 +66,8 @@ pub(super) fn of_chunks(view: &ClusterState, lost: &BTreeSet<NodeId>) -> Option<
         return None;
     }
     let mut losses = Vec::new();
-    for redundancy in view.redundancies() {
+    let in_use = view.redundancies();
+    for &redundancy in &in_use {
         let exposure = Exposure::sample(view.rings.newest(), redundancy, &|chunk| {
             let owners = view.owners(chunk).into_iter();
             owners.filter(|(node, _)| !lost.contains(node)).count()
@@ -77,11 +78,15 @@ pub(super) fn of_chunks(view: &ClusterState, lost: &BTreeSet<NodeId>) -> Option<
         } else {
             "belong only on lost nodes".to_owned()
         };
-        losses.push(format!(
-            "about {percent} % of the {} {fate}",
-            chunks_with(redundancy)
-        ));
+        let chunks = match in_use.len() {
+            1 => "chunks".to_owned(),
+            _ => format!("chunks with redundancy {redundancy}"),
+        };
+        losses.push((percent, format!("about {percent} % of the {chunks} {fate}")));
     }
+    // The worst comes first, or a reader may take a harmless figure for the total.
+    losses.sort_by(|one, other| other.0.total_cmp(&one.0));
+    let losses: Vec<String> = losses.into_iter().map(|(_, text)| text).collect();
     Some(format!(
         "{}, and others may not have reached a survivor yet; afterwards `dfs fsck` names the files \
          that lack one",
@@ -99,9 +104,9 @@ mod tests {
     fn one_survivor_of_three_has_all_replicated_chunks_and_no_coded_one() {
         let view = test_state_with(test_nodes("a b c"), &[], &["2+1"]);
         let warning = of_chunks(&view, &[NodeId(1), NodeId(2)].into()).unwrap();
-        assert!(warning.starts_with("about 0 % of the chunks belong only on lost nodes"));
+        assert!(warning.contains("about 0 % of the chunks with redundancy 3x belong only on lost"));
         assert!(
-            warning.contains("about 100 % of the chunks with redundancy 2+1 have fewer than 2")
+            warning.starts_with("about 100 % of the chunks with redundancy 2+1 have fewer than 2")
         );
     }
 }
