@@ -49,8 +49,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     Err(Error::corrupt(format!("{count} found"))
         .at(&path)
         .hint(
-            "what another node still has is repaired from it (`dfs scrub --now` starts that for \
-             metadata); if a file's chunk stays missing while all nodes are up, put the file \
+            "start any nodes that are down; what another node still has is repaired from it (`dfs \
+             scrub --now` starts that for metadata); if a file's chunk stays missing while all nodes are up, put the file \
              again from a backup, restore an older version, or remove it",
         )
         .into())

@@ -27,12 +27,12 @@ fn render_risk(risk: &Risk) -> String {
             Count(groups, "group", "groups")
         ));
     }
-    for (share, left) in [(risk.no_copy_ppm, "no"), (risk.one_copy_ppm, "one")] {
+    for (share, state) in [
+        (risk.no_copy_ppm, "unreadable"),
+        (risk.one_copy_ppm, "without redundancy"),
+    ] {
         if share > 0 {
-            parts.push(format!(
-                "{} of the chunks with {left} copy left",
-                percent(share)
-            ));
+            parts.push(format!("{} of the chunks {state}", percent(share)));
         }
     }
     let summary = match (parts.is_empty(), risk.reasons.is_empty()) {
@@ -111,7 +111,7 @@ mod tests {
         impact.risk.no_copy_ppm = 1;
         impact.moves.receivers = (1..=50).map(receiver).collect();
         let text = render_impact(&impact, "moves");
-        assert!(text.contains("less than 0.1 % of the chunks with no copy"));
+        assert!(text.contains("less than 0.1 % of the chunks unreadable"));
         assert!(text.contains("\n50 ") && text.contains("and 40 more"));
         assert!(text.contains("it does not fit"));
     }

@@ -106,13 +106,16 @@ fn subject_name(status: &ClusterStatus, check: &HealthCheck) -> Option<String> {
     }
 }
 
-/// Renders the checks that have this role by code, each code with its hint.
+/// Renders the checks that have this role by code, each code with its hints.
 fn render_in_full(status: &ClusterStatus, role: CheckRole) -> String {
     let mut text = String::new();
     for all in by_code(status, role) {
         let code = safe(&all[0].code);
-        let hint = safe(&all[0].hint);
+        let mut hints = Vec::new();
         for check in all.iter().take(CHECKS_PER_CODE_MAX) {
+            if !check.hint.is_empty() && !hints.contains(&&check.hint) {
+                hints.push(&check.hint);
+            }
             text += &format!("  [{code}] {}\n", safe(&check.message));
         }
         if let more @ 1.. = all.len().saturating_sub(CHECKS_PER_CODE_MAX) {
@@ -121,8 +124,8 @@ fn render_in_full(status: &ClusterStatus, role: CheckRole) -> String {
         if code == "data_lost" {
             text += &render_lost_files(&status.lost_files);
         }
-        if !hint.is_empty() {
-            text += &format!("      {hint}\n");
+        for hint in hints {
+            text += &format!("      {}\n", safe(hint));
         }
     }
     text

@@ -145,9 +145,13 @@ impl ColocatedShards {
 impl BackfillScan {
     /// Returns whether this scan has already failed to fetch a chunk, for another shard.
     pub fn is_known_missing(&self, fragment: &FragmentId) -> bool {
-        [&self.lost_chunks, &self.unavailable_chunks, &self.other_missing]
-            .iter()
-            .any(|known| known.contains(fragment))
+        [
+            &self.lost_chunks,
+            &self.unavailable_chunks,
+            &self.other_missing,
+        ]
+        .iter()
+        .any(|known| known.contains(fragment))
     }
 
     /// Records a fragment that could not be fetched.

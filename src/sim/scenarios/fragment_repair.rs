@@ -263,7 +263,10 @@ fn a_chunk_without_spare_nodes_is_lost_only_once_its_offline_owners_are_removed(
     run_client(&mut cluster, |connector| async move {
         let client = connector.connect().await;
         let status = client.admin().status().await.unwrap();
-        let check = status.checks.iter().find(|it| it.code == "data_unavailable");
+        let check = status
+            .checks
+            .iter()
+            .find(|it| it.code == "data_unavailable");
         assert!(check.unwrap().message.contains(&named), "{check:?}");
         assert!(status.lost_files.is_empty(), "{:?}", status.lost_files);
     });
