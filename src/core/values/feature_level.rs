@@ -23,6 +23,8 @@ impl FeatureLevel {
     pub const V0_24: Self = Self::new(0, 24);
     /// Replica counts, erasure coding and compression.
     pub const V0_25: Self = Self::new(0, 25);
+    /// Reads that only the client verifies, chained writes, and several changes in one request.
+    pub const V0_26: Self = Self::new(0, 26);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }
