@@ -73,7 +73,8 @@ impl Client {
     ) -> BoxFuture<'static, Result<Client>> {
         Box::pin(async move {
             let targets = endpoints::parse_all(&options.endpoints)?;
-            let dialer = Box::new(QuicDialer::new(env.clone(), options.tls, sockets));
+            let mut dialer = Box::new(QuicDialer::new(env.clone(), options.tls, sockets));
+            dialer.local = options.local_node;
             let cached = options.state_dir.as_deref().zip(options.cluster);
             let cached = cached.map(|(dir, cluster)| AddressCache::new(dir, cluster));
             let mut pool = ConnectionPool::new(env.clone(), dialer, targets, cached);

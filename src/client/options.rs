@@ -7,7 +7,7 @@ use crate::transfer::memory::MemoryPool;
 use dfs_core::config::Congestion;
 use dfs_core::limits::{PAGE_ENTRIES_MAX, REQUEST_TIMEOUT};
 use dfs_core::types::{ClusterId, DfsPath, FileVersion, Name, ReadLevel};
-use dfs_net::ClientTls;
+use dfs_net::{ClientTls, LocalEndpoint};
 use dfs_proto::{ClientRequest, LockScope};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -48,6 +48,9 @@ pub struct ConnectOptions {
     pub first_reads: Vec<FirstRead>,
     /// The memory for all transfers of the client. Default: 128 MiB in each direction.
     pub memory: MemoryPool,
+    /// A node in this process. The client reaches it without QUIC, and prefers it for transfers.
+    /// Its address should be the first of `endpoints`.
+    pub local_node: Option<LocalEndpoint>,
 }
 
 /// A call that is announced in [`ConnectOptions::first_reads`]. All but `Guess` are linearizable.
@@ -126,6 +129,7 @@ impl ConnectOptions {
             in_flight: InFlightChanges::default(),
             first_reads: Vec::new(),
             memory: MemoryPool::default(),
+            local_node: None,
         }
     }
 }

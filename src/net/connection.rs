@@ -40,16 +40,8 @@ impl Connection {
 
     /// Like [`Connection::call`], for a request in one or more buffers. A large one is not copied.
     pub async fn call_vectored(&self, request: &[Bytes], limit: Duration) -> Result<Bytes> {
-        let mut stream = self.open_with_stall_timeout(limit).await?;
-        stream.send_frame_vectored(request).await?;
-        let result = stream.recv_response().await;
-        result.map_err(|e| {
-            if e.code.is_retryable() {
-                e
-            } else {
-                e.unknown_outcome()
-            }
-        })
+        let stream = self.open_with_stall_timeout(limit).await?;
+        stream.call(request).await
     }
 
     /// Opens a stream with the endpoint's stall timeout. Waits if the peer's stream limit is

@@ -11,6 +11,7 @@ use crate::resolve::resolve_all;
 use crate::runtime::YieldingRuntime;
 use crate::server::accept::Server;
 use crate::server::account::Account;
+use crate::server::local::LocalEndpoint;
 use crate::server::service::ServerParts;
 use crate::settings::{DATAGRAM_BYTES_MAX, INCOMING_MAX, LINGER_TIMEOUT, Role, transport};
 use crate::socket::{self, ListenSocket};
@@ -24,7 +25,7 @@ use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
     AsyncUdpSocket, ConnectError, ConnectionId, ConnectionIdGenerator, EndpointConfig, Runtime,
 };
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -192,6 +193,20 @@ impl Endpoint {
     /// limits, or if the endpoint does not serve.
     pub fn account(&self, peer: &Peer) -> Option<Arc<Account>> {
         self.listener.as_ref()?.server.accounts.for_peer(peer)
+    }
+
+    /// Returns this endpoint for a caller within the process, whose streams are served as those of
+    /// `peer`; `None` if the endpoint does not serve.
+    pub fn local(&self, peer: Peer) -> Option<LocalEndpoint> {
+        let mut address = self.local;
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        Some(LocalEndpoint {
+            server: self.listener.as_ref()?.server.clone(),
+            peer,
+            address,
+        })
     }
 
     /// Returns whether a handshake from this address is in progress. The address is not

@@ -5,7 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `endpoint`, `connection`, `stream/` | [`Endpoint`], [`Connection`] and [`Stream`] |
-//! | `server/` | accepts and admits peers, and passes their streams to a [`Service`] |
+//! | `server/` | accepts and admits peers, and passes their streams to a [`Service`]; also for a [`LocalConnection`] |
 //! | `tls/`, `peer`, `greeting` | authentication, and the start of a connection |
 //! | `options`, `settings` | the limits that a caller can change, and the fixed parameters |
 //! | `stall`, `link`, `congestion/` | timeouts that count progress, and congestion control |
@@ -108,6 +108,7 @@ pub use resolve::{resolve, resolve_all};
 pub use runtime::YieldingRuntime;
 pub use server::account::Account;
 pub use server::admission::{AdmissionCheck, AdmissionError};
+pub use server::local::{LocalConnection, LocalEndpoint};
 pub use server::service::{Incoming, ServerParts, Service};
 pub use settings::SOCKET_BUFFER_BYTES;
 pub use socket::ListenSocket;

@@ -45,7 +45,8 @@ pub(crate) enum Awaited {
 /// The state that the streams of one connection share.
 #[derive(Debug)]
 pub(crate) struct StallDetector {
-    connection: quinn::Connection,
+    /// `None` within the process.
+    connection: Option<quinn::Connection>,
     pub(crate) remote: SocketAddr,
     /// The link of a client. `None` on a node, whose link is always busy with other peers.
     link: Option<Link>,
@@ -59,9 +60,19 @@ impl StallDetector {
         link: Option<Link>,
     ) -> Arc<StallDetector> {
         Arc::new(StallDetector {
-            connection: connection.clone(),
+            connection: Some(connection.clone()),
             remote,
             link,
+            received: Mutex::default(),
+        })
+    }
+
+    /// Returns the detector of a connection within the process.
+    pub(crate) fn local(remote: SocketAddr) -> Arc<StallDetector> {
+        Arc::new(StallDetector {
+            connection: None,
+            remote,
+            link: None,
             received: Mutex::default(),
         })
     }
@@ -87,12 +98,14 @@ impl StallDetector {
             if let Ok(done) = timeout_at(expiry, &mut work).await {
                 return Some(done);
             }
+            let connection = self.connection.as_ref();
             let progress = match awaited {
-                Awaited::Space | Awaited::Delivery => delivered(&self.connection),
+                Awaited::Space | Awaited::Delivery => connection.map(delivered).unwrap_or_default(),
                 Awaited::RawBytes => *self.received.lock(),
                 Awaited::Frame => Progress::default(),
             };
-            expiry = timer.expiry(progress, self.connection.rtt());
+            let round_trip = connection.map_or(Duration::ZERO, quinn::Connection::rtt);
+            expiry = timer.expiry(progress, round_trip);
             if expiry <= Instant::now() {
                 return None;
             }
@@ -121,7 +134,8 @@ pub struct ActivityMeter(pub(crate) Weak<StallDetector>);
 impl ActivityMeter {
     /// Returns `None` once the connection is gone. Locks the connection.
     pub fn read(&self) -> Option<Activity> {
-        let connection = &self.0.upgrade()?.connection;
+        let detector = self.0.upgrade()?;
+        let connection = detector.connection.as_ref()?;
         Some(Activity {
             acknowledged_packets: acknowledged_packets(connection),
             received_bytes: connection.stats().udp_rx.bytes,

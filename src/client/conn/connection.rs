@@ -141,6 +141,11 @@ impl NodeConnection {
         self.transport.distance()
     }
 
+    /// Returns whether the node runs in this process.
+    pub(crate) fn is_local(&self) -> bool {
+        self.transport.is_local()
+    }
+
     fn record_request(&self) {
         let now = self.clock.now();
         *self.last_used.lock() = now;

@@ -37,6 +37,8 @@ pub(crate) struct Candidate {
     pub(crate) node: NodeId,
     /// The node appears to be down and is used only as a last resort.
     pub(crate) suspect: bool,
+    /// The node runs in this process, so a transfer needs neither the network nor encryption.
+    pub(crate) is_local: bool,
     /// The round-trip time without any queue; `None`: unknown, so that the node gets tried.
     pub(crate) distance: Option<Duration>,
     /// Estimated duration of the transfer on this node, in seconds.
@@ -82,9 +84,9 @@ impl Load {
     }
 }
 
-/// Sorts nodes best first: live before suspect, then near before far, then by estimated time. A far
-/// node has more than twice the distance of the nearest live one. A node that is later in the given
-/// order must be clearly faster to move ahead.
+/// Sorts nodes best first: live before suspect, then the local one, then near before far, then by
+/// estimated time. A far node has more than twice the distance of the nearest live one. A node that is
+/// later in the given order must be clearly faster to move ahead.
 pub(crate) fn rank_candidates(candidates: Vec<Candidate>) -> Vec<NodeId> {
     let live = candidates.iter().filter(|one| !one.suspect);
     let nearest = live.filter_map(|one| one.distance).min();
@@ -99,7 +101,7 @@ pub(crate) fn rank_candidates(candidates: Vec<Candidate>) -> Vec<NodeId> {
         .map(|(rank, one)| {
             let cost = one.seconds * (1.0 + RANK_PENALTY * rank as f64);
             let is_far = one.distance.is_some_and(|distance| distance > near_max);
-            ((one.suspect, is_far), cost, rank, one.node)
+            ((one.suspect, !one.is_local, is_far), cost, rank, one.node)
         })
         .collect();
     ranked.sort_by(|a, b| {
@@ -120,6 +122,7 @@ mod tests {
         let candidates = loads.iter().map(|(node, load)| Candidate {
             node: NodeId(*node),
             suspect: false,
+            is_local: false,
             distance: None,
             seconds: load.estimate_seconds(CHUNK),
         });
@@ -162,6 +165,7 @@ mod tests {
             let candidates = (1..).zip(nodes).map(|(node, (ms, seconds))| Candidate {
                 node: NodeId(node),
                 suspect: false,
+                is_local: false,
                 distance: ms.map(Duration::from_millis),
                 seconds,
             });
@@ -178,14 +182,15 @@ mod tests {
     }
 
     #[test]
-    fn suspect_nodes_rank_last() {
+    fn suspect_nodes_rank_last_and_otherwise_the_local_one_first() {
         let one = |node, suspect, seconds| Candidate {
             node: NodeId(node),
             suspect,
+            is_local: node % 2 == 1,
             distance: None,
             seconds,
         };
-        let ordered = rank_candidates(vec![one(1, true, 0.0), one(2, false, 9.0)]);
-        assert_eq!(ordered, [NodeId(2), NodeId(1)]);
+        let ordered = rank_candidates(vec![one(1, true, 0.0), one(2, false, 1.0), one(3, false, 9.0)]);
+        assert_eq!(ordered, [3, 2, 1].map(NodeId));
     }
 }

@@ -166,6 +166,7 @@ impl ConnectionPool {
             Some(Candidate {
                 node: *node,
                 suspect: peer.is_suspect(now),
+                is_local: peer.open_conn().is_some_and(|conn| conn.is_local()),
                 distance: peer.distance().or(slow_to_dial),
                 seconds: seconds(&peer.load.lock()),
             })

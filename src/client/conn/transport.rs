@@ -6,11 +6,13 @@ use dfs_core::config::Congestion;
 use dfs_core::error::Result;
 use dfs_env::Env;
 use dfs_net::{ALPN_CLIENT, ClientTls, Connection, Endpoint, EndpointOptions, Stream};
+use dfs_net::{LocalConnection, LocalEndpoint};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
@@ -50,6 +52,10 @@ pub(crate) trait Transport: Send + Sync {
     fn distance(&self) -> Duration;
     /// Returns whether the node has acknowledged bulk data just now.
     fn is_delivering(&self) -> bool;
+    /// Returns whether the node runs in this process.
+    fn is_local(&self) -> bool {
+        false
+    }
 }
 
 /// A bidirectional stream of frames and raw bytes.
@@ -88,6 +94,8 @@ impl Bind for OsSockets {
 
 /// Dials over QUIC. Binds one local socket per address family, on first use.
 pub(crate) struct QuicDialer {
+    /// The node in this process, which is reached without QUIC.
+    pub(crate) local: Option<LocalEndpoint>,
     env: Env,
     tls: RwLock<ClientTls>,
     sockets: Box<dyn Bind>,
@@ -98,6 +106,7 @@ pub(crate) struct QuicDialer {
 impl QuicDialer {
     pub(crate) fn new(env: Env, tls: ClientTls, sockets: Box<dyn Bind>) -> Self {
         QuicDialer {
+            local: None,
             env,
             tls: RwLock::new(tls),
             sockets,
@@ -110,6 +119,12 @@ impl QuicDialer {
 impl Dialer for QuicDialer {
     fn dial(&self, to: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Dialled>> {
         async move {
+            if let Some(local) = self.local.as_ref().filter(|local| local.address() == to) {
+                return Ok(Dialled {
+                    transport: Arc::new(LocalTransport(local.connect(), AtomicU64::new(0))),
+                    greeting: std::future::ready(Ok(())).boxed(),
+                });
+            }
             let (cell, listen): (_, SocketAddr) = match to {
                 SocketAddr::V4(_) => (&self.v4, (Ipv4Addr::UNSPECIFIED, 0).into()),
                 SocketAddr::V6(_) => (&self.v6, (Ipv6Addr::UNSPECIFIED, 0).into()),
@@ -165,6 +180,49 @@ impl Transport for Connection {
 
     fn is_delivering(&self) -> bool {
         self.has_delivered_within(DELIVERING_WITHIN + self.rtt())
+    }
+}
+
+/// A connection to the node in this process, and the counter for [`Transport::received`].
+struct LocalTransport(LocalConnection, AtomicU64);
+
+impl Transport for LocalTransport {
+    fn call<'a>(&'a self, request: &'a Bytes, timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
+        let request = std::slice::from_ref(request);
+        self.0.call_vectored(request, timeout).boxed()
+    }
+
+    fn open(&self, stall_timeout: Duration) -> BoxFuture<'_, Result<Box<dyn BulkStream>>> {
+        async move {
+            let stream = self.0.open_with_stall_timeout(stall_timeout).await?;
+            Ok(Box::new(stream) as Box<dyn BulkStream>)
+        }
+        .boxed()
+    }
+
+    fn is_closed(&self) -> bool {
+        false
+    }
+
+    /// The node is alive for as long as its client is.
+    fn received(&self) -> u64 {
+        self.1.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn round_trip(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn distance(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn is_delivering(&self) -> bool {
+        false
+    }
+
+    fn is_local(&self) -> bool {
+        true
     }
 }
 

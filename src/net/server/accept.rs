@@ -2,7 +2,7 @@
 //! service. Called by `Endpoint`.
 
 use crate::budget::{Budget, Permit};
-use crate::error::{abort, close, reason_bytes};
+use crate::error::{abort, close};
 use crate::greeting::{GREETING_BYTES_MAX, respond_to_greeting};
 use crate::options::EndpointOptions;
 use crate::peer::{ALPN_JOIN, ALPN_NODE, Peer, authorize_protocol};
@@ -52,9 +52,9 @@ const GREETING_KIB: usize = 16;
 ///    is therefore rejected either by that check or by the next `recheck`.
 pub(crate) struct Server {
     env: Env,
-    options: EndpointOptions,
+    pub(super) options: EndpointOptions,
     service: Arc<dyn Service>,
-    admission: Arc<dyn AdmissionCheck>,
+    pub(super) admission: Arc<dyn AdmissionCheck>,
     /// Limited by the permits of `connections`.
     open: Arc<Registry>,
     /// Rate limit on join requests across all connections.
@@ -77,12 +77,13 @@ pub(crate) struct Server {
 /// Counts one active stream until dropped.
 struct StreamGuard {
     all: Arc<watch::Sender<usize>>,
-    usage: Arc<Usage>,
+    /// `None` within the process, where no connection is evicted.
+    usage: Option<Arc<Usage>>,
 }
 
 impl Drop for StreamGuard {
     fn drop(&mut self) {
-        self.usage.end();
+        self.usage.iter().for_each(|usage| usage.end());
         self.all.send_modify(|count| *count -= 1);
     }
 }
@@ -132,15 +133,6 @@ impl Server {
             node_frames: Budget::new(options.frames_kib_max),
             stopping: watch::Sender::new(false),
             active_streams: Arc::new(watch::Sender::new(0)),
-        }
-    }
-
-    fn begin_stream(&self, usage: &Arc<Usage>) -> StreamGuard {
-        self.active_streams.send_modify(|count| *count += 1);
-        usage.begin();
-        StreamGuard {
-            all: self.active_streams.clone(),
-            usage: usage.clone(),
         }
     }
 
@@ -203,8 +195,13 @@ impl Server {
 
     pub(crate) fn has_unfinished_handshake(&self, from: SocketAddr) -> bool {
         let all = self.handshakes_by_address.lock();
+        let from = canonical(from);
+        // A node with several sockets dials from other ports than the one it listens on.
+        let is_from = |peer: &SocketAddr| {
+            *peer == from || peer.ip() == from.ip() && !from.ip().is_loopback()
+        };
         all.get(&network_of(from))
-            .is_some_and(|peers| peers.contains(&canonical(from)))
+            .is_some_and(|peers| peers.iter().any(is_from))
     }
 
     /// Counts a new handshake. Returns `None` if the address has too many unfinished ones.
@@ -332,7 +329,7 @@ impl Server {
     }
 
     /// Returns the frame limits of one connection.
-    fn frame_limits(&self, admitted: &AdmittedPeer) -> FrameLimits {
+    pub(super) fn frame_limits(&self, admitted: &AdmittedPeer) -> FrameLimits {
         let connection_kib_max = self.options.connection_frames_kib_max();
         let (memory, frame_bytes_max) = match (&admitted.peer, &admitted.account) {
             (Peer::Anonymous, _) => {
@@ -393,32 +390,40 @@ impl Server {
                 connection.set_max_concurrent_bi_streams(VarInt::from_u32(STREAMS_MAX));
             }
             let stream = Stream::new(halves, &detector, stall_timeout, Some(limits.clone()));
-            // Count the stream before checking `stopping`, so that `wait_idle` cannot miss it.
-            let guard = self.begin_stream(usage);
-            if *self.stopping.borrow() || !self.is_within_rate_limit(admitted) {
-                stream.abort(abort::NOT_SERVED);
-                continue;
-            }
-            let serving = serve_stream(self.service.clone(), admitted.clone(), stream);
-            let task = async move {
-                serving.await;
-                drop((guard, permit));
-            };
-            self.env.spawn.spawn("serve a stream", Box::pin(task));
+            self.start_stream(stream, admitted, Some(usage.clone()), permit);
         }
+    }
+
+    /// Serves a stream in a task of its own, which holds `permit`.
+    pub(super) fn start_stream(
+        &self,
+        stream: Stream,
+        admitted: &AdmittedPeer,
+        usage: Option<Arc<Usage>>,
+        permit: OwnedSemaphorePermit,
+    ) {
+        // Count the stream before checking `stopping`, so that `wait_idle` cannot miss it.
+        self.active_streams.send_modify(|count| *count += 1);
+        usage.iter().for_each(|usage| usage.begin());
+        let all = self.active_streams.clone();
+        let guard = StreamGuard { all, usage };
+        if *self.stopping.borrow() || !self.is_within_rate_limit(admitted) {
+            return stream.abort(abort::NOT_SERVED);
+        }
+        let serving = serve_stream(self.service.clone(), admitted.clone(), stream);
+        let task = async move {
+            serving.await;
+            drop((guard, permit));
+        };
+        self.env.spawn.spawn("serve a stream", Box::pin(task));
     }
 }
 
 fn reject(connection: &quinn::Connection, admitted: &AdmittedPeer, rejection: &AdmissionError) {
     let AdmittedPeer { peer, remote, .. } = admitted;
-    let (code, why) = match rejection {
-        AdmissionError::Denied(why) => (close::DENIED, why.as_str()),
-        AdmissionError::NodeRemoved => (close::NODE_REMOVED, "the node was removed"),
-        AdmissionError::NodeLost => (close::NODE_LOST, "the node was declared lost"),
-        AdmissionError::Unavailable(why) => (close::UNAVAILABLE, why.as_str()),
-    };
-    tracing::debug!(%remote, %peer, reason = why, "rejected");
-    connection.close(code, reason_bytes(why));
+    let (code, why) = rejection.close_reason();
+    tracing::debug!(%remote, %peer, reason = %String::from_utf8_lossy(why), "rejected");
+    connection.close(code, why);
 }
 
 async fn greet(

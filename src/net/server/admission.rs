@@ -2,7 +2,9 @@
 //! `node` and called by `Server`. A certificate proves an identity until it expires; only the
 //! cluster's records show whether that node or user has since been removed.
 
+use crate::error::{close, reason_bytes};
 use crate::peer::Peer;
+use quinn::VarInt;
 
 /// Called for each connection after its handshake, and for all open connections on
 /// [`crate::Endpoint::recheck`]. Must return immediately, without I/O.
@@ -26,6 +28,19 @@ pub enum AdmissionError {
     /// The node accepts no new connections of this kind, but open ones stay. Shown as
     /// `unavailable`.
     Unavailable(String),
+}
+
+impl AdmissionError {
+    /// Returns the code and the reason with which the connection is closed.
+    pub(super) fn close_reason(&self) -> (VarInt, &[u8]) {
+        let (code, why) = match self {
+            AdmissionError::Denied(why) => (close::DENIED, why.as_str()),
+            AdmissionError::NodeRemoved => (close::NODE_REMOVED, "the node was removed"),
+            AdmissionError::NodeLost => (close::NODE_LOST, "the node was declared lost"),
+            AdmissionError::Unavailable(why) => (close::UNAVAILABLE, why.as_str()),
+        };
+        (code, reason_bytes(why))
+    }
 }
 
 /// Admits every peer whose certificate is allowed on the protocol.

@@ -1,19 +1,23 @@
 //! A bidirectional stream of length-prefixed frames with raw bytes between them. Created by
 //! `Connection` and `Server`; used by all higher layers. `send` and `recv` are its two directions.
+//! Below them, `raw` is a QUIC stream or a pair of `pipe`s.
 
+mod pipe;
+pub(crate) mod raw;
 pub(crate) mod recv;
 pub(crate) mod send;
 
 use crate::error::{abort, malformed};
 use crate::link::Link;
 use crate::stall::{ActivityMeter, Awaited, StallDetector};
+use crate::stream::raw::RawStream;
 use crate::stream::recv::{FrameLimits, PROGRESS_REPORT, RecvHalf};
 use crate::stream::send::SendHalf;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use futures::FutureExt;
 use futures::future::{Either, select};
-use quinn::{RecvStream, SendStream, VarInt};
+use quinn::VarInt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,13 +37,14 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Wraps a QUIC stream. An inbound stream has `limits`, and its frames are charged to a budget.
+    /// Wraps a raw stream. An inbound stream has `limits`, and its frames are charged to a budget.
     pub(crate) fn new(
-        (send, recv): (SendStream, RecvStream),
+        raw: impl Into<RawStream>,
         detector: &Arc<StallDetector>,
         stall_timeout: Duration,
         limits: Option<FrameLimits>,
     ) -> Stream {
+        let RawStream(send, recv) = raw.into();
         Stream {
             send: SendHalf::new(send, detector.clone(), stall_timeout, limits.is_some()),
             recv: RecvHalf::new(recv, detector.clone(), stall_timeout, limits),
@@ -51,6 +56,19 @@ impl Stream {
     pub fn set_stall_timeout(&mut self, limit: Duration) -> Duration {
         self.send.stall_timeout = limit;
         std::mem::replace(&mut self.recv.stall_timeout, limit)
+    }
+
+    /// Sends a request of one frame, and returns the response frame. Fails like `Connection::call`.
+    pub(crate) async fn call(mut self, request: &[Bytes]) -> Result<Bytes> {
+        self.send_frame_vectored(request).await?;
+        let result = self.recv_response().await;
+        result.map_err(|e| {
+            if e.code.is_retryable() {
+                e
+            } else {
+                e.unknown_outcome()
+            }
+        })
     }
 
     /// Ends the request and receives the response frame. The stall timeout restarts while the

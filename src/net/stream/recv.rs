@@ -5,11 +5,12 @@ use crate::budget::{Budget, Permit};
 use crate::error::{self, abort};
 use crate::options::transfer_timeout_with;
 use crate::stall::{Awaited, StallDetector};
+use crate::stream::raw::RawRecv;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::FRAME_BYTES_MAX;
 use futures::FutureExt;
-use quinn::{RecvStream, VarInt};
+use quinn::VarInt;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub(super) const PROGRESS_REPORT: [u8; 4] = 0xffff_fffe_u32.to_le_bytes();
 
 /// The receiving direction. Dropping it before its end tells the peer to stop sending.
 pub struct RecvHalf {
-    stream: RecvStream,
+    stream: RawRecv,
     detector: Arc<StallDetector>,
     pub(super) stall_timeout: Duration,
     /// Data read from the stream but not yet returned, in order. No element is empty.
@@ -60,7 +61,7 @@ struct FrameCharge {
 impl RecvHalf {
     /// Wraps a direction. With `limits`, its frames are charged to a budget.
     pub(super) fn new(
-        stream: RecvStream,
+        stream: RawRecv,
         detector: Arc<StallDetector>,
         stall_timeout: Duration,
         limits: Option<FrameLimits>,
@@ -133,8 +134,8 @@ impl RecvHalf {
         loop {
             let buffered: usize = self.unread.iter().map(Bytes::len).sum();
             if buffered < PROGRESS_REPORT.len() {
-                match self.stream.read_chunk(usize::MAX, true).now_or_never() {
-                    Some(Ok(Some(chunk))) => self.unread.push_back(chunk.bytes),
+                match self.stream.read(usize::MAX).now_or_never() {
+                    Some(Ok(Some(part))) => self.unread.push_back(part),
                     // After an error or the end, the next read fails or ends too.
                     _ => return found,
                 }
@@ -223,13 +224,13 @@ impl RecvHalf {
         if let Some(part) = self.take_unread(max) {
             return Ok(Some(part));
         }
-        let reading = self.stream.read_chunk(max, true);
+        let reading = self.stream.read(max);
         match (self
             .detector
             .wait(Awaited::Frame, self.stall_timeout, reading))
         .await
         {
-            Some(Ok(chunk)) => Ok(chunk.map(|chunk| chunk.bytes)),
+            Some(Ok(part)) => Ok(part),
             Some(Err(e)) => Err(error::from_read_error(&e, self.detector.remote)),
             None => Err(self.stalled()),
         }
@@ -254,13 +255,13 @@ impl RecvHalf {
     async fn recv_many(&mut self, max: usize, mut put: impl FnMut(Bytes)) -> Result<usize> {
         if self.unread.is_empty() {
             let mut packets: [Bytes; PACKETS_PER_READ] = Default::default();
-            let reading = self.stream.read_chunks(&mut packets);
+            let reading = self.stream.read_many(&mut packets);
             match (self
                 .detector
                 .wait(Awaited::RawBytes, self.stall_timeout, reading))
             .await
             {
-                Some(Ok(_)) => {}
+                Some(Ok(())) => {}
                 Some(Err(e)) => return Err(error::from_read_error(&e, self.detector.remote)),
                 None => return Err(self.stalled()),
             }
@@ -333,15 +334,13 @@ impl RecvHalf {
         if let Some(part) = self.take_unread(max) {
             return Ok(Some(part));
         }
-        match self.stream.read_chunk(max, true).await {
-            Ok(chunk) => Ok(chunk.map(|chunk| chunk.bytes)),
-            Err(e) => Err(error::from_read_error(&e, self.detector.remote)),
-        }
+        let read = self.stream.read(max).await;
+        read.map_err(|e| error::from_read_error(&e, self.detector.remote))
     }
 
     /// Consumes the end of the stream if it has already arrived.
     fn consume_end(&mut self) {
-        let _ = self.stream.read_chunk(1, true).now_or_never();
+        let _ = self.stream.read(1).now_or_never();
     }
 
     fn malformed(&mut self, why: &str) -> Error {
@@ -355,8 +354,7 @@ impl RecvHalf {
     }
 
     pub(super) fn stop(&mut self, code: VarInt) {
-        // Fails only if the direction has already ended.
-        let _ = self.stream.stop(code);
+        self.stream.stop(code);
     }
 }
 

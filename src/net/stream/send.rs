@@ -4,10 +4,11 @@
 use crate::error::{self, abort};
 use crate::options::transfer_timeout_with;
 use crate::stall::{Awaited, StallDetector};
+use crate::stream::raw::RawSend;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::FRAME_BYTES_MAX;
-use quinn::{SendStream, VarInt};
+use quinn::VarInt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -22,7 +23,7 @@ const BULK_PRIORITY: i32 = -1;
 /// The sending direction. Dropping it without [`SendHalf::finish`] resets it, so the peer sees an
 /// error instead of an early end.
 pub struct SendHalf {
-    stream: SendStream,
+    stream: RawSend,
     detector: Arc<StallDetector>,
     pub(super) stall_timeout: Duration,
     /// The peer opened the stream, and must read at a minimum rate.
@@ -35,7 +36,7 @@ pub struct SendHalf {
 
 impl SendHalf {
     pub(super) fn new(
-        stream: SendStream,
+        stream: RawSend,
         detector: Arc<StallDetector>,
         stall_timeout: Duration,
         is_inbound: bool,
@@ -100,16 +101,15 @@ impl SendHalf {
         let was_bulk = self.is_bulk();
         self.sent_bytes += bytes;
         if self.is_bulk() && !was_bulk {
-            // Fails only if the direction has ended, which the write reports.
-            let _ = self.stream.set_priority(BULK_PRIORITY);
+            self.stream.set_priority(BULK_PRIORITY);
         }
         let stream = &mut self.stream;
         let detector = &self.detector;
         let limit = self.stall_timeout;
         let sending = async {
             while parts.iter().any(|part| !part.is_empty()) {
-                match (detector.wait(Awaited::Space, limit, stream.write_chunks(parts))).await {
-                    Some(Ok(_)) => {}
+                match (detector.wait(Awaited::Space, limit, stream.write(parts))).await {
+                    Some(Ok(())) => {}
                     Some(Err(e)) => return Some(Err(error::from_write_error(&e, detector.remote))),
                     None if was_reported() => {}
                     None => return None,
@@ -143,8 +143,7 @@ impl SendHalf {
     /// Resolves once nothing more will be delivered. Returns true if that is because the peer has
     /// acknowledged the end of the stream.
     pub(super) fn delivered(&self) -> impl Future<Output = bool> + use<> {
-        let stopped = self.stream.stopped();
-        async { matches!(stopped.await, Ok(None)) }
+        self.stream.delivered()
     }
 
     /// Waits until a finished direction is delivered, and discards the rest if the peer stops
@@ -162,18 +161,16 @@ impl SendHalf {
     /// # Errors
     /// `failed` if the direction was aborted earlier.
     pub fn finish(&mut self) -> Result<()> {
-        if !self.finished {
+        if !self.finished && !self.stream.finish() {
             let remote = self.detector.remote;
-            let closed = |_| Error::failed(format!("the stream to {remote} was aborted"));
-            self.stream.finish().map_err(closed)?;
-            self.finished = true;
+            return Err(Error::failed(format!("the stream to {remote} was aborted")));
         }
+        self.finished = true;
         Ok(())
     }
 
     pub(super) fn reset(&mut self, code: VarInt) {
-        // Fails only if the direction has already ended.
-        let _ = self.stream.reset(code);
+        self.stream.reset(code);
         self.finished = true;
     }
 }

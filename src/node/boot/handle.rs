@@ -7,6 +7,7 @@ use crate::node::Node;
 use dfs_core::error::Result;
 use dfs_core::types::{ClusterId, Credentials, NodeId, SecretKey};
 use dfs_env::Env;
+use dfs_net::{Endpoint, LocalEndpoint};
 use dfs_proto::CallerInfo;
 use prometheus_client::registry::Registry;
 use serde_json::json;
@@ -16,12 +17,12 @@ use std::sync::Arc;
 /// A running node.
 pub struct NodeHandle {
     node: Arc<Node>,
-    listen: SocketAddr,
+    endpoint: Endpoint,
 }
 
 impl NodeHandle {
-    pub(crate) fn new(node: Arc<Node>, listen: SocketAddr) -> NodeHandle {
-        NodeHandle { node, listen }
+    pub(crate) fn new(node: Arc<Node>, endpoint: Endpoint) -> NodeHandle {
+        NodeHandle { node, endpoint }
     }
 
     /// Returns this node's id.
@@ -41,7 +42,18 @@ impl NodeHandle {
 
     /// Returns the UDP address that the node is bound to.
     pub fn listen(&self) -> SocketAddr {
-        self.listen
+        self.endpoint.local_addr()
+    }
+
+    /// Returns the endpoint through which a client in this process reaches the node, with the rights
+    /// of the node's certificate.
+    ///
+    /// # Errors
+    /// `corrupt` if that certificate is unreadable.
+    pub fn local_endpoint(&self) -> Result<LocalEndpoint> {
+        let own = self.credentials().certificate_info()?;
+        let local = self.endpoint.local(own.into());
+        Ok(local.expect("the endpoint of a node serves"))
     }
 
     /// Returns the node's current certificate and key. The node renews them from time to time.

@@ -80,7 +80,7 @@ pub async fn serve(
         started = Server::start(env, raft_env, &raft.handle, &settings, raft.on_exit()) => started?,
         () = &mut stop => return Ok(()),
     };
-    let handle = NodeHandle::new(server.node.clone(), server.endpoint.local_addr());
+    let handle = NodeHandle::new(server.node.clone(), server.endpoint.clone());
     handle.add_metrics(dfs_env::real::usage::register);
     tokio::select! {
         ended = run(handle) => ended.and(server.stop().await),

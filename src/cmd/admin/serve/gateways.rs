@@ -10,7 +10,7 @@ use dfs_gateway_s3::S3Options;
 use dfs_gateway_server::{Gateway, Listener, LocalNode, Tls};
 use dfs_node::NodeHandle;
 use futures::future::{BoxFuture, OptionFuture, join_all};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,7 +89,9 @@ impl Gateways {
         let tls = ClientTls::new(&node.credentials())?;
         let transfer_bytes = self.memory.gateway_transfer_bytes();
         let memory = MemoryPool::new(transfer_bytes, transfer_bytes);
-        let mut options = ConnectOptions::new(local_addresses(node.listen()), tls);
+        let local = node.local_endpoint()?;
+        let mut options = ConnectOptions::new(vec![local.address().to_string()], tls);
+        options.local_node = Some(local);
         options.memory = memory.clone();
         options.congestion = self.congestion;
         let client = tokio::select! {
@@ -159,19 +161,6 @@ async fn follow_renewals(env: &Env, node: &NodeHandle, client: &Client) {
     }
 }
 
-/// Returns the addresses at which this process reaches its own node.
-fn local_addresses(listen: SocketAddr) -> Vec<String> {
-    let port = listen.port();
-    let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let addresses = match listen {
-        _ if !listen.ip().is_unspecified() => vec![listen],
-        SocketAddr::V4(_) => vec![v4],
-        // The machine may have only one of the two.
-        SocketAddr::V6(_) => vec![v4, (Ipv6Addr::LOCALHOST, port).into()],
-    };
-    addresses.iter().map(SocketAddr::to_string).collect()
-}
-
 struct Local(Arc<NodeHandle>);
 
 impl LocalNode for Local {
@@ -189,18 +178,5 @@ impl LocalNode for Local {
 
     fn ensure_ready(&self) -> Result<()> {
         self.0.ensure_ready()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_wildcard_is_reached_over_loopback() {
-        let of = |listen: &str| local_addresses(listen.parse().unwrap());
-        assert_eq!(of("10.0.0.1:7440"), ["10.0.0.1:7440"]);
-        assert_eq!(of("0.0.0.0:7440"), ["127.0.0.1:7440"]);
-        assert_eq!(of("[::]:7440"), ["127.0.0.1:7440", "[::1]:7440"]);
     }
 }
