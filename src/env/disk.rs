@@ -52,6 +52,11 @@ pub trait DiskFile: Send + Sync {
     }
     /// Does `write_at` and then `sync`, as one I/O job.
     fn write_sync(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>>;
+    /// Like `write_sync`, for chunks: it never delays the log, and long aligned parts may bypass the
+    /// page cache.
+    fn write_bulk_sync(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
+        self.write_sync(offset, parts)
+    }
     /// Hints that a range will not be read again soon, so its clean pages may leave the page cache.
     /// Does not block.
     fn drop_cache(&self, from: u64, to: u64) {

@@ -20,6 +20,8 @@ use tokio::sync::oneshot;
 /// Only the node's user may access its files and directories.
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
+/// Below this, the copy into the page cache costs less than a separate wait for the device.
+const DIRECT_BYTES_MIN: usize = 128 << 10;
 
 /// The node's file system.
 pub struct RealDisk {
@@ -27,19 +29,23 @@ pub struct RealDisk {
 }
 
 pub(super) struct Pools {
-    /// Runs all operations except `write_sync`.
+    /// Runs all operations except `write_sync` and `write_bulk_sync`.
     pub(super) disk: Pool,
     /// Runs `write_sync`, so that log appends do not queue behind large writes.
     pub(super) log: Pool,
+    /// Runs `write_bulk_sync`, so that neither log appends nor reads queue behind it.
+    pub(super) bulk: Pool,
 }
 
 impl RealDisk {
-    /// `log_threads` run only `write_sync`, and `disk_threads` all other operations.
+    /// `log_threads` run only `write_sync`. `disk_threads` run `write_bulk_sync`, and as many again
+    /// all other operations.
     pub fn new(disk_threads: usize, log_threads: usize) -> Self {
         RealDisk {
             pools: Arc::new(Pools {
                 disk: Pool::new("dfs-disk", disk_threads, abort_process),
                 log: Pool::new("dfs-log", log_threads, abort_process),
+                bulk: Pool::new("dfs-bulk", disk_threads, abort_process),
             }),
         }
     }
@@ -209,17 +215,10 @@ impl DiskFile for RealFile {
     fn write_behind(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
         let direct = self.direct.clone();
         self.run(move |file| {
-            if file::is_aligned(offset, &parts)
-                && let Some(direct) = direct.get_or_init(|| file::reopen_direct(file))
-            {
-                match file::write(direct, offset, &parts) {
-                    // The device needs a larger alignment; fall back to a buffered write.
-                    Err(error) if error.kind() == ErrorKind::InvalidInput => {}
-                    written => return written.map(drop),
-                }
+            if write_direct(file, &direct, offset, &parts)?.is_none() {
+                let end = file::write(file, offset, &parts)?;
+                file::begin_writeback(file, offset, end);
             }
-            let end = file::write(file, offset, &parts)?;
-            file::begin_writeback(file, offset, end);
             Ok(())
         })
     }
@@ -232,6 +231,15 @@ impl DiskFile for RealFile {
         let file = self.file.clone();
         run_on(&self.pools.log, move || {
             file::write(&file, offset, &parts)?;
+            file.sync_data()
+        })
+        .boxed()
+    }
+
+    fn write_bulk_sync(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
+        let file = self.file.clone();
+        run_on(&self.pools.bulk, move || {
+            write_in_runs(&file, offset, parts)?;
             file.sync_data()
         })
         .boxed()
@@ -256,4 +264,54 @@ impl DiskFile for RealFile {
     fn allocate(&self, end: u64, len: u64) -> BoxFuture<'_, io::Result<()>> {
         self.run(move |file| file::allocate(file, end, len))
     }
+}
+
+/// Writes with `O_DIRECT` and returns the end offset; `None` if the caller must write the parts.
+fn write_direct(
+    file: &File,
+    direct: &OnceLock<Option<File>>,
+    offset: u64,
+    parts: &[Bytes],
+) -> io::Result<Option<u64>> {
+    if !file::is_aligned(offset, parts) {
+        return Ok(None);
+    }
+    let Some(direct) = direct.get_or_init(|| file::reopen_direct(file)) else {
+        return Ok(None);
+    };
+    match file::write(direct, offset, parts) {
+        // The device needs a larger alignment.
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(None),
+        written => written.map(Some),
+    }
+}
+
+/// Writes each long run of aligned parts directly, and the others through the page cache.
+fn write_in_runs(file: &File, mut offset: u64, mut parts: Vec<Bytes>) -> io::Result<()> {
+    parts.retain(|part| !part.is_empty());
+    // Closed afterwards, because a pack stays open for long after its last write.
+    let direct = OnceLock::new();
+    let mut rest = &parts[..];
+    while !rest.is_empty() {
+        let (run, later) = rest.split_at(first_run_len(offset, rest));
+        let is_long = run.iter().map(Bytes::len).sum::<usize>() >= DIRECT_BYTES_MIN;
+        offset = if is_long && let Some(end) = write_direct(file, &direct, offset, run)? {
+            end
+        } else {
+            file::write(file, offset, run)?
+        };
+        rest = later;
+    }
+    Ok(())
+}
+
+/// Returns the number of leading parts that are all aligned or all unaligned; at least one.
+fn first_run_len(mut offset: u64, parts: &[Bytes]) -> usize {
+    let mut aligned = parts.iter().map(|part| {
+        let is_aligned = file::is_aligned(offset, std::slice::from_ref(part));
+        offset = offset.saturating_add(part.len() as u64);
+        is_aligned
+    });
+    let first = aligned.next();
+    1 + aligned.take_while(|next| Some(*next) == first).count()
 }

@@ -84,6 +84,38 @@ async fn log_append_does_not_queue_behind_other_io() {
 }
 
 #[tokio::test]
+async fn a_chunk_sync_delays_neither_the_log_nor_a_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RealDisk::new(1, 1);
+    let file = create(&disk, &dir.path().join("a")).await;
+    let (release, wait) = sync_channel::<()>(1);
+    let blocker = Box::new(move || wait.recv().unwrap());
+    disk.pools.bulk.submit(blocker);
+    let mut chunk = file.write_bulk_sync(5, vec![Bytes::from_static(b"chunk")]);
+    assert!(futures::poll!(&mut chunk).is_pending());
+    let entry = vec![Bytes::from_static(b"entry")];
+    file.write_sync(0, entry).await.unwrap();
+    assert_eq!(&file.read_at(0, 10).await.unwrap()[..], b"entry");
+    release.send(()).unwrap();
+    chunk.await.unwrap();
+    assert_eq!(&file.read_at(0, 10).await.unwrap()[..], b"entrychunk");
+}
+
+#[tokio::test]
+async fn a_bulk_write_keeps_the_order_of_aligned_and_unaligned_parts() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = disk();
+    let file = create(&disk, &dir.path().join("a")).await;
+    let buffer: Bytes = (0..MIB).map(|at| (at % 251) as u8).collect();
+    let aligned = buffer.slice(buffer.as_ptr().align_offset(WRITE_ALIGN)..);
+    let long = 64 * WRITE_ALIGN;
+    let lengths = [WRITE_ALIGN, long, 0, 100, WRITE_ALIGN - 100, long, 7, long];
+    let parts = lengths.map(|len| aligned.slice(..len));
+    file.write_bulk_sync(0, parts.to_vec()).await.unwrap();
+    assert!(file.read_at(0, MIB as usize).await.unwrap() == parts.concat());
+}
+
+#[tokio::test]
 async fn dropping_the_future_does_not_cancel_the_write() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::new(1, 1);

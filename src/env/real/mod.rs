@@ -32,7 +32,8 @@ use tokio::runtime::Handle;
 
 /// Threads for hashing and KV engine commits, beyond one per processor, since commits wait for the disk.
 const EXTRA_BLOCKING_THREADS: usize = 4;
-/// Threads for reads, writes, syncs and directory operations. More concurrent syncs gain nothing.
+/// Threads for reads, writes, syncs and directory operations, and again for the syncs of chunks. More
+/// concurrent syncs gain nothing.
 const DISK_THREADS: usize = 16;
 /// Threads only for `write_sync`, so that a log append never queues behind large writes: one for each
 /// writer of append-only files.

@@ -237,7 +237,7 @@ impl Appender {
             headers.push(header);
             offset += layout::record_bytes(header.encoding.stored_len);
         }
-        if let Err(error) = file.write_sync(start, parts).await {
+        if let Err(error) = file.write_bulk_sync(start, parts).await {
             let path = self.core.packs.path(pack);
             let error = self.core.guard.failed_write("write to pack", &path, &error);
             // Truncate the partial write. If that fails too, stop appending to this pack.

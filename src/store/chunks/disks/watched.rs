@@ -239,6 +239,11 @@ impl DiskFile for WatchedFile {
         self.health.run(OpClass::Sync, start)
     }
 
+    fn write_bulk_sync(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
+        let start = move || self.inner.write_bulk_sync(offset, parts);
+        self.health.run(OpClass::Sync, start)
+    }
+
     fn drop_cache(&self, from: u64, to: u64) {
         if !self.health.has_failed() {
             self.inner.drop_cache(from, to);

@@ -117,7 +117,7 @@ impl TemporaryFile {
         assert!(footer.is_valid(), "invariant 1: the file has every byte");
         parts.push(verifier.encode());
         parts.push(Bytes::copy_from_slice(&footer.encode()));
-        let synced = self.file.write_sync(end, parts).await;
+        let synced = self.file.write_bulk_sync(end, parts).await;
         synced.map_err(|e| guard.failed_write("sync chunk", &self.path, &e))?;
         self.file.drop_cache(0, end);
         Ok(footer.encoding)

@@ -158,7 +158,7 @@ impl Packs {
         };
         let mut head = header.encode().to_vec();
         head.resize(layout::data_start(slots) as usize, 0);
-        let written = file.write_sync(0, vec![Bytes::from(head)]).await;
+        let written = file.write_bulk_sync(0, vec![Bytes::from(head)]).await;
         let synced = match written {
             Ok(()) => self.disk.sync_dir(&self.dir).await,
             Err(error) => Err(error),
@@ -247,7 +247,7 @@ impl Packs {
         let file = file.map_err(|e| open_error("open pack", &path, &e))?;
         let offset = layout::HEADER_BYTES + u64::from(first) * layout::TOMBSTONE_BYTES;
         let bytes: Vec<u8> = tombstones.iter().flat_map(|t| t.encode(pack)).collect();
-        let written = file.write_sync(offset, vec![Bytes::from(bytes)]).await;
+        let written = file.write_bulk_sync(offset, vec![Bytes::from(bytes)]).await;
         written.map_err(|e| self.guard.failed_write("write tombstones", &path, &e))
     }
 }
