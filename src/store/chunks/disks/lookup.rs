@@ -1,4 +1,4 @@
-//! The operations of `ChunkDisks` that ask each working disk in turn. They have the meaning and the
+//! The operations of `ChunkDisks` that ask all working disks at once. They have the meaning and the
 //! errors of the `ChunkStore` methods with the same names. The result from a disk that has failed
 //! meanwhile is discarded (invariant 1).
 
@@ -11,7 +11,8 @@ use crate::chunks::store::ChunkStore;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, Compression, FragmentId, Redundancy};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
+use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ pub struct ChunkCheckReport {
 }
 
 impl ChunkDisks {
-    /// Returns the first disk's result that is not `None`. Otherwise returns the first error.
+    /// Returns the earliest result that is not `None`, and cancels the other lookups. Otherwise returns
+    /// the earliest error.
     pub(super) fn find<T, F>(
         &self,
         ask: impl Fn(Arc<ChunkStore>) -> F + Send + Sync + 'static,
@@ -44,8 +46,13 @@ impl ChunkDisks {
         Box::pin(async move {
             let mut first_error = None;
             let _lookup = self.has_chunk_dirs().then(|| self.moves.begin_lookup());
+            let mut lookups = FuturesUnordered::new();
             for (disk, store) in self.working() {
-                match ask(store).await {
+                let lookup = ask(store);
+                lookups.push(async move { (lookup.await, disk) });
+            }
+            while let Some((result, disk)) = lookups.next().await {
+                match result {
                     _ if disk.health.has_failed() => {}
                     Ok(Some(found)) => return Ok(Some(found)),
                     Ok(None) => {}
@@ -91,11 +98,13 @@ impl ChunkDisks {
         F: Future<Output = Result<T>> + Send + 'static,
     {
         Box::pin(async move {
-            let mut results = Vec::new();
+            let mut lookups = Vec::new();
             let _lookup = self.has_chunk_dirs().then(|| self.moves.begin_lookup());
             for (disk, store) in self.working() {
-                results.push((ask(store).await, disk));
+                let lookup = ask(store);
+                lookups.push(async move { (lookup.await, disk) });
             }
+            let mut results = join_all(lookups).await;
             results.retain(|(_, disk)| !disk.health.has_failed());
             results.into_iter().map(|(result, _)| result).collect()
         })

@@ -13,7 +13,7 @@ use crate::chunks::writer::ChunkWriter;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{Compression, FragmentId};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -188,10 +188,17 @@ impl ChunkDisks {
 
     /// Returns the working disks that have a copy of the chunk, intact or not.
     pub(super) async fn holders(&self, id: FragmentId) -> Result<Vec<Working>> {
-        let mut holders = Vec::new();
+        let mut lookups = Vec::new();
         for (disk, store) in self.working() {
-            if store.core.index.get(id).await?.is_some() {
-                holders.push((disk, store));
+            lookups.push(async move {
+                let location = store.core.index.get(id).await;
+                (location, (disk, store))
+            });
+        }
+        let mut holders = Vec::new();
+        for (location, working) in join_all(lookups).await {
+            if location?.is_some() {
+                holders.push(working);
             }
         }
         Ok(holders)

@@ -107,6 +107,20 @@ async fn a_power_loss_at_any_point_leaves_one_copy_of_each_chunk() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_lookup_does_not_wait_for_a_disk_without_the_chunk() {
+    let mut host = Host::new();
+    let set = with_added_disk(&mut host, 2).await;
+    let lookup = set.find(|store| async move {
+        if store.totals().0 == 0 {
+            std::future::pending::<()>().await;
+        }
+        store.have(id(1)).await
+    });
+    let found = tokio::time::timeout(100 * SYNC, lookup).await;
+    assert_eq!(found, Ok(Ok(Some(content(1).len() as u64))));
+}
+
 /// Invariant 4.
 #[tokio::test(start_paused = true)]
 async fn a_slow_lookup_and_an_open_reader_survive_a_move() {
@@ -114,9 +128,11 @@ async fn a_slow_lookup_and_an_open_reader_survive_a_move() {
     let set = with_added_disk(&mut host, 2).await;
     let mut reader = set.open_read(id(1)).await.unwrap();
     let lookup = set.find(|store| async move {
-        let found = store.have(id(1)).await;
-        sleep(100 * SYNC).await;
-        found
+        // The added disk is asked before the move, and the other one long after it.
+        if store.totals().0 > 0 {
+            sleep(100 * SYNC).await;
+        }
+        store.have(id(1)).await
     });
     let (found, has_moved) = tokio::join!(lookup, move_to_added(&set, 1));
     assert!(has_moved && found.unwrap().is_some());
