@@ -7,14 +7,14 @@ use crate::chunks::index::Index;
 use crate::chunks::index::rows::{Location, RecordAddress};
 use crate::chunks::large::LargeFiles;
 use crate::chunks::large::file::LargeChunk;
-use crate::chunks::layout::{self, Encoding};
+use crate::chunks::layout::{self, Encoding, Tombstone};
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::pack::files::{ActivePack, Packs};
 use crate::chunks::pack::ops::{Op, Put};
 use crate::chunks::pack::record;
 use crate::chunks::quarantine::Quarantine;
 use bytes::Bytes;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::FragmentId;
 use dfs_env::Env;
 use parking_lot::Mutex;
@@ -115,6 +115,32 @@ impl Core {
     pub fn close_active_pack(&self) {
         *self.active_pack.lock() = None;
         self.compaction.notify_one();
+    }
+
+    /// Writes tombstones for the records at these offsets, and returns the number of slots used. The
+    /// caller holds `appending`. Slots run out only after corruption; a removal then persists only as
+    /// long as the index does.
+    pub async fn write_tombstones(&self, pack: u64, offsets: &[u64]) -> Result<u32> {
+        let Some(row) = self.index.row(pack) else {
+            return Ok(0);
+        };
+        let free = row.slots.saturating_sub(row.tombstones).saturating_sub(1);
+        let offsets = offsets.iter().copied().take(free as usize);
+        let tombstones: Vec<Tombstone> = offsets.map(Tombstone::Record).collect();
+        if tombstones.is_empty() {
+            return Ok(0);
+        }
+        let packs = &self.packs;
+        match packs
+            .write_tombstones(pack, row.tombstones, &tombstones)
+            .await
+        {
+            // A missing pack needs no tombstones, and an unopenable one cannot take any. If fsck
+            // restores the pack, the next GC cycle collects the removed chunks.
+            Err(error) if error.code == Code::NotFound || packs.is_unopenable(pack) => Ok(0),
+            Err(error) => Err(error),
+            Ok(()) => Ok(tombstones.len() as u32),
+        }
     }
 
     /// Returns true if at least half of the pack is dead and it is not the active pack.

@@ -11,6 +11,7 @@
 //! - `recovery/`: brings the index up to date at open.
 //! - `background/`: the tasks that append to packs, compact them, and save the index and the
 //!   quarantine.
+//! - `install`: makes a finished file the stored copy of its chunk.
 //! - `core`: the state that all of the above share, and the read path.
 //! - `pack/`, `large/`: the two kinds of file that hold chunks.
 //! - `index/`: the map from id to location.
@@ -86,6 +87,7 @@ mod disks;
 mod fail_stop;
 mod hash;
 mod index;
+mod install;
 mod large;
 mod layout;
 mod options;

@@ -5,6 +5,7 @@ use dfs_core::limits::{
     CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, MIB,
     PACK_CHUNK_BYTES_MAX,
 };
+use dfs_core::types::FragmentId;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -69,6 +70,11 @@ impl Default for ChunkOptions {
 }
 
 impl ChunkOptions {
+    /// Returns whether a pack can hold this fragment, with a suitable codec.
+    pub(super) fn may_pack(&self, id: FragmentId, chunk_len: u32) -> bool {
+        u64::from(chunk_len) <= self.pack_chunk_bytes_max && !id.chunk.redundancy.is_erasure_coded()
+    }
+
     /// Checks what the formats and the memory budget rely on. No setting changes these options.
     pub(super) fn assert_consistent(&self) {
         assert!(u64::from(self.group_bytes) <= GROUP_BYTES);

@@ -258,22 +258,19 @@ impl ChunkWriter {
         let encoding = temporary.finish(&core.guard, trailer).await?;
         let path = temporary.path.clone();
         let id = self.id;
-        // A pack has this chunk only if the size limit for packing has changed. Keep an intact record.
-        if let Some(Location::Pack { .. }) = core.index.get(id).await? {
-            if self.store.confirm(id).await?.is_some() {
-                return Ok(());
-            }
-            core.submit(id, None).await?;
+        // Keep an intact record, unless this write adds compression.
+        if let Some(stored @ Location::Pack { .. }) = core.index.get(id).await?
+            && stored.encoding().compression() >= encoding.compression()
+            && self.store.confirm(id).await?.is_some()
+        {
+            return Ok(());
         }
         // Run in a separate task, so that a cancelled caller cannot leave a renamed file that is
         // missing from the index.
         self.file = None;
         let permit = self.permit.take();
         let task = async move {
-            let installed = core
-                .large
-                .install(&core.index, &core.quarantine, &path, id, encoding)
-                .await;
+            let installed = core.install_file(&path, id, encoding).await;
             if installed.is_err() {
                 let _ = core.env.disk.remove(&path).await;
             }

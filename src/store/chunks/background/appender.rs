@@ -8,11 +8,11 @@
 use crate::chunks::core::Core;
 use crate::chunks::index::batch::IndexBatch;
 use crate::chunks::index::rows::{Location, PackRow, RecordAddress};
-use crate::chunks::layout::{self, Encoding, RecordHeader, Tombstone};
+use crate::chunks::layout::{self, Encoding, RecordHeader};
 use crate::chunks::pack::files::ActivePack;
 use crate::chunks::pack::ops::{Op, Put, Reply};
 use bytes::Bytes;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::Result;
 use dfs_core::types::FragmentId;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -173,9 +173,10 @@ impl Appender {
     fn is_needed(&self, id: FragmentId, put: &Put, before: Option<Location>) -> bool {
         match put.moved_from {
             Some(from) => matches!(before, Some(Location::Pack { address, .. }) if address == from),
+            // The file would stay behind, and return after the record's removal.
+            None if matches!(before, Some(Location::File { .. })) => false,
             None => before.is_none_or(|here| {
-                let adds_compression = matches!(here, Location::Pack { .. })
-                    && put.encoding.compression() > here.encoding().compression();
+                let adds_compression = put.encoding.compression() > here.encoding().compression();
                 adds_compression || self.core.is_unusable(&id, &here)
             }),
         }
@@ -291,7 +292,8 @@ impl Appender {
                 .push(removal);
         }
         for (pack, removals) in by_pack {
-            let done = self.write_tombstones(pack, &removals).await;
+            let offsets: Vec<u64> = removals.iter().map(|it| it.address.offset).collect();
+            let done = self.core.write_tombstones(pack, &offsets).await;
             let mut index_batch = IndexBatch::new(&self.core.index);
             if let (Ok(written), Some(row)) = (&done, index_batch.row(pack)) {
                 row.tombstones += written;
@@ -313,37 +315,6 @@ impl Appender {
             if self.core.is_compactable(pack) {
                 self.core.compaction.notify_one();
             }
-        }
-    }
-
-    /// Writes tombstones and returns the number of slots used. Slots run out only after corruption;
-    /// a removal then persists only as long as the index does.
-    async fn write_tombstones(&self, pack: u64, removals: &[PendingTombstone]) -> Result<u32> {
-        let Some(row) = self.core.index.row(pack) else {
-            return Ok(0);
-        };
-        let free = row.slots.saturating_sub(row.tombstones).saturating_sub(1);
-        let tombstones: Vec<Tombstone> = removals
-            .iter()
-            .take(free as usize)
-            .map(|removal| Tombstone::Record(removal.address.offset))
-            .collect();
-        if tombstones.is_empty() {
-            return Ok(0);
-        }
-        match self
-            .core
-            .packs
-            .write_tombstones(pack, row.tombstones, &tombstones)
-            .await
-        {
-            // A missing pack needs no tombstones, and an unopenable one cannot take any. If fsck
-            // restores the pack, the next GC cycle collects the removed chunks.
-            Err(error) if error.code == Code::NotFound || self.core.packs.is_unopenable(pack) => {
-                Ok(0)
-            }
-            Err(error) => Err(error),
-            Ok(()) => Ok(tombstones.len() as u32),
         }
     }
 }

@@ -33,7 +33,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::sync::Semaphore;
+use tokio::sync::{MutexGuard, Semaphore};
 
 pub(super) struct LargeFiles {
     env: Env,
@@ -242,8 +242,9 @@ impl LargeFiles {
         rest.checked_sub(rest.div_ceil(group).checked_mul(VALUE_BYTES as u64)?)
     }
 
-    /// Renames a synced temporary file to its final path, syncs the directory, and adds the chunk
-    /// to the index.
+    /// Renames a synced temporary file to its final path, and syncs the directory. Returns the lock
+    /// of the directory, under which the caller indexes the file, and the chunk's previous location.
+    /// Returns `None` if a better file is there.
     ///
     /// # Errors
     /// `unavailable` if a corrupt inode blocks the path; another node can store the chunk.
@@ -254,7 +255,7 @@ impl LargeFiles {
         temporary: &Path,
         id: FragmentId,
         encoding: Encoding,
-    ) -> Result<()> {
+    ) -> Result<Option<(MutexGuard<'_, bool>, Option<Location>)>> {
         let mut dir_exists = self.prefixes[usize::from(id.chunk.hash.0[0])].lock().await;
         let dir = self.prefix_dir(id.chunk.hash.0[0]);
         if !*dir_exists {
@@ -271,7 +272,7 @@ impl LargeFiles {
         {
             // If this fails, the next open removes the file.
             let _ = self.env.disk.remove(temporary).await;
-            return Ok(());
+            return Ok(None);
         }
         if let Err(e) = self.env.disk.rename(temporary, &path).await {
             if self.has_corrupt_inode(&path).await {
@@ -282,16 +283,7 @@ impl LargeFiles {
         }
         self.evict(id);
         self.sync_dir(&dir).await?;
-        let has_stale_row = index.has_unflushed_removal(id)
-            || before.is_some_and(|before| before.encoding() != encoding);
-        index.set_file(id, before, Some(Location::File { encoding }));
-        quarantine.remove(&id);
-        drop(dir_exists);
-        // Recovery does not open indexed files, so it would not notice the new encoding.
-        if has_stale_row {
-            index.flush_if_space().await?;
-        }
-        Ok(())
+        Ok(Some((dir_exists, before)))
     }
 
     /// Durably removes a chunk's file if it exists, whether or not it is indexed. A file with a

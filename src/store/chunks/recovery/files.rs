@@ -159,8 +159,14 @@ async fn index_file(core: &Core, id: FragmentId, out: &mut Recovered) -> Result<
         Err(e) => return Err(Error::io("open chunk", &path, &e)),
     };
     let footer = read_footer(file.as_ref()).await;
+    let before = core.index.get(id).await?;
     let encoding = match footer.filter(|footer| footer.id == id) {
         Some(footer) => footer.encoding,
+        None if before.is_some() => {
+            let path = path.display();
+            out.report_corruption(format!("{path}: a corrupt copy of a packed chunk; ignored"));
+            return Ok(());
+        }
         // The data may be intact and may be the last copy. Index it: it is verified on read, and
         // rewritten.
         None => match core.large.infer_len(file.as_ref()).await {
@@ -180,12 +186,6 @@ async fn index_file(core: &Core, id: FragmentId, out: &mut Recovered) -> Result<
             }
         },
     };
-    if let Some(Location::Pack { .. }) = core.index.get(id).await? {
-        let path = path.display();
-        out.report_corruption(format!("{path}: a second copy of a packed chunk; ignored"));
-        return Ok(());
-    }
-    core.index
-        .set_file(id, None, Some(Location::File { encoding }));
+    core.index_file(id, before, encoding).await;
     Ok(())
 }

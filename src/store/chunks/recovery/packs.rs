@@ -329,9 +329,9 @@ async fn index_records(
         index_batch.add_record(address, header.encoding.stored_len);
         let before = locations.get(&header.id).copied().flatten();
         let newer = match before {
-            None => true,
+            // The file may have been removed since. If not, its recovery indexes it again.
+            None | Some(Location::File { .. }) => true,
             Some(Location::Pack { address: older, .. }) => older <= address,
-            Some(Location::File { .. }) => false,
         };
         if !newer {
             index_batch.mark_dead(address, header.encoding.stored_len);
