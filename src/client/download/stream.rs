@@ -154,7 +154,7 @@ impl OrderedRead {
         if matches!(piece.source, PieceSource::Hole) {
             piece = self.cut(extent, HOLE_BYTES_MAX);
         } else if piece.len() > PACK_CHUNK_BYTES_MAX {
-            // Smaller ones are not cut, because a node reads a packed chunk as a whole.
+            // Smaller ones are not cut, because a node may read a packed chunk as a whole.
             piece = self.cut(extent, self.window.piece_bytes());
         }
         let is_first = self.pending.is_empty();

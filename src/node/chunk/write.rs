@@ -18,7 +18,7 @@ use crate::worker::detach::detach;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
-use dfs_core::types::{Ack, ChunkId, Compression, FragmentId, FragmentLayout};
+use dfs_core::types::{Ack, ChunkId, Compression, FeatureLevel, FragmentId, FragmentLayout};
 use dfs_net::Stream;
 use dfs_proto::{ChunkCheck, call};
 use dfs_store::chunks::{DiskWriter, FragmentTrailer};
@@ -302,6 +302,7 @@ impl Chunks {
         let pin = self.pins.pin(fragment).await;
         self.storage.ensure_free_space()?;
         let store = self.storage.chunk_store();
+        store.allow_pack_outboards(self.cluster.has_reached(FeatureLevel::V0_26));
         let opening = store.begin(fragment, content.len.into(), content.compression);
         Ok((pin, opening.await?))
     }

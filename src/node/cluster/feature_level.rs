@@ -18,6 +18,12 @@ impl Cluster {
         level_of(&self.view().cluster.nodes)
     }
 
+    /// Returns whether all nodes are known to have a level. False before the first cluster view.
+    pub(crate) fn has_reached(&self, level: FeatureLevel) -> bool {
+        let nodes = &self.view().cluster.nodes;
+        !nodes.is_empty() && level_of(nodes) >= level
+    }
+
     /// Checks that the cluster has reached a level. `what` names the action for the error message.
     ///
     /// # Errors

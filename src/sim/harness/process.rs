@@ -142,6 +142,7 @@ fn sizes(config: &SimConfig) -> Sizes {
         },
         chunks: ChunkOptions {
             pack_chunk_bytes_max: 3_000,
+            pack_outboard_above_bytes: 2_000,
             chunk_bytes_max: LARGE_CHUNK_BYTES,
             pack_bytes_max: 64 << 10,
             pack_records_max: 64,

@@ -24,7 +24,7 @@ pub(super) async fn verify(core: &Arc<Core>, id: FragmentId) -> Result<u64> {
             }
         }
     }
-    let handle = core.open_chunk(id).await?;
+    let handle = core.open_checked(id).await?;
     let mut at = 0;
     while at < handle.len() {
         let end = handle.slice_end(at);
@@ -52,7 +52,7 @@ pub(super) async fn confirm(
         return Ok(Some(location.chunk_len()));
     }
     let Location::File { encoding } = location else {
-        return match core.open_chunk(id).await {
+        return match core.open_checked(id).await {
             Err(error) if matches!(error.code, Code::Corrupt | Code::NotFound) => Ok(None),
             opened => opened.map(|_| Some(location.chunk_len())),
         };

@@ -7,10 +7,11 @@ use crate::chunks::index::Index;
 use crate::chunks::index::rows::{Location, RecordAddress};
 use crate::chunks::large::LargeFiles;
 use crate::chunks::large::file::LargeChunk;
-use crate::chunks::layout::{self, Encoding, Tombstone};
+use crate::chunks::layout::{self, Codec, Encoding, Tombstone};
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::pack::files::{ActivePack, Packs};
 use crate::chunks::pack::ops::{Op, Put};
+use crate::chunks::pack::ranges::{OutboardCache, PackedChunk};
 use crate::chunks::pack::record;
 use crate::chunks::quarantine::Quarantine;
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Maximum number of times that a read follows a record which compaction moves concurrently.
@@ -32,6 +34,9 @@ pub(super) struct Core {
     pub guard: Arc<FailStop>,
     pub index: Index,
     pub packs: Packs,
+    pub outboards: OutboardCache,
+    /// Whether new records may have an outboard, which versions before 0.26 cannot read.
+    pub writes_outboards: AtomicBool,
     pub large: LargeFiles,
     pub quarantine: Quarantine,
     /// Notified when a pack may have become eligible for compaction.
@@ -49,9 +54,11 @@ pub(super) struct Core {
     pub queued_bytes: Arc<Semaphore>,
 }
 
-/// A chunk opened for reading: the verified bytes of a small one, or the file of a large one.
+/// A chunk opened for reading: the verified bytes of a small one, a record with an outboard, or the
+/// file of a large one.
 pub(super) enum ChunkHandle {
     Small(Bytes, Encoding),
+    Packed(PackedChunk),
     Large(Arc<LargeChunk>),
 }
 
@@ -60,6 +67,7 @@ impl ChunkHandle {
     pub fn len(&self) -> u64 {
         match self {
             ChunkHandle::Small(bytes, _) => bytes.len() as u64,
+            ChunkHandle::Packed(chunk) => chunk.encoding.chunk_len.into(),
             ChunkHandle::Large(chunk) => chunk.data.footer.fragment_len(),
         }
     }
@@ -67,6 +75,7 @@ impl ChunkHandle {
     pub fn encoding(&self) -> Encoding {
         match self {
             ChunkHandle::Small(_, encoding) => *encoding,
+            ChunkHandle::Packed(chunk) => chunk.encoding,
             ChunkHandle::Large(chunk) => chunk.data.footer.encoding,
         }
     }
@@ -74,7 +83,7 @@ impl ChunkHandle {
     /// Returns the end of the slice that contains `offset`. A slice is read and verified at once.
     pub fn slice_end(&self, offset: u64) -> u64 {
         match self {
-            ChunkHandle::Small(..) => self.len(),
+            ChunkHandle::Small(..) | ChunkHandle::Packed(_) => self.len(),
             ChunkHandle::Large(chunk) => (offset + 1)
                 .next_multiple_of(chunk.data.slice_bytes)
                 .min(self.len()),
@@ -86,6 +95,10 @@ impl ChunkHandle {
 pub(super) struct VerifiedRecord {
     pub stored: Bytes,
     pub chunk: Bytes,
+    /// Computed from the data; empty unless the codec has one.
+    pub outboard: Bytes,
+    /// The stored outboard differs from the computed one.
+    outboard_corrupt: bool,
 }
 
 impl Core {
@@ -169,16 +182,24 @@ impl Core {
         unopenable || self.quarantine.contains(id)
     }
 
-    /// Opens a chunk. Reads and verifies a small one; opens a large one and verifies its outboard.
+    /// Opens a chunk and verifies its outboard. Reads and verifies a record that has none.
     pub async fn open_chunk(&self, id: FragmentId) -> Result<ChunkHandle> {
+        self.open_with(id, false).await
+    }
+
+    /// Like [`Core::open_chunk`], but verifies all of a record as it is on disk now.
+    pub async fn open_checked(&self, id: FragmentId) -> Result<ChunkHandle> {
+        self.open_with(id, true).await
+    }
+
+    async fn open_with(&self, id: FragmentId, checks_record: bool) -> Result<ChunkHandle> {
         for _ in 0..MOVES_FOLLOWED_MAX {
             let Some(location) = self.index.get(id).await? else {
                 return Err(Error::not_found(format!("chunk {id} is not on this node")));
             };
             let handle = match location {
                 Location::Pack { address, encoding } => {
-                    let read = self.read_record(address, encoding, id).await;
-                    read.map(|record| ChunkHandle::Small(record.chunk, encoding))
+                    self.open_record(address, encoding, id, checks_record).await
                 }
                 Location::File { encoding } => {
                     self.large.open(id, encoding).await.map(ChunkHandle::Large)
@@ -205,6 +226,29 @@ impl Core {
         )
     }
 
+    async fn open_record(
+        &self,
+        address: RecordAddress,
+        encoding: Encoding,
+        id: FragmentId,
+        checks_record: bool,
+    ) -> Result<ChunkHandle, ReadFailure> {
+        if encoding.codec == Codec::Outboard && !checks_record {
+            let opening = PackedChunk::open(&self.packs, &self.outboards, address, encoding, id);
+            // If the outboard is corrupt, the hash still verifies the entire chunk.
+            if let Some(chunk) = opening.await? {
+                return Ok(ChunkHandle::Packed(chunk));
+            }
+        }
+        let record = self.read_record(address, encoding, id).await?;
+        if checks_record && record.outboard_corrupt {
+            let path = self.packs.path(address.pack);
+            let reason = "its outboard is corrupt, but its data is intact";
+            return Err(Corruption::new(&path, address.offset, reason).into());
+        }
+        Ok(ChunkHandle::Small(record.chunk, encoding))
+    }
+
     /// Reads a range of an opened chunk. The range must be within bounds.
     pub async fn read_range(
         &self,
@@ -218,7 +262,11 @@ impl Core {
             ChunkHandle::Small(bytes, _) => {
                 Ok(bytes.slice(range.start as usize..range.end as usize))
             }
-            ChunkHandle::Large(_) if range.is_empty() => Ok(Bytes::new()),
+            _ if range.is_empty() => Ok(Bytes::new()),
+            ChunkHandle::Packed(chunk) => {
+                let read = chunk.read(&self.env, range).await;
+                read.map_err(|corruption| self.report_corruption(id, corruption))
+            }
             ChunkHandle::Large(chunk) => chunk.read(range).await.map_err(|corruption| {
                 self.large.evict(id);
                 self.report_corruption(id, corruption)
@@ -241,11 +289,19 @@ impl Core {
         encoding: Encoding,
         id: FragmentId,
     ) -> Result<VerifiedRecord, ReadFailure> {
-        let stored = self.packs.read_raw(address, encoding, id).await?;
-        if let Some(chunk) =
-            record::decode(&self.env, stored.clone(), encoding, id.chunk.hash).await
-        {
-            return Ok(VerifiedRecord { stored, chunk });
+        let data_offset = layout::record_data_offset(address.offset, encoding);
+        let before_data = data_offset - address.offset - layout::HEADER_BYTES;
+        let len = before_data + u64::from(encoding.stored_len);
+        let read = self.packs.read_raw(address, encoding, id, len).await?;
+        let stored = read.slice(before_data as usize..);
+        let decoded = record::decode(&self.env, stored.clone(), encoding, id.chunk.hash).await;
+        if let Some((chunk, outboard)) = decoded {
+            return Ok(VerifiedRecord {
+                stored,
+                chunk,
+                outboard_corrupt: !read.starts_with(&outboard),
+                outboard,
+            });
         }
         let path = self.packs.path(address.pack);
         Err(Corruption::new(&path, address.offset, "the data does not match its hash").into())

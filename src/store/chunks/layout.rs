@@ -14,6 +14,16 @@ pub const HEADER_BYTES: u64 = 64;
 pub const TOMBSTONE_BYTES: u64 = 8;
 /// Format of packs and chunk files written by this build.
 pub const FORMAT: u32 = 1;
+/// Most groups in a record with an outboard. Part of the format.
+const RECORD_GROUPS_MAX: u64 = 16;
+/// Bytes after the header of such a record that are kept for the outboard: 32 for each group.
+const RECORD_OUTBOARD_BYTES: u64 = RECORD_GROUPS_MAX * 32;
+/// The longest chunk in such a record, because clients verify ranges in groups of `GROUP_BYTES`.
+pub const OUTBOARD_CHUNK_BYTES_MAX: u64 = RECORD_GROUPS_MAX * GROUP_BYTES;
+/// Its data begins at a multiple of this, so that it can be written directly. Part of the format.
+const OUTBOARD_DATA_ALIGN: u64 = 4_096;
+/// The smallest group: one leaf of BLAKE3.
+const GROUP_BYTES_MIN: u64 = 1_024;
 
 const PACK_MAGIC: [u8; 8] = *b"\x89dfspak\n";
 const RECORD_MAGIC: [u8; 8] = *b"\x89dfsrec\n";
@@ -23,13 +33,15 @@ const RETIRED: u32 = u32::MAX;
 
 type Header = [u8; HEADER_BYTES as usize];
 
-/// Whether stored data is compressed. The numbers are part of the format.
+/// The form of stored data. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Codec {
     Off = 0,
     /// Compression was requested, but saved too little, so the data is not compressed.
     Incompressible = 1,
     Zstd = 2,
+    /// Not compressed, and preceded by its outboard. Only in packs, from version 0.26 on.
+    Outboard = 3,
 }
 
 /// How a fragment is stored.
@@ -55,9 +67,15 @@ impl Encoding {
     /// Returns the compression that the writer requested.
     pub fn compression(self) -> Compression {
         match self.codec {
-            Codec::Off => Compression::Off,
+            Codec::Off | Codec::Outboard => Compression::Off,
             Codec::Incompressible | Codec::Zstd => Compression::Zstd,
         }
+    }
+
+    /// Returns the bytes of a group in a record with an outboard.
+    pub fn record_group_bytes(self) -> u64 {
+        let share = u64::from(self.chunk_len).div_ceil(RECORD_GROUPS_MAX);
+        share.next_power_of_two().max(GROUP_BYTES_MIN)
     }
 
     fn is_valid_for(self, id: FragmentId) -> bool {
@@ -68,6 +86,7 @@ impl Encoding {
         match self.codec {
             Codec::Off | Codec::Incompressible => self.stored_len == len,
             Codec::Zstd => self.stored_len < len,
+            Codec::Outboard => self.stored_len == len && u64::from(len) <= OUTBOARD_CHUNK_BYTES_MAX,
         }
     }
 }
@@ -160,12 +179,26 @@ pub struct RecordHeader {
     pub encoding: Encoding,
 }
 
-/// Returns the space that a record with `len` bytes of data takes in a pack.
-pub fn record_bytes(len: u32) -> u64 {
-    HEADER_BYTES + align(u64::from(len))
+/// Returns where the data begins in a record whose header is at `offset`.
+pub fn record_data_offset(offset: u64, encoding: Encoding) -> u64 {
+    if encoding.codec == Codec::Outboard {
+        (offset + HEADER_BYTES + RECORD_OUTBOARD_BYTES).next_multiple_of(OUTBOARD_DATA_ALIGN)
+    } else {
+        offset + HEADER_BYTES
+    }
+}
+
+/// Returns the end of a record whose header is at `offset`, including its padding.
+pub fn record_end(offset: u64, encoding: Encoding) -> u64 {
+    record_data_offset(offset, encoding) + align(encoding.stored_len.into())
 }
 
 impl RecordHeader {
+    /// Returns the offset of the next record.
+    pub fn end(&self) -> u64 {
+        record_end(self.offset, self.encoding)
+    }
+
     pub fn encode(&self) -> Header {
         let mut out = [0; HEADER_BYTES as usize];
         out[..8].copy_from_slice(&RECORD_MAGIC);
@@ -284,10 +317,11 @@ impl Footer {
         let group_min = if self.id.chunk.redundancy.is_erasure_coded() {
             GROUP_BYTES
         } else {
-            1_024
+            GROUP_BYTES_MIN
         };
         self.group_bytes.is_power_of_two()
             && (group_min..=GROUP_BYTES).contains(&u64::from(self.group_bytes))
+            && self.encoding.codec != Codec::Outboard
             && self.encoding.is_valid_for(self.id)
     }
 
@@ -363,7 +397,12 @@ fn encode_id_and_codec(header: &mut Header, id: FragmentId, codec: Codec) {
 
 fn decode_id_and_codec(header: &[u8]) -> Option<(FragmentId, Codec)> {
     let id = id_from(hash_at(header, 24), [header[56], header[57], header[58]])?;
-    let codecs = [Codec::Off, Codec::Incompressible, Codec::Zstd];
+    let codecs = [
+        Codec::Off,
+        Codec::Incompressible,
+        Codec::Zstd,
+        Codec::Outboard,
+    ];
     Some((id, *codecs.get(usize::from(header[59]))?))
 }
 

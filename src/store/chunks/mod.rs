@@ -13,7 +13,8 @@
 //!   quarantine.
 //! - `install`: makes a finished file the stored copy of its chunk.
 //! - `core`: the state that all of the above share, and the read path.
-//! - `pack/`, `large/`: the two kinds of file that hold chunks.
+//! - `pack/`: the files that hold many small chunks.
+//! - `large/`: the files that hold one chunk, and outboards.
 //! - `index/`: the map from id to location.
 //! - `layout` (the format), `options`, `hash`, `compression`, `corruption`, `quarantine`,
 //!   `fail_stop`.
@@ -25,6 +26,9 @@
 //! appended to the newest pack by the `Appender`, which commits all queued chunks with one write
 //! and one sync. Receiving, hashing and syncing of different chunks thus overlap, and syncs are
 //! shared.
+//!
+//! After [`ChunkStore::allow_pack_outboards`], an uncompressed chunk of more than 256 KiB is packed
+//! with its outboard, and so is one of exactly 1 MiB, unless it already has a file.
 //!
 //! An erasure-coded fragment always gets a file, and is verified by its [`FragmentTrailer`].
 //! Compression is invisible to callers: hashes, offsets and lengths refer to uncompressed bytes.
@@ -49,10 +53,10 @@
 //! could not be opened then. Such a chunk is unreferenced, and the next GC cycle collects it.
 //!
 //! # Corruption
-//! A small chunk is verified in full. A large one is verified group by group against its outboard,
-//! which is first verified against the hash. A mismatch is a `corrupt` error that names file and
-//! offset, and the chunk then counts as absent ([`ChunkStore::have`]) until it is rewritten. If
-//! only a replica's outboard is corrupt, it is recomputed, and the file is rewritten from its own data
+//! A chunk without an outboard is verified in full. Any other is verified group by group against it,
+//! and the outboard is first verified against the hash. A mismatch is a `corrupt` error that names file
+//! and offset, and the chunk then counts as absent ([`ChunkStore::have`]) until it is rewritten. If
+//! only a replica's outboard is corrupt, it is recomputed, and the chunk is rewritten from its own data
 //! ([`ChunkStore::repair_locally`]). The quarantine persists across restarts. A pack scan skips
 //! corrupt bytes by searching for the next record header that contains its own address.
 //!

@@ -1,6 +1,7 @@
 //! Chunk store options. `node` uses the defaults; tests use small values.
 
 use crate::OnFatal;
+use crate::chunks::layout::OUTBOARD_CHUNK_BYTES_MAX;
 use dfs_core::limits::{
     CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, MIB,
     PACK_CHUNK_BYTES_MAX,
@@ -12,8 +13,11 @@ use std::time::Duration;
 /// Sizes and limits of a chunk store.
 #[derive(Clone)]
 pub struct ChunkOptions {
-    /// Chunks below this many bytes go into packs, others into files of their own.
+    /// Chunks below this many bytes go into packs, others into files of their own. A chunk of exactly
+    /// this size is packed if it gets an outboard.
     pub pack_chunk_bytes_max: u64,
+    /// Packed chunks of more than this many bytes get an outboard, unless they are to be compressed.
+    pub pack_outboard_above_bytes: u64,
     /// Maximum chunk size, bytes.
     pub chunk_bytes_max: u64,
     /// A pack accepts no more records once it has this many bytes. This is also the unit of
@@ -30,7 +34,8 @@ pub struct ChunkOptions {
     /// Memory budget for small chunks that are waiting to be appended, bytes.
     pub queued_bytes_max: u64,
     /// Maximum number of large chunks being written at once. Each holds an open file and one slice
-    /// of memory, and 2 MiB more while it compresses.
+    /// of memory, and 2 MiB more while it compresses. A packed chunk of `pack_chunk_bytes_max`
+    /// counts as one.
     pub large_writers_max: usize,
     /// Maximum number of large chunks kept open with their outboards (about 8 KiB per 16 MiB
     /// chunk).
@@ -52,6 +57,7 @@ impl Default for ChunkOptions {
     fn default() -> Self {
         ChunkOptions {
             pack_chunk_bytes_max: PACK_CHUNK_BYTES_MAX,
+            pack_outboard_above_bytes: 4 * GROUP_BYTES,
             chunk_bytes_max: CHUNK_BYTES_MAX,
             pack_bytes_max: 128 * MIB,
             pack_records_max: 8_192,
@@ -80,6 +86,7 @@ impl ChunkOptions {
         assert!(u64::from(self.group_bytes) <= GROUP_BYTES);
         assert!(self.slice_bytes.is_multiple_of(self.group_bytes.into()));
         assert!(self.pack_chunk_bytes_max <= self.queued_bytes_max);
+        assert!(self.pack_chunk_bytes_max <= OUTBOARD_CHUNK_BYTES_MAX);
         assert!(self.chunk_bytes_max <= u64::from(u32::MAX));
     }
 }

@@ -36,7 +36,7 @@ impl ChunkReader {
     /// Returns the trailer that a copy of the fragment needs, or `None` for a replica.
     pub fn trailer(&self) -> Option<FragmentTrailer> {
         match &self.handle {
-            ChunkHandle::Small(..) => None,
+            ChunkHandle::Small(..) | ChunkHandle::Packed(_) => None,
             ChunkHandle::Large(chunk) => chunk.verifier.trailer(),
         }
     }

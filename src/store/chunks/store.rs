@@ -26,6 +26,7 @@ use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 
 /// All chunks of one disk. See the module documentation for the invariants.
@@ -75,6 +76,8 @@ impl ChunkStore {
                 guard,
                 index,
                 packs,
+                outboards: Default::default(),
+                writes_outboards: Default::default(),
                 large,
                 quarantine: Quarantine::default(),
                 compaction: Notify::new(),
@@ -108,6 +111,14 @@ impl ChunkStore {
                 _stop: stop,
             }))
         })
+    }
+
+    /// Sets whether new pack records may have an outboard, which versions before 0.26 cannot read.
+    /// After opening, they may not.
+    pub fn allow_pack_outboards(&self, is_allowed: bool) {
+        self.core
+            .writes_outboards
+            .store(is_allowed, Ordering::Relaxed);
     }
 
     /// Returns the bytes of a stored fragment's entire chunk, or `None` if the fragment is absent or
@@ -187,6 +198,7 @@ impl ChunkStore {
         }
         Ok(match handle {
             ChunkHandle::Large(chunk) => chunk.verifier.chunk_outboard().for_range(&range),
+            ChunkHandle::Packed(chunk) => chunk.outboard().for_range(&range),
             ChunkHandle::Small(bytes, _) => {
                 let hash = move || outboard::from_chunk(&range, &bytes);
                 self.core.env.run_blocking(hash).await

@@ -3,11 +3,10 @@
 
 use crate::chunks::core::acquire;
 use crate::chunks::corruption::ensure_hash_matches;
-use crate::chunks::hash::hash_of;
 use crate::chunks::index::rows::Location;
 use crate::chunks::large::temporary::TemporaryFile;
 use crate::chunks::large::trailer::FragmentTrailer;
-use crate::chunks::layout::{Encoding, fragment_len, is_valid_fragment};
+use crate::chunks::layout::{Codec, Encoding, fragment_len, is_valid_fragment};
 use crate::chunks::pack::ops::Put;
 use crate::chunks::pack::record;
 use crate::chunks::store::ChunkStore;
@@ -16,6 +15,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::{Compression, FragmentId};
 use dfs_env::OpenMode;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum number of append attempts for a chunk whose existing copy turns out to be missing or
@@ -30,6 +30,8 @@ pub struct ChunkWriter {
     store: Arc<ChunkStore>,
     id: FragmentId,
     compression: Compression,
+    /// Whether the record of a small chunk gets an outboard.
+    has_outboard: bool,
     /// Bytes that are written at once. Unlimited for a small chunk, which stays in memory.
     slice_bytes: usize,
     /// The fragment's length and the bytes received so far.
@@ -54,7 +56,30 @@ impl ChunkStore {
         self: &Arc<Self>,
         id: FragmentId,
         chunk_len: u64,
+        compression: Compression,
+    ) -> Result<ChunkWriter> {
+        self.begin_with(id, chunk_len, compression, false).await
+    }
+
+    /// Writes a small chunk as a file, because it is stored as one, which no record may replace.
+    async fn replace_file(
+        self: &Arc<Self>,
+        id: FragmentId,
+        chunk: Bytes,
+        compression: Compression,
+    ) -> Result<()> {
+        let len = chunk.len() as u64;
+        let mut writer = self.begin_with(id, len, compression, true).await?;
+        writer.write(chunk).await?;
+        writer.finish_large(None).await
+    }
+
+    async fn begin_with(
+        self: &Arc<Self>,
+        id: FragmentId,
+        chunk_len: u64,
         mut compression: Compression,
+        needs_file: bool,
     ) -> Result<ChunkWriter> {
         let core = &self.core;
         core.guard.check()?;
@@ -71,17 +96,25 @@ impl ChunkStore {
             )));
         }
         let len = fragment_len(id, chunk_len);
-        let is_packed = u64::from(len) < core.options.pack_chunk_bytes_max
-            && !id.chunk.redundancy.is_erasure_coded();
+        let may_pack = !needs_file && core.options.may_pack(id, chunk_len);
+        let is_below_limit = may_pack && u64::from(len) < core.options.pack_chunk_bytes_max;
+        let mut has_outboard = may_pack
+            && compression == Compression::Off
+            && u64::from(len) > core.options.pack_outboard_above_bytes
+            && core.writes_outboards.load(Ordering::Relaxed);
         // The appender keeps an intact record, so a small chunk normally needs no lookup.
-        if (!is_packed || core.quarantine.contains(&id))
+        if (!(is_below_limit || has_outboard) || core.quarantine.contains(&id))
             && let Some(stored) = core.index.get(id).await?
         {
             compression = compression.max(stored.encoding().compression());
+            has_outboard &= compression == Compression::Off;
         }
         let mut slice_bytes = usize::MAX;
-        let (permit, file) = if is_packed {
+        let (permit, file) = if is_below_limit {
             (acquire(&core.queued_bytes, len).await, None)
+        } else if has_outboard {
+            // The limits of users count it as a large chunk, and it needs no more memory than one.
+            (acquire(&core.large.writers, 1).await, None)
         } else {
             core.large.ensure_path_usable(&core.quarantine, id).await?;
             let permit = acquire(&core.large.writers, 1).await;
@@ -100,6 +133,7 @@ impl ChunkStore {
             store: self.clone(),
             id,
             compression,
+            has_outboard,
             slice_bytes,
             len: len.into(),
             received: 0,
@@ -202,26 +236,38 @@ impl ChunkWriter {
     }
 
     async fn finish_small(&mut self) -> Result<()> {
-        let data = if self.buffer.is_empty() {
+        let chunk = if self.buffer.is_empty() {
             std::mem::take(&mut self.single_part)
         } else {
             std::mem::take(&mut self.buffer).freeze()
         };
         let core = &self.store.core;
         let id = self.id;
-        ensure_hash_matches(hash_of(&core.env, data.clone()).await, id.chunk.hash)?;
-        let (data, encoding) = record::encode(&core.env, data, self.compression).await;
+        let mut plain = Encoding::plain(chunk.len() as u32);
+        if self.has_outboard {
+            plain.codec = Codec::Outboard;
+        }
+        let (found, outboard) = record::hash(&core.env, chunk.clone(), plain).await;
+        ensure_hash_matches(found, id.chunk.hash)?;
+        let (data, encoding) =
+            record::encode(&core.env, chunk.clone(), plain, self.compression).await;
         for _ in 0..APPEND_ATTEMPTS_MAX {
             let put = Put {
                 data: data.clone(),
+                outboard: outboard.clone(),
                 encoding,
                 moved_from: None,
                 _permit: self.permit.take(),
             };
-            let was_appended = core.submit(id, Some(put)).await?;
+            if core.submit(id, Some(put)).await? {
+                return Ok(());
+            }
+            if let Some(Location::File { .. }) = core.index.get(id).await? {
+                return Box::pin(self.store.replace_file(id, chunk, self.compression)).await;
+            }
             // An existing copy counts only after it is verified on disk. A corrupt one is
             // quarantined by that check, and the next append replaces it.
-            if was_appended || self.store.confirm(id).await?.is_some() {
+            if self.store.confirm(id).await?.is_some() {
                 return Ok(());
             }
         }

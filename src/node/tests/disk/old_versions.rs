@@ -36,6 +36,7 @@ fn the_oldest_node_sets_the_level_and_clients_learn_it() {
         let hello = || cluster.hello(&Caller::first_admin(), Vec::new(), Vec::new());
         assert_eq!(hello().version, env!("CARGO_PKG_VERSION"));
         assert_eq!(hello().feature_level(), FeatureLevel::current());
+        assert!(cluster.has_reached(FeatureLevel::V0_26));
 
         let mut view = cluster.view().cluster.clone();
         view.nodes.push(second_node(&process, "0.21.0"));
@@ -43,6 +44,7 @@ fn the_oldest_node_sets_the_level_and_clients_learn_it() {
         cluster.install_view(view).await.unwrap();
         assert_eq!(hello().node_version(), env!("CARGO_PKG_VERSION"));
         assert_eq!(hello().feature_level(), FeatureLevel::OLDEST);
+        assert!(!cluster.has_reached(FeatureLevel::V0_26));
         let refused = cluster.set_setting("user_shards", Some("5"), false).await;
         let error = refused.unwrap_err();
         assert!(error.message.ends_with("node 2 runs dfs 0.21.0"), "{error}");

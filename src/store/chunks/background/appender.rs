@@ -11,15 +11,12 @@ use crate::chunks::index::rows::{Location, PackRow, RecordAddress};
 use crate::chunks::layout::{self, Encoding, RecordHeader};
 use crate::chunks::pack::files::ActivePack;
 use crate::chunks::pack::ops::{Op, Put, Reply};
-use bytes::Bytes;
+use crate::chunks::pack::record;
 use dfs_core::error::Result;
 use dfs_core::types::FragmentId;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
-
-/// Zeros between a record's data and the next record.
-static PADDING: [u8; layout::ALIGN as usize] = [0; layout::ALIGN as usize];
 
 /// Bytes before the start of a batch that are also dropped from the page cache. The kernel drops
 /// only complete pages, in the groups that it allocated them in, so earlier batches leave some
@@ -33,6 +30,8 @@ const ACTIVE_DEAD_BYTES_MAX: u64 = 4 << 20;
 
 /// Maximum number of operations in one group commit.
 const BATCH_OPS_MAX: usize = 1_024;
+/// Maximum bytes in one group commit. More would save few syncs, and delay all chunks in it.
+const BATCH_BYTES_MAX: u64 = 16 << 20;
 
 pub(crate) struct Appender {
     pub core: Arc<Core>,
@@ -79,20 +78,21 @@ impl Appender {
         }
     }
 
-    /// Returns how many of the operations form the next batch: at least one, and at most one pack's
-    /// worth. Two operations on the same chunk share a batch only if both are uploads with the same
+    /// Returns how many of the operations form the next batch: at least one, and otherwise a bounded
+    /// size. Two operations on the same chunk share a batch only if both are uploads with the same
     /// codec.
     fn batch_len(&self, ops: &[Op]) -> usize {
+        let bytes_max = BATCH_BYTES_MAX.min(self.core.options.pack_bytes_max);
         let mut bytes = 0;
         let mut seen = HashMap::new();
         for (at, op) in ops.iter().enumerate() {
             let put = op.put.as_ref();
-            bytes += put.map_or(0, |put| layout::record_bytes(put.len()));
+            bytes = put.map_or(bytes, |put| layout::record_end(bytes, put.encoding));
             let upload = put.filter(|put| put.moved_from.is_none());
             let codec = upload.map(|put| put.encoding.codec);
             let earlier = seen.insert(op.id, codec);
             let conflicts = earlier.is_some_and(|earlier| codec.is_none() || earlier != codec);
-            if conflicts || bytes > self.core.options.pack_bytes_max {
+            if conflicts || bytes > bytes_max {
                 return at.max(1);
             }
         }
@@ -193,7 +193,7 @@ impl Appender {
         let mut removals = Vec::new();
         let headers = written.as_deref().unwrap_or_default();
         for (append, header) in appends.iter().zip(headers) {
-            index_batch.add_record(header.address(), header.encoding.stored_len);
+            index_batch.add_record(header.address(), header.encoding);
             index_batch.set_location(append.id, append.before, Some(header.location()));
             // A record that compaction copied needs no tombstone: its pack will be removed.
             if let Some(Location::Pack { address, encoding }) = append.before
@@ -219,24 +219,24 @@ impl Appender {
         let (ActivePack { pack, file }, start) = self.pack_with_space(appends).await?;
         // Invariant 4: a scan finds only aligned records.
         assert!(start.is_multiple_of(layout::ALIGN));
-        let mut parts = Vec::with_capacity(appends.len() * 3);
+        let mut parts = Vec::with_capacity(appends.len() * 4);
         let mut headers = Vec::with_capacity(appends.len());
         let mut offset = start;
         for PendingAppend { id, put, .. } in appends {
-            assert_eq!(put.data.len(), put.len() as usize, "invariant 1");
+            assert_eq!(
+                put.data.len(),
+                put.encoding.stored_len as usize,
+                "invariant 1"
+            );
             let header = RecordHeader {
                 pack,
                 offset,
                 encoding: put.encoding,
                 id: *id,
             };
-            parts.push(Bytes::copy_from_slice(&header.encode()));
-            parts.push(put.data.clone());
-            let padding = layout::align(u64::from(header.encoding.stored_len))
-                - u64::from(header.encoding.stored_len);
-            parts.push(Bytes::from_static(&PADDING[..padding as usize]));
+            parts.extend(record::parts(&header, &put.outboard, &put.data));
             headers.push(header);
-            offset += layout::record_bytes(header.encoding.stored_len);
+            offset = header.end();
         }
         if let Err(error) = file.write_bulk_sync(start, parts).await {
             let path = self.core.packs.path(pack);
@@ -262,8 +262,8 @@ impl Appender {
         let options = &self.core.options;
         let records = appends.len() as u32;
         if let Some((active, row)) = self.active() {
-            let sizes = appends.iter().map(|it| layout::record_bytes(it.put.len()));
-            let end = row.end.saturating_add(sizes.sum());
+            let encodings = appends.iter().map(|append| append.put.encoding);
+            let end = encodings.fold(row.end, layout::record_end);
             // One tombstone slot is reserved for the retirement marker.
             let has_slots = row.records.saturating_add(records) < row.slots;
             if has_slots && (row.records == 0 || end <= options.pack_bytes_max) {

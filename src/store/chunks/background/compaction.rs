@@ -93,8 +93,8 @@ async fn copy_live(core: &Core, pack: u64, range: std::ops::Range<u64>) -> Resul
             continue;
         }
         let permit = acquire(&core.queued_bytes, header.encoding.stored_len).await;
-        let data = match core.read_record(address, header.encoding, header.id).await {
-            Ok(record) => record.stored,
+        let record = match core.read_record(address, header.encoding, header.id).await {
+            Ok(record) => record,
             Err(ReadFailure::Corrupt(corruption)) => {
                 core.report_corruption(header.id, corruption);
                 continue;
@@ -103,7 +103,8 @@ async fn copy_live(core: &Core, pack: u64, range: std::ops::Range<u64>) -> Resul
             Err(ReadFailure::Other(error)) => return Err(error),
         };
         let put = Put {
-            data,
+            data: record.stored,
+            outboard: record.outboard,
             encoding: header.encoding,
             moved_from: Some(address),
             _permit: Some(permit),

@@ -2,7 +2,7 @@
 
 use crate::chunks::index::Index;
 use crate::chunks::index::rows::{Location, PackRow, RecordAddress, Update};
-use crate::chunks::layout;
+use crate::chunks::layout::{Encoding, record_end};
 use dfs_core::types::FragmentId;
 use std::collections::BTreeMap;
 
@@ -32,18 +32,18 @@ impl<'a> IndexBatch<'a> {
     }
 
     /// Counts a record as dead: no location points to it any more.
-    pub fn mark_dead(&mut self, address: RecordAddress, len: u32) {
+    pub fn mark_dead(&mut self, address: RecordAddress, encoding: Encoding) {
         if let Some(row) = self.row(address.pack) {
             row.dead_records += 1;
-            row.dead_bytes += layout::record_bytes(len);
+            row.dead_bytes += record_end(address.offset, encoding) - address.offset;
         }
     }
 
     /// Counts a record that extends its pack.
-    pub fn add_record(&mut self, address: RecordAddress, len: u32) {
+    pub fn add_record(&mut self, address: RecordAddress, encoding: Encoding) {
         if let Some(row) = self.row(address.pack) {
             row.records += 1;
-            row.end = address.offset + layout::record_bytes(len);
+            row.end = record_end(address.offset, encoding);
         }
     }
 
@@ -57,7 +57,7 @@ impl<'a> IndexBatch<'a> {
         if let Some(Location::Pack { address, encoding }) = before
             && before != after
         {
-            self.mark_dead(address, encoding.stored_len);
+            self.mark_dead(address, encoding);
         }
         self.update.chunks.push((id, before, after));
     }

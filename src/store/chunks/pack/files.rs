@@ -190,25 +190,35 @@ impl Packs {
         })
     }
 
-    /// Reads a record and checks its header, not its data.
+    /// Returns the pack of a record that is to be read.
+    pub async fn file_of(&self, address: RecordAddress) -> Result<Arc<dyn DiskFile>, ReadFailure> {
+        match self.file(address.pack).await {
+            Ok(file) => Ok(file),
+            Err(e) if e.kind() == ErrorKind::NotFound => Err(ReadFailure::Missing),
+            Err(e) if is_corruption(&e) => {
+                let reason = format!("the pack cannot be opened ({e})");
+                Err(Corruption::new(&self.path(address.pack), address.offset, reason).into())
+            }
+            Err(e) => {
+                let error = open_error("open pack", &self.path(address.pack), &e);
+                Err(ReadFailure::Other(error))
+            }
+        }
+    }
+
+    /// Checks the header of a record, and returns the `len` unverified bytes that follow it.
     pub async fn read_raw(
         &self,
         address: RecordAddress,
         encoding: Encoding,
         id: FragmentId,
+        len: u64,
     ) -> Result<Bytes, ReadFailure> {
         let path = self.path(address.pack);
         let corrupt =
             |reason: &str| ReadFailure::from(Corruption::new(&path, address.offset, reason));
-        let file = match self.file(address.pack).await {
-            Ok(file) => file,
-            Err(e) if e.kind() == ErrorKind::NotFound => return Err(ReadFailure::Missing),
-            Err(e) if is_corruption(&e) => {
-                return Err(corrupt(&format!("the pack cannot be opened ({e})")));
-            }
-            Err(e) => return Err(ReadFailure::Other(open_error("open pack", &path, &e))),
-        };
-        let bytes = layout::HEADER_BYTES as usize + encoding.stored_len as usize;
+        let file = self.file_of(address).await?;
+        let bytes = (layout::HEADER_BYTES + len) as usize;
         let read = file.read_at(address.offset, bytes).await;
         let mut read = read.map_err(|e| corrupt(&format!("read error: {e}")))?;
         let header = RecordHeader::decode(&read, address.pack, address.offset);

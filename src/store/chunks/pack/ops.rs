@@ -7,7 +7,7 @@ use dfs_core::error::Result;
 use dfs_core::types::FragmentId;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// Maximum number of requests queued for the appender. `queued_bytes_max` bounds their bytes.
+/// Maximum number of requests queued for the appender. Their permits bound their bytes.
 pub(crate) const QUEUE_MAX: usize = 4_096;
 
 /// Receives whether a record or a tombstone was needed.
@@ -25,16 +25,11 @@ pub(crate) struct Op {
 pub(crate) struct Put {
     /// The data of the record, which may be compressed.
     pub data: Bytes,
+    /// Empty unless the codec has one.
+    pub outboard: Bytes,
     pub encoding: Encoding,
     /// Set for a compaction copy, which is appended only if the chunk is still at this address.
     pub moved_from: Option<RecordAddress>,
     /// Memory budget, released once the bytes are on disk.
     pub _permit: Option<OwnedSemaphorePermit>,
-}
-
-impl Put {
-    /// Returns the length of the record's data in bytes.
-    pub fn len(&self) -> u32 {
-        self.encoding.stored_len
-    }
 }

@@ -1,16 +1,40 @@
 //! Converts between a small chunk and the data of its pack record. A compressed record is one zstd
-//! frame, because every read verifies the entire chunk anyway.
+//! frame, because every read of a record without an outboard verifies the entire chunk anyway.
 
 use crate::chunks::compression::{compress, decompress, first_group_shrinks, looks_random};
-use crate::chunks::hash::{hash_of, run_zstd};
-use crate::chunks::layout::{Codec, Encoding};
+use crate::chunks::hash::{hash_of, run_hashing, run_zstd};
+use crate::chunks::large::outboard::OutboardBuilder;
+use crate::chunks::layout::{ALIGN, Codec, Encoding, RecordHeader, record_data_offset};
 use bytes::Bytes;
 use dfs_core::types::{ChunkHash, Compression};
-use dfs_env::Env;
+use dfs_env::{Env, WRITE_ALIGN};
 
-/// Returns the data of a chunk's record, and its encoding.
-pub(crate) async fn encode(env: &Env, chunk: Bytes, compression: Compression) -> (Bytes, Encoding) {
-    let mut encoding = Encoding::plain(chunk.len() as u32);
+/// Zeros between a record's data and the next record.
+static PADDING: [u8; ALIGN as usize] = [0; ALIGN as usize];
+
+/// Returns the hash of a chunk and the outboard of its record, in one pass. The outboard is empty
+/// unless the codec has one.
+pub(crate) async fn hash(env: &Env, chunk: Bytes, encoding: Encoding) -> (ChunkHash, Bytes) {
+    if encoding.codec != Codec::Outboard {
+        return (hash_of(env, chunk).await, Bytes::new());
+    }
+    let len = chunk.len();
+    let work = move || {
+        let mut builder = OutboardBuilder::new(encoding.record_group_bytes());
+        builder.update(&chunk);
+        let (hash, outboard) = builder.finish();
+        (hash, Bytes::from(outboard.bytes()))
+    };
+    run_hashing(env, len, work).await
+}
+
+/// Returns the data of a chunk's record, and its encoding. `encoding` is that without compression.
+pub(crate) async fn encode(
+    env: &Env,
+    chunk: Bytes,
+    mut encoding: Encoding,
+    compression: Compression,
+) -> (Bytes, Encoding) {
     if compression == Compression::Off {
         return (chunk, encoding);
     }
@@ -27,21 +51,42 @@ pub(crate) async fn encode(env: &Env, chunk: Bytes, compression: Compression) ->
     (frame, encoding)
 }
 
-/// Returns the chunk in the data of a record, or `None` if it does not match `hash`.
+/// Returns the chunk in the data of a record, and the outboard that the record must have; `None` if
+/// the chunk does not match `expected`.
 pub(crate) async fn decode(
     env: &Env,
     data: Bytes,
     encoding: Encoding,
-    hash: ChunkHash,
-) -> Option<Bytes> {
+    expected: ChunkHash,
+) -> Option<(Bytes, Bytes)> {
     if encoding.codec != Codec::Zstd {
-        return (hash_of(env, data.clone()).await == hash).then_some(data);
+        let (found, outboard) = hash(env, data.clone(), encoding).await;
+        return (found == expected).then_some((data, outboard));
     }
     let len = encoding.chunk_len as usize;
     let work = move || {
         let mut chunk = vec![0; len];
-        let is_intact = decompress(&data, &mut chunk) && ChunkHash::of(&chunk) == hash;
-        is_intact.then(|| Bytes::from(chunk))
+        let is_intact = decompress(&data, &mut chunk) && ChunkHash::of(&chunk) == expected;
+        is_intact.then(|| (Bytes::from(chunk), Bytes::new()))
     };
     run_zstd(env, len, work).await
+}
+
+/// Returns the bytes of a record, without copying its data. With an outboard, the parts are aligned
+/// for a direct write as far as the data and the record's offset allow.
+pub(crate) fn parts(header: &RecordHeader, outboard: &[u8], data: &Bytes) -> Vec<Bytes> {
+    let encoded = header.encode();
+    let padding = data.len().next_multiple_of(PADDING.len()) - data.len();
+    let padding = Bytes::from_static(&PADDING[..padding]);
+    if header.encoding.codec != Codec::Outboard {
+        return vec![Bytes::copy_from_slice(&encoded), data.clone(), padding];
+    }
+    let head_len = (record_data_offset(header.offset, header.encoding) - header.offset) as usize;
+    let mut buffer = vec![0u8; head_len + WRITE_ALIGN];
+    let start = buffer.as_ptr().align_offset(WRITE_ALIGN);
+    buffer[start..][..encoded.len()].copy_from_slice(&encoded);
+    buffer[start + encoded.len()..][..outboard.len()].copy_from_slice(outboard);
+    let head = Bytes::from(buffer).slice(start..start + head_len);
+    let aligned = data.len() - data.len() % WRITE_ALIGN;
+    vec![head, data.slice(..aligned), data.slice(aligned..), padding]
 }

@@ -2,7 +2,7 @@
 //! searching for the next record that contains its own address and whose data matches its hash.
 //! Used by recovery and compaction.
 
-use crate::chunks::layout::{ALIGN, HEADER_BYTES, RecordHeader, record_bytes};
+use crate::chunks::layout::{ALIGN, HEADER_BYTES, RecordHeader, record_data_offset};
 use crate::chunks::pack::record;
 use crate::retry::read_with_retries;
 use bytes::Bytes;
@@ -46,7 +46,7 @@ pub(crate) struct Scan {
 
 enum Probe {
     Valid(RecordHeader),
-    /// The header is intact, but the data is not.
+    /// The header is intact, but the data or its outboard is not.
     BadData(RecordHeader),
     NoRecord,
     Unreadable(String),
@@ -81,16 +81,12 @@ impl Scan {
         let start = self.offset;
         let (end, reason, unreadable) = match self.probe(start, self.verify).await {
             Probe::Valid(header) => {
-                self.offset = start + record_bytes(header.encoding.stored_len);
+                self.offset = header.end();
                 return Some(Step::Record(header));
             }
             Probe::BadData(header) => {
                 let reason = format!("the data of chunk {} does not match its hash", header.id);
-                (
-                    start + record_bytes(header.encoding.stored_len),
-                    reason,
-                    false,
-                )
+                (header.end(), reason, false)
             }
             Probe::NoRecord => (self.search(start).await, "no valid record".into(), false),
             Probe::Unreadable(reason) => (self.search(start).await, reason, true),
@@ -144,27 +140,31 @@ impl Scan {
             return Probe::NoRecord;
         };
         let len = u64::from(header.encoding.chunk_len);
-        let fits = len <= self.len_max && at + record_bytes(header.encoding.stored_len) <= self.end;
+        let fits = len <= self.len_max && header.end() <= self.end;
         if !fits {
             return Probe::NoRecord;
         }
         if !verify {
             return Probe::Valid(header);
         }
-        match self
-            .read(at + HEADER_BYTES, header.encoding.stored_len as usize)
-            .await
-        {
+        match self.has_intact_data(&header).await {
+            Ok(true) => Probe::Valid(header),
+            Ok(false) => Probe::BadData(header),
             Err(error) => Probe::Unreadable(format!("read error: {error}")),
-            Ok(data) => {
-                let chunk = record::decode(&self.env, data, header.encoding, header.id.chunk.hash);
-                if chunk.await.is_some() {
-                    Probe::Valid(header)
-                } else {
-                    Probe::BadData(header)
-                }
-            }
         }
+    }
+
+    async fn has_intact_data(&mut self, header: &RecordHeader) -> io::Result<bool> {
+        let encoding = header.encoding;
+        let at = record_data_offset(header.offset, encoding);
+        let data = self.read(at, encoding.stored_len as usize).await?;
+        let decoded = record::decode(&self.env, data, encoding, header.id.chunk.hash).await;
+        let Some((_, outboard)) = decoded else {
+            return Ok(false);
+        };
+        // A torn write may have lost only the outboard.
+        let at = header.offset + HEADER_BYTES;
+        Ok(outboard.is_empty() || self.read(at, outboard.len()).await? == outboard)
     }
 
     async fn read(&mut self, at: u64, len: usize) -> io::Result<Bytes> {

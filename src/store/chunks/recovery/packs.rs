@@ -9,7 +9,7 @@ use crate::chunks::corruption::open_error;
 use crate::chunks::index::batch::IndexBatch;
 use crate::chunks::index::rows::{Location, PackRow, RecordAddress};
 use crate::chunks::layout::{
-    self, HEADER_BYTES, PackHeader, RecordHeader, TOMBSTONE_BYTES, Tombstone,
+    self, Encoding, HEADER_BYTES, PackHeader, RecordHeader, TOMBSTONE_BYTES, Tombstone,
 };
 use crate::chunks::pack::files::ActivePack;
 use crate::chunks::pack::scan::{Scan, Step};
@@ -284,7 +284,7 @@ async fn scan_records(
     while let Some(step) = scan.next().await {
         match step {
             Step::Record(header) => {
-                good_end = header.offset + layout::record_bytes(header.encoding.stored_len);
+                good_end = header.end();
                 batch.push(header);
             }
             Step::Corrupt {
@@ -326,7 +326,7 @@ async fn index_records(
     let mut index_batch = IndexBatch::new(&core.index);
     for header in headers {
         let address = header.address();
-        index_batch.add_record(address, header.encoding.stored_len);
+        index_batch.add_record(address, header.encoding);
         let before = locations.get(&header.id).copied().flatten();
         let newer = match before {
             // The file may have been removed since. If not, its recovery indexes it again.
@@ -334,7 +334,7 @@ async fn index_records(
             Some(Location::Pack { address: older, .. }) => older <= address,
         };
         if !newer {
-            index_batch.mark_dead(address, header.encoding.stored_len);
+            index_batch.mark_dead(address, header.encoding);
             continue;
         }
         let mut after = Some(header.location());
@@ -381,8 +381,9 @@ async fn recover_truncated_pack(
 ) -> Result<()> {
     let pack = recovery.pack;
     let end = recovery.file_len;
-    let past_end = |address: RecordAddress, len: u32| {
-        address.pack == pack && address.offset.saturating_add(HEADER_BYTES + u64::from(len)) > end
+    let past_end = |address: RecordAddress, encoding: Encoding| {
+        let data = layout::record_data_offset(address.offset, encoding);
+        address.pack == pack && data + u64::from(encoding.stored_len) > end
     };
     let chunks = drop_from_index(core, past_end).await?;
     out.report_corruption(format!(

@@ -69,6 +69,16 @@ async fn ends_of_fragment_files_match_golden_bytes() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn record_with_an_outboard_matches_golden_bytes() {
+    let fixture = Fixture::new(1).await;
+    fixture.store.allow_pack_outboards(true);
+    fixture.put(&sample(1, 1_030)).await.unwrap();
+    let path = Path::new("/node/packs/0000000001.pack");
+    let bytes = fixture.handles.disk.contents(path).unwrap();
+    assert_eq!(hex(&bytes), hex(&golden("pack-outboard", &bytes)));
+}
+
 /// zstd's output varies by version, so these files are read instead of compared.
 #[tokio::test(start_paused = true)]
 async fn golden_compressed_files_are_readable() {

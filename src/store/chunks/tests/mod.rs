@@ -8,6 +8,7 @@ mod faults;
 mod fragments;
 mod golden;
 mod model;
+mod outboards;
 mod real;
 mod samples;
 
@@ -32,6 +33,7 @@ pub(super) const INDEX: &str = "/node/index";
 pub(super) fn small_options() -> ChunkOptions {
     ChunkOptions {
         pack_chunk_bytes_max: 2_048,
+        pack_outboard_above_bytes: 1_024,
         chunk_bytes_max: 2 << 20,
         pack_bytes_max: 6 << 10,
         pack_records_max: 12,

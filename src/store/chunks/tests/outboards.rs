@@ -1,0 +1,220 @@
+//! Tests of pack records with an outboard, and of the chunks that may be a record or a file.
+
+use crate::chunks::index::rows::Location;
+use crate::chunks::layout::{Codec, HEADER_BYTES, record_data_offset};
+use crate::chunks::options::ChunkOptions;
+use crate::chunks::store::ChunkStore;
+use crate::chunks::tests::samples::{SampleFragment, text};
+use crate::chunks::tests::{Fixture, INDEX, dump, get, id_of, sample, small_options};
+use bytes::Bytes;
+use dfs_core::error::Code;
+use dfs_core::types::Compression::{Off, Zstd};
+use dfs_core::types::FragmentId;
+use dfs_env::sim::SimDisk;
+use std::path::PathBuf;
+
+const MIB: usize = 1 << 20;
+/// The size limit of packs in `small_options`.
+const LIMIT: usize = 2_048;
+
+async fn open(disk: SimDisk, options: ChunkOptions) -> Fixture {
+    let fixture = Fixture::open(disk, INDEX, options).await.unwrap();
+    fixture.store.allow_pack_outboards(true);
+    fixture
+}
+
+/// Returns the codec of a chunk's record, or `None` if it has a file.
+async fn packed_as(store: &ChunkStore, id: FragmentId) -> Option<Codec> {
+    match store.core.index.get(id).await.unwrap().unwrap() {
+        Location::Pack { encoding, .. } => Some(encoding.codec),
+        Location::File { .. } => None,
+    }
+}
+
+/// Returns the pack of a record, and the offsets of its outboard and its data.
+async fn locate(store: &ChunkStore, id: FragmentId) -> (PathBuf, u64, u64) {
+    let Some(Location::Pack { address, encoding }) = store.core.index.get(id).await.unwrap() else {
+        panic!("{id} is not packed");
+    };
+    let path = store.core.packs.path(address.pack);
+    let data = record_data_offset(address.offset, encoding);
+    (path, address.offset + HEADER_BYTES, data)
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outboard_is_written_only_if_allowed_and_useful() {
+    let fixture = open(SimDisk::new(1), ChunkOptions::default()).await;
+    let store = &fixture.store;
+    let cases = [
+        (false, MIB / 2, Off, Some(Codec::Off)),
+        (false, MIB, Off, None),
+        (true, MIB / 4, Off, Some(Codec::Off)),
+        (true, MIB / 4 + 1, Off, Some(Codec::Outboard)),
+        (true, MIB, Off, Some(Codec::Outboard)),
+        (true, MIB + 1, Off, None),
+        (true, MIB / 2, Zstd, Some(Codec::Zstd)),
+        (true, MIB, Zstd, None),
+    ];
+    for (is_allowed, len, compression, expected) in cases {
+        store.allow_pack_outboards(is_allowed);
+        let chunk = SampleFragment::replica(&text(1, len));
+        chunk.put(store, compression).await.unwrap();
+        assert_eq!(packed_as(store, chunk.id).await, expected, "{len} bytes");
+        assert!(compression == Zstd || store.totals() == (1, len as u64));
+        chunk.read_back(store).await.unwrap();
+        store.remove(chunk.id).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_range_read_verifies_its_groups_and_no_others() {
+    let fixture = open(SimDisk::new(1), ChunkOptions::default()).await;
+    let store = &fixture.store;
+    let bytes = sample(1, MIB);
+    let id = fixture.put(&bytes).await.unwrap();
+    let (path, _, data) = locate(store, id).await;
+    assert!(fixture.handles.disk.flip_bit(&path, data + 65_535, 0));
+    let read = store.read(id, 65_536, 70_000).await.unwrap();
+    assert!(read == bytes.slice(65_536..135_536));
+    assert_eq!(store.read(id, 0, 1).await.unwrap_err().code, Code::Corrupt);
+    assert_eq!(store.have(id).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_outboard_of_other_data_is_not_trusted() {
+    let fixture = open(SimDisk::new(1), ChunkOptions::default()).await;
+    let store = &fixture.store;
+    let id = fixture.put(&sample(1, MIB / 2)).await.unwrap();
+    let other = fixture.put(&sample(2, MIB / 2)).await.unwrap();
+    let (path, outboard, data) = locate(store, id).await;
+    let (_, other_outboard, other_data) = locate(store, other).await;
+    let pack = fixture.handles.disk.contents(&path).unwrap();
+    let file = store.core.packs.open(1).await.unwrap();
+    for (from, to, len) in [(other_outboard, outboard, 512), (other_data, data, MIB / 2)] {
+        let bytes = pack.slice(from as usize..from as usize + len);
+        file.write_at(to, vec![bytes]).await.unwrap();
+    }
+    assert_eq!(store.read(id, 0, 1).await.unwrap_err().code, Code::Corrupt);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_corrupt_outboard_is_found_by_the_scrub_and_repaired_locally() {
+    for is_cached in [false, true] {
+        let fixture = open(SimDisk::new(1), small_options()).await;
+        let store = &fixture.store;
+        let bytes = sample(1, LIMIT);
+        let id = fixture.put(&bytes).await.unwrap();
+        if is_cached {
+            store.open_read(id).await.unwrap();
+        }
+        let (path, outboard, _) = locate(store, id).await;
+        assert!(fixture.handles.disk.flip_bit(&path, outboard + 40, 0));
+        assert_eq!(get(store, id).await.unwrap(), bytes);
+        assert_eq!(store.verify(id).await.unwrap_err().code, Code::Corrupt);
+        assert!(store.repair_locally(id).await.unwrap());
+        assert_eq!(store.verify(id).await.unwrap(), LIMIT as u64);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn compaction_and_a_rebuilt_index_keep_the_outboard() {
+    let options = ChunkOptions {
+        compact_in_background: false,
+        ..ChunkOptions::default()
+    };
+    let fixture = open(SimDisk::new(1), options).await;
+    let store = &fixture.store;
+    let dead = fixture.put(&sample(1, MIB)).await.unwrap();
+    let bytes = sample(2, MIB / 3);
+    let id = fixture.put(&bytes).await.unwrap();
+    fixture.put(&sample(3, 100)).await.unwrap();
+    store.remove(dead).await.unwrap();
+    store.roll().await.unwrap();
+    assert_eq!(store.compact().await.unwrap(), 1);
+    let before = dump(store).await;
+    let fixture = fixture.restart("/node/empty").await;
+    let store = &fixture.store;
+    assert_eq!(dump(store).await, before);
+    assert_eq!(packed_as(store, id).await, Some(Codec::Outboard));
+    store.verify(id).await.unwrap();
+    assert!(get(store, id).await.unwrap() == bytes);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chunk_with_a_file_is_written_again_as_a_file() {
+    let fixture = Fixture::new(1).await;
+    let store = &fixture.store;
+    let bytes = sample(1, LIMIT);
+    let id = fixture.put(&bytes).await.unwrap();
+    store.allow_pack_outboards(true);
+    let path = store.core.large.path(id);
+    assert!(fixture.handles.disk.flip_bit(&path, 0, 0));
+    store.verify(id).await.unwrap_err();
+    fixture.put(&bytes).await.unwrap();
+    assert_eq!(get(store, id).await.unwrap(), bytes);
+    store.remove(id).await.unwrap();
+    let fixture = fixture.restart(INDEX).await;
+    assert_eq!(fixture.store.have(id).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_survives_the_stale_row_of_a_removed_file() {
+    let fixture = Fixture::new(1).await;
+    let bytes = sample(1, LIMIT);
+    let id = fixture.put(&bytes).await.unwrap();
+    fixture.store.flush_index().await.unwrap();
+    fixture.store.remove(id).await.unwrap();
+    fixture.store.allow_pack_outboards(true);
+    fixture.put(&bytes).await.unwrap();
+    let fixture = fixture.restart(INDEX).await;
+    assert_eq!(get(&fixture.store, id).await.unwrap(), bytes);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_writes_of_a_record_and_a_file_leave_the_file() {
+    for (record_ms, file_ms) in (0..12).flat_map(|ms| [(ms, 0), (0, ms)]) {
+        let fixture = open(SimDisk::new(1), small_options()).await;
+        let store = &fixture.store;
+        let ms = std::time::Duration::from_millis;
+        fixture.handles.disk.set_sync_latency(ms(3));
+        let chunk = &SampleFragment::replica(&text(1, LIMIT));
+        let put = |delay, compression| async move {
+            tokio::time::sleep(ms(delay)).await;
+            chunk.put(store, compression).await.unwrap();
+        };
+        tokio::join!(put(record_ms, Off), put(file_ms, Zstd));
+        assert_eq!(packed_as(store, chunk.id).await, None);
+        let id = chunk.id;
+        store.remove(id).await.unwrap();
+        assert_eq!(store.totals(), (0, 0));
+        let fixture = fixture.restart("/node/empty").await;
+        assert_eq!(fixture.store.have(id).await.unwrap(), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_survives_a_power_cut_at_any_point_of_its_compression() {
+    let bytes: Bytes = text(1, LIMIT);
+    let id = id_of(&bytes);
+    for point in 1.. {
+        let fixture = open(SimDisk::new(point), small_options()).await;
+        fixture.put(&bytes).await.unwrap();
+        let disk = &fixture.handles.disk;
+        disk.crash_at(disk.mutations() + point);
+        let put = SampleFragment::replica(&bytes)
+            .put(&fixture.store, Zstd)
+            .await;
+        let has_crashed = disk.is_crashed();
+        fixture.handles.spawn.stop();
+        let after = open(disk.crash(), small_options()).await;
+        assert_eq!(get(&after.store, id).await.unwrap(), bytes, "{point}");
+        assert_eq!(after.store.totals().0, 1);
+        assert!(put.is_err() || packed_as(&after.store, id).await.is_none());
+        after.store.remove(id).await.unwrap();
+        let rebuilt = after.restart("/node/empty").await;
+        assert_eq!(rebuilt.store.have(id).await.unwrap(), None, "{point}");
+        if !has_crashed {
+            break;
+        }
+    }
+}
