@@ -4,6 +4,7 @@ Each put and get has a panel with its own scale, and so has the memory. The char
 background, which follows the reader's colour scheme, so it is legible on any page.
 """
 
+import re
 import textwrap
 from statistics import median
 from xml.sax.saxutils import escape
@@ -11,7 +12,7 @@ from xml.sax.saxutils import escape
 # In pixels.
 WIDTH, MARGIN, COLUMN_GAP = 880, 28, 40
 PANEL_WIDTH = (WIDTH - 2 * MARGIN - COLUMN_GAP) // 2
-NAME_WIDTH, VALUE_WIDTH = 100, 72
+NAME_WIDTH_MIN, CHARACTER_WIDTH, VALUE_WIDTH = 100, 7, 72
 HEADER_HEIGHT, PANEL_TITLE_HEIGHT, PANEL_GAP = 84, 24, 20
 BAR_HEIGHT, BAR_PITCH, CAPTION_PITCH = 14, 21, 17
 # Characters in a line of the caption, which has the width of a panel.
@@ -60,9 +61,10 @@ def panels_of(figures):
 def draw_panel(x, y, systems, panel):
     title, values, printed = panel
     yield text(x, y + 12, title, "strong")
-    scale = (PANEL_WIDTH - NAME_WIDTH - VALUE_WIDTH) / max(values)
+    name_width = max(NAME_WIDTH_MIN, CHARACTER_WIDTH * max(map(len, systems)))
+    scale = (PANEL_WIDTH - name_width - VALUE_WIDTH) / max(values)
     for row, (system, value) in enumerate(zip(systems, values)):
-        left, top = x + NAME_WIDTH, y + PANEL_TITLE_HEIGHT + row * BAR_PITCH
+        left, top = x + name_width, y + PANEL_TITLE_HEIGHT + row * BAR_PITCH
         length, base = max(value * scale, 1), top + BAR_HEIGHT - 2
         yield text(left - 8, base, system, anchor="end")
         yield (
@@ -73,14 +75,19 @@ def draw_panel(x, y, systems, panel):
 
 
 def versions(result):
-    return ", ".join(f"{title} {version}" for title, version in result["peers"].items() if version)
+    """Names each program once. The titles of its variants start with the same word."""
+    programs = {re.match(r"\w+", title)[0]: version for title, version in result["peers"].items() if version}
+    return ", ".join(f"{name} {version}" for name, version in programs.items())
 
 
 def caption_of(result):
     rounds = result["parameters"]["rounds"]
     runs = "One run" if rounds == 1 else f"Medians of {rounds} runs"
+    mtu = f"MTU {result['parameters']['mtu']}"
+    if any("MTU" in title for title in result["peers"]):
+        mtu += ", unless a bar names another"
     return (
-        f"Three hosts and a client in network namespaces on a bridge with MTU {result['parameters']['mtu']}. "
+        f"Three hosts and a client in network namespaces on a bridge with {mtu}. "
         f"They share one machine with {result['machine']['cores']} cores and one disk. Each system stores "
         "data on all three hosts and is told to sync. dfs uses its own client, and S3 systems use rclone "
         f"with 32 transfers. {runs}; memory is anonymous resident memory. "

@@ -7,6 +7,7 @@ from e2e.harness import Cluster, provide, run
 CLIENT = 0
 HOSTS = [1, 2, 3]
 SWITCH = "switch"
+JUMBO_MTU = 9000
 
 
 def address(machine):
@@ -16,19 +17,18 @@ def address(machine):
 class Rack:
     """Machine N has the device `eth0`, whose other end is `portN` on the switch."""
 
-    def __init__(self, bench):
+    def __init__(self, bench, mtu=None):
         assert os.geteuid() == 0, "network namespaces need root"
         provide("need", "ip", "iproute2")
         self._bench = bench
+        mtu = mtu or bench.mtu
         for machine in [SWITCH, CLIENT, *HOSTS]:
             run("ip", "netns", "add", self._namespace(machine))
             bench.callback(run, "ip", "netns", "delete", self._namespace(machine))
-        self.run(SWITCH, f"ip link add name bridge0 mtu {bench.mtu} up type bridge")
+        self.run(SWITCH, f"ip link add name bridge0 mtu {mtu} up type bridge")
         for machine in [CLIENT, *HOSTS]:
-            peer = f"peer name eth0 mtu {bench.mtu} netns {self._namespace(machine)}"
-            self.run(
-                SWITCH, f"ip link add name port{machine} mtu {bench.mtu} master bridge0 up type veth {peer}"
-            )
+            peer = f"peer name eth0 mtu {mtu} netns {self._namespace(machine)}"
+            self.run(SWITCH, f"ip link add name port{machine} mtu {mtu} master bridge0 up type veth {peer}")
             self.run(machine, f"ip address add {address(machine)}/24 dev eth0")
             self.run(machine, "ip link set eth0 up")
             self.run(machine, "ip link set lo up")

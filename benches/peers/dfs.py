@@ -2,12 +2,14 @@
 
 import contextlib
 
+from bench import DFS
 from e2e.harness import Mount
 
 from .system import Rclone, System
 
 
 class Dfs(System):
+    title = DFS
     gateways = False
 
     def start(self):
@@ -23,6 +25,14 @@ class Dfs(System):
             mount.start()
             yield mount.path
             assert mount.stop() == 0, mount.log()
+
+
+class DfsErasureCoded(Dfs):
+    title = "dfs 2+1"
+
+    def start(self):
+        super().start()
+        self.cluster.dfs("policy", "set", "/", "--ec", "2+1")
 
 
 class DfsThroughS3(Dfs):

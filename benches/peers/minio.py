@@ -1,5 +1,8 @@
 """MinIO. It syncs each file by default. Six drives with three parity drives store each byte twice."""
 
+import shutil
+
+from e2e.harness import provide, tls
 from network import HOSTS, address
 
 from .system import ACCESS_KEY, SECRET_KEY, Rclone, System
@@ -8,9 +11,14 @@ from .system import ACCESS_KEY, SECRET_KEY, Rclone, System
 class Minio(System):
     title = "MinIO"
     conda_package = "minio-server=2025.01.20.14.49.07"
+    scheme = "http"
 
     def start(self):
-        drives = [f"http://{address(host)}:9000{self.dir}/{host}/drive{n}" for host in HOSTS for n in (1, 2)]
+        drives = [
+            f"{self.scheme}://{address(host)}:9000{self.dir}/{host}/drive{n}"
+            for host in HOSTS
+            for n in (1, 2)
+        ]
         for host in HOSTS:
             self.serve(
                 host,
@@ -24,4 +32,24 @@ class Minio(System):
             )
 
     def client(self):
-        return Rclone(self, f"{address(1)}:9000")
+        return Rclone(self, f"{address(1)}:9000", scheme=self.scheme)
+
+
+class MinioWithTls(Minio):
+    """Encrypts the traffic of the client and that between the hosts."""
+
+    title = "MinIO with TLS"
+    scheme = "https"
+
+    def start(self):
+        provide("need", "openssl", "openssl")
+        authority = tls.new_authority(self.dir)
+        certificate, key = tls.new_server_certificate(self.dir, map(address, HOSTS))
+        # MinIO looks for these names in its home directory.
+        directory = self.dir / ".minio/certs"
+        (directory / "CAs").mkdir(parents=True)
+        shutil.copy(authority, directory / "CAs")
+        certificate.rename(directory / "public.crt")
+        key.rename(directory / "private.key")
+        self.env["RCLONE_CA_CERT"] = str(authority)
+        super().start()

@@ -4,7 +4,7 @@ import contextlib
 import os
 
 from e2e.harness import provide, run, running, until
-from network import CLIENT, Rack
+from network import CLIENT, JUMBO_MTU, Rack
 
 ACCESS_KEY = "bench"
 SECRET_KEY = "bench-secret"
@@ -19,6 +19,7 @@ class System:
     """
 
     title = None
+    mtu = None  # Replaces that of `--mtu`.
     conda_package = None  # As NAME=VERSION.
     debian_packages = {}  # By a command that each provides.
 
@@ -38,7 +39,7 @@ class System:
         self.bench = bench
         self.dir = bench.disk
         self.env = {"HOME": str(self.dir)}
-        self.rack = Rack(bench)
+        self.rack = Rack(bench, self.mtu)
         self.servers = []
         bench.push(self._add_logs)
         self.start()
@@ -85,16 +86,26 @@ class System:
                 error.add_note(f"--- {log.name}\n{log.read_text(errors='replace')[-1000:]}")
 
 
+def with_jumbo_frames(system):
+    """Returns a variant of a `System` class whose rack has a large MTU."""
+
+    class Variant(system):
+        title = f"{system.title}, MTU {JUMBO_MTU}"
+        mtu = JUMBO_MTU
+
+    return Variant
+
+
 class Rclone:
     """The client of an S3 system. It compares no checksums, and looks nothing up around an upload."""
 
-    def __init__(self, system, endpoint, access_key=ACCESS_KEY, secret_key=SECRET_KEY):
+    def __init__(self, system, endpoint, access_key=ACCESS_KEY, secret_key=SECRET_KEY, scheme="http"):
         provide("need_conda", RCLONE)
         self.system = system
         settings = {
             "TYPE": "s3",
             "PROVIDER": "Other",
-            "ENDPOINT": f"http://{endpoint}",
+            "ENDPOINT": f"{scheme}://{endpoint}",
             "REGION": "us-east-1",
             "ACCESS_KEY_ID": access_key,
             "SECRET_ACCESS_KEY": secret_key,

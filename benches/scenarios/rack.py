@@ -8,6 +8,7 @@ alone in its turn, on new data directories.
 | system | where the data is | what it was told to sync |
 |---|---|---|
 | dfs | three copies of contents and names | nothing to set: both are synced on two hosts |
+| dfs 2+1 | erasure coded with `--ec 2+1`: half of the bytes | nothing to set |
 | MinIO | six drives, erasure coded 3+3: two thirds of the bytes | nothing to set: it syncs each file |
 | SeaweedFS | three copies of contents; names only in one filer | `fs.configure -fsync`, for the contents |
 | Garage | three copies of contents and names | `data_fsync` and `metadata_fsync` |
@@ -15,6 +16,8 @@ alone in its turn, on new data directories.
 - dfs uses its own client, encrypts all traffic and verifies every byte. The other columns use rclone over
   plain HTTP to the first host, with 32 transfers and 8 parts of 16 MiB at a time. rclone compares no
   checksums, and looks nothing up before or after an upload.
+- A column "with TLS" encrypts every hop: from rclone to the first host, and between the hosts. A column
+  that names an MTU has it on all links.
 - The contents are random and new in each round, and what is fetched is compared. The client's files are
   in memory. The small files have a median size of 4 KiB, and 20 share a directory.
 - A time is that of a whole client process. In parentheses is the processor time of the client and all
@@ -25,10 +28,11 @@ import os
 
 from bench import once, processor_seconds, seconds_of, source_tree_sizes, write_tree
 from e2e.harness import MIB, memory_mib, run
-from peers.dfs import Dfs, DfsThroughS3
+from peers.dfs import Dfs, DfsErasureCoded, DfsThroughS3
 from peers.garage import Garage
-from peers.minio import Minio
+from peers.minio import Minio, MinioWithTls
 from peers.seaweedfs import SeaweedFs
+from peers.system import with_jumbo_frames
 
 
 @once
@@ -70,4 +74,12 @@ def transfers(bench):
 
 
 PARTS = [transfers]
-PEERS = [DfsThroughS3, Minio, SeaweedFs, Garage]
+PEERS = [
+    DfsErasureCoded,
+    DfsThroughS3,
+    Minio,
+    MinioWithTls,
+    SeaweedFs,
+    Garage,
+    *map(with_jumbo_frames, [Dfs, DfsErasureCoded, MinioWithTls]),
+]

@@ -16,7 +16,7 @@ def new_authority(directory):
     return directory / "ca.pem"
 
 
-def new_server_certificate(directory):
+def new_server_certificate(directory, addresses=("127.0.0.1",)):
     """Writes or replaces tls.pem and tls.key, signed by the directory's CA. Returns both paths."""
     paths = directory / "tls.pem", directory / "tls.key"
     _new_certificate(
@@ -24,6 +24,6 @@ def new_server_certificate(directory):
         "localhost",
         *["-CA", directory / "ca.pem", "-CAkey", directory / "ca.key"],
         *["-addext", "basicConstraints=critical,CA:FALSE"],
-        *["-addext", "subjectAltName=DNS:localhost,IP:127.0.0.1"],
+        *["-addext", "subjectAltName=DNS:localhost" + "".join(f",IP:{it}" for it in addresses)],
     )
     return paths
