@@ -1,6 +1,7 @@
 """A simulated rack: three hosts and a client in network namespaces on one bridge. Needs root."""
 
 import os
+import re
 
 from e2e.harness import Cluster, provide, run
 
@@ -40,6 +41,15 @@ class Rack:
     def run(self, machine, command, **options):
         """Runs a command whose words are separated by spaces. Takes the options of `run`."""
         return run(*self.launcher(machine), *command.split(), **options)
+
+    def limit(self, machine, device, mbits, burst_bytes, queue_ms):
+        """Limits the rate at which a device sends. It drops packets that would wait longer than the queue."""
+        bucket = f"rate {mbits}mbit burst {burst_bytes} latency {queue_ms}ms"
+        self.run(machine, f"tc qdisc replace dev {device} root tbf {bucket}")
+
+    def sent_bytes(self, machine, device):
+        """Returns what a limited device has sent, with the headers."""
+        return int(re.search(r"Sent (\d+)", self.run(machine, f"tc -s qdisc show dev {device}").stdout)[1])
 
     def cluster(self, env=None, gateways=False):
         """Starts a dfs node on each host."""
