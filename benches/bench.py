@@ -114,10 +114,10 @@ def create_empty_files(cluster, paths):
         cluster.dfs("-q", "batch", "-", input=batch)
 
 
-def source_tree_sizes(count, seed):
-    """Returns file sizes that are log-normal with a median of 4 KiB, as in a source tree."""
+def source_tree_sizes(count, seed, log_median=8.3):
+    """Returns file sizes that are log-normal, by default with a median of 4 KiB as in a source tree."""
     rng = random.Random(seed)
-    return [min(int(rng.lognormvariate(8.3, 1.5)), 2 * MIB) for _ in range(count)]
+    return [min(int(rng.lognormvariate(log_median, 1.5)), 2 * MIB) for _ in range(count)]
 
 
 def write_tree(top, sizes, per_directory=20, per_parent=200):

@@ -17,6 +17,7 @@ _NAMES = [
     "sharing",
     "failover",
     "distance",
+    "links",
     "slow_links",
     "trees",
     "snapshots",
