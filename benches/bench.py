@@ -76,12 +76,24 @@ def seconds_of(function, *args, **options):
     return time.monotonic() - start
 
 
+def _used_seconds(directory):
+    """Returns the user and system time of a process or a thread, from its directory in /proc."""
+    fields = (directory / "stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
 def processor_seconds(processes):
-    """Returns the user and system time of running processes."""
-    stats = [
-        Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split() for process in processes
-    ]
-    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")
+    """Returns the user and system time of running processes, including their threads that have exited."""
+    return sum(_used_seconds(Path(f"/proc/{process.pid}")) for process in processes)
+
+
+def thread_seconds(process):
+    """Returns the user and system time of each running thread, by its ID."""
+    seconds = {}
+    for directory in Path(f"/proc/{process.pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The thread has just exited.
+            seconds[directory.name] = _used_seconds(directory)
+    return seconds
 
 
 def load(cluster, *args):

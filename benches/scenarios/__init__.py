@@ -12,6 +12,7 @@ _NAMES = [
     "mount_programs",
     "mount",
     "cluster",
+    "threads",
     "redundancy",
     "shards",
     "sharing",
