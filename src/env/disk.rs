@@ -43,6 +43,10 @@ pub struct Space {
 pub trait DiskFile: Send + Sync {
     /// Reads up to `len` bytes at `offset`; fewer only at the end of the file.
     fn read_at(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>>;
+    /// Like `read_at`, for bytes that will not be read again soon. They do not stay in the page cache.
+    fn read_once(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+        self.read_at(offset, len)
+    }
     /// Writes all parts consecutively, starting at `offset`.
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>>;
     /// Like `write_at`, but hints that writeback may start now, which shortens a later `sync`.

@@ -208,6 +208,20 @@ impl DiskFile for RealFile {
         self.run(move |file| file::read(file, offset, len))
     }
 
+    fn read_once(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+        self.run(move |file| {
+            if len >= DIRECT_BYTES_MIN
+                && std::env::var_os("X_NODIRECT").is_none() // XXX
+                && let Some(read) = file::read_direct(file, offset, len)
+            {
+                return Ok(read);
+            }
+            let read = file::read(file, offset, len)?;
+            file::drop_cache(file, offset, offset + read.len() as u64);
+            Ok(read)
+        })
+    }
+
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
         self.run(move |file| file::write(file, offset, &parts).map(drop))
     }
@@ -276,7 +290,9 @@ fn write_direct(
     if !file::is_aligned(offset, parts) {
         return Ok(None);
     }
-    let Some(direct) = direct.get_or_init(|| file::reopen_direct(file)) else {
+    let Some(direct) =
+        direct.get_or_init(|| file::reopen_direct(file, OpenOptions::new().write(true)))
+    else {
         return Ok(None);
     };
     match file::write(direct, offset, parts) {

@@ -1,7 +1,10 @@
 //! System calls on one open file, for `RealDisk`. They block, so only the disk threads call them.
 //! The client also uses the page cache hints for its local files.
 
-#![allow(unsafe_code, reason = "calls sync_file_range")]
+#![allow(
+    unsafe_code,
+    reason = "calls sync_file_range, and reads into uninitialized memory"
+)]
 
 use crate::disk::WRITE_ALIGN;
 use bytes::Bytes;
@@ -45,6 +48,28 @@ pub fn read(file: &File, offset: u64, len: usize) -> io::Result<Bytes> {
     Ok(Bytes::from(out))
 }
 
+/// Reads exactly `len` bytes with `O_DIRECT`, which saves filling the page cache and copying from it.
+/// Returns `None` if that fails for any reason; [`read`] then gets the bytes or the error.
+pub fn read_direct(file: &File, offset: u64, len: usize) -> Option<Bytes> {
+    if len > UNCHECKED_READ_MAX || !offset.is_multiple_of(WRITE_ALIGN as u64) {
+        return None;
+    }
+    // Opening costs microseconds, and a cached descriptor would double the open files.
+    let direct = reopen_direct(file, OpenOptions::new().read(true))?;
+    let blocks_len = len.next_multiple_of(WRITE_ALIGN);
+    let mut out = Vec::<u8>::with_capacity(blocks_len + WRITE_ALIGN);
+    let start = out.as_ptr().align_offset(WRITE_ALIGN);
+    out.resize(start, 0);
+    let blocks = &mut out.spare_capacity_mut()[..blocks_len];
+    let (read, _) = rustix::io::pread(&direct, blocks, offset).ok()?;
+    if read.len() < len {
+        return None;
+    }
+    // SAFETY: the kernel has written at least `len` bytes after the first `start`, which are zeros.
+    unsafe { out.set_len(start + len) };
+    Some(Bytes::from(out).slice(start..))
+}
+
 /// Writes all parts consecutively and returns the end offset.
 pub fn write(file: &File, offset: u64, parts: &[Bytes]) -> io::Result<u64> {
     let mut at = offset;
@@ -66,11 +91,9 @@ pub fn is_aligned(offset: u64, parts: &[Bytes]) -> bool {
 
 /// Reopens the file with `O_DIRECT`; `None` if that is not supported. Direct and buffered writes
 /// may be mixed as long as they touch different pages.
-pub fn reopen_direct(file: &File) -> Option<File> {
+pub fn reopen_direct(file: &File, options: &mut OpenOptions) -> Option<File> {
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let mut options = OpenOptions::new();
-    options.write(true).custom_flags(libc::O_DIRECT);
-    options.open(path).ok()
+    options.custom_flags(libc::O_DIRECT).open(path).ok()
 }
 
 /// Starts writeback of a range, which would otherwise wait for the sync. Only a hint: the sync

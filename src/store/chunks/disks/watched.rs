@@ -224,6 +224,11 @@ impl DiskFile for WatchedFile {
             .run(OpClass::Read, move || self.inner.read_at(offset, len))
     }
 
+    fn read_once(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
+        self.health
+            .run(OpClass::Read, move || self.inner.read_once(offset, len))
+    }
+
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
         self.health
             .run(OpClass::Write, move || self.inner.write_at(offset, parts))

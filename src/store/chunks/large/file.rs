@@ -34,7 +34,7 @@ pub struct FileData {
     frames: Option<FrameTable>,
     cache: Arc<FrameCache>,
     cache_key: u64,
-    /// Bytes read since the file was opened. The first pass over a chunk is dropped from the page
+    /// Bytes read since the file was opened. The first pass over a chunk bypasses the page
     /// cache, so that a scan of all chunks does not evict the frequently read ones.
     read_bytes: AtomicU64,
 }
@@ -189,19 +189,29 @@ impl FileData {
 
     /// Reads a range of the data as it is stored.
     async fn read_stored(&self, range: Range<usize>) -> Result<Bytes, Corruption> {
-        let read = self.read_exact(range.start as u64, range.len()).await?;
+        let at = range.start as u64;
         let before = self
             .read_bytes
             .fetch_add(range.len() as u64, Ordering::Relaxed);
-        if before < u64::from(self.footer.encoding.stored_len) {
-            self.file.drop_cache(range.start as u64, range.end as u64);
+        if before >= u64::from(self.footer.encoding.stored_len) {
+            return self.read_exact(at, range.len()).await;
         }
-        Ok(read)
+        let read = self.file.read_once(at, range.len()).await;
+        self.ensure_complete(read, at, range.len())
     }
 
-    /// Reads `len` bytes of the file. A failed or short read is corruption.
+    /// Reads `len` bytes of the file.
     async fn read_exact(&self, at: u64, len: usize) -> Result<Bytes, Corruption> {
-        let read = self.file.read_at(at, len).await;
+        self.ensure_complete(self.file.read_at(at, len).await, at, len)
+    }
+
+    /// A failed or short read is corruption.
+    fn ensure_complete(
+        &self,
+        read: std::io::Result<Bytes>,
+        at: u64,
+        len: usize,
+    ) -> Result<Bytes, Corruption> {
         let read = read.map_err(|e| Corruption::new(&self.path, at, format!("read error: {e}")))?;
         if read.len() != len {
             let end = at + read.len() as u64;
