@@ -284,6 +284,12 @@ pub enum ClientRequest {
         chunks: Vec<ChunkId>,
         to_read: bool,
     },
+    /// Like `GetChunk`, but the node need not verify the bytes. After a mismatch, the client sends
+    /// `GetChunk` to the same node, which starts the repair. Since version 0.26.
+    GetChunkUnverified {
+        proof: Proof,
+        range: ChunkRange,
+    },
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,

@@ -3,10 +3,12 @@
 //! Hashing takes much of a download's CPU time. So if the chunks are subtrees of the file's BLAKE3
 //! tree, each is hashed only as that: a matching file hash verifies every byte and its position.
 //! Only after a mismatch is each chunk checked against its own hash, and fetched again if it fails.
+//! Its owners then verify their copies, which they did not do for the first request.
 
 use crate::download::fetch::Fetcher;
 use crate::download::file_hash::{UnorderedFileHasher, check_file_hash};
 use crate::download::piece::{ChunkSource, Piece, PieceSource};
+use crate::download::request::have_owners_verify;
 use crate::download::sink::{FileSink, Region};
 use crate::local::PartFile;
 use crate::transfer::memory::MemoryShare;
@@ -191,6 +193,9 @@ impl ContentDownload<'_> {
         if self.keep(written, source, pass).await {
             self.advance(pass, written.piece.len());
             return Ok(());
+        }
+        if matches!(pass, Pass::Repair) && source.range.is_entire() {
+            Box::pin(have_owners_verify(&self.version.client, source)).await;
         }
         let region = Region {
             file: self.part.file.clone(),

@@ -6,7 +6,9 @@ use crate::client::Client;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
 use crate::download::piece::ChunkSource;
-use crate::download::request::{RangeResponse, STALL_TIMEOUT, request_ahead, request_range};
+use crate::download::request::{
+    RangeResponse, STALL_TIMEOUT, VerifiedBy, request_ahead, request_range,
+};
 use crate::download::sink::{MemorySink, Sink};
 use crate::error::{exactly, invalid_response, is_transient, user_error};
 use crate::rpc::busy::BusyWait;
@@ -65,6 +67,7 @@ struct ChunkFetch<'a, S> {
     on_progress: &'a mut (dyn FnMut(u64) + Send),
     /// The response of the fragment's owner, if the range was requested ahead.
     early_response: Option<RangeResponse>,
+    verified_by: VerifiedBy,
     /// Bytes already reported as progress.
     reported: u64,
     /// How often each owner returned corrupt data or lacked the chunk.
@@ -129,6 +132,7 @@ impl<'a> Fetcher<'a> {
                 sink: &mut *sink,
                 on_progress: &mut *on_progress,
                 early_response: responses.next().flatten(),
+                verified_by: VerifiedBy::at_first(self.client),
                 reported: 0,
                 strikes: BTreeMap::new(),
                 failures: 0,
@@ -322,7 +326,21 @@ impl<S: Sink> ChunkFetch<'_, S> {
         Ok(())
     }
 
+    /// Fetches the range from one node. After a mismatch it has that node verify its copy, which starts
+    /// the repair. A node that was downgraded knows only that kind of request.
     async fn fetch_from(&mut self, node: NodeId, stall_timeout: Duration) -> Result<()> {
+        loop {
+            let fetched = self.fetch_parts(node, stall_timeout).await;
+            let needs_node =
+                |error: &Error| error.code == Code::Corrupt || error.is_unknown_request();
+            if self.verified_by == VerifiedBy::Both || !fetched.as_ref().is_err_and(needs_node) {
+                return fetched;
+            }
+            self.verified_by = VerifiedBy::Both;
+        }
+    }
+
+    async fn fetch_parts(&mut self, node: NodeId, stall_timeout: Duration) -> Result<()> {
         let rpc = &self.client.rpc;
         let range = self.source.range;
         let connect_timeout = stall_timeout.max(CONNECT_TIMEOUT.min(rpc.timeout()));
@@ -391,7 +409,17 @@ impl<S: Sink> ChunkFetch<'_, S> {
         let early = early.filter(|early| early.node == conn.node && part == self.source.range);
         let mut response = match early {
             Some(response) => response,
-            None => request_range(self.client, conn, proof, part, stall_timeout).await?,
+            None => {
+                request_range(
+                    self.client,
+                    conn,
+                    proof,
+                    part,
+                    self.verified_by,
+                    stall_timeout,
+                )
+                .await?
+            }
         };
         let wanted = u64::from(part.len);
         let mut got = 0;

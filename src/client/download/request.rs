@@ -11,7 +11,7 @@ use crate::error::invalid_response;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkRange, NodeId};
+use dfs_core::types::{ChunkRange, FeatureLevel, NodeId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{ClientRequest, Proof};
 use futures::future::join_all;
@@ -34,17 +34,38 @@ pub(super) struct RangeResponse {
     pub(super) transfer: TrackedTransfer,
 }
 
+/// Who verifies a range. The client always does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum VerifiedBy {
+    Client,
+    /// The node then repairs a corrupt copy.
+    Both,
+}
+
+impl VerifiedBy {
+    /// Returns the choice for a first request: the cheaper one, if all nodes know it.
+    pub(super) fn at_first(client: &Client) -> VerifiedBy {
+        if client.rpc.with_hello(|hello| hello.feature_level()) >= FeatureLevel::V0_26 {
+            VerifiedBy::Client
+        } else {
+            VerifiedBy::Both
+        }
+    }
+}
+
 /// Requests a range, and waits for the start of the response.
 pub(super) async fn request_range(
     client: &Client,
     conn: &NodeConnection,
     proof: Proof,
     range: ChunkRange,
+    verified_by: VerifiedBy,
     stall_timeout: Duration,
 ) -> Result<RangeResponse> {
-    let frame = client
-        .rpc
-        .encode_request(&ClientRequest::GetChunk { proof, range });
+    let frame = client.rpc.encode_request(&match verified_by {
+        VerifiedBy::Client => ClientRequest::GetChunkUnverified { proof, range },
+        VerifiedBy::Both => ClientRequest::GetChunk { proof, range },
+    });
     let transfer = conn.track_transfer(range.len.into());
     let mut stream = conn.open(stall_timeout).await?;
     stream.send_frame(frame.bytes()).await?;
@@ -83,11 +104,40 @@ pub(super) async fn request_ahead(
             if !is_first && in_flight > bytes_max {
                 return None;
             }
-            let response = request_range(client, &conn, source.proof, source.range, STALL_TIMEOUT);
+            let ChunkSource { proof, range, .. } = *source;
+            let verified_by = VerifiedBy::at_first(client);
+            let response = request_range(client, &conn, proof, range, verified_by, STALL_TIMEOUT);
             response.await.ok()
         });
     }
     join_all(requests).await
+}
+
+/// Has every node that may have served a range verify its copy, and so repair a corrupt one. For a
+/// mismatch that shows only after the response. Failures are ignored: the scrub finds the rest.
+pub(super) async fn have_owners_verify(client: &Client, source: &ChunkSource) {
+    for source in source.fragments() {
+        let owners = match source.fragment_owner() {
+            Some(owner) => vec![owner],
+            None => source.owners.clone(),
+        };
+        let source = &source;
+        let verify = |node| async move {
+            let conn = client.rpc.pool().connect_unless_suspect(node).await?;
+            let ChunkSource { proof, range, .. } = *source;
+            let response =
+                request_range(client, &conn, proof, range, VerifiedBy::Both, STALL_TIMEOUT);
+            let mut stream = response.await.ok()?.stream;
+            // A node verifies only as far as it sends.
+            let mut missing = range.len as usize;
+            while missing > 0 {
+                let received = stream.recv_packets(&mut Vec::new(), missing).await;
+                missing -= received.ok().filter(|bytes| *bytes > 0)?;
+            }
+            Some(())
+        };
+        join_all(owners.into_iter().map(verify)).await;
+    }
 }
 
 #[cfg(test)]

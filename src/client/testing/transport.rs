@@ -234,7 +234,10 @@ impl TestStream {
                 state.counts.acks.push(ack);
                 state.store_chunk(self.transport.node, chunk, self.bytes.split().freeze())
             }
-            Some(ClientRequest::GetChunk { proof, range }) => {
+            Some(
+                ClientRequest::GetChunk { proof, range }
+                | ClientRequest::GetChunkUnverified { proof, range },
+            ) => {
                 let hash = range.chunk.hash;
                 let offset = range.offset;
                 let len = range.len;

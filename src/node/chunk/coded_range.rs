@@ -10,7 +10,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::{ChunkRange, FragmentId, FragmentLayout};
 use dfs_net::Stream;
 use dfs_proto::ClientResponse;
-use dfs_store::chunks::ChunkReader;
+use dfs_store::chunks::{ChunkReader, Verification};
 use futures::future::{BoxFuture, Either, select};
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(300);
 /// The first piece may take this many intervals, which is a minute.
 const REPORTS_MAX: u32 = 200;
 
-/// Reads a valid range in verified pieces.
+/// Reads a valid range in pieces.
 pub(crate) struct CodedRangeReader {
     chunks: Arc<Chunks>,
     /// The bytes that are still to be read.
@@ -32,6 +32,8 @@ pub(crate) struct CodedRangeReader {
     local: Option<ChunkReader>,
     /// Starts when the first piece is not local.
     search: Option<FragmentSearch>,
+    /// Applies to local fragments. Bytes from other nodes are always verified.
+    verification: Verification,
 }
 
 impl CodedRangeReader {
@@ -42,7 +44,13 @@ impl CodedRangeReader {
             opened: None,
             local: None,
             search: None,
+            verification: Verification::Store,
         }
+    }
+
+    pub(super) fn verified_by(mut self, verification: Verification) -> CodedRangeReader {
+        self.verification = verification;
+        self
     }
 
     /// Returns the response that precedes the bytes, and the first piece. Keeps the client on `stream`
@@ -108,7 +116,7 @@ impl CodedRangeReader {
                 .inspect_err(report)
                 .ok();
         }
-        let reader = self.local.take()?;
+        let reader = self.local.take()?.verified_by(self.verification);
         let bytes = reader.read(range.start.into()..range.end.into()).await;
         let block = FragmentBlock {
             bytes: bytes.inspect_err(report).ok()?,

@@ -1,5 +1,5 @@
 //! Serves ranges of locally stored chunks to clients and other nodes, verifying the bytes as they
-//! are read. A corrupt or missing local copy is put on the repair queue.
+//! are read unless a client does so alone. A corrupt or missing local copy is put on the repair queue.
 
 use crate::caller::{Caller, local_failure_as_unavailable};
 use crate::chunk::coded_range::CodedRangeReader;
@@ -12,7 +12,7 @@ use dfs_core::types::{ChunkRange, FragmentId};
 use dfs_net::Stream;
 use dfs_proto::call::FragmentHead;
 use dfs_proto::{ClientResponse, PeerResponse, Proof};
-use dfs_store::chunks::{ChunkDisks, ChunkReader};
+use dfs_store::chunks::{ChunkDisks, ChunkReader, Verification};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,28 +65,33 @@ impl Chunks {
         self: &Arc<Self>,
         head: &ClientResponse,
         range: ChunkRange,
+        verification: Verification,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
         if range.chunk.redundancy.is_erasure_coded() {
-            return Box::pin(self.send_coded_range(range, stream)).await;
+            return Box::pin(self.send_coded_range(range, verification, stream)).await;
         }
         let head = codec::encode(head);
-        let bytes = u64::from(range.offset)..range.end();
-        self.send_range(range.chunk.into(), bytes, head, client_failure, stream)
-            .await
+        let read = LocalRead {
+            fragment: range.chunk.into(),
+            range: u64::from(range.offset)..range.end(),
+            verification,
+        };
+        self.send_range(read, head, client_failure, stream).await
     }
 
     /// Like [`Chunks::send_range`], for any range of an erasure-coded chunk.
     async fn send_coded_range(
         self: &Arc<Self>,
         range: ChunkRange,
+        verification: Verification,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
         let bytes_max = match wait_for_budget(stream, range.len.into()).await {
             Ok(bytes_max) => bytes_max,
             Err(error) => return send_rejection(stream, error.code, &client_failure(error)).await,
         };
-        let mut pieces = CodedRangeReader::new(self, range);
+        let mut pieces = CodedRangeReader::new(self, range).verified_by(verification);
         let (head, mut piece) = match pieces.start(bytes_max, stream).await {
             Ok(started) => started,
             Err(error) => return send_rejection(stream, error.code, &client_failure(error)).await,
@@ -106,13 +111,13 @@ impl Chunks {
     /// of the error if the request failed.
     async fn send_range(
         &self,
-        fragment: FragmentId,
-        range: Range<u64>,
+        read: LocalRead,
         head: Vec<u8>,
         failed: fn(Error) -> Vec<u8>,
         stream: &mut Stream,
     ) -> Result<Option<Code>> {
-        let piece_bytes_max = match wait_for_budget(stream, range.end - range.start).await {
+        let fragment = read.fragment;
+        let piece_bytes_max = match wait_for_budget(stream, read.len()).await {
             Ok(piece_bytes_max) => piece_bytes_max,
             Err(error) => return send_rejection(stream, error.code, &failed(error)).await,
         };
@@ -121,7 +126,7 @@ impl Chunks {
         let first = async {
             let store = self.storage.chunk_store();
             store.ensure_readable(fragment).await?;
-            let mut pieces = PieceReader::open(store, fragment, range, piece_bytes_max).await?;
+            let mut pieces = PieceReader::open(store, read, piece_bytes_max).await?;
             let first = pieces.next(piece_bytes_max).await?;
             Ok((pieces, first))
         };
@@ -190,10 +195,12 @@ impl Chunks {
                     .map(drop);
             }
         };
-        let range = u64::from(offset)..u64::from(offset) + u64::from(len);
-        self.send_range(fragment, range, head, failed, stream)
-            .await
-            .map(drop)
+        let read = LocalRead {
+            fragment,
+            range: u64::from(offset)..u64::from(offset) + u64::from(len),
+            verification: Verification::Store,
+        };
+        self.send_range(read, head, failed, stream).await.map(drop)
     }
 
     /// Returns what another node needs besides the bytes to verify and store a fragment.
@@ -255,16 +262,30 @@ async fn wait_for_budget(stream: &mut Stream, bytes: u64) -> Result<usize> {
     Ok(SMALL_PIECE_BYTES)
 }
 
-/// Reads a range of a local fragment in verified pieces.
+/// A range of a local fragment that is to be sent.
+struct LocalRead {
+    fragment: FragmentId,
+    range: Range<u64>,
+    verification: Verification,
+}
+
+impl LocalRead {
+    fn len(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+
+    async fn open(&self, store: &ChunkDisks) -> Result<ChunkReader> {
+        let reader = store.open_read(self.fragment).await?;
+        Ok(reader.verified_by(self.verification))
+    }
+}
+
+/// Reads a range of a local fragment in pieces.
 enum PieceReader {
     /// The entire fragment, read sequentially once.
     Full(ChunkReader),
-    Range {
-        store: Arc<ChunkDisks>,
-        fragment: FragmentId,
-        at: u64,
-        end: u64,
-    },
+    /// The rest of the range, for each piece of which the fragment is opened again.
+    Range(Arc<ChunkDisks>, LocalRead),
 }
 
 impl PieceReader {
@@ -274,42 +295,30 @@ impl PieceReader {
     /// `not_found`, `corrupt`; `usage` if the range extends beyond the chunk.
     async fn open(
         store: &Arc<ChunkDisks>,
-        fragment: FragmentId,
-        range: Range<u64>,
+        read: LocalRead,
         piece_bytes_max: usize,
     ) -> Result<PieceReader> {
-        let Range { start: at, end } = range;
-        let len = end - at;
         // A chunk reader buffers all of a small chunk. Without the budget for that, read the chunk
         // again for each piece.
-        let may_buffer = piece_bytes_max == PIECE_BYTES || len >= PACK_CHUNK_BYTES_MAX;
-        if at == 0 && may_buffer {
-            let reader = store.open_read(fragment).await?;
-            if reader.fragment_len() == len {
+        let may_buffer = piece_bytes_max == PIECE_BYTES || read.len() >= PACK_CHUNK_BYTES_MAX;
+        if read.range.start == 0 && may_buffer {
+            let reader = read.open(store).await?;
+            if reader.fragment_len() == read.len() {
                 return Ok(PieceReader::Full(reader));
             }
         }
-        Ok(PieceReader::Range {
-            store: store.clone(),
-            fragment,
-            at,
-            end,
-        })
+        Ok(PieceReader::Range(store.clone(), read))
     }
 
     async fn next(&mut self, piece_bytes_max: usize) -> Result<Option<Bytes>> {
         match self {
             PieceReader::Full(reader) => reader.next(piece_bytes_max).await,
-            PieceReader::Range { at, end, .. } if *at >= *end => Ok(None),
-            PieceReader::Range {
-                store,
-                fragment,
-                at,
-                end,
-            } => {
-                let len = (*end - *at).min(piece_bytes_max as u64);
-                let bytes = store.read(*fragment, *at, len).await?;
-                *at += len;
+            PieceReader::Range(_, rest) if rest.range.is_empty() => Ok(None),
+            PieceReader::Range(store, rest) => {
+                let at = rest.range.start;
+                let len = rest.len().min(piece_bytes_max as u64);
+                let bytes = rest.open(store).await?.read(at..at + len).await?;
+                rest.range.start += len;
                 Ok(Some(if len < PIECE_BYTES as u64 {
                     // Copy, or the piece would keep the buffer of the entire small chunk alive.
                     Bytes::copy_from_slice(&bytes)
@@ -347,8 +356,12 @@ mod tests {
             let large = PIECE_BYTES;
             let small = SMALL_PIECE_BYTES;
             for (from, piece_bytes_max) in [(0, large), (0, small), (7, large), (7, small)] {
-                let range = from as u64..len as u64;
-                let opened = PieceReader::open(&store, fragment, range, piece_bytes_max).await;
+                let read = LocalRead {
+                    fragment,
+                    range: from as u64..len as u64,
+                    verification: Verification::Receiver,
+                };
+                let opened = PieceReader::open(&store, read, piece_bytes_max).await;
                 let mut pieces = opened.unwrap();
                 let mut received = Vec::new();
                 while let Some(piece) = pieces.next(piece_bytes_max).await.unwrap() {

@@ -230,7 +230,8 @@ impl Node {
             )),
             ClientRequest::PutChunk { .. }
             | ClientRequest::PutChunkWith { .. }
-            | ClientRequest::GetChunk { .. } => {
+            | ClientRequest::GetChunk { .. }
+            | ClientRequest::GetChunkUnverified { .. } => {
                 unreachable!("requests with raw bytes are handled by the caller")
             }
         }

@@ -19,6 +19,7 @@ use dfs_core::types::{ChunkRange, Compression, FeatureLevel};
 use dfs_net::{Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
 use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_store::chunks::Verification;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
@@ -83,10 +84,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     };
     // Capture the replica now: if it is replaced meanwhile, it is unknown which one served the read.
     let replica = call.since().map(|since| node.replicas.shard(since.shard));
-    let range = match &call {
-        ClientRequest::GetChunk { range, .. } => Some(*range),
-        _ => None,
-    };
+    let range = requested_range(&call);
     let response = node.execute(&caller, call, &mut bill, stream).await;
     node.audit(peer, remote, Some(&caller), audited, &response);
     let mut failure = match &response {
@@ -106,6 +104,15 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     }
     record(sample, failure);
     Ok(())
+}
+
+/// Returns the range of a chunk that follows the response to a request, and who verifies it.
+fn requested_range(call: &ClientRequest) -> Option<(ChunkRange, Verification)> {
+    match call {
+        ClientRequest::GetChunk { range, .. } => Some((*range, Verification::Store)),
+        ClientRequest::GetChunkUnverified { range, .. } => Some((*range, Verification::Receiver)),
+        _ => None,
+    }
 }
 
 /// Decodes a request. If a node has sent it for an access key, returns the request inside and the
@@ -276,7 +283,8 @@ impl Node {
                 };
                 Box::pin(self.put_chunk(caller, request, bill, stream)).await
             }
-            ClientRequest::GetChunk { proof, range } => {
+            ClientRequest::GetChunk { proof, range }
+            | ClientRequest::GetChunkUnverified { proof, range } => {
                 Box::pin(self.chunks.open_range(caller, &proof, range)).await
             }
             // A change may wait for a slow link to the other replicas.
@@ -327,12 +335,14 @@ impl Node {
     async fn send_chunk(
         &self,
         head: ClientResponse,
-        range: ChunkRange,
+        (range, verification): (ChunkRange, Verification),
         mut bill: Bill<'_>,
         mut stream: Stream,
     ) -> Result<Option<Code>> {
         bill.pay(&mut stream).await?;
-        let sending = self.chunks.send_to_client(&head, range, &mut stream);
+        let sending = self
+            .chunks
+            .send_to_client(&head, range, verification, &mut stream);
         let failure = sending.await?;
         if failure.is_none() && u64::from(range.len) >= PACK_CHUNK_BYTES_MAX {
             // In a task of its own, so that a client that has gone does not delay a shutdown.

@@ -54,7 +54,7 @@ impl Call {
             R::List { .. } | R::ListWithPosition { .. } | R::Scan(_) => Call::List,
             R::Resolve { .. } | R::ResolveAsOwner { .. } => Call::Resolve,
             R::PutChunk { .. } | R::PutChunkWith { .. } => Call::PutChunk,
-            R::GetChunk { .. } => Call::GetChunk,
+            R::GetChunk { .. } | R::GetChunkUnverified { .. } => Call::GetChunk,
             R::Hello { .. } => Call::Hello,
             R::Watch(_) => Call::Watch,
             R::Lock(LockQuery::Wait { .. }) => Call::LockWait,

@@ -69,7 +69,8 @@ impl Cost {
             ClientRequest::PutChunk { len, .. } | ClientRequest::PutChunkWith { len, .. } => {
                 (1, u64::from(*len), 0)
             }
-            ClientRequest::GetChunk { range, .. } => (1, u64::from(range.len), 0),
+            ClientRequest::GetChunk { range, .. }
+            | ClientRequest::GetChunkUnverified { range, .. } => (1, u64::from(range.len), 0),
             // Its response may hold small files, which `Bill::add_bytes` adds.
             ClientRequest::Resolve { .. } => (1, 1, 0),
             _ => (1, 0, 0),

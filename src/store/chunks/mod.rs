@@ -117,6 +117,6 @@ pub use index::rows::ChunkUsage;
 pub use large::outboard::{Outboard, OutboardBuilder};
 pub use large::trailer::{FragmentTrailer, ParityChecksum};
 pub use options::ChunkOptions;
-pub use reader::ChunkReader;
+pub use reader::{ChunkReader, Verification};
 pub use store::ChunkStore;
 pub use writer::ChunkWriter;

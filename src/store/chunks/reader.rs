@@ -9,15 +9,33 @@ use futures::future::BoxFuture;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Returns a fragment's bytes in order, verifying every piece.
+/// Returns a fragment's bytes in order. It verifies every piece unless it is told not to.
 pub struct ChunkReader {
     pub(super) core: Arc<Core>,
     pub(super) id: FragmentId,
     pub(super) handle: ChunkHandle,
     pub(super) offset: u64,
+    pub(super) verification: Verification,
+}
+
+/// Who verifies the bytes of a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verification {
+    /// The store does, and quarantines a corrupt copy.
+    Store,
+    /// The receiver does, and repeats the read with `Store` after a mismatch. The store still
+    /// verifies a copy that is packed, compressed or known to be corrupt: a wrong offset in a pack
+    /// would reveal another chunk's bytes.
+    Receiver,
 }
 
 impl ChunkReader {
+    /// Sets who verifies the following reads.
+    pub fn verified_by(mut self, verification: Verification) -> ChunkReader {
+        self.verification = verification;
+        self
+    }
+
     /// Returns the bytes of the entire chunk.
     pub fn chunk_len(&self) -> u64 {
         self.handle.encoding().chunk_len.into()
@@ -54,7 +72,7 @@ impl ChunkReader {
                     self.id
                 )));
             }
-            self.core.read_range(self.id, &self.handle, range).await
+            self.read_range(range).await
         })
     }
 
@@ -71,12 +89,22 @@ impl ChunkReader {
             }
             let wanted = self.offset.saturating_add(max.max(1) as u64);
             let end = wanted.min(self.handle.slice_end(self.offset));
-            let piece = self
-                .core
-                .read_range(self.id, &self.handle, self.offset..end)
-                .await?;
+            let piece = self.read_range(self.offset..end).await?;
             self.offset = end;
             Ok(Some(piece))
         })
+    }
+
+    async fn read_range(&self, range: Range<u64>) -> Result<Bytes> {
+        if self.verification == Verification::Receiver
+            && let ChunkHandle::Large(chunk) = &self.handle
+            && chunk.is_readable_as_stored()
+            && !self.core.quarantine.contains(&self.id)
+            // After a failure, the verified read reports the corruption.
+            && let Ok(bytes) = chunk.read_unverified(range.clone()).await
+        {
+            return Ok(bytes);
+        }
+        self.core.read_range(self.id, &self.handle, range).await
     }
 }

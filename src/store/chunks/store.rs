@@ -12,7 +12,7 @@ use crate::chunks::options::ChunkOptions;
 use crate::chunks::pack::files::Packs;
 use crate::chunks::pack::ops::QUEUE_MAX;
 use crate::chunks::quarantine::Quarantine;
-use crate::chunks::reader::ChunkReader;
+use crate::chunks::reader::{ChunkReader, Verification};
 use crate::chunks::recovery;
 use crate::chunks::recovery::findings::Recovered;
 use bytes::Bytes;
@@ -232,6 +232,7 @@ impl ChunkStore {
             id,
             handle,
             offset: 0,
+            verification: Verification::Store,
         })
     }
 

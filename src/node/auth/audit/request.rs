@@ -187,9 +187,10 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::FsckPart { path, .. } => named("fsck").at(path),
         R::Extents { .. } | R::Pin { .. } | R::RenewTicket(_) => named("read"),
         R::RenewRead(ticket) => named("read").at(&ticket.right.path),
-        R::GetChunk { .. } | R::ReadCandidates { .. } | R::LocateChunks { to_read: true, .. } => {
-            named("chunk read")
-        }
+        R::GetChunk { .. }
+        | R::GetChunkUnverified { .. }
+        | R::ReadCandidates { .. }
+        | R::LocateChunks { to_read: true, .. } => named("chunk read"),
         R::PutChunk { .. } | R::PutChunkWith { .. } | R::Owners { .. } | R::LocateChunks { .. } => {
             named("chunk write")
         }

@@ -80,6 +80,18 @@ impl LargeChunk {
         Ok(out.freeze())
     }
 
+    /// Returns whether a range can be read without verification: the footer proves that the file is
+    /// this chunk's, and the offsets in it are those of the chunk.
+    pub fn is_readable_as_stored(&self) -> bool {
+        !self.outboard_corrupt && self.data.frames.is_none()
+    }
+
+    /// Reads a range without verifying it. Needs [`LargeChunk::is_readable_as_stored`].
+    pub async fn read_unverified(&self, range: Range<u64>) -> Result<Bytes, Corruption> {
+        let range = range.start as usize..range.end as usize;
+        self.data.read_stored(range).await
+    }
+
     /// Reads a range of at most one slice's groups and verifies it.
     async fn read_slice(self: &Arc<Self>, range: Range<u64>) -> Result<Bytes, Corruption> {
         let data = &self.data;
