@@ -13,7 +13,7 @@ use crate::chunk::erasure::ParityEncoder;
 use crate::chunk::forward::{Fanout, FragmentWrite, SYNC_TIMEOUT, WriteInput, with_timeout};
 use crate::chunk::handoff::{ChunkContent, ChunkWrites};
 use crate::chunk::quorum::{Holder, Quorum};
-use crate::chunk::write::SliceReader;
+use crate::chunk::slices::SliceReader;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::GROUP_BYTES;

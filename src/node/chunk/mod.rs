@@ -1,7 +1,7 @@
 //! The `Chunks` component, the data plane of a node: stores, forwards, reads and pins chunks.
 //!
 //! - `component`: the component's state, and the fence between the commits of two ring epochs.
-//! - `write`: writes a chunk to its acting set, using `forward`; `encode`: erasure-codes it.
+//! - `write`: writes a chunk to its acting set, using `slices` and `forward`; `encode`: erasure-codes it.
 //! - `quorum`: the copies that an ack level requires; `handoff`: gets them despite failed nodes,
 //!   which `unresponsive` detects.
 //! - `read`: serves local fragments; `coded_range`: any range of an erasure-coded chunk.
@@ -27,6 +27,7 @@ mod quorum;
 mod read;
 pub(crate) mod repair_queue;
 mod search;
+mod slices;
 pub(crate) mod survey;
 mod unresponsive;
 pub(crate) mod write;

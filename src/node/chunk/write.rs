@@ -7,13 +7,13 @@
 
 use crate::caller::Caller;
 use crate::chunk::component::Chunks;
-use crate::chunk::erasure::aligned_buffer;
 use crate::chunk::forward::{
     Fanout, FragmentWrite, STALL_TIMEOUT, SYNC_TIMEOUT, forward_fragment, with_timeout,
 };
 use crate::chunk::handoff::{ChunkContent, ChunkWrites};
 use crate::chunk::pins::ChunkPin;
 use crate::chunk::quorum::{Holder, Quorum};
+use crate::chunk::slices::SliceReader;
 use crate::worker::detach::detach;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
@@ -24,19 +24,9 @@ use dfs_proto::{ChunkCheck, call};
 use dfs_store::chunks::{DiskWriter, FragmentTrailer};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Bytes of a stored replica that are read and sent in one piece.
 const PIECE_BYTES: usize = 512 << 10;
-/// Bytes collected before they are passed on: an efficient size for one hash update, write and
-/// send.
-const SLICE_BYTES: usize = 1 << 20;
-/// On a slow link a slice is passed on after this time, however small it is. The nodes that it is
-/// forwarded to would otherwise see a stalled stream.
-const SLICE_TIME_MAX: Duration = Duration::from_secs(2);
-/// To distant nodes, the start of a fragment is passed on in slices of this size. The slow start of
-/// their connections then overlaps with that of the client's.
-const FIRST_SLICES_BYTES: usize = SLICE_BYTES / 16;
 
 /// How [`Chunks::replicate`] stores a chunk.
 #[derive(Clone, Copy, Default)]
@@ -45,15 +35,6 @@ pub(crate) struct ReplicateOptions {
     pub compression: Compression,
     /// Ask each node first, and send nothing to one that has an intact copy.
     pub asks_first: bool,
-}
-
-/// Reads exactly the bytes of one fragment from a stream, slice by slice.
-pub(super) struct SliceReader {
-    len: usize,
-    received: usize,
-    started: Instant,
-    /// The slices are forwarded to a distant node.
-    is_far: bool,
 }
 
 impl Chunks {
@@ -359,47 +340,6 @@ impl Chunks {
     }
 }
 
-impl SliceReader {
-    pub fn new(len: u32, is_far: bool) -> SliceReader {
-        SliceReader {
-            len: len as usize,
-            received: 0,
-            started: Instant::now(),
-            is_far,
-        }
-    }
-
-    /// Returns the next slice, or `None` after the last.
-    ///
-    /// # Errors
-    /// `usage` if the stream ends early; `unavailable` if it stalls or is too slow.
-    pub async fn next(&mut self, stream: &mut Stream) -> Result<Option<Bytes>> {
-        let len = self.len;
-        let got = self.received;
-        if got == len {
-            return Ok(None);
-        }
-        // Enforce a minimum rate, because the writer holds memory and a write permit of the store.
-        if self.started.elapsed() > stream.transfer_timeout(got as u64) {
-            let error = format!("a chunk arrives too slowly ({got} of {len} bytes so far)");
-            return Err(Error::unavailable(error).hint("try again"));
-        }
-        let slice_bytes = if self.is_far && got < SLICE_BYTES {
-            FIRST_SLICES_BYTES
-        } else {
-            SLICE_BYTES
-        };
-        let wanted = (len - got).min(slice_bytes - got % slice_bytes);
-        let Some(slice) = receive_slice(stream, wanted).await? else {
-            return Err(Error::usage(
-                "the chunk's bytes ended before the declared length",
-            ));
-        };
-        self.received += slice.len();
-        Ok(Some(slice))
-    }
-}
-
 /// Checks a fragment and the length of its chunk that came from the network.
 pub(super) fn ensure_valid(fragment: FragmentId, len: u32) -> Result<()> {
     if len == 0 || u64::from(len) > CHUNK_BYTES_MAX {
@@ -413,20 +353,4 @@ pub(super) fn ensure_valid(fragment: FragmentId, len: u32) -> Result<()> {
         )));
     }
     Ok(())
-}
-
-/// Receives `wanted` bytes, or those that arrive within `SLICE_TIME_MAX`. Returns `None` if the stream
-/// ends first.
-async fn receive_slice(stream: &mut Stream, wanted: usize) -> Result<Option<Bytes>> {
-    let mut slice = aligned_buffer(wanted);
-    let due = Instant::now() + SLICE_TIME_MAX;
-    loop {
-        let missing = wanted - slice.len();
-        if stream.recv_into(&mut slice, missing).await? == 0 {
-            return Ok(None);
-        }
-        if slice.len() == wanted || Instant::now() >= due {
-            return Ok(Some(slice.freeze()));
-        }
-    }
 }
