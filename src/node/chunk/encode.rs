@@ -62,11 +62,14 @@ impl Chunks {
         let mut encoder = Box::new(ChunkEncoder::new(chunk, content.len));
         for fragment in data {
             let mut slices = SliceReader::new(layout.fragment_len(fragment.index), fanout.is_far());
-            while let Some(slice) = slices.next(stream).await? {
+            let mut next = slices.next(stream).await?;
+            while let Some(slice) = next {
                 fanout.send(*fragment, &slice, stream).await;
-                let update = move || (encoder.update(&slice), encoder);
-                let (stripes, updated) = self.env.run_blocking(update).await;
-                encoder = updated;
+                let update = move || Ok((encoder.update(&slice), encoder));
+                let stripes;
+                ((stripes, encoder), next) = slices
+                    .next_during(stream, self.env.run_blocking(update))
+                    .await?;
                 for stripe in stripes {
                     for (fragment, block) in parity.iter().zip(stripe) {
                         fanout.send(*fragment, &block, stream).await;

@@ -36,6 +36,19 @@ impl SliceReader {
         }
     }
 
+    /// Like [`SliceReader::next`], while `work` processes the previous slice. QUIC would otherwise
+    /// buffer what arrives meanwhile, and copy a long backlog once more.
+    pub async fn next_during<T>(
+        &mut self,
+        stream: &mut Stream,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<(T, Option<Bytes>)> {
+        if std::env::var_os("X_SERIAL").is_some() {
+            return Ok((work.await?, self.next(stream).await?));
+        } // XXX
+        futures::future::try_join(work, self.next(stream)).await
+    }
+
     /// Returns the next slice, or `None` after the last.
     ///
     /// # Errors

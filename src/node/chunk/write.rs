@@ -130,9 +130,10 @@ impl Chunks {
         };
         let (_pin, mut writer) = self.begin_write(replica, content).await?;
         let mut slices = SliceReader::new(content.len, fanout.is_far());
-        while let Some(slice) = slices.next(stream).await? {
+        let mut next = slices.next(stream).await?;
+        while let Some(slice) = next {
             fanout.send(replica, &slice, stream).await;
-            writer.write(slice).await?;
+            ((), next) = slices.next_during(stream, writer.write(slice)).await?;
         }
         writer.finish().await?;
         let mut writes = ChunkWrites::since(self.env.clock.now());
@@ -257,8 +258,9 @@ impl Chunks {
         let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
         let layout = FragmentLayout::new(fragment.chunk.redundancy, len);
         let mut slices = SliceReader::new(layout.fragment_len(fragment.index), false);
-        while let Some(slice) = slices.next(stream).await? {
-            writer.write(slice).await?;
+        let mut next = slices.next(stream).await?;
+        while let Some(slice) = next {
+            ((), next) = slices.next_during(stream, writer.write(slice)).await?;
         }
         let mut trailer = BytesMut::new();
         let mut missing = FragmentTrailer::encoded_len(fragment, len.into());
