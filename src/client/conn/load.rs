@@ -190,7 +190,11 @@ mod tests {
             distance: None,
             seconds,
         };
-        let ordered = rank_candidates(vec![one(1, true, 0.0), one(2, false, 1.0), one(3, false, 9.0)]);
+        let ordered = rank_candidates(vec![
+            one(1, true, 0.0),
+            one(2, false, 1.0),
+            one(3, false, 9.0),
+        ]);
         assert_eq!(ordered, [3, 2, 1].map(NodeId));
     }
 }

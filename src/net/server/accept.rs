@@ -197,9 +197,8 @@ impl Server {
         let all = self.handshakes_by_address.lock();
         let from = canonical(from);
         // A node with several sockets dials from other ports than the one it listens on.
-        let is_from = |peer: &SocketAddr| {
-            *peer == from || peer.ip() == from.ip() && !from.ip().is_loopback()
-        };
+        let is_from =
+            |peer: &SocketAddr| *peer == from || peer.ip() == from.ip() && !from.ip().is_loopback();
         all.get(&network_of(from))
             .is_some_and(|peers| peers.iter().any(is_from))
     }

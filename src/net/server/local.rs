@@ -83,7 +83,8 @@ impl LocalConnection {
         if let Err(rejection) = self.server.admission.admits(&self.admitted.peer) {
             let (error_code, why) = rejection.close_reason();
             let reason = Bytes::copy_from_slice(why);
-            let closed = ConnectionError::ApplicationClosed(ApplicationClose { error_code, reason });
+            let closed =
+                ConnectionError::ApplicationClosed(ApplicationClose { error_code, reason });
             return Err(from_connection_error(&closed, detector.remote));
         }
         let permit = self.streams.clone().acquire_owned();
