@@ -35,7 +35,7 @@ use table::calls;
 pub use crate::peer::ReferencePage;
 pub use chunk_read::{FragmentHead, GetChunk, WrongParity};
 pub use chunk_repair::{ListAssigned, Missing, NameLostFiles, Referenced};
-pub use chunk_write::{CopyChunk, PinChunks, PutChunk};
+pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};
 pub use table::{ClientCall, PeerCall};
 
 calls! {

@@ -102,7 +102,7 @@ pub use cluster::view::{
     RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
 };
 pub use peer::{
-    CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
+    CheckedChunks, CheckedRecords, ChunkCheck, RelayReport, LogEnd, OutgoingRaftMessage, PeerRequest,
     PeerResponse, RaftMessage, SearchStep,
 };
 pub use read::in_snapshot::{InSnapshot, snapshot_of};

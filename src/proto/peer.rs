@@ -338,6 +338,15 @@ pub enum PeerRequest {
         #[serde(deserialize_with = "codec::at_most::<_, _, LOST_CHUNKS_MAX>")]
         chunks: Vec<ChunkId>,
     },
+    /// `PutFragment` for a replica that the receiver also forwards to `next`. It responds with several
+    /// frames. Since version 0.26.
+    RelayFragment {
+        fragment: FragmentId,
+        len: u32,
+        epoch: Epoch,
+        compression: Compression,
+        next: NodeId,
+    },
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -433,6 +442,18 @@ pub enum PeerResponse {
     Fragment(u32, Compression, Bytes),
     /// `Assigned` for any redundancy. Since version 0.25.
     AssignedFragments(ReferencePage),
+    Relayed(RelayReport),
+}
+
+/// One frame of the response to [`PeerRequest::RelayFragment`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RelayReport {
+    /// The relay has received all bytes. This report comes first.
+    Received,
+    /// The relay's copy is verified and durable.
+    Stored,
+    /// The next node's copy is verified and durable. If that write fails, this report is left out.
+    NextStored,
 }
 
 /// How thoroughly a node checks that it has a chunk.

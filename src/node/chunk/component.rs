@@ -37,6 +37,10 @@ pub(crate) struct Chunks {
     pub(super) probed: Mutex<BTreeMap<NodeId, Option<Duration>>>,
     /// The nodes that erasure-coded writes do not rely on, each until some time.
     pub(super) failing_until: Mutex<BTreeMap<NodeId, Duration>>,
+    /// The nodes that come last in a chain, each until some time.
+    pub(super) slow_until: Mutex<BTreeMap<NodeId, Duration>>,
+    /// Held by the one write that tries whether bypassing a late relay is faster.
+    pub(super) bypass_trial: Semaphore,
     /// The fragments that are being fetched for a confirmation or a handoff.
     pub(super) copying: Mutex<BTreeSet<FragmentId>>,
     /// One permit for each stripe that is being gathered from other nodes.
@@ -67,6 +71,8 @@ impl Chunks {
             repair_queue: RepairQueue::default(),
             probed: Mutex::default(),
             failing_until: Mutex::default(),
+            slow_until: Mutex::default(),
+            bypass_trial: Semaphore::new(1),
             copying: Mutex::default(),
             stripe_permits: Semaphore::new(STRIPES_MAX),
             parity_repair_permit: Semaphore::new(1),

@@ -51,7 +51,7 @@ impl Chunks {
         let mut fanout = Fanout {
             peers: self.cluster.peers(),
             quorum,
-            own: None,
+            independent: Vec::new(),
             writes: targets
                 .map(|holder| self.start_coded_write(holder, content))
                 .collect(),

@@ -2,7 +2,7 @@
 //! its own, which is fed through a short queue.
 
 use crate::chunk::quorum::{Holder, Quorum};
-use crate::peers::Peers;
+use crate::peers::{FAR_BEYOND, Peers};
 use crate::worker::detach::detach;
 use bytes::Bytes;
 use dfs_core::codec;
@@ -27,8 +27,6 @@ const CODED_STALL_TIMEOUT: Duration = Duration::from_secs(4);
 pub(super) const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pieces queued for one write. A slow node lags by at most this many.
 const QUEUED_PIECES_MAX: usize = 4;
-/// A node is far if its round trip is longer than this.
-const FAR_BEYOND: Duration = Duration::from_millis(10);
 
 /// The write of one fragment to one node. If it is dropped before its input is complete, the node
 /// stores nothing.
@@ -53,8 +51,9 @@ pub(super) struct WriteInput {
 pub(super) struct Fanout<'a> {
     pub peers: &'a Peers,
     pub quorum: &'a Quorum<'a>,
-    /// The replica that the receiving task stores itself.
-    pub own: Option<Holder>,
+    /// The replicas that need none of `writes`: the one that the receiving task stores itself, and
+    /// those that can be sent from that one if their relay fails.
+    pub independent: Vec<Holder>,
     pub writes: Vec<FragmentWrite>,
 }
 
@@ -111,8 +110,12 @@ impl FragmentWrite {
         self.done
     }
 
-    /// Aborts the write, and discards what is buffered for it.
-    fn cancel(&mut self) {
+    /// Queues one piece, or aborts the write if that takes longer than `lag_max`. One node on a slow
+    /// link must not set the pace; repair brings it the fragment.
+    pub async fn send_or_cancel(&mut self, bytes: Bytes, lag_max: Duration) {
+        if timeout(lag_max, self.send(bytes)).await.is_ok() {
+            return;
+        }
         self.pieces = None;
         if let Some(cancel) = self.cancel.take() {
             // The write may have ended.
@@ -158,33 +161,48 @@ impl Fanout<'_> {
                 continue;
             }
             let is_needed = self.is_needed(holder);
-            let sending = self.writes[at].send(piece.clone());
+            let write = &mut self.writes[at];
             if is_needed {
-                client.report_progress(&link, sending).await;
-            } else if timeout(lag_max, sending).await.is_err() {
-                // One node on a slow link must not set the pace. Repair brings it the fragment.
-                self.writes[at].cancel();
+                client
+                    .report_progress(&link, write.send(piece.clone()))
+                    .await;
+            } else {
+                write.send_or_cancel(piece.clone(), lag_max).await;
             }
         }
     }
 
     fn is_needed(&self, holder: Holder) -> bool {
         let live = self.writes.iter().filter(|write| write.pieces.is_some());
-        let all = live.map(|write| write.holder).chain(self.own);
+        let all = live
+            .map(|write| write.holder)
+            .chain(self.independent.iter().copied());
         let others: Vec<Holder> = all.filter(|other| *other != holder).collect();
         !self.quorum.survives_node_losses(&others)
     }
 }
 
-/// Streams a fragment to another node as its pieces arrive. Returns once it is durable there. An
-/// early return resets the stream, so that the node discards what it has received.
+/// Streams a fragment to another node as its pieces arrive. Returns once it is durable there.
 pub(super) async fn forward_fragment(
     peers: &Peers,
     node: NodeId,
     request: call::PutChunk,
-    mut input: WriteInput,
+    input: WriteInput,
 ) -> Result<()> {
-    let is_coded = request.fragment.chunk.redundancy.is_erasure_coded();
+    let holder = (node, request.fragment);
+    let mut stream = send_fragment(peers, holder, &request.encode(), input).await?;
+    call::PutChunk::decode_response(&stream.recv_response().await?)
+}
+
+/// Sends an encoded request and the fragment. Returns the stream on which the node responds. An early
+/// return resets it, so that the node discards what it has received.
+pub(super) async fn send_fragment(
+    peers: &Peers,
+    (node, fragment): Holder,
+    request: &[u8],
+    mut input: WriteInput,
+) -> Result<Stream> {
+    let is_coded = fragment.chunk.redundancy.is_erasure_coded();
     let stall_timeout = if is_coded {
         CODED_STALL_TIMEOUT
     } else {
@@ -196,7 +214,7 @@ pub(super) async fn forward_fragment(
     let mut stream = with_timeout(peers.with_round_trips(STALL_TIMEOUT), peers.open(node)).await?;
     // The round trip of an idle bulk connection does not show a queue.
     stream.set_stall_timeout(with_round_trips(stall_timeout, peers.delay(node)));
-    stream.send_frame(&request.encode()).await?;
+    stream.send_frame(request).await?;
     while let Some(bytes) = next {
         send_unless_rejected(&mut stream, bytes).await?;
         next = input.next_piece().await?;
@@ -206,7 +224,7 @@ pub(super) async fn forward_fragment(
         send_unless_rejected(&mut stream, trailer.encode()).await?;
     }
     stream.set_stall_timeout(SYNC_TIMEOUT);
-    call::PutChunk::decode_response(&stream.recv_response().await?)
+    Ok(stream)
 }
 
 /// Sends bytes. A node that rejects the fragment stops reading, and its reason is then the error.

@@ -19,10 +19,11 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Interval at which the nodes of unfinished writes are probed. Most writes finish sooner.
-const CHECK_INTERVAL: Duration = Duration::from_millis(150);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(150);
 /// A write is slow once it has taken this much more than twice the time of the fastest write to
 /// another node. The factor keeps a slow network from causing further traffic.
 const SLOW_MARGIN: Duration = Duration::from_secs(2);
@@ -52,6 +53,8 @@ pub(super) struct ChunkWrites {
     results: FuturesUnordered<BoxFuture<'static, (Holder, Result<()>)>>,
     /// Why a write failed; `no_space` only if all failed for that reason.
     error: Option<Error>,
+    /// The wait for the quorum has ended.
+    pub has_ended: Arc<AtomicBool>,
 }
 
 impl ChunkWrites {
@@ -202,6 +205,7 @@ impl Chunks {
                 }
             }
         };
+        writes.has_ended.store(true, Ordering::Relaxed);
         let result = if is_enough {
             Ok(u32::try_from(writes.durable.len()).unwrap_or(u32::MAX))
         } else {

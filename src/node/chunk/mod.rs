@@ -2,6 +2,7 @@
 //!
 //! - `component`: the component's state, and the fence between the commits of two ring epochs.
 //! - `write`: writes a chunk to its acting set, using `slices` and `forward`; `encode`: erasure-codes it.
+//! - `chain`: has other nodes pass a replica on.
 //! - `quorum`: the copies that an ack level requires; `handoff`: gets them despite failed nodes,
 //!   which `unresponsive` detects.
 //! - `read`: serves local fragments; `coded_range`: any range of an erasure-coded chunk.
@@ -13,6 +14,7 @@
 //! - `repair_queue`: the missing and corrupt copies that `Repair` must restore.
 
 mod add_copies;
+mod chain;
 pub(crate) mod coded_range;
 pub(crate) mod component;
 pub(crate) mod confirm;

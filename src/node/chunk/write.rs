@@ -1,8 +1,8 @@
 //! Writes a chunk to its acting set while it arrives.
 //!
 //! A client sends a chunk to one node of its acting set. That node verifies and stores a replicated
-//! chunk, and concurrently forwards it to the others, which verify it too. `encode` does the same
-//! for an erasure code. The node responds once the quorum is met, and the remaining writes continue
+//! chunk, and concurrently passes it along a `chain` of the others, which verify it too. `encode` does
+//! the same for an erasure code. The node responds once the quorum is met, and the remaining writes continue
 //! in the background. `handoff` replaces the nodes that fail.
 
 use crate::caller::Caller;
@@ -110,7 +110,7 @@ impl Chunks {
     /// Stores a replica from a stream and forwards its bytes as they arrive. Returns all writes once
     /// the local copy is verified and durable.
     async fn replicate_from_stream(
-        &self,
+        self: &Arc<Self>,
         quorum: &Quorum<'_>,
         content: &ChunkContent,
         stream: &mut Stream,
@@ -119,14 +119,12 @@ impl Chunks {
         let own = (self.local.id, replica);
         let mut others = self.write_targets(quorum, Some(own));
         others.retain(|holder| *holder != own);
+        let (forwards, relayed) = self.start_chains(&others, content);
         let mut fanout = Fanout {
             peers: self.cluster.peers(),
             quorum,
-            own: Some(own),
-            writes: others
-                .iter()
-                .map(|holder| self.start_forward(*holder, content))
-                .collect(),
+            independent: relayed.iter().map(|it| it.next).chain([own]).collect(),
+            writes: forwards,
         };
         let (_pin, mut writer) = self.begin_write(replica, content).await?;
         let mut slices = SliceReader::new(content.len, fanout.is_far());
@@ -141,6 +139,7 @@ impl Chunks {
         for write in fanout.writes {
             writes.add(write.holder, write.finish(None));
         }
+        self.add_relayed(&mut writes, relayed, content);
         Ok(writes)
     }
 
@@ -176,16 +175,19 @@ impl Chunks {
         let is_target = others.contains(&own);
         others.retain(|holder| *holder != own);
         let mut writes = ChunkWrites::since(self.env.clock.now());
-        for holder in &others {
-            // A copy that is present may not be compressed yet.
-            if options.asks_first && options.compression == Compression::Off {
+        // A copy that is present may not be compressed yet.
+        if options.asks_first && options.compression == Compression::Off {
+            for holder in &others {
                 let write = self.clone().store_unless_present(*holder, content.clone());
                 writes.add(*holder, Box::pin(write));
-                continue;
             }
-            let mut forward = self.start_forward(*holder, &content);
-            forward.send(bytes.clone()).await;
-            writes.add(*holder, forward.finish(None));
+        } else {
+            let (forwards, relayed) = self.start_chains(&others, &content);
+            for mut forward in forwards {
+                forward.send(bytes.clone()).await;
+                writes.add(forward.holder, forward.finish(None));
+            }
+            self.add_relayed(&mut writes, relayed, &content);
         }
         if is_target {
             // If the other nodes suffice, give up early, so that content does not pile up behind a
@@ -233,29 +235,13 @@ impl Chunks {
         request: call::PutChunk,
         stream: &mut Stream,
     ) -> Result<()> {
-        let call::PutChunk {
-            fragment,
-            len,
-            epoch,
-            compression,
-        } = request;
-        let view = self.cluster.view();
-        if epoch < view.newest_epoch() && !view.rings.is_open(epoch) {
-            let why = format!("epoch {epoch} of the ring is closed");
-            return Err(Error::new(Code::Conflict, why));
-        }
+        let call::PutChunk { fragment, len, .. } = request;
         if fragment.chunk.redundancy.is_erasure_coded() {
             // Parity and the trailer pause while other parts of the chunk reach the encoder. That
             // node enforces the client's rate, and resets this stream if the client fails.
             stream.set_stall_timeout(stream.transfer_timeout(len.into()));
         }
-        ensure_valid(fragment, len)?;
-        let content = ChunkContent {
-            len,
-            compression,
-            bytes: None,
-        };
-        let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
+        let (_, _pin, mut writer) = self.begin_copy(&request).await?;
         let layout = FragmentLayout::new(fragment.chunk.redundancy, len);
         let mut slices = SliceReader::new(layout.fragment_len(fragment.index), false);
         let mut next = slices.next(stream).await?;
@@ -273,6 +259,27 @@ impl Chunks {
         }
         let trailer = FragmentTrailer::decode(fragment, len.into(), &trailer)?;
         writer.finish_with(trailer).await
+    }
+
+    /// Checks another node's request to store a fragment, and then does [`Chunks::begin_write`].
+    pub(super) async fn begin_copy(
+        &self,
+        request: &call::PutChunk,
+    ) -> Result<(ChunkContent, ChunkPin, DiskWriter)> {
+        let epoch = request.epoch;
+        let view = self.cluster.view();
+        if epoch < view.newest_epoch() && !view.rings.is_open(epoch) {
+            let why = format!("epoch {epoch} of the ring is closed");
+            return Err(Error::new(Code::Conflict, why));
+        }
+        ensure_valid(request.fragment, request.len)?;
+        let content = ChunkContent {
+            len: request.len,
+            compression: request.compression,
+            bytes: None,
+        };
+        let (pin, writer) = self.begin_write(request.fragment, &content).await?;
+        Ok((content, pin, writer))
     }
 
     /// Opens a local writer. Keep the pin until the write has ended, so that GC cannot delete a copy

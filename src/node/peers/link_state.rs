@@ -19,6 +19,8 @@ pub(super) struct PeerLink {
     /// QUIC's smoothed estimate after the latest call. Cached, because reading it locks the
     /// connection, which the Raft thread must not wait for.
     pub(super) round_trip: Duration,
+    /// The least of those estimates, which includes no queue; `None`: there was none yet.
+    pub(super) distance: Option<Duration>,
     /// The connections to and from the peer.
     pub(super) connections: Vec<ActivityMeter>,
     /// The results of the running probes, by the number of steps that they wait.

@@ -1,8 +1,8 @@
 //! What this node measures about the path to each peer: its delay, and whether the peer
 //! has gone silent. Timeouts and Raft's failure detection follow from both.
 
-use crate::peers::Peers;
 use crate::peers::link_state::PeerLink;
+use crate::peers::{FAR_BEYOND, Peers};
 use dfs_core::limits::{ROUND_TRIP_MAX, with_round_trips};
 use dfs_core::types::NodeId;
 use dfs_net::{Activity, ActivityMeter, Connection, Stream};
@@ -33,6 +33,12 @@ impl Peers {
         links.get(&node).map_or(Duration::ZERO, |it| it.round_trip)
     }
 
+    /// Returns whether a node is known to be near, however long the queues to it are now.
+    pub fn is_near(&self, node: NodeId) -> bool {
+        let distance = self.links.lock().get(&node).and_then(|it| it.distance);
+        distance.is_some_and(|distance| distance <= FAR_BEYOND)
+    }
+
     /// Returns the round-trip time that timeouts assume for a node: the measured one, but at least the
     /// [queue allowance](Self::queue_allowance).
     pub fn delay(&self, node: NodeId) -> Duration {
@@ -54,6 +60,7 @@ impl Peers {
         let mut links = self.links.lock();
         let link = links.entry(node).or_default();
         link.round_trip = round_trip;
+        link.distance = Some(round_trip.min(link.distance.unwrap_or(Duration::MAX)));
         link.add_connection(connection.activity());
     }
 

@@ -53,6 +53,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// No new attempt is made for this long after a failed one, so that messages to a dead node fail
 /// immediately.
 const DIAL_BACKOFF: Duration = Duration::from_millis(100);
+/// A node is far if its round trip is longer than this.
+pub(crate) const FAR_BEYOND: Duration = Duration::from_millis(10);
 
 /// Called when this node learns of a newer incarnation of itself, or of a cluster without it.
 pub type OnSuperseded = Arc<dyn Fn(&Error) + Send + Sync>;

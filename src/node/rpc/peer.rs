@@ -12,7 +12,7 @@ use dfs_core::types::{
 };
 use dfs_net::Stream;
 use dfs_proto::call::PinVersion;
-use dfs_proto::call::PutChunk;
+use dfs_proto::call::{PutChunk, RelayChunk};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
 use std::sync::Arc;
 
@@ -54,6 +54,22 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
             };
             receive_fragment(&node, request, stream).await
         }
+        PeerRequest::RelayFragment {
+            fragment,
+            len,
+            epoch,
+            compression,
+            next,
+        } => {
+            let request = RelayChunk {
+                fragment,
+                len,
+                epoch,
+                compression,
+                next,
+            };
+            relay_replica(&node, request, stream).await
+        }
         PeerRequest::GetChunk { hash, offset, len } => {
             Box::pin(node.chunks.serve_to_peer(hash.into(), offset, len, stream)).await
         }
@@ -79,6 +95,13 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
             let done = Box::pin(node.handle_peer_request(from, call)).await;
             send_response(&node, stream, &done.unwrap_or_else(PeerResponse::Failed)).await
         }
+    }
+}
+
+async fn relay_replica(node: &Node, request: RelayChunk, stream: &mut Stream) -> Result<()> {
+    match Box::pin(node.chunks.relay(request, stream)).await {
+        Ok(()) => Ok(()),
+        Err(error) => send_response(node, stream, &PeerResponse::Failed(error)).await,
     }
 }
 
@@ -413,6 +436,7 @@ impl Node {
             PeerRequest::LogEnd(group) => Ok(PeerResponse::LogEnd(self.repair.log_end(group)?)),
             PeerRequest::PutChunk { .. }
             | PeerRequest::PutFragment { .. }
+            | PeerRequest::RelayFragment { .. }
             | PeerRequest::GetChunk { .. }
             | PeerRequest::GetFragment(..)
             | PeerRequest::RaftSnapshot { .. } => {

@@ -2,7 +2,7 @@
 //! is sent as the request that nodes before version 0.25 know.
 
 use crate::call::table::{PeerCall, calls};
-use crate::peer::{ChunkCheck, PeerRequest, PeerResponse};
+use crate::peer::{ChunkCheck, PeerRequest, PeerResponse, RelayReport};
 use dfs_core::types::{Compression, Epoch, FragmentId, NodeId};
 
 calls! {
@@ -21,6 +21,12 @@ calls! {
     /// Writes the fragment that follows the request, on a stream of the caller.
     PutChunk { fragment: FragmentId, len: u32, epoch: Epoch, compression: Compression }
         as PutFragment { fragment, len, epoch, compression } -> () { Done => () }
+
+    /// Like `PutChunk`, for a replica that the receiver passes on. Returns one of several reports.
+    RelayChunk {
+        fragment: FragmentId, len: u32, epoch: Epoch, compression: Compression, next: NodeId
+    } as RelayFragment { fragment, len, epoch, compression, next }
+        -> RelayReport { Relayed(report) => report }
 }
 
 fn oldest_form(request: PeerRequest) -> PeerRequest {

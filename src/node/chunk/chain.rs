@@ -1,0 +1,277 @@
+//! Passes a replica along a chain, as GFS and HDFS do: this node sends it to a *relay*, which stores it
+//! and forwards it to the *next* node while it arrives. So no link carries a chunk twice.
+//!
+//! A chain must not be slower than two separate writes. If the write still needs the next node's copy,
+//! this node therefore **bypasses** the relay, and sends the replica itself, once the relay has failed
+//! or is late. The relay may be late only because this node's own link is full. So one write at a time
+//! tries the bypass, and the node that loses that race counts as slow for a while. A slow node comes
+//! last in a chain, and is no reason for a bypass.
+
+use crate::chunk::component::Chunks;
+use crate::chunk::forward::{FragmentWrite, STALL_TIMEOUT, WriteInput, send_fragment};
+use crate::chunk::handoff::{CHECK_INTERVAL, ChunkContent, ChunkWrites};
+use crate::chunk::quorum::Holder;
+use crate::chunk::slices::SliceReader;
+use dfs_core::codec;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{FeatureLevel, NodeId};
+use dfs_net::Stream;
+use dfs_proto::call::{self, PeerCall};
+use dfs_proto::{PeerResponse, RelayReport};
+use futures::future::select_ok;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{SemaphorePermit, watch};
+use tokio::time::timeout;
+
+/// A relay is late if it needs this much more time to receive a chunk than twice this node's.
+const LATE_MARGIN: Duration = Duration::from_millis(250);
+/// How long a node counts as slow. Finding that out again delays one write.
+const SLOW_FOR: Duration = Duration::from_secs(30);
+
+/// The write of a replica to the second node of a chain.
+pub(super) struct RelayedWrite {
+    relay: NodeId,
+    pub next: Holder,
+    began: Duration,
+    /// Closed when the relay's stream has ended.
+    progress: watch::Receiver<Progress>,
+}
+
+/// What a relay has reported.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Progress {
+    Receiving,
+    Received,
+    NextStored,
+}
+
+impl RelayedWrite {
+    /// Returns true once the relay has reported this much, and false if it never will.
+    async fn reaches(&mut self, wanted: Progress) -> bool {
+        self.progress.wait_for(|now| *now >= wanted).await.is_ok()
+    }
+
+    fn has_received(&self) -> bool {
+        *self.progress.borrow() >= Progress::Received
+    }
+}
+
+impl Chunks {
+    /// Starts the writes of a replica to other nodes. Near ones that respond form chains of two.
+    /// Returns the writes that this node feeds, and those that their nodes feed.
+    pub(super) fn start_chains(
+        self: &Arc<Self>,
+        holders: &[Holder],
+        content: &ChunkContent,
+    ) -> (Vec<FragmentWrite>, Vec<RelayedWrite>) {
+        let has_relays = self.cluster.has_reached(FeatureLevel::V0_26)
+            && std::env::var_os("X_NOCHAIN").is_none(); // XXX
+        let can_chain = |(node, _): &Holder| {
+            has_relays && self.cluster.peers().is_near(*node) && !self.is_unresponsive(*node)
+        };
+        let (mut chained, mut direct): (Vec<Holder>, Vec<Holder>) =
+            holders.iter().copied().partition(can_chain);
+        chained.sort_by_cached_key(|(node, _)| self.is_slow(*node));
+        let (relays, rest) = chained.split_at(chained.len() / 2);
+        direct.extend(&rest[relays.len()..]);
+        let chains = relays.iter().zip(rest);
+        let (mut writes, relayed): (Vec<_>, Vec<_>) = chains
+            .map(|(relay, next)| self.start_chain(*relay, *next, content))
+            .unzip();
+        writes.extend(direct.iter().map(|it| self.start_forward(*it, content)));
+        (writes, relayed)
+    }
+
+    fn start_chain(
+        self: &Arc<Self>,
+        relay: Holder,
+        next: Holder,
+        content: &ChunkContent,
+    ) -> (FragmentWrite, RelayedWrite) {
+        let request = call::RelayChunk {
+            fragment: relay.1,
+            len: content.len,
+            epoch: self.cluster.view().newest_epoch(),
+            compression: content.compression,
+            next: next.0,
+        };
+        let (reports, progress) = watch::channel(Progress::Receiving);
+        let write = FragmentWrite::start(&self.env, relay, content.len, |input| {
+            Box::pin(self.clone().send_to_relay(relay.0, request, input, reports))
+        });
+        let relayed = RelayedWrite {
+            relay: relay.0,
+            next,
+            began: self.env.clock.now(),
+            progress,
+        };
+        (write, relayed)
+    }
+
+    /// Streams a replica to a relay. Returns once it is durable there, and goes on receiving the
+    /// relay's reports.
+    async fn send_to_relay(
+        self: Arc<Self>,
+        relay: NodeId,
+        request: call::RelayChunk,
+        input: WriteInput,
+        reports: watch::Sender<Progress>,
+    ) -> Result<()> {
+        let holder = (relay, request.fragment);
+        let peers = self.cluster.peers();
+        let mut stream = send_fragment(peers, holder, &request.encode(), input).await?;
+        while receive_report(&mut stream, &reports).await? != RelayReport::Stored {}
+        if *reports.borrow() != Progress::NextStored {
+            // After an error, the closed channel says that the next node has no copy.
+            let rest = async move { drop(receive_report(&mut stream, &reports).await) };
+            self.env.spawn.spawn("relay report", Box::pin(rest));
+        }
+        Ok(())
+    }
+
+    /// Adds the writes that relays feed. The chunk must be in memory or stored on this node.
+    pub(super) fn add_relayed(
+        self: &Arc<Self>,
+        writes: &mut ChunkWrites,
+        relayed: Vec<RelayedWrite>,
+        content: &ChunkContent,
+    ) {
+        let now = self.env.clock.now();
+        for write in relayed {
+            let margin = self.cluster.peers().with_round_trips(LATE_MARGIN);
+            let due = now + now.saturating_sub(write.began) + margin;
+            let next = write.next;
+            let has_ended = writes.has_ended.clone();
+            let stored = self
+                .clone()
+                .await_next(write, due, content.clone(), has_ended);
+            writes.add(next, Box::pin(stored));
+        }
+    }
+
+    /// Returns once the next node of a chain has a durable copy. The relay is late after `due`. It is
+    /// bypassed only until the wait for the quorum `has_ended`; from then on, repair takes over.
+    async fn await_next(
+        self: Arc<Self>,
+        mut write: RelayedWrite,
+        due: Duration,
+        content: ChunkContent,
+        has_ended: Arc<AtomicBool>,
+    ) -> Result<()> {
+        let RelayedWrite { relay, next, .. } = write;
+        let not_passed_on = || Error::unavailable(format!("node {relay} did not pass a chunk on"));
+        let trial = loop {
+            let waited = timeout(CHECK_INTERVAL, write.reaches(Progress::NextStored)).await;
+            let is_needed = !has_ended.load(Ordering::Relaxed);
+            match waited {
+                Ok(true) => return Ok(()),
+                Ok(false) => {
+                    self.mark_slow(if write.has_received() { next.0 } else { relay });
+                    if !is_needed {
+                        return Err(not_passed_on());
+                    }
+                    break None;
+                }
+                Err(_) if !is_needed => {}
+                Err(_) if self.is_unresponsive(relay) => break None,
+                Err(_) if write.has_received() || self.is_slow(next.0) => {}
+                Err(_) if self.is_slow(relay) => break None,
+                Err(_) if self.env.clock.now() < due => {}
+                Err(_) => match self.bypass_trial.try_acquire() {
+                    Ok(permit) => break Some(permit),
+                    Err(_) => continue,
+                },
+            }
+        };
+        tracing::debug!(%relay, chunk = %next.1, "bypassing a relay");
+        let mut direct = self.store_replica(next, &content).boxed();
+        if let Some(permit) = trial {
+            tokio::select! {
+                biased;
+                true = write.reaches(Progress::Received) => self.end_trial(permit, next.0),
+                stored = &mut direct => {
+                    self.end_trial(permit, if stored.is_ok() { relay } else { next.0 });
+                    direct = std::future::ready(stored).boxed();
+                }
+            }
+        }
+        let relayed = write.reaches(Progress::NextStored);
+        let relayed = relayed.map(|is_stored| is_stored.then_some(()).ok_or_else(not_passed_on));
+        select_ok([relayed.boxed(), direct]).await.map(drop)
+    }
+
+    fn end_trial(&self, _permit: SemaphorePermit<'_>, loser: NodeId) {
+        self.mark_slow(loser);
+    }
+
+    fn mark_slow(&self, node: NodeId) {
+        let until = self.env.clock.now() + SLOW_FOR;
+        self.slow_until.lock().insert(node, until);
+    }
+
+    fn is_slow(&self, node: NodeId) -> bool {
+        let until = self.slow_until.lock().get(&node).copied();
+        until.is_some_and(|until| self.env.clock.now() < until)
+    }
+
+    /// Stores a replica that follows the request, forwards it to the next node, and sends the reports.
+    /// An error means that this node has no copy.
+    pub(crate) async fn relay(&self, request: call::RelayChunk, stream: &mut Stream) -> Result<()> {
+        let fragment = request.fragment;
+        if fragment.chunk.redundancy.is_erasure_coded() || request.next == self.local.id {
+            return Err(Error::usage(format!("chunk {fragment} cannot be relayed")));
+        }
+        let own = call::PutChunk {
+            fragment,
+            len: request.len,
+            epoch: request.epoch,
+            compression: request.compression,
+        };
+        let (content, _pin, mut writer) = self.begin_copy(&own).await?;
+        let mut forward = self.start_forward((request.next, fragment), &content);
+        let lag_max = self.cluster.peers().with_round_trips(STALL_TIMEOUT);
+        let mut slices = SliceReader::new(request.len, false);
+        let mut next = slices.next(stream).await?;
+        while let Some(slice) = next {
+            forward.send_or_cancel(slice.clone(), lag_max).await;
+            ((), next) = slices.next_during(stream, writer.write(slice)).await?;
+        }
+        send_report(stream, RelayReport::Received).await?;
+        let stored = writer
+            .finish()
+            .map(|it| it.map(|()| Some(RelayReport::Stored)));
+        let forwarded = forward.finish(None);
+        let forwarded = forwarded.map(|it| Ok(it.ok().map(|()| RelayReport::NextStored)));
+        let mut pending = FuturesUnordered::from_iter([stored.boxed(), forwarded.boxed()]);
+        let link = self.cluster.peers().link();
+        while let Some(done) = stream.report_progress(&link, pending.next()).await {
+            if let Some(report) = done? {
+                send_report(stream, report).await?;
+            }
+        }
+        stream.finish()
+    }
+}
+
+async fn send_report(stream: &mut Stream, report: RelayReport) -> Result<()> {
+    let frame = codec::encode(&PeerResponse::Relayed(report));
+    stream.send_frame(&frame).await
+}
+
+/// Receives the next report of a relay, and publishes its progress.
+async fn receive_report(
+    stream: &mut Stream,
+    reports: &watch::Sender<Progress>,
+) -> Result<RelayReport> {
+    let report = call::RelayChunk::decode_response(&stream.recv_response().await?)?;
+    let progress = match report {
+        RelayReport::Received | RelayReport::Stored => Progress::Received,
+        RelayReport::NextStored => Progress::NextStored,
+    };
+    reports.send_modify(|known| *known = progress.max(*known));
+    Ok(report)
+}
