@@ -1,5 +1,5 @@
-//! Sends one chunk on its own stream to the first owner that works. That owner forwards it to the
-//! others and responds once the requested number of copies is durable.
+//! Sends one chunk on its own stream to the least loaded owner that works. That owner passes it on
+//! and responds once the requested number of copies is durable.
 //!
 //! # Busy nodes
 //! A node limits the concurrent chunk writes of each user, over all of that user's clients, and
@@ -114,7 +114,7 @@ impl ChunkSend<'_> {
     /// Tries each owner once, until one succeeds.
     async fn try_owners(&mut self, owners: &[NodeId]) -> Result<Proof> {
         let pool = self.uploader.client.rpc.pool();
-        let mut order = pool.rank_by_liveness(owners);
+        let mut order = pool.rank_by_load(owners, self.bytes.len() as u64);
         pool.put_nearest_first(&mut order).await;
         let mut cause = Error::unavailable("no owner of the chunk can be reached");
         let mut full = 0;
@@ -152,10 +152,10 @@ impl ChunkSend<'_> {
         let conn = rpc.pool().connect_to(node, connect_timeout).await?;
         let mut sent = 0;
         let started = Instant::now();
+        let len = self.bytes.len() as u64;
+        let mut transfer = conn.track_transfer(len);
         let done = {
-            let mut transfer = conn.track_transfer(self.bytes.len() as u64);
             let mut report = |now: u64| {
-                transfer.advance(now - sent);
                 sent = now;
                 (self.on_progress)(now);
             };
@@ -166,6 +166,10 @@ impl ChunkSend<'_> {
                 () = rpc.pool().wait_until_unresponsive(&conn, UNRESPONSIVE_TIMEOUT) => Err(conn.no_response_error()),
             }
         };
+        // Only the response shows how fast the node is, because QUIC accepts a chunk at once.
+        if done.is_ok() {
+            transfer.advance(len);
+        }
         self.moving_time += started.elapsed().saturating_sub(stall_timeout);
         if sent > self.high_water_bytes && !conn.is_unresponsive() {
             self.high_water_bytes = sent;
