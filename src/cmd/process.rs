@@ -41,8 +41,13 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> u8 {
     };
     match Cli::try_parse_from(&args) {
         Ok(cli) => {
+            let mut workers = None;
             let log = match &cli.verb {
-                Verb::Serve(args) => Log::Node(args.log_format(cli.globals.config.as_deref())),
+                Verb::Serve(args) => {
+                    let settings = args.early_settings(cli.globals.config.as_deref());
+                    workers = settings.workers;
+                    Log::Node(settings.log_format.unwrap_or_default())
+                }
                 Verb::Mount(_) => Log::Mount,
                 _ => Log::Client,
             };
@@ -51,7 +56,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> u8 {
                 Verb::Mount(flags) if flags.daemon && !mount::daemon::is_child() => {
                     mount::daemon::start(&args, is_from_fstab)
                 }
-                _ => start(cli, log),
+                _ => start(cli, log, workers),
             };
             report_and_exit_status(outcome, json)
         }
@@ -92,7 +97,8 @@ pub(crate) fn report_and_exit_status(outcome: Outcome, json: bool) -> u8 {
     }
 }
 
-fn start(cli: Cli, log: Log) -> Outcome {
+/// Runs a verb on this many worker threads; `None`: one for each processor.
+fn start(cli: Cli, log: Log, workers: Option<u32>) -> Outcome {
     // These commands need neither settings nor a cluster.
     match cli.verb {
         Verb::Completions(args) => return tools::completions::run(&args, Cli::command()),
@@ -107,7 +113,14 @@ fn start(cli: Cli, log: Log) -> Outcome {
         Verb::Lock(_) => {}
         _ => limits::prepare_client()?,
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    if std::env::var_os("X_CLI_ST").is_some() && !matches!(cli.verb, Verb::Serve(_)) {
+        runtime = tokio::runtime::Builder::new_current_thread();
+    } // XXX
+    if let Some(workers) = workers {
+        runtime.worker_threads(workers as usize);
+    }
+    let runtime = runtime
         .enable_all()
         .build()
         .map_err(|e| Error::failed(format!("cannot start threads ({e})")))?;

@@ -1,4 +1,4 @@
-//! The endpoint: one UDP socket on which a process dials out and, if it is a node, accepts
+//! The endpoint: the UDP sockets on which a process dials out and, if it is a node, accepts
 //! connections. Called by `client` and `node`.
 
 use crate::connection::Connection;
@@ -13,7 +13,9 @@ use crate::server::accept::Server;
 use crate::server::account::Account;
 use crate::server::local::LocalEndpoint;
 use crate::server::service::ServerParts;
-use crate::settings::{DATAGRAM_BYTES_MAX, INCOMING_MAX, LINGER_TIMEOUT, Role, transport};
+use crate::settings::{
+    BULK_CONNECTIONS_MAX, DATAGRAM_BYTES_MAX, INCOMING_MAX, LINGER_TIMEOUT, Role, transport,
+};
 use crate::socket::{self, ListenSocket};
 use crate::stall::StallDetector;
 use crate::stream::Stream;
@@ -21,11 +23,13 @@ use crate::tls::config::{ClientTls, SERVER_NAME, ServerTls};
 use dfs_core::config::Congestion;
 use dfs_core::error::{Error, Result};
 use dfs_env::{Env, Rng};
+use futures::future::join_all;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
     AsyncUdpSocket, ConnectError, ConnectionId, ConnectionIdGenerator, EndpointConfig, Runtime,
 };
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -34,7 +38,11 @@ use tokio::time::{Instant, timeout};
 /// stop serving.
 #[derive(Clone)]
 pub struct Endpoint {
-    quic: quinn::Endpoint,
+    /// The sockets on the bound address, followed by those that only dial.
+    sockets: Arc<[quinn::Endpoint]>,
+    /// The positions in `sockets` from which this endpoint dials, and bulk data is sent.
+    dial_from: usize,
+    bulk_from: Range<usize>,
     env: Env,
     local: SocketAddr,
     socket_buffer_bytes: Option<u64>,
@@ -49,6 +57,8 @@ pub struct Endpoint {
 struct Listener {
     server: Arc<Server>,
     config: Arc<quinn::ServerConfig>,
+    /// The number of sockets that accept connections.
+    sockets: usize,
 }
 
 impl Endpoint {
@@ -92,14 +102,39 @@ impl Endpoint {
         options: EndpointOptions,
     ) -> Result<Endpoint> {
         let runtime = Arc::new(YieldingRuntime::current());
-        let wrapped = socket
-            .duplicate()
-            .and_then(|it| runtime.wrap_udp_socket(it));
+        let listening = options.listen_sockets.max(1);
+        let dialling = match listening {
+            1 => 0,
+            _ => 1 + listening.min(BULK_CONNECTIONS_MAX),
+        };
+        let bind_all = || -> std::io::Result<Vec<_>> {
+            let others = (0..dialling).map(|_| socket.on_another_port());
+            let all = socket.share(listening)?.into_iter().map(Ok).chain(others);
+            all.map(|it| runtime.wrap_udp_socket(it?)).collect()
+        };
         let failed = |e| Error::io("listen on UDP", socket.local_addr().to_string(), &e);
-        Ok(Endpoint {
-            socket_buffer_bytes: socket.buffer_bytes(),
-            ..Self::on_socket(env, wrapped.map_err(failed)?, runtime, server, options)?
-        })
+        let sockets = bind_all().map_err(failed)?;
+        let mut endpoint = Self::on_sockets(env, sockets, runtime, server, options)?;
+        endpoint.socket_buffer_bytes = socket.buffer_bytes();
+        if dialling > 0 {
+            endpoint.dial_from = listening;
+            endpoint.bulk_from = listening + 1..listening + dialling;
+        }
+        Ok(endpoint)
+    }
+
+    /// Returns how many connections for bulk data to one peer are useful: at least one.
+    pub fn bulk_connections(&self) -> usize {
+        self.bulk_from.len()
+    }
+
+    /// Returns this endpoint, dialling from the socket of one of the [`Endpoint::bulk_connections`].
+    /// Each has its own port, so that the queues of a network card and the links of a bond share them.
+    pub fn for_bulk(&self, index: usize) -> Endpoint {
+        Endpoint {
+            dial_from: self.bulk_from.start + index % self.bulk_connections(),
+            ..self.clone()
+        }
     }
 
     /// Resolves a `HOST:PORT` to its first address, preferably of an IP version that this endpoint
@@ -129,32 +164,54 @@ impl Endpoint {
         server: Option<ServerParts>,
         options: EndpointOptions,
     ) -> Result<Endpoint> {
+        Self::on_sockets(env, vec![socket], runtime, server, options)
+    }
+
+    /// Serves on the first `options.listen_sockets` of these sockets, and dials from the first.
+    fn on_sockets(
+        env: &Env,
+        sockets: Vec<Arc<dyn AsyncUdpSocket>>,
+        runtime: Arc<dyn Runtime>,
+        server: Option<ServerParts>,
+        options: EndpointOptions,
+    ) -> Result<Endpoint> {
         let failed = |e: std::io::Error| Error::failed(format!("cannot use the UDP socket ({e})"));
-        let local = socket.local_addr().map_err(failed)?;
+        let local = sockets[0].local_addr().map_err(failed)?;
         // Derived once. Renewing the credentials does not change it (see the crate documentation).
-        let secret = match &server {
+        let mut secret = match &server {
             Some(parts) => *parts.tls.secret(),
             None => random32(&*env.rng),
         };
         let listener = server
             .map(|parts| Listener::new(env, parts, options))
             .transpose()?;
-        let config = listener.as_ref().map(|listener| (*listener.config).clone());
-        let endpoint_config = endpoint_config(&secret, env);
         let link = Link::default();
-        let socket = match &listener {
-            Some(_) => socket,
-            None => link.meter(socket),
-        };
-        let quic =
-            quinn::Endpoint::new_with_abstract_socket(endpoint_config, config, socket, runtime)
-                .map_err(failed)?;
-        if let Some(Listener { server, .. }) = &listener {
-            let accepting = server.clone().accept(quic.clone());
-            env.spawn.spawn("accept connections", Box::pin(accepting));
+        let mut endpoints = Vec::new();
+        for socket in sockets {
+            let serving = (listener.as_ref()).filter(|it| endpoints.len() < it.sockets);
+            let socket = match &listener {
+                Some(_) => socket,
+                None => link.meter(socket),
+            };
+            let quic = quinn::Endpoint::new_with_abstract_socket(
+                endpoint_config(&secret, env),
+                serving.map(|listener| (*listener.config).clone()),
+                socket,
+                runtime.clone(),
+            );
+            let quic = quic.map_err(failed)?;
+            if let Some(Listener { server, .. }) = serving {
+                let accepting = server.clone().accept(quic.clone());
+                env.spawn.spawn("accept connections", Box::pin(accepting));
+            }
+            endpoints.push(quic);
+            // With one key for all, a stray packet would make a socket reset another's connection.
+            secret = blake3::derive_key("dfs 1 quic next socket", &secret);
         }
         Ok(Endpoint {
-            quic,
+            sockets: endpoints.into(),
+            dial_from: 0,
+            bulk_from: 0..1,
             env: env.clone(),
             local,
             socket_buffer_bytes: None,
@@ -177,7 +234,9 @@ impl Endpoint {
         // valid.
         let mut config = (*listener.config).clone();
         config.crypto = Arc::new(tls.quic(&self.env.clock)?);
-        self.quic.set_server_config(Some(config));
+        for socket in self.sockets.iter().take(listener.sockets) {
+            socket.set_server_config(Some(config.clone()));
+        }
         Ok(())
     }
 
@@ -258,8 +317,7 @@ impl Endpoint {
         deadline: Duration,
     ) -> Result<(Connection, impl Future<Output = Result<()>> + Send + use<>)> {
         let config = self.client_config(alpn, tls)?;
-        let connecting = self
-            .quic
+        let connecting = self.sockets[self.dial_from]
             .connect_with(config, to, SERVER_NAME)
             .map_err(|e| connect_failed(&e, to))?;
         let link = self.listener.is_none().then(|| self.link());
@@ -311,8 +369,11 @@ impl Endpoint {
             // Streams that outlast the grace period are aborted below.
             let _ = timeout(grace, server.wait_idle()).await;
         }
-        self.quic.close(close::STOPPING, b"");
-        let _ = timeout(LINGER_TIMEOUT, self.quic.wait_idle()).await;
+        for socket in self.sockets.iter() {
+            socket.close(close::STOPPING, b"");
+        }
+        let idle = join_all(self.sockets.iter().map(quinn::Endpoint::wait_idle));
+        let _ = timeout(LINGER_TIMEOUT, idle).await;
     }
 }
 
@@ -325,6 +386,7 @@ impl Listener {
         Ok(Listener {
             server: Arc::new(server),
             config: Arc::new(config),
+            sockets: options.listen_sockets.max(1),
         })
     }
 }

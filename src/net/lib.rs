@@ -64,6 +64,9 @@
 //! a quarter of the connections and frame memory across all connections ([`Account`]), and some of
 //! each is reserved for administrators.
 //!
+//! **Several sockets.** A node with many workers listens on several sockets with one port, so that no
+//! task receives all packets. They share the admission check, the registry and all budgets.
+//!
 //! **Restarts.** The stateless reset key is derived from the private key that the node binds its
 //! endpoint with. A restarted node therefore responds to packets for its previous incarnation with
 //! a reset, and clients reconnect immediately instead of waiting for the idle timeout.

@@ -29,6 +29,9 @@ pub struct EndpointOptions {
     pub stall_timeout: Duration,
     /// The congestion control of all connections.
     pub congestion: Congestion,
+    /// Sockets that share the listen address, each with its own task. With more than one, the endpoint
+    /// dials from other ports, because a response to the shared one may reach any of them. Default 1.
+    pub listen_sockets: usize,
 }
 
 impl EndpointOptions {
@@ -42,6 +45,7 @@ impl EndpointOptions {
             frames_kib_max: 128 * 1_024,
             stall_timeout: Duration::from_secs(3),
             congestion: Congestion::LossTolerant,
+            listen_sockets: 1,
         }
     }
 
@@ -82,6 +86,7 @@ impl Default for EndpointOptions {
             frames_kib_max: 512 * 1_024,
             stall_timeout: Duration::from_secs(30),
             congestion: Congestion::LossTolerant,
+            listen_sockets: 1,
         }
     }
 }

@@ -30,6 +30,10 @@ const SMALL_WINDOW_BYTES: u32 = 2 * MIB as u32;
 /// User connections with the large window. 64 of them could hold 8 GiB if all stalled at once.
 pub(crate) const LARGE_WINDOW_CONNECTIONS_MAX: usize = 64;
 
+/// Most connections for bulk data to one peer. One task encrypts about 1 GiB/s, so four fill a link
+/// of 25 Gbit/s.
+pub(crate) const BULK_CONNECTIONS_MAX: usize = 4;
+
 /// Initial limit on a connection's concurrent streams. quinn allocates about 100 bytes per
 /// permitted stream, and with many connections most are idle.
 const INITIAL_STREAMS_MAX: u32 = 32;

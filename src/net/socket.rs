@@ -49,9 +49,29 @@ impl ListenSocket {
         Some(send.min(receive) as u64 / 2)
     }
 
-    /// Returns another descriptor of the socket, for an endpoint to own.
-    pub(crate) fn duplicate(&self) -> io::Result<UdpSocket> {
-        self.socket.try_clone()
+    /// Returns `count` sockets on this address, for an endpoint to own: another descriptor of this
+    /// one, and new ones. The kernel gives all packets of a sender to the same socket.
+    ///
+    /// The port is shared only now, so a second node has failed to bind it.
+    pub(crate) fn share(&self, count: usize) -> io::Result<Vec<UdpSocket>> {
+        let mut sockets = vec![self.socket.try_clone()?];
+        while sockets.len() < count {
+            sockopt::set_socket_reuseport(&self.socket, true)?;
+            let socket = unbound(self.local)?;
+            sockopt::set_socket_reuseport(&socket, true)?;
+            socket.bind(&self.local.into())?;
+            let socket = socket.into();
+            enlarge_buffers(&socket);
+            sockets.push(socket);
+        }
+        Ok(sockets)
+    }
+
+    /// Returns a new socket on the same IP address and any port.
+    pub(crate) fn on_another_port(&self) -> io::Result<UdpSocket> {
+        let mut address = self.local;
+        address.set_port(0);
+        bind(address).inspect(enlarge_buffers)
     }
 }
 
@@ -61,6 +81,12 @@ fn lacks_ipv6(error: &io::Error) -> bool {
 }
 
 fn bind(listen: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = unbound(listen)?;
+    socket.bind(&listen.into())?;
+    Ok(socket.into())
+}
+
+fn unbound(listen: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(
         Domain::for_address(listen),
         Type::DGRAM,
@@ -71,8 +97,7 @@ fn bind(listen: SocketAddr) -> io::Result<UdpSocket> {
         let _ = socket.set_only_v6(false);
     }
     socket.set_nonblocking(true)?;
-    socket.bind(&listen.into())?;
-    Ok(socket.into())
+    Ok(socket)
 }
 
 /// Returns the source address that the system would use to reach `to`, or `None` if there is no

@@ -112,6 +112,8 @@ pub struct ServerConfig {
     pub congestion: Option<Congestion>,
     /// `lmdb_parser`: whether the node parses LMDB's pages to validate and to release them.
     pub lmdb_parser: Option<bool>,
+    /// `workers`: the threads that serve requests.
+    pub workers: Option<u32>,
     /// `max_failures`: the most node failures that the cluster is to tolerate.
     pub max_failures: Option<u32>,
     /// `split_entries`: entry count at which a shard is split automatically.
@@ -185,6 +187,7 @@ const KEYS: &[Key] = keys! { |text|
     server "congestion": congestion = values::congestion(text)?;
     client "congestion": congestion = values::congestion(text)?;
     server "lmdb_parser": lmdb_parser = yes_or_no(text)?;
+    server "workers": workers = values::workers(text)?;
     server "split_entries": split_entries = count(text)?;
     server "split_rate": split_rate = count(text)?;
     server "merge_entries": merge_entries = count(text)?;

@@ -179,6 +179,14 @@ pub fn count_up_to(text: &str, max: u32) -> Result<u32> {
     }
 }
 
+/// Parses a number of worker threads.
+pub fn workers(text: &str) -> Result<u32> {
+    /// More than any server has processors.
+    const WORKERS_MAX: u32 = 1_024;
+    let count = count(text).ok().filter(|it| (1..=WORKERS_MAX).contains(it));
+    count.ok_or_else(|| Error::usage(format!("expected 1 to {WORKERS_MAX} threads")))
+}
+
 /// Parses a number of node failures to tolerate.
 pub fn failures(text: &str) -> Result<u32> {
     match count(text)? {

@@ -52,6 +52,8 @@ const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REGISTER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between warnings while registration is pending.
 const REGISTER_WARN_INTERVAL: Duration = Duration::from_secs(5);
+/// One socket receives about 2 GiB/s, and this many workers decrypt and store as much.
+const WORKERS_PER_SOCKET: usize = 4;
 
 /// A running node.
 pub struct Server {
@@ -236,9 +238,15 @@ async fn start(
 fn limits(settings: &ServerSettings) -> dfs_net::EndpointOptions {
     dfs_net::EndpointOptions {
         congestion: settings.congestion,
+        listen_sockets: workers().div_ceil(WORKERS_PER_SOCKET),
         frames_kib_max: usize::try_from(settings.memory.frame_bytes() >> 10).unwrap_or(usize::MAX),
         ..Default::default()
     }
+}
+
+/// Returns the number of threads that serve requests.
+fn workers() -> usize {
+    Handle::current().metrics().num_workers()
 }
 
 fn describe(settings: &ServerSettings) -> crate::local::Description {

@@ -1,8 +1,8 @@
-//! Connection pool to the other nodes: one connection to each for requests and one for bulk data,
-//! opened on demand. Used by everything on a node that contacts a peer. It interprets no request
+//! Connection pool to the other nodes: one connection to each for requests and up to four for bulk
+//! data, opened on demand. Used by everything on a node that contacts a peer. It interprets no request
 //! except the handshake.
 //!
-//! There are two connections because flow control stalls a connection whose receiver is not
+//! They are separate because flow control stalls a connection whose receiver is not
 //! reading: chunks that wait for a disk must not delay Raft messages.
 //!
 //! A connection starts with a handshake. Both sides send their own incarnation, and the responder
@@ -23,8 +23,11 @@ mod handshake;
 mod link_rate;
 mod link_state;
 mod links;
+mod responses;
 pub(crate) mod unanswered;
 pub(crate) mod wall_clock;
+
+pub(crate) use responses::{ensure_result_count, reply_frame};
 
 use crate::peers::clock::ClusterClock;
 use crate::peers::link_state::PeerLink;
@@ -33,7 +36,7 @@ use crate::peers::wall_clock::WallClock;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::{FRAME_BYTES_MAX, with_round_trips};
+use dfs_core::limits::with_round_trips;
 use dfs_core::types::{ClusterIncarnation, NodeId};
 use dfs_env::Env;
 use dfs_net::{ALPN_NODE, ClientTls, Connection, Endpoint, Link, Peer, Stream};
@@ -43,7 +46,7 @@ use futures::future::BoxFuture;
 use futures::future::select_ok;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -89,7 +92,8 @@ pub struct Peers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum TrafficClass {
     Requests,
-    Bulk,
+    /// One of the endpoint's connections for bulk data, by index.
+    Bulk(usize),
 }
 
 /// The connection to one node for one traffic class.
@@ -100,6 +104,8 @@ struct PeerConnection {
     dialling: tokio::sync::Mutex<Option<DialFailure>>,
     /// Notified when the peer connects to this node.
     peer_connected: Notify,
+    /// In the first bulk connection: the streams that were opened on all of them.
+    streams: AtomicUsize,
 }
 
 /// The most recent dial attempt, if it failed.
@@ -183,7 +189,7 @@ impl Peers {
             if new.get(&node) == Some(&address) {
                 continue;
             }
-            for class in [TrafficClass::Requests, TrafficClass::Bulk] {
+            for class in self.traffic_classes() {
                 let pooled = connections.remove(&(node, class));
                 if let Some(connection) = pooled.and_then(|pooled| pooled.connection.lock().take())
                 {
@@ -225,7 +231,7 @@ impl Peers {
     /// # Errors
     /// `unavailable` if no node of this cluster responds there.
     pub async fn probe(&self, address: &str) -> Result<NodeId> {
-        let connection = self.connect(address).await?;
+        let connection = self.connect(address, TrafficClass::Requests).await?;
         let Peer::Node { id, .. } = connection.peer() else {
             return Err(Error::unavailable(format!(
                 "the peer at {address} is not a node"
@@ -241,7 +247,7 @@ impl Peers {
     /// now.
     fn notify_reachable(&self, node: NodeId) {
         self.unanswered.lock().record_response(node);
-        for class in [TrafficClass::Requests, TrafficClass::Bulk] {
+        for class in self.traffic_classes() {
             self.peer_connection(node, class)
                 .peer_connected
                 .notify_waiters();
@@ -310,12 +316,21 @@ impl Peers {
         self.endpoint.get().map(Endpoint::link).unwrap_or_default()
     }
 
-    /// Opens a stream on the bulk connection.
+    /// Opens a stream for bulk data. The connections to a node take turns.
     pub async fn open(&self, node: NodeId) -> Result<Stream> {
-        self.connection(node, TrafficClass::Bulk)
-            .await?
-            .open()
-            .await
+        let first = self.peer_connection(node, TrafficClass::Bulk(0));
+        let index = first.streams.fetch_add(1, Ordering::Relaxed) % self.bulk_connections();
+        let connection = self.connection(node, TrafficClass::Bulk(index)).await?;
+        connection.open().await
+    }
+
+    fn bulk_connections(&self) -> usize {
+        self.endpoint.get().map_or(1, Endpoint::bulk_connections)
+    }
+
+    fn traffic_classes(&self) -> impl Iterator<Item = TrafficClass> + use<> {
+        let bulk = (0..self.bulk_connections()).map(TrafficClass::Bulk);
+        std::iter::once(TrafficClass::Requests).chain(bulk)
     }
 
     fn peer_connection(&self, node: NodeId, class: TrafficClass) -> Arc<PeerConnection> {
@@ -356,7 +371,7 @@ impl Peers {
         {
             return Err(failed.error.clone());
         }
-        match self.dial_with_restart(node, &pooled).await {
+        match self.dial_with_restart(node, class, &pooled).await {
             Ok(connection) => {
                 *last = None;
                 self.record_round_trip(node, &connection);
@@ -376,28 +391,28 @@ impl Peers {
     /// Dials, and restarts the attempt if the peer connects to this node meanwhile: packets sent
     /// while it was down are retransmitted only after a second. Restarts at most once, or two nodes
     /// that dial each other could interrupt each other forever.
-    async fn dial_with_restart(&self, node: NodeId, pooled: &PeerConnection) -> Result<Connection> {
+    async fn dial_with_restart(&self, node: NodeId, class: TrafficClass, pooled: &PeerConnection) -> Result<Connection> {
         tokio::select! {
             biased;
-            dialled = self.dial(node) => dialled,
-            () = pooled.peer_connected.notified() => self.dial(node).await,
+            dialled = self.dial(node, class) => dialled,
+            () = pooled.peer_connected.notified() => self.dial(node, class).await,
         }
     }
 
-    async fn dial(&self, node: NodeId) -> Result<Connection> {
+    async fn dial(&self, node: NodeId, class: TrafficClass) -> Result<Connection> {
         let address = self.addresses.read().get(&node).cloned();
         let address = address
             .ok_or_else(|| Error::unavailable(format!("the address of node {node} is unknown")))?;
         let Some(fallback) = self.fallback_address(node, &address) else {
-            return self.dial_at(node, &address).await;
+            return self.dial_at(node, class, &address).await;
         };
-        let both = [&address, &fallback].map(|at| Box::pin(self.dial_at(node, at)));
+        let both = [&address, &fallback].map(|at| Box::pin(self.dial_at(node, class, at)));
         let (connection, _) = select_ok(both).await?;
         Ok(connection)
     }
 
-    async fn dial_at(&self, node: NodeId, address: &str) -> Result<Connection> {
-        let connection = self.connect(address).await?;
+    async fn dial_at(&self, node: NodeId, class: TrafficClass, address: &str) -> Result<Connection> {
+        let connection = self.connect(address, class).await?;
         match connection.peer() {
             Peer::Node { id, .. } if id == node => {}
             other => {
@@ -413,11 +428,15 @@ impl Peers {
     }
 
     /// Connects to an address, without checking which node is there.
-    async fn connect(&self, address: &str) -> Result<Connection> {
+    async fn connect(&self, address: &str, class: TrafficClass) -> Result<Connection> {
         let endpoint = self
             .endpoint
             .get()
             .ok_or_else(|| Error::unavailable("this node is still starting"))?;
+        let endpoint = match class {
+            TrafficClass::Requests => endpoint.clone(),
+            TrafficClass::Bulk(index) => endpoint.for_bulk(index),
+        };
         let to = endpoint.resolve(address).await?;
         let mut tls = self.tls.read().clone();
         if !self.wall_clock.is_known() {
@@ -455,31 +474,4 @@ impl Peers {
             ..Error::unavailable(why).hint("try another node")
         }
     }
-}
-
-/// Checks that a response has one result for each item of the request.
-pub(crate) fn ensure_result_count<T>(results: &[T], expected: usize) -> Result<()> {
-    match results.len() {
-        len if len == expected => Ok(()),
-        len => Err(Error::failed(format!(
-            "unexpected response from the node ({len} results instead of {expected})"
-        ))),
-    }
-}
-
-/// Sends the last frame of a response. An oversized frame is replaced by the error, as encoded by
-/// `too_long`.
-pub(crate) async fn reply_frame(
-    stream: &mut Stream,
-    frame: Vec<u8>,
-    too_long: impl FnOnce(Error) -> Vec<u8>,
-) -> Result<()> {
-    let frame = if frame.len() > FRAME_BYTES_MAX {
-        let error = Error::usage(format!("the response is too large ({} bytes)", frame.len()));
-        too_long(error.hint("request less at a time"))
-    } else {
-        frame
-    };
-    stream.send_frame_vectored(&[frame.into()]).await?;
-    stream.finish()
 }

@@ -111,16 +111,15 @@ pub struct Args {
 }
 
 impl Args {
-    /// Returns the format of the log, which is set up before anything else. An error in the
-    /// settings is reported later.
-    pub fn log_format(&self, settings_file: Option<&std::path::Path>) -> LogFormat {
-        let configured = || {
-            Config::load(settings_file, &env_var)
-                .ok()?
-                .server
-                .log_format
-        };
-        self.log_format.or_else(configured).unwrap_or_default()
+    /// Returns the settings that are needed before anything else: those of the log and the threads.
+    /// An error in the settings is reported later.
+    pub fn early_settings(&self, settings_file: Option<&std::path::Path>) -> ServerConfig {
+        let loaded = Config::load(settings_file, &env_var);
+        let configured = loaded.map(|config| config.server).unwrap_or_default();
+        ServerConfig {
+            log_format: self.log_format.or(configured.log_format),
+            ..configured
+        }
     }
 }
 
