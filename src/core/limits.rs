@@ -35,6 +35,8 @@ pub const REQUEST_LIST_BYTES_MAX: usize = 12 * MIB as usize;
 pub const READ_NAMES_MAX: usize = 16_384;
 /// Items in one batch request of small mutations.
 pub const BATCH_ITEMS_MAX: usize = 512;
+/// Mutations in one `MutateMany`. One task serves them all, and more would save little.
+pub const MUTATE_MANY_MAX: usize = 64;
 /// Bytes of content in one batch request.
 pub const BATCH_BYTES_MAX: usize = 4 * MIB as usize;
 /// Encoded size of a mutation: a full batch of content, and as much again for its names.

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Error;
 use dfs_core::limits::{
-    BATCH_ITEMS_MAX, HAVE_HASHES_MAX, REQUEST_EXTENTS_MAX, REQUEST_LIST_BYTES_MAX,
+    BATCH_ITEMS_MAX, HAVE_HASHES_MAX, MUTATE_MANY_MAX, REQUEST_EXTENTS_MAX, REQUEST_LIST_BYTES_MAX,
     SMALL_REQUEST_BYTES_MAX, STAT_PATHS_MAX,
 };
 use dfs_core::types::{
@@ -284,6 +284,9 @@ pub enum ClientRequest {
         chunks: Vec<ChunkId>,
         to_read: bool,
     },
+    /// Encoded `Mutate` requests of one operation each, possibly inside a `ForKey`. Each is served
+    /// as if it had arrived alone, in any order. Since version 0.26.
+    MutateMany(#[serde(deserialize_with = "codec::at_most::<_, _, MUTATE_MANY_MAX>")] Vec<Bytes>),
     /// Like `GetChunk`, but the node need not verify the bytes. After a mismatch, the client sends
     /// `GetChunk` to the same node, which starts the repair. Since version 0.26.
     GetChunkUnverified {
@@ -488,4 +491,6 @@ pub enum ClientResponse {
     Space(SpaceResponse),
     Snapshots(DirSnapshots),
     ShardRoots(ShardRootsPage),
+    /// The encoded response to each request of a `MutateMany`, in order.
+    MutatedMany(#[serde(deserialize_with = "codec::at_most::<_, _, MUTATE_MANY_MAX>")] Vec<Bytes>),
 }

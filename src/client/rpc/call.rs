@@ -43,9 +43,9 @@ pub(crate) enum Destination<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Recipient {
     /// `None`: no node was reachable.
-    node: Option<NodeId>,
+    pub(super) node: Option<NodeId>,
     /// The shard that the node was expected to lead.
-    shard: Option<GroupId>,
+    pub(super) shard: Option<GroupId>,
 }
 
 impl Rpc {
@@ -313,14 +313,25 @@ impl Rpc {
                 Err(error) => Err(error),
             },
         };
-        if let (Ok(ClientResponse::Failed(error)), Some(node)) = (&mut result, node)
+        self.check_lost_quorum(node, &mut result).await;
+        (Recipient { node, shard }, result)
+    }
+
+    /// Checks a node's report that a group has no quorum, if the response is one.
+    pub(super) async fn check_lost_quorum(
+        &self,
+        node: Option<NodeId>,
+        result: &mut Result<ClientResponse>,
+    ) {
+        if let (Ok(ClientResponse::Failed(error)), Some(node)) = (result, node)
             && let Some(group) = error.group_without_quorum()
-            && Box::pin(pool.check_quorum(group, node)).await.is_ok()
+            && Box::pin(self.pool().check_quorum(group, node))
+                .await
+                .is_ok()
         {
             // Only that node lacks the quorum, so the request is retried like any other.
             error.reason = None;
         }
-        (Recipient { node, shard }, result)
     }
 
     async fn connect_for(
@@ -432,7 +443,7 @@ pub(super) fn fail_if_first_is_transient(response: ClientResponse) -> ClientResp
     }
 }
 
-fn decode_response(reply: Result<Bytes>) -> Result<ClientResponse> {
+pub(super) fn decode_response(reply: Result<Bytes>) -> Result<ClientResponse> {
     codec::decode(&reply?).map_err(Error::unknown_outcome)
 }
 

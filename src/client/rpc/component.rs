@@ -10,15 +10,23 @@ use crate::state::watermarks::ReadWatermarks;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, FileVersion};
+use dfs_core::types::{DfsPath, FileVersion, NodeId};
 use dfs_env::Env;
 use dfs_proto::{
-    CallerInfo, ClientRequest, EntryInfo, HelloResponse, LockToken, Op, OpOutput, Resolved,
+    CallerInfo, ClientRequest, ClientResponse, EntryInfo, HelloResponse, LockToken, Op, OpOutput,
+    Resolved,
 };
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// Requests with small mutations that are in flight to one shard: one more than the log entries
+/// that its leader has in flight, so that the next entry is always ready.
+const MUTATION_REQUESTS_MAX: usize = 4;
+
+/// The node that a request was sent to, if any was reachable, and its response.
+pub(super) type Attempted = (Option<NodeId>, Result<ClientResponse>);
 
 /// Sends the requests of one user or access key. Cloning is cheap.
 #[derive(Clone)]
@@ -46,6 +54,8 @@ pub(super) struct RpcState {
     pub(super) commits: Batcher<Op, OpOutput>,
     pub(super) stats: Batcher<Vec<DfsPath>, Vec<Result<EntryInfo>>>,
     pub(super) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
+    /// Small mutations, each with its own id, that wait for a `MutateMany`.
+    pub(super) mutations: Batcher<RequestFrame, Attempted>,
     /// When a chunk, or a request with small files, was last transferred successfully; `None`:
     /// never.
     pub(super) last_transfer: Mutex<Option<Instant>>,
@@ -62,9 +72,16 @@ struct ActingKey {
 /// An encoded request that names the client's access key, if it has one. Only
 /// [`Rpc::encode_request`] makes one: without the key, a gateway's request would be executed with
 /// the rights of the node's certificate.
+#[derive(Clone)]
 pub(crate) struct RequestFrame(Bytes);
 
 impl RequestFrame {
+    /// Joins mutations into a `MutateMany`. Each still names the key.
+    pub(super) fn join(frames: Vec<RequestFrame>) -> RequestFrame {
+        let frames = frames.into_iter().map(|frame| frame.0).collect();
+        RequestFrame(codec::encode_exact(&ClientRequest::MutateMany(frames)))
+    }
+
     pub(crate) fn bytes(&self) -> &Bytes {
         &self.0
     }
@@ -114,6 +131,7 @@ impl Rpc {
             commits: Batcher::default(),
             stats: Batcher::default(),
             opens: Batcher::default(),
+            mutations: Batcher::pipelined(MUTATION_REQUESTS_MAX),
             last_transfer: Mutex::default(),
         };
         Rpc {

@@ -5,6 +5,7 @@
 //! - `followers`: offers follower and bounded reads to the followers
 //! - `change`: what a sender says about a change, and what it gets back
 //! - `mutate`: a change on one shard, exactly once; `fan_out`: changes on several shards
+//! - `mutate_many`: one request for concurrent changes that keep their own ids
 //! - `shared`: one request for the small calls of concurrent callers
 //! - `route`: the shard of a path; `locate`: the owners of a chunk
 //! - `stored_reply`: the result of an earlier change
@@ -20,6 +21,7 @@ mod followers;
 pub(crate) mod locate;
 mod management;
 pub(crate) mod mutate;
+mod mutate_many;
 pub(crate) mod route;
 mod shared;
 pub(crate) mod stored_reply;

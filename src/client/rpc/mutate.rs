@@ -6,7 +6,7 @@ use crate::conn::retry::{Backoff, Retry};
 use crate::error::{invalid_response, is_transient};
 use crate::options::in_flight::PendingChange;
 use crate::rpc::busy::BusyWait;
-use crate::rpc::call::{Destination, with_previous_error};
+use crate::rpc::call::with_previous_error;
 use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
@@ -17,6 +17,7 @@ use dfs_proto::{
     AllowLowerTolerance, ClientRequest, ClientResponse, LockToken, LockTokens, Mutation, Op,
     OpResult, WriteTicket, is_rejected,
 };
+use std::mem::take;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -175,6 +176,7 @@ impl Rpc {
         let mut retry = Retry::within(self.timeout()).with_warning();
         let has_files = has_embedded_files(change);
         let mut busy_wait = BusyWait::begin(self);
+        let mut may_join = self.may_join(change, &frame);
         let mut attempts = 0u32;
         let mut late_attempts = 0;
         let mut maybe_executed = false;
@@ -185,7 +187,7 @@ impl Rpc {
         loop {
             let limit = retry.attempt_timeout(CHANGE_ATTEMPT_TIMEOUT);
             let started = Instant::now();
-            let attempt = self.attempt(Destination::Shard(shard), &frame, limit);
+            let attempt = self.attempt_change(shard, &frame, limit, take(&mut may_join));
             let (recipient, result) = attempt.await;
             // Transmission time does not count against the deadline. An attempt outlasts its limit
             // only while it moves, and one that got a response did not stall at all.

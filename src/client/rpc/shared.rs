@@ -120,7 +120,7 @@ impl Rpc {
 
     /// Returns whether the cached routes show that a rename or a removal needs a second shard. Its
     /// entire request would wait for that shard, and fail with it.
-    fn involves_other_shards(&self, op: &Op) -> bool {
+    pub(super) fn involves_other_shards(&self, op: &Op) -> bool {
         let (from, to) = match op.plain() {
             Op::Rename { from, to, .. } => (from, to),
             Op::Remove { path, .. } => (path, path),

@@ -1,7 +1,8 @@
 //! Collects concurrent small calls to one group into batches. One batch is in flight at a time, and
 //! the next takes the calls that have arrived meanwhile. So a single caller waits for nothing, and
 //! many callers cost few requests. It batches small changes, stats and opens (`rpc::shared`), owner
-//! lookups (`rpc::locate`), and the chunks that an upload stages.
+//! lookups (`rpc::locate`), the chunks that an upload stages, and entire mutations
+//! (`rpc::mutate_many`), of which several batches are in flight.
 //!
 //! A call joins only a batch that has not been sent, so it takes effect between its start and its
 //! end, as if it were alone. A task of its own sends each batch, so callers may be dropped.
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// How long a batch waits for its predecessor, which may be stuck until the client's timeout.
 /// Several times what a commit takes in a rack.
@@ -27,12 +28,14 @@ pub(crate) struct Batcher<Q, A> {
     queues: Mutex<BTreeMap<GroupId, Queue<Q, A>>>,
     /// How long a batch waits for its predecessor.
     turn_wait: Duration,
+    /// How many batches of a group may be in flight.
+    turns: usize,
 }
 
 struct Queue<Q, A> {
     /// The newest batch; `None` inside once it is sent.
     newest: Arc<Mutex<Option<Batch<Q, A>>>>,
-    /// Held by the batch in flight.
+    /// Each batch in flight holds one permit.
     turn: Arc<Semaphore>,
 }
 
@@ -47,6 +50,7 @@ impl<Q, A> Default for Batcher<Q, A> {
         Batcher {
             queues: Mutex::default(),
             turn_wait: TURN_WAIT_MAX,
+            turns: 1,
         }
     }
 }
@@ -58,6 +62,29 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Batcher<Q, A> {
         Batcher {
             turn_wait: Duration::MAX,
             ..Batcher::default()
+        }
+    }
+
+    /// Returns a batcher that keeps up to `turns` batches of a group in flight.
+    pub(crate) fn pipelined(turns: usize) -> Self {
+        Batcher {
+            turns,
+            ..Batcher::default()
+        }
+    }
+
+    /// Takes a turn if one is free. The caller then sends its call itself, which saves a task, and
+    /// holds the turn until it has the result.
+    pub(crate) fn try_take_turn(&self, group: GroupId) -> Option<OwnedSemaphorePermit> {
+        let mut queues = self.queues.lock();
+        let queue = queues.entry(group).or_insert_with(|| self.new_queue());
+        queue.turn.clone().try_acquire_owned().ok()
+    }
+
+    fn new_queue(&self) -> Queue<Q, A> {
+        Queue {
+            newest: Arc::default(),
+            turn: Arc::new(Semaphore::new(self.turns)),
         }
     }
 
@@ -97,10 +124,7 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Batcher<Q, A> {
         reply: oneshot::Sender<Result<A>>,
     ) -> Option<Queue<Q, A>> {
         let mut queues = self.queues.lock();
-        let queue = queues.entry(group).or_insert_with(|| Queue {
-            newest: Arc::default(),
-            turn: Arc::new(Semaphore::new(1)),
-        });
+        let queue = queues.entry(group).or_insert_with(|| self.new_queue());
         if let Some(batch) = &mut *queue.newest.lock()
             && batch.calls.len() < BATCH_ITEMS_MAX
             && batch.bytes + bytes <= BATCH_BYTES_MAX

@@ -52,6 +52,9 @@ impl State {
         if let ClientRequest::ForShard { shard, request } = call {
             return self.for_shard(node, shard, codec::decode(&request)?);
         }
+        if let ClientRequest::MutateMany(frames) = call {
+            return self.mutate_many(node, &frames);
+        }
         self.ensure_can_serve(node, &call)?;
         if call.level().is_some() {
             *self.counts.reads.entry(node).or_insert(0) += 1;
@@ -471,7 +474,7 @@ impl State {
             user: (self.shard.user.uid, "ann".into()),
             group: (self.shard.user.gid, "staff".into()),
             admin: self.shard.user.admin,
-            version: "0".into(),
+            version: self.version.into(),
             routes,
             nodes: self.addresses(),
             down: (self.faults.lost_quorums.get(&node))

@@ -142,6 +142,8 @@ pub(crate) struct State {
     pub(crate) without_replica: BTreeSet<NodeId>,
     pub(crate) faults: Faults,
     pub(crate) counts: Counts,
+    /// The version that the nodes report in a hello.
+    pub(crate) version: &'static str,
     /// Number of owners per chunk.
     copies: usize,
     /// One-way latency of every message.
@@ -222,6 +224,7 @@ impl TestCluster {
             without_replica: BTreeSet::new(),
             faults: Faults::default(),
             counts: Counts::default(),
+            version: "0",
             copies: 3,
             latency: Duration::ZERO,
             rate: None,

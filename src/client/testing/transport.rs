@@ -127,6 +127,26 @@ impl TestTransport {
     }
 }
 
+impl State {
+    /// Executes all mutations of a `MutateMany`. If one response is lost, all are.
+    pub(super) fn mutate_many(&mut self, node: NodeId, frames: &[Bytes]) -> Result<ClientResponse> {
+        if self.nodes[&node].is_old {
+            return Err(Error::usage("cannot decode the request (malformed bytes)"));
+        }
+        let mut responses = Vec::new();
+        for frame in frames {
+            responses.push(match self.handle(node, codec::decode(frame)?) {
+                Err(error) if error.may_have_happened => Err(error),
+                result => Ok(codec::encode_exact(
+                    &result.unwrap_or_else(ClientResponse::Failed),
+                )),
+            });
+        }
+        let responses = responses.into_iter().collect::<Result<_>>()?;
+        Ok(ClientResponse::MutatedMany(responses))
+    }
+}
+
 impl Transport for TestTransport {
     fn call<'a>(&'a self, request: &'a Bytes, timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
         async move {

@@ -179,7 +179,10 @@ impl Node {
             ClientRequest::Confirm { proofs, ack } => {
                 Box::pin(self.chunks.confirm_proofs(caller, proofs, ack)).await
             }
-            ClientRequest::Retired => Err(Reason::UnknownRequest.into()),
+            // `exchange` has served any `MutateMany` that is not inside another request.
+            ClientRequest::Retired | ClientRequest::MutateMany(_) => {
+                Err(Reason::UnknownRequest.into())
+            }
             ClientRequest::ClusterStatus => {
                 let status = Box::pin(self.status.cluster_status_for(caller)).await?;
                 Ok(ClientResponse::ClusterStatus(Box::new(status)))

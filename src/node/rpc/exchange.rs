@@ -1,5 +1,5 @@
 //! Takes one client request from its frame to its response: identifies the caller, applies the rate
-//! limits, has the request executed, and audits it.
+//! limits, has the request executed, and audits it. `mutate_many` uses the same steps.
 
 use crate::auth::audit::event::{Actor, Event};
 use crate::auth::audit::request::Audited;
@@ -16,7 +16,7 @@ use dfs_core::error::compat;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkRange, Compression, FeatureLevel};
-use dfs_net::{Incoming, Peer, Stream};
+use dfs_net::{Account, Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
 use dfs_proto::{ClientRequest, ClientResponse};
 use dfs_store::chunks::Verification;
@@ -47,26 +47,20 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
             Err(error) => return reject(stream, error, &incoming.version).await,
         }
     };
+    if let (ClientRequest::MutateMany(frames), None) = (&call, &key) {
+        return Box::pin(node.serve_many(frames, &mut incoming)).await;
+    }
     let started = node.env.clock.now();
     let mut sample = Sample::of(&call);
     let record = |sample, failure| {
         let took = node.env.clock.now().saturating_sub(started);
         node.status.metrics().record(sample, took, failure);
     };
-    let identified = match key {
-        Some(id) => Box::pin(node.auth.identify_key(&id)).await,
-        None => node.cluster.identify(peer, incoming.account).await,
-    };
-    let mut caller = match identified {
+    let mut caller = match node.identify(peer, incoming.account, key).await {
         Ok(caller) => caller,
         Err(error) => {
-            node.audit(
-                peer,
-                remote,
-                None,
-                audited,
-                &ClientResponse::Failed(error.clone()),
-            );
+            let failed = ClientResponse::Failed(error.clone());
+            node.audit(peer, remote, None, audited, &failed);
             record(sample, Some(error.code));
             return reject(stream, error, &incoming.version).await;
         }
@@ -74,8 +68,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     if matches!(call, ClientRequest::Mutate { .. }) {
         caller.cancellation = Cancellation::armed();
     }
-    let trusted = node.cluster.ensure_trusted(&caller, &call);
-    let mut bill = match trusted.and_then(|()| caller.admit(&call)) {
+    let mut bill = match node.admit(&caller, &call) {
         Ok(bill) => bill,
         Err(error) => {
             record(sample, Some(error.code));
@@ -87,10 +80,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     let range = requested_range(&call);
     let response = node.execute(&caller, call, &mut bill, stream).await;
     node.audit(peer, remote, Some(&caller), audited, &response);
-    let mut failure = match &response {
-        ClientResponse::Failed(error) => Some(error.code),
-        _ => None,
-    };
+    let mut failure = failure_of(&response);
     if let (Some(range), None) = (range, failure) {
         failure = Box::pin(node.send_chunk(response, range, bill, incoming.stream)).await?;
     } else {
@@ -115,9 +105,19 @@ fn requested_range(call: &ClientRequest) -> Option<(ChunkRange, Verification)> {
     }
 }
 
+pub(super) fn failure_of(response: &ClientResponse) -> Option<Code> {
+    match response {
+        ClientResponse::Failed(error) => Some(error.code),
+        _ => None,
+    }
+}
+
 /// Decodes a request. If a node has sent it for an access key, returns the request inside and the
 /// key's id. Any other `ForKey` stays as it is, and is denied.
-fn decode(frame: Bytes, peer: &Peer) -> Result<(ClientRequest, Audited, Option<String>)> {
+pub(super) fn decode(
+    frame: Bytes,
+    peer: &Peer,
+) -> Result<(ClientRequest, Audited, Option<String>)> {
     let (key, frame) = match (ClientRequest::decode_for_key(&frame), peer) {
         (Some((id, request)), Peer::Node { .. }) => (Some(id), request),
         _ => (None, frame),
@@ -176,7 +176,7 @@ pub(crate) fn with_applied_index(
 
 /// Encodes a response and drops it, so that only the encoding is held while waiting for the peer.
 /// `replica` is the one that served a read which asks for its applied index.
-fn encoded(
+pub(super) fn encoded(
     response: ClientResponse,
     replica: Option<Result<Arc<Group>>>,
     version: &ClientVersion,
@@ -191,7 +191,7 @@ fn encoded(
 
 /// Sends a response to a client once the bill is paid. If too many responses are buffered, drops it
 /// and sends an error that makes the client retry, and returns the code of that error.
-async fn reply(
+pub(super) async fn reply(
     stream: &mut Stream,
     response: Vec<u8>,
     bill: &mut Bill<'_>,
@@ -212,15 +212,51 @@ async fn reply(
 }
 
 /// Responds to a request that is not executed.
-async fn reject(stream: &mut Stream, error: Error, version: &ClientVersion) -> Result<()> {
+pub(super) async fn reject(
+    stream: &mut Stream,
+    error: Error,
+    version: &ClientVersion,
+) -> Result<()> {
     let response = encoded(ClientResponse::Failed(error), None, version);
     Box::pin(reply(stream, response, &mut Bill::default())).await?;
     Ok(())
 }
 
 impl Node {
+    /// Returns the holder of the key with which a request was sent, or else the peer's user.
+    pub(super) async fn identify(
+        &self,
+        peer: &Peer,
+        account: Option<Arc<Account>>,
+        key: Option<String>,
+    ) -> Result<Caller> {
+        match key {
+            Some(id) => Box::pin(self.auth.identify_key(&id)).await,
+            None => self.cluster.identify(peer, account).await,
+        }
+    }
+
+    /// Admits a request if the node trusts its view of the users, and the rate limits allow it.
+    pub(super) fn admit<'a>(&self, caller: &'a Caller, call: &ClientRequest) -> Result<Bill<'a>> {
+        self.cluster.ensure_trusted(caller, call)?;
+        caller.admit(call)
+    }
+
+    /// Runs changes to their end, and cancels them if the client has gone. They may wait for a slow
+    /// link to the other replicas.
+    pub(super) async fn run_change<T>(
+        &self,
+        stream: &mut Stream,
+        cancellation: &Cancellation,
+        handling: impl Future<Output = T> + Unpin,
+    ) -> T {
+        let link = self.cluster.peers().link();
+        let handling = cancel::run_change(stream.abandoned(), cancellation, handling);
+        Box::pin(stream.report_progress(&link, handling)).await
+    }
+
     /// Records the denials and administrative acts of a request.
-    fn audit(
+    pub(super) fn audit(
         &self,
         peer: &Peer,
         remote: SocketAddr,
@@ -287,13 +323,10 @@ impl Node {
             | ClientRequest::GetChunkUnverified { proof, range } => {
                 Box::pin(self.chunks.open_range(caller, &proof, range)).await
             }
-            // A change may wait for a slow link to the other replicas.
             ClientRequest::Mutate { .. } => {
-                let link = self.cluster.peers().link();
                 let handling = Box::pin(self.handle_client_request(caller, call));
-                let handling =
-                    cancel::run_change(stream.abandoned(), &caller.cancellation, handling);
-                Box::pin(stream.report_progress(&link, handling)).await
+                self.run_change(stream, &caller.cancellation, handling)
+                    .await
             }
             _ if cancel::is_droppable(&call) => {
                 if matches!(call, ClientRequest::Watch(_)) {
@@ -304,7 +337,17 @@ impl Node {
             }
             _ => Box::pin(self.handle_client_request(caller, call)).await,
         };
-        response.unwrap_or_else(|error| {
+        self.response_of(response, bill, is_admin_request)
+    }
+
+    /// Turns the error of an executed request into the response for its caller.
+    pub(super) fn response_of(
+        &self,
+        result: Result<ClientResponse>,
+        bill: &mut Bill<'_>,
+        is_admin_request: bool,
+    ) -> ClientResponse {
+        result.unwrap_or_else(|error| {
             bill.waive_bytes();
             let error = self.cluster.peers().error_for_caller(error);
             if is_admin_request {

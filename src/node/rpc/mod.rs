@@ -2,6 +2,7 @@
 //!
 //! - `client`: accepts all streams, and dispatches the requests of clients.
 //! - `exchange`: what surrounds each of those: the caller, the rate limits and the audit.
+//! - `mutate_many`: the same for each of the mutations that share a request.
 //! - `admin`: the administrative requests of clients.
 //! - `control`: those about node names, dry runs, drains and the cluster's settings.
 //! - `accounts`: those about users, groups, tokens and keys; `key_scope`: the limits of a key.
@@ -19,5 +20,6 @@ pub(crate) mod doctor;
 pub(crate) mod exchange;
 mod key_scope;
 mod locate;
+pub(crate) mod mutate_many;
 mod peer;
 mod space;

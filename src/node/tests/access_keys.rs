@@ -2,6 +2,7 @@
 
 use crate::caller::Caller;
 use crate::node::Node;
+use crate::rpc::mutate_many::Sender;
 use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, run};
 use dfs_core::codec;
@@ -234,6 +235,54 @@ fn a_user_cannot_flood_the_root_group_with_changes_of_keys() {
         let results = futures::future::join_all(changes).await;
         let codes = results.into_iter().filter_map(|it| Some(it.err()?.code));
         assert_eq!(Vec::from_iter(codes), [Code::Busy; 20]);
+        process.stop();
+    });
+}
+
+#[test]
+fn each_mutation_of_a_shared_request_stays_within_the_scope_of_its_key() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let node = &process.node;
+        let key = holder(node, new_key(2, "/a")).await.key.unwrap();
+        let peer = Peer::Node {
+            id: node.local.id,
+            serial: 1,
+        };
+        let sender = Sender {
+            peer: &peer,
+            remote: "127.0.0.1:1".parse().unwrap(),
+            account: None,
+            cancellation: Default::default(),
+        };
+        let change = |seq, paths: &[&str]| ClientRequest::Mutate {
+            shard: GroupId::FIRST,
+            mutation: mutation(
+                seq,
+                paths
+                    .iter()
+                    .copied()
+                    .map(dfs_shard::testing::mkdir)
+                    .collect(),
+            ),
+            proofs: Vec::new(),
+            ack: Ack::default(),
+        };
+        for (request, expected) in [
+            (change(1, &["/a"]), None),
+            (change(2, &["/b"]), Some(Code::Denied)),
+            (change(3, &["/a/b", "/a/c"]), Some(Code::Usage)),
+            (ClientRequest::MutateMany(Vec::new()), Some(Code::Usage)),
+        ] {
+            let frame = request.encode_for_key(&key.id);
+            let mut caller = None;
+            let served = node.serve_mutation(&sender, frame, &mut caller).await;
+            let code = match served.response {
+                ClientResponse::Failed(error) => Some(error.code),
+                _ => None,
+            };
+            assert_eq!(code, expected, "{request:?}");
+        }
         process.stop();
     });
 }

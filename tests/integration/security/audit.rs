@@ -1,8 +1,13 @@
 //! What an administrator can see of users and impose on them: authors, the audit log, rate limits.
 
+use crate::support::dialer::{DIAL_TIMEOUT, Dialer, load_credentials};
 use crate::support::{CommandResult, Node, bytes, until};
 use dfs_client::types::{DfsPath, ReadLevel};
 use dfs_client::{Client, ClientTls, ConnectOptions, Identity, real_env};
+use dfs_core::codec;
+use dfs_core::types::{Ack, GroupId, OpSeq, SessionId, SessionSlot, ShardTime};
+use dfs_net::ALPN_CLIENT;
+use dfs_proto::{AttrChanges, ClientRequest, ClientResponse, Mutation, Op};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -153,4 +158,67 @@ async fn a_limited_user_is_slow_on_all_connections_but_does_not_fail() {
         assert!(started.elapsed() >= at_least, "{transfer:?}");
     }
     assert!(std::fs::read(node.path("copy")).unwrap() == content);
+}
+
+/// Returns a request that creates a directory, on a session slot of its own.
+fn mkdir_on_slot(slot: u16, path: &str) -> ClientRequest {
+    let mkdir = Op::Mkdir {
+        path: DfsPath::parse(path).unwrap(),
+        parents: false,
+        attrs: AttrChanges::default(),
+    };
+    ClientRequest::Mutate {
+        shard: GroupId::FIRST,
+        mutation: Mutation {
+            session: SessionId([1; 16]),
+            slot: SessionSlot(slot),
+            seq: OpSeq(1),
+            first_contact: ShardTime(0),
+            digest: 0,
+            atomic: false,
+            ops: vec![mkdir],
+            extensions: Default::default(),
+        },
+        proofs: Vec::new(),
+        ack: Ack::Quorum,
+    }
+}
+
+#[test]
+fn each_mutation_of_a_shared_request_has_its_own_id_result_and_audit_record() {
+    let node = Node::start();
+    log_in(&node, "bob");
+    node.dfs(&["mkdir", "--mode", "777", "/open"]).ok();
+    node.dfs(&["mkdir", "--mode", "755", "/closed"]).ok();
+    let dialer = Dialer::new();
+    let bob = load_credentials(&node.path("bob"));
+    let connection = dialer.dial(&node.address, ALPN_CLIENT, &bob).unwrap();
+    let call = |request: &ClientRequest| -> ClientResponse {
+        let frame = codec::encode(request);
+        let response = dialer
+            .runtime
+            .block_on(connection.call(&frame, DIAL_TIMEOUT));
+        codec::decode(&response.unwrap()).unwrap()
+    };
+    let is_applied = |response: ClientResponse| match response {
+        ClientResponse::Mutated { results, .. } => results[0].is_ok(),
+        other => panic!("{other:?}"),
+    };
+    let requests = [mkdir_on_slot(0, "/open/a"), mkdir_on_slot(1, "/closed/b")];
+    let frames = requests.iter().map(codec::encode_exact).collect();
+    let ClientResponse::MutatedMany(responses) = call(&ClientRequest::MutateMany(frames)) else {
+        panic!("the request has failed as a whole");
+    };
+    let applied = responses
+        .iter()
+        .map(|it| is_applied(codec::decode(it).unwrap()));
+    assert_eq!(Vec::from_iter(applied), [true, false]);
+    assert!(
+        is_applied(call(&requests[0])),
+        "a retry gets the cached reply"
+    );
+    let denial = json!({"user": "bob", "action": "mkdir", "path": "/closed/b"});
+    until(Duration::from_secs(30), "the denial is logged", || {
+        has_line(&node, "access.log", &denial)
+    });
 }

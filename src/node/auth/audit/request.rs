@@ -161,6 +161,8 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::ForShard { request, .. } => return describe_encoded(request),
         // Only a rejected one gets here: otherwise the request inside is described.
         R::ForKey { id, .. } => named("key use").with(json!({"key": key_id(id)})),
+        // Likewise.
+        R::MutateMany(_) => named("request"),
         R::Admin(request) => administration(request),
         R::Account(request) => account(request),
         R::Gc { now } => Action::act("gc", json!({"now": now})),
