@@ -141,7 +141,7 @@ pub use status::{Eligibility, GroupStatus, Members};
 pub use storage::log::LogStore;
 pub use traits::{
     AppliedMark, BuiltRaftSnapshot, Committed, CommittedPayload, PeerTransport,
-    ReceivedRaftSnapshot, Reply, Route, SendMode, StagedRaftSnapshot, StateMachine,
+    ReceivedRaftSnapshot, Reply, Responder, Route, SendMode, StagedRaftSnapshot, StateMachine,
 };
 pub use types::Command;
 

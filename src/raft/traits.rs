@@ -9,10 +9,14 @@ use dfs_store::wal::LogPosition;
 use futures::future::BoxFuture;
 use std::any::Any;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The state machine's reply to one command, passed unchanged to the proposer.
 pub type Reply = Box<dyn Any + Send + Sync>;
+
+/// Passes the replies of the next entries to their proposers. It may be called from any thread.
+pub type Responder = Arc<dyn Fn(Vec<Reply>) + Send + Sync>;
 
 /// A committed entry to apply.
 pub struct Committed {
@@ -74,8 +78,9 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns whether corruption blocks applying for an unknown time. The log keeps accepting
     /// entries, because the group may need them.
     fn is_blocked_by_corruption(&self) -> bool;
-    /// Applies entries in order and returns one reply for each. An error stops the replica.
-    fn apply(&self, entries: Vec<Committed>) -> BoxFuture<'_, Result<Vec<Reply>>>;
+    /// Applies entries in order, and passes one reply for each to `respond` once readers see its
+    /// changes. An error stops the replica.
+    fn apply(&self, entries: Vec<Committed>, respond: Responder) -> BoxFuture<'_, Result<()>>;
 
     /// Spools the current state to a file. Entries are applied concurrently.
     fn build_raft_snapshot(&self) -> BoxFuture<'_, Result<BuiltRaftSnapshot>>;

@@ -7,7 +7,9 @@
 //! store. Only a received snapshot carries data, as a staged snapshot.
 
 use crate::format::stored;
-use crate::traits::{AppliedMark, Committed, CommittedPayload, StagedRaftSnapshot, StateMachine};
+use crate::traits::{
+    AppliedMark, Committed, CommittedPayload, Reply, Responder, StagedRaftSnapshot, StateMachine,
+};
 use crate::types::{
     ApplyResponse, Entry, LogId, StoredMembership, Types, display_log_id, log_id_if_any, position,
 };
@@ -44,23 +46,23 @@ impl StateMachineAdapter {
     }
 
     async fn apply_batch(&self, batch: ApplyBatch) -> io::Result<()> {
-        let responders = batch.responders;
-        let replies = self
-            .state
-            .apply(batch.entries)
-            .await
-            .map_err(io::Error::other)?;
-        if replies.len() != responders.len() {
-            return Err(io::Error::other(format!(
-                "the state machine returned {} replies for {} entries",
-                replies.len(),
-                responders.len()
-            )));
-        }
-        for (responder, reply) in responders.into_iter().zip(replies) {
-            if let Some(responder) = responder {
-                responder.send(ApplyResponse(reply));
+        let waiting = Arc::new(Mutex::new(batch.responders.into_iter()));
+        let responders = waiting.clone();
+        let respond: Responder = Arc::new(move |replies: Vec<Reply>| {
+            let mut responders = responders.lock();
+            for reply in replies {
+                let responder = responders.next().expect("an entry has only one reply");
+                if let Some(responder) = responder {
+                    responder.send(ApplyResponse(reply));
+                }
             }
+        });
+        let applied = self.state.apply(batch.entries, respond).await;
+        applied.map_err(io::Error::other)?;
+        let left = waiting.lock().len();
+        if left > 0 {
+            let why = format!("the state machine has no reply for {left} entries");
+            return Err(io::Error::other(why));
         }
         Ok(())
     }

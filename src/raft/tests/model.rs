@@ -8,7 +8,7 @@ use crate::options::GroupOptions;
 use crate::storage::log::LogStore;
 use crate::traits::{
     AppliedMark, BuiltRaftSnapshot, Committed, CommittedPayload, PeerTransport,
-    ReceivedRaftSnapshot, Reply, Route, SendMode, StagedRaftSnapshot, StateMachine,
+    ReceivedRaftSnapshot, Reply, Responder, Route, SendMode, StagedRaftSnapshot, StateMachine,
 };
 use bytes::Bytes;
 use dfs_core::codec;
@@ -322,7 +322,7 @@ impl StateMachine for Journal {
         self.corrupt.load(Ordering::Relaxed)
     }
 
-    fn apply(&self, entries: Vec<Committed>) -> BoxFuture<'_, Result<Vec<Reply>>> {
+    fn apply(&self, entries: Vec<Committed>, respond: Responder) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             while self.held.load(Ordering::Relaxed) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -346,7 +346,8 @@ impl StateMachine for Journal {
                 }
                 replies.push(Box::new(live.commands.len()));
             }
-            Ok(replies)
+            respond(replies);
+            Ok(())
         })
     }
 

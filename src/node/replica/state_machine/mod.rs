@@ -24,12 +24,13 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, Inode, LogIndex, ReplicaId, ShardIndex, ShardTime};
 use dfs_env::wait_until;
 use dfs_raft::{
-    AppliedMark, BuiltRaftSnapshot, Committed, RaftGroup, ReceivedRaftSnapshot, Reply,
+    AppliedMark, BuiltRaftSnapshot, Committed, RaftGroup, ReceivedRaftSnapshot, Responder,
     StagedRaftSnapshot, StateMachine,
 };
 use dfs_store::meta::{MetaStore, ReadView, ReplicaApplyState, ReplicaRecord};
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -323,19 +324,36 @@ impl GroupStateMachine {
         self.replica_records().map(mark).unwrap_or_default()
     }
 
-    /// Applies one or more of the entries, starting at index `from`.
-    async fn apply_batch(&self, entries: Arc<Vec<Committed>>, from: usize) -> Result<Vec<Reply>> {
+    /// Applies one or more of the entries, starting at index `from`, and responds to their
+    /// proposers. Returns how many it has applied.
+    async fn apply_batch(
+        &self,
+        entries: Arc<Vec<Committed>>,
+        from: usize,
+        respond: &Responder,
+    ) -> Result<usize> {
         let context = self.context.clone();
         let (before, _) = self.replica_records()?;
+        let is_routine = self.group != GroupId::ROOT && !self.is_stuck();
+        let respond_at_once = respond.clone();
         let work = move || {
             let entries = &entries[from..];
             let bytes_max = context.applied_bytes_max;
-            apply_entries(&context.store, before, context.node, entries, bytes_max)
+            let applied = apply_entries(&context.store, before, context.node, entries, bytes_max);
+            applied.map(|mut applied| {
+                let count = applied.replies.len();
+                // The changes are published. Unless a proposer may rely on the steps below, it
+                // need not wait for the Raft thread.
+                if is_routine && !applied.has_split && !applied.reattached {
+                    respond_at_once(take(&mut applied.replies));
+                }
+                (count, applied)
+            })
         };
         let began = self.now();
-        let applied = self.context.raft_env.run_blocking(work).await?;
+        let (count, applied) = self.context.raft_env.run_blocking(work).await?;
         let took = self.now().saturating_sub(began);
-        self.metrics().record_apply(took, applied.replies.len());
+        self.metrics().record_apply(took, count);
         if applied.has_split {
             self.context.replica_added.notify_one();
         }
@@ -344,7 +362,10 @@ impl GroupStateMachine {
         } else if let Some(prefix) = self.prefix() {
             self.watchers.notify(&prefix, &applied.rows);
         }
-        Ok(applied.replies)
+        self.stuck.store(false, Ordering::Relaxed);
+        self.notify_changed();
+        respond(applied.replies);
+        Ok(count)
     }
 
     /// Like `apply_batch`, but retries once if it hit corruption that was then repaired.
@@ -352,11 +373,12 @@ impl GroupStateMachine {
         &self,
         entries: &Arc<Vec<Committed>>,
         from: usize,
-    ) -> Result<Vec<Reply>> {
-        let applied = self.apply_batch(entries.clone(), from).await;
+        respond: &Responder,
+    ) -> Result<usize> {
+        let applied = self.apply_batch(entries.clone(), from, respond).await;
         match applied {
             Err(error) if error.code == Code::Corrupt && self.wait_for_repair(&error).await => {
-                self.apply_batch(entries.clone(), from).await
+                self.apply_batch(entries.clone(), from, respond).await
             }
             applied => applied,
         }
@@ -395,22 +417,18 @@ impl StateMachine for GroupStateMachine {
         self.is_stuck()
     }
 
-    fn apply(&self, entries: Vec<Committed>) -> BoxFuture<'_, Result<Vec<Reply>>> {
+    fn apply(&self, entries: Vec<Committed>, respond: Responder) -> BoxFuture<'_, Result<()>> {
         let entries = Arc::new(entries);
         Box::pin(async move {
-            let mut replies = Vec::with_capacity(entries.len());
-            while replies.len() < entries.len() {
+            let mut done = 0;
+            while done < entries.len() {
                 // Nothing is flushed during startup; `GroupContext::start_raft` bounds what is
                 // applied then.
                 if self.started.load(Ordering::Relaxed) {
                     self.context.store.wait_for_memtable_space().await;
                 }
-                match self.apply_batch_with_repair(&entries, replies.len()).await {
-                    Ok(some) => {
-                        self.stuck.store(false, Ordering::Relaxed);
-                        self.notify_changed();
-                        replies.extend(some);
-                    }
+                match self.apply_batch_with_repair(&entries, done, &respond).await {
+                    Ok(count) => done += count,
                     Err(error) => {
                         let group = self.group;
                         tracing::error!(%group, %error, "committed entries cannot be applied");
@@ -420,7 +438,7 @@ impl StateMachine for GroupStateMachine {
                     }
                 }
             }
-            Ok(replies)
+            Ok(())
         })
     }
 
