@@ -3,6 +3,7 @@
 
 use crate::caller::{Cancellation, cancelled};
 use crate::replica::group::clock::{GroupClock, Leadership};
+use crate::replica::group::inline_sizes::InlineSizes;
 use crate::replica::group::pipeline::{InFlight, NodeInFlight};
 use crate::replica::state_machine::GroupStateMachine;
 use dfs_core::codec;
@@ -12,7 +13,7 @@ use dfs_core::limits::{
 };
 use dfs_core::types::{Revision, ShardTime};
 use dfs_env::Env;
-use dfs_proto::{OpResult, Rejection};
+use dfs_proto::{Op, OpResult, Rejection};
 use dfs_raft::RaftGroup;
 use dfs_shard::schema::command::{
     ApplyOutput, Command, MaintenanceProgress, MaintenanceTask, Proposal, Request,
@@ -104,6 +105,7 @@ pub struct Proposer {
     store: Arc<MetaStore>,
     raft: Arc<RaftGroup>,
     time: Arc<GroupClock>,
+    pub inline_sizes: InlineSizes,
 }
 
 impl Proposer {
@@ -134,6 +136,7 @@ impl Proposer {
             store,
             raft,
             time,
+            inline_sizes: InlineSizes::default(),
         }
     }
 
@@ -174,6 +177,8 @@ impl Proposer {
                 "a request of {bytes} bytes is too large (at most {BATCH_BYTES_MAX})"
             )));
         }
+        let is_write = |op: &Op| matches!(op.plain(), Op::Write(_));
+        let keeps_policies = request.mutation.ops.iter().all(is_write);
         let (reply_tx, receive) = oneshot::channel();
         self.enqueue(Work {
             items: weight_of(request.mutation.ops.len(), extents),
@@ -182,7 +187,11 @@ impl Proposer {
             cancellation,
             bytes,
         })?;
-        receive.await.unwrap_or_else(|_| Err(stopping()))
+        let result = receive.await;
+        if !keeps_policies {
+            self.inline_sizes.clear();
+        }
+        result.unwrap_or_else(|_| Err(stopping()))
     }
 
     /// Proposes a no-op and waits until it is applied. Every entry that was in the leader's log
@@ -233,7 +242,9 @@ impl Proposer {
             // A few records, plus the step's payload.
             items: 4 + items + bytes / STEP_BYTES_PER_ITEM,
         })?;
-        receive.await.unwrap_or_else(|_| Err(stopping()))
+        let result = receive.await;
+        self.inline_sizes.clear();
+        result.unwrap_or_else(|_| Err(stopping()))
     }
 
     fn enqueue(&self, work: Work) -> Result<()> {
