@@ -237,7 +237,7 @@ impl Core {
             wal: self.wal.clone(),
             transport,
             options: config.group_options(),
-            in_flight: NodeInFlight::default(),
+            in_flight: NodeInFlight::new(raft_runtime.metrics().num_workers()),
         };
         let replicas = Replicas::new(local.clone(), storage.clone(), peers.clone(), context);
         replicas.mark_inactive(self.broken, self.needs_repair);

@@ -54,6 +54,10 @@ const REGISTER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const REGISTER_WARN_INTERVAL: Duration = Duration::from_secs(5);
 /// One socket receives about 2 GiB/s, and this many workers decrypt and store as much.
 const WORKERS_PER_SOCKET: usize = 4;
+/// Raft takes up to a quarter of the processor time of a node that is busy with small changes.
+const WORKERS_PER_RAFT_THREAD: usize = 4;
+/// All groups share one writer of the log, which more threads would only wait for.
+const RAFT_THREADS_MAX: usize = 8;
 
 /// A running node.
 pub struct Server {
@@ -103,7 +107,7 @@ struct RaftRuntime {
 impl RaftRuntime {
     fn new() -> Result<RaftRuntime> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
+            .worker_threads((workers() / WORKERS_PER_RAFT_THREAD).clamp(1, RAFT_THREADS_MAX))
             .thread_name("raft")
             .enable_all()
             .build()
