@@ -102,8 +102,8 @@ pub use cluster::view::{
     RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
 };
 pub use peer::{
-    CheckedChunks, CheckedRecords, ChunkCheck, RelayReport, LogEnd, OutgoingRaftMessage, PeerRequest,
-    PeerResponse, RaftMessage, SearchStep,
+    CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
+    PeerResponse, RaftMessage, RelayReport, SearchStep,
 };
 pub use read::in_snapshot::{InSnapshot, snapshot_of};
 pub use read::info::{

@@ -391,7 +391,12 @@ impl Peers {
     /// Dials, and restarts the attempt if the peer connects to this node meanwhile: packets sent
     /// while it was down are retransmitted only after a second. Restarts at most once, or two nodes
     /// that dial each other could interrupt each other forever.
-    async fn dial_with_restart(&self, node: NodeId, class: TrafficClass, pooled: &PeerConnection) -> Result<Connection> {
+    async fn dial_with_restart(
+        &self,
+        node: NodeId,
+        class: TrafficClass,
+        pooled: &PeerConnection,
+    ) -> Result<Connection> {
         tokio::select! {
             biased;
             dialled = self.dial(node, class) => dialled,
@@ -411,7 +416,12 @@ impl Peers {
         Ok(connection)
     }
 
-    async fn dial_at(&self, node: NodeId, class: TrafficClass, address: &str) -> Result<Connection> {
+    async fn dial_at(
+        &self,
+        node: NodeId,
+        class: TrafficClass,
+        address: &str,
+    ) -> Result<Connection> {
         let connection = self.connect(address, class).await?;
         match connection.peer() {
             Peer::Node { id, .. } if id == node => {}
