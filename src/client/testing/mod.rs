@@ -82,6 +82,10 @@ pub(crate) struct Counts {
     pub(crate) chunks_put: u32,
     pub(crate) chunk_bytes_put: u64,
     pub(crate) chunks_got: u32,
+    /// Chunk reads that the node verified.
+    pub(crate) verified_gets: u32,
+    /// The corrupt copies that were read, and whether their node verified the last read.
+    pub(crate) corrupt_gets: BTreeMap<(NodeId, ChunkHash), bool>,
     /// Chunk reads per node.
     pub(crate) gets: BTreeMap<NodeId, u32>,
     /// Metadata reads that each node accepted.

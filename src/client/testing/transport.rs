@@ -258,12 +258,13 @@ impl TestStream {
                 ClientRequest::GetChunk { proof, range }
                 | ClientRequest::GetChunkUnverified { proof, range },
             ) => {
+                let is_verified = matches!(self.request, Some(ClientRequest::GetChunk { .. }));
                 let hash = range.chunk.hash;
                 let offset = range.offset;
                 let len = range.len;
                 state.verify_range(&proof, &range)?;
                 state.admit_chunk()?;
-                let chunk = state.read_chunk(self.transport.node, hash)?;
+                let chunk = state.read_chunk(self.transport.node, hash, is_verified)?;
                 if let Some(left) = state.faults.gets_until_death.get_mut(&self.transport.node) {
                     self.dies = *left == 0;
                     *left = left.saturating_sub(1);
@@ -355,16 +356,21 @@ impl State {
         }
     }
 
-    fn read_chunk(&mut self, node: NodeId, hash: ChunkHash) -> Result<Bytes> {
+    fn read_chunk(&mut self, node: NodeId, hash: ChunkHash, is_verified: bool) -> Result<Bytes> {
         self.age_key();
         self.counts.chunks_got += 1;
+        self.counts.verified_gets += u32::from(is_verified);
         *self.counts.gets.entry(node).or_insert(0) += 1;
-        let node = self.node(node.0);
-        if node.corrupt.contains(&hash) {
-            return Err(Error::corrupt("corrupt on disk"));
+        let is_corrupt = self.node(node.0).corrupt.contains(&hash);
+        if is_corrupt {
+            self.counts.corrupt_gets.insert((node, hash), is_verified);
         }
-        let chunk = node.chunks.get(&hash).cloned();
-        chunk.ok_or_else(|| Error::not_found("no such chunk"))
+        match self.node(node.0).chunks.get(&hash) {
+            _ if is_corrupt && is_verified => Err(Error::corrupt("corrupt on disk")),
+            Some(chunk) if is_corrupt => Ok(vec![7; chunk.len()].into()),
+            Some(chunk) => Ok(chunk.clone()),
+            None => Err(Error::not_found("no such chunk")),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ mod locks;
 pub(crate) mod owners;
 mod quorum;
 mod streams;
+mod verification;
 mod writes;
 
 use crate::Input;

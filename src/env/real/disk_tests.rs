@@ -116,6 +116,24 @@ async fn a_bulk_write_keeps_the_order_of_aligned_and_unaligned_parts() {
 }
 
 #[tokio::test]
+async fn a_read_past_the_page_cache_returns_any_range() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = disk();
+    let file = create(&disk, &dir.path().join("a")).await;
+    let len = MIB as usize + 77;
+    let content: Bytes = (0..len).map(|at| (at % 251) as u8).collect();
+    // Without a sync, so that the bytes are only in the page cache.
+    file.write_at(0, vec![content.clone()]).await.unwrap();
+    for at in [0, 1, WRITE_ALIGN, len / 2, len - 1, len, len + WRITE_ALIGN] {
+        for wanted in [0, 100, 1 << 18, (1 << 18) + 1, 2 * len] {
+            let read = file.read_once(at as u64, wanted).await.unwrap();
+            let expected = content.slice(at.min(len)..(at + wanted).min(len));
+            assert!(read == expected, "{wanted} bytes at {at}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn dropping_the_future_does_not_cancel_the_write() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::new(1, 1);

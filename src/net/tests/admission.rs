@@ -91,6 +91,18 @@ async fn rejected_peer_receives_the_reason() {
 }
 
 #[tokio::test]
+async fn each_local_stream_passes_the_admission_check() {
+    let list = Arc::new(DenyList::default());
+    let server = server_with_admission(&Ca::new(1).node(1), list.clone()).await;
+    let connection = server.local(node_peer(1)).unwrap().connect();
+    let request = [bytes::Bytes::from_static(b"x")];
+    connection.call_vectored(&request, WAIT).await.unwrap();
+    list.reject(node_peer(1), AdmissionError::NodeRemoved);
+    let error = connection.call_vectored(&request, WAIT).await.unwrap_err();
+    assert!(error.is(Reason::NodeRemoved), "{error}");
+}
+
+#[tokio::test]
 async fn recheck_closes_the_connection_of_a_removed_peer() {
     let ca = Ca::new(1);
     let list = Arc::new(DenyList::default());

@@ -4,5 +4,7 @@ mod admission;
 mod handshake;
 mod hostile;
 mod join;
+mod local;
+mod sockets;
 mod support;
 mod traffic;

@@ -35,8 +35,7 @@ pub(crate) struct OutboardCache(Mutex<VecDeque<Arc<CachedOutboard>>>);
 
 struct CachedOutboard {
     outboard: Outboard,
-    /// Bytes of the chunk that were read. As for a chunk file, the first pass is dropped from the page
-    /// cache.
+    /// Bytes of the chunk that were read. As for a chunk file, the first pass bypasses the page cache.
     read_bytes: AtomicU64,
 }
 
@@ -95,14 +94,15 @@ impl PackedChunk {
     async fn read_unverified(&self, range: Range<u64>) -> Result<Bytes, Corruption> {
         let at = self.data_offset + range.start;
         let len = range.end - range.start;
-        let read = self.file.read_at(at, len as usize).await;
+        let before = self.cached.read_bytes.fetch_add(len, Ordering::Relaxed);
+        let read = if before < u64::from(self.encoding.chunk_len) {
+            self.file.read_once(at, len as usize).await
+        } else {
+            self.file.read_at(at, len as usize).await
+        };
         let read = read.map_err(|e| self.corruption(range.start, format!("read error: {e}")))?;
         if read.len() as u64 != len {
             return Err(self.corruption(range.start, "the pack ends within the record"));
-        }
-        let before = self.cached.read_bytes.fetch_add(len, Ordering::Relaxed);
-        if before < u64::from(self.encoding.chunk_len) {
-            self.file.drop_cache(at, at + len);
         }
         Ok(read)
     }

@@ -3,6 +3,7 @@
 use crate::chunks::index::rows::Location;
 use crate::chunks::layout::{Codec, HEADER_BYTES, record_data_offset};
 use crate::chunks::options::ChunkOptions;
+use crate::chunks::reader::Verification;
 use crate::chunks::store::ChunkStore;
 use crate::chunks::tests::samples::{SampleFragment, text};
 use crate::chunks::tests::{Fixture, INDEX, dump, get, id_of, sample, small_options};
@@ -217,4 +218,32 @@ async fn a_record_survives_a_power_cut_at_any_point_of_its_compression() {
             break;
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_file_that_is_not_known_to_be_corrupt_is_read_unverified() {
+    let fixture = open(SimDisk::new(1), small_options()).await;
+    let store = &fixture.store;
+    let disk = &fixture.handles.disk;
+    let read = async |id| {
+        let reader = store.open_read(id).await?;
+        reader.verified_by(Verification::Receiver).read(0..10).await
+    };
+    let bytes = sample(1, LIMIT + 1);
+    let file = fixture.put(&bytes).await.unwrap();
+    let (path, _) = (disk.files().into_iter())
+        .find(|(path, _)| disk.contents(path).unwrap().starts_with(&bytes))
+        .unwrap();
+    assert!(disk.flip_bit(&path, 0, 0));
+    assert_eq!(read(file).await.unwrap()[0], bytes[0] ^ 1);
+    assert_eq!(
+        store.read(file, 0, 1).await.unwrap_err().code,
+        Code::Corrupt
+    );
+    assert_eq!(read(file).await.unwrap_err().code, Code::Corrupt);
+
+    let packed = fixture.put(&sample(2, LIMIT)).await.unwrap();
+    let (path, _, data) = locate(store, packed).await;
+    assert!(disk.flip_bit(&path, data, 0));
+    assert_eq!(read(packed).await.unwrap_err().code, Code::Corrupt);
 }

@@ -1,0 +1,131 @@
+//! Scenarios in which a node of a replication chain is slow or dies.
+
+use crate::harness::cluster::SimCluster;
+use crate::harness::config::SimConfig;
+use crate::harness::host::CrashKind;
+use crate::harness::network::{HostLink, LinkLimit};
+use crate::scenarios::fixture::{NODES, form, noise, pass, read_file, run_client, write_file};
+use bytes::Bytes;
+use dfs_client::OpIds;
+use dfs_core::types::{ChunkHash, DfsPath, Policy};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+const CHUNK_BYTES: usize = 512 << 10;
+const CLIENT: usize = NODES;
+
+fn content() -> Bytes {
+    noise(1, CHUNK_BYTES)
+}
+
+fn formed() -> SimCluster {
+    let mut cluster = SimCluster::new(&SimConfig::lan(56, NODES));
+    let network = &cluster.world.network;
+    network.update_faults(|faults| faults.mtu = Some(1_472));
+    form(&mut cluster);
+    run_client(&mut cluster, |connector| async move {
+        let client = connector.connect().await;
+        let policy = Policy {
+            chunk_bytes: Some(CHUNK_BYTES as u64),
+            ..Policy::default()
+        };
+        let root = DfsPath::root();
+        let fs = client.fs();
+        let set = fs.set_policy(&root, policy, false, &OpIds::Automatic);
+        set.await.unwrap();
+    });
+    pass(&mut cluster, 3 * SECOND);
+    cluster
+}
+
+fn limit(cluster: &SimCluster, link: HostLink, bits_per_second: u32) {
+    let limit = LinkLimit {
+        bits_per_second,
+        queue: Duration::from_millis(5),
+    };
+    cluster.world.network.update_faults(|faults| {
+        faults.limits.insert(link, limit);
+    });
+}
+
+/// Returns the nodes that store the chunk.
+fn holders(cluster: &mut SimCluster) -> Vec<usize> {
+    let name = ChunkHash::of(&content()).to_string();
+    let holds = |node: &usize| {
+        let mut files = cluster.node(*node).disk.files().into_iter();
+        files.any(|(path, _)| path.to_string_lossy().contains(&name[2..]))
+    };
+    (0..NODES).filter(holds).collect()
+}
+
+/// Writes a file of one chunk while `meanwhile` runs. Returns the time until the acknowledgement.
+fn write(cluster: &mut SimCluster, meanwhile: impl FnOnce(&mut SimCluster)) -> Duration {
+    let began = cluster.world.network.now();
+    let is_done = Arc::new(AtomicBool::new(false));
+    let flag = is_done.clone();
+    cluster.start_client(0, 30 * SECOND, |connector| async move {
+        write_file(&connector.connect().await, "/f", content()).await;
+        flag.store(true, Ordering::Relaxed);
+    });
+    meanwhile(cluster);
+    let has_ended = cluster.run_until(60 * SECOND, |_| is_done.load(Ordering::Relaxed));
+    cluster.stop_client(0);
+    assert_eq!(cluster.take_panics(), Vec::<String>::new());
+    assert!(has_ended);
+    cluster.world.network.now() - began
+}
+
+/// Returns the bytes that each node has sent.
+fn sent(cluster: &SimCluster) -> [u64; NODES] {
+    std::array::from_fn(|node| cluster.world.network.carried_bytes(node))
+}
+
+#[test]
+fn no_node_sends_a_chunk_twice() {
+    let mut cluster = formed();
+    let before = sent(&cluster);
+    write(&mut cluster, |_| {});
+    pass(&mut cluster, SECOND);
+    assert_eq!(holders(&mut cluster), [0, 1, 2]);
+    let after = sent(&cluster);
+    let mut chunks: [u64; NODES] =
+        std::array::from_fn(|node| (after[node] - before[node]) / CHUNK_BYTES as u64);
+    chunks.sort_unstable();
+    assert_eq!(chunks, [0, 1, 1]);
+}
+
+/// Each node has another position in the chain. One of them is the first, and cannot be avoided.
+#[test]
+fn a_slow_node_later_in_the_chain_does_not_delay_a_write() {
+    let mut times: [Duration; NODES] = std::array::from_fn(|slow| {
+        let mut cluster = formed();
+        // The chunk takes 20 s on this link.
+        limit(&cluster, HostLink::Down(slow), 200_000);
+        let time = write(&mut cluster, |_| {});
+        assert!(holders(&mut cluster).len() >= 2);
+        time
+    });
+    times.sort_unstable();
+    assert!(times[1] < 3 * SECOND, "{times:?}");
+}
+
+#[test]
+fn a_write_is_durable_on_two_nodes_whichever_dies_midway() {
+    for victim in 0..NODES {
+        let mut cluster = formed();
+        limit(&cluster, HostLink::Up(CLIENT), 4_000_000);
+        write(&mut cluster, |cluster| {
+            pass(cluster, SECOND * 2 / 3);
+            assert_eq!(holders(cluster), [0; 0]);
+            cluster.stop_node(victim, CrashKind::Killed, None);
+        });
+        let survivors: Vec<usize> = (0..NODES).filter(|node| *node != victim).collect();
+        assert_eq!(holders(&mut cluster), survivors);
+        run_client(&mut cluster, |connector| async move {
+            let found = read_file(&connector.connect().await, "/f").await;
+            assert!(found.unwrap() == content());
+        });
+    }
+}
