@@ -114,9 +114,6 @@ fn start(cli: Cli, log: Log, workers: Option<u32>) -> Outcome {
         _ => limits::prepare_client()?,
     }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if std::env::var_os("X_CLI_ST").is_some() && !matches!(cli.verb, Verb::Serve(_)) {
-        runtime = tokio::runtime::Builder::new_current_thread();
-    } // XXX
     if let Some(workers) = workers {
         runtime.worker_threads(workers as usize);
     }

@@ -96,9 +96,7 @@ impl Future for YieldingTask {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let now = TokioRuntime.now();
         let idle = (self.last_polled).is_some_and(|polled| now.duration_since(polled) >= IDLE);
-        static NO: std::sync::LazyLock<bool> =
-            std::sync::LazyLock::new(|| std::env::var_os("X_NOYIELD").is_some()); // XXX
-        self.yielded = !self.yielded && !idle && !*NO;
+        self.yielded = !self.yielded && !idle;
         if self.yielded {
             // A task that wakes itself is queued after all ready tasks.
             context.waker().wake_by_ref();

@@ -211,7 +211,6 @@ impl DiskFile for RealFile {
     fn read_once(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
         self.run(move |file| {
             if len >= DIRECT_BYTES_MIN
-                && std::env::var_os("X_NODIRECT").is_none() // XXX
                 && let Some(read) = file::read_direct(file, offset, len)
             {
                 return Ok(read);

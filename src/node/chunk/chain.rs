@@ -68,8 +68,7 @@ impl Chunks {
         holders: &[Holder],
         content: &ChunkContent,
     ) -> (Vec<FragmentWrite>, Vec<RelayedWrite>) {
-        let has_relays = self.cluster.has_reached(FeatureLevel::V0_26)
-            && std::env::var_os("X_NOCHAIN").is_none(); // XXX
+        let has_relays = self.cluster.has_reached(FeatureLevel::V0_26);
         let can_chain = |(node, _): &Holder| {
             has_relays && self.cluster.peers().is_near(*node) && !self.is_unresponsive(*node)
         };

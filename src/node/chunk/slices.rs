@@ -43,9 +43,6 @@ impl SliceReader {
         stream: &mut Stream,
         work: impl Future<Output = Result<T>>,
     ) -> Result<(T, Option<Bytes>)> {
-        if std::env::var_os("X_SERIAL").is_some() {
-            return Ok((work.await?, self.next(stream).await?));
-        } // XXX
         futures::future::try_join(work, self.next(stream)).await
     }
 
