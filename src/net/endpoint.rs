@@ -2,6 +2,7 @@
 //! connections. Called by `client` and `node`.
 
 use crate::connection::Connection;
+use crate::endpoint_config::{endpoint_config, random32};
 use crate::error::{self, close, malformed};
 use crate::greeting::send_greeting;
 use crate::link::Link;
@@ -13,21 +14,16 @@ use crate::server::accept::Server;
 use crate::server::account::Account;
 use crate::server::local::LocalEndpoint;
 use crate::server::service::ServerParts;
-use crate::settings::{
-    BULK_CONNECTIONS_MAX, DATAGRAM_BYTES_MAX, INCOMING_MAX, LINGER_TIMEOUT, Role, transport,
-};
+use crate::settings::{BULK_CONNECTIONS_MAX, INCOMING_MAX, LINGER_TIMEOUT, Role, transport};
 use crate::socket::{self, ListenSocket};
 use crate::stall::StallDetector;
 use crate::stream::Stream;
 use crate::tls::config::{ClientTls, SERVER_NAME, ServerTls};
 use dfs_core::config::Congestion;
 use dfs_core::error::{Error, Result};
-use dfs_env::{Env, Rng};
+use dfs_env::Env;
 use futures::future::join_all;
-use quinn::crypto::{CryptoError, HmacKey};
-use quinn::{
-    AsyncUdpSocket, ConnectError, ConnectionId, ConnectionIdGenerator, EndpointConfig, Runtime,
-};
+use quinn::{AsyncUdpSocket, ConnectError, Runtime};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::sync::Arc;
@@ -433,70 +429,5 @@ fn connect_failed(error: &ConnectError, to: SocketAddr) -> Error {
             Error::unavailable(format!("cannot connect to {to} (this process is stopping)"))
         }
         other => Error::unavailable(format!("cannot connect to {to} ({other})")),
-    }
-}
-
-fn endpoint_config(secret: &[u8; 32], env: &Env) -> EndpointConfig {
-    let reset_key = blake3::derive_key("dfs 1 quic stateless reset", secret);
-    let mut config = EndpointConfig::new(Arc::new(ResetKey(reset_key)));
-    let rng = env.rng.clone();
-    config
-        .max_udp_payload_size(DATAGRAM_BYTES_MAX)
-        .expect("between 1,200 and 65,527")
-        .cid_generator(move || Box::new(ConnectionIds(rng.clone())))
-        .rng_seed(Some(random32(&*env.rng)));
-    config
-}
-
-fn random32(rng: &dyn Rng) -> [u8; 32] {
-    let mut bytes = [0; 32];
-    rng.fill(&mut bytes);
-    bytes
-}
-
-/// Derives stateless reset tokens, which stay the same across restarts.
-struct ResetKey([u8; 32]);
-
-impl ResetKey {
-    fn tag(&self, data: &[u8]) -> blake3::Hash {
-        blake3::keyed_hash(&self.0, data)
-    }
-}
-
-impl HmacKey for ResetKey {
-    fn sign(&self, data: &[u8], signature_out: &mut [u8]) {
-        signature_out.copy_from_slice(self.tag(data).as_bytes());
-    }
-
-    fn signature_len(&self) -> usize {
-        blake3::OUT_LEN
-    }
-
-    fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
-        let tag = <[u8; blake3::OUT_LEN]>::try_from(signature).map_err(|_| CryptoError)?;
-        // blake3 compares in constant time.
-        if self.tag(data) == tag {
-            Ok(())
-        } else {
-            Err(CryptoError)
-        }
-    }
-}
-
-/// Generates connection ids from the environment's RNG. No id is rejected as foreign, because
-/// packets for a previous incarnation of this node must get a stateless reset.
-struct ConnectionIds(Arc<dyn Rng>);
-
-impl ConnectionIdGenerator for ConnectionIds {
-    fn generate_cid(&mut self) -> ConnectionId {
-        ConnectionId::new(&self.0.u64().to_le_bytes())
-    }
-
-    fn cid_len(&self) -> usize {
-        8
-    }
-
-    fn cid_lifetime(&self) -> Option<Duration> {
-        None
     }
 }

@@ -7,7 +7,7 @@
 //! | `endpoint`, `connection`, `stream/` | [`Endpoint`], [`Connection`] and [`Stream`] |
 //! | `server/` | accepts and admits peers, and passes their streams to a [`Service`]; also for a [`LocalConnection`] |
 //! | `tls/`, `peer`, `greeting` | authentication, and the start of a connection |
-//! | `options`, `settings` | the limits that a caller can change, and the fixed parameters |
+//! | `options`, `settings`, `endpoint_config` | the limits that a caller can change, and the fixed parameters |
 //! | `stall`, `link`, `congestion/` | timeouts that count progress, and congestion control |
 //! | `budget` | hierarchical budgets |
 //! | `socket`, `udp`, `batch`, `runtime` | the UDP socket, its segmented sends, and the tasks that QUIC runs on |
@@ -81,6 +81,7 @@ mod budget;
 mod congestion;
 mod connection;
 mod endpoint;
+mod endpoint_config;
 mod error;
 mod greeting;
 mod link;

@@ -142,6 +142,13 @@ impl ActivityMeter {
         })
     }
 
+    /// Returns the bytes of bulk data that the peer has acknowledged; 0 once the connection is gone.
+    pub fn delivered_bytes(&self) -> u64 {
+        let bytes =
+            |detector: Arc<StallDetector>| Some(delivered(detector.connection.as_ref()?).bytes);
+        self.0.upgrade().and_then(bytes).unwrap_or(0)
+    }
+
     /// Returns whether the connection and all its streams have been dropped.
     pub fn is_gone(&self) -> bool {
         self.0.strong_count() == 0

@@ -338,8 +338,7 @@ pub enum PeerRequest {
         #[serde(deserialize_with = "codec::at_most::<_, _, LOST_CHUNKS_MAX>")]
         chunks: Vec<ChunkId>,
     },
-    /// `PutFragment` for a replica that the receiver also forwards to `next`. It responds with several
-    /// frames. Since version 0.26.
+    /// `PutFragment` for a replica that the receiver also forwards to `next`. Since version 0.26.
     RelayFragment {
         fragment: FragmentId,
         len: u32,

@@ -407,19 +407,10 @@ impl<S: Sink> ChunkFetch<'_, S> {
         let proof = self.source.proof;
         let early = self.early_response.take();
         let early = early.filter(|early| early.node == conn.node && part == self.source.range);
+        let by = self.verified_by;
         let mut response = match early {
             Some(response) => response,
-            None => {
-                request_range(
-                    self.client,
-                    conn,
-                    proof,
-                    part,
-                    self.verified_by,
-                    stall_timeout,
-                )
-                .await?
-            }
+            None => request_range(self.client, conn, proof, part, by, stall_timeout).await?,
         };
         let wanted = u64::from(part.len);
         let mut got = 0;

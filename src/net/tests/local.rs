@@ -93,7 +93,8 @@ async fn calls_beyond_the_stream_limit_all_complete() {
 #[tokio::test]
 async fn responses_are_charged_to_the_budget() {
     let (_server, connection) = local_pair().await;
-    let request = format!("count {}", 1 << 20);
+    // This does not divide the budget, so the next request still fits.
+    let request = format!("count {}", 3 << 20);
     let mut held = Vec::new();
     loop {
         let mut stream = start(&connection, &request).await;
@@ -111,5 +112,5 @@ async fn a_closed_endpoint_serves_nothing() {
     let (server, connection) = local_pair().await;
     server.close(Duration::ZERO).await;
     let error = call(&connection, b"who").await.unwrap_err();
-    assert_eq!(error.code, Code::Unavailable);
+    assert_eq!((error.code, error.may_have_happened), (Code::Busy, false));
 }

@@ -4,31 +4,34 @@
 //! A chain must not be slower than two separate writes. If the write still needs the next node's copy,
 //! this node therefore **bypasses** the relay, and sends the replica itself, once the relay has failed
 //! or is late. The relay may be late only because this node's own link is full. So one write at a time
-//! tries the bypass, and the node that loses that race counts as slow for a while. A slow node comes
-//! last in a chain, and is no reason for a bypass.
+//! tries the bypass. If that is much faster than the relay's connection, the relay counts as slow for a
+//! while, and otherwise the next node. A slow node comes last in a chain, and is no reason for a bypass.
 
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::{FragmentWrite, STALL_TIMEOUT, WriteInput, send_fragment};
 use crate::chunk::handoff::{CHECK_INTERVAL, ChunkContent, ChunkWrites};
-use crate::chunk::quorum::Holder;
+use crate::chunk::quorum::{Holder, Quorum};
 use crate::chunk::slices::SliceReader;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{FeatureLevel, NodeId};
-use dfs_net::Stream;
+use dfs_net::{ActivityMeter, Stream};
 use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{PeerResponse, RelayReport};
 use futures::future::select_ok;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{SemaphorePermit, watch};
 use tokio::time::timeout;
 
 /// A relay is late if it needs this much more time to receive a chunk than twice this node's.
 const LATE_MARGIN: Duration = Duration::from_millis(250);
+/// Connections share a full link about evenly, so only a bypass this many times as fast proves a
+/// relay slow.
+const SLOW_FACTOR: u64 = 4;
 /// How long a node counts as slow. Finding that out again delays one write.
 const SLOW_FOR: Duration = Duration::from_secs(30);
 
@@ -39,6 +42,10 @@ pub(super) struct RelayedWrite {
     began: Duration,
     /// Closed when the relay's stream has ended.
     progress: watch::Receiver<Progress>,
+    /// The connection to the relay, once the replica is on its way.
+    connection: Arc<OnceLock<ActivityMeter>>,
+    /// The write cannot succeed without the relay, so a bypass would only compete with it.
+    needs_relay: bool,
 }
 
 /// What a relay has reported.
@@ -55,6 +62,12 @@ impl RelayedWrite {
         self.progress.wait_for(|now| *now >= wanted).await.is_ok()
     }
 
+    /// Returns the bytes that the relay has acknowledged, of all writes on this one's connection.
+    fn delivered_bytes(&self) -> u64 {
+        let connection = self.connection.get();
+        connection.map_or(0, ActivityMeter::delivered_bytes)
+    }
+
     fn has_received(&self) -> bool {
         *self.progress.borrow() >= Progress::Received
     }
@@ -65,6 +78,7 @@ impl Chunks {
     /// Returns the writes that this node feeds, and those that their nodes feed.
     pub(super) fn start_chains(
         self: &Arc<Self>,
+        quorum: &Quorum<'_>,
         holders: &[Holder],
         content: &ChunkContent,
     ) -> (Vec<FragmentWrite>, Vec<RelayedWrite>) {
@@ -78,8 +92,9 @@ impl Chunks {
         let (relays, rest) = chained.split_at(chained.len() / 2);
         direct.extend(&rest[relays.len()..]);
         let chains = relays.iter().zip(rest);
+        let needs_relay = quorum.needs_every_node();
         let (mut writes, relayed): (Vec<_>, Vec<_>) = chains
-            .map(|(relay, next)| self.start_chain(*relay, *next, content))
+            .map(|(relay, next)| self.start_chain(*relay, *next, needs_relay, content))
             .unzip();
         writes.extend(direct.iter().map(|it| self.start_forward(*it, content)));
         (writes, relayed)
@@ -89,6 +104,7 @@ impl Chunks {
         self: &Arc<Self>,
         relay: Holder,
         next: Holder,
+        needs_relay: bool,
         content: &ChunkContent,
     ) -> (FragmentWrite, RelayedWrite) {
         let request = call::RelayChunk {
@@ -99,14 +115,18 @@ impl Chunks {
             next: next.0,
         };
         let (reports, progress) = watch::channel(Progress::Receiving);
+        let connection = Arc::<OnceLock<_>>::default();
         let write = FragmentWrite::start(&self.env, relay, content.len, |input| {
-            Box::pin(self.clone().send_to_relay(relay.0, request, input, reports))
+            let this = self.clone();
+            Box::pin(this.send_to_relay(relay.0, request, input, reports, connection.clone()))
         });
         let relayed = RelayedWrite {
             relay: relay.0,
             next,
             began: self.env.clock.now(),
             progress,
+            connection,
+            needs_relay,
         };
         (write, relayed)
     }
@@ -119,10 +139,12 @@ impl Chunks {
         request: call::RelayChunk,
         input: WriteInput,
         reports: watch::Sender<Progress>,
+        connection: Arc<OnceLock<ActivityMeter>>,
     ) -> Result<()> {
         let holder = (relay, request.fragment);
         let peers = self.cluster.peers();
         let mut stream = send_fragment(peers, holder, &request.encode(), input).await?;
+        connection.get_or_init(|| stream.activity());
         while receive_report(&mut stream, &reports).await? != RelayReport::Stored {}
         if *reports.borrow() != Progress::NextStored {
             // After an error, the closed channel says that the next node has no copy.
@@ -177,7 +199,7 @@ impl Chunks {
                 }
                 Err(_) if !is_needed => {}
                 Err(_) if self.is_unresponsive(relay) => break None,
-                Err(_) if write.has_received() || self.is_slow(next.0) => {}
+                Err(_) if write.needs_relay || write.has_received() || self.is_slow(next.0) => {}
                 Err(_) if self.is_slow(relay) => break None,
                 Err(_) if self.env.clock.now() < due => {}
                 Err(_) => match self.bypass_trial.try_acquire() {
@@ -189,11 +211,14 @@ impl Chunks {
         tracing::debug!(%relay, chunk = %next.1, "bypassing a relay");
         let mut direct = self.store_replica(next, &content).boxed();
         if let Some(permit) = trial {
+            let before = write.delivered_bytes();
             tokio::select! {
                 biased;
                 true = write.reaches(Progress::Received) => self.end_trial(permit, next.0),
                 stored = &mut direct => {
-                    self.end_trial(permit, if stored.is_ok() { relay } else { next.0 });
+                    let meanwhile = write.delivered_bytes().saturating_sub(before);
+                    let is_slow = stored.is_ok() && meanwhile * SLOW_FACTOR < content.len.into();
+                    self.end_trial(permit, if is_slow { relay } else { next.0 });
                     direct = std::future::ready(stored).boxed();
                 }
             }

@@ -127,6 +127,11 @@ impl<'v> Quorum<'v> {
         distinct_fragments(holders.iter()) >= self.chunk.redundancy.needed()
     }
 
+    /// Returns whether a replicated chunk needs its entire acting set, and no node could replace one.
+    pub fn needs_every_node(&self) -> bool {
+        self.acting_set.len() <= self.losses + 1 && self.handoff_nodes(&[]).is_empty()
+    }
+
     /// Returns whether these distinct holders satisfy rule 1.
     pub fn survives_node_losses(&self, holders: &[Holder]) -> bool {
         let needed = self.chunk.redundancy.needed();

@@ -119,7 +119,7 @@ impl Chunks {
         let own = (self.local.id, replica);
         let mut others = self.write_targets(quorum, Some(own));
         others.retain(|holder| *holder != own);
-        let (forwards, relayed) = self.start_chains(&others, content);
+        let (forwards, relayed) = self.start_chains(quorum, &others, content);
         let mut fanout = Fanout {
             peers: self.cluster.peers(),
             quorum,
@@ -182,7 +182,7 @@ impl Chunks {
                 writes.add(*holder, Box::pin(write));
             }
         } else {
-            let (forwards, relayed) = self.start_chains(&others, &content);
+            let (forwards, relayed) = self.start_chains(&quorum, &others, &content);
             for mut forward in forwards {
                 forward.send(bytes.clone()).await;
                 writes.add(forward.holder, forward.finish(None));

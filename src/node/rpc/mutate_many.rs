@@ -46,7 +46,7 @@ impl Served<'_> {
 }
 
 impl Node {
-    /// Serves the mutations of a `MutateMany` concurrently. One task queues them all, so they tend to
+    /// Serves the mutations of a `MutateMany` concurrently. One task queues them all, so they usually
     /// share a log entry.
     pub(super) async fn serve_many(&self, frames: &[Bytes], incoming: &mut Incoming) -> Result<()> {
         let stream = &mut incoming.stream;

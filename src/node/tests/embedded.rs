@@ -14,7 +14,9 @@ use dfs_core::types::{ChunkHash, Content, Extent, GroupId, NodeId, Policy, Preco
 use dfs_env::sim::SimDisk;
 use dfs_identity::Validity;
 use dfs_net::{Endpoint, EndpointOptions, Incoming, ServerParts, ServerTls, Service, Stream};
-use dfs_proto::{Body, Data, Edit, Effect, NodeInfo, Op, PeerRequest, PeerResponse, RingMember};
+use dfs_proto::{
+    Body, Data, Edit, Effect, NodeInfo, Op, PeerRequest, PeerResponse, RelayReport, RingMember,
+};
 use dfs_shard::testing::{mkdir, path};
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -199,9 +201,10 @@ async fn accept_chunk(mut stream: Stream) -> Result<()> {
     let Some(call) = stream.recv_frame().await? else {
         return Ok(());
     };
-    let response = match codec::decode(&call)? {
+    let request = codec::decode(&call)?;
+    let response = match request {
         PeerRequest::Handshake(_) => PeerResponse::Handshake(Default::default()),
-        PeerRequest::PutChunk { len, .. } => {
+        PeerRequest::PutChunk { len, .. } | PeerRequest::RelayFragment { len, .. } => {
             let mut left = len as usize;
             while left > 0 {
                 let Some(bytes) = stream.recv_bytes(left).await? else {
@@ -209,7 +212,13 @@ async fn accept_chunk(mut stream: Stream) -> Result<()> {
                 };
                 left -= bytes.len();
             }
-            PeerResponse::Done
+            if matches!(request, PeerRequest::PutChunk { .. }) {
+                PeerResponse::Done
+            } else {
+                let next = PeerResponse::Relayed(RelayReport::NextStored);
+                stream.send_frame(&codec::encode(&next)).await?;
+                PeerResponse::Relayed(RelayReport::Stored)
+            }
         }
         // A probe of a node whose write takes long.
         PeerRequest::PinChunks { .. } => PeerResponse::Pinned(Vec::new()),

@@ -85,6 +85,8 @@ fn sent(cluster: &SimCluster) -> [u64; NODES] {
 #[test]
 fn no_node_sends_a_chunk_twice() {
     let mut cluster = formed();
+    // Only a limited link counts bytes.
+    (0..NODES).for_each(|node| limit(&cluster, HostLink::Up(node), 1_000_000_000));
     let before = sent(&cluster);
     write(&mut cluster, |_| {});
     pass(&mut cluster, SECOND);
