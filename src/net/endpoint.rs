@@ -23,7 +23,7 @@ use dfs_core::config::Congestion;
 use dfs_core::error::{Error, Result};
 use dfs_env::Env;
 use futures::future::join_all;
-use quinn::{AsyncUdpSocket, ConnectError, Runtime};
+use quinn::{AsyncUdpSocket, ConnectError, ConnectionId, Runtime};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::sync::Arc;
