@@ -5,7 +5,7 @@
 //! this node therefore **bypasses** the relay, and sends the replica itself, once the relay has failed
 //! or is late. The relay may be late only because this node's own link is full. So one write at a time
 //! tries the bypass. If that is much faster than the relay's connection, the relay counts as slow for a
-//! while, and otherwise the next node. A slow node comes last in a chain, and is no reason for a bypass.
+//! while, and comes last in new chains. Otherwise this node counts as slow, and tries no bypass.
 
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::{FragmentWrite, STALL_TIMEOUT, WriteInput, send_fragment};
@@ -201,7 +201,7 @@ impl Chunks {
                 Err(_) if self.is_unresponsive(relay) => break None,
                 Err(_) if write.needs_relay || write.has_received() || self.is_slow(next.0) => {}
                 Err(_) if self.is_slow(relay) => break None,
-                Err(_) if self.env.clock.now() < due => {}
+                Err(_) if self.env.clock.now() < due || self.is_slow(self.local.id) => {}
                 Err(_) => match self.bypass_trial.try_acquire() {
                     Ok(permit) => break Some(permit),
                     Err(_) => continue,
@@ -214,11 +214,15 @@ impl Chunks {
             let before = write.delivered_bytes();
             tokio::select! {
                 biased;
-                true = write.reaches(Progress::Received) => self.end_trial(permit, next.0),
+                true = write.reaches(Progress::Received) => self.end_trial(permit, self.local.id),
                 stored = &mut direct => {
                     let meanwhile = write.delivered_bytes().saturating_sub(before);
-                    let is_slow = stored.is_ok() && meanwhile * SLOW_FACTOR < content.len.into();
-                    self.end_trial(permit, if is_slow { relay } else { next.0 });
+                    let slow = match stored {
+                        Err(_) => next.0,
+                        Ok(()) if meanwhile * SLOW_FACTOR < content.len.into() => relay,
+                        Ok(()) => self.local.id,
+                    };
+                    self.end_trial(permit, slow);
                     direct = std::future::ready(stored).boxed();
                 }
             }
@@ -228,8 +232,8 @@ impl Chunks {
         select_ok([relayed.boxed(), direct]).await.map(drop)
     }
 
-    fn end_trial(&self, _permit: SemaphorePermit<'_>, loser: NodeId) {
-        self.mark_slow(loser);
+    fn end_trial(&self, _permit: SemaphorePermit<'_>, slow: NodeId) {
+        self.mark_slow(slow);
     }
 
     fn mark_slow(&self, node: NodeId) {
