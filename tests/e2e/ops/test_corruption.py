@@ -13,7 +13,8 @@ FLIPPED = CHUNK + 70_000
 
 
 def read_with_get(cluster, bucket, scratch):
-    cluster.dfs("get", "--overwrite", f"/s3/{bucket}/f", scratch / "f")
+    (scratch / "f").unlink(missing_ok=True)
+    cluster.dfs("get", f"/s3/{bucket}/f", scratch / "f")
     return (scratch / "f").read_bytes()
 
 
