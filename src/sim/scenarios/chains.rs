@@ -1,4 +1,4 @@
-//! Scenarios in which a node of a replication chain is slow or dies.
+//! Scenarios in which a node of a replication chain is slow, full or dead.
 
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::SimConfig;
@@ -15,9 +15,11 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 const CHUNK_BYTES: usize = 512 << 10;
 const CLIENT: usize = NODES;
+/// An embedded file. The leader does not confirm its copies, so it relies on the reports of the chain.
+const EMBEDDED_BYTES: usize = 200 << 10;
 
-fn content() -> Bytes {
-    noise(1, CHUNK_BYTES)
+fn content(len: usize) -> Bytes {
+    noise(1, len)
 }
 
 fn formed() -> SimCluster {
@@ -51,8 +53,8 @@ fn limit(cluster: &SimCluster, link: HostLink, bits_per_second: u32) {
 }
 
 /// Returns the nodes that store the chunk.
-fn holders(cluster: &mut SimCluster) -> Vec<usize> {
-    let name = ChunkHash::of(&content()).to_string();
+fn holders(cluster: &mut SimCluster, len: usize) -> Vec<usize> {
+    let name = ChunkHash::of(&content(len)).to_string();
     let holds = |node: &usize| {
         let mut files = cluster.node(*node).disk.files().into_iter();
         files.any(|(path, _)| path.to_string_lossy().contains(&name[2..]))
@@ -61,12 +63,16 @@ fn holders(cluster: &mut SimCluster) -> Vec<usize> {
 }
 
 /// Writes a file of one chunk while `meanwhile` runs. Returns the time until the acknowledgement.
-fn write(cluster: &mut SimCluster, meanwhile: impl FnOnce(&mut SimCluster)) -> Duration {
+fn write(
+    cluster: &mut SimCluster,
+    len: usize,
+    meanwhile: impl FnOnce(&mut SimCluster),
+) -> Duration {
     let began = cluster.world.network.now();
     let is_done = Arc::new(AtomicBool::new(false));
     let flag = is_done.clone();
     cluster.start_client(0, 30 * SECOND, |connector| async move {
-        write_file(&connector.connect().await, "/f", content()).await;
+        write_file(&connector.connect().await, "/f", content(len)).await;
         flag.store(true, Ordering::Relaxed);
     });
     meanwhile(cluster);
@@ -88,9 +94,9 @@ fn no_node_sends_a_chunk_twice() {
     // Only a limited link counts bytes.
     (0..NODES).for_each(|node| limit(&cluster, HostLink::Up(node), 1_000_000_000));
     let before = sent(&cluster);
-    write(&mut cluster, |_| {});
+    write(&mut cluster, CHUNK_BYTES, |_| {});
     pass(&mut cluster, SECOND);
-    assert_eq!(holders(&mut cluster), [0, 1, 2]);
+    assert_eq!(holders(&mut cluster, CHUNK_BYTES), [0, 1, 2]);
     let after = sent(&cluster);
     let mut chunks: [u64; NODES] =
         std::array::from_fn(|node| (after[node] - before[node]) / CHUNK_BYTES as u64);
@@ -105,8 +111,8 @@ fn a_slow_node_later_in_the_chain_does_not_delay_a_write() {
         let mut cluster = formed();
         // The chunk takes 20 s on this link.
         limit(&cluster, HostLink::Down(slow), 200_000);
-        let time = write(&mut cluster, |_| {});
-        assert!(holders(&mut cluster).len() >= 2);
+        let time = write(&mut cluster, CHUNK_BYTES, |_| {});
+        assert!(holders(&mut cluster, CHUNK_BYTES).len() >= 2);
         time
     });
     times.sort_unstable();
@@ -118,16 +124,29 @@ fn a_write_is_durable_on_two_nodes_whichever_dies_midway() {
     for victim in 0..NODES {
         let mut cluster = formed();
         limit(&cluster, HostLink::Up(CLIENT), 4_000_000);
-        write(&mut cluster, |cluster| {
+        write(&mut cluster, CHUNK_BYTES, |cluster| {
             pass(cluster, SECOND * 2 / 3);
-            assert_eq!(holders(cluster), [0; 0]);
+            assert_eq!(holders(cluster, CHUNK_BYTES), [0; 0]);
             cluster.stop_node(victim, CrashKind::Killed, None);
         });
         let survivors: Vec<usize> = (0..NODES).filter(|node| *node != victim).collect();
-        assert_eq!(holders(&mut cluster), survivors);
+        assert_eq!(holders(&mut cluster, CHUNK_BYTES), survivors);
         run_client(&mut cluster, |connector| async move {
             let found = read_file(&connector.connect().await, "/f").await;
-            assert!(found.unwrap() == content());
+            assert!(found.unwrap() == content(CHUNK_BYTES));
         });
+    }
+}
+
+/// Unlike a dead relay, a full one ends its stream at once.
+#[test]
+fn a_write_is_durable_on_two_nodes_whichever_is_full() {
+    for full in 0..NODES {
+        let mut cluster = formed();
+        // No other node knows yet, so this one is still part of the chain.
+        cluster.node(full).fill_up(EMBEDDED_BYTES as u64 / 2);
+        write(&mut cluster, EMBEDDED_BYTES, |_| {});
+        let others: Vec<usize> = (0..NODES).filter(|node| *node != full).collect();
+        assert_eq!(holders(&mut cluster, EMBEDDED_BYTES), others);
     }
 }
