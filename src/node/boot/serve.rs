@@ -52,9 +52,9 @@ const DIR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REGISTER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between warnings while registration is pending.
 const REGISTER_WARN_INTERVAL: Duration = Duration::from_secs(5);
-/// One socket receives about 2 GiB/s, and this many workers decrypt and store as much.
+/// An estimate of how many workers one socket can feed. It was not measured on a large server.
 const WORKERS_PER_SOCKET: usize = 4;
-/// Raft takes up to a quarter of the processor time of a node that is busy with small changes.
+/// An estimate of Raft's share of the processor time of a node that is busy with small changes.
 const WORKERS_PER_RAFT_THREAD: usize = 4;
 /// All groups share one writer of the log, which more threads would only wait for.
 const RAFT_THREADS_MAX: usize = 8;
