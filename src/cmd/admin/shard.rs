@@ -90,7 +90,7 @@ enum Verb {
     Move {
         /// Shard id, as shown by `dfs shard ls`
         shard: u64,
-        /// Ids or names of the destination nodes, which must not have a replica of the shard
+        /// Ids or names of the destination nodes, of which those that have a replica keep it
         #[arg(long, value_name = "NODE", required = true, num_args = 1.., value_delimiter = ',')]
         to: Vec<String>,
         #[command(flatten)]
@@ -173,6 +173,9 @@ async fn describe_move(client: &Client, id: GroupId, to: &[NodeId]) -> Outcome<S
         return Err(error.hint("`dfs shard ls` lists them").into());
     };
     let members = client.admin().call(admin::Nodes).await?;
+    let mut new = to.to_vec();
+    new.retain(|node| !shard.replicas.contains(node));
+    let to = if new.is_empty() { to } else { &new };
     for node in to {
         let member = members.iter().find(|member| member.node == *node);
         let (code, why) = match member.map(|member| member.state.as_str()) {

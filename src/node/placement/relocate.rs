@@ -43,13 +43,12 @@ impl Placement {
         let raft = self.replicas.ensure_leader(group)?;
         let voters = raft.members().voters;
         let votes = |node: &NodeId| voters.iter().any(|(_, on)| on == node);
-        if first && let Some(there) = to.iter().find(|node| votes(node)) {
-            let why = format!("node {there} already has a replica of shard {group}");
-            return Err(
-                Error::new(Code::Exists, why).hint("`dfs shard ls` shows where its replicas are")
-            );
-        }
         if to.iter().all(votes) {
+            if first && let Some(there) = to.first() {
+                let why = format!("node {there} already has a replica of shard {group}");
+                let hint = "`dfs shard ls` shows where its replicas are";
+                return Err(Error::new(Code::Exists, why).hint(hint));
+            }
             // Remove only this request; a newer one from another command continues.
             let mut requests = self.relocations.lock();
             requests.retain(|of, (nodes, _)| *of != group || *nodes != *to);

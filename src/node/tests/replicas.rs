@@ -202,6 +202,21 @@ fn the_newest_of_two_shard_move_commands_wins() {
 }
 
 #[test]
+fn a_move_may_name_a_node_that_keeps_its_replica() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(47)).await.unwrap();
+        add_online_nodes(&process).await;
+        let relocate = |nodes: &[u64]| {
+            let to = nodes.iter().copied().map(NodeId).collect();
+            process.node.placement.relocate_as_leader(GROUP, &to, true)
+        };
+        assert_eq!(relocate(&[1]).unwrap_err().code, Code::Exists);
+        assert!(!relocate(&[1, 2]).unwrap(), "the move is in progress");
+        process.stop();
+    });
+}
+
+#[test]
 fn relocating_to_a_node_without_space_is_rejected() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(48)).await.unwrap();

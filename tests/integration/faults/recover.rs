@@ -264,7 +264,7 @@ fn a_shard_without_survivors_restarts_empty_and_its_child_is_found() {
         let mut clash =
             clash.filter(|(_, dir, left)| (&replicas_of(&cluster, dir) - &lost).len() < *left);
         let (shard, to) = match (&outside - &lost, clash.next()) {
-            (to, _) if !to.is_empty() => (2, to),
+            (missing, _) if !missing.is_empty() => (2, outside),
             (_, Some((shard, ..))) => (shard, &root - &lost),
             (_, None) => return lost.len() == 3,
         };
