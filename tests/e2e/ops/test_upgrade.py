@@ -116,6 +116,18 @@ def check_snapshot_of_old_data(cluster, old, local):
         run("diff", "-r", local / name, local / f"snapshot-{name}")
 
 
+def check_no_downgrade(cluster, old):
+    """An older version would delete the pack records that have an outboard."""
+    data = os.urandom(500_000)
+    cluster.dfs("put", "--ack", "all", "-", "/packed", input=data)
+    node = cluster.nodes[0]
+    assert node.stop() == 0
+    refused = cluster.dfs("serve", "--data", node.data, binary=old, status=1)
+    assert b"written by a newer dfs" in refused.stderr
+    node.start()
+    assert cluster.dfs("cat", "/packed").stdout == data
+
+
 def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(cluster, old, tmp_path):
     new = os.environ["DFS"]
     cluster.dfs("mkdir", "/old", "/new")
@@ -156,3 +168,4 @@ def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(clus
         "status --metrics",
     ]:
         cluster.dfs(*command.split())
+    check_no_downgrade(cluster, old)

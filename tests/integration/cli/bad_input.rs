@@ -372,13 +372,19 @@ fn a_node_that_cannot_start_reports_the_cause() {
     let file = serve(&node, "photos/cat.jpg", "127.0.0.1:0").fails(2);
     assert!(file.contains("it is not a directory"), "{file}");
 
-    assert_eq!(node.stop(), 0);
+    // The first chunk raises the format, because older versions would delete its record.
     let meta = node.path("data/node");
     let text = std::fs::read_to_string(&meta).unwrap();
-    std::fs::write(&meta, text.replace("format = 2", "format = 3")).unwrap();
+    assert!(text.contains("format = 2"), "{text}");
+    node.write("packed", &[7; 500_000]);
+    node.dfs(&["put", "-q", "packed", "/packed"]).ok();
+    assert_eq!(node.stop(), 0);
+    let text = std::fs::read_to_string(&meta).unwrap();
+    assert!(text.contains("format = 3"), "{text}");
+    std::fs::write(&meta, text.replace("format = 3", "format = 4")).unwrap();
     let newer = serve(&node, "data", "127.0.0.1:0").fails(1);
     assert!(
-        newer.contains("written by a newer dfs (format 3, this build reads 2)"),
+        newer.contains("written by a newer dfs (format 4, this build reads 3)"),
         "{newer}"
     );
     std::fs::remove_file(&meta).unwrap();
