@@ -195,7 +195,7 @@ impl ContentDownload<'_> {
             return Ok(());
         }
         if matches!(pass, Pass::Repair) && source.range.is_entire() {
-            Box::pin(have_owners_verify(&self.version.client, source)).await;
+            Box::pin(have_owners_verify(&self.version.client, self.pacer, source)).await;
         }
         let region = Region {
             file: self.part.file.clone(),

@@ -8,6 +8,7 @@ use crate::conn::connection::{NodeConnection, TrackedTransfer};
 use crate::conn::transport::BulkStream;
 use crate::download::piece::ChunkSource;
 use crate::error::invalid_response;
+use crate::transfer::pacer::Pacer;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
@@ -115,7 +116,7 @@ pub(super) async fn request_ahead(
 
 /// Has every node that may have served a range verify its copy, and so repair a corrupt one. For a
 /// mismatch that shows only after the response. Failures are ignored: the scrub finds the rest.
-pub(super) async fn have_owners_verify(client: &Client, source: &ChunkSource) {
+pub(super) async fn have_owners_verify(client: &Client, pacer: &Pacer, source: &ChunkSource) {
     for source in source.fragments() {
         let owners = match source.fragment_owner() {
             Some(owner) => vec![owner],
@@ -125,6 +126,7 @@ pub(super) async fn have_owners_verify(client: &Client, source: &ChunkSource) {
         let verify = |node| async move {
             let conn = client.rpc.pool().connect_unless_suspect(node).await?;
             let ChunkSource { proof, range, .. } = *source;
+            pacer.throttle(range.len.into()).await;
             let response =
                 request_range(client, &conn, proof, range, VerifiedBy::Both, STALL_TIMEOUT);
             let mut stream = response.await.ok()?.stream;
@@ -146,7 +148,6 @@ mod tests {
     use crate::download::fetch::Fetcher;
     use crate::testing::TestCluster;
     use crate::tests::bytes;
-    use crate::transfer::pacer::Pacer;
     use dfs_core::types::{ChunkHash, ChunkId, Redundancy};
     use std::ops::Range;
     use tokio::time::Instant;
