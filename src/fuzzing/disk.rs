@@ -191,6 +191,7 @@ pub(crate) fn log_segments() -> Vec<Vec<u8>> {
 fn chunk_options() -> ChunkOptions {
     ChunkOptions {
         pack_chunk_bytes_max: 2_048,
+        pack_outboard_above_bytes: 1_024,
         chunk_bytes_max: 1 << 20,
         pack_bytes_max: 6 << 10,
         pack_records_max: 12,
@@ -328,6 +329,7 @@ async fn put_sample(store: &Arc<ChunkStore>, len: usize, compression: Compressio
 async fn sample_store_file(lengths: &[usize], compression: Compression) -> Vec<u8> {
     let (env, handles) = sim::env(1);
     let store = chunk_store(env, &handles).await.expect("a new store");
+    store.allow_pack_outboards(true);
     for (at, len) in lengths.iter().enumerate() {
         let id = put_sample(&store, *len, compression).await;
         if at > 0 {
@@ -343,7 +345,8 @@ pub(crate) fn packs() -> Vec<Vec<u8>> {
     let contents = run(sample_store_file(&[70, 5], Compression::Off));
     let unfixed = [&[0][..], &contents[1..]].concat();
     let compressed = run(sample_store_file(&[700, 5], Compression::Zstd));
-    vec![contents, unfixed, compressed]
+    let with_outboard = run(sample_store_file(&[1_500], Compression::Off));
+    vec![contents, unfixed, compressed, with_outboard]
 }
 
 pub(crate) fn chunk_files() -> Vec<Vec<u8>> {

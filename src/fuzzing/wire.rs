@@ -9,17 +9,20 @@ use crate::{scan, sharing};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason};
-use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX};
+use dfs_core::limits::{
+    ATOMIC_BATCH_OPS_MAX, MUTATE_MANY_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX,
+};
 use dfs_core::types::{
-    Ack, ChunkHash, ClusterId, ClusterIncarnation, DirTag, DirVersion, FileId, FileVersion, Gid,
-    GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel, Revision,
-    SessionSlot, ShardIndex, ShardTime, WallTime,
+    Ack, ChunkHash, ClusterId, ClusterIncarnation, Compression, DirTag, DirVersion, Epoch, FileId,
+    FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel,
+    Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
 };
 use dfs_proto::{
     Accounts, AdminRequest, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage,
     FsckCursor, FsckPart, HandshakeRequest, HandshakeResponse, HelloResponse, JoinKind,
     JoinRequest, JoinResponse, LocatedExtent, NewUser, NodeAddress, OpOutput, Origin, PeerRequest,
-    PeerResponse, ReadTicket, Resolved, RouteInfo, SearchStep, Signed, TokenRole, VersionRef,
+    PeerResponse, ReadTicket, RelayReport, Resolved, RouteInfo, SearchStep, Signed, TokenRole,
+    VersionRef,
 };
 use dfs_shard::schema::command::Request;
 use serde::Serialize;
@@ -73,6 +76,12 @@ pub(crate) fn client_request(bytes: &[u8]) {
         Some(ClientRequest::ForShard { request, .. }) => {
             drop(round_trip::<ClientRequest>(&request))
         }
+        Some(ClientRequest::MutateMany(requests)) => {
+            assert!(requests.len() <= MUTATE_MANY_MAX);
+            for request in requests {
+                let _ = ClientRequest::decode(&request);
+            }
+        }
         _ => {}
     }
 }
@@ -89,6 +98,11 @@ pub(crate) fn client_response(bytes: &[u8]) {
         Some(ClientResponse::Failed(error)) => drop(error.to_string()),
         Some(ClientResponse::AsOf { response, .. }) => {
             drop(round_trip::<ClientResponse>(&response))
+        }
+        Some(ClientResponse::MutatedMany(responses)) => {
+            for response in responses {
+                round_trip::<ClientResponse>(&response);
+            }
         }
         _ => {}
     }
@@ -153,16 +167,18 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
 
 fn namespace_requests() -> Vec<ClientRequest> {
     let level = ReadLevel::Linearizable;
+    let mutate = ClientRequest::Mutate {
+        shard: GroupId::FIRST,
+        mutation: request_of(1, ops()).mutation,
+        proofs: vec![signed(chunk(1))],
+        ack: Ack::Quorum,
+    };
     vec![
         ClientRequest::Hello {
             version: "0.1.0".into(),
         },
-        ClientRequest::Mutate {
-            shard: GroupId::FIRST,
-            mutation: request_of(1, ops()).mutation,
-            proofs: vec![signed(chunk(1))],
-            ack: Ack::Quorum,
-        },
+        ClientRequest::MutateMany(vec![codec::encode(&mutate).into()]),
+        mutate,
         ClientRequest::Stat {
             path: path("/d"),
             level: ReadLevel::Since(SHARD_INDEX),
@@ -253,6 +269,7 @@ fn content_requests() -> Vec<ClientRequest> {
             ack: Ack::One,
         },
         ClientRequest::GetChunk { proof, range },
+        ClientRequest::GetChunkUnverified { proof, range },
         ClientRequest::Owners {
             hashes: vec![range.chunk.hash],
         },
@@ -289,7 +306,9 @@ fn admin_requests() -> Vec<ClientRequest> {
 }
 
 pub(crate) fn client_responses() -> Vec<Vec<u8>> {
+    let first = codec::encode(&namespace_responses()[0]);
     let responses = [
+        vec![ClientResponse::MutatedMany(vec![first.into()])],
         namespace_responses(),
         content_responses(),
         [
@@ -440,9 +459,17 @@ pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
             dir: Inode(3),
         },
         PeerRequest::Join(join.clone()),
+        PeerRequest::RelayFragment {
+            fragment: chunk(1).chunk.into(),
+            len: 5,
+            epoch: Epoch(2),
+            compression: Compression::Off,
+            next: NodeId(3),
+        },
     ];
     let responses = [
         PeerResponse::Handshake(HandshakeResponse::default()),
+        PeerResponse::Relayed(RelayReport::NextStored),
         PeerResponse::Tokens(vec![sharing::token_info()]),
         PeerResponse::View(Some(Box::new(sample_view()))),
         PeerResponse::FoundDir(SearchStep {

@@ -4,11 +4,14 @@ use crate::testing::path;
 use crate::txn::query::{Query, Response};
 use dfs_core::codec::golden;
 use dfs_core::types::{
-    Ack, ChunkHash, ChunkId, Compression, Epoch, FragmentId, Mac, NodeId, Redundancy, Settings,
-    ShardTime, UploadId,
+    Ack, ChunkHash, ChunkId, ChunkRange, Compression, Epoch, FragmentId, Mac, NodeId, Redundancy,
+    Settings, ShardTime, UploadId,
 };
 use dfs_proto::call::{self, ClientCall, PeerCall};
-use dfs_proto::{ChunkCheck, ClientRequest, PeerRequest, WriteTicket};
+use dfs_proto::{
+    ChunkCheck, ClientRequest, ClientResponse, PeerRequest, PeerResponse, Proof, RelayReport,
+    WriteTicket,
+};
 
 const HASH: ChunkHash = ChunkHash([1; 32]);
 
@@ -70,6 +73,37 @@ fn the_encoding_of_fragment_writes_is_stable() {
         ..Settings::default()
     }]);
     golden::value("wire-settings-query", &(query, response));
+}
+
+#[test]
+fn the_encoding_of_the_requests_of_version_0_26_is_stable() {
+    let range = ChunkRange::entire(HASH.into(), 7);
+    let proof = Proof {
+        right: range,
+        expires: ShardTime(3),
+        key_epoch: 4,
+        mac: Mac(Default::default()),
+    };
+    let relay = call::RelayChunk {
+        fragment: HASH.into(),
+        len: 7,
+        epoch: Epoch(8),
+        compression: Compression::Zstd,
+        next: NodeId(9),
+    };
+    let reports = [
+        RelayReport::Received,
+        RelayReport::Stored,
+        RelayReport::NextStored,
+    ];
+    let relayed = (relay.into_request(), reports.map(PeerResponse::Relayed));
+    golden::value("wire-relays", &relayed);
+    let unverified = ClientRequest::GetChunkUnverified { proof, range };
+    golden::value("wire-unverified-reads", &unverified);
+    let frames = vec!["a".into(), "bc".into()];
+    let request = ClientRequest::MutateMany(frames.clone());
+    let response = ClientResponse::MutatedMany(frames);
+    golden::value("wire-mutate-many", &(request, response));
 }
 
 #[test]
