@@ -154,7 +154,7 @@ impl Chunks {
         Ok(())
     }
 
-    /// Adds the writes that relays feed. The chunk must be in memory or stored on this node.
+    /// Adds the writes that relays feed. The content must have a source other than the stream.
     pub(super) fn add_relayed(
         self: &Arc<Self>,
         writes: &mut ChunkWrites,
@@ -259,8 +259,8 @@ impl Chunks {
             epoch: request.epoch,
             compression: request.compression,
         };
-        let (content, _pin, mut writer) = self.begin_copy(&own).await?;
-        let mut forward = self.start_forward((request.next, fragment), &content);
+        let (_pin, mut writer) = self.begin_copy(&own).await?;
+        let mut forward = self.start_request(request.next, own);
         let lag_max = self.cluster.peers().with_round_trips(STALL_TIMEOUT);
         let mut slices = SliceReader::new(request.len, false);
         let mut next = slices.next(stream).await?;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{Ack, ChunkId, Compression, NodeId};
 use dfs_ring::Placement;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Shared};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
@@ -36,8 +36,17 @@ pub(super) struct ChunkContent {
     /// Bytes of the entire chunk.
     pub len: u32,
     pub compression: Compression,
-    /// `None` if the chunk is streamed.
-    pub bytes: Option<Bytes>,
+    pub source: ChunkSource,
+}
+
+/// Where a further replica gets its bytes.
+#[derive(Clone)]
+pub(super) enum ChunkSource {
+    /// There is none: the bytes pass only once.
+    Stream,
+    Memory(Bytes),
+    /// The local replica, once this write of it has succeeded.
+    LocalWrite(Shared<BoxFuture<'static, Result<()>>>),
 }
 
 /// The writes of one chunk.
@@ -226,7 +235,8 @@ impl Chunks {
         let mut expected = self.responsive(&writes.pending);
         expected.retain(|holder| !writes.is_slow(holder));
         expected.extend(&writes.durable);
-        let has_source = content.bytes.is_some() || quorum.is_recoverable(&writes.durable);
+        let has_source = matches!(content.source, ChunkSource::Memory(_))
+            || quorum.is_recoverable(&writes.durable);
         if !has_source || quorum.is_met(&expected) {
             return;
         }

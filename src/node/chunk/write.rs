@@ -10,7 +10,7 @@ use crate::chunk::component::Chunks;
 use crate::chunk::forward::{
     Fanout, FragmentWrite, STALL_TIMEOUT, SYNC_TIMEOUT, forward_fragment, with_timeout,
 };
-use crate::chunk::handoff::{ChunkContent, ChunkWrites};
+use crate::chunk::handoff::{ChunkContent, ChunkSource, ChunkWrites};
 use crate::chunk::pins::ChunkPin;
 use crate::chunk::quorum::{Holder, Quorum};
 use crate::chunk::slices::SliceReader;
@@ -18,10 +18,14 @@ use crate::worker::detach::detach;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
-use dfs_core::types::{Ack, ChunkId, Compression, FeatureLevel, FragmentId, FragmentLayout};
+use dfs_core::types::{
+    Ack, ChunkId, Compression, FeatureLevel, FragmentId, FragmentLayout, NodeId,
+};
 use dfs_net::Stream;
 use dfs_proto::{ChunkCheck, call};
 use dfs_store::chunks::{DiskWriter, FragmentTrailer};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,10 +74,10 @@ impl Chunks {
             let why = format!("chunk {chunk} does not belong on node {}", self.local.id);
             return Err(Error::new(Code::Redirect, why));
         }
-        let content = ChunkContent {
+        let mut content = ChunkContent {
             len,
             compression,
-            bytes: None,
+            source: ChunkSource::Stream,
         };
         let writes = if chunk.redundancy.is_erasure_coded() {
             let parity_bytes = FragmentLayout::new(chunk.redundancy, len).raw_bytes() as u32 - len;
@@ -82,7 +86,7 @@ impl Chunks {
                 .await?;
             Box::pin(self.encode_from_stream(&quorum, &content, stream)).await?
         } else {
-            self.replicate_from_stream(&quorum, &content, stream)
+            self.replicate_from_stream(&quorum, &mut content, stream)
                 .await?
         };
         drop(permit);
@@ -108,11 +112,12 @@ impl Chunks {
     }
 
     /// Stores a replica from a stream and forwards its bytes as they arrive. Returns all writes once
-    /// the local copy is verified and durable.
+    /// the bytes are verified: this node or another has made them durable. So a slow local disk does not
+    /// delay a write for which the others suffice.
     async fn replicate_from_stream(
         self: &Arc<Self>,
         quorum: &Quorum<'_>,
-        content: &ChunkContent,
+        content: &mut ChunkContent,
         stream: &mut Stream,
     ) -> Result<ChunkWrites> {
         let replica = FragmentId::from(quorum.chunk);
@@ -126,19 +131,41 @@ impl Chunks {
             independent: relayed.iter().map(|it| it.next).chain([own]).collect(),
             writes: forwards,
         };
-        let (_pin, mut writer) = self.begin_write(replica, content).await?;
+        let (pin, mut writer) = self.begin_write(replica, content).await?;
         let mut slices = SliceReader::new(content.len, fanout.is_far());
         let mut next = slices.next(stream).await?;
         while let Some(slice) = next {
             fanout.send(replica, &slice, stream).await;
             ((), next) = slices.next_during(stream, writer.write(slice)).await?;
         }
-        writer.finish().await?;
-        let mut writes = ChunkWrites::since(self.env.clock.now());
-        writes.add_durable(own);
-        for write in fanout.writes {
-            writes.add(write.holder, write.finish(None));
+        let finishing = writer.finish().inspect(move |_| drop(pin));
+        let local = detach(&self.env, "store chunk", finishing.boxed()).shared();
+        let forwards: Vec<_> = (fanout.writes.into_iter())
+            .map(|write| (write.holder, write.finish(None).shared()))
+            .collect();
+        let mut remote: FuturesUnordered<_> = forwards.iter().map(|it| it.1.clone()).collect();
+        let is_stored_remotely = async {
+            while let Some(stored) = remote.next().await {
+                if stored.is_ok() {
+                    return true;
+                }
+            }
+            false
+        };
+        tokio::select! {
+            biased;
+            stored = local.clone() => stored?,
+            true = is_stored_remotely => {}
         }
+        let mut writes = ChunkWrites::since(self.env.clock.now());
+        match local.peek() {
+            Some(Ok(())) => writes.add_durable(own),
+            _ => writes.add(own, local.clone().boxed()),
+        }
+        for (holder, write) in forwards {
+            writes.add(holder, write.boxed());
+        }
+        content.source = ChunkSource::LocalWrite(local);
         self.add_relayed(&mut writes, relayed, content);
         Ok(writes)
     }
@@ -163,7 +190,7 @@ impl Chunks {
         let content = ChunkContent {
             len,
             compression: options.compression,
-            bytes: Some(bytes.clone()),
+            source: ChunkSource::Memory(bytes.clone()),
         };
         let view = self.cluster.view();
         let quorum = self.quorum(&view, chunk, options.ack);
@@ -241,7 +268,7 @@ impl Chunks {
             // node enforces the client's rate, and resets this stream if the client fails.
             stream.set_stall_timeout(stream.transfer_timeout(len.into()));
         }
-        let (_, _pin, mut writer) = self.begin_copy(&request).await?;
+        let (_pin, mut writer) = self.begin_copy(&request).await?;
         let layout = FragmentLayout::new(fragment.chunk.redundancy, len);
         let mut slices = SliceReader::new(layout.fragment_len(fragment.index), false);
         let mut next = slices.next(stream).await?;
@@ -265,7 +292,7 @@ impl Chunks {
     pub(super) async fn begin_copy(
         &self,
         request: &call::PutChunk,
-    ) -> Result<(ChunkContent, ChunkPin, DiskWriter)> {
+    ) -> Result<(ChunkPin, DiskWriter)> {
         let epoch = request.epoch;
         let view = self.cluster.view();
         if epoch < view.newest_epoch() && !view.rings.is_open(epoch) {
@@ -276,10 +303,9 @@ impl Chunks {
         let content = ChunkContent {
             len: request.len,
             compression: request.compression,
-            bytes: None,
+            source: ChunkSource::Stream,
         };
-        let (pin, writer) = self.begin_write(request.fragment, &content).await?;
-        Ok((content, pin, writer))
+        self.begin_write(request.fragment, &content).await
     }
 
     /// Opens a local writer. Keep the pin until the write has ended, so that GC cannot delete a copy
@@ -317,14 +343,19 @@ impl Chunks {
     /// Starts forwarding a fragment to another node.
     pub(super) fn start_forward(&self, holder: Holder, content: &ChunkContent) -> FragmentWrite {
         let (node, fragment) = holder;
-        let peers = self.cluster.peers().clone();
         let request = call::PutChunk {
             fragment,
             len: content.len,
             epoch: self.cluster.view().newest_epoch(),
             compression: content.compression,
         };
-        FragmentWrite::start(&self.env, holder, content.len, |input| {
+        self.start_request(node, request)
+    }
+
+    /// Like [`Chunks::start_forward`], for a request that may have been placed by another node.
+    pub(super) fn start_request(&self, node: NodeId, request: call::PutChunk) -> FragmentWrite {
+        let peers = self.cluster.peers().clone();
+        FragmentWrite::start(&self.env, (node, request.fragment), request.len, |input| {
             Box::pin(async move { forward_fragment(&peers, node, request, input).await })
         })
     }
@@ -347,7 +378,10 @@ impl Chunks {
     /// Stores a replica on a node, from memory or else from the local copy.
     pub(super) async fn store_replica(&self, holder: Holder, content: &ChunkContent) -> Result<()> {
         let (node, replica) = holder;
-        let Some(bytes) = content.bytes.clone() else {
+        if let ChunkSource::LocalWrite(write) = &content.source {
+            write.clone().await?;
+        }
+        let ChunkSource::Memory(bytes) = content.source.clone() else {
             let mut reader = self.storage.chunk_store().open_read(replica).await?;
             let mut forward = self.start_forward(holder, content);
             while let Some(bytes) = reader.next(PIECE_BYTES).await? {
