@@ -5,7 +5,6 @@
 //! stay unread while a client is slow, and fill the window of the connection between two nodes.
 
 use crate::chunk::component::Chunks;
-use crate::chunk::erasure::aligned_buffer;
 use crate::chunk::erasure::stripe::{Block, Stripe};
 use crate::chunk::forward::with_timeout;
 use crate::chunk::quorum::Holder;
@@ -15,7 +14,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{Compression, FragmentId};
 use dfs_proto::call::{self, PeerCall};
-use dfs_store::chunks::{FragmentTrailer, Outboard};
+use dfs_store::chunks::{FragmentTrailer, Outboard, aligned_buffer};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;

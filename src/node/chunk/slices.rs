@@ -1,9 +1,9 @@
 //! Receives the bytes of a fragment in slices, which are hashed, written and forwarded as a whole.
 
-use crate::chunk::erasure::aligned_buffer;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_net::Stream;
+use dfs_store::chunks::aligned_buffer;
 use std::time::Duration;
 use tokio::time::Instant;
 

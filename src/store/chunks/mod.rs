@@ -119,4 +119,4 @@ pub use large::trailer::{FragmentTrailer, ParityChecksum};
 pub use options::ChunkOptions;
 pub use reader::{ChunkReader, Verification};
 pub use store::ChunkStore;
-pub use writer::ChunkWriter;
+pub use writer::{ChunkWriter, aligned_buffer};

@@ -10,10 +10,10 @@ use crate::chunks::layout::{Codec, Encoding, fragment_len, is_valid_fragment};
 use crate::chunks::pack::ops::Put;
 use crate::chunks::pack::record;
 use crate::chunks::store::ChunkStore;
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Compression, FragmentId};
-use dfs_env::OpenMode;
+use dfs_env::{OpenMode, WRITE_ALIGN};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::OwnedSemaphorePermit;
@@ -341,4 +341,13 @@ impl Drop for ChunkWriter {
             env.spawn.spawn("chunk-abandon", Box::pin(cleanup));
         }
     }
+}
+
+/// Allocates a block-aligned buffer, so that it can be written to disk without a copy.
+pub fn aligned_buffer(capacity: usize) -> BytesMut {
+    let mut buffer = BytesMut::with_capacity(capacity + WRITE_ALIGN);
+    let before = buffer.as_ptr().align_offset(WRITE_ALIGN);
+    buffer.resize(before, 0);
+    buffer.advance(before);
+    buffer
 }

@@ -15,9 +15,9 @@ pub(crate) mod stripe;
 mod tests;
 pub(crate) mod vectors;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use dfs_core::types::{FragmentLayout, Redundancy};
-use dfs_env::WRITE_ALIGN;
+use dfs_store::chunks::aligned_buffer;
 use rusty_erasure::{Coder, Matrix};
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -124,15 +124,6 @@ pub(crate) fn decode(
         .recover(&stripe, &wanted, &mut outputs)
         .expect("any k fragments of a Cauchy code determine the others");
     blocks.into_iter().map(BytesMut::freeze).collect()
-}
-
-/// Allocates a block-aligned buffer, so that it can be written to disk without a copy.
-pub(crate) fn aligned_buffer(capacity: usize) -> BytesMut {
-    let mut buffer = BytesMut::with_capacity(capacity + WRITE_ALIGN);
-    let before = buffer.as_ptr().align_offset(WRITE_ALIGN);
-    buffer.resize(before, 0);
-    buffer.advance(before);
-    buffer
 }
 
 fn zeroed_block(len: usize) -> BytesMut {
