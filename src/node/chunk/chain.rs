@@ -262,7 +262,7 @@ impl Chunks {
         let (_pin, mut writer) = self.begin_copy(&own).await?;
         let mut forward = self.start_request(request.next, own);
         let lag_max = self.cluster.peers().with_round_trips(STALL_TIMEOUT);
-        let mut slices = SliceReader::new(request.len, false);
+        let mut slices = SliceReader::new(request.len, true);
         let mut next = slices.next(stream).await?;
         while let Some(slice) = next {
             forward.send_or_cancel(slice.clone(), lag_max).await;

@@ -13,8 +13,9 @@ const SLICE_BYTES: usize = 1 << 20;
 /// On a slow link a slice is passed on after this time, however small it is. The nodes that it is
 /// forwarded to would otherwise see a stalled stream.
 const SLICE_TIME_MAX: Duration = Duration::from_secs(2);
-/// To distant nodes, the start of a fragment is passed on in slices of this size. The slow start of
-/// their connections then overlaps with that of the client's.
+/// The start of a fragment may be passed on in slices of this size. The next link then does not idle
+/// while a first slice arrives, which may be the entire chunk. To a distant node, the slow starts of
+/// both connections overlap.
 const FIRST_SLICES_BYTES: usize = SLICE_BYTES / 16;
 
 /// Reads exactly the bytes of one fragment from a stream, slice by slice.
@@ -22,17 +23,17 @@ pub(super) struct SliceReader {
     len: usize,
     received: usize,
     started: Instant,
-    /// The slices are forwarded to a distant node.
-    is_far: bool,
+    /// The first slices are small, which costs a copy.
+    starts_small: bool,
 }
 
 impl SliceReader {
-    pub fn new(len: u32, is_far: bool) -> SliceReader {
+    pub fn new(len: u32, starts_small: bool) -> SliceReader {
         SliceReader {
             len: len as usize,
             received: 0,
             started: Instant::now(),
-            is_far,
+            starts_small,
         }
     }
 
@@ -61,7 +62,7 @@ impl SliceReader {
             let error = format!("a chunk arrives too slowly ({got} of {len} bytes so far)");
             return Err(Error::unavailable(error).hint("try again"));
         }
-        let slice_bytes = if self.is_far && got < SLICE_BYTES {
+        let slice_bytes = if self.starts_small && got < SLICE_BYTES {
             FIRST_SLICES_BYTES
         } else {
             SLICE_BYTES

@@ -132,7 +132,7 @@ impl Chunks {
             writes: forwards,
         };
         let (pin, mut writer) = self.begin_write(replica, content).await?;
-        let mut slices = SliceReader::new(content.len, fanout.is_far());
+        let mut slices = SliceReader::new(content.len, !fanout.writes.is_empty());
         let mut next = slices.next(stream).await?;
         while let Some(slice) = next {
             fanout.send(replica, &slice, stream).await;

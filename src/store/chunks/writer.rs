@@ -186,7 +186,7 @@ impl ChunkWriter {
         }
         let mut bytes = &bytes[..];
         if self.buffer.capacity() == 0 {
-            self.buffer.reserve(slice.min(self.len as usize));
+            self.buffer = aligned_buffer(slice.min(self.len as usize));
         }
         while !bytes.is_empty() {
             let (now, rest) = bytes.split_at(bytes.len().min(slice - self.buffer.len()));
