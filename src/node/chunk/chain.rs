@@ -88,7 +88,9 @@ impl Chunks {
         };
         let (mut chained, mut direct): (Vec<Holder>, Vec<Holder>) =
             holders.iter().copied().partition(can_chain);
-        chained.sort_by_cached_key(|(node, _)| self.is_slow(*node));
+        // All chains go round the nodes in one direction, so that fewer senders share a port.
+        let position = |node: NodeId| node.0.wrapping_sub(self.local.id.0);
+        chained.sort_by_cached_key(|(node, _)| (self.is_slow(*node), position(*node)));
         let (relays, rest) = chained.split_at(chained.len() / 2);
         direct.extend(&rest[relays.len()..]);
         let chains = relays.iter().zip(rest);
