@@ -8,7 +8,7 @@ use crate::congestion;
 use crate::link::{BACKLOG_BYTES_MAX, Link};
 use dfs_core::config::Congestion;
 use dfs_core::limits::MIB;
-use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,6 +82,12 @@ const INITIAL_RTT: Duration = Duration::from_millis(100);
 /// three packets) many that are merely late would be sent twice.
 const LOST_AFTER_ROUND_TRIPS: f32 = 1.5;
 
+/// A peer acknowledges once it has more than this many packets, instead of QUIC's one. Where the network
+/// card does not join packets, acknowledgements would take an eighth of the processor time.
+const ACK_ELICITING_THRESHOLD: u32 = 9;
+/// Or after this time, instead of QUIC's 25 ms, so that a window of fewer packets waits little.
+const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
+
 /// The local role on a connection, which determines its timers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
@@ -121,12 +127,16 @@ pub(crate) fn transport(role: Role, congestion: Congestion, link: Option<Link>) 
         Role::Client | Role::Peer => (WINDOW_BYTES, 0),
     };
     let idle = IdleTimeout::try_from(role.idle_timeout()).expect("well below 2^62 ms");
+    let mut acks = AckFrequencyConfig::default();
+    acks.ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_THRESHOLD))
+        .max_ack_delay(Some(ACK_DELAY_MAX));
     let mut config = TransportConfig::default();
     // Segmentation offload stays on, which is quinn's default.
     config
         .congestion_controller_factory(Arc::new(congestion::Factory { congestion, link }))
         .time_threshold(LOST_AFTER_ROUND_TRIPS)
         .packet_threshold(u32::MAX)
+        .ack_frequency_config(Some(acks))
         .mtu_discovery_config(Some(mtu))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(window))
