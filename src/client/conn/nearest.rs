@@ -21,6 +21,11 @@ const RACE_TIMEOUT: Duration = Duration::from_secs(1);
 const CANDIDATES_MAX: usize = 5;
 
 impl ConnectionPool {
+    /// Returns whether a round trip takes long enough to be worth avoiding with extra work.
+    pub(crate) fn has_slow_round_trips(&self) -> bool {
+        self.state.lock().peers.slowest_round_trip() > NEAR
+    }
+
     /// Moves the nearest node to the front of `order`. Returns at once if the first is connected and
     /// near, or if no other may be nearer.
     pub(crate) async fn put_nearest_first(&self, order: &mut [NodeId]) {

@@ -24,8 +24,8 @@ use std::path::Path;
 use std::pin::pin;
 use tokio::io::AsyncRead;
 
-/// Largest file whose chunk is located and looked up during the reservation. It is read once for that,
-/// and again from the page cache to be sent.
+/// Largest file whose chunk is located and looked up during the reservation, which saves a round trip.
+/// It is read and hashed once for that, and again to be sent.
 const PREFETCH_BYTES_MAX: u64 = MIB;
 
 /// The content that [`Files::put`] and [`Files::append`] write.
@@ -262,7 +262,9 @@ impl Writer<'_> {
     ) -> Option<ChunkId> {
         let client = self.client;
         let pool = client.rpc.pool();
-        let is_worth_it = |size: &u64| *size <= PREFETCH_BYTES_MAX && pool.only_node().is_none();
+        let is_worth_it = |size: &u64| {
+            *size <= PREFETCH_BYTES_MAX && pool.only_node().is_none() && pool.has_slow_round_trips()
+        };
         let size = source.size().filter(is_worth_it)?;
         // The policy is not known yet, so this guesses the default.
         let chunk = ChunkId::from(source.identity(client.env()).await.ok()?);
