@@ -24,8 +24,8 @@ pub enum Verification {
     /// The store does, and quarantines a corrupt copy.
     Store,
     /// The receiver does, and repeats the read with `Store` after a mismatch. The store still
-    /// verifies a copy that is packed, compressed or known to be corrupt: a wrong offset in a pack
-    /// would reveal another chunk's bytes.
+    /// verifies a copy that has no intact outboard, is compressed or is known to be corrupt. Without
+    /// an outboard, a wrong offset in a pack would reveal another chunk's bytes.
     Receiver,
 }
 
@@ -97,14 +97,22 @@ impl ChunkReader {
 
     async fn read_range(&self, range: Range<u64>) -> Result<Bytes> {
         if self.verification == Verification::Receiver
-            && let ChunkHandle::Large(chunk) = &self.handle
-            && chunk.is_readable_as_stored()
             && !self.core.quarantine.contains(&self.id)
             // After a failure, the verified read reports the corruption.
-            && let Ok(bytes) = chunk.read_unverified(range.clone()).await
+            && let Some(bytes) = self.read_unverified(range.clone()).await
         {
             return Ok(bytes);
         }
         self.core.read_range(self.id, &self.handle, range).await
+    }
+
+    async fn read_unverified(&self, range: Range<u64>) -> Option<Bytes> {
+        match &self.handle {
+            ChunkHandle::Large(chunk) if chunk.is_readable_as_stored() => {
+                chunk.read_unverified(range).await.ok()
+            }
+            ChunkHandle::Packed(chunk) => chunk.read_unverified(range).await.ok(),
+            ChunkHandle::Large(_) | ChunkHandle::Small(..) => None,
+        }
     }
 }

@@ -7,9 +7,8 @@ import pytest
 
 from e2e.harness import MIB, Mount, until, why_no_fuse
 
-CHUNK = 2 * MIB
-# Within the second chunk.
-FLIPPED = CHUNK + 70_000
+# Within a chunk in the middle of the file.
+FLIPPED = 2 * MIB + 70_000
 
 
 def read_with_get(cluster, bucket, scratch):
@@ -40,44 +39,40 @@ def read_with_mount(cluster, bucket, _):
         return (mount.path / "f").read_bytes()
 
 
-def copy_of(node, chunk):
-    """Returns the file in which a node stores a chunk, or None."""
+def locate(node, content):
+    """Returns the chunk file or pack in which a node stores these bytes and their offset, or None."""
     for path in node.data.rglob("*"):
         with contextlib.suppress(OSError):
-            if "chunks" in path.parts and path.is_file() and path.read_bytes()[:64] == chunk[:64]:
-                return path
+            if {"chunks", "packs"} & set(path.parts) and (offset := path.read_bytes().find(content)) >= 0:
+                return path, offset
     return None
 
 
-def is_intact(node, chunk):
-    with contextlib.suppress(OSError):
-        path = copy_of(node, chunk)
-        return path is not None and path.read_bytes().startswith(chunk)
-    return False
-
-
+@pytest.mark.parametrize("chunk_bytes", [MIB, 2 * MIB], ids=["packed", "file"])
 @pytest.mark.parametrize(
     "read", [read_with_get, read_with_cat, read_with_s3, read_with_http_ranges, read_with_mount]
 )
-def test_a_flipped_bit_is_never_returned_and_is_repaired(cluster, bucket, tmp_path, read):
-    data = os.urandom(3 * CHUNK)
-    chunk = data[CHUNK : 2 * CHUNK]
-    cluster.dfs("policy", "set", f"/s3/{bucket}", "--chunk-size", "2MiB")
+def test_a_flipped_bit_is_never_returned_and_is_repaired(cluster, bucket, tmp_path, read, chunk_bytes):
+    data = os.urandom(2 * FLIPPED)
+    index, flipped = divmod(FLIPPED, chunk_bytes)
+    chunk = data[index * chunk_bytes :][:chunk_bytes]
+    cluster.dfs("policy", "set", f"/s3/{bucket}", "--chunk-size", str(chunk_bytes))
     cluster.dfs("put", "--ack", "all", "-", f"/s3/{bucket}/f", input=data)
 
     # A client asks the first owner, and a gateway its own node.
-    first = cluster.json("ring", "locate", f"/s3/{bucket}/f")[1]["owners"][0]
+    first = cluster.json("ring", "locate", f"/s3/{bucket}/f")[index]["owners"][0]
     intact = next(node for node in cluster.nodes[1:] if node.id != first)
     corrupt = [node for node in cluster.nodes if node is not intact]
     for node in corrupt:
-        with copy_of(node, chunk).open("r+b") as file:
-            file.seek(FLIPPED - CHUNK)
+        path, offset = locate(node, chunk)
+        with path.open("r+b") as file:
+            file.seek(offset + flipped)
             file.write(bytes([data[FLIPPED] ^ 1]))
 
     def is_repaired():
         assert read(cluster, bucket, tmp_path) == data
-        return any(is_intact(node, chunk) for node in corrupt)
+        return any(locate(node, chunk) for node in corrupt)
 
     until(is_repaired, "a read has started a repair")
     cluster.dfs("scrub", "--now")
-    until(lambda: all(is_intact(node, chunk) for node in corrupt), "all copies are repaired")
+    until(lambda: all(locate(node, chunk) for node in corrupt), "all copies are repaired")

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Under 1 KiB each, and few enough to search.
 const CACHED_OUTBOARDS_MAX: usize = 256;
 
-/// An open record whose outboard was verified. It stays readable if compaction removes its pack.
+/// An open record whose header and outboard were verified, so its offsets are those of its chunk. It stays readable if compaction removes its pack.
 pub(crate) struct PackedChunk {
     pub encoding: Encoding,
     path: PathBuf,
@@ -28,12 +28,14 @@ pub(crate) struct PackedChunk {
     cached: Arc<CachedOutboard>,
 }
 
-/// The outboards that were read last, the oldest first. An outboard follows from its chunk's hash, so
-/// it never becomes stale.
+/// The outboards that were read last, the oldest first. A record never changes, so they never become
+/// stale.
 #[derive(Default)]
 pub(crate) struct OutboardCache(Mutex<VecDeque<Arc<CachedOutboard>>>);
 
 struct CachedOutboard {
+    /// Where the record's header and this outboard were found.
+    address: RecordAddress,
     outboard: Outboard,
     /// Bytes of the chunk that were read. As for a chunk file, the first pass bypasses the page cache.
     read_bytes: AtomicU64,
@@ -49,7 +51,7 @@ impl PackedChunk {
         id: FragmentId,
     ) -> Result<Option<PackedChunk>, ReadFailure> {
         let hash = id.chunk.hash;
-        let cached = match cache.get(hash) {
+        let cached = match cache.get(address, hash) {
             Some(cached) => cached,
             None => {
                 let len = u64::from(encoding.chunk_len);
@@ -59,7 +61,7 @@ impl PackedChunk {
                 let Some(outboard) = Outboard::verified(hash, len, group_bytes, &stored) else {
                     return Ok(None);
                 };
-                cache.insert(outboard)
+                cache.insert(address, outboard)
             }
         };
         let file = packs.file_of(address).await?;
@@ -91,7 +93,7 @@ impl PackedChunk {
     }
 
     /// Reads a range of the chunk. A failed or short read is corruption.
-    async fn read_unverified(&self, range: Range<u64>) -> Result<Bytes, Corruption> {
+    pub async fn read_unverified(&self, range: Range<u64>) -> Result<Bytes, Corruption> {
         let at = self.data_offset + range.start;
         let len = range.end - range.start;
         let before = self.cached.read_bytes.fetch_add(len, Ordering::Relaxed);
@@ -114,13 +116,15 @@ impl PackedChunk {
 }
 
 impl OutboardCache {
-    fn get(&self, hash: ChunkHash) -> Option<Arc<CachedOutboard>> {
+    fn get(&self, address: RecordAddress, hash: ChunkHash) -> Option<Arc<CachedOutboard>> {
         let all = self.0.lock();
-        all.iter().rfind(|it| it.outboard.hash() == hash).cloned()
+        let mut here = all.iter().filter(|it| it.address == address);
+        here.rfind(|it| it.outboard.hash() == hash).cloned()
     }
 
-    fn insert(&self, outboard: Outboard) -> Arc<CachedOutboard> {
+    fn insert(&self, address: RecordAddress, outboard: Outboard) -> Arc<CachedOutboard> {
         let cached = Arc::new(CachedOutboard {
+            address,
             outboard,
             read_bytes: AtomicU64::new(0),
         });

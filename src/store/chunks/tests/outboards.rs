@@ -1,5 +1,6 @@
 //! Tests of pack records with an outboard, and of the chunks that may be a record or a file.
 
+use crate::chunks::index::batch::IndexBatch;
 use crate::chunks::index::rows::Location;
 use crate::chunks::layout::{Codec, HEADER_BYTES, record_data_offset};
 use crate::chunks::options::ChunkOptions;
@@ -221,7 +222,7 @@ async fn a_record_survives_a_power_cut_at_any_point_of_its_compression() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_file_that_is_not_known_to_be_corrupt_is_read_unverified() {
+async fn only_a_copy_that_is_not_known_to_be_corrupt_is_read_unverified() {
     let fixture = open(SimDisk::new(1), small_options()).await;
     let store = &fixture.store;
     let disk = &fixture.handles.disk;
@@ -245,5 +246,30 @@ async fn only_a_file_that_is_not_known_to_be_corrupt_is_read_unverified() {
     let packed = fixture.put(&sample(2, LIMIT)).await.unwrap();
     let (path, _, data) = locate(store, packed).await;
     assert!(disk.flip_bit(&path, data, 0));
+    assert_eq!(read(packed).await.unwrap()[0], sample(2, LIMIT)[0] ^ 1);
+    let verified = store.read(packed, 0, 1).await;
+    assert_eq!(verified.unwrap_err().code, Code::Corrupt);
     assert_eq!(read(packed).await.unwrap_err().code, Code::Corrupt);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wrong_address_in_the_index_does_not_reveal_another_chunk() {
+    let fixture = open(SimDisk::new(1), small_options()).await;
+    let store = &fixture.store;
+    let index = &store.core.index;
+    let own = fixture.put(&sample(1, LIMIT)).await.unwrap();
+    let foreign = fixture.put(&sample(2, LIMIT)).await.unwrap();
+    let read = async |id| {
+        let reader = store.open_read(id).await?;
+        reader.verified_by(Verification::Receiver).read(0..10).await
+    };
+    // Both outboards are now cached.
+    read(own).await.unwrap();
+    read(foreign).await.unwrap();
+    let before = index.get(own).await.unwrap();
+    let wrong = index.get(foreign).await.unwrap();
+    let mut batch = IndexBatch::new(index);
+    batch.set_location(own, before, wrong);
+    batch.apply();
+    assert_eq!(read(own).await.unwrap_err().code, Code::Corrupt);
 }
