@@ -2,23 +2,16 @@
 
 use crate::chunk::write::ReplicateOptions;
 use crate::tests::support::ops::{embedded, reserve, write};
+use crate::tests::support::peers::{FastPeer, add_peers};
 use crate::tests::support::user::User;
-use crate::tests::{
-    CHUNK_BYTES, CLUSTER, INLINE_BYTES, TestProcess, run, sample, test_credentials,
-};
+use crate::tests::{CHUNK_BYTES, INLINE_BYTES, TestProcess, run, sample};
 use bytes::Bytes;
-use dfs_core::codec;
-use dfs_core::error::{Code, Reason, Result};
+use dfs_core::error::{Code, Reason};
 use dfs_core::limits::REQUEST_EXTENTS_MAX;
-use dfs_core::types::{ChunkHash, Content, Extent, GroupId, NodeId, Policy, Precondition, Subject};
+use dfs_core::types::{ChunkHash, Content, Extent, GroupId, Policy, Precondition};
 use dfs_env::sim::SimDisk;
-use dfs_identity::Validity;
-use dfs_net::{Endpoint, EndpointOptions, Incoming, ServerParts, ServerTls, Service, Stream};
-use dfs_proto::{
-    Body, Data, Edit, Effect, NodeInfo, Op, PeerRequest, PeerResponse, RelayReport, RingMember,
-};
+use dfs_proto::{Body, Data, Edit, Effect, Op};
 use dfs_shard::testing::{mkdir, path};
-use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -185,97 +178,11 @@ fn a_request_with_too_many_extents_after_cutting_is_not_proposed() {
     });
 }
 
-/// A peer that accepts every chunk immediately.
-struct FastPeer;
-
-impl Service for FastPeer {
-    fn serve(&self, incoming: Incoming) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            // A failure shows up at the sender as too few copies.
-            let _ = accept_chunk(incoming.stream).await;
-        })
-    }
-}
-
-async fn accept_chunk(mut stream: Stream) -> Result<()> {
-    let Some(call) = stream.recv_frame().await? else {
-        return Ok(());
-    };
-    let request = codec::decode(&call)?;
-    let response = match request {
-        PeerRequest::Handshake(_) => PeerResponse::Handshake(Default::default()),
-        PeerRequest::PutChunk { len, .. } | PeerRequest::RelayFragment { len, .. } => {
-            let mut left = len as usize;
-            while left > 0 {
-                let Some(bytes) = stream.recv_bytes(left).await? else {
-                    return Ok(());
-                };
-                left -= bytes.len();
-            }
-            if matches!(request, PeerRequest::PutChunk { .. }) {
-                PeerResponse::Done
-            } else {
-                let next = PeerResponse::Relayed(RelayReport::NextStored);
-                stream.send_frame(&codec::encode(&next)).await?;
-                PeerResponse::Relayed(RelayReport::Stored)
-            }
-        }
-        // A probe of a node whose write takes long.
-        PeerRequest::PinChunks { .. } => PeerResponse::Pinned(Vec::new()),
-        other => panic!("{other:?}"),
-    };
-    stream.send_frame(&codec::encode(&response)).await?;
-    stream.finish()
-}
-
-/// Adds two chunk-storing peers on loopback. They run until the returned endpoints are dropped.
-async fn add_fast_peers(process: &TestProcess) -> Vec<Endpoint> {
-    let env = &process.node.env;
-    let (_, kek, ca) = test_credentials();
-    // The certificates become valid later than the simulated clock starts.
-    process.handles.clock.skew_wall(365 * 24 * 3_600_000);
-    let authority = kek.open(CLUSTER, &ca.encrypted).unwrap();
-    let validity = Validity::days(env.clock.wall(), 30);
-    let listen = "127.0.0.1:0".parse().unwrap();
-    let mut cluster = process.node.cluster.view().cluster.clone();
-    cluster.version += 1;
-    let info = cluster.nodes[0].clone();
-    let member = cluster.epochs[0].members[0].clone();
-    let mut endpoints = Vec::new();
-    for node in [2, 3].map(NodeId) {
-        let credentials = authority
-            .issue(&*env.rng, &Subject::Node(node), node.0, validity, &[])
-            .unwrap();
-        let parts = ServerParts::new(ServerTls::new(&credentials).unwrap(), Arc::new(FastPeer));
-        let endpoint =
-            Endpoint::bind_with_options(env, listen, Some(parts), EndpointOptions::small())
-                .await
-                .unwrap();
-        cluster.nodes.push(NodeInfo {
-            node,
-            address: endpoint.local_addr().to_string(),
-            incarnation: Default::default(),
-            ..info.clone()
-        });
-        cluster.epochs[0].members.push(RingMember {
-            node,
-            ..member.clone()
-        });
-        endpoints.push(endpoint);
-    }
-    let own = Endpoint::bind_with_options(env, listen, None, EndpointOptions::small())
-        .await
-        .unwrap();
-    process.node.cluster.peers().set_endpoint(own);
-    process.node.cluster.install_view(cluster).await.unwrap();
-    endpoints
-}
-
 /// Runs in real time, because the peers do.
 #[tokio::test]
 async fn a_slow_or_full_leader_disk_does_not_block_embedded_writes() {
     let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
-    let others = add_fast_peers(&process).await;
+    let others = add_peers(&process, Arc::new(FastPeer)).await;
     process
         .handles
         .disk

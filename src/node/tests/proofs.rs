@@ -2,6 +2,7 @@
 
 use crate::rpc::client::NodeService;
 use crate::tests::support::ops::{embedded, extents_of, replace};
+use crate::tests::support::peers::{FailingPeer, FastPeer, add_peers};
 use crate::tests::support::script_client::put_chunk;
 use crate::tests::support::user::User;
 use crate::tests::{CHUNK_BYTES, CLUSTER, TestProcess, bob, run, sample, test_credentials};
@@ -15,7 +16,7 @@ use dfs_core::types::{
 use dfs_env::sim::SimDisk;
 use dfs_identity::Validity;
 use dfs_net::{
-    ALPN_CLIENT, ClientTls, Connection, Endpoint, EndpointOptions, ServerParts, ServerTls,
+    ALPN_CLIENT, ClientTls, Connection, Endpoint, EndpointOptions, ServerParts, ServerTls, Service,
 };
 use dfs_proto::{AttrChanges, ClientRequest, ClientResponse, LocatedExtent, Proof};
 use dfs_shard::testing::{mkdir, set_attrs};
@@ -243,6 +244,45 @@ async fn only_sending_all_bytes_of_a_chunk_gives_the_right_to_read_it() {
         assert_eq!(code(get(proof, range).await), Code::Denied);
     }
     process.stop();
+}
+
+/// Sends `sent` as the chunk `declared` to a node whose disk is slow, and that has these two peers.
+async fn put_on_a_slow_disk(
+    peers: Arc<dyn Service>,
+    declared: &Bytes,
+    sent: Bytes,
+) -> ClientResponse {
+    let process = TestProcess::start(&SimDisk::new(4)).await.unwrap();
+    let (connection, _endpoints) = connect(&process).await;
+    let _peers = add_peers(&process, peers).await;
+    let signer = process.node.cluster.signer(Uid(0));
+    let request = ClientRequest::PutChunk {
+        ticket: signer.sign(UploadId([1; 16])).unwrap(),
+        chunk: entire(declared).chunk,
+        len: declared.len() as u32,
+        ack: Ack::Quorum,
+    };
+    let disk = &process.handles.disk;
+    disk.set_sync_latency(Duration::from_secs(3_600));
+    let response = exchange(&connection, request, sent);
+    let response = tokio::time::timeout(Duration::from_secs(30), response).await;
+    process.stop();
+    response.expect("the response does not wait for the disk")
+}
+
+#[tokio::test]
+async fn copies_on_other_nodes_suffice_for_a_proof_and_their_failures_do_not() {
+    let bytes = sample(1, 100);
+    let stored = put_on_a_slow_disk(Arc::new(FastPeer), &bytes, bytes.clone()).await;
+    assert!(
+        matches!(stored, ClientResponse::PutChunk { .. }),
+        "{stored:?}"
+    );
+    let forged = put_on_a_slow_disk(Arc::new(FailingPeer), &bytes, sample(2, 100)).await;
+    assert!(
+        matches!(&forged, ClientResponse::Failed(error) if error.code == Code::Corrupt),
+        "{forged:?}"
+    );
 }
 
 #[tokio::test]

@@ -120,16 +120,6 @@ fn a_slow_node_later_in_the_chain_does_not_delay_a_write() {
 }
 
 #[test]
-fn a_slow_disk_does_not_delay_a_write_even_on_the_first_node() {
-    for slow in 0..NODES {
-        let mut cluster = formed();
-        cluster.node(slow).set_sync_latency(2 * SECOND);
-        let time = write(&mut cluster, CHUNK_BYTES, |_| {});
-        assert!(time < 2 * SECOND, "node {slow}: {time:?}");
-    }
-}
-
-#[test]
 fn a_write_is_durable_on_two_nodes_whichever_dies_midway() {
     for victim in 0..NODES {
         let mut cluster = formed();
