@@ -77,9 +77,11 @@ def check_gateways(cluster):
 
 def check_new_features_are_refused(cluster, old):
     """The two directories have different shards, whose leaders may run either version."""
-    verbs = ["policy set --ec 2+1", "policy set --replicas 2", "policy set --compress"]
-    version = run(old, "--version").stdout.split()[-1]
-    if tuple(map(int, version.split("."))) < (0, 24):
+    version = tuple(map(int, run(old, "--version").stdout.split()[-1].split(".")))
+    verbs = []
+    if version < (0, 25):
+        verbs += ["policy set --ec 2+1", "policy set --replicas 2", "policy set --compress"]
+    if version < (0, 24):
         verbs += ["snapshot create", "snapshot schedule set --every 1h --keep 1"]
     for directory in ["/old", "/new"]:
         for verb in verbs:
