@@ -75,9 +75,13 @@ def check_gateways(cluster):
         assert cluster.api("GET", f"/v1/files/s3{path}", node=(node + 1) % 3).body == body
 
 
+def version_of(binary):
+    return tuple(map(int, run(binary, "--version").stdout.split()[-1].split(".")))
+
+
 def check_new_features_are_refused(cluster, old):
     """The two directories have different shards, whose leaders may run either version."""
-    version = tuple(map(int, run(old, "--version").stdout.split()[-1].split(".")))
+    version = version_of(old)
     verbs = []
     if version < (0, 25):
         verbs += ["policy set --ec 2+1", "policy set --replicas 2", "policy set --compress"]
@@ -90,14 +94,14 @@ def check_new_features_are_refused(cluster, old):
 
 
 def check_conversion_of_old_data(cluster, old, local):
-    """An old client writes three replicas whatever the policy, and reads every redundancy."""
+    """A client before 0.25 writes three replicas whatever the policy, and reads every redundancy."""
 
     def redundancy():
         return cluster.json("ring", "locate", "/old/late")[0]["redundancy"]
 
     cluster.dfs("policy", "set", "/", "--ec", "2+1", "--compress")
     cluster.dfs("put", write_random(local / "old/late", SIZES[-1]), "/old/late", binary=old)
-    assert redundancy() == "3x"
+    assert redundancy() == ("3x" if version_of(old) < (0, 25) else "2+1")
     cluster.dfs("policy", "apply", "/")
     assert redundancy() == "2+1"
     cluster.dfs("policy", "get", "/old", binary=old)
