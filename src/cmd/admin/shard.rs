@@ -84,7 +84,8 @@ enum Verb {
     /// Move replicas of a shard to other nodes; each new replica replaces an existing one
     ///
     /// Returns when the move is complete. If you interrupt the command, the move is either
-    /// abandoned or completes on its own. The shard stays intact and available throughout.
+    /// abandoned or completes on its own. The shard stays intact and available throughout. The
+    /// balancer may move the replicas again later.
     #[command(after_help = MOVE_EXAMPLES)]
     #[command(override_usage = "dfs shard move [OPTIONS] <SHARD> --to <NODE>...")]
     Move {
@@ -129,7 +130,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
         Verb::Move { shard, to, confirm } => {
             let shard = GroupId(shard);
-            let to = resolve_all(&client, &to).await?;
+            let mut to = resolve_all(&client, &to).await?;
+            to.sort_unstable();
+            to.dedup();
             if confirm.shows_action() {
                 let action = describe_move(&client, shard, &to).await?;
                 if !confirm.allow(cx, &action).await? {

@@ -118,8 +118,8 @@ fn path(from: &str, to: &Visit, reach: &Reach, is_running: bool) -> Vec<Finding>
         }
         Reach::NoResponse | Reach::PortClosed if is_running => (
             "it runs, but no response arrives".into(),
-            "allow the node's port for UDP, not TCP, in both directions in every firewall between \
-             the two, and check its --advertise address",
+            "allow the node's port for UDP, not TCP, from any source port in every firewall between \
+             the two, let the responses pass, and check its --advertise address",
         ),
         Reach::NoResponse => (
             "no response".into(),
