@@ -172,6 +172,23 @@ fn an_upload_is_not_repeated_after_it_has_followed_its_directory() {
 }
 
 #[test]
+fn a_batch_that_starts_with_a_rename_out_of_a_shard_gets_its_first_result() {
+    let node = start();
+    Case::start(&node, 0).run("mkdir -p @/d/sub; shard split @/d");
+    // Its upload fails in the second run, before the batch is sent.
+    node.write("large", &bytes(5, 300_000));
+    let lines = concat!(
+        r#"{"op": "mv", "from": "/0/d/sub", "to": "/0/moved"}"#,
+        "\n",
+        r#"{"op": "put", "from": "large", "path": "/0/new"}"#,
+    );
+    node.write("lines", lines.as_bytes());
+    let batch = ["--json", "batch", "--op-id", "job", "lines"];
+    let first = node.dfs(&batch).ok();
+    assert_eq!(node.dfs(&batch).ok(), first);
+}
+
+#[test]
 fn a_run_finds_the_result_of_a_later_one_that_has_finished_first() {
     let node = start();
     // The first size is embedded in the request, and the second is uploaded.

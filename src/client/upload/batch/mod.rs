@@ -348,7 +348,12 @@ impl<'a> Batch<'a> {
     async fn earlier_result(&self) -> Result<Option<Result<Applied, BatchError>>> {
         let client = self.writer.client;
         let ids = &self.writer.options.op;
-        let first = self.ops[0].path().cloned().unwrap_or_else(DfsPath::root);
+        let first = match &self.ops[0] {
+            // A rename goes to the shard of its source, unlike a copy.
+            BatchOp::Plain(op) => op.path(),
+            write => write.path(),
+        };
+        let first = first.cloned().unwrap_or_else(DfsPath::root);
         // The request begins with the check of a source, if it has any.
         let sources = self.ops.iter().filter_map(source_of).map(|(path, _)| path);
         let paths = sources.chain([first.clone()]);
