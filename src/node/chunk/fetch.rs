@@ -3,7 +3,7 @@
 
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::{STALL_TIMEOUT, with_timeout};
-use crate::chunk::handoff::{ChunkContent, ChunkSource};
+use crate::chunk::handoff::{ChunkContent, ReplicaSource};
 use crate::chunk::search::{FIND_TIMEOUT, FragmentSearch};
 use crate::chunk::slices::SliceReader;
 use crate::chunk::write::ensure_valid;
@@ -98,7 +98,7 @@ impl Chunks {
         let content = ChunkContent {
             len: search.chunk_len,
             compression: first.compression,
-            source: ChunkSource::Stream,
+            source: ReplicaSource::Stream,
         };
         let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
         let mut written = first.bytes.len() as u32;
@@ -175,7 +175,7 @@ impl Chunks {
         let content = ChunkContent {
             len: chunk_len,
             compression: head.compression,
-            source: ChunkSource::Stream,
+            source: ReplicaSource::Stream,
         };
         let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
         let mut slices = SliceReader::new(head.len, false);

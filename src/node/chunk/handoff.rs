@@ -36,12 +36,12 @@ pub(super) struct ChunkContent {
     /// Bytes of the entire chunk.
     pub len: u32,
     pub compression: Compression,
-    pub source: ChunkSource,
+    pub source: ReplicaSource,
 }
 
 /// Where a further replica gets its bytes.
 #[derive(Clone)]
-pub(super) enum ChunkSource {
+pub(super) enum ReplicaSource {
     /// There is none: the bytes pass only once.
     Stream,
     Memory(Bytes),
@@ -235,7 +235,7 @@ impl Chunks {
         let mut expected = self.responsive(&writes.pending);
         expected.retain(|holder| !writes.is_slow(holder));
         expected.extend(&writes.durable);
-        let has_source = matches!(content.source, ChunkSource::Memory(_))
+        let has_source = matches!(content.source, ReplicaSource::Memory(_))
             || quorum.is_recoverable(&writes.durable);
         if !has_source || quorum.is_met(&expected) {
             return;

@@ -10,7 +10,7 @@ use crate::chunk::component::Chunks;
 use crate::chunk::forward::{
     Fanout, FragmentWrite, STALL_TIMEOUT, SYNC_TIMEOUT, forward_fragment, with_timeout,
 };
-use crate::chunk::handoff::{ChunkContent, ChunkSource, ChunkWrites};
+use crate::chunk::handoff::{ChunkContent, ChunkWrites, ReplicaSource};
 use crate::chunk::pins::ChunkPin;
 use crate::chunk::quorum::{Holder, Quorum};
 use crate::chunk::slices::SliceReader;
@@ -77,7 +77,7 @@ impl Chunks {
         let mut content = ChunkContent {
             len,
             compression,
-            source: ChunkSource::Stream,
+            source: ReplicaSource::Stream,
         };
         let writes = if chunk.redundancy.is_erasure_coded() {
             let parity_bytes = FragmentLayout::new(chunk.redundancy, len).raw_bytes() as u32 - len;
@@ -165,7 +165,7 @@ impl Chunks {
         for (holder, write) in forwards {
             writes.add(holder, write.boxed());
         }
-        content.source = ChunkSource::LocalWrite(local);
+        content.source = ReplicaSource::LocalWrite(local);
         self.add_relayed(&mut writes, relayed, content);
         Ok(writes)
     }
@@ -190,7 +190,7 @@ impl Chunks {
         let content = ChunkContent {
             len,
             compression: options.compression,
-            source: ChunkSource::Memory(bytes.clone()),
+            source: ReplicaSource::Memory(bytes.clone()),
         };
         let view = self.cluster.view();
         let quorum = self.quorum(&view, chunk, options.ack);
@@ -303,7 +303,7 @@ impl Chunks {
         let content = ChunkContent {
             len: request.len,
             compression: request.compression,
-            source: ChunkSource::Stream,
+            source: ReplicaSource::Stream,
         };
         self.begin_write(request.fragment, &content).await
     }
@@ -378,10 +378,10 @@ impl Chunks {
     /// Stores a replica on a node, from memory or else from the local copy.
     pub(super) async fn store_replica(&self, holder: Holder, content: &ChunkContent) -> Result<()> {
         let (node, replica) = holder;
-        if let ChunkSource::LocalWrite(write) = &content.source {
+        if let ReplicaSource::LocalWrite(write) = &content.source {
             write.clone().await?;
         }
-        let ChunkSource::Memory(bytes) = content.source.clone() else {
+        let ReplicaSource::Memory(bytes) = content.source.clone() else {
             let mut reader = self.storage.chunk_store().open_read(replica).await?;
             let mut forward = self.start_forward(holder, content);
             while let Some(bytes) = reader.next(PIECE_BYTES).await? {
