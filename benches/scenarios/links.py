@@ -1,7 +1,8 @@
 """Full links
 
-Every link of [the rack](#on-a-rack) carries 200 Mbit/s in each direction, so the network is full before
-the processors are. A port of the switch has a queue of 5 ms, and a machine's own device one of 50 ms.
+Every link of [the rack](#on-a-rack) carries 200 Mbit/s in each direction. A port of the switch has a queue
+of 5 ms, and a machine's own device one of 50 ms. Shaping splits every send into single packets, so a put of
+three copies also keeps two cores more than half busy, and its times vary.
 
 - A time is a multiple of the ideal, which is the payload at the rate of the client's link. At an MTU of
   1,500, headers make 1.05 the least. The small files have a median size of 13 KiB.

@@ -83,7 +83,7 @@ const INITIAL_RTT: Duration = Duration::from_millis(100);
 const LOST_AFTER_ROUND_TRIPS: f32 = 1.5;
 
 /// A peer acknowledges once it has more than this many packets, instead of QUIC's one. Where the network
-/// card does not join packets, acknowledgements would take an eighth of the processor time.
+/// card does not join packets, this saves about a tenth of a put's processor time.
 const ACK_ELICITING_THRESHOLD: u32 = 9;
 /// Or after this time, instead of QUIC's 25 ms, so that a window of fewer packets waits little.
 const ACK_DELAY_MAX: Duration = Duration::from_millis(5);

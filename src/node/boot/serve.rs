@@ -96,6 +96,7 @@ pub async fn serve(
     }
 }
 
+/// Returns a callback that raises the format of this data directory, one call at a time.
 fn format_raiser(dir: PathBuf) -> RaiseFormat {
     let dir = parking_lot::Mutex::new(dir);
     Arc::new(move || match dir.try_lock() {

@@ -1,5 +1,5 @@
 //! Passes a replica along a chain, as GFS and HDFS do: this node sends it to a *relay*, which stores it
-//! and forwards it to the *next* node while it arrives. So no link carries a chunk twice.
+//! and forwards it to the *next* node while it arrives. With three replicas, no node sends twice.
 //!
 //! A chain must not be slower than two separate writes. If the write still needs the next node's copy,
 //! this node therefore **bypasses** the relay, and sends the replica itself, once the relay has failed
@@ -88,7 +88,7 @@ impl Chunks {
         };
         let (mut chained, mut direct): (Vec<Holder>, Vec<Holder>) =
             holders.iter().copied().partition(can_chain);
-        // All chains go round the nodes in one direction, so that fewer senders share a port.
+        // All chains go round the nodes in one direction, so that each node has fewer senders.
         let position = |node: NodeId| node.0.wrapping_sub(self.local.id.0);
         chained.sort_by_cached_key(|(node, _)| (self.is_slow(*node), position(*node)));
         let (relays, rest) = chained.split_at(chained.len() / 2);

@@ -19,7 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Under 1 KiB each, and few enough to search.
 const CACHED_OUTBOARDS_MAX: usize = 256;
 
-/// An open record whose header and outboard were verified, so its offsets are those of its chunk. It stays readable if compaction removes its pack.
+/// An open record whose header and outboard were verified, so its offsets are those of its chunk. It
+/// stays readable if compaction removes its pack.
 pub(crate) struct PackedChunk {
     pub encoding: Encoding,
     path: PathBuf,
