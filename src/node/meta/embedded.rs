@@ -131,14 +131,10 @@ pub(super) fn cut_embedded(
     ops: &mut [Op],
     foreign: Option<&ForeignSettings>,
 ) -> Result<EmbeddedChunks> {
-    if !ops.iter().any(has_embedded) {
+    let mut ops = ops.iter_mut().filter(|op| has_embedded(op)).peekable();
+    if ops.peek().is_none() {
         return Ok(EmbeddedChunks::new());
     }
-    let known = shard.proposer.inline_sizes.current();
-    if ops.iter().all(|op| stays_inline(op, |dir| known.get(dir))) {
-        return Ok(EmbeddedChunks::new());
-    }
-    let mut ops = ops.iter_mut().filter(|op| has_embedded(op));
     let view = shard.machine.view()?;
     let mut cutter = Cutter {
         view: Metered::new(&view),
@@ -154,23 +150,7 @@ pub(super) fn cut_embedded(
             shard.handle_read_error(error)
         }
     })?;
-    if let Some(dir) = cutter.last_dir {
-        known.insert(dir, cutter.settings.inline_bytes);
-    }
     Ok(cutter.chunks)
-}
-
-/// Returns whether an operation writes an entire file that is within the inline size of its
-/// directory, as far as `inline_bytes_of` knows that.
-fn stays_inline(op: &Op, inline_bytes_of: impl Fn(&DfsPath) -> Option<u64>) -> bool {
-    let Op::Write(write) = op.plain() else {
-        return false;
-    };
-    let (Target::Path(path), Body::Replace { data, .. }) = (&write.target, &write.body) else {
-        return false;
-    };
-    let inline_bytes = path.parent().and_then(|dir| inline_bytes_of(&dir));
-    inline_bytes.is_some_and(|max| size_of_data(data) <= max)
 }
 
 /// Cuts the embedded content of one request.

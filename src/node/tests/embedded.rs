@@ -201,23 +201,3 @@ async fn a_slow_or_full_leader_disk_does_not_block_embedded_writes() {
     drop(others);
     process.stop();
 }
-
-#[test]
-fn a_lower_inline_size_applies_to_the_next_file() {
-    run(async {
-        let mut ann = User::start(1).await;
-        let content = Bytes::from_static(b"abc");
-        ann.change(mkdir("/d")).await;
-        ann.change(embedded("/d/a", &content)).await;
-        ann.change(embedded("/d/b", &content)).await;
-        ann.change(set_sizes("/d", 0, 8_192)).await;
-        ann.change(embedded("/d/c", &content)).await;
-        ann.change(embedded("/d/d", &content)).await;
-        for (at, expected) in [("/d/b", true), ("/d/c", false), ("/d/d", false)] {
-            let extents = ann.open(at).await.first.extents;
-            let is_inline = matches!(extents[..], [dfs_proto::LocatedExtent::Inline(_)]);
-            assert_eq!(is_inline, expected, "{at}");
-        }
-        ann.stop();
-    });
-}

@@ -3,12 +3,10 @@
 //! barriers.
 //!
 //! - `proposer`, `pipeline`: batch the proposals, and limit the entries in flight.
-//! - `inline_sizes`: saves a small file the lookup of its policy.
 //! - `reader`: batches the reads.
 //! - `clock`, `load`: the group's time and its request rate, on the leader.
 
 pub(crate) mod clock;
-mod inline_sizes;
 mod load;
 pub(crate) mod pipeline;
 pub(crate) mod proposer;

@@ -3,7 +3,6 @@
 
 use crate::caller::{Cancellation, cancelled};
 use crate::replica::group::clock::{GroupClock, Leadership};
-use crate::replica::group::inline_sizes::InlineSizes;
 use crate::replica::group::pipeline::{InFlight, NodeInFlight};
 use crate::replica::state_machine::GroupStateMachine;
 use dfs_core::codec;
@@ -13,7 +12,7 @@ use dfs_core::limits::{
 };
 use dfs_core::types::{Revision, ShardTime};
 use dfs_env::Env;
-use dfs_proto::{Op, OpResult, Rejection};
+use dfs_proto::{OpResult, Rejection};
 use dfs_raft::RaftGroup;
 use dfs_shard::schema::command::{
     ApplyOutput, Command, MaintenanceProgress, MaintenanceTask, Proposal, Request,
@@ -105,7 +104,6 @@ pub struct Proposer {
     store: Arc<MetaStore>,
     raft: Arc<RaftGroup>,
     time: Arc<GroupClock>,
-    pub inline_sizes: InlineSizes,
 }
 
 impl Proposer {
@@ -136,7 +134,6 @@ impl Proposer {
             store,
             raft,
             time,
-            inline_sizes: InlineSizes::default(),
         }
     }
 
@@ -177,8 +174,6 @@ impl Proposer {
                 "a request of {bytes} bytes is too large (at most {BATCH_BYTES_MAX})"
             )));
         }
-        let is_write = |op: &Op| matches!(op.plain(), Op::Write(_));
-        let keeps_policies = request.mutation.ops.iter().all(is_write);
         let (reply_tx, receive) = oneshot::channel();
         self.enqueue(Work {
             items: weight_of(request.mutation.ops.len(), extents),
@@ -187,11 +182,7 @@ impl Proposer {
             cancellation,
             bytes,
         })?;
-        let result = receive.await;
-        if !keeps_policies {
-            self.inline_sizes.clear();
-        }
-        result.unwrap_or_else(|_| Err(stopping()))
+        receive.await.unwrap_or_else(|_| Err(stopping()))
     }
 
     /// Proposes a no-op and waits until it is applied. Every entry that was in the leader's log
@@ -242,9 +233,7 @@ impl Proposer {
             // A few records, plus the step's payload.
             items: 4 + items + bytes / STEP_BYTES_PER_ITEM,
         })?;
-        let result = receive.await;
-        self.inline_sizes.clear();
-        result.unwrap_or_else(|_| Err(stopping()))
+        receive.await.unwrap_or_else(|_| Err(stopping()))
     }
 
     fn enqueue(&self, work: Work) -> Result<()> {
