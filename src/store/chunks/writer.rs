@@ -4,6 +4,8 @@
 use crate::chunks::core::acquire;
 use crate::chunks::corruption::ensure_hash_matches;
 use crate::chunks::index::rows::Location;
+use crate::chunks::large::file::update_builder;
+use crate::chunks::large::outboard::OutboardBuilder;
 use crate::chunks::large::temporary::TemporaryFile;
 use crate::chunks::large::trailer::FragmentTrailer;
 use crate::chunks::layout::{Codec, Encoding, fragment_len, is_valid_fragment};
@@ -12,6 +14,7 @@ use crate::chunks::pack::record;
 use crate::chunks::store::ChunkStore;
 use bytes::{Buf, Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
+use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{Compression, FragmentId};
 use dfs_env::{OpenMode, WRITE_ALIGN};
 use std::sync::Arc;
@@ -32,15 +35,14 @@ pub struct ChunkWriter {
     compression: Compression,
     /// Whether the record of a small chunk gets an outboard.
     has_outboard: bool,
-    /// Bytes that are written at once. Unlimited for a small chunk, which stays in memory.
-    slice_bytes: usize,
     /// The fragment's length and the bytes received so far.
     len: u64,
     received: u64,
-    /// Received but not yet written: all of a small chunk, or at most one slice of a large one.
-    buffer: BytesMut,
-    /// A small chunk that arrived in one piece, kept without copying.
-    single_part: Bytes,
+    /// The start of a verification group whose end has not arrived.
+    incomplete_group: BytesMut,
+    /// The slices of a small chunk, and their hashes once there are any.
+    slices: Vec<Bytes>,
+    builder: Option<Box<OutboardBuilder>>,
     permit: Option<OwnedSemaphorePermit>,
     /// `None` for a small chunk.
     file: Option<TemporaryFile>,
@@ -109,7 +111,6 @@ impl ChunkStore {
             compression = compression.max(stored.encoding().compression());
             has_outboard &= compression == Compression::Off;
         }
-        let mut slice_bytes = usize::MAX;
         let (permit, file) = if is_below_limit {
             (acquire(&core.queued_bytes, len).await, None)
         } else if has_outboard {
@@ -122,23 +123,20 @@ impl ChunkStore {
             let opened = core.env.disk.open(&path, OpenMode::CreateNew).await;
             let file = opened.map_err(|e| Error::io("create chunk file", &path, &e))?;
             let footer = core.large.new_footer(id, Encoding::plain(chunk_len));
-            let group_bytes = u64::from(footer.group_bytes);
-            slice_bytes = core.options.slice_bytes.next_multiple_of(group_bytes) as usize;
-            (
-                permit,
-                Some(TemporaryFile::new(path, file, footer, compression)),
-            )
+            let write_bytes = core.options.slice_bytes as usize;
+            let file = TemporaryFile::new(path, file, footer, compression, write_bytes);
+            (permit, Some(file))
         };
         Ok(ChunkWriter {
             store: self.clone(),
             id,
             compression,
             has_outboard,
-            slice_bytes,
             len: len.into(),
             received: 0,
-            buffer: BytesMut::new(),
-            single_part: Bytes::new(),
+            incomplete_group: BytesMut::new(),
+            slices: Vec::new(),
+            builder: None,
             permit: Some(permit),
             file,
         })
@@ -154,13 +152,13 @@ impl ChunkWriter {
         }
     }
 
-    /// Appends the next bytes. A complete small chunk or a full slice is used without copying.
-    /// Smaller parts are coalesced, because hashing and writing a few KiB at a time is slow.
+    /// Appends the next bytes. Whole verification groups and the end of the fragment are not copied,
+    /// and are hashed at once, while they are in the processor's cache.
     ///
     /// # Errors
     /// `usage` if more bytes arrive than were declared; `no_space`. After an error, the writer can
     /// only be dropped.
-    pub async fn write(&mut self, bytes: Bytes) -> Result<()> {
+    pub async fn write(&mut self, mut bytes: Bytes) -> Result<()> {
         let total = self.received.saturating_add(bytes.len() as u64);
         if total > self.len {
             return Err(Error::usage(format!(
@@ -169,35 +167,33 @@ impl ChunkWriter {
             )));
         }
         self.received = total;
-        let slice = self.slice_bytes;
-        let last = self.received == self.len;
-        if self.buffer.is_empty() {
-            match self.file {
-                None if last => {
-                    self.single_part = bytes;
-                    return Ok(());
-                }
-                Some(_) if bytes.is_empty() => return Ok(()),
-                Some(_) if bytes.len() == slice || last && bytes.len() < slice => {
-                    return self.write_slice(bytes).await;
-                }
-                _ => {}
-            }
-        }
-        let mut bytes = &bytes[..];
-        if self.buffer.capacity() == 0 {
-            self.buffer = aligned_buffer(slice.min(self.len as usize));
-        }
+        let is_last = self.received == self.len;
+        let options = &self.store.core.options;
+        let group_bytes = match &self.file {
+            Some(file) => file.group_bytes(),
+            None => options.group_bytes as usize,
+        };
+        let slice_bytes_max = (options.slice_bytes as usize).next_multiple_of(group_bytes);
         while !bytes.is_empty() {
-            let (now, rest) = bytes.split_at(bytes.len().min(slice - self.buffer.len()));
-            self.buffer.extend_from_slice(now);
-            bytes = rest;
-            if self.buffer.len() == slice {
-                self.write_buffer().await?;
+            let group = &mut self.incomplete_group;
+            if group.is_empty() {
+                let excess = if is_last {
+                    0
+                } else {
+                    bytes.len() % group_bytes
+                };
+                let len = slice_bytes_max.min(bytes.len() - excess);
+                if len > 0 {
+                    self.add_slice(bytes.split_to(len)).await?;
+                    continue;
+                }
+                *group = aligned_buffer(group_bytes.min(self.len as usize));
             }
-        }
-        if last && self.file.is_some() && !self.buffer.is_empty() {
-            self.write_buffer().await?;
+            group.extend_from_slice(&bytes.split_to(bytes.len().min(group_bytes - group.len())));
+            if group.len() == group_bytes || is_last {
+                let slice = std::mem::take(group).freeze();
+                self.add_slice(slice).await?;
+            }
         }
         Ok(())
     }
@@ -206,7 +202,6 @@ impl ChunkWriter {
     /// waiting for a trailer, which may depend on other writers that are waiting for the budget.
     pub fn release_budget(&mut self) {
         if self.file.is_some() && self.received == self.len {
-            self.buffer = BytesMut::new();
             self.permit = None;
         }
     }
@@ -236,21 +231,22 @@ impl ChunkWriter {
     }
 
     async fn finish_small(&mut self) -> Result<()> {
-        let chunk = if self.buffer.is_empty() {
-            std::mem::take(&mut self.single_part)
-        } else {
-            std::mem::take(&mut self.buffer).freeze()
-        };
-        let core = &self.store.core;
-        let id = self.id;
-        let mut plain = Encoding::plain(chunk.len() as u32);
-        if self.has_outboard {
-            plain.codec = Codec::Outboard;
+        let (found, outboard) = self.take_builder().finish();
+        if outboard.chunk_len() != self.len {
+            // A cancelled write has taken the builder with it.
+            return Err(Error::failed("the chunk's writer has failed"));
         }
-        let (found, outboard) = record::hash(&core.env, chunk.clone(), plain).await;
+        let id = self.id;
         ensure_hash_matches(found, id.chunk.hash)?;
-        let (data, encoding) =
-            record::encode(&core.env, chunk.clone(), plain, self.compression).await;
+        let outboard = if self.has_outboard {
+            Bytes::from(outboard.bytes())
+        } else {
+            Bytes::new()
+        };
+        let slices = std::mem::take(&mut self.slices);
+        let core = &self.store.core;
+        let plain = self.plain_encoding();
+        let (data, encoding) = record::encode(&core.env, &slices, plain, self.compression).await;
         for _ in 0..APPEND_ATTEMPTS_MAX {
             let put = Put {
                 data: data.clone(),
@@ -263,6 +259,7 @@ impl ChunkWriter {
                 return Ok(());
             }
             if let Some(Location::File { .. }) = core.index.get(id).await? {
+                let chunk = record::join(&slices);
                 return Box::pin(self.store.replace_file(id, chunk, self.compression)).await;
             }
             // An existing copy counts only after it is verified on disk. A corrupt one is
@@ -277,23 +274,35 @@ impl ChunkWriter {
         Err(Error::unavailable(error).hint("try again"))
     }
 
-    /// Writes the buffered bytes.
-    async fn write_buffer(&mut self) -> Result<()> {
-        let slice = std::mem::take(&mut self.buffer).freeze();
-        self.write_slice(slice.clone()).await?;
-        // Reuse the buffer for the next slice, since a fresh page costs more than a copy. If it is
-        // still shared, start with a new one.
-        self.buffer = slice.try_into_mut().unwrap_or_default();
-        self.buffer.clear();
-        Ok(())
+    /// Returns the encoding of a small chunk's record without compression.
+    fn plain_encoding(&self) -> Encoding {
+        let mut encoding = Encoding::plain(self.len as u32);
+        if self.has_outboard {
+            encoding.codec = Codec::Outboard;
+        }
+        encoding
     }
 
-    async fn write_slice(&mut self, slice: Bytes) -> Result<()> {
-        let core = &self.store.core;
-        let Some(temporary) = &mut self.file else {
-            return Ok(());
-        };
-        temporary.write(&core.env, &core.guard, slice).await
+    fn take_builder(&mut self) -> OutboardBuilder {
+        match self.builder.take() {
+            Some(builder) => *builder,
+            None if self.has_outboard => {
+                OutboardBuilder::new(self.plain_encoding().record_group_bytes())
+            }
+            None => OutboardBuilder::new(GROUP_BYTES),
+        }
+    }
+
+    async fn add_slice(&mut self, slice: Bytes) -> Result<()> {
+        if let Some(temporary) = &mut self.file {
+            let core = &self.store.core;
+            return temporary.write(&core.env, &core.guard, slice).await;
+        }
+        self.slices.push(slice.clone());
+        let builder = self.take_builder();
+        let builder = update_builder(&self.store.core.env, builder, slice).await;
+        self.builder = Some(Box::new(builder));
+        Ok(())
     }
 
     async fn finish_large(&mut self, trailer: Option<FragmentTrailer>) -> Result<()> {

@@ -12,6 +12,7 @@ use crate::chunks::layout::{self, Encoding, RecordHeader};
 use crate::chunks::pack::files::ActivePack;
 use crate::chunks::pack::ops::{Op, Put, Reply};
 use crate::chunks::pack::record;
+use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::FragmentId;
 use std::collections::{BTreeMap, HashMap};
@@ -224,7 +225,7 @@ impl Appender {
         let mut offset = start;
         for PendingAppend { id, put, .. } in appends {
             assert_eq!(
-                put.data.len(),
+                put.data.iter().map(Bytes::len).sum::<usize>(),
                 put.encoding.stored_len as usize,
                 "invariant 1"
             );

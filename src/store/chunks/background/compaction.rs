@@ -103,7 +103,7 @@ async fn copy_live(core: &Core, pack: u64, range: std::ops::Range<u64>) -> Resul
             Err(ReadFailure::Other(error)) => return Err(error),
         };
         let put = Put {
-            data: record.stored,
+            data: vec![record.stored],
             outboard: record.outboard,
             encoding: header.encoding,
             moved_from: Some(address),

@@ -55,6 +55,11 @@ impl FrameEncoder {
         true
     }
 
+    /// Returns whether [`FrameEncoder::encode`] would compress, and not merely buffer, `len` bytes.
+    pub fn completes_frame(&self, len: usize) -> bool {
+        len == self.remaining || self.pending.len() + len >= FRAME_GROUPS_MAX * self.group_bytes
+    }
+
     /// Takes the next slice and returns the frames to write. The last slice completes all frames.
     pub fn encode(&mut self, slice: &[u8]) -> Vec<Bytes> {
         let capacity = FRAME_GROUPS_MAX * self.group_bytes;

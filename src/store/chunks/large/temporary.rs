@@ -27,6 +27,11 @@ pub struct TemporaryFile {
     encoder: Option<FrameEncoder>,
     /// Bytes in the file.
     written: u64,
+    /// The bytes that follow them. They are written once they reach `write_bytes`.
+    unwritten: Vec<Bytes>,
+    write_bytes: usize,
+    /// Bytes of the fragment that have not arrived.
+    missing_bytes: u64,
     /// Set during a write, so it stays set if that fails or is cancelled.
     is_poisoned: bool,
 }
@@ -37,6 +42,7 @@ impl TemporaryFile {
         file: Arc<dyn DiskFile>,
         footer: Footer,
         compression: Compression,
+        write_bytes: usize,
     ) -> TemporaryFile {
         let group_bytes = u64::from(footer.group_bytes);
         let start = footer.data_start().unwrap_or(0);
@@ -48,8 +54,15 @@ impl TemporaryFile {
             encoder: (compression == Compression::Zstd)
                 .then(|| FrameEncoder::new(group_bytes, footer.fragment_len())),
             written: 0,
+            unwritten: Vec::new(),
+            write_bytes,
+            missing_bytes: footer.fragment_len(),
             is_poisoned: false,
         }
+    }
+
+    pub fn group_bytes(&self) -> usize {
+        self.footer.group_bytes as usize
     }
 
     /// Stops hashing a data fragment. Replicas and parity need their own outboard.
@@ -73,18 +86,27 @@ impl TemporaryFile {
     }
 
     async fn append(&mut self, env: &Env, slice: Bytes) -> std::io::Result<()> {
-        let parts = match self.encoder.take_if(|encoder| !encoder.try_skip(&slice)) {
-            None => vec![slice],
+        self.missing_bytes -= slice.len() as u64;
+        let mut must_write = self.missing_bytes == 0;
+        match self.encoder.take_if(|encoder| !encoder.try_skip(&slice)) {
+            None => self.unwritten.push(slice),
             Some(mut encoder) => {
+                let completes_frame = encoder.completes_frame(slice.len());
                 let work = move || (encoder.encode(&slice), encoder);
-                // Even a short slice may complete a long frame.
-                let (frames, encoder) = env.run_blocking(work).await;
+                let (frames, encoder) = if completes_frame {
+                    env.run_blocking(work).await
+                } else {
+                    work()
+                };
                 self.encoder = Some(encoder);
-                frames
+                self.unwritten.extend(frames);
+                // A small frame may keep the encoder's entire buffer alive.
+                must_write |= completes_frame;
             }
-        };
-        let len: usize = parts.iter().map(Bytes::len).sum();
-        if len > 0 {
+        }
+        let len: usize = self.unwritten.iter().map(Bytes::len).sum();
+        if must_write || len >= self.write_bytes {
+            let parts = std::mem::take(&mut self.unwritten);
             self.file.write_behind(self.written, parts).await?;
             self.written += len as u64;
         }

@@ -23,8 +23,8 @@ pub(crate) struct Op {
 
 /// Verified bytes to append.
 pub(crate) struct Put {
-    /// The data of the record, which may be compressed.
-    pub data: Bytes,
+    /// The data of the record, in slices. It may be compressed.
+    pub data: Vec<Bytes>,
     /// Empty unless the codec has one.
     pub outboard: Bytes,
     pub encoding: Encoding,

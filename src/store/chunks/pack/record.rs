@@ -14,7 +14,7 @@ static PADDING: [u8; ALIGN as usize] = [0; ALIGN as usize];
 
 /// Returns the hash of a chunk and the outboard of its record, in one pass. The outboard is empty
 /// unless the codec has one.
-pub(crate) async fn hash(env: &Env, chunk: Bytes, encoding: Encoding) -> (ChunkHash, Bytes) {
+async fn hash(env: &Env, chunk: Bytes, encoding: Encoding) -> (ChunkHash, Bytes) {
     if encoding.codec != Codec::Outboard {
         return (hash_of(env, chunk).await, Bytes::new());
     }
@@ -28,27 +28,35 @@ pub(crate) async fn hash(env: &Env, chunk: Bytes, encoding: Encoding) -> (ChunkH
     run_hashing(env, len, work).await
 }
 
+/// Returns the slices as one buffer. A single slice is not copied.
+pub(crate) fn join(slices: &[Bytes]) -> Bytes {
+    match slices {
+        [only] => only.clone(),
+        _ => slices.concat().into(),
+    }
+}
+
 /// Returns the data of a chunk's record, and its encoding. `encoding` is that without compression.
 pub(crate) async fn encode(
     env: &Env,
-    chunk: Bytes,
+    slices: &[Bytes],
     mut encoding: Encoding,
     compression: Compression,
-) -> (Bytes, Encoding) {
+) -> (Vec<Bytes>, Encoding) {
     if compression == Compression::Off {
-        return (chunk, encoding);
+        return (slices.to_vec(), encoding);
     }
     encoding.codec = Codec::Incompressible;
+    let chunk = join(slices);
     if looks_random(&chunk) && !first_group_shrinks(&chunk) {
-        return (chunk, encoding);
+        return (slices.to_vec(), encoding);
     }
-    let plain = chunk.clone();
-    let Some(frame) = run_zstd(env, chunk.len(), move || compress(&plain)).await else {
-        return (chunk, encoding);
+    let Some(frame) = run_zstd(env, chunk.len(), move || compress(&chunk)).await else {
+        return (slices.to_vec(), encoding);
     };
     encoding.codec = Codec::Zstd;
     encoding.stored_len = frame.len() as u32;
-    (frame, encoding)
+    (vec![frame], encoding)
 }
 
 /// Returns the chunk in the data of a record, and the outboard that the record must have; `None` if
@@ -74,12 +82,13 @@ pub(crate) async fn decode(
 
 /// Returns the bytes of a record, without copying its data. With an outboard, the parts are aligned
 /// for a direct write as far as the data and the record's offset allow.
-pub(crate) fn parts(header: &RecordHeader, outboard: &[u8], data: &Bytes) -> Vec<Bytes> {
+pub(crate) fn parts(header: &RecordHeader, outboard: &[u8], data: &[Bytes]) -> Vec<Bytes> {
     let encoded = header.encode();
-    let padding = data.len().next_multiple_of(PADDING.len()) - data.len();
+    let len = header.encoding.stored_len as usize;
+    let padding = len.next_multiple_of(PADDING.len()) - len;
     let padding = Bytes::from_static(&PADDING[..padding]);
     if header.encoding.codec != Codec::Outboard {
-        return vec![Bytes::copy_from_slice(&encoded), data.clone(), padding];
+        return [&[Bytes::copy_from_slice(&encoded)], data, &[padding]].concat();
     }
     let head_len = (record_data_offset(header.offset, header.encoding) - header.offset) as usize;
     let mut buffer = vec![0u8; head_len + WRITE_ALIGN];
@@ -87,6 +96,9 @@ pub(crate) fn parts(header: &RecordHeader, outboard: &[u8], data: &Bytes) -> Vec
     buffer[start..][..encoded.len()].copy_from_slice(&encoded);
     buffer[start + encoded.len()..][..outboard.len()].copy_from_slice(outboard);
     let head = Bytes::from(buffer).slice(start..start + head_len);
-    let aligned = data.len() - data.len() % WRITE_ALIGN;
-    vec![head, data.slice(..aligned), data.slice(aligned..), padding]
+    let mut parts = [&[head], data].concat();
+    let last = parts.last_mut().expect("there is a head");
+    let unaligned = last.split_off(last.len() - last.len() % WRITE_ALIGN);
+    parts.extend([unaligned, padding]);
+    parts
 }
