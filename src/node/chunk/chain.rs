@@ -27,13 +27,15 @@ use std::time::Duration;
 use tokio::sync::{SemaphorePermit, watch};
 use tokio::time::timeout;
 
-/// A relay is late if it needs this much more time to receive a chunk than twice this node's.
+/// A relay is late this long after its [`RelayedWrite::allowance`].
 const LATE_MARGIN: Duration = Duration::from_millis(250);
 /// Connections share a full link about evenly, so only a bypass this many times as fast proves a
 /// relay slow.
 const SLOW_FACTOR: u64 = 4;
 /// How long a node counts as slow. Finding that out again delays one write.
 const SLOW_FOR: Duration = Duration::from_secs(30);
+/// How long a relay waits in one chunk for a next node that counts as slow.
+const SLOW_LAG_MAX: Duration = Duration::from_millis(20);
 
 /// The write of a replica to the second node of a chain.
 pub(super) struct RelayedWrite {
@@ -42,8 +44,8 @@ pub(super) struct RelayedWrite {
     began: Duration,
     /// Closed when the relay's stream has ended.
     progress: watch::Receiver<Progress>,
-    /// The connection to the relay, once the replica is on its way.
-    connection: Arc<OnceLock<ActivityMeter>>,
+    /// The connection to the relay and its delivered bytes, once QUIC has accepted the entire replica.
+    connection: Arc<OnceLock<(ActivityMeter, u64)>>,
     /// The write cannot succeed without the relay, so a bypass would only compete with it.
     needs_relay: bool,
 }
@@ -62,10 +64,22 @@ impl RelayedWrite {
         self.progress.wait_for(|now| *now >= wanted).await.is_ok()
     }
 
-    /// Returns the bytes that the relay has acknowledged, of all writes on this one's connection.
+    /// Returns the bytes that the relay has acknowledged since `connection` was set, of all writes.
     fn delivered_bytes(&self) -> u64 {
         let connection = self.connection.get();
-        connection.map_or(0, ActivityMeter::delivered_bytes)
+        connection.map_or(0, |(meter, before)| {
+            meter.delivered_bytes().saturating_sub(*before)
+        })
+    }
+
+    /// Returns how long the relay may still take for `len` bytes that this node has received in
+    /// `own_time`: as long again, provided that it keeps a `SLOW_FACTOR`th of that rate.
+    fn allowance(&self, own_time: Duration, len: u32) -> Duration {
+        if self.connection.get().is_none() {
+            return own_time;
+        }
+        let share = (self.delivered_bytes() * SLOW_FACTOR) as f64 / f64::from(len);
+        own_time.mul_f64(share.min(1.0))
     }
 
     fn has_received(&self) -> bool {
@@ -83,7 +97,12 @@ impl Chunks {
         content: &ChunkContent,
     ) -> (Vec<FragmentWrite>, Vec<RelayedWrite>) {
         let has_relays = self.cluster.has_reached(FeatureLevel::V0_26);
+        let needs_relay = quorum.needs_every_node();
         let can_chain = |(node, _): &Holder| {
+            // A relay gives up on a slow node, even if the write needs it.
+            if needs_relay && self.is_slow(*node) {
+                return false;
+            }
             has_relays && self.cluster.peers().is_near(*node) && !self.is_unresponsive(*node)
         };
         let (mut chained, mut direct): (Vec<Holder>, Vec<Holder>) =
@@ -94,7 +113,6 @@ impl Chunks {
         let (relays, rest) = chained.split_at(chained.len() / 2);
         direct.extend(&rest[relays.len()..]);
         let chains = relays.iter().zip(rest);
-        let needs_relay = quorum.needs_every_node();
         let (mut writes, relayed): (Vec<_>, Vec<_>) = chains
             .map(|(relay, next)| self.start_chain(*relay, *next, needs_relay, content))
             .unzip();
@@ -141,12 +159,12 @@ impl Chunks {
         request: call::RelayChunk,
         input: WriteInput,
         reports: watch::Sender<Progress>,
-        connection: Arc<OnceLock<ActivityMeter>>,
+        connection: Arc<OnceLock<(ActivityMeter, u64)>>,
     ) -> Result<()> {
         let holder = (relay, request.fragment);
         let peers = self.cluster.peers();
         let mut stream = send_fragment(peers, holder, &request.encode(), input).await?;
-        connection.get_or_init(|| stream.activity());
+        connection.get_or_init(|| (stream.activity(), stream.activity().delivered_bytes()));
         while receive_report(&mut stream, &reports).await? != RelayReport::Stored {}
         if *reports.borrow() != Progress::NextStored {
             // After an error, the closed channel says that the next node has no copy.
@@ -163,30 +181,28 @@ impl Chunks {
         relayed: Vec<RelayedWrite>,
         content: &ChunkContent,
     ) {
-        let now = self.env.clock.now();
         for write in relayed {
-            let margin = self.cluster.peers().with_round_trips(LATE_MARGIN);
-            let due = now + now.saturating_sub(write.began) + margin;
             let next = write.next;
             let has_ended = writes.has_ended.clone();
-            let stored = self
-                .clone()
-                .await_next(write, due, content.clone(), has_ended);
+            let stored = self.clone().await_next(write, content.clone(), has_ended);
             writes.add(next, Box::pin(stored));
         }
     }
 
-    /// Returns once the next node of a chain has a durable copy. The relay is late after `due`. It is
-    /// bypassed only until the wait for the quorum `has_ended`; from then on, repair takes over.
+    /// Returns once the next node of a chain has a durable copy. The relay is bypassed only until
+    /// the wait for the quorum `has_ended`; from then on, repair takes over.
     async fn await_next(
         self: Arc<Self>,
         mut write: RelayedWrite,
-        due: Duration,
         content: ChunkContent,
         has_ended: Arc<AtomicBool>,
     ) -> Result<()> {
         let RelayedWrite { relay, next, .. } = write;
         let not_passed_on = || Error::unavailable(format!("node {relay} did not pass a chunk on"));
+        let since = self.env.clock.now();
+        let own_time = since.saturating_sub(write.began);
+        let margin = self.cluster.peers().with_round_trips(LATE_MARGIN);
+        let due = |write: &RelayedWrite| since + margin + write.allowance(own_time, content.len);
         let trial = loop {
             let waited = timeout(CHECK_INTERVAL, write.reaches(Progress::NextStored)).await;
             let is_needed = !has_ended.load(Ordering::Relaxed);
@@ -203,7 +219,7 @@ impl Chunks {
                 Err(_) if self.is_unresponsive(relay) => break None,
                 Err(_) if write.needs_relay || write.has_received() || self.is_slow(next.0) => {}
                 Err(_) if self.is_slow(relay) => break None,
-                Err(_) if self.env.clock.now() < due || self.is_slow(self.local.id) => {}
+                Err(_) if self.env.clock.now() < due(&write) || self.is_slow(self.local.id) => {}
                 Err(_) => match self.bypass_trial.try_acquire() {
                     Ok(permit) => break Some(permit),
                     Err(_) => continue,
@@ -263,12 +279,19 @@ impl Chunks {
         };
         let (_pin, mut writer) = self.begin_copy(&own).await?;
         let mut forward = self.start_request(request.next, own);
-        let lag_max = self.cluster.peers().with_round_trips(STALL_TIMEOUT);
-        let mut slices = SliceReader::new(request.len, true);
-        let mut next = slices.next(stream).await?;
-        while let Some(slice) = next {
-            forward.send_or_cancel(slice.clone(), lag_max).await;
-            ((), next) = slices.next_during(stream, writer.write(slice)).await?;
+        let was_slow = self.is_slow(request.next);
+        let mut lag_budget = if was_slow {
+            SLOW_LAG_MAX
+        } else {
+            self.cluster.peers().with_round_trips(STALL_TIMEOUT)
+        };
+        let mut slices = SliceReader::new(request.len);
+        while let Some(slice) = slices.next(stream).await? {
+            forward.send_or_cancel(slice.clone(), &mut lag_budget).await;
+            writer.write(slice).await?;
+        }
+        if forward.is_cancelled() && !was_slow {
+            self.mark_slow(request.next);
         }
         send_report(stream, RelayReport::Received).await?;
         let stored = writer

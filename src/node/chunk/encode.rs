@@ -61,16 +61,10 @@ impl Chunks {
         let (data, parity) = fragments.split_at(chunk.redundancy.needed());
         let mut encoder = Box::new(ChunkEncoder::new(chunk, content.len));
         for fragment in data {
-            let mut slices = SliceReader::new(layout.fragment_len(fragment.index), fanout.is_far());
-            let mut next = slices.next(stream).await?;
-            while let Some(slice) = next {
+            let mut slices = SliceReader::new(layout.fragment_len(fragment.index));
+            while let Some(slice) = slices.next(stream).await? {
                 fanout.send(*fragment, &slice, stream).await;
-                let update = move || Ok((encoder.update(&slice), encoder));
-                let stripes;
-                ((stripes, encoder), next) = slices
-                    .next_during(stream, self.env.run_blocking(update))
-                    .await?;
-                for stripe in stripes {
+                for stripe in encoder.update(&slice) {
                     for (fragment, block) in parity.iter().zip(stripe) {
                         fanout.send(*fragment, &block, stream).await;
                     }

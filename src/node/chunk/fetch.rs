@@ -178,7 +178,7 @@ impl Chunks {
             source: ReplicaSource::Stream,
         };
         let (_pin, mut writer) = self.begin_write(fragment, &content).await?;
-        let mut slices = SliceReader::new(head.len, false);
+        let mut slices = SliceReader::new(head.len);
         while let Some(slice) = slices.next(&mut stream).await? {
             writer.write(slice).await?;
         }

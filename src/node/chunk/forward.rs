@@ -2,7 +2,8 @@
 //! its own, which is fed through a short queue.
 
 use crate::chunk::quorum::{Holder, Quorum};
-use crate::peers::{FAR_BEYOND, Peers};
+use crate::chunk::slices::SLICE_BYTES;
+use crate::peers::Peers;
 use crate::worker::detach::detach;
 use bytes::Bytes;
 use dfs_core::codec;
@@ -17,7 +18,7 @@ use dfs_store::chunks::FragmentTrailer;
 use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// A node that acknowledges no data for this long is dropped from the write.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,8 +26,11 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 const CODED_STALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout for a node to make a received chunk durable.
 pub(super) const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pieces queued for one write. A slow node lags by at most this many.
-const QUEUED_PIECES_MAX: usize = 4;
+/// Pieces of at most `SLICE_BYTES` that are queued for one write.
+const QUEUED_PIECES_MAX: usize = (4 << 20) / SLICE_BYTES;
+/// A full queue takes pieces again once it has space for this many. So a wait lasts as long as the node
+/// needs for 1 MiB, which the timeouts and progress reports of the callers assume.
+const RESUME_PIECES: usize = (1 << 20) / SLICE_BYTES;
 
 /// The write of one fragment to one node. If it is dropped before its input is complete, the node
 /// stores nothing.
@@ -91,13 +95,30 @@ impl FragmentWrite {
         }
     }
 
-    /// Queues one piece, unless the write has failed. A write that stalls fails by itself.
-    pub async fn send(&mut self, bytes: Bytes) {
-        if let Some(pieces) = &self.pieces
-            && pieces.send(bytes).await.is_err()
+    /// Queues bytes, unless the write has failed. A write that stalls fails by itself.
+    pub async fn send(&mut self, mut bytes: Bytes) {
+        while let Some(pieces) = &self.pieces
+            && !bytes.is_empty()
         {
-            self.pieces = None;
+            if pieces.capacity() == 0 {
+                // After an error, the send fails too.
+                drop(pieces.reserve_many(RESUME_PIECES).await);
+            }
+            let piece = bytes.split_to(bytes.len().min(SLICE_BYTES));
+            if pieces.send(piece).await.is_err() {
+                self.pieces = None;
+            }
         }
+    }
+
+    fn has_space_for(&self, bytes: &[u8]) -> bool {
+        let pieces = self.pieces.as_ref();
+        pieces.is_none_or(|pieces| bytes.len() <= pieces.capacity() * SLICE_BYTES)
+    }
+
+    /// Returns whether [`FragmentWrite::send_or_cancel`] has aborted the write.
+    pub fn is_cancelled(&self) -> bool {
+        self.cancel.is_none()
     }
 
     /// Ends the input. The returned future waits until the fragment is durable. An erasure-coded
@@ -110,10 +131,16 @@ impl FragmentWrite {
         self.done
     }
 
-    /// Queues one piece, or aborts the write if that takes longer than `lag_max`. One node on a slow
-    /// link must not set the pace; repair brings it the fragment.
-    pub async fn send_or_cancel(&mut self, bytes: Bytes, lag_max: Duration) {
-        if timeout(lag_max, self.send(bytes)).await.is_ok() {
+    /// Queues bytes, and subtracts the wait from `budget`. Aborts the write once that is used up. One
+    /// node on a slow link must not set the pace; repair brings it the fragment.
+    pub async fn send_or_cancel(&mut self, bytes: Bytes, budget: &mut Duration) {
+        if self.has_space_for(&bytes) {
+            return self.send(bytes).await;
+        }
+        let started = Instant::now();
+        let sent = timeout(*budget, self.send(bytes)).await;
+        *budget = budget.saturating_sub(started.elapsed());
+        if sent.is_ok() {
             return;
         }
         self.pieces = None;
@@ -144,30 +171,24 @@ impl WriteInput {
 }
 
 impl Fanout<'_> {
-    /// Returns whether any write goes to a distant node.
-    pub fn is_far(&self) -> bool {
-        let mut nodes = self.writes.iter().map(|write| write.holder.0);
-        nodes.any(|node| self.peers.round_trip(node) > FAR_BEYOND)
-    }
-
     /// Queues a piece for all writes of its fragment. Waits for those that the quorum needs, however
     /// slow they are, and reports that progress to the client.
     pub async fn send(&mut self, fragment: FragmentId, piece: &Bytes, client: &mut Stream) {
-        let link = self.peers.link();
-        let lag_max = self.peers.with_round_trips(STALL_TIMEOUT);
         for at in 0..self.writes.len() {
             let holder = self.writes[at].holder;
             if holder.1 != fragment {
                 continue;
             }
-            let is_needed = self.is_needed(holder);
-            let write = &mut self.writes[at];
-            if is_needed {
-                client
-                    .report_progress(&link, write.send(piece.clone()))
-                    .await;
+            if self.writes[at].has_space_for(piece) {
+                self.writes[at].send(piece.clone()).await;
+            } else if self.is_needed(holder) {
+                let sending = self.writes[at].send(piece.clone());
+                client.report_progress(&self.peers.link(), sending).await;
             } else {
-                write.send_or_cancel(piece.clone(), lag_max).await;
+                // Each wait has a new budget, because this node's own link may be the slow one.
+                let mut budget = self.peers.with_round_trips(STALL_TIMEOUT);
+                let write = &mut self.writes[at];
+                write.send_or_cancel(piece.clone(), &mut budget).await;
             }
         }
     }
@@ -251,5 +272,44 @@ pub(crate) async fn with_timeout<T>(
         Err(_) => Err(Error::unavailable(format!(
             "no progress within {limit:.1?}"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::types::ChunkHash;
+
+    /// Sends 16 MiB to a node that takes this long for each slice. Returns the time until the last is
+    /// queued, and the write's result.
+    async fn send_to_node(slice_time: Duration) -> (Duration, Result<()>) {
+        let (env, _handles) = dfs_env::sim::env(1);
+        let holder = (NodeId(2), ChunkHash::of(b"").into());
+        let slices = 256;
+        let mut write =
+            FragmentWrite::start(&env, holder, slices * SLICE_BYTES as u32, |mut input| {
+                Box::pin(async move {
+                    while input.next_piece().await?.is_some() {
+                        tokio::time::sleep(slice_time).await;
+                    }
+                    Ok(())
+                })
+            });
+        let slice = Bytes::from(vec![0; SLICE_BYTES]);
+        let started = Instant::now();
+        let mut budget = STALL_TIMEOUT;
+        for _ in 0..slices {
+            write.send_or_cancel(slice.clone(), &mut budget).await;
+        }
+        (started.elapsed(), write.finish(None).await)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_but_steady_node_does_not_set_the_pace() {
+        let (_, result) = send_to_node(Duration::from_millis(2)).await;
+        assert_eq!(result, Ok(()));
+        let (time, result) = send_to_node(Duration::from_millis(30)).await;
+        assert_eq!(time, STALL_TIMEOUT);
+        assert!(result.is_err());
     }
 }

@@ -1,50 +1,39 @@
-//! Receives the bytes of a fragment in slices, which are hashed, written and forwarded as a whole.
+//! Receives the bytes of a fragment in slices, which are hashed and forwarded as they arrive.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
+use dfs_core::limits::GROUP_BYTES;
 use dfs_net::Stream;
 use dfs_store::chunks::aligned_buffer;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Bytes collected before they are passed on: an efficient size for one hash update, write and
-/// send.
-const SLICE_BYTES: usize = 1 << 20;
+/// Bytes collected before they are passed on. A slice leaves at the full rate of the link, so a larger
+/// one would overflow the queue of a switch port that also has another sender.
+pub(super) const SLICE_BYTES: usize = GROUP_BYTES as usize;
+/// Consecutive slices share an allocation of this size, which the store writes at once.
+const BUFFER_BYTES: usize = 1 << 20;
 /// On a slow link a slice is passed on after this time, however small it is. The nodes that it is
 /// forwarded to would otherwise see a stalled stream.
 const SLICE_TIME_MAX: Duration = Duration::from_secs(2);
-/// The start of a fragment may be passed on in slices of this size. The next link then does not idle
-/// while a first slice arrives, which may be the entire chunk. To a distant node, the slow starts of
-/// both connections overlap.
-const FIRST_SLICES_BYTES: usize = SLICE_BYTES / 16;
 
 /// Reads exactly the bytes of one fragment from a stream, slice by slice.
 pub(super) struct SliceReader {
     len: usize,
     received: usize,
     started: Instant,
-    /// The first slices are small, which costs a copy.
-    starts_small: bool,
+    /// Space for the bytes up to the next multiple of `BUFFER_BYTES`.
+    buffer: BytesMut,
 }
 
 impl SliceReader {
-    pub fn new(len: u32, starts_small: bool) -> SliceReader {
+    pub fn new(len: u32) -> SliceReader {
         SliceReader {
             len: len as usize,
             received: 0,
             started: Instant::now(),
-            starts_small,
+            buffer: BytesMut::new(),
         }
-    }
-
-    /// Like [`SliceReader::next`], while `work` processes the previous slice. QUIC would otherwise
-    /// buffer what arrives meanwhile, and copy a long backlog once more.
-    pub async fn next_during<T>(
-        &mut self,
-        stream: &mut Stream,
-        work: impl Future<Output = Result<T>>,
-    ) -> Result<(T, Option<Bytes>)> {
-        futures::future::try_join(work, self.next(stream)).await
     }
 
     /// Returns the next slice, or `None` after the last.
@@ -62,34 +51,21 @@ impl SliceReader {
             let error = format!("a chunk arrives too slowly ({got} of {len} bytes so far)");
             return Err(Error::unavailable(error).hint("try again"));
         }
-        let slice_bytes = if self.starts_small && got < SLICE_BYTES {
-            FIRST_SLICES_BYTES
-        } else {
-            SLICE_BYTES
-        };
-        let wanted = (len - got).min(slice_bytes - got % slice_bytes);
-        let Some(slice) = receive_slice(stream, wanted).await? else {
-            return Err(Error::usage(
-                "the chunk's bytes ended before the declared length",
-            ));
-        };
-        self.received += slice.len();
-        Ok(Some(slice))
-    }
-}
-
-/// Receives `wanted` bytes, or those that arrive within `SLICE_TIME_MAX`. Returns `None` if the stream
-/// ends first.
-async fn receive_slice(stream: &mut Stream, wanted: usize) -> Result<Option<Bytes>> {
-    let mut slice = aligned_buffer(wanted);
-    let due = Instant::now() + SLICE_TIME_MAX;
-    loop {
-        let missing = wanted - slice.len();
-        if stream.recv_into(&mut slice, missing).await? == 0 {
-            return Ok(None);
+        if got.is_multiple_of(BUFFER_BYTES) {
+            self.buffer = aligned_buffer(BUFFER_BYTES.min(len - got));
         }
-        if slice.len() == wanted || Instant::now() >= due {
-            return Ok(Some(slice.freeze()));
+        let mut missing = (len - got).min(SLICE_BYTES - got % SLICE_BYTES);
+        let due = Instant::now() + SLICE_TIME_MAX;
+        while missing > 0 && (self.buffer.is_empty() || Instant::now() < due) {
+            let received = stream.recv_into(&mut self.buffer, missing).await?;
+            if received == 0 {
+                return Err(Error::usage(
+                    "the chunk's bytes ended before the declared length",
+                ));
+            }
+            missing -= received;
         }
+        self.received += self.buffer.len();
+        Ok(Some(self.buffer.split().freeze()))
     }
 }

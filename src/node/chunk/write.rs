@@ -132,11 +132,10 @@ impl Chunks {
             writes: forwards,
         };
         let (pin, mut writer) = self.begin_write(replica, content).await?;
-        let mut slices = SliceReader::new(content.len, !fanout.writes.is_empty());
-        let mut next = slices.next(stream).await?;
-        while let Some(slice) = next {
+        let mut slices = SliceReader::new(content.len);
+        while let Some(slice) = slices.next(stream).await? {
             fanout.send(replica, &slice, stream).await;
-            ((), next) = slices.next_during(stream, writer.write(slice)).await?;
+            writer.write(slice).await?;
         }
         let finishing = writer.finish().inspect(move |_| drop(pin));
         let local = detach(&self.env, "store chunk", finishing.boxed()).shared();
@@ -270,10 +269,9 @@ impl Chunks {
         }
         let (_pin, mut writer) = self.begin_copy(&request).await?;
         let layout = FragmentLayout::new(fragment.chunk.redundancy, len);
-        let mut slices = SliceReader::new(layout.fragment_len(fragment.index), false);
-        let mut next = slices.next(stream).await?;
-        while let Some(slice) = next {
-            ((), next) = slices.next_during(stream, writer.write(slice)).await?;
+        let mut slices = SliceReader::new(layout.fragment_len(fragment.index));
+        while let Some(slice) = slices.next(stream).await? {
+            writer.write(slice).await?;
         }
         let mut trailer = BytesMut::new();
         let mut missing = FragmentTrailer::encoded_len(fragment, len.into());
@@ -337,7 +335,12 @@ impl Chunks {
             self.env.run_blocking(move || raise_format())
         };
         let raised = Box::pin(self.raised_format.get_or_try_init(raise));
-        with_timeout(STALL_TIMEOUT / 2, raised).await.is_ok()
+        with_timeout(STALL_TIMEOUT / 2, raised)
+            .await
+            .inspect_err(
+                |error| tracing::warn!(%error, "cannot update the data directory's format"),
+            )
+            .is_ok()
     }
 
     /// Starts forwarding a fragment to another node.

@@ -22,8 +22,9 @@ use rusty_erasure::{Coder, Matrix};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-/// Bytes of each parity fragment that the encoder allocates and returns at a time.
-const BLOCK_BYTES: u32 = 1 << 20;
+/// Bytes of each parity fragment that the encoder allocates and returns at a time. They are sent in
+/// one burst, so they must fit the queue of a switch port.
+const BLOCK_BYTES: u32 = 64 << 10;
 
 /// Accumulates the parity of one chunk while its bytes arrive. It holds at most m fragments.
 pub(crate) struct ParityEncoder {
