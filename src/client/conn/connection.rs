@@ -141,6 +141,11 @@ impl NodeConnection {
         self.transport.distance()
     }
 
+    /// Returns the bytes of bulk data that the node has acknowledged; `None` without a network.
+    pub(crate) fn delivered_bytes(&self) -> Option<u64> {
+        self.transport.delivered_bytes()
+    }
+
     /// Returns whether the node runs in this process.
     pub(crate) fn is_local(&self) -> bool {
         self.transport.is_local()

@@ -15,6 +15,8 @@ const EWMA_WEIGHT: f64 = 0.25;
 /// Fraction added to a node's estimated time for each position that it is down the preference
 /// order.
 const RANK_PENALTY: f64 = 0.25;
+/// How long a node counts as slow. Finding that out again delays one chunk.
+const SLOW_FOR: Duration = Duration::from_secs(30);
 /// Round trips that differ by less than this are equally near: it is a few syncs of a disk.
 pub(crate) const NEAR: Duration = Duration::from_millis(10);
 
@@ -29,6 +31,8 @@ pub(crate) struct Load {
     busy_since: Duration,
     /// Bytes transferred in the current sample.
     sample_bytes: u64,
+    /// The node ranks like a far one until this time.
+    slow_until: Duration,
 }
 
 /// A node that could serve the next transfer.
@@ -71,6 +75,15 @@ impl Load {
     /// Removes `bytes` that will not arrive from those in flight.
     pub(crate) fn cancel(&mut self, bytes: u64) {
         self.in_flight = self.in_flight.saturating_sub(bytes);
+    }
+
+    /// Records that a hedged upload has overtaken the one to this node.
+    pub(crate) fn record_slow(&mut self, now: Duration) {
+        self.slow_until = now + SLOW_FOR;
+    }
+
+    pub(crate) fn is_slow(&self, now: Duration) -> bool {
+        now < self.slow_until
     }
 
     pub(crate) fn in_flight_bytes(&self) -> u64 {

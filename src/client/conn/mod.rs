@@ -1,6 +1,6 @@
 //! Connections to the nodes.
 //!
-//! - `pool`: the connection pool, with its parts `dial`, `find_leader`, `nearest` and `peers`
+//! - `pool`: the connection pool, with its parts `dial`, `find_leader`, `hedge`, `nearest` and `peers`
 //! - `connection`: one connection, with the `liveness` and `load` of its node
 //! - `endpoints`, `address_cache`: the addresses that were configured, and those of earlier runs
 //! - `last_leader`: the node that is dialled first
@@ -16,6 +16,7 @@ pub(crate) mod dial;
 pub(crate) mod endpoints;
 pub(crate) mod find_leader;
 pub(crate) mod first_reads;
+pub(crate) mod hedge;
 pub(crate) mod incarnation;
 pub(crate) mod last_leader;
 pub(crate) mod liveness;

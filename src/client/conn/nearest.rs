@@ -7,14 +7,17 @@ use crate::conn::connection::NodeConnection;
 use crate::conn::load::NEAR;
 use crate::conn::pool::ConnectionPool;
 use dfs_core::types::NodeId;
-use futures::StreamExt;
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long the first candidate is dialled alone. A near node responds sooner, even under load.
 const HEAD_START: Duration = Duration::from_millis(100);
+/// The three round trips of a dial to a near node.
+const NEAR_DIAL_TIMEOUT: Duration = NEAR.saturating_mul(3);
 /// If no candidate has responded by then, the order stays as it is.
 const RACE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of candidates in a race: the voters of the largest group.
@@ -24,6 +27,19 @@ impl ConnectionPool {
     /// Returns whether a round trip takes long enough to be worth avoiding with extra work.
     pub(crate) fn has_slow_round_trips(&self) -> bool {
         self.state.lock().peers.slowest_round_trip() > NEAR
+    }
+
+    /// Dials these nodes before the client's first bulk upload. Behind the queue of that upload, a near
+    /// node would seem far. Does not wait for a node that is far or down.
+    pub(crate) async fn dial_ahead(&self, nodes: &[NodeId]) {
+        let dial_all = || {
+            let candidates = self.race_candidates(nodes).into_iter();
+            let dials = candidates.map(|(node, _)| self.connect_to(node, NEAR_DIAL_TIMEOUT));
+            join_all(dials).map(drop)
+        };
+        if !self.has_slow_round_trips() {
+            self.dialled_ahead.get_or_init(dial_all).await;
+        }
     }
 
     /// Moves the nearest node to the front of `order`. Returns at once if the first is connected and

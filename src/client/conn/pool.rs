@@ -46,6 +46,8 @@ pub(crate) struct State {
     pub(crate) replicas: ReplicaLists,
     /// The addresses in the cache file, or being written to it.
     saved: Vec<NodeAddress>,
+    /// The earliest time of the next hedged upload to an idle node.
+    pub(crate) next_hedge_trial: Duration,
 }
 
 pub(crate) struct ConnectionPool {
@@ -62,6 +64,8 @@ pub(crate) struct ConnectionPool {
     pub(crate) state: Mutex<State>,
     /// Locked by the one task that searches for any node.
     pub(crate) dialling: tokio::sync::Mutex<()>,
+    /// Set once the owners of the first bulk upload have been dialled.
+    pub(crate) dialled_ahead: tokio::sync::OnceCell<()>,
     /// The last leader lookup. Locked by the one task that is running one.
     pub(crate) last_lookup: tokio::sync::Mutex<Option<LeaderLookup>>,
 }
@@ -94,6 +98,7 @@ impl ConnectionPool {
             waits_for_quorum: false,
             state: Mutex::default(),
             dialling: tokio::sync::Mutex::default(),
+            dialled_ahead: tokio::sync::OnceCell::new(),
             last_lookup: tokio::sync::Mutex::default(),
         }
     }
@@ -163,11 +168,12 @@ impl ConnectionPool {
         let known = nodes.iter().filter_map(|node| {
             let peer = state.peers.get(*node)?;
             let slow_to_dial = peer.was_slow_to_dial(now).then_some(Duration::MAX);
+            let slow = peer.load.lock().is_slow(now).then_some(Duration::MAX);
             Some(Candidate {
                 node: *node,
                 suspect: peer.is_suspect(now),
                 is_local: peer.open_conn().is_some_and(|conn| conn.is_local()),
-                distance: peer.distance().or(slow_to_dial),
+                distance: slow.or(peer.distance()).or(slow_to_dial),
                 seconds: seconds(&peer.load.lock()),
             })
         });

@@ -52,6 +52,10 @@ pub(crate) trait Transport: Send + Sync {
     fn distance(&self) -> Duration;
     /// Returns whether the node has acknowledged bulk data just now.
     fn is_delivering(&self) -> bool;
+    /// Returns the bytes of bulk data that the node has acknowledged; `None` without a network.
+    fn delivered_bytes(&self) -> Option<u64> {
+        None
+    }
     /// Returns whether the node runs in this process.
     fn is_local(&self) -> bool {
         false
@@ -180,6 +184,10 @@ impl Transport for Connection {
 
     fn is_delivering(&self) -> bool {
         self.has_delivered_within(DELIVERING_WITHIN + self.rtt())
+    }
+
+    fn delivered_bytes(&self) -> Option<u64> {
+        Some(self.activity().delivered_bytes())
     }
 }
 

@@ -23,6 +23,10 @@ fn content(len: usize) -> Bytes {
 }
 
 fn formed() -> SimCluster {
+    formed_with_chunks_of(CHUNK_BYTES)
+}
+
+fn formed_with_chunks_of(chunk_bytes: usize) -> SimCluster {
     let mut cluster = SimCluster::new(&SimConfig::lan(56, NODES));
     let network = &cluster.world.network;
     network.update_faults(|faults| faults.mtu = Some(1_472));
@@ -30,7 +34,7 @@ fn formed() -> SimCluster {
     run_client(&mut cluster, |connector| async move {
         let client = connector.connect().await;
         let policy = Policy {
-            chunk_bytes: Some(CHUNK_BYTES as u64),
+            chunk_bytes: Some(chunk_bytes as u64),
             ..Policy::default()
         };
         let root = DfsPath::root();
@@ -104,19 +108,47 @@ fn no_node_sends_a_chunk_twice() {
     assert_eq!(chunks, [0, 1, 1]);
 }
 
-/// Each node has another position in the chain. One of them is the first, and cannot be avoided.
+/// Each node has another position in the chain.
 #[test]
-fn a_slow_node_later_in_the_chain_does_not_delay_a_write() {
-    let mut times: [Duration; NODES] = std::array::from_fn(|slow| {
+fn a_slow_node_anywhere_in_the_chain_does_not_delay_a_write() {
+    for slow in 0..NODES {
         let mut cluster = formed();
         // The chunk takes 20 s on this link.
         limit(&cluster, HostLink::Down(slow), 200_000);
         let time = write(&mut cluster, CHUNK_BYTES, |_| {});
         assert!(holders(&mut cluster, CHUNK_BYTES).len() >= 2);
-        time
-    });
-    times.sort_unstable();
-    assert!(times[1] < 3 * SECOND, "{times:?}");
+        assert!(time < 3 * SECOND, "node {slow}: {time:?}");
+    }
+}
+
+#[test]
+fn a_client_on_a_slow_link_gives_up_a_hedged_upload() {
+    let mut cluster = formed();
+    let slow = LinkLimit {
+        bits_per_second: 1_000_000,
+        queue: SECOND,
+    };
+    let network = &cluster.world.network;
+    network.update_faults(|faults| _ = faults.limits.insert(HostLink::Up(CLIENT), slow));
+    write(&mut cluster, CHUNK_BYTES, |_| {});
+    let sent = cluster.world.network.carried_bytes(CLIENT) as usize;
+    assert!(sent < CHUNK_BYTES * 3 / 2, "{sent}");
+}
+
+#[test]
+fn the_links_of_a_chain_carry_a_chunk_at_the_same_time() {
+    let len = 4 * CHUNK_BYTES;
+    let mut cluster = formed_with_chunks_of(len);
+    // The chunk takes a second on each link.
+    let link = LinkLimit {
+        bits_per_second: 8 * len as u32,
+        queue: SECOND / 5,
+    };
+    let limits = (0..=CLIENT).map(|host| (HostLink::Up(host), link));
+    let network = &cluster.world.network;
+    network.update_faults(|faults| faults.limits.extend(limits));
+    let time = write(&mut cluster, len, |_| {});
+    assert!(time < SECOND * 7 / 5, "{time:?}");
 }
 
 #[test]

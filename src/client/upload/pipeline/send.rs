@@ -1,5 +1,6 @@
 //! Sends one chunk on its own stream to the least loaded owner that works. That owner passes it on
-//! and responds once the requested number of copies is durable.
+//! and responds once the requested number of copies is durable. If its link is slow, the upload is
+//! hedged (`conn::hedge`).
 //!
 //! # Busy nodes
 //! A node limits the concurrent chunk writes of each user, over all of that user's clients, and
@@ -17,9 +18,12 @@ use crate::upload::pipeline::uploader::Uploader;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::MIB;
 use dfs_core::types::NodeId;
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{ClientResponse, Proof};
+use futures::FutureExt;
+use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -36,6 +40,8 @@ const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(2);
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the error response after a node has stopped reading.
 const REASON_TIMEOUT: Duration = Duration::from_secs(2);
+/// A chunk of this size can fill the queue of a link.
+const BULK_BYTES_MIN: u64 = MIB;
 
 impl Uploader {
     /// Sends a chunk until it is acknowledged, and returns its proof. Idempotent, because chunks are
@@ -60,9 +66,7 @@ impl Uploader {
             frame: client.rpc.encode_request(&request.into_request()),
             bytes,
             on_progress,
-            high_water_bytes: 0,
-            advanced: false,
-            moving_time: Duration::ZERO,
+            progress: Mutex::default(),
             was_busy: false,
         };
         let mut owners = client.rpc.owners_of(chunk, false).await?;
@@ -80,8 +84,9 @@ impl Uploader {
             if rounds > ROUNDS_MAX {
                 return Err(user_error(cause));
             }
-            retry.extend_deadline(std::mem::take(&mut chunk_send.moving_time));
-            if std::mem::take(&mut chunk_send.advanced) {
+            let progress = chunk_send.progress.get_mut();
+            retry.extend_deadline(std::mem::take(&mut progress.moving_time));
+            if std::mem::take(&mut progress.advanced) {
                 retry.reset(timeout);
             }
             let paused = retry
@@ -99,6 +104,14 @@ struct ChunkSend<'a> {
     frame: RequestFrame,
     bytes: Bytes,
     on_progress: &'a (dyn Fn(u64) + Sync),
+    progress: Mutex<SendProgress>,
+    /// An owner was busy in the last round.
+    was_busy: bool,
+}
+
+/// What the attempts have achieved.
+#[derive(Default)]
+struct SendProgress {
     /// The most bytes that a responsive node accepted in one attempt. Sending the same bytes again,
     /// without an acknowledgement, is not progress.
     high_water_bytes: u64,
@@ -106,20 +119,30 @@ struct ChunkSend<'a> {
     advanced: bool,
     /// How long the attempts of this round outlasted their stall timeouts, because they moved.
     moving_time: Duration,
-    /// An owner was busy in the last round.
-    was_busy: bool,
 }
 
 impl ChunkSend<'_> {
     /// Tries each owner once, until one succeeds.
-    async fn try_owners(&mut self, owners: &[NodeId]) -> Result<Proof> {
+    async fn try_owners(&self, owners: &[NodeId]) -> Result<Proof> {
         let pool = self.uploader.client.rpc.pool();
-        let mut order = pool.rank_by_load(owners, self.bytes.len() as u64);
+        let len = self.bytes.len() as u64;
+        if len >= BULK_BYTES_MIN {
+            pool.dial_ahead(owners).await;
+        }
+        let mut order = pool.rank_by_load(owners, len);
         pool.put_nearest_first(&mut order).await;
         let mut cause = Error::unavailable("no owner of the chunk can be reached");
         let mut full = 0;
-        for node in &order {
-            match self.send_to(*node, order.len() == 1).await {
+        // An upload that is delayed on purpose says nothing about its link.
+        let may_hedge = !self.was_busy && self.uploader.pacer.burst_bytes().is_none();
+        let send = |node| self.send_to(node, order.len() == 1).boxed();
+        for (position, node) in order.iter().enumerate() {
+            let others = if may_hedge {
+                &order[position + 1..]
+            } else {
+                &[]
+            };
+            match pool.hedge(*node, others, len, send).await {
                 Err(error) if error.code == Code::NoSpace => {
                     full += 1;
                     if full == order.len() {
@@ -139,7 +162,7 @@ impl ChunkSend<'_> {
         Err(cause)
     }
 
-    async fn send_to(&mut self, node: NodeId, is_sole_owner: bool) -> Result<Proof> {
+    async fn send_to(&self, node: NodeId, is_sole_owner: bool) -> Result<Proof> {
         let rpc = &self.uploader.client.rpc;
         let mut connect_timeout = rpc.timeout();
         let mut stall_timeout = rpc.timeout();
@@ -170,10 +193,11 @@ impl ChunkSend<'_> {
         if done.is_ok() {
             transfer.advance(len);
         }
-        self.moving_time += started.elapsed().saturating_sub(stall_timeout);
-        if sent > self.high_water_bytes && !conn.is_unresponsive() {
-            self.high_water_bytes = sent;
-            self.advanced = true;
+        let mut progress = self.progress.lock();
+        progress.moving_time += started.elapsed().saturating_sub(stall_timeout);
+        if sent > progress.high_water_bytes && !conn.is_unresponsive() {
+            progress.high_water_bytes = sent;
+            progress.advanced = true;
         }
         done
     }
