@@ -22,6 +22,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const SLOW_FACTOR: u64 = 6;
 /// On a slow link, a connection may be this far behind by chance.
 const BURST_BYTES: u64 = 64 << 10;
+/// While other uploads run, a connection must be slow for this many intervals. One that has lost
+/// packets in its slow start needs about a second to get its share of the link.
+const SHARED_INTERVALS_MIN: u64 = 8;
 /// A trial costs up to half an interval, so only an upload of this many intervals starts one.
 const TRIAL_INTERVALS_MIN: u64 = 8;
 /// The time between two trials of a client.
@@ -87,11 +90,14 @@ impl ConnectionPool {
             }
             // Of equally fast nodes, this takes the first.
             let fastest = others.iter().rev().max_by_key(|other| other.bytes())?;
+            let is_slow = fastest.bytes() > SLOW_FACTOR * bytes.max(BURST_BYTES);
             let is_long = bytes * TRIAL_INTERVALS_MIN < len * intervals;
-            let needs_trial = is_long && others.iter().all(Meter::is_idle);
-            // In the first interval, a connection may merely be in its slow start.
-            let is_slow = intervals > 1 && fastest.bytes() > SLOW_FACTOR * bytes.max(BURST_BYTES);
-            if is_slow || (needs_trial && self.try_start_trial()) {
+            let is_due = if others.iter().all(Meter::is_idle) {
+                is_slow || (is_long && self.try_start_trial())
+            } else {
+                is_slow && intervals >= SHARED_INTERVALS_MIN
+            };
+            if is_due {
                 return Some(fastest.node);
             }
         }
