@@ -75,7 +75,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Returns a node for a second upload, or `None` once the first may be half done.
+    /// Returns a node for a second upload, or `None` once the first may have sent half of its bytes.
     async fn find_faster(&self, first: &Meter<'_>, others: &[NodeId], len: u64) -> Option<NodeId> {
         let others: Vec<_> = others.iter().map(|it| Meter::start(self, *it)).collect();
         let mut intervals = 0;

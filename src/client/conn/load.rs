@@ -77,7 +77,7 @@ impl Load {
         self.in_flight = self.in_flight.saturating_sub(bytes);
     }
 
-    /// Records that a hedged upload has overtaken the one to this node.
+    /// Records that a hedged upload has finished before the one to this node.
     pub(crate) fn record_slow(&mut self, now: Duration) {
         self.slow_until = now + SLOW_FOR;
     }
