@@ -121,6 +121,22 @@ fn a_slow_node_anywhere_in_the_chain_does_not_delay_a_write() {
     }
 }
 
+/// The client has chosen its first node by then, so only a hedged upload can avoid that one.
+#[test]
+fn a_write_goes_around_any_node_that_becomes_slow_midway() {
+    for slow in 0..NODES {
+        let mut cluster = formed();
+        limit(&cluster, HostLink::Up(CLIENT), 4_000_000);
+        let time = write(&mut cluster, CHUNK_BYTES, |cluster| {
+            pass(cluster, SECOND / 3);
+            // The rest of the chunk takes at least 14 s on this link.
+            limit(cluster, HostLink::Down(slow), 200_000);
+        });
+        assert!(holders(&mut cluster, CHUNK_BYTES).len() >= 2);
+        assert!(time < 6 * SECOND, "node {slow}: {time:?}");
+    }
+}
+
 #[test]
 fn a_client_on_a_slow_link_gives_up_a_hedged_upload() {
     let mut cluster = formed();
