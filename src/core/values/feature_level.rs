@@ -25,6 +25,8 @@ impl FeatureLevel {
     pub const V0_25: Self = Self::new(0, 25);
     /// Reads that only the client verifies, chained writes, and several changes in one request.
     pub const V0_26: Self = Self::new(0, 26);
+    /// Quotas, name ranges and `Find`, with state machine version 9.
+    pub const V0_27: Self = Self::new(0, 27);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }

@@ -11,6 +11,10 @@ const ISOLATION_VERSION: u32 = 6;
 const SNAPSHOTS_VERSION: u32 = 7;
 /// The first version whose policies set a redundancy or a compression.
 const REDUNDANCIES_VERSION: u32 = 8;
+/// The first version that enforces quotas.
+const QUOTAS_VERSION: u32 = 9;
+/// The first version that divides directories by name range.
+const NAME_RANGES_VERSION: u32 = 9;
 
 impl Header {
     /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
@@ -28,6 +32,16 @@ impl Header {
     /// and the compression.
     pub fn has_redundancies(&self) -> bool {
         self.state_machine >= REDUNDANCIES_VERSION
+    }
+
+    /// Returns whether the shard enforces quotas, as it does from dfs 0.27 on.
+    pub fn has_quotas(&self) -> bool {
+        self.state_machine >= QUOTAS_VERSION
+    }
+
+    /// Returns whether the shard can divide a directory by name range, as it can from dfs 0.27 on.
+    pub fn has_name_ranges(&self) -> bool {
+        self.state_machine >= NAME_RANGES_VERSION
     }
 
     /// Checks that this build has the rules of the shard's version. A replica that applied an entry
