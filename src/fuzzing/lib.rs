@@ -6,12 +6,13 @@
 //! input. A target that promises more asserts it.
 //!
 //! The targets are in `wire` and `chunk` (network messages), `state` and `root` (replicated commands
-//! and records), `watch`, `backup`, `disk` (files of a node) and `text` (identities, certificates, access keys,
+//! and records), `watch`, `find`, `backup`, `disk` (files of a node) and `text` (identities, certificates, access keys,
 //! settings and names). `samples`, `scan`, `sharing` and `keyspace` support them.
 
 mod backup;
 mod chunk;
 mod disk;
+mod find;
 mod keyspace;
 mod multipart;
 mod posix;
@@ -106,6 +107,12 @@ pub const TARGETS: &[Target] = &[
     ),
     target("access_key", text::access_key, text::access_keys, 2_000),
     target("watch", watch::watch, watch::watches, 2_000),
+    target(
+        "find",
+        |bytes| find::find(state::sample_shard(), bytes),
+        find::finds,
+        2_000,
+    ),
     target("backup", backup::backup, backup::backup_files, 2_000),
     target("config", text::config, text::configs, 2_000),
     target("names", text::names, text::name_samples, 2_000),

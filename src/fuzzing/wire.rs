@@ -158,6 +158,7 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
         admin_requests(),
         [sharing::requests(), multipart::requests(), scan::requests()].concat(),
         crate::posix::requests(),
+        crate::find::requests(),
         crate::space::requests(),
         crate::snapshots::requests(),
     ]
@@ -316,6 +317,7 @@ pub(crate) fn client_responses() -> Vec<Vec<u8>> {
             multipart::responses(),
             scan::responses(),
             crate::posix::responses(),
+            crate::find::responses(),
             crate::status::responses(),
             crate::space::responses(),
             crate::snapshots::responses(),

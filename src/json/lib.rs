@@ -4,7 +4,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `entry`, `listing` | files and directories; listings of entries, versions and the trash |
+//! | `entry`, `listing` | files and directories; listings of entries, matches, versions and the trash |
 //! | `change`, `event` | the result of a change; an event of a watch |
 //! | `lock`, [`lock_token`] | locks, and the text of their tokens |
 //! | `status`, `error` | the state of the cluster; a failure |
@@ -49,9 +49,8 @@ pub use entry::{EntryJson, StatJson, base_name, device, learn_names, link_target
 pub use error::{ErrorDocument, ErrorJson, ProblemJson};
 pub use event::{EventJson, Revision, RevisionJson};
 pub use key::{CallerJson, KeyJson, KeysJson, LinkJson};
-pub use listing::{
-    EmptyTrailer, ListingJson, NotModifiedJson, Trailer, TrashJson, VersionsJson, version_state,
-};
+pub use listing::{FindCountJson, FindPageJson, FindTrailer};
+pub use listing::{ListingJson, NotModifiedJson, Trailer, TrashJson, VersionsJson, version_state};
 pub use lock::{LockJson, ShownLock, Unlocked, lock_scopes, locks_on};
 pub use ready::{DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson};
 pub use snapshot::{ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson};

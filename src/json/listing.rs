@@ -1,6 +1,7 @@
-//! Pure: the JSON forms of a directory's entries, of a file's versions and of the trash.
+//! Pure: the JSON forms of a directory's entries, of a search, of a file's versions and of the trash.
 
 use crate::entry::{EntryJson, FileJson};
+use crate::error::ErrorJson;
 use crate::event::{Revision, RevisionSchema};
 use crate::timestamp::time;
 use dfs_client::AccountNames;
@@ -127,9 +128,38 @@ impl<'a> TrashJson<'a> {
     }
 }
 
-/// The JSON document of `dfs find` has no fields after its entries.
+/// One page of a search.
+#[derive(Serialize, ToSchema)]
+#[schema(as = FindPage)]
+pub struct FindPageJson<'a> {
+    #[schema(value_type = String)]
+    pub path: &'a DfsPath,
+    /// The matches, depth first and in name order.
+    pub entries: Vec<EntryJson<'a>>,
+    /// The directories that could not be searched. Their matches are missing.
+    pub errors: Vec<ErrorJson<'a>>,
+    /// The number of entries that were read for this page.
+    pub scanned: u64,
+    /// The `from` of the next page; null after the last. A page without entries need not be the last.
+    pub next: Option<String>,
+}
+
+/// The fields that follow the entries in the document of `dfs find`.
 #[derive(Serialize)]
-pub struct EmptyTrailer {}
+pub struct FindTrailer {
+    /// The number of entries that were read.
+    pub scanned: u64,
+}
+
+/// The document of `dfs find --count`.
+#[derive(Serialize)]
+pub struct FindCountJson<'a> {
+    pub path: &'a DfsPath,
+    pub count: u64,
+    /// The total size of the regular files among the matches. It saturates.
+    pub bytes: u64,
+    pub scanned: u64,
+}
 
 /// The answer to a conditional read of a path that still has its validator.
 #[derive(Serialize)]

@@ -1,5 +1,4 @@
-//! Client requests and their responses. Append variants, never reorder: the position is the wire
-//! format.
+//! Client requests and responses. Append variants, never reorder: the position is the wire format.
 
 use crate::accounts::{AccountRequest, AccountResponse};
 use crate::admin::space::{SpaceRequest, SpaceResponse};
@@ -11,6 +10,7 @@ use crate::change::multipart::{MultipartQuery, MultipartResponse};
 use crate::change::op::{Mutation, UploadRef};
 use crate::change::reply::{OpResult, Origin};
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
+use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
     NodeAddress, Resolved,
@@ -293,6 +293,8 @@ pub enum ClientRequest {
         proof: Proof,
         range: ChunkRange,
     },
+    /// Returns the next matches of a search in one shard. Since version 0.27.
+    Find(Box<FindRequest>),
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
@@ -347,14 +349,14 @@ impl ClientRequest {
             | ClientRequest::Versions { level, .. }
             | ClientRequest::Deleted { level, .. } => *level = new,
             ClientRequest::Scan(request) => request.level = new,
+            ClientRequest::Find(request) => request.level = new,
             _ => {}
         }
         self
     }
 
     /// Returns the log index that a replica must have applied to serve this read. The response to
-    /// such a read is [`ClientResponse::AsOf`]. `None`: the request is not a read, or has another
-    /// consistency level.
+    /// such a read is [`ClientResponse::AsOf`]. `None`: another request, or another level.
     pub fn since(&self) -> Option<ShardIndex> {
         self.level()?.since()
     }
@@ -374,6 +376,7 @@ impl ClientRequest {
             | ClientRequest::Versions { level, .. }
             | ClientRequest::Deleted { level, .. } => Some(*level),
             ClientRequest::Scan(request) => Some(request.level),
+            ClientRequest::Find(request) => Some(request.level),
             _ => None,
         }
     }
@@ -493,4 +496,5 @@ pub enum ClientResponse {
     ShardRoots(ShardRootsPage),
     /// The encoded response to each request of a `MutateMany`, in order.
     MutatedMany(#[serde(deserialize_with = "codec::at_most::<_, _, MUTATE_MANY_MAX>")] Vec<Bytes>),
+    Find(FindPage),
 }

@@ -22,6 +22,7 @@
 //! | `read::info`, `read::ticket` | the data in those responses, and the tickets for chunk access |
 //! | `read::in_snapshot` | which snapshot a response comes from |
 //! | `read::scan` | the keys of a bucket in S3's order |
+//! | `read::find`, `read::filter`, [`glob`] | searches, their conditions, and name patterns |
 //! | `read::validator`, `read::subtree` | the tags with which a client validates cached attributes and entire subtrees |
 //! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
 //! | `peer`, `cluster::heartbeat` | the messages between nodes |
@@ -105,6 +106,9 @@ pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
     PeerResponse, RaftMessage, RelayReport, SearchStep,
 };
+pub use read::filter::{Filter, Matcher, SizeTest};
+pub use read::find::{FindItem, FindPage, FindPosition, FindRequest};
+pub use read::glob;
 pub use read::in_snapshot::{InSnapshot, snapshot_of};
 pub use read::info::{
     Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,

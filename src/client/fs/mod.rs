@@ -2,7 +2,7 @@
 //!
 //! - `read`, `list`: metadata reads; `boundaries`: reads that span shards
 //! - `snapshot_totals`: the totals of a directory in a snapshot, across shards
-//! - `walk`: walks a tree
+//! - `walk`: walks a tree; `find`: searches one
 //! - `write`: single changes
 //! - `policy`: sets and copies policies
 //! - `remove_tree`, `undelete_tree`: remove and restore a tree entry by entry
@@ -12,6 +12,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod boundaries;
+pub(crate) mod find;
 pub(crate) mod list;
 pub(crate) mod op_status;
 mod policy;

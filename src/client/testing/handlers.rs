@@ -173,6 +173,9 @@ impl State {
                 request.limit = 1;
                 ClientResponse::Scan(read::UserView::unchecked(keyspace).scan(&request)?)
             }
+            ClientRequest::Find(request) => {
+                ClientResponse::Find(read::UserView::unchecked(keyspace).find(&request)?)
+            }
             ClientRequest::Versions { path, .. } => {
                 ClientResponse::Versions(read::versions(keyspace, &path)?)
             }

@@ -2,12 +2,9 @@
 //! - flags: `globals`, `transfer`, `etag`;
 //! - sources and targets: `operands`, `sources`, `targets`;
 //! - attributes: `mode`, `owner`;
-//! - the conditions of `find`, and patterns: `filter`, `glob`;
 //! - the errors for arguments that do not parse: `usage`.
 
 pub(crate) mod etag;
-pub(crate) mod filter;
-pub(crate) mod glob;
 pub(crate) mod globals;
 pub(crate) mod lock_token;
 pub(crate) mod mode;

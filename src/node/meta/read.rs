@@ -8,7 +8,7 @@ use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::READ_NAMES_MAX;
 use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
-use dfs_proto::{ClientResponse, EntryInfo, ScanRequest};
+use dfs_proto::{ClientResponse, EntryInfo, FindRequest, ScanRequest};
 use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
 use dfs_shard::read::{ListQuery, Listing, TrashListing, UserView};
 use dfs_store::KeyspaceRead;
@@ -188,6 +188,28 @@ impl Meta {
         let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).scan(&request);
         let page = shard.read_names(level, read).await?;
         Ok(ClientResponse::Scan(page))
+    }
+
+    /// Returns the next matches of a search.
+    pub(crate) async fn find(
+        &self,
+        caller: &Caller,
+        request: FindRequest,
+    ) -> Result<ClientResponse> {
+        if request.dir.is_snapshot_path() {
+            let error = Error::usage("a shard cannot search a snapshot").at(&request.dir);
+            return Err(error.hint("list its directories instead"));
+        }
+        let level = request.level;
+        let shard = self.shard_to_read(&request.dir, level)?;
+        shard.load.record(1, |_| Some(request.dir.clone()));
+        let _permit = caller.acquire_read_permit().await;
+        let user = caller.principal();
+        let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).find(&request);
+        shard
+            .read_names(level, read)
+            .await
+            .map(ClientResponse::Find)
     }
 
     /// Returns the extended attributes of a file or directory.

@@ -119,6 +119,7 @@ impl Node {
                 .await
             }
             ClientRequest::Scan(request) => Box::pin(self.meta.scan(caller, *request)).await,
+            ClientRequest::Find(request) => Box::pin(self.meta.find(caller, *request)).await,
             ClientRequest::Watch(request) => Box::pin(self.meta.watch(caller, request)).await,
             ClientRequest::Resolve { files, level } => {
                 Box::pin(self.meta.resolve(caller, files, level, false)).await

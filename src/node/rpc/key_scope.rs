@@ -27,6 +27,7 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         | ClientRequest::Versions { path, .. }
         | ClientRequest::Deleted { path, .. } => ensure_in_prefix(scope, path),
         ClientRequest::Scan(request) => ensure_in_prefix(scope, &request.top_dir()),
+        ClientRequest::Find(request) => ensure_in_prefix(scope, &request.dir),
         ClientRequest::Watch(request) => ensure_in_prefix(scope, &request.scope.path),
         ClientRequest::Multipart(query) => ensure_in_prefix(scope, query.path()),
         ClientRequest::Space(SpaceRequest::Uploads { under, .. }) => ensure_in_prefix(scope, under),

@@ -51,7 +51,7 @@ impl Call {
         match request {
             R::Mutate { .. } => Call::Mutate,
             R::Stat { .. } | R::StatUnless { .. } | R::StatMany { .. } => Call::Stat,
-            R::List { .. } | R::ListWithPosition { .. } | R::Scan(_) => Call::List,
+            R::List { .. } | R::ListWithPosition { .. } | R::Scan(_) | R::Find(_) => Call::List,
             R::Resolve { .. } | R::ResolveAsOwner { .. } => Call::Resolve,
             R::PutChunk { .. } | R::PutChunkWith { .. } => Call::PutChunk,
             R::GetChunk { .. } | R::GetChunkUnverified { .. } => Call::GetChunk,

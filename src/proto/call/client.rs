@@ -10,6 +10,7 @@ use crate::change::op::UploadRef;
 use crate::change::reply::Origin;
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::client::{ClientRequest, ClientResponse};
+use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, Page, Resolved,
 };
@@ -66,6 +67,7 @@ calls! {
             (Page { dir, entries, more, time }, validator, position),
     }
     Scan(request: Box<ScanRequest>) -> ScanPage { Scan(page) => page }
+    Find(request: Box<FindRequest>) -> FindPage { Find(page) => page }
     Xattrs { path: DfsPath, level: ReadLevel } -> types::Xattrs { Xattrs(xattrs) => xattrs }
     Policy { path: DfsPath, level: ReadLevel }
         -> Vec<(DfsPath, types::Policy)> { Policy(policies) => policies }

@@ -1,5 +1,8 @@
 //! The queries and results of reads, and the tickets for chunk access.
 
+pub(crate) mod filter;
+pub(crate) mod find;
+pub mod glob;
 pub(crate) mod in_snapshot;
 pub(crate) mod info;
 pub(crate) mod lock_query;

@@ -12,6 +12,7 @@
 //! - `list`: directory listings.
 //! - [`as_of`]: the reads at and below `.snap`.
 //! - `scan`: the keys of a bucket, in S3's order.
+//! - `find`: the entries of a tree that match a filter.
 //! - `content`: file versions, their contents and extended attributes.
 //! - `multipart`: multipart uploads and their parts.
 //! - `uploads`: the unfinished uploads of both kinds.
@@ -26,6 +27,7 @@ pub mod as_of;
 mod changes;
 mod content;
 mod due;
+mod find;
 mod list;
 mod locate;
 mod metered;

@@ -411,6 +411,11 @@ pub fn name_of(key: &[u8]) -> Result<Name> {
     parse().ok_or_else(|| corrupt_record("a key has no valid name"))
 }
 
+/// Returns the name in the key of a directory entry, without validating it.
+pub(crate) fn entry_name(key: &[u8]) -> &[u8] {
+    key.get(NUMBERED_BYTES..).unwrap_or_default()
+}
+
 /// Parses the chunk from a reference's key.
 pub fn chunk_of_reference(key: &[u8]) -> Option<ChunkId> {
     let (hash, rest) = key.get(1..)?.split_first_chunk()?;

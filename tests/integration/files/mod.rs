@@ -2,6 +2,7 @@
 
 mod compose;
 mod examples;
+mod find;
 mod get_tree;
 mod handle;
 mod locks;

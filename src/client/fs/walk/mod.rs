@@ -123,6 +123,12 @@ impl TreeWalk {
         self.entering = None;
     }
 
+    /// Skips the names up to `after` in the directory that the last step returned, or before the
+    /// first step in the root.
+    pub(crate) fn start_after(&mut self, after: Option<Name>) {
+        self.entering.as_mut().unwrap_or(&mut self.current).after = after;
+    }
+
     /// Has the next step enter `path` in the place of the entry `name`, for example to follow a link.
     pub(crate) fn enter(&mut self, name: &Name, path: DfsPath) {
         let relative = format!("{}{name}/", self.current.relative);

@@ -3,12 +3,12 @@
 //! in a shell, a name that exists exactly as it was typed is never taken for a pattern.
 //! `--no-glob` turns all of this off.
 
-use crate::args::glob::{Glob, unescape};
 use crate::support::context::{Context, env_var};
 use dfs_client::{Client, ListOptions, OpIds, OpState};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Kind, Name, ReadLevel};
+use dfs_proto::glob::{Glob, unescape};
 
 /// Replaces each pattern by its matches, in name order. A pattern without a match stays, so that the
 /// verb reports it as not found. A path without a wildcard costs no request.

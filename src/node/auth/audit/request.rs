@@ -10,8 +10,8 @@ use dfs_core::types::DfsPath;
 use dfs_identity::{JoinToken, access_key_id};
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
-    AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, LeaseOp, LockQuery,
-    MultipartStep, ObjectStep, Op, RecoveryRequest, SnapshotStep, TokenRole,
+    AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FindItem, LeaseOp,
+    LockQuery, MultipartStep, ObjectStep, Op, RecoveryRequest, SnapshotStep, TokenRole,
 };
 use serde_json::json;
 
@@ -38,6 +38,9 @@ impl Audited {
 
     /// Returns the actions to record, each with its error if it failed.
     pub(crate) fn records(self, response: &ClientResponse) -> Vec<(Action, Option<Error>)> {
+        if let ClientResponse::Find(page) = response {
+            return page.items.iter().filter_map(denied_dir).collect();
+        }
         let actions = match self {
             Audited::Actions(actions) => actions,
             Audited::Frame(_) if !has_denial(response) => return Vec::new(),
@@ -67,6 +70,17 @@ impl Audited {
 /// by entry.
 fn is_denial(code: Code, reason: Option<Reason>) -> bool {
     code == Code::Denied && !matches!(reason, Some(Reason::TicketExpired | Reason::NotOwnerOfTree))
+}
+
+/// Returns the record of a directory that a search was not allowed to list.
+fn denied_dir(item: &FindItem) -> Option<(Action, Option<Error>)> {
+    match item {
+        FindItem::Failed(error) if error.code == Code::Denied => {
+            let path = DfsPath::parse(error.path.as_ref()?).ok()?;
+            Some((Action::new("find").at(&path), Some(Error::clone(error))))
+        }
+        _ => None,
+    }
 }
 
 fn has_no_such_lock(error: &Error) -> bool {
@@ -179,6 +193,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Locate { path, .. } => named("stat").at(path),
         R::ResolveAsOwner { path, .. } => named("read").at(path),
         R::Scan(request) => named("ls").at(&request.top_dir()),
+        R::Find(request) => named("find").at(&request.dir),
         R::Watch(request) => named("watch").at(&request.scope.path),
         R::Multipart(query) => named("upload").at(query.path()),
         R::Xattrs { path, .. } => named("xattr get").at(path),

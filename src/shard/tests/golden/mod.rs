@@ -5,6 +5,7 @@
 
 mod chunk_writes;
 mod commands;
+mod find;
 mod history;
 mod leases;
 mod multipart;

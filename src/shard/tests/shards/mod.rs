@@ -6,11 +6,13 @@
 //! - `lease_model`: random histories with locks, against a map of paths.
 //! - `history`: snapshots, against the live tree of their moment.
 //! - `scan`: listings in S3's order, against a sorted map of keys.
+//! - `find`: searches, against a walk by listings.
 
 mod access;
 mod atomic_batch;
 mod comparison;
 mod coordinator;
+mod find;
 mod history;
 mod lease_model;
 mod leases;

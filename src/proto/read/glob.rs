@@ -10,7 +10,14 @@ use std::str::Chars;
 
 /// A compiled pattern.
 #[derive(Clone, Debug)]
-pub struct Glob(Pattern);
+pub struct Glob {
+    pattern: Pattern,
+    /// Texts with which every match starts and ends, and one that it contains. They reject most names
+    /// much faster than the pattern does.
+    prefix: String,
+    suffix: String,
+    infix: String,
+}
 
 impl Glob {
     /// Parses a pattern.
@@ -19,15 +26,48 @@ impl Glob {
     /// `usage` for an unclosed class, a reversed range, or a trailing `\`.
     pub fn parse(text: &str) -> Result<Glob> {
         let pattern = translate(text).and_then(|text| Pattern::new(&text).map_err(|e| e.msg));
-        pattern.map(Glob).map_err(|why| {
+        let pattern = pattern.map_err(|why| {
             Error::usage(format!("bad pattern `{text}` ({why})"))
                 .hint("use *, ? and [a-z], and \\ to escape a character")
+        })?;
+        let before_classes = text.split(['[', '\\']).next().unwrap_or_default();
+        let mut literals = before_classes.split(['*', '?']);
+        let suffix = text.rsplit(['*', '?', ']', '\\']).next();
+        Ok(Glob {
+            pattern,
+            prefix: literals.next().unwrap_or_default().into(),
+            suffix: suffix.unwrap_or_default().into(),
+            infix: literals
+                .max_by_key(|it| it.len())
+                .unwrap_or_default()
+                .into(),
         })
     }
 
     /// Returns whether the pattern matches `name`.
     pub fn matches(&self, name: &str) -> bool {
-        self.0.matches(name)
+        self.matches_bytes(name.as_bytes())
+    }
+
+    /// Like [`matches`](Self::matches), for a name in a key.
+    #[inline]
+    pub(crate) fn matches_bytes(&self, name: &[u8]) -> bool {
+        // The first byte usually differs, so a loop is faster than a call of `memcmp`.
+        let is_same = |(one, other): (u8, &u8)| one == *other;
+        self.prefix.bytes().zip(name).all(is_same)
+            && self
+                .suffix
+                .bytes()
+                .rev()
+                .zip(name.iter().rev())
+                .all(is_same)
+            && str::from_utf8(name)
+                .is_ok_and(|name| name.contains(&self.infix) && self.pattern.matches(name))
+    }
+
+    /// Returns a text with which every match starts.
+    pub(crate) fn prefix(&self) -> &str {
+        &self.prefix
     }
 }
 
@@ -188,6 +228,13 @@ mod tests {
             let p: Vec<char> = pattern.chars().collect();
             let n: Vec<char> = name.chars().collect();
             prop_assert_eq!(matches(&pattern, &name), model(&p, &n));
+        }
+
+        #[test]
+        fn literals_reject_no_match(pattern in r"[ab*?!\[\]\\]{0,5}", name in r"[ab\[\]\\]{0,2}") {
+            if let Ok(glob) = Glob::parse(&pattern) {
+                prop_assert_eq!(glob.matches(&name), glob.pattern.matches(&name));
+            }
         }
 
         #[test]

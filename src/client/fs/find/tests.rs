@@ -1,0 +1,42 @@
+//! Tests of the choice between shards and listings, and of positions in both.
+
+use super::*;
+use crate::testing::TestCluster;
+use dfs_core::types::Precondition::Absent;
+use dfs_proto::{Filter, FindPosition};
+use dfs_shard::testing::path;
+
+#[tokio::test(start_paused = true)]
+async fn old_and_new_nodes_give_the_same_result_from_any_position() {
+    let all = ["a", "a/0", "a/b", "a/b/x", "a/c", "a.x", "b"];
+    for (version, sends_find) in [("0.27.0+0.26", false), ("0.27.0", true)] {
+        let cluster = TestCluster::one();
+        cluster.state().version = version;
+        for dir in ["/t", "/t/a", "/t/a/b"] {
+            cluster.state().shard.mkdir(dir);
+        }
+        for file in ["/t/a/0", "/t/a/b/x", "/t/a/c", "/t/a.x", "/t/b"] {
+            cluster.state().shard.put(file, "", Absent);
+        }
+        let client = cluster.client(None).await;
+        let position = |text| FindPosition::parse(text).unwrap();
+        for from in all.into_iter().chain(["", "\u{1}", "a/0/z", "a/a/z", "z"]) {
+            let request = FindRequest {
+                from: position(from),
+                limit: 2,
+                ..FindRequest::new(path("/t"), Filter::default())
+            };
+            let mut search = client.fs().find(request).unwrap();
+            let mut found = Vec::new();
+            while let Some(step) = search.try_next().await.unwrap() {
+                if let FindStep::Match(at, _) = step {
+                    found.push(at.as_str().replace("/t/", ""));
+                }
+            }
+            let expected = all.into_iter().filter(|at| position(at) >= position(from));
+            assert_eq!(found, Vec::from_iter(expected), "{version} {from}");
+            assert_eq!(search.scanned(), found.len() as u64);
+        }
+        assert_eq!(cluster.counts().calls.contains_key("Find"), sends_find);
+    }
+}
