@@ -1,6 +1,7 @@
 //! The operations. The doc comment of a handler is its description in the OpenAPI document.
 //!
 //! - `files`: content; `dirs`: listings and directories; `entries`: attributes and renames
+//! - `find`: searches
 //! - `links`: download links; `keys`: the caller, and access keys
 //! - `history`: versions and the trash
 //! - `snapshots`: snapshots and their schedules
@@ -16,6 +17,7 @@ mod dirs;
 mod entries;
 mod events;
 mod files;
+mod find;
 mod history;
 mod keys;
 mod links;
@@ -41,6 +43,7 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
         routes!(dirs::list_dir),
         routes!(dirs::make_dir),
         routes!(dirs::delete_dir),
+        routes!(find::find),
         routes!(entries::stat),
         routes!(entries::rename),
         routes!(history::list_versions),
