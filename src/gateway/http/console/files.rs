@@ -14,6 +14,7 @@ pub(super) const ALL: &[(&str, &str)] = embedded![
     "files/listing.js",
     "files/preview.js",
     "files/queue.js",
+    "files/search.js",
     "files/snapshots.js",
     "files/uploads.js",
     "files/view.js",
@@ -70,8 +71,8 @@ mod tests {
     }
 
     #[test]
-    fn all_files_together_take_at_most_200_kib() {
+    fn all_files_together_take_at_most_210_kib() {
         let bytes: usize = ALL.iter().map(|(_, content)| content.len()).sum();
-        assert!(bytes <= 200 * 1024, "{bytes} bytes");
+        assert!(bytes <= 210 * 1024, "{bytes} bytes");
     }
 }

@@ -7,6 +7,7 @@ import { Dialog, Field, show } from "../parts/dialog.js";
 import { Icon } from "../parts/icon.js";
 import { Button, Empty, Failure, Loaded, Name } from "../parts/widgets.js";
 import { sizeOf } from "./list.js";
+import { Search } from "./search.js";
 import { NewSnapshot, RemoveSnapshot, Restore, Snapshots } from "./snapshots.js";
 
 function child(directory, name) {
@@ -100,6 +101,7 @@ export const DIALOGS = {
   rename: Rename,
   remove: Remove,
   trash: Trash,
+  search: Search,
   snapshots: Snapshots,
   newSnapshot: NewSnapshot,
   removeSnapshot: RemoveSnapshot,

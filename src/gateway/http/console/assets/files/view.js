@@ -5,7 +5,7 @@ import { count, plural } from "../lib/format.js";
 import { filesLink } from "../lib/route.js";
 import { html, useEffect, useMemo, useRef, useState, useStore } from "../lib/ui.js";
 import { report } from "../parts/dialog.js";
-import { Badge, Button, Empty, Failure, Loading, Name, Notice } from "../parts/widgets.js";
+import { Badge, Button, Empty, Failure, IconButton, Loading, Name, Notice } from "../parts/widgets.js";
 import { Details } from "./details.js";
 import { DIALOGS } from "./dialogs.js";
 import { List } from "./list.js";
@@ -97,7 +97,13 @@ function Browser({ me, path }) {
     if (name === "up") location.hash = filesLink(path === key.prefix ? path : parentOf(path));
     else if (name === "open" && entry.kind === "dir") location.hash = filesLink(entry.path);
     else if (name === "open" || name === "details") change({ selected: entry.name });
+    else if (name === "reveal") reveal(entry);
     else if (mayWrite || !["rename", "remove"].includes(name)) change({ dialog: { name, entry } });
+  }
+  function reveal({ path, name }) {
+    const search = [...name].slice(0, SEARCH_CHARACTERS_MAX).join("");
+    setState({ path: parentOf(path), search, selected: name });
+    location.hash = filesLink(parentOf(path));
   }
   function closeDetails() {
     change({ selected: null });
@@ -109,6 +115,7 @@ function Browser({ me, path }) {
       <input type="search" placeholder="Name starts with" aria-label="Name starts with" value=${search}
         maxlength=${SEARCH_CHARACTERS_MAX}
           onInput=${({ target }) => change({ search: target.value.replaceAll("/", "") })} />
+      <${IconButton} icon="search" label="Search" onClick=${() => onAction("search")} />
       <${Button} icon="events" onClick=${() => onAction("snapshots")}>Snapshots<//>
       ${!snapshot && html`<${Button} icon="trash" onClick=${() => onAction("trash")}>Trash<//>`}
       ${

@@ -7,9 +7,9 @@ const MESSAGE_MS = 5000;
 
 /**
  * A form in the browser's own modal dialog, which keeps the focus inside and returns it afterwards.
- * `onSubmit` gets the fields. The dialog closes when it succeeds, and shows its error otherwise.
+ * `onSubmit` gets the fields. The dialog shows its error, or else closes unless it `staysOpen`.
  */
-export function Dialog({ title, action, kind = "primary", onSubmit, onClose, children }) {
+export function Dialog({ title, action, kind = "primary", staysOpen, onSubmit, onClose, children }) {
   const ref = useRef();
   const [{ isBusy, error }, setState] = useState({});
   useLayoutEffect(() => {
@@ -23,7 +23,8 @@ export function Dialog({ title, action, kind = "primary", onSubmit, onClose, chi
     setState({ isBusy: true });
     try {
       await onSubmit?.(Object.fromEntries(new FormData(event.target)));
-      close();
+      if (staysOpen) setState({});
+      else close();
     } catch (error) {
       if (ref.current) setState({ error });
       else show({ error });
@@ -35,7 +36,7 @@ export function Dialog({ title, action, kind = "primary", onSubmit, onClose, chi
       ${children}
       <${Failure} error=${error} />
       <footer>
-        ${onSubmit && html`<${Button} onClick=${close}>Cancel<//>`}
+        ${onSubmit && html`<${Button} onClick=${close}>${staysOpen ? "Close" : "Cancel"}<//>`}
         <${Button} type="submit" kind=${kind} aria-busy=${isBusy}>${action}<//>
       </footer>
     </form>
