@@ -24,6 +24,7 @@ _NAMES = [
     "snapshots",
     "growth",
     "buckets",
+    "namespace",
     "upload_memory",
     "overload",
     "costly_requests",
