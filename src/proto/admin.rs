@@ -4,6 +4,7 @@
 pub(crate) mod control;
 pub(crate) mod doctor;
 pub(crate) mod events;
+pub mod quota;
 pub(crate) mod redundancy;
 pub mod space;
 pub(crate) mod status;
@@ -11,7 +12,7 @@ pub(crate) mod status;
 use crate::accounts::{RateLimits, UserChange};
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use dfs_core::error::Error;
-use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, Uid};
+use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, QuotaChange, Uid};
 use serde::{Deserialize, Serialize};
 
 /// A request that only administrators may send.
@@ -103,6 +104,11 @@ pub enum AdminRequest {
     Control(control::ControlRequest),
     /// Returns the owners and holders of a file's replicas and fragments. From 0.25 on.
     LocateFragments(DfsPath),
+    /// Changes the quota of a user. From 0.27 on.
+    SetUserQuota {
+        user: String,
+        change: QuotaChange,
+    },
 }
 
 /// The kind of member that a join token admits.

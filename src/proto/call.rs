@@ -15,6 +15,7 @@ mod table;
 
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
+use crate::admin::quota::{UsageReport, UsageTotals};
 use crate::admin::space::{SpaceAnswer, SpaceQuery};
 use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
 use crate::change::reply::Origin;
@@ -232,6 +233,15 @@ calls! {
     RaftSnapshot {
         group: GroupId, from: ReplicaId, to: ReplicaId, header: Bytes, len: u64
     } -> Bytes { RaftSnapshot(reply) => reply }
+}
+
+calls! {
+    impl PeerCall;
+    SpaceQuery in PeerRequest: inner => PeerRequest::Space(inner);
+    SpaceAnswer in PeerResponse: PeerResponse::Space(inner) => inner;
+
+    /// Reports the usage of quotas to the root leader, and returns the totals that have changed.
+    ReportUsage(report: UsageReport) as Usage(report) -> UsageTotals { Usage(totals) => totals }
 }
 
 #[cfg(test)]

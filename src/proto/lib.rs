@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `client`, `admin` | the requests of users and administrators, and their responses |
 //! | [`space`] | what uses the space of the cluster; unfinished uploads |
+//! | [`quota`] | quotas, and the exchange of their usage |
 //! | `accounts` | users, groups and access keys |
 //! | `change::op`, `change::data`, `change::reply` | the changes of the namespace, and their results |
 //! | `change::lease`, `read::lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
@@ -55,6 +56,7 @@ pub use admin::doctor::{DirectoryFacts, MachineFacts, NodeFacts, Reach};
 pub use admin::events::{
     ClusterEvent, EVENT_PAGE_MAX, EventPage, EventQuery, EventRecord, EventSeverity, Fact, FactKey,
 };
+pub use admin::quota;
 pub use admin::redundancy::{
     ChunkLocation, FragmentLocation, LocatedChunk, RedundancyUsage, StoredChunks, ToleratedFailures,
 };

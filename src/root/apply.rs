@@ -74,6 +74,7 @@ impl RootBatch<'_> {
             RootCommand::AddUser(user) => self.add_user(&user),
             RootCommand::RemoveUser(name) => self.remove_user(&name),
             RootCommand::SetUser(change) => self.set_user(&change),
+            RootCommand::SetUserQuota { user, change } => self.set_user_quota(&user, change),
             RootCommand::AddGroup { name, gid } => self.add_group(&name, gid),
             RootCommand::RemoveGroup(gid) => self.remove_group(gid),
             RootCommand::RemoveToken(id) => self.remove_token(id),

@@ -3,7 +3,8 @@
 use crate::records::{CaRecord, Role, ShardRecord, TicketKey};
 use dfs_core::error::Error;
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, ReplicaId, ShardTime, Uid, WallTime,
+    ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, QuotaChange, ReplicaId, ShardTime,
+    Uid, WallTime,
 };
 use dfs_proto::{
     AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RedundanciesInUse,
@@ -150,6 +151,8 @@ pub enum RootCommand {
         /// checked against its nodes and its list.
         view_version: u64,
     },
+    /// Changes the quota of a user. Since feature level 0.27.
+    SetUserQuota { user: String, change: QuotaChange },
 }
 
 /// What the survivors know that a recovered root group may have forgotten.

@@ -203,3 +203,16 @@ fn command_encoding_is_stable() {
     });
     golden::value("root-entries", &entries.collect::<Vec<_>>());
 }
+
+#[test]
+fn quota_command_encoding_is_stable() {
+    let change = dfs_core::types::QuotaChange {
+        bytes: Some(Some(3)),
+        entries: Some(None),
+    };
+    let user = "ann".into();
+    golden::value(
+        "root-set-user-quota",
+        &RootCommand::SetUserQuota { user, change },
+    );
+}

@@ -8,7 +8,7 @@ use crate::read;
 use crate::records::{USER_GROUPS, UserRecord, encoded, key, user_key};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::AUTOMATIC_ID_MIN;
-use dfs_core::types::{Extensions, Gid, Uid};
+use dfs_core::types::{Extensions, Gid, QuotaChange, Uid};
 use dfs_proto::{
     AccessKeys, AccountTable, GroupAccount, NewUser, RateLimits, UserAccount, UserChange, UserInfo,
 };
@@ -28,6 +28,20 @@ impl RootBatch<'_> {
     pub(crate) fn set_user(&mut self, change: &UserChange) -> CommandResult {
         let changed = self.edit_accounts()?.change(change);
         Ok(changed.map(RootOutput::User))
+    }
+
+    /// Changes a user's quota. That of a removed user still limits the files that the user owns.
+    pub(crate) fn set_user_quota(&mut self, name: &str, change: QuotaChange) -> CommandResult {
+        let Some(mut user) = read::user(self.view, name)? else {
+            let hint = "`dfs user ls` lists them";
+            return reject(Code::NotFound, format!("there is no user {name}"), hint);
+        };
+        let old = user.account.extensions.get().unwrap_or_default();
+        if change.apply(old) != old {
+            user.account.extensions.set_or_remove(&change.apply(old));
+            self.put_and_bump_view(user_key(name), encoded(&user));
+        }
+        Ok(Ok(RootOutput::Nothing))
     }
 
     /// Creates a group without members.

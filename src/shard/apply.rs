@@ -7,6 +7,7 @@
 
 use crate::gc::{expire, history, purge, released};
 use crate::ops::{objects, pins};
+use crate::quotas;
 use crate::schema::command::{
     ApplyOutput, Command, MaintenanceProgress, MaintenanceTask, Proposal,
 };
@@ -195,5 +196,6 @@ fn run_maintenance(
             deletions,
         } => split::reconcile_child(batch, *shard, *content_checksum, *deletions),
         Task::ForgetChild(shard) => split::forget_child(batch, *shard),
+        Task::Quotas(task) => quotas::tasks::apply(batch, task),
     }
 }

@@ -14,6 +14,7 @@
 //! | [`schema`] | keys, records, commands and rejections |
 //! | [`state`] | the write batch, path resolution, checksums, intents and junctions |
 //! | `bootstrap` | the first records of the first shard |
+//! | [`quotas`] | enforces quotas, and reports their usage |
 //! | [`read`] | read-only queries |
 //! | [`watch`] | the changes that a watcher is shown |
 //! | [`check`] | the consistency check of `dfs fsck` |
@@ -80,6 +81,7 @@ mod bootstrap;
 pub mod check;
 mod gc;
 pub mod ops;
+pub mod quotas;
 pub mod read;
 pub mod schema;
 mod sessions;

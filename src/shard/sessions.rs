@@ -183,7 +183,11 @@ fn execute(
                 break;
             }
             match batch.within_budget(|batch| move_across::run_op(batch, &caller, request, at))? {
-                Err(rejection) if *atomic || aborts_request(rejection) => {
+                Err(rejection)
+                    if *atomic
+                        || aborts_request(rejection)
+                        || move_across::exceeds_own_quota(request, at, rejection) =>
+                {
                     return Ok(Err(Abort { at, rejection }));
                 }
                 result => results.push(result),

@@ -17,8 +17,8 @@ use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     Attrs, ChunkHash, DfsPath, ETag, Extensions, Extent, FileInfo, Gid, GroupId, Inode, Name,
-    OpSeq, Policy, Precondition, Replacement, SessionId, SessionSlot, ShardTime, SnapshotOrigin,
-    Timestamp, Uid, WallTime,
+    OpSeq, Policy, Precondition, Quota, QuotaChange, Replacement, SessionId, SessionSlot,
+    ShardTime, SnapshotOrigin, Timestamp, Uid, WallTime,
 };
 use dfs_proto::{
     AttrChanges, Body, DirInfo, EntryInfo, LockToken, LockTokens, Mutation, Op, OpOutput, OpResult,
@@ -430,6 +430,14 @@ pub fn set_policy(at: &str, set: Policy) -> Op {
         path: path(at),
         set: Box::new(set),
         reset: false,
+    }
+}
+
+/// Builds an `Op::SetQuota` that sets both limits.
+pub fn set_quota(at: &str, quota: Quota) -> Op {
+    Op::SetQuota {
+        path: path(at),
+        change: QuotaChange::to(quota),
     }
 }
 

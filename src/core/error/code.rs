@@ -77,7 +77,7 @@ impl Code {
         self.row().1
     }
 
-    /// Returns the value of `error.code` in JSON output.
+    /// Returns the name of this code. JSON output uses `Error::code_name`, which refines it.
     pub fn name(self) -> &'static str {
         self.row().2
     }

@@ -12,7 +12,7 @@ use serde::{Serialize, Serializer};
 use std::cell::Cell;
 
 /// The last variants of `Reason` and `Invalid` that each level can decode.
-const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 5] = [
+const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 6] = [
     (FeatureLevel::OLDEST, Reason::StalePath, Invalid::Part),
     (
         FeatureLevel::V0_22,
@@ -28,6 +28,11 @@ const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 5] = [
     (
         FeatureLevel::V0_25,
         Reason::OnlyOwnerRewrites,
+        Invalid::Snapshot,
+    ),
+    (
+        FeatureLevel::V0_27,
+        Reason::OnlyAdminSetsQuota,
         Invalid::Snapshot,
     ),
 ];

@@ -3,7 +3,7 @@
 
 use crate::error::code::Code;
 use crate::error::watch::WatchEnd;
-use crate::values::{ETag, FileVersion, GroupId, Kind, OpSeq, Uid};
+use crate::values::{ETag, FileVersion, GroupId, Kind, OpSeq, QuotaExcess, Uid};
 use serde::{Deserialize, Serialize};
 
 /// Why a request was rejected.
@@ -313,6 +313,11 @@ pub enum Reason {
     // --- since 0.25 ---
     OnlyAdminSetsRedundancy,
     OnlyOwnerRewrites,
+
+    // --- since 0.27 ---
+    /// `EDQUOT`.
+    QuotaExceeded(QuotaExcess),
+    OnlyAdminSetsQuota,
 }
 
 /// How a request is malformed.
@@ -463,6 +468,8 @@ impl Reason {
             | R::TooManySchedules { .. } => Code::NoSpace,
             R::MirrorBase => Code::Conflict,
             R::InvalidSchedule => Code::Usage,
+            R::QuotaExceeded(_) => Code::NoSpace,
+            R::OnlyAdminSetsQuota => Code::Denied,
         }
     }
 

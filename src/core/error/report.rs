@@ -93,6 +93,21 @@ impl Error {
         self.reason == Some(reason)
     }
 
+    /// Returns whether a quota has rejected the change.
+    pub fn exceeds_quota(&self) -> bool {
+        matches!(self.reason, Some(Reason::QuotaExceeded(_)))
+    }
+
+    /// Returns the value of `error.code` in JSON output. Only scripts see `quota_exceeded`: on the
+    /// wire it is [`Code::NoSpace`], which every client can decode, and reacts to in the right way.
+    pub fn code_name(&self) -> &'static str {
+        if self.exceeds_quota() {
+            "quota_exceeded"
+        } else {
+            self.code.name()
+        }
+    }
+
     /// Returns the current version of the file that a conflict is about.
     pub fn current_etag(&self) -> Option<ETag> {
         self.reason?.current_etag()

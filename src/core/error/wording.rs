@@ -6,7 +6,7 @@ use crate::limits::{
     ATOMIC_BATCH_SHARDS_MAX, DEPTH_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN, LINK_TARGET_BYTES_MAX,
     REQUEST_TOKENS_MAX, REQUEST_WORK_MAX, XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX,
 };
-use crate::values::{GroupId, NodeId};
+use crate::values::{GroupId, NodeId, QuotaExcess, QuotaHolder};
 
 /// Nodes that a message names; further ones are only counted.
 const NODES_NAMED_MAX: usize = 8;
@@ -85,6 +85,16 @@ fn ancestor(path: Option<&str>, depth: u16) -> String {
     }
 }
 
+fn quota_message(excess: QuotaExcess, path: Option<&str>) -> String {
+    let holder = match excess.holder {
+        QuotaHolder::Dir { depth } => format!("the directory {}", ancestor(path, depth)),
+        QuotaHolder::User(uid) => format!("its owner, uid {uid}"),
+    };
+    let QuotaExcess { limit, used, .. } = excess;
+    let unit = excess.unit.as_str();
+    format!("it would exceed the quota of {holder} ({used} of {limit} {unit} are used)")
+}
+
 fn message(reason: Reason, path: Option<&str>) -> String {
     use Reason as R;
     let text = match reason {
@@ -154,6 +164,8 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::OnlyAdminSetsRedundancy => {
             "only an administrator may set or reset the redundancy of a directory"
         }
+        R::QuotaExceeded(excess) => return quota_message(excess, path),
+        R::OnlyAdminSetsQuota => "only an administrator may change a quota",
         R::OnlyOwnerRewrites => {
             "only an administrator may rewrite a set-id file, or a file of another user"
         }
@@ -442,7 +454,8 @@ fn hint(reason: Reason) -> Option<String> {
             "take a snapshot of a directory above it, or ask an administrator"
         }
         R::OnlyOwnerSnapshots => "ask its owner or an administrator",
-        R::AdminsSnapshot => "ask an administrator",
+        R::AdminsSnapshot | R::OnlyAdminSetsQuota => "ask an administrator",
+        R::QuotaExceeded(_) => "remove files, or ask an administrator to raise the quota",
         R::MirrorBase => "use --force if the mirror is no longer used",
         R::NoSuchSchedule => "`dfs snapshot schedule ls` shows the schedules",
         R::TooManySchedules { .. } => "remove one with `dfs snapshot schedule rm`",

@@ -8,6 +8,7 @@
 //! | `file`, `extent`, `etag` | a file version, its content, and the conditions that name it |
 //! | `redundancy`, `fragment` | replica counts, erasure codes, and what a node stores of a chunk |
 //! | `policy` | the settings that a directory passes down |
+//! | `quota` | the limits of a directory or a user, and the usage that counts against them |
 //! | `levels` | durability of writes and freshness of reads |
 //! | `feature_level` | what a node, a client or a cluster understands |
 
@@ -21,6 +22,7 @@ mod fragment;
 mod ids;
 mod levels;
 mod policy;
+mod quota;
 mod redundancy;
 mod time;
 mod xattrs;
@@ -42,7 +44,8 @@ pub use ids::{
     UploadId, WallTime,
 };
 pub use levels::{Ack, ReadLevel, ShardIndex};
-pub use policy::{Chunking, Compression, OverwriteRule, Policy, Quota, Settings};
+pub use policy::{Chunking, Compression, OverwriteRule, Policy, Settings};
+pub use quota::{Quota, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, QuotaUnit, Usage};
 pub use redundancy::Redundancy;
 pub use time::Timestamp;
 pub use xattrs::Xattrs;

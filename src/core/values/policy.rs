@@ -134,11 +134,3 @@ pub enum Compression {
     Off,
     Zstd,
 }
-
-/// Limits on everything below a directory; `None`: unlimited. This build stores, but never sets,
-/// a quota.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Quota {
-    pub bytes: Option<u64>,
-    pub entries: Option<u64>,
-}

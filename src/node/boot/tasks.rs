@@ -10,6 +10,7 @@ use crate::cluster::discovery::RootViewWorker;
 use crate::cluster::faults::links::LinkWorker;
 use crate::cluster::faults::probe::ProbeWorker;
 use crate::cluster::faults::reachability::ReachabilityWorker;
+use crate::cluster::quotas::{OwnerCountWorker, UsageWorker};
 use crate::meta::locks::wait::LockWaiterWorker;
 use crate::meta::maintenance::MaintenanceWorker;
 use crate::node::Node;
@@ -84,6 +85,8 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn::<LostFilesWorker>(spawn, &node.status);
     runner.spawn::<SnapshotVitalsWorker>(spawn, &node.status);
     runner.spawn::<SnapshotWorker>(spawn, &node.coordinator);
+    runner.spawn::<UsageWorker>(spawn, &node.cluster);
+    runner.spawn::<OwnerCountWorker>(spawn, &node.cluster);
     if node.storage.chunk_store().has_chunk_dirs() {
         runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
         runner.spawn::<DiskDrainWorker>(spawn, &node.repair);

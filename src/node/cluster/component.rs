@@ -2,6 +2,7 @@
 
 use crate::cluster::liveness::Liveness;
 use crate::cluster::tickets::{Signer, Tickets};
+use crate::cluster::usage::UsageState;
 use crate::cluster::view::locations::LocationLog;
 use crate::cluster::view::reports::Reports;
 use crate::cluster::view::{ClusterState, SavedTimes, ViewCache, ticket_keys};
@@ -45,6 +46,7 @@ pub(crate) struct Cluster {
     /// count as fresh and the term they belong to.
     pub(super) location_log: Mutex<(Option<(Duration, u64)>, LocationLog)>,
     pub(super) tickets: Tickets,
+    pub(super) usage: UsageState,
     /// What this node has found out about itself and its links.
     pub(super) faults: Mutex<FaultReport>,
     /// When each node last told a probe that its data disk hangs. It responds, but cannot vote.
@@ -88,6 +90,7 @@ impl Cluster {
             liveness: Mutex::default(),
             location_log: Mutex::default(),
             tickets: Tickets::default(),
+            usage: UsageState::default(),
         })
     }
 

@@ -55,6 +55,17 @@ impl Cluster {
             .await
     }
 
+    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for quotas.
+    pub(crate) async fn ensure_quotas_enabled(&self, shard: &Group) -> Result<()> {
+        self.ensure_enabled(
+            shard,
+            Header::has_quotas,
+            FeatureLevel::V0_27,
+            "set a quota",
+        )
+        .await
+    }
+
     async fn ensure_enabled(
         &self,
         shard: &Group,

@@ -10,6 +10,7 @@
 //! - `ban`: the nodes that recoveries have declared lost, and whether a recovery is open.
 //! - `settings`: shows, changes and applies the cluster's settings.
 //! - `redundancies`: registers and checks the redundancies in use.
+//! - `quotas`: exchanges the usage of quotas through the root leader; `usage` has the state for it.
 //! - `feature_level`: what all nodes understand, and which versions are refused.
 //! - `tickets`: issues and verifies the tickets that give access to chunks.
 
@@ -20,10 +21,12 @@ pub(crate) mod discovery;
 pub(crate) mod faults;
 pub(crate) mod feature_level;
 pub(crate) mod liveness;
+pub(crate) mod quotas;
 mod redundancies;
 pub(crate) mod root_leader;
 pub(crate) mod routing;
 pub(crate) mod settings;
 pub(crate) mod tickets;
 pub(crate) mod topology;
+mod usage;
 pub(crate) mod view;

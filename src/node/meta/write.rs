@@ -74,6 +74,13 @@ impl Meta {
         if mutation.ops.iter().any(changes_storage) {
             Box::pin(self.admit_storage_changes(caller, &shard, &mutation)).await?;
         }
+        if mutation
+            .ops
+            .iter()
+            .any(|op| matches!(op, Op::SetQuota { .. }))
+        {
+            Box::pin(self.cluster.ensure_quotas_enabled(&shard)).await?;
+        }
         mutation.session = user_scoped_session(caller, mutation.session);
         // Only the leader may set this field.
         mutation.extensions.take::<ChildTrash>();
@@ -84,6 +91,9 @@ impl Meta {
             cross_shard: CrossShard::default(),
         };
         let ops = &request.mutation.ops;
+        self.cluster
+            .log_quota_updates(&shard, &request.user, ops)
+            .await?;
         let verified = verify_proofs(&self.cluster, caller, ops, proofs);
         let mut applied = match verified.clone() {
             Ok(()) => self.execute(caller, &shard, &request, ack, None).await?,

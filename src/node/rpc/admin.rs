@@ -135,6 +135,11 @@ impl Node {
                 self.change_accounts(command).await?;
                 Ok(AdminResponse::Done(done))
             }
+            AdminRequest::SetUserQuota { user, change } => {
+                let done = format!("changed the quota of user {user}");
+                self.meta.set_user_quota(user, change).await?;
+                Ok(AdminResponse::Done(done))
+            }
             AdminRequest::Diagnose(node) => {
                 let facts = Box::pin(self.diagnose(node)).await?;
                 Ok(AdminResponse::Diagnosis(Box::new(facts)))

@@ -31,6 +31,11 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         ClientRequest::Watch(request) => ensure_in_prefix(scope, &request.scope.path),
         ClientRequest::Multipart(query) => ensure_in_prefix(scope, query.path()),
         ClientRequest::Space(SpaceRequest::Uploads { under, .. }) => ensure_in_prefix(scope, under),
+        ClientRequest::Space(SpaceRequest::Quotas(path) | SpaceRequest::QuotasBelow { path, .. }) => {
+            ensure_in_prefix(scope, path)
+        }
+        // A key with a prefix gets only the quota of its own user.
+        ClientRequest::Space(SpaceRequest::UserQuotas(_)) => Ok(()),
         // A key with a prefix gets only the capacity.
         ClientRequest::Space(SpaceRequest::Report(_)) => Ok(()),
         ClientRequest::StatMany { paths, .. } => {

@@ -13,6 +13,7 @@ use dfs_core::types::{
 use dfs_net::Stream;
 use dfs_proto::call::PinVersion;
 use dfs_proto::call::{PutChunk, RelayChunk};
+use dfs_proto::space::{SpaceAnswer, SpaceQuery};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
 use std::sync::Arc;
 
@@ -305,6 +306,10 @@ impl Node {
                     .spawn
                     .spawn("requested GC cycle", Box::pin(gc_cycle));
                 Ok(PeerResponse::Done)
+            }
+            PeerRequest::Space(SpaceQuery::Usage(report)) => {
+                let totals = self.cluster.sum_usage(from, report)?;
+                Ok(PeerResponse::Space(SpaceAnswer::Usage(totals)))
             }
             PeerRequest::Space(query) => {
                 let answer = self.repair.answer_space_query(query).await;

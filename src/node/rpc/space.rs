@@ -1,4 +1,4 @@
-//! Handles the requests of `dfs df`, `dfs upload` and `dfs gc`.
+//! Handles the requests of `dfs df`, `dfs quota`, `dfs upload` and `dfs gc`.
 
 use crate::caller::Caller;
 use crate::node::Node;
@@ -38,6 +38,19 @@ impl Node {
                 let meta = &self.meta;
                 (meta.abort_unfinished(caller, shard, upload, idle_ms_min)).await?;
                 Ok(SpaceResponse::Aborted)
+            }
+            SpaceRequest::Quotas(path) => self
+                .meta
+                .quotas(caller, path)
+                .await
+                .map(SpaceResponse::Quotas),
+            SpaceRequest::QuotasBelow { path, from } => {
+                let page = self.meta.quotas_below(caller, path, from).await;
+                page.map(SpaceResponse::QuotaPage)
+            }
+            SpaceRequest::UserQuotas(user) => {
+                let quotas = self.meta.user_quotas(caller, user).await;
+                quotas.map(SpaceResponse::Quotas)
             }
             SpaceRequest::Freed => {
                 caller.ensure_admin("clean up the cluster")?;

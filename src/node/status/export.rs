@@ -3,11 +3,13 @@
 //!
 //! A scrape reads only memory, so it works while a disk hangs. No label grows with the number of
 //! files, users or shards, except that `snapshots` has a few series for each directory with snapshots.
+//! `quotas` has some for each of the fullest quotas.
 //!
 //! `consensus` has the replicas and the log, and `data` the disks, the chunks and their repair.
 
 mod consensus;
 mod data;
+mod quotas;
 mod snapshots;
 
 use crate::status::component::Status;
@@ -35,6 +37,7 @@ impl Status {
         data::register(&mut registry, &self.storage, &self.repair);
         let now = self.env.clock.wall();
         snapshots::register(&mut registry, &self.snapshots.lock(), now, is_admin);
+        quotas::register(&mut registry, self.cluster.monitored_quotas(), is_admin);
         register_workers(&mut registry, &self.runner.stats(), is_admin);
         let mut text = String::new();
         encode(&mut text, &registry).expect("writing to a string cannot fail");

@@ -4,8 +4,8 @@
 //! - `coordinator`: the component's state.
 //! - `request`: the entry point, which prepares all other shards that a request involves.
 //! - `plan`: which shard executes which operation.
-//! - `transfer`, `participants`, `freeze`, `child_roots`, `child_trash`, `finish`: the phases, in
-//!   their order.
+//! - `transfer`, `participants`, `freeze`, `child_roots`, `child_quotas`, `child_trash`, `finish`:
+//!   the phases, in their order.
 //! - `write_barrier`, `barrier_table`: delay the writers of an entry that is being copied.
 //! - `step`: sends a step or a query to a shard's leader; `recovery`: resolves in-doubt
 //!   transactions.
@@ -14,6 +14,7 @@
 //! - `drain`: keeps transactions from starving a snapshot or a split.
 
 mod barrier_table;
+mod child_quotas;
 mod child_roots;
 mod child_trash;
 pub(crate) mod coordinator;

@@ -147,6 +147,9 @@ impl Coordinator {
         tokens: Vec<LockToken>,
     ) -> Result<TxnStepResult> {
         let ops: Vec<Op> = prepare.ops.iter().map(|(op, _)| op.clone()).collect();
+        self.cluster
+            .log_quota_updates(shard, &prepare.user, &ops)
+            .await?;
         let _import_guard = shard.import_guard().await;
         let leadership = shard.proposer.leadership();
         let chunks = referenced_chunks(&ops)?;

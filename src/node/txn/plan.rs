@@ -277,7 +277,9 @@ fn routing_dir(op: &Op) -> Option<DfsPath> {
     let path = op.path()?;
     match (op.plain(), path.parent()) {
         // The attributes of a shard's root directory are stored in that shard.
-        (Op::SetAttrs { .. } | Op::SetPolicy { .. }, _) | (_, None) => Some(path.clone()),
+        (Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::SetQuota { .. }, _) | (_, None) => {
+            Some(path.clone())
+        }
         (Op::Lease(lease), _) if lease.enters_dir() => Some(path.clone()),
         (_, parent) => parent,
     }

@@ -132,6 +132,7 @@ impl Coordinator {
         }
         self.freeze_and_check(shard, request, reattachments, denials, prepared)
             .await?;
+        self.check_child_quotas(request, denials, prepared).await?;
         self.note_child_trash(shard, request, prepared).await?;
         request.cross_shard.participants = prepared.participants();
         let is_local = plan.is_local() && request.cross_shard == CrossShard::default();

@@ -99,6 +99,11 @@ impl Coordinator {
     pub(crate) async fn serve_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
         let shard = self.replicas.shard(group)?;
         self.replicas.ensure_leader(group)?;
+        if let Query::QuotaUsage(_) = query {
+            self.cluster
+                .log_quota_updates(&shard, &Default::default(), &[])
+                .await?;
+        }
         if let Query::Export { .. } = query {
             return self.serve_export(&shard, query).await;
         }

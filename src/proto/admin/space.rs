@@ -1,11 +1,12 @@
 //! The accounting of space: what `dfs df`, `dfs upload` and `dfs gc` ask a node, and what the node
 //! that counts asks the others. Append variants, never reorder: the position is the wire format.
 
+use crate::admin::quota::{QuotaInfo, QuotaPage, UsageReport, UsageTotals};
 use crate::admin::redundancy::StoredChunks;
 use crate::change::op::UploadRef;
 use bytes::Bytes;
 use dfs_core::types::{
-    ChunkHash, ChunkId, DfsPath, Extension, Extensions, GroupId, Redundancy, Timestamp, Uid,
+    ChunkHash, ChunkId, DfsPath, Extension, Extensions, GroupId, Inode, Redundancy, Timestamp, Uid,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -32,6 +33,14 @@ pub enum SpaceRequest {
     },
     /// Waits briefly for the running GC cycles, and returns what the latest cycles have freed.
     Freed,
+    /// Returns the quotas of the directories on a path, the nearest first. Sent to the leader of its
+    /// shard. This and the next two exist from 0.27 on.
+    Quotas(DfsPath),
+    /// Lists the quotas at and below a directory, in its own shard. Sent to that shard's leader.
+    QuotasBelow { path: DfsPath, from: Option<Inode> },
+    /// Returns the quota of a user. `None`: the caller's, or for an administrator those of all users.
+    /// Any node serves it.
+    UserQuotas(Option<String>),
 }
 
 /// How much a [`SpaceReport`] says.
@@ -53,6 +62,8 @@ pub enum SpaceResponse {
     Aborted,
     /// Bytes on all disks. `None`: a node has not responded, or its cycle has not ended.
     Freed(Option<u64>),
+    Quotas(Vec<QuotaInfo>),
+    QuotaPage(QuotaPage),
 }
 
 /// The space of the cluster. `None` is unknown, or not asked for.
@@ -214,6 +225,8 @@ pub enum SpaceQuery {
     },
     /// Returns what the receiver stores of each redundancy. Sent from feature level 0.25 on.
     Stored,
+    /// Reports the usage of quotas to the root leader. Sent from feature level 0.27 on.
+    Usage(UsageReport),
 }
 
 /// The response to a [`SpaceQuery`].
@@ -240,6 +253,7 @@ pub enum SpaceAnswer {
         extensions: Extensions,
     },
     Stored(StoredChunks),
+    Usage(UsageTotals),
 }
 
 /// What keeps content stored. Content with several holders counts for the first in this order.

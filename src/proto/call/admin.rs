@@ -15,7 +15,7 @@ use crate::admin::{
 use crate::call::table::{ClientCall, calls};
 use crate::client::{ClientRequest, ClientResponse};
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
-use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, SecretKey, Uid};
+use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, QuotaChange, SecretKey, Uid};
 
 calls! {
     impl ClientCall;
@@ -59,6 +59,7 @@ calls! {
 
     Users -> Vec<UserInfo> { Users(users) => users }
     AddUser(user: NewUser) -> UserInfo { UserAdded(user) => user }
+    SetUserQuota { user: String, change: QuotaChange } -> String { Done(text) => text }
     SetUser(change: UserChange) -> String { Done(text) => text }
     RemoveUser(name: String) -> String { Done(text) => text }
     RateLimits -> Vec<(Uid, accounts::RateLimits)> { RateLimits(limits) => limits }

@@ -1,5 +1,6 @@
 //! The typed calls on which the client library is built.
 
+use crate::admin::quota::{QuotaInfo, QuotaPage};
 use crate::admin::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse, UploadPage};
 use crate::admin::status;
 use crate::call::table::{ClientCall, calls};
@@ -157,6 +158,9 @@ calls! {
     Uploads { shard: GroupId, under: DfsPath, from: Option<Bytes> }
         -> UploadPage { Uploads(page) => page }
     Abort { shard: GroupId, upload: UploadRef, idle_ms_min: u64 } -> () { Aborted => () }
+    Quotas(path: DfsPath) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
+    QuotasBelow { path: DfsPath, from: Option<Inode> } -> QuotaPage { QuotaPage(page) => page }
+    UserQuotas(user: Option<String>) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
 }
 
 /// Addresses a call that contains no path to a shard. See [`ClientRequest::ForShard`].

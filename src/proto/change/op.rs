@@ -1,8 +1,10 @@
 //! The changes that a client can request. Shards store them in their logs: append variants, never
 //! reorder.
 
+mod attrs;
 mod posix;
 
+pub use attrs::{AttrChanges, ModeChange, XattrChange};
 pub use posix::PosixOptions;
 
 use crate::change::data::Data;
@@ -10,13 +12,12 @@ use crate::change::lease::LeaseOp;
 use crate::change::multipart::PartDigests;
 use crate::change::object::{ObjectOp, ObjectStep};
 use crate::change::snapshot::SnapshotOp;
-use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
 use dfs_core::types::{
-    ChunkHash, ChunkRange, Compression, DfsPath, Extensions, Extent, Gid, Inode, MODE_BITS, Name,
-    OpSeq, Policy, Precondition, Replacement, S3Checksum, SessionId, SessionSlot, ShardTime,
-    Special, Timestamp, Uid, UploadId, Xattrs,
+    ChunkHash, ChunkRange, Compression, DfsPath, Extensions, Extent, Inode, Name, OpSeq, Policy,
+    Precondition, QuotaChange, Replacement, S3Checksum, SessionId, SessionSlot, ShardTime, Special,
+    UploadId, Xattrs,
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -72,7 +73,8 @@ pub enum Op {
         precondition: Precondition,
     },
     /// Puts extents at an offset of an upload, in any order, and extends its reservation. Gaps are
-    /// holes. Repeating it changes nothing.
+    /// holes. Repeating it changes nothing. Rejected if a file that reaches the end of the extents
+    /// would exceed a quota, even if there are none.
     Stage {
         upload: UploadRef,
         offset: u64,
@@ -137,6 +139,8 @@ pub enum Op {
     },
     /// Changes the snapshots or schedules of a directory. Since state machine version 7.
     Snapshot(Box<SnapshotOp>),
+    /// Changes the quota of a directory. Since state machine version 9.
+    SetQuota { path: DfsPath, change: QuotaChange },
 }
 
 /// The position of [`Op::Posix`], which must not nest: that could overflow the decoder's stack.
@@ -190,6 +194,7 @@ impl Op {
             | Op::Rename { from: path, .. }
             | Op::SetAttrs { path, .. }
             | Op::SetPolicy { path, .. }
+            | Op::SetQuota { path, .. }
             | Op::Undelete { path }
             | Op::Check { path, .. } => Some(path),
             Op::Write(write) => match &write.target {
@@ -240,6 +245,7 @@ impl Op {
             | Op::Rename { .. }
             | Op::SetAttrs { .. }
             | Op::SetPolicy { .. }
+            | Op::SetQuota { .. }
             | Op::Undelete { .. }
             | Op::Check { .. }
             | Op::Lease(_)
@@ -268,6 +274,7 @@ impl Op {
             | Op::Stage { .. }
             | Op::Abort(_)
             | Op::SetPolicy { .. }
+            | Op::SetQuota { .. }
             | Op::Undelete { .. }
             | Op::Skip
             | Op::Snapshot(_)
@@ -427,63 +434,6 @@ pub struct Completion {
     pub precondition: Precondition,
     /// All extended attributes of the object.
     pub xattrs: Xattrs,
-}
-
-/// The attributes to change; the default changes none. Changing the owner or group of a regular
-/// file clears its set-id bits before `mode` is applied.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AttrChanges {
-    pub mode: ModeChange,
-    pub uid: Option<Uid>,
-    pub gid: Option<Gid>,
-    pub mtime: Option<Timestamp>,
-    pub atime: Option<Timestamp>,
-    pub xattrs: Option<Box<XattrChange>>,
-}
-
-impl AttrChanges {
-    /// Returns the change that sets only the mode.
-    pub fn mode(mode: u16) -> AttrChanges {
-        AttrChanges {
-            mode: ModeChange::to(mode),
-            ..AttrChanges::default()
-        }
-    }
-}
-
-/// Clears and then sets permission bits, so that `u+x` cannot undo a concurrent `go-w`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ModeChange {
-    pub clear: u16,
-    pub set: u16,
-}
-
-impl ModeChange {
-    /// Returns the change that results in exactly `mode`.
-    pub fn to(mode: u16) -> ModeChange {
-        ModeChange {
-            clear: MODE_BITS,
-            set: mode,
-        }
-    }
-
-    /// Returns the changed mode.
-    pub fn apply(self, mode: u16) -> u16 {
-        mode & !self.clear | self.set
-    }
-}
-
-/// A change of extended attributes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum XattrChange {
-    /// Replaces all of them.
-    Replace(Xattrs),
-    Set {
-        name: String,
-        value: Bytes,
-    },
-    /// Rejected if there is no such attribute.
-    Remove(String),
 }
 
 /// What an [`Op::Remove`] may remove. "File" includes everything that is not a directory.

@@ -2,7 +2,7 @@
 //! of its subtree, its own policy and its origin. None is stored, and nodes before 0.24 send none.
 
 use crate::read::info::DirInfo;
-use dfs_core::types::{DirOrigin, Extension, Policy};
+use dfs_core::types::{DirOrigin, Extension, Policy, Quota};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -74,5 +74,10 @@ impl DirInfo {
     /// Sets what [`own_policy`](Self::own_policy) returns.
     pub fn set_own_policy(&mut self, policy: Policy) {
         self.attrs.extensions.set_or_remove(&OwnPolicy(policy));
+    }
+
+    /// Returns the quota that is set on the directory itself.
+    pub fn quota(&self) -> Quota {
+        self.attrs.extensions.get().unwrap_or_default()
     }
 }

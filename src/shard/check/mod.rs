@@ -23,7 +23,8 @@
 //! 5. the header's counts, checksums and unused ids are correct;
 //! 6. every lock is in a reachable directory, and the leases match their counts and checksum;
 //! 7. all history belongs to a reachable or retained directory, and the snapshot rows match their
-//!    index and the header (`snapshots`).
+//!    index and the header (`snapshots`);
+//! 8. the index of quotas and the counters of owners match the tree (`quotas`).
 //!
 //! This file scans the tree tables and checks the header. `tree` walks the directories, `contents`
 //! checks the records of files, and `tally` compares the two traversals. `unique_ids`,
@@ -32,6 +33,7 @@
 mod contents;
 mod leases;
 mod own_tables;
+mod quotas;
 mod snapshots;
 mod tally;
 mod transactions;
@@ -76,6 +78,7 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
         deletions: 0,
         content_checksum: 0,
         locks_by_dir: BTreeMap::new(),
+        quota_dirs: Vec::new(),
     };
     check.tables()?;
     check.leases()?;
@@ -94,6 +97,7 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
     check.former_children()?;
     check.snapshot_home(&header);
     check.transactions()?;
+    check.quotas();
     check.header(&header, is_reconciled(view)?);
     if check.problems_omitted > 0 {
         let more = format!("and {} more problems", check.problems_omitted);
@@ -118,6 +122,8 @@ struct Check<'v> {
     content_checksum: u64,
     /// Number of locks in each directory that the walk has not reached yet.
     locks_by_dir: BTreeMap<Inode, u64>,
+    /// The directories that belong in the index of quotas.
+    quota_dirs: Vec<Inode>,
 }
 
 impl Check<'_> {
@@ -182,6 +188,9 @@ impl Check<'_> {
                 this.problem(format!("a key of table {} is too short", key[0]));
             }
             this.dirs_stored += u64::from(key[0] == keys::DIRS);
+            if key[0] == keys::DIRS {
+                this.note_quota(key, value);
+            }
             if is_content(key) {
                 let hash = record_hash(key, value);
                 this.content_checksum = this.content_checksum.wrapping_add(hash);

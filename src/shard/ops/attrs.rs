@@ -10,7 +10,7 @@ use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, junctions, versions};
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Policy, Precondition};
+use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Policy, Precondition, QuotaChange};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
 
 /// Applies `Op::SetAttrs`.
@@ -64,6 +64,27 @@ pub(crate) fn set_policy(
         return reject(Reason::OnlyAdminSetsRedundancy);
     }
     record.policy = policy;
+    let is_changed = change_dir(batch, caller, location, inode, record)?;
+    Ok(found.entry.output(effect(is_changed)))
+}
+
+/// Applies `Op::SetQuota`. A limit may be below the usage.
+pub(crate) fn set_quota(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+    change: QuotaChange,
+) -> StepResult<OpOutput> {
+    if !caller.user.admin {
+        return reject(Reason::OnlyAdminSetsQuota);
+    }
+    let (location, found) = find_subject(batch, caller, path, Precondition::Any)?;
+    let Entry::Dir { inode, .. } = found.entry else {
+        let kind = found.entry.kind();
+        return reject(Reason::NotDir { kind });
+    };
+    let mut record = batch.dir(inode)?.clone();
+    record.quota = change.apply(record.quota);
     let is_changed = change_dir(batch, caller, location, inode, record)?;
     Ok(found.entry.output(effect(is_changed)))
 }

@@ -4,6 +4,7 @@
 use crate::ops::{
     attrs, check, dirs, leases, multipart, objects, posix, remove, rename, rewrite, uploads, write,
 };
+use crate::quotas::enforce::within_quotas;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_attached;
@@ -13,7 +14,8 @@ use dfs_proto::{Body, Op, OpOutput, OpResult};
 
 /// Runs one operation within this shard.
 pub(crate) fn run_op(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> Result<OpResult> {
-    batch.attempt(|batch| dispatch(batch, caller, op))
+    let run = |batch: &mut WriteBatch<'_>| dispatch(batch, caller, op);
+    batch.attempt(|batch| within_quotas(batch, caller, op, None, run))
 }
 
 fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepResult<OpOutput> {
@@ -54,6 +56,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             attrs,
         } => attrs::set_attrs(batch, caller, path, *precondition, attrs),
         Op::SetPolicy { path, set, reset } => attrs::set_policy(batch, caller, path, set, *reset),
+        Op::SetQuota { path, change } => attrs::set_quota(batch, caller, path, *change),
         Op::Undelete { path } => remove::undelete(batch, caller, path),
         Op::Check { path, precondition } => check::check(batch, caller, path, *precondition),
         Op::Lease(op) => leases::apply(batch, caller, op),

@@ -5,6 +5,7 @@ use crate::ops::rename::{
     authorize_source, check_source, find_source, resolve_source, validate_paths, validate_target,
 };
 use crate::ops::{access, dispatch, leases, path_limits, posix, snapshots};
+use crate::quotas::enforce::within_quotas;
 use crate::schema::command::Request;
 use crate::schema::cross_shard::{Incoming, Move, Reattachment, Role};
 use crate::schema::history::{Moved, OtherEnd};
@@ -52,6 +53,7 @@ pub(crate) fn run_op(
         None => run_part(batch, caller, op, None),
         Some(Role::Remote(result)) => Ok(*result),
         Some(Role::Move(half)) => Ok(match run_part(batch, caller, op, Some(half))? {
+            Err(why) if exceeds_own_quota(request, index, why) => Err(why),
             // Report an unplanned rejection as outdated. A request that is not atomic would
             // otherwise go on and commit the other half.
             Err(why) if !request.mutation.atomic && half.rejection != Some(why) => {
@@ -60,6 +62,13 @@ pub(crate) fn run_op(
             result => result,
         }),
     }
+}
+
+/// Returns whether a quota has rejected this shard's half of an exchange, whose other half is
+/// prepared. That aborts the entire request, because preparing it again would not help.
+pub(crate) fn exceeds_own_quota(request: &Request, index: usize, why: Rejection) -> bool {
+    matches!(why.reason, Reason::QuotaExceeded(_))
+        && matches!(request.cross_shard.role(index), Some(Role::Move(half)) if half.rejection.is_none())
 }
 
 /// Runs an operation, or this shard's half of a rename, unless a lock forbids it.
@@ -135,7 +144,9 @@ fn run_half(
         }
         match half.rejection {
             Some(rejection) => Err(OpError::Rejected(rejection)),
-            None => apply_half(batch, caller, op, half),
+            None => within_quotas(batch, caller, op, Some(half), |batch| {
+                apply_half(batch, caller, op, half)
+            }),
         }
     })
 }

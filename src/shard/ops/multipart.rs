@@ -7,7 +7,9 @@
 use crate::ops::uploads::{self, StoredUpload};
 use crate::ops::write::{self, NewObject};
 use crate::ops::{access, objects};
+use crate::quotas::enforce::{ensure_upload_fits, may_limit};
 use crate::schema::multipart::{MultipartKeys, PartDetails, UploadDetails};
+use crate::schema::quotas::PartBytes;
 use crate::schema::records::{Upload, decode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
@@ -58,8 +60,8 @@ pub(crate) fn apply(
             data,
             digests,
         } => {
-            let found = find(batch, caller, op)?;
-            put_part(batch, caller, &found, *number, data, digests)?;
+            let mut found = find(batch, caller, op)?;
+            put_part(batch, caller, &mut found, *number, data, digests)?;
             extend(batch, found.stored)?;
         }
         MultipartStep::Complete(completion) => {
@@ -130,7 +132,7 @@ fn create(
 fn put_part(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    found: &UsableUpload,
+    found: &mut UsableUpload,
     number: u16,
     data: &Data,
     digests: &PartDigests,
@@ -152,7 +154,16 @@ fn put_part(
         }),
     };
     let key = found.keys.part(number);
-    if let Some(replaced) = get(batch, key.clone())? {
+    let replaced = get(batch, key.clone())?;
+    if may_limit(batch, &found.location) {
+        let fields = &mut found.stored.row.extensions;
+        let PartBytes(before) = fields.get().unwrap_or_default();
+        let others = before.saturating_sub(replaced.as_ref().map_or(0, |part| part.row.size));
+        let size = others.saturating_add(row.size);
+        fields.set(&PartBytes(size));
+        ensure_upload_fits(batch, caller, &found.location, size)?;
+    }
+    if let Some(replaced) = replaced {
         uploads::release(batch, replaced, None)?;
     }
     Ok(uploads::set_row(batch, key, None, Some(&row), None)?)

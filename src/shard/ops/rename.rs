@@ -83,7 +83,7 @@ pub(crate) fn rename(
         other_end: OtherEnd::Local(changelog::guards(source.restricted_dirs())),
     };
     let stamp = changelog::record_move(batch, caller, moved.entry.id(), &target, change, details);
-    entries::set(batch, stamp, &source, Some(&moved), None)?;
+    entries::set_renamed(batch, stamp, &source, Some(&moved), None)?;
     link(batch, stamp, &target, existing.as_ref(), &moved.entry)?;
     match existing {
         None => {}
@@ -253,6 +253,6 @@ fn link(
     }
     ranges::follow(batch, entry, location)?;
     let entry = &entries::with_new_ctime(batch, stamp, entry)?;
-    entries::set(batch, stamp, location, old, Some(entry))?;
+    entries::set_renamed(batch, stamp, location, old, Some(entry))?;
     entries::keep_renamed(batch, stamp, entry)
 }

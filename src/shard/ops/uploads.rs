@@ -5,6 +5,7 @@
 //! that a cross-shard transaction has prepared cannot fail because time has passed.
 
 use crate::ops::access;
+use crate::quotas::enforce::ensure_upload_fits;
 use crate::schema::keys;
 use crate::schema::records::{GrantedTtl, Header, Reach, Released, Upload, decode, encode};
 use crate::schema::reject::{StepResult, reject};
@@ -96,6 +97,11 @@ pub(crate) fn stage(
     let mut records = ContentWriter::default();
     let mut draft = records.take(batch, &stored.row)?;
     draft.write(batch, offset, Draft::requested(extents, caller.user.uid)?)?;
+    // Without extents, the offset announces the size that the upload will reach.
+    let size = draft.size().max(offset);
+    if size > stored.row.size {
+        ensure_upload_fits(batch, caller, &location, size)?;
+    }
     let row = Upload {
         size: draft.size(),
         pages: records.store_pages(batch, draft, Packing::Full)?,

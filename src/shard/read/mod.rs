@@ -9,6 +9,7 @@
 //! - `trace`: checks the permissions of what a client names by id, wherever it is by now.
 //! - `locate`: finds an entry by its id and a path that it once had.
 //! - `policy`: the policies and settings that apply to a path.
+//! - `quotas`: the quotas on a path, and below it.
 //! - `list`: directory listings.
 //! - [`as_of`]: the reads at and below `.snap`.
 //! - `scan`: the keys of a bucket, in S3's order.
@@ -34,6 +35,7 @@ mod metered;
 mod multipart;
 mod paths;
 mod policy;
+mod quotas;
 mod records;
 mod references;
 mod scan;

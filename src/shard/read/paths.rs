@@ -242,6 +242,7 @@ pub(super) fn dir_info(
 ) -> DirInfo {
     let tag = subtree_tag(shard, inode, &record);
     let policy = record.policy;
+    let quota = record.quota;
     let origin = record.origin;
     let mut dir = DirInfo {
         stats: record.shown_stats(),
@@ -254,6 +255,7 @@ pub(super) fn dir_info(
         dir.attrs.extensions.set(&tag);
     }
     dir.set_own_policy(policy);
+    dir.attrs.extensions.set_or_remove(&quota);
     dir.set_origin(origin);
     dir
 }

@@ -4,6 +4,7 @@
 //! [`Proposal`], stamps it with shard time and wall clock time, and proposes it as one log entry.
 
 use crate::schema::cross_shard::CrossShard;
+use crate::schema::quotas::QuotaTask;
 use crate::schema::records::IdRange;
 pub use crate::schema::steps::Principal;
 use crate::schema::steps::{Merge, Split, TxnOutput, TxnStep};
@@ -120,6 +121,8 @@ pub enum MaintenanceTask {
     DropHistory { rows: Vec<Bytes>, records: u32 },
     /// Gives up what no snapshot needs of up to `records` of the retained rows with these keys.
     ReleaseRetained { rows: Vec<Bytes>, records: u32 },
+    /// Updates the quota table. Since state machine version 9.
+    Quotas(QuotaTask),
 }
 
 /// The output of applying one command.

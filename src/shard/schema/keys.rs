@@ -55,6 +55,7 @@
 //! | 54 | snapshots by age | inverted shard time u64, inverted sequence u64 | empty | copied |
 //! | 58 | snapshot home | 00, name | `DirSnapshot` | stays in the parent |
 //! | 58 | snapshot home | 01 | `HomeRecord` | stays in the parent |
+//! | 5c | [quotas](crate::schema::quotas) | kind, inode or uid u64 | `QuotaRow`, or empty | divided |
 
 use crate::schema::reject::corrupt_record;
 use bytes::Bytes;
@@ -97,6 +98,7 @@ pub const LEASE_COUNTS: u8 = 0x52;
 pub const SNAPSHOTS: u8 = 0x53;
 pub const SNAPSHOTS_BY_AGE: u8 = 0x54;
 pub const SNAPSHOT_HOME: u8 = 0x58;
+pub const QUOTAS: u8 = 0x5c;
 
 /// The prefixes of the two parts of the junction log.
 pub const OWN_JUNCTIONS: [u8; 2] = [JUNCTION_LOG, 0];

@@ -10,6 +10,7 @@
 //! - [`history`]: the suffix of a change row, and the rows of the junction log.
 //! - [`snapshots`]: what each shard of a directory snapshot stores.
 //! - [`snapshot_home`]: what only its home shard stores, and the tasks on snapshots.
+//! - [`quotas`]: the quota table, and the tasks that update it.
 //! - `version`: the supported state machine versions.
 //! - `reject`: rejections, and errors for corrupt records.
 
@@ -20,6 +21,7 @@ pub mod keys;
 pub mod leases;
 pub mod multipart;
 pub mod payload;
+pub mod quotas;
 pub mod records;
 pub(crate) mod reject;
 pub mod snapshot_home;

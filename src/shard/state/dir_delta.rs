@@ -4,7 +4,7 @@
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, Newest, SubtreeFields};
 use dfs_core::codec;
-use dfs_core::types::{DirOrigin, Inode, Kind, RecursiveStats};
+use dfs_core::types::{DirOrigin, Inode, Kind, RecursiveStats, Usage};
 use dfs_store::record::record_hash;
 
 /// The change to the fields of a directory and its ancestors that describe their subtrees.
@@ -70,6 +70,14 @@ impl DirDelta {
             bytes_high: (!self.bytes_high).wrapping_add((self.stats.bytes == 0).into()),
             checksum: self.checksum.wrapping_neg(),
             newest: Newest::default(),
+        }
+    }
+
+    /// Returns the change of what quotas count.
+    pub fn usage(&self) -> Usage {
+        Usage {
+            bytes: (i128::from(self.bytes_high) << 64) | i128::from(self.stats.bytes),
+            entries: self.stats.entries as i64,
         }
     }
 

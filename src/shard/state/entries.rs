@@ -8,10 +8,11 @@ use crate::state::changelog::Stamp;
 use crate::state::dir_delta::{DirDelta, newest_of};
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Direction;
 use crate::state::{attrs, checksum};
 use dfs_core::error::Result;
 use dfs_core::types::{
-    DirOrigin, DirVersion, FileId, Inode, Name, Policy, Quota, RecursiveStats, Timestamp,
+    DirOrigin, DirVersion, FileId, Inode, Name, Policy, Quota, RecursiveStats, Timestamp, Usage,
 };
 
 /// Creates, replaces or removes the entry at a location. `old` is the entry that is there now.
@@ -27,18 +28,34 @@ pub(crate) fn set(
     old: Option<&StoredEntry>,
     new: Option<&Entry>,
 ) -> Result<()> {
+    batch.count_below(old.map(|old| &old.entry), Direction::Out)?;
+    batch.count_below(new, Direction::In)?;
+    set_renamed(batch, stamp, location, old, new)
+}
+
+/// Like [`set`], for a rename within the shard. What is below the entries keeps counting for its
+/// owners, so it need not be read.
+pub(crate) fn set_renamed(
+    batch: &mut WriteBatch<'_>,
+    stamp: Stamp,
+    location: &EntryLocation,
+    old: Option<&StoredEntry>,
+    new: Option<&Entry>,
+) -> Result<()> {
     let dir = location.parent;
     let name = &location.name;
     let old_raw = old.map(|old| &old.raw);
     let hash = checksum::replace(batch, keys::entry(dir, name), old_raw, new.map(encode))?;
     let mut delta = DirDelta::checksum(hash);
     if let Some(old) = old {
+        batch.count_entry(&old.entry, Direction::Out)?;
         delta = delta.plus(subtree(batch, &old.entry)?.negated());
         if matches!(old.entry, Entry::Dir { .. }) {
             batch.clear_path_cache();
         }
     }
     if let Some(new) = new {
+        batch.count_entry(new, Direction::In)?;
         reparent(batch, new, dir, name)?;
         note_reach(batch, dir, name, new)?;
         if let Entry::Dir { inode, .. } = new {
@@ -47,6 +64,9 @@ pub(crate) fn set(
         }
         delta = delta.plus(subtree(batch, new)?);
     }
+    batch
+        .usage_log
+        .add_to_dirs(location.quotas(), delta.usage());
     let is_same = old.map(|old| old.entry.id()) == new.map(Entry::id);
     let modified = (!is_same).then_some(stamp.wall);
     let touched = DirDelta {
@@ -104,6 +124,11 @@ pub(crate) fn update_dir(
     let inherited = before.inherited();
     if record.inherited() != inherited {
         batch.clear_path_cache();
+    }
+    let is_counted = inode != batch.header().root || batch.header().counts_root();
+    if record.attrs.uid != inherited.uid && is_counted {
+        batch.count_for_owner(inherited.uid, -Usage::of_entry(0))?;
+        batch.count_for_owner(record.attrs.uid, Usage::of_entry(0))?;
     }
     let parent = record.parent;
     record.version = record.version.next_in(batch.header().incarnation);

@@ -4,6 +4,7 @@
 //! that restrict searching. `ops::access` checks those for a user.
 
 use crate::schema::keys;
+use crate::schema::quotas::{self, DirQuota};
 use crate::schema::records::{Entry, ParentLink, decode, encode};
 use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
 use crate::state::intents::ensure_no_intent;
@@ -60,6 +61,11 @@ impl EntryLocation {
         &self.dir.restricted
     }
 
+    /// Returns the quotas of its ancestors, from `/` down.
+    pub fn quotas(&self) -> &[DirQuota] {
+        &self.dir.quotas
+    }
+
     /// Continues the walk into `inode`, the directory at this location.
     pub fn enter(mut self, batch: &mut WriteBatch<'_>, inode: Inode) -> Result<Arc<ResolvedDir>> {
         let record = batch.dir(inode)?;
@@ -75,6 +81,14 @@ impl EntryLocation {
         dir.permissions = Permissions::from(&record.attrs);
         if dir.permissions.is_restricted() {
             dir.restricted.push((dir.depth, dir.permissions));
+        }
+        if record.quota.is_set() {
+            dir.quotas.push(DirQuota {
+                inode,
+                depth: dir.depth as u16,
+                limits: record.quota,
+                local: inode,
+            });
         }
         Ok(self.dir)
     }
@@ -214,6 +228,7 @@ pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
     let dirs = dirs.chain([permissions]).enumerate();
     Ok(Arc::new(ResolvedDir {
         inode,
+        quotas: quotas::of_root(link.as_ref(), inode, record.quota),
         path: String::new(),
         policy: record.policy.or(&inherited_policy(link.as_ref())),
         permissions,

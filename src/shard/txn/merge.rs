@@ -21,6 +21,7 @@
 //!    forwarding record that a holder of advisory locks may still need. It is no home shard.
 
 use crate::ops::rename::resolve_source;
+use crate::quotas::boundary;
 use crate::read;
 use crate::schema::cross_shard::Reattachment;
 use crate::schema::history::JunctionChange;
@@ -164,6 +165,7 @@ pub(crate) fn merge(batch: &mut WriteBatch<'_>, request: &Merge) -> StepResult<O
     let stamp = changelog::record(batch, &caller, merged.id(), &location, change);
     let path = request.path.as_str();
     junction_log::record_child(batch, stamp.revision, shard, path, JunctionChange::Merged)?;
+    boundary::before_merge(batch, &location, merged.inode())?;
     entries::set(batch, stamp, &location, Some(&found), Some(&merged))?;
     batch.put(keys::to_destroy(shard), encode(&batch.header().time));
     Ok(merged.output(Effect::Changed))

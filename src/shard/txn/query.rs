@@ -3,6 +3,7 @@
 use crate::ops::access;
 use crate::ops::move_across::fingerprint;
 use crate::ops::rename::{authorize_source, find_source, resolve_source, validate_target};
+use crate::quotas::{ShardTotals, survey};
 use crate::read::as_of::{self, Coverage, PendingRead, ResumedReads};
 use crate::read::{self, Probe, Probed, Trace, Traced};
 use crate::schema::cross_shard::{Incoming, Reattachment};
@@ -25,7 +26,7 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::limits::MOVED_NAMES_MAX;
 use dfs_core::types::{
     DfsPath, DirOrigin, GroupId, Inode, Kind, RecursiveStats, Replacement, Revision, Settings,
-    ShardTime, SnapshotId, Timestamp, TxnId,
+    ShardTime, SnapshotId, Timestamp, TxnId, Usage,
 };
 use dfs_proto::Rejection;
 use dfs_store::KeyspaceRead;
@@ -113,6 +114,10 @@ pub enum Query {
     Coverage { home: GroupId },
     /// The settings in these directories. Needs feature level 0.25.
     Settings(Vec<DfsPath>),
+    /// The usage of the shard, also while it is frozen. This and the next need feature level 0.27.
+    Usage,
+    /// The usage in all shards of the quota of a directory that is in this shard, or above it.
+    QuotaUsage(Inode),
 }
 
 /// The response to the [`Query`] of the same name.
@@ -152,6 +157,9 @@ pub enum Response {
     Coverage(Coverage),
     /// Those of the first directories, as far as [`SETTINGS_READS_MAX`] permits.
     Settings(Vec<Settings>),
+    Usage(ShardTotals),
+    /// `None`: the directory has no path or no quota.
+    QuotaUsage(Option<Usage>),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -240,6 +248,8 @@ pub fn respond(
             let root = batch.dir(batch.header().root)?;
             Ok(Response::Root(root.origin, root.stats))
         }
+        Query::Usage => Ok(Response::Usage(survey::shard_totals(batch)?)),
+        Query::QuotaUsage(dir) => Ok(Response::QuotaUsage(survey::total_of(batch, dir)?)),
         Query::TrashLeft => {
             let due = batch.dir(batch.header().root)?.subtree_fields().trash_due;
             Ok(Response::TrashLeft(due.since(now)))

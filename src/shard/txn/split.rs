@@ -16,6 +16,7 @@
 //! 2. The header of a reconciled shard matches its records, which fsck verifies.
 
 use crate::ops::rename::resolve_source;
+use crate::quotas::boundary;
 use crate::read;
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::cross_shard::Reattachment;
@@ -142,6 +143,7 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
         return reject(Reason::PreparationOutdated);
     }
     transactions::commit(batch, &request.frozen, None)?;
+    let quotas = boundary::before_split(batch, inode, None)?;
     let mut records = Vec::new();
     for (child, row) in junctions::child_rows_below(batch, inode)? {
         batch.delete(keys::child_shard(child));
@@ -175,6 +177,7 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     let junction = Entry::Junction { inode, id, shard };
     entries::set(batch, stamp, &location, Some(&found), Some(&junction))?;
     make_root(batch, location, inode, shard)?;
+    records.extend(quotas.into_records(batch)?);
     records.extend(initial_records(batch, inode, &request.new)?);
     batch.split_off(SplitOff {
         group: shard,

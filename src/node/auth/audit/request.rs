@@ -6,7 +6,7 @@ use crate::auth::audit::event::Action;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason};
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, QuotaChange};
 use dfs_identity::{JoinToken, access_key_id};
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
@@ -133,6 +133,7 @@ fn is_act(op: &Op) -> bool {
     match op {
         // The policy of `/` holds settings of the cluster.
         Op::SetPolicy { path, .. } => path.is_root(),
+        Op::SetQuota { .. } => true,
         Op::Snapshot(op) => !matches!(op.step, SnapshotStep::Renew { .. }),
         _ => is_forced_unlock(op),
     }
@@ -181,6 +182,9 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Account(request) => account(request),
         R::Gc { now } => Action::act("gc", json!({"now": now})),
         R::Space(SpaceRequest::Report(_)) => named("df"),
+        R::Space(SpaceRequest::Quotas(path)) => named("quota get").at(path),
+        R::Space(SpaceRequest::QuotasBelow { path, .. }) => named("quota ls").at(path),
+        R::Space(SpaceRequest::UserQuotas(user)) => named("quota get").with(json!({"user": user})),
         R::Space(SpaceRequest::Freed) => named("gc"),
         R::Space(SpaceRequest::Uploads { under, .. }) => named("upload ls").at(under),
         R::Space(SpaceRequest::Abort { upload, .. }) => {
@@ -256,6 +260,7 @@ fn change(op: &Op) -> Action {
             Action::act("policy set", json!({"policy": set, "reset": reset}))
         }
         Op::SetPolicy { .. } => named("policy set"),
+        Op::SetQuota { change, .. } => quota_change(json!({}), change),
         Op::Undelete { .. } => named("undelete"),
         Op::Lease(_) if is_forced_unlock(op) => Action::act(FORCED_UNLOCK, json!(null)),
         Op::Lease(_) => named("lock"),
@@ -266,6 +271,16 @@ fn change(op: &Op) -> Action {
         Some(path) => action.at(path),
         None => action,
     }
+}
+
+/// Adds the limits that change to `args`. A removed one is `none`.
+fn quota_change(mut args: serde_json::Value, change: &QuotaChange) -> Action {
+    for (name, limit) in [("bytes", change.bytes), ("entries", change.entries)] {
+        if let Some(limit) = limit {
+            args[name] = limit.map_or(json!("none"), Into::into);
+        }
+    }
+    Action::act("quota set", args)
 }
 
 fn snapshot(step: &SnapshotStep) -> Action {
@@ -358,6 +373,7 @@ fn administration(request: &AdminRequest) -> Action {
             });
             act("user set", args)
         }
+        R::SetUserQuota { user, change } => quota_change(json!({"user": user}), change),
         R::AddGroup { name, gid } => act("group add", json!({"group": name, "gid": gid})),
         R::RemoveGroup(gid) => act("group rm", json!({"gid": gid})),
         R::RemoveToken(id) => act("token rm", json!({"token_id": token_id(*id)})),

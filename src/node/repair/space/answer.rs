@@ -18,7 +18,7 @@ const PAGE_ITEMS: usize = 8_192;
 pub(super) const CYCLE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl Repair {
-    /// Answers any query but [`SpaceQuery::Count`].
+    /// Answers any query but those for the root leader.
     pub(super) async fn answer_locally(&self, query: SpaceQuery) -> Result<SpaceAnswer> {
         match query {
             SpaceQuery::Shard {
@@ -44,7 +44,9 @@ impl Repair {
                 let freed = ended.ok().and_then(|_cursor| *self.gc.freed_bytes.lock());
                 Ok(SpaceAnswer::Freed(freed))
             }
-            SpaceQuery::Count { .. } => Err(Error::usage("only the root leader counts")),
+            SpaceQuery::Count { .. } | SpaceQuery::Usage(_) => {
+                Err(Error::usage("only the root leader counts"))
+            }
         }
     }
 

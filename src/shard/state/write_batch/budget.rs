@@ -47,6 +47,7 @@ impl WriteBatch<'_> {
         self.meter.extra = 0;
         self.meter.for_bytes = 0;
         self.meter.exemptions = 0;
+        self.usage_log.reset();
         self.prefix = None;
         self.clear_path_cache();
     }

@@ -1,5 +1,6 @@
 //! Pure: what a write batch caches about directories, and how changes to it are undone.
 
+use crate::schema::quotas::DirQuota;
 use crate::schema::records::{DirRecord, Newest, Reach};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::permission::Permissions;
@@ -47,6 +48,8 @@ pub(crate) struct ResolvedDir {
     /// The directories from `/` down to this one that some user may not search or list, with their
     /// depths.
     pub restricted: Vec<(usize, Permissions)>,
+    /// The quotas of the directories from `/` down to this one.
+    pub quotas: Vec<DirQuota>,
 }
 
 /// A directory record as of the staged changes.

@@ -1,12 +1,14 @@
 //! Pure: caches a write batch's directory records in decoded form until the batch is finished.
 
 use crate::schema::keys;
+use crate::schema::quotas::index_key;
 use crate::schema::records::{DirRecord, Newest, Reach, decode};
 use crate::schema::reject::{WALK_MAX, corrupt_record, unreachable_dir};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::write_batch::cached::{AncestorChain, CachedDir, DirUndo, WalkUndo};
 use crate::state::write_batch::meter::ITEM_COST;
 use crate::state::write_batch::{Undo, WriteBatch};
+use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Inode, RecursiveStats, ShardTime, Timestamp};
 use std::collections::hash_map::Entry::{Occupied, Vacant};
@@ -50,10 +52,19 @@ impl WriteBatch<'_> {
     /// which the caller must add to the checksums from this directory upward.
     pub(crate) fn set_dir(&mut self, inode: Inode, record: Option<DirRecord>) -> Result<u64> {
         let is_dropped = record.is_none();
+        let is_indexed = record.as_ref().is_some_and(|dir| dir.is_indexed(inode));
         let new = CachedDir::new(inode, record, true);
         let hash = new.attrs_hash;
         let before = std::mem::replace(self.for_change(inode, self.newest_snapshot())?, new);
         let delta = hash.wrapping_sub(before.attrs_hash);
+        if is_indexed
+            != before
+                .record
+                .as_ref()
+                .is_some_and(|dir| dir.is_indexed(inode))
+        {
+            self.stage(index_key(inode), is_indexed.then(Bytes::new));
+        }
         self.push_undo(Undo::Dir(DirUndo::Replaced(inode, Box::new(before))));
         if is_dropped {
             self.retain_dir(inode)?;

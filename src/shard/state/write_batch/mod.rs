@@ -11,7 +11,7 @@
 //!
 //! The other files add caches to it (`cached`, `dirs`, `paths`, `intent_cache`), allocate ids
 //! (`ids`), save earlier values for snapshots (`history`), and bound the work of a request (`budget`,
-//! `meter`, `work_limits`).
+//! `meter`, `work_limits`). `usage` and `usage_log` count what quotas limit.
 
 pub(crate) mod budget;
 mod cached;
@@ -22,6 +22,8 @@ mod intent_cache;
 pub(crate) mod meter;
 mod paths;
 pub(crate) mod reattachment_log;
+pub(crate) mod usage;
+pub(crate) mod usage_log;
 pub(crate) mod work_limits;
 
 pub(crate) use cached::ResolvedDir;
@@ -72,6 +74,8 @@ pub struct WriteBatch<'v> {
     reattached: bool,
     /// The child shards that the current request has affected.
     pub(crate) reattachment_log: ReattachmentLog,
+    /// How the current operation has changed the usage of quotas.
+    pub(crate) usage_log: usage_log::UsageLog,
     /// Shards that were split off.
     split_off: Vec<SplitOff>,
     /// Total bytes ever staged.
@@ -114,6 +118,7 @@ impl<'v> WriteBatch<'v> {
             attempts: 0,
             reattached: false,
             reattachment_log: ReattachmentLog::default(),
+            usage_log: Default::default(),
             split_off: Vec::new(),
             bytes: 0,
         })
@@ -200,6 +205,7 @@ impl<'v> WriteBatch<'v> {
             self.dirs_created = 0;
             self.extents_opened = 0;
             self.names_measured = 0;
+            self.usage_log.reset();
         }
         let from = self.undo.len();
         let header = self.header.clone();

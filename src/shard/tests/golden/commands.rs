@@ -183,8 +183,9 @@ fn maintenance_task_encoding_is_stable() {
             rows: rows(),
             records: 6,
         },
+        Task::Quotas(crate::schema::quotas::QuotaTask::CountOwners),
     ];
-    golden_by_version("tasks", [13, 14, 15, 15, 15, 15], tasks);
+    golden_by_version("tasks", [13, 14, 15, 15, 15, 15, 17, 17], tasks);
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod multipart;
 mod objects;
 mod ops;
 mod posix;
+mod quotas;
 mod records;
 mod snapshot_history;
 mod snapshot_home;

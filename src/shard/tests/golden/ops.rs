@@ -100,8 +100,9 @@ fn operation_encoding_is_stable() {
         super::objects::op(),
         posix::op(),
         snapshot_ops::op(),
+        super::quotas::op(),
     ];
-    golden_by_version("ops", [12, 13, 15, 16, 16, 16], ops);
+    golden_by_version("ops", [12, 13, 15, 16, 16, 16, 17, 17], ops);
 }
 
 #[test]
@@ -273,11 +274,16 @@ fn reason_encoding_is_stable() {
     let unstored = [&sixth[..], &[Reason::UnknownRequest]].concat();
     let seventh = [unstored.clone(), snapshot_ops::reasons()].concat();
     let eighth = vec![Reason::OnlyAdminSetsRedundancy, Reason::OnlyOwnerRewrites];
+    let eighth = [seventh.clone(), eighth].concat();
     let counts = [
-        &first, &second, &third, &fourth, &fourth, &sixth, &unstored, &seventh,
+        &first, &second, &third, &fourth, &fourth, &sixth, &unstored, &seventh, &eighth,
     ]
     .map(Vec::len);
-    golden_by_version("reasons", counts, [seventh, eighth].concat());
+    golden_by_version(
+        "reasons",
+        counts,
+        [eighth, super::quotas::reasons()].concat(),
+    );
 }
 
 fn reasons_of_version_2() -> Vec<Reason> {

@@ -9,11 +9,12 @@ mod tree;
 
 use crate::schema::command::{ApplyOutput, Command, MaintenanceTask};
 use crate::schema::keys;
+use crate::schema::quotas::{QuotaTask, QuotaUpdate};
 use crate::state::write_batch::WriteBatch;
-use crate::testing::{TestShard, write};
+use crate::testing::{TestShard, admin, ann, mkdir_all, set_quota, write};
 use crate::{apply, read};
 use dfs_core::types::{
-    Content, DfsPath, ETag, Extent, FileId, Policy, Precondition, Replacement, UploadId,
+    Content, DfsPath, ETag, Extent, FileId, Policy, Precondition, QuotaId, Replacement, UploadId,
 };
 use dfs_proto::{Body, Data, Effect, EntryInfo, EntryRef, Op, OpResult, Staged, Target, UploadRef};
 use proptest::prelude::*;
@@ -70,6 +71,23 @@ impl Run {
             Step::PurgeNow(records) => {
                 while self.purge(records, true) {}
                 self.model.root.purge();
+            }
+            Step::SetQuota(Some(at), quota) => {
+                self.request(vec![mkdir_all(at.as_str())], false);
+                self.shard.user = admin();
+                self.request(vec![set_quota(at.as_str(), quota)], false);
+                self.shard.user = ann();
+            }
+            Step::SetQuota(None, limits) => {
+                self.model.root.dir().unwrap().quota = limits;
+                let update = QuotaUpdate {
+                    id: QuotaId::User(ann().uid),
+                    limits,
+                    elsewhere: None,
+                };
+                self.run_tasks(vec![MaintenanceTask::Quotas(QuotaTask::Update(vec![
+                    update,
+                ]))]);
             }
             Step::Expire => self.expire(),
             Step::AdvanceTime(ms) => {
@@ -197,10 +215,7 @@ impl Run {
             offset: 0,
             extents: extents.clone(),
         };
-        self.request(vec![stage], false);
-        if !commit {
-            return;
-        }
+
         let replace = |staged, extents| {
             let data = Data { staged, extents };
             write(
@@ -209,6 +224,13 @@ impl Run {
                 precondition,
             )
         };
+        // Staging fails early exactly if the write would exceed a quota.
+        let expected = self.model.clone().apply(&replace(None, extents.clone()));
+        let result = self.send(vec![stage], false)[0];
+        assert_eq!(result.map(drop).map_err(|it| it.reason.code()), expected);
+        if !commit || expected.is_err() {
+            return;
+        }
         self.model.apply(&replace(None, extents)).unwrap();
         let mut op = replace(staged, Vec::new());
         if let Op::Write(write) = &mut op {

@@ -4,7 +4,7 @@ use super::tree::CHUNK;
 use crate::testing::path;
 use bytes::Bytes;
 use dfs_core::types::{
-    ChunkHash, ChunkRange, DfsPath, ETag, Extent, FileId, Policy, Precondition, Replacement,
+    ChunkHash, ChunkRange, DfsPath, ETag, Extent, FileId, Policy, Precondition, Quota, Replacement,
     Special,
 };
 use dfs_proto::{
@@ -28,6 +28,8 @@ pub enum Step {
     AdvanceTime(u64),
     /// Retries the last request.
     Retry,
+    /// Sets the quota of a directory, which is created if possible, or else that of the user.
+    SetQuota(Option<DfsPath>, Quota),
 }
 
 /// An operation whose condition still lacks the ETag or id. That is the current one of its path, or
@@ -156,6 +158,11 @@ fn any_op() -> impl Strategy<Value = PlannedOp> {
     (op, stale).prop_map(|(op, stale)| PlannedOp { op, stale })
 }
 
+fn any_quota() -> impl Strategy<Value = Quota> {
+    let limits = (prop::option::of(0..8u64), prop::option::of(0..4u64));
+    limits.prop_map(|(bytes, entries)| Quota { bytes, entries })
+}
+
 pub fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         20 => (vec(any_op(), 1..4), prop::bool::weighted(0.3))
@@ -166,6 +173,8 @@ pub fn any_step() -> impl Strategy<Value = Step> {
         1 => (1..6u32).prop_map(Step::PurgeNow),
         2 => Just(Step::Expire),
         2 => (0..40_000u64).prop_map(Step::AdvanceTime),
+        3 => (prop::option::weighted(0.8, any_path()), any_quota())
+            .prop_map(|(at, quota)| Step::SetQuota(at, quota)),
         1 => Just(Step::Retry),
     ]
 }

@@ -2,7 +2,7 @@
 
 use dfs_core::error::Code;
 use dfs_core::types::{
-    DfsPath, ETag, Extent, FileId, Name, Precondition, Replacement, Special, Xattrs,
+    DfsPath, ETag, Extent, FileId, Name, Precondition, Quota, Replacement, Special, Xattrs,
 };
 use dfs_proto::{AttrChanges, Body, Data, Edit, Op, Removal, Target, Write, XattrChange};
 use std::collections::BTreeMap;
@@ -42,6 +42,8 @@ pub struct Dir {
     /// Oldest first.
     pub trash: Vec<Removed>,
     pub trash_ms: Option<u64>,
+    /// That of the root stands for the quota of the user, who owns everything.
+    pub quota: Quota,
 }
 
 #[derive(Clone, Debug)]
@@ -65,7 +67,7 @@ impl Node {
         Node::new(Item::Dir(Dir::default()), 0o755)
     }
 
-    fn dir(&mut self) -> Expected<&mut Dir> {
+    pub fn dir(&mut self) -> Expected<&mut Dir> {
         match &mut self.item {
             Item::Dir(dir) => Ok(dir),
             Item::File(_) => Err(Code::Conflict),
@@ -90,6 +92,37 @@ impl Node {
             dir.trash.clear();
             dir.entries.values_mut().for_each(Node::purge);
         }
+    }
+
+    /// Returns the bytes at or below this node, and the entries below it.
+    fn usage(&self) -> [u64; 2] {
+        match &self.item {
+            Item::File(versions) => match versions.last() {
+                Some(Version::Regular(bytes)) => [bytes.len() as u64, 0],
+                _ => [0, 0],
+            },
+            Item::Dir(dir) => dir
+                .entries
+                .values()
+                .map(Node::usage)
+                .fold([0, 0], |sum, it| [sum[0] + it[0], sum[1] + it[1] + 1]),
+        }
+    }
+
+    /// Returns the quotas at or below this node with their usage, by the ids of their directories.
+    fn quotas(&self) -> BTreeMap<Option<FileId>, (Quota, [u64; 2])> {
+        let Item::Dir(dir) = &self.item else {
+            return BTreeMap::new();
+        };
+        let own = dir
+            .quota
+            .is_set()
+            .then(|| (self.id, (dir.quota, self.usage())));
+        dir.entries
+            .values()
+            .flat_map(Node::quotas)
+            .chain(own)
+            .collect()
     }
 }
 
@@ -131,6 +164,15 @@ impl Model {
     pub fn apply(&mut self, op: &Op) -> Expected {
         let mut changed = self.clone();
         changed.run(op)?;
+        let before = self.root.quotas();
+        for (id, (quota, new)) in changed.root.quotas() {
+            let old = before.get(&id).map_or(new, |(_, old)| *old);
+            let exceeds =
+                |limit: Option<u64>, at: usize| limit.is_some_and(|it| new[at] > it.max(old[at]));
+            if exceeds(quota.bytes, 0) || exceeds(quota.entries, 1) {
+                return Err(Code::NoSpace);
+            }
+        }
         *self = changed;
         Ok(())
     }
@@ -171,6 +213,12 @@ impl Model {
                 let mut place = self.place(path)?;
                 let dir = place.node().ok_or(Code::NotFound)?.dir()?;
                 dir.trash_ms = set.trash_ms.or(dir.trash_ms.filter(|_| !reset));
+                Ok(())
+            }
+            Op::SetQuota { path, change } => {
+                let mut place = self.place(path)?;
+                let dir = place.node().ok_or(Code::NotFound)?.dir()?;
+                dir.quota = change.apply(dir.quota);
                 Ok(())
             }
             Op::Undelete { path } => self.undelete(path),

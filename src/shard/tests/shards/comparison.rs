@@ -187,7 +187,8 @@ proptest! {
         for dir in dirs {
             reference.op(mkdir_all(dir));
         }
-        let sharded = ShardSet::with(&dirs, &["/a", "/b", "/b/b"]);
+        let mut sharded = ShardSet::with(&dirs, &["/a", "/b", "/b/b"]);
+        sharded.count_owners();
         let mut both = Comparison { sharded, reference };
         for step in steps {
             both.step(step);

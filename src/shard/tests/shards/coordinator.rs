@@ -36,7 +36,9 @@ pub struct Pending {
 fn dir_of(op: &Op) -> DfsPath {
     let at = op.path().unwrap();
     match op.plain() {
-        Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::Snapshot(_) => at.clone(),
+        Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::SetQuota { .. } | Op::Snapshot(_) => {
+            at.clone()
+        }
         Op::Lease(lease) if lease.enters_dir() => at.clone(),
         _ => at.parent().unwrap_or_else(DfsPath::root),
     }

@@ -21,6 +21,7 @@ mod merge;
 mod objects;
 mod path_limits;
 mod posix;
+mod quotas;
 mod reattachment;
 mod recovery;
 mod rename;

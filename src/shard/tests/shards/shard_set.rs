@@ -4,6 +4,7 @@
 use crate::schema::command::{ApplyOutput, Command, MaintenanceTask, Proposal, Request};
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
+use crate::schema::quotas::QuotaTask;
 use crate::schema::records::{ChangeRow, Header, encode};
 use crate::schema::steps::{TxnOutput, TxnStep};
 use crate::state::intents::WithoutIntents;
@@ -327,6 +328,13 @@ impl ShardSet {
             ] {
                 while self.run_task(shard, task.clone()) {}
             }
+        }
+    }
+
+    /// Makes every shard keep owner counters, which `check` then compares with its entries.
+    pub fn count_owners(&mut self) {
+        for shard in self.shards.keys().copied().collect::<Vec<_>>() {
+            self.run_task(shard, MaintenanceTask::Quotas(QuotaTask::CountOwners));
         }
     }
 }

@@ -1,0 +1,32 @@
+//! The usage of the quotas that span shards, in memory.
+//!
+//! - `sums`: the root leader adds up the reports of all shards.
+//! - `cache`: each node keeps what it has reported, and the totals that it has received.
+
+pub(super) mod cache;
+pub(super) mod sums;
+#[cfg(test)]
+mod tests;
+
+use dfs_core::types::GroupId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use tokio::sync::Notify;
+
+/// The part of the `Cluster` component that concerns quotas.
+#[derive(Default)]
+pub(super) struct UsageState {
+    pub cache: Mutex<cache::UsageCache>,
+    pub sums: Mutex<sums::UsageSums>,
+    /// Held while the leader of a shard logs its updates.
+    pub logging: Mutex<BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
+    /// Starts the next round of the exchange early.
+    pub round_wanted: Notify,
+    /// Raised at the start and at the end of each round, so it is odd during one.
+    pub round_marks: AtomicU64,
+    pub round_ended: Notify,
+    /// A shard needs its owners counted.
+    pub count_wanted: Notify,
+}

@@ -1,0 +1,137 @@
+//! Checks the quotas that entire shards enter when they are renamed or undeleted.
+//!
+//! The state machine sees only their junctions. The shards are frozen anyway, so the coordinator
+//! asks them for their usage.
+
+use crate::txn::coordinator::Coordinator;
+use crate::txn::finish::{PreparedTxns, join_bounded};
+use crate::txn::plan::{Denials, Obstacle};
+use crate::txn::step::{must_retry, unexpected_response};
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{DfsPath, Inode, QuotaExcess, Replacement, Uid, Usage};
+use dfs_proto::{Op, Rejection};
+use dfs_shard::schema::command::Request;
+use dfs_shard::schema::cross_shard::Reattachment;
+use dfs_shard::schema::quotas::DirQuota;
+use dfs_shard::schema::records::ParentLink;
+use dfs_shard::txn::query::{Query, Response};
+use std::collections::BTreeMap;
+
+impl Coordinator {
+    /// Fails with an operation whose frozen shards would exceed a quota. `known` are the operations
+    /// that were denied before.
+    pub(super) async fn check_child_quotas(
+        &self,
+        request: &Request,
+        known: &Denials,
+        prepared: &PreparedTxns,
+    ) -> Result<(), Obstacle> {
+        let moved = Vec::from_iter(prepared.waiting.iter().filter_map(|it| it.moved.as_ref()));
+        let may_exceed = |it: &&Reattachment| {
+            !only_in(&it.to, &it.from).is_empty()
+                || it.from.is_none() && self.cluster.has_user_quotas()
+        };
+        if !moved.iter().any(may_exceed) {
+            return Ok(());
+        }
+        let Some((excess, link)) = Box::pin(self.find_excess(&moved)).await? else {
+            return Ok(());
+        };
+        let reason = Reason::QuotaExceeded(excess);
+        let root = DfsPath::parse(&link.prefix())?;
+        let denial = cause(&request.mutation.ops, known, &root, reason);
+        Err(Obstacle::Denied(
+            [denial.ok_or_else(|| reason.at(&root))?].into(),
+        ))
+    }
+
+    /// Returns a limit that these shards exceed together, and the new link of one that adds to it.
+    /// Parents must come before their children.
+    async fn find_excess<'a>(
+        &self,
+        moved: &[&'a Reattachment],
+    ) -> Result<Option<(QuotaExcess, &'a ParentLink)>> {
+        let mut queries = Vec::new();
+        for child in moved {
+            queries.push(self.send_query(child.shard, Query::Usage));
+        }
+        let mut changes = BTreeMap::<Inode, Usage>::new();
+        let mut entered = BTreeMap::new();
+        let mut owners = BTreeMap::<Uid, (Usage, &ParentLink)>::new();
+        for (child, response) in moved.iter().zip(join_bounded(queries).await) {
+            let Response::Usage(totals) = response?.map_err(must_retry)? else {
+                return Err(unexpected_response());
+            };
+            for quota in only_in(&child.from, &child.to) {
+                *changes.entry(quota.inode).or_default() += -totals.usage;
+            }
+            let Some(link) = &child.to else { continue };
+            for quota in only_in(&child.to, &child.from) {
+                *changes.entry(quota.inode).or_default() += totals.usage;
+                entered.entry(quota.inode).or_insert((quota, link));
+            }
+            for (owner, usage) in totals.owners.into_iter().filter(|_| child.from.is_none()) {
+                owners.entry(owner).or_insert((Usage::ZERO, link)).0 += usage;
+            }
+        }
+        // A shard that was removed a moment ago must not count twice.
+        self.cluster.refresh_usage().await;
+        for (inode, (quota, link)) in entered {
+            // A quota inside an undeleted tree comes back with its usage.
+            if moved
+                .iter()
+                .any(|it| it.shard == link.parent && it.from.is_none())
+            {
+                continue;
+            }
+            let response = self
+                .send_query(link.parent, Query::QuotaUsage(inode))
+                .await?;
+            let Response::QuotaUsage(before) = response.map_err(must_retry)? else {
+                return Err(unexpected_response());
+            };
+            if let Some(before) = before
+                && let Some(excess) = quota.limits.excess(quota.holder(), before, changes[&inode])
+            {
+                return Ok(Some((excess, link)));
+            }
+        }
+        Ok(owners.into_iter().find_map(|(owner, (change, link))| {
+            Some((self.cluster.owner_excess(owner, change)?, link))
+        }))
+    }
+}
+
+/// Returns the quotas above one link that are not above the other.
+fn only_in(link: &Option<ParentLink>, other: &Option<ParentLink>) -> Vec<DirQuota> {
+    let [mut own, others] = [link, other].map(|link| {
+        link.as_ref()
+            .map_or(Vec::new(), |link| link.quotas(Inode::ROOT))
+    });
+    own.retain(|quota| others.iter().all(|other| other.inode != quota.inode));
+    own
+}
+
+/// Returns the first operation that gives a shard the path `root` and is not yet denied, with its
+/// rejection.
+fn cause(
+    ops: &[Op],
+    known: &Denials,
+    root: &DfsPath,
+    reason: Reason,
+) -> Option<(usize, Rejection)> {
+    let mut open = (ops.iter().enumerate()).filter(|(index, _)| !known.contains_key(index));
+    open.find_map(|(index, op)| {
+        let at_target = match op.plain() {
+            Op::Rename { to, .. } if root.is_at_or_below(to) => true,
+            Op::Undelete { path }
+            | Op::Rename {
+                from: path,
+                replace: Replacement::Exchange,
+                ..
+            } if root.is_at_or_below(path) => false,
+            _ => return None,
+        };
+        Some((index, Rejection { reason, at_target }))
+    })
+}

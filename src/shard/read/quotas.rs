@@ -1,0 +1,74 @@
+//! Pure: reads the quotas on a path, and lists those below it.
+
+use crate::quotas::DirUsage;
+use crate::read::metered::Metered;
+use crate::read::paths::{LookupResult, UserView};
+use crate::state::permission::{READ, SEARCH};
+use crate::state::resolve;
+use crate::state::write_batch::WriteBatch;
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{DfsPath, Inode};
+
+/// Directories that one page looks at. With the longest paths, the page has 1 MiB.
+const SCANNED_DIRS_MAX: usize = 256;
+
+impl UserView<'_> {
+    /// Returns the quotas of the directories on a path that the user may search, the nearest first.
+    /// Errors as [`lookup`](Self::lookup).
+    pub fn quotas(&self, path: &DfsPath) -> Result<Vec<DirUsage>> {
+        let inode = match self.lookup(path)? {
+            LookupResult::Dir { inode, record } => {
+                self.user
+                    .search(&record.attrs, path.depth())
+                    .map_err(|why| why.at(path))?;
+                inode
+            }
+            LookupResult::File { parent, .. } => parent,
+            LookupResult::Junction { .. } => return Err(Reason::WrongShard.at(path)),
+        };
+        let batch = &mut WriteBatch::new(self.view)?;
+        let dir = resolve::live_dir(batch, inode)?.ok_or_else(|| Reason::NoSuchEntry.at(path))?;
+        dir.quotas
+            .iter()
+            .rev()
+            .map(|quota| DirUsage::read(batch, &dir, quota))
+            .collect()
+    }
+
+    /// Returns a page of the quotas of this shard's directories that the user would list with `top`,
+    /// recursively, and where the next page starts.
+    ///
+    /// # Errors
+    /// Those of a listing of `top`.
+    pub fn quotas_below(
+        &self,
+        top: &DfsPath,
+        from: Option<Inode>,
+    ) -> Result<(Vec<DirUsage>, Option<Inode>)> {
+        self.readable_dir(top)?;
+        let metered = Metered::new(self.view);
+        let batch = &mut WriteBatch::new(&metered)?;
+        let root = from.is_none().then_some(batch.header().root);
+        let indexed = batch.indexed_dirs(from.unwrap_or(Inode(0)), SCANNED_DIRS_MAX + 1)?;
+        let mut found = Vec::new();
+        for (scanned, inode) in root.into_iter().chain(indexed).enumerate() {
+            if scanned == SCANNED_DIRS_MAX || metered.is_spent() {
+                return Ok((found, Some(inode)));
+            }
+            let Some(dir) = resolve::live_dir(batch, inode)? else {
+                continue;
+            };
+            let mut between = dir
+                .restricted
+                .iter()
+                .filter(|(depth, _)| *depth >= top.depth());
+            if let Some(quota) = dir.quotas.last().filter(|quota| quota.inode == inode)
+                && between.all(|(_, dir)| self.user.may(*dir, READ | SEARCH))
+            {
+                let usage = DirUsage::read(batch, &dir, quota)?;
+                found.extend(usage.path.is_at_or_below(top).then_some(usage));
+            }
+        }
+        Ok((found, None))
+    }
+}

@@ -1,0 +1,151 @@
+//! What state machine version 9 adds for quotas, and the messages about them.
+
+use super::{golden, golden_variants};
+use crate::schema::quotas::{
+    OwnerCounts, PartBytes, QuotaRow, QuotaTask, QuotaUpdate, index_key, row_key,
+};
+use crate::testing::{path, set_quota};
+use dfs_core::codec;
+use dfs_core::error::{Error, Reason, compat};
+use dfs_core::types::{
+    ClusterIncarnation, Extensions, FeatureLevel, GroupId, Inode, Quota, QuotaChange, QuotaExcess,
+    QuotaHolder, QuotaId, QuotaUnit, ShardTime, Uid, Usage,
+};
+use dfs_proto::quota::{
+    QuotaInfo, QuotaPage, QuotaSubject, ShardUsage, UsageCursor, UsageReport, UsageTotals,
+};
+use dfs_proto::space::{SpaceAnswer, SpaceQuery, SpaceRequest, SpaceResponse};
+use dfs_proto::{AdminRequest, Op, Rejection};
+
+const LIMITS: Quota = Quota {
+    bytes: Some(1),
+    entries: Some(2),
+};
+const USAGE: Usage = Usage {
+    bytes: 1 << 70,
+    entries: -3,
+};
+const COUNTS: OwnerCounts = OwnerCounts {
+    estimates: 4,
+    corrected: 3,
+    corrections: 2,
+    is_shifted: true,
+};
+const IDS: [QuotaId; 2] = [QuotaId::Dir(Inode(5)), QuotaId::User(Uid(6))];
+
+pub fn op() -> Op {
+    set_quota("/a", LIMITS)
+}
+
+pub fn reasons() -> Vec<Reason> {
+    let excess = QuotaExcess {
+        holder: QuotaHolder::Dir { depth: 2 },
+        unit: QuotaUnit::Entries,
+        limit: 3,
+        used: 4,
+    };
+    vec![Reason::QuotaExceeded(excess), Reason::OnlyAdminSetsQuota]
+}
+
+#[test]
+fn quota_record_encoding_is_stable() {
+    let row = QuotaRow {
+        limits: LIMITS,
+        local: USAGE,
+        elsewhere: -USAGE,
+        floor_until: ShardTime(7),
+        ceiling_until: ShardTime(8),
+    };
+    let mut fields = Extensions::default();
+    fields.set(&LIMITS);
+    fields.set(&COUNTS);
+    fields.set(&PartBytes(9));
+    golden(
+        "quota-records",
+        &(index_key(Inode(4)), IDS.map(row_key), row, fields),
+    );
+    let updates = IDS.map(|id| QuotaUpdate {
+        id,
+        limits: LIMITS,
+        elsewhere: Some(USAGE),
+    });
+    let correct = QuotaTask::Correct {
+        seen: COUNTS,
+        differences: vec![(Uid(1), USAGE)],
+        is_complete: true,
+    };
+    golden_variants(
+        "quota-tasks",
+        vec![
+            QuotaTask::CountOwners,
+            QuotaTask::Update(updates.into()),
+            correct,
+        ],
+    );
+}
+
+#[test]
+fn quota_message_encoding_is_stable() {
+    let requests = [
+        SpaceRequest::Quotas(path("/a")),
+        SpaceRequest::QuotasBelow {
+            path: path("/b"),
+            from: Some(Inode(2)),
+        },
+        SpaceRequest::UserQuotas(Some("ann".into())),
+    ];
+    let set = AdminRequest::SetUserQuota {
+        user: "bob".into(),
+        change: QuotaChange::to(LIMITS),
+    };
+    let info = |subject| {
+        vec![QuotaInfo {
+            subject,
+            limits: LIMITS,
+            usage: USAGE,
+            is_exact: true,
+        }]
+    };
+    let responses = [
+        SpaceResponse::Quotas(info(QuotaSubject::User("ann".into()))),
+        SpaceResponse::QuotaPage(QuotaPage {
+            quotas: info(QuotaSubject::Dir(path("/a"))),
+            next: Some(Inode(3)),
+        }),
+    ];
+    let cursor = UsageCursor { term: 1, upto: 2 };
+    let shard = ShardUsage {
+        shard: GroupId(3),
+        version: (ClusterIncarnation(4), 5),
+        is_full: true,
+        usage: vec![(IDS[0], USAGE)],
+    };
+    let report = SpaceQuery::Usage(UsageReport {
+        cursor,
+        shards: vec![shard],
+    });
+    let totals = SpaceAnswer::Usage(UsageTotals {
+        cursor,
+        changed: vec![(IDS[1], USAGE)],
+        has_more: true,
+        is_partial: false,
+        rejected: vec![GroupId(6)],
+    });
+    golden(
+        "quota-messages",
+        &(requests, set, responses, report, totals),
+    );
+}
+
+#[test]
+fn an_older_client_gets_a_reason_that_it_knows_with_the_same_exit_status() {
+    let reason = reasons()[0];
+    let sent = (Rejection::from(reason), reason.at("/a/b/c"));
+    let received = |level| -> (Rejection, Error) {
+        codec::decode(&compat::encode_for(|| level, || codec::encode(&sent))).unwrap()
+    };
+    assert_eq!(received(FeatureLevel::V0_27), sent);
+    let (rejection, error) = received(FeatureLevel::V0_26);
+    assert_eq!(rejection.reason, Reason::TooManyLeases { max: 0 });
+    assert_eq!((error.reason, error.code_name()), (None, "no_space"));
+}
