@@ -122,6 +122,17 @@ groups:
           summary: 'The newest snapshot of {{ or $labels.path (print "shard " $labels.shard) }} is {{ $value | humanizeDuration }} old.'
           runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfssnapshotold
 
+      - alert: DfsQuotaNearlyFull
+        expr: >-
+          max by (job, kind, id, name) (dfs_quota_used_bytes / (dfs_quota_limit_bytes > 0)) > 0.9
+          or max by (job, kind, id, name) (dfs_quota_used_entries / (dfs_quota_limit_entries > 0)) > 0.9
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The {{ $labels.kind }} {{ or $labels.name $labels.id }} uses {{ $value | humanizePercentage }} of its quota.'
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsquotanearlyfull
+
       - alert: DfsBackupOld
         expr: max by (job, shard, path) (dfs_backup_age_seconds) > 2 * 24 * 3600
         for: 5m

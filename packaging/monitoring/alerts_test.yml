@@ -209,6 +209,38 @@ tests:
               summary: "The newest snapshot of shard 2 is 3h 0m 0s old."
               runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfssnapshotold
 
+  - name: a nearly full quota fires, unless its limit is 0
+    interval: 1m
+    input_series:
+      - series: 'dfs_quota_used_bytes{job="dfs",instance="a",kind="directory",id="7",name="/data"}'
+        values: '95x20'
+      - series: 'dfs_quota_limit_bytes{job="dfs",instance="a",kind="directory",id="7",name="/data"}'
+        values: '100x20'
+      - series: 'dfs_quota_used_entries{job="dfs",instance="a",kind="user",id="1000"}'
+        values: '10x20'
+      - series: 'dfs_quota_limit_entries{job="dfs",instance="a",kind="user",id="1000"}'
+        values: '10x20'
+      - series: 'dfs_quota_used_bytes{job="dfs",instance="a",kind="user",id="1000"}'
+        values: '50x20'
+      - series: 'dfs_quota_limit_bytes{job="dfs",instance="a",kind="user",id="1000"}'
+        values: '100x20'
+      - series: 'dfs_quota_used_bytes{job="dfs",instance="a",kind="user",id="1001"}'
+        values: '50x20'
+      - series: 'dfs_quota_limit_bytes{job="dfs",instance="a",kind="user",id="1001"}'
+        values: '0x20'
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: DfsQuotaNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: dfs, kind: directory, id: "7", name: /data}
+            exp_annotations:
+              summary: "The directory /data uses 95% of its quota."
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsquotanearlyfull
+          - exp_labels: {severity: warning, job: dfs, kind: user, id: "1000"}
+            exp_annotations:
+              summary: "The user 1000 uses 100% of its quota."
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsquotanearlyfull
+
   - name: an old backup fires
     interval: 1m
     input_series:

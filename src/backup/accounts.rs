@@ -3,11 +3,11 @@
 
 use crate::format::{BackupAccounts, BackupGroup, BackupUser, Manifest};
 use dfs_client::admin::{self, NewUser, UserChange};
-use dfs_client::{Client, OpIds};
+use dfs_client::{Client, OpIds, QuotaSubject};
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::AUTOMATIC_ID_MIN;
-use dfs_core::types::{DfsPath, Gid, Policy, ReadLevel};
+use dfs_core::types::{DfsPath, Gid, Policy, QuotaChange, ReadLevel};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 
@@ -32,6 +32,11 @@ pub(crate) async fn read_accounts(client: &Client) -> Result<BackupAccounts> {
             requests_per_second: limits.requests_per_second,
             bytes_per_second: limits.bytes_per_second,
         });
+    }
+    for quota in client.fs().user_quotas(None).await? {
+        if let QuotaSubject::User(name) = quota.subject {
+            accounts.quotas.insert(name, quota.limits);
+        }
     }
     for group in client.admin().call(admin::Groups).await? {
         accounts.groups.push(BackupGroup {
@@ -96,6 +101,25 @@ pub fn restore_accounts<'a>(
         }
         Ok(errors)
     })
+}
+
+/// Gives the users of a backup their quotas. Call it once their files are restored, which may have
+/// been above the limits.
+///
+/// # Errors
+/// Those of [`Fs::set_quota`](dfs_client::Fs::set_quota).
+pub async fn restore_user_quotas(client: &Client, manifest: &Manifest) -> Result<()> {
+    let Some(accounts) = &manifest.accounts else {
+        return Ok(());
+    };
+    for (name, quota) in &accounts.quotas {
+        let user = QuotaSubject::User(name.clone());
+        client
+            .fs()
+            .set_quota(user, QuotaChange::to(*quota), &OpIds::Automatic)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Checks that each name and id of the backup is either unused, or used for the same account.

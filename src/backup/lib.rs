@@ -18,6 +18,6 @@ pub mod repository;
 mod restore;
 mod storage;
 
-pub use accounts::restore_accounts;
+pub use accounts::{restore_accounts, restore_user_quotas};
 pub use create::{CreateOptions, CreateReport, create_backup};
 pub use restore::RestoreSource;

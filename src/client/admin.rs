@@ -313,6 +313,7 @@ fn is_admin_change(request: &AdminRequest) -> bool {
         | AdminRequest::AddUser(_)
         | AdminRequest::RemoveUser(_)
         | AdminRequest::SetUser(_)
+        | AdminRequest::SetUserQuota { .. }
         | AdminRequest::AddGroup { .. }
         | AdminRequest::RemoveGroup(_)
         | AdminRequest::RemoveToken(_)

@@ -36,6 +36,11 @@ pub(crate) fn exactly<T>(count: usize, results: Vec<T>) -> Result<Vec<T>> {
     Ok(results)
 }
 
+/// Returns whether a listing of a tree leaves out the directory that has this error.
+pub(crate) fn is_gone_or_hidden(error: &Error) -> bool {
+    error.code == Code::NotFound || lacks_permission(error)
+}
+
 /// Returns whether a read failed because of the mode of a file or directory, so that other paths may
 /// still be readable. Other `denied` errors, as for a removed user, concern every path.
 pub fn lacks_permission(error: &Error) -> bool {

@@ -198,6 +198,7 @@ pub use dfs_env::real::env as real_env;
 pub use dfs_env::real::procfs;
 pub use dfs_identity::{Identity, default_identity_path};
 pub use dfs_net::ClientTls;
+pub use dfs_proto::quota::{QuotaInfo, QuotaSubject};
 pub use dfs_proto::space::{Detail, SpaceReport, UnfinishedUpload};
 pub use dfs_proto::watch::{Cursor, EventKind, WatchEvent};
 pub use dfs_proto::{

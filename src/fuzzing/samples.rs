@@ -5,8 +5,8 @@ use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{
     AccessTime, Attrs, BlobId, ChunkHash, ChunkRange, ClusterIncarnation, Content, Device, DfsPath,
     ETag, Extensions, Extent, FileId, FileInfo, FileVersion, Gid, Inode, Name, NodeId, OpSeq,
-    PageId, PageRef, Pages, Policy, Precondition, Replacement, SessionId, SessionSlot, ShardTime,
-    Special, Timestamp, Uid, UploadId, WallTime, Xattrs,
+    PageId, PageRef, Pages, Policy, Precondition, QuotaChange, Replacement, SessionId, SessionSlot,
+    ShardTime, Special, Timestamp, Uid, UploadId, WallTime, Xattrs,
 };
 use dfs_proto::{
     AttrChanges, Body, Data, Edit, EntryRef, Incarnation, Mutation, NodeInfo, NodeState, Op,
@@ -184,6 +184,13 @@ fn namespace_ops() -> Vec<Op> {
             path: path("/f"),
             precondition: Precondition::Is(etag(2).id),
             attrs,
+        },
+        Op::SetQuota {
+            path: path("/d"),
+            change: QuotaChange {
+                bytes: Some(Some(1 << 30)),
+                entries: None,
+            },
         },
         Op::SetPolicy {
             path: path("/d"),

@@ -30,6 +30,12 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
             idle_ms_min: 60_000,
         },
         SpaceRequest::Freed,
+        SpaceRequest::Quotas(path("/d")),
+        SpaceRequest::QuotasBelow {
+            path: path("/"),
+            from: Some(Inode(2)),
+        },
+        SpaceRequest::UserQuotas(Some("ann".into())),
     ];
     requests.map(ClientRequest::Space).into()
 }
@@ -82,6 +88,7 @@ pub(crate) fn peer_requests() -> Vec<PeerRequest> {
         shard,
         SpaceQuery::Chunks { from, sampling },
         SpaceQuery::Stored,
+        SpaceQuery::Usage(Default::default()),
     ];
     queries.map(PeerRequest::Space).into()
 }

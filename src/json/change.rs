@@ -145,7 +145,7 @@ impl OpResultJson {
         match outcome {
             Ok(done) => OpResultJson::Done(done.into()),
             Err(rejection) => OpResultJson::Rejected {
-                code: rejection.reason.code().name(),
+                code: Error::from(rejection.reason).code_name(),
                 message: Error::from(rejection.reason).message,
             },
         }

@@ -28,7 +28,7 @@ impl<'a> ErrorJson<'a> {
             _ => error.current_etag().map(|etag| etag.version),
         };
         ErrorJson {
-            code: error.code.name(),
+            code: error.code_name(),
             path: error.path.as_deref(),
             message: &error.message,
             current_version: current_version.map(|version| version.0),

@@ -15,6 +15,7 @@
 //! | `cluster_event` | the cluster's event log |
 //! | `snapshot`, `diff` | snapshots and their schedules; diffs, rollbacks and mirrors |
 //! | `space` | the capacity of the cluster, and what uses it |
+//! | `quota` | quotas, and the usage of owners |
 //! | [`backup`] | backups and their repositories |
 //! | [`batch`] | the operations of an atomic batch |
 //! | [`values`], `timestamp` | parses ETags, versions, read levels and owners; formats times |
@@ -32,6 +33,7 @@ mod key;
 mod listing;
 mod lock;
 pub mod lock_token;
+mod quota;
 mod ready;
 mod snapshot;
 mod space;
@@ -52,6 +54,7 @@ pub use key::{CallerJson, KeyJson, KeysJson, LinkJson};
 pub use listing::{FindCountJson, FindPageJson, FindTrailer};
 pub use listing::{ListingJson, NotModifiedJson, Trailer, TrashJson, VersionsJson, version_state};
 pub use lock::{LockJson, ShownLock, Unlocked, lock_scopes, locks_on};
+pub use quota::{OwnerUsageJson, QuotasJson};
 pub use ready::{DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson};
 pub use snapshot::{ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson};
 pub use space::{DfJson, DuJson, RedundancySpaceJson};

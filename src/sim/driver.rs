@@ -15,13 +15,13 @@ use crate::run::{HostLayout, RECOVERY_TIMEOUT, Run};
 use crate::workload::appends::Appends;
 use crate::workload::cross_shard_rename::{RenameItems, parent_dirs, path};
 use crate::workload::locks::{self, Locks};
-use crate::workload::modes;
 use crate::workload::objects::{self, state::Objects};
 use crate::workload::recorder::Recorder;
 use crate::workload::redundancies::Redundancies;
 use crate::workload::snapshots::{self, model::SharedModel};
 use crate::workload::subtree_rename::Subtrees;
 use crate::workload::watchers::Watcher;
+use crate::workload::{modes, quotas};
 use dfs_client::OpIds;
 use dfs_core::error::Result;
 use rand::rngs::StdRng;
@@ -222,6 +222,7 @@ impl Run {
                 workload.prepare(&client, seed).await?;
             }
             modes::prepare(&client).await?;
+            quotas::prepare(&client).await?;
             locks::prepare(&client).await?;
             if has_snapshots {
                 snapshots::prepare(&client).await?;

@@ -16,7 +16,7 @@ use crate::workload::redundancies::Redundancies;
 use crate::workload::snapshots::{self, model::SharedModel};
 use crate::workload::subtree_rename::{self, Subtrees};
 use crate::workload::watchers::Watcher;
-use crate::workload::{batch, edits, long_read, modes};
+use crate::workload::{batch, edits, long_read, modes, quotas};
 use dfs_client::{Client, OpIds, admin};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use futures::future::BoxFuture;
@@ -185,6 +185,12 @@ impl Run {
             let client = client.clone();
             let seed = seed ^ 1 << 62;
             if number == 0 {
+                spawn(Box::pin(quotas::work(
+                    client.clone(),
+                    recorder,
+                    is_sharded,
+                    seed,
+                )));
                 spawn(Box::pin(locks.disturb(client, is_sharded, seed)));
             } else if number == 1 && is_sharded {
                 let user = connector.with_identity(tls);

@@ -5,8 +5,8 @@ use crate::format::{BackupEntry, Base64, Hex};
 use dfs_client::{DirInfo, EntryInfo};
 use dfs_core::codec;
 use dfs_core::types::{
-    AccessTime, Attrs, ChunkHash, Content, FileInfo, Kind, Name, Policy, S3Checksum, Special,
-    Xattrs,
+    AccessTime, Attrs, ChunkHash, Content, FileInfo, Kind, Name, Policy, Quota, S3Checksum,
+    Special, Xattrs,
 };
 
 /// Returns whether `previous` describes the same state as `info`, including everything below it.
@@ -24,6 +24,7 @@ pub(super) fn dir_entry(name: Name, dir: &DirInfo, xattrs: &Xattrs) -> BackupEnt
     let policy = dir.own_policy();
     BackupEntry {
         policy: (policy != Policy::default()).then(|| Box::new(policy.into())),
+        quota: Some(dir.quota()).filter(Quota::is_set).map(Box::new),
         origin: dir.origin().unwrap_or_default(),
         validator: dir_validator(dir),
         ..with_attrs(BackupEntry::new(name, Kind::Dir), &dir.attrs, xattrs)

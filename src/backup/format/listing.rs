@@ -9,7 +9,9 @@ use dfs_core::limits::{
     CHUNK_BYTES_MAX, FILE_BYTES_MAX, INDEX_PAGES_MAX, LINK_TARGET_BYTES_MAX, PAGE_EXTENTS_MAX,
     SNAPSHOTS_NAME, XATTRS_BYTES_MAX,
 };
-use dfs_core::types::{Device, DirOrigin, Gid, Kind, MODE_BITS, Name, Timestamp, Uid, Xattrs};
+use dfs_core::types::{
+    Device, DirOrigin, Gid, Kind, MODE_BITS, Name, Quota, Timestamp, Uid, Xattrs,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -69,6 +71,9 @@ pub struct BackupEntry {
     /// The fields that a directory sets itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<Box<BackupPolicy>>,
+    /// The limits that are set on a directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub quota: Option<Box<Quota>>,
     /// How S3 shows a directory.
     #[serde(default, with = "OriginName", skip_serializing_if = "is_plain")]
     pub origin: DirOrigin,
@@ -99,6 +104,7 @@ impl BackupEntry {
             xattrs: BTreeMap::new(),
             s3_etag: None,
             policy: None,
+            quota: None,
             origin: DirOrigin::Plain,
             validator: None,
         }

@@ -3,7 +3,7 @@
 use crate::format::listing::BackupEntry;
 use crate::format::values::{Hex, ObjectId};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, Gid, Kind, Uid, WallTime};
+use dfs_core::types::{DfsPath, Gid, Kind, Quota, Uid, WallTime};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -92,6 +92,9 @@ pub struct BackupAccounts {
     pub groups: Vec<BackupGroup>,
     /// The values that `dfs config set` has set.
     pub settings: BTreeMap<String, String>,
+    /// The quotas of users, by their names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub quotas: BTreeMap<String, Quota>,
 }
 
 /// A user, without certificates and keys.

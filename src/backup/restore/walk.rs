@@ -179,7 +179,8 @@ async fn content_of(reader: &BlobReader, entry: &BackupEntry) -> Result<ImportCo
         Kind::Dir => {
             let policy = entry.policy.as_deref().copied().map(Policy::from);
             let policy = Box::new(policy.unwrap_or_default());
-            return Ok(ImportContent::Dir(policy, entry.origin));
+            let quota = entry.quota.as_deref().copied().unwrap_or_default();
+            return Ok(ImportContent::Dir(policy, entry.origin, quota));
         }
         Kind::File => {
             let file = file_of(reader, entry).await?;

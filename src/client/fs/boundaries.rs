@@ -4,9 +4,11 @@
 use crate::client::Fs;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{lacks_permission, user_error};
+use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, Kind, Name, ReadLevel, RecursiveStats};
 use dfs_proto::EntryInfo;
+use dfs_proto::call::client as call;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 
@@ -169,5 +171,21 @@ impl<'a> Fs<'a> {
             entries[at].1 = info;
         }
         Ok(())
+    }
+
+    /// Returns the roots of the shards whose junctions are below a directory, in its own shard.
+    pub(crate) async fn nearest_shard_roots(self, dir: &DfsPath) -> Result<Vec<DfsPath>> {
+        let mut roots = Vec::new();
+        let mut from = None;
+        loop {
+            let path = dir.clone();
+            let request = call::ShardRoots { path, from };
+            let page = self.rpc.call(Destination::Path(dir), request).await?;
+            roots.extend(page.roots);
+            from = page.next;
+            if from.is_none() {
+                return Ok(roots);
+            }
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! - `snapshot_totals`: the totals of a directory in a snapshot, across shards
 //! - `walk`: walks a tree; `find`: searches one
 //! - `write`: single changes
-//! - `policy`: sets and copies policies
+//! - `policy`: sets and copies policies; `quota`: sets and reads quotas
 //! - `remove_tree`, `undelete_tree`: remove and restore a tree entry by entry
 //! - `accounts`: the names of users and groups
 //! - `op_status`: the result of an earlier change
@@ -17,6 +17,7 @@ pub(crate) mod list;
 pub(crate) mod op_status;
 mod policy;
 pub(crate) mod posix;
+mod quota;
 pub(crate) mod read;
 mod remove_tree;
 mod snapshot_totals;

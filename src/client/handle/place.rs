@@ -12,6 +12,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_DEFAULT, GROUP_BYTES};
 use dfs_core::types::{ChunkRange, DfsPath, Name};
 use parking_lot::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 /// The name of an upload that cannot have its file's. Uploads are invisible, and may share a name.
@@ -27,6 +28,8 @@ pub(super) struct Place {
     pub(super) spools: SpoolOptions,
     cache: ChunkCache,
     path: Mutex<DfsPath>,
+    /// Where the latest change of the file ends.
+    change_end: AtomicU64,
     /// It lasts as long as anything that is stored in it. Locked while another is reserved.
     spool: tokio::sync::Mutex<Weak<Spool>>,
 }
@@ -50,6 +53,7 @@ impl Place {
             spools,
             cache,
             path: Mutex::new(path.clone()),
+            change_end: AtomicU64::new(0),
             spool: tokio::sync::Mutex::default(),
         })
     }
@@ -65,6 +69,10 @@ impl Place {
 
     pub(super) fn set_path(&self, path: DfsPath) {
         *self.path.lock() = path;
+    }
+
+    pub(super) fn set_change_end(&self, end: u64) {
+        self.change_end.store(end, Ordering::Relaxed);
     }
 
     /// Stores bytes in the cluster, uncommitted.
@@ -99,7 +107,14 @@ impl Place {
         let mut path = self.path();
         let error = match Spool::reserve(&path, &self.spools).await {
             Err(error) if may_work_elsewhere(&error) => error,
-            reserved => return reserved,
+            reserved => {
+                // A quota limits each spool, but a file that keeps growing uses one after another.
+                let (spool, size) = (reserved?, self.change_end.load(Ordering::Relaxed));
+                return match spool.upload.announce_size(size).await {
+                    Err(error) if error.exceeds_quota() => Err(error),
+                    _ => Ok(spool),
+                };
+            }
         };
         while let Some(dir) = path.parent() {
             if let Ok(spare) = dir.join(&Name::parse(SPARE_NAME)?) {

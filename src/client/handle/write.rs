@@ -125,6 +125,7 @@ impl FileHandle {
         if offset.saturating_add(len) > FILE_BYTES_MAX {
             return Err(Reason::FileTooLarge.at(&*self.path));
         }
+        self.place.set_change_end(offset + len);
         self.settle().await
     }
 

@@ -284,7 +284,9 @@ impl Rpc {
             let target = |op: &Op| match (op.plain(), change.path_of(op)) {
                 // The attributes and the policy of a shard's root are in that shard; everything
                 // else is in the parent directory's shard.
-                (Op::SetAttrs { .. } | Op::SetPolicy { .. }, Some(path)) => routes.shard_of(path),
+                (Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::SetQuota { .. }, Some(path)) => {
+                    routes.shard_of(path)
+                }
                 (Op::Snapshot(_), Some(path)) => routes.shard_of(path),
                 (Op::Lease(lease), Some(path)) if lease.enters_dir() => routes.shard_of(path),
                 (Op::Object(op), Some(path)) if op.enters_dir() => routes.shard_of(path),

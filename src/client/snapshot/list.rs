@@ -2,9 +2,9 @@
 //! the listing of a tree visits its shards and not its directories.
 
 use crate::client::Snapshots;
-use crate::error::lacks_permission;
+use crate::error::is_gone_or_hidden;
 use crate::rpc::call::Destination;
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, Name};
 use dfs_proto::call::client as call;
 use dfs_proto::{DirSnapshots, SnapshotInfo};
@@ -120,21 +120,6 @@ impl<'a> Snapshots<'a> {
     /// Returns the listing of a directory, and the nearest shard roots below it.
     async fn visit(self, dir: &DfsPath) -> Result<(DirSnapshots, Vec<DfsPath>)> {
         let listing = self.list(dir).await?;
-        let mut roots = Vec::new();
-        let mut from = None;
-        loop {
-            let path = dir.clone();
-            let request = call::ShardRoots { path, from };
-            let page = self.rpc.call(Destination::Path(dir), request).await?;
-            roots.extend(page.roots);
-            from = page.next;
-            if from.is_none() {
-                return Ok((listing, roots));
-            }
-        }
+        Ok((listing, self.client.fs().nearest_shard_roots(dir).await?))
     }
-}
-
-fn is_gone_or_hidden(error: &Error) -> bool {
-    error.code == Code::NotFound || lacks_permission(error)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{
-    Attrs, ChunkHash, DfsPath, DirOrigin, Extensions, FileId, Gid, Kind, Policy, S3Checksum,
+    Attrs, ChunkHash, DfsPath, DirOrigin, Extensions, FileId, Gid, Kind, Policy, Quota, S3Checksum,
     Special, Timestamp, Uid, Xattrs,
 };
 use dfs_proto::Accounts;
@@ -65,8 +65,8 @@ pub struct ImportEntry {
 /// The type and the content of an [`ImportEntry`].
 #[derive(Clone, Debug)]
 pub enum ImportContent {
-    /// A directory, with the fields of the policy that it sets, and its origin.
-    Dir(Box<Policy>, DirOrigin),
+    /// A directory, with the fields of the policy that it sets, its origin and its quota.
+    Dir(Box<Policy>, DirOrigin, Quota),
     /// A regular file.
     File(Arc<ImportFile>),
     /// A symbolic link or a special file.
@@ -97,7 +97,7 @@ pub struct ImportPart {
 #[derive(Clone, Copy, Debug)]
 pub struct ImportOptions {
     /// Also keeps owners, set-id bits, extended attributes, special files and, in a cluster,
-    /// policies and origins. Also applies attributes to directories that exist already.
+    /// policies, quotas and origins. Also applies attributes to directories that exist already.
     pub archive: bool,
     /// Replaces files that differ, but never a directory.
     pub overwrite: bool,

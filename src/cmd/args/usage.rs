@@ -9,7 +9,6 @@ use std::ffi::OsString;
 /// Remove an entry when you implement it.
 pub const UNIMPLEMENTED: &[&str] = &[
     "ca",
-    "quota",
     "gc --op-id",
     "node drain --op-id",
     "node remove --op-id",

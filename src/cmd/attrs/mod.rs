@@ -1,9 +1,10 @@
-//! The verbs that change and show attributes and policies, one file for each. `set_attrs` is what
-//! `chmod` and `chown` share.
+//! The verbs that change and show attributes, policies and quotas, one file for each. `set_attrs` is
+//! what `chmod` and `chown` share.
 
 pub(crate) mod chmod;
 pub(crate) mod chown;
 pub(crate) mod policy;
 mod policy_apply;
+pub(crate) mod quota;
 mod set_attrs;
 pub(crate) mod xattr;

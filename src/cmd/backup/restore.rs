@@ -41,7 +41,7 @@ dfs backup restore -a --accounts s3://backups/dfs latest dfs:/";
 pub struct Args {
     #[command(flatten)]
     key: KeyFlag,
-    /// Also restore owners, set-id bits, extended attributes, special files and policies, where permitted
+    /// Also restore owners, set-id bits, extended attributes, special files, policies and quotas, where permitted
     #[arg(short, long)]
     archive: bool,
     /// Restore only this entry, named from the directory that was backed up
@@ -110,9 +110,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             rejected_settings = dfs_backup::restore_accounts(&client, &backup.manifest).await?;
             rejected_settings.iter().for_each(|error| bar.failed(error));
         }
-        source
+        let mut report = source
             .write_to_cluster(&client, remote, into_dir, &bar)
-            .await
+            .await;
+        if args.accounts && report.is_ok() {
+            report = dfs_backup::restore_user_quotas(&client, &backup.manifest)
+                .await
+                .and(report);
+        }
+        report
     } else {
         // Each job keeps directories open. The default number of jobs needs no higher limit.
         let _ = dfs_env::real::limits::raise_open_files();

@@ -22,7 +22,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "scrub", "repair", "recover",
         ],
     ),
-    ("Space", &["df", "upload", "gc"]),
+    ("Space", &["df", "quota", "upload", "gc"]),
     (
         "Users",
         &["login", "whoami", "token", "user", "group", "key"],
@@ -74,7 +74,11 @@ pub const EXIT_STATUSES: &[(u8, &[&str], &str)] = &[
         &["corrupt"],
         "Data is corrupt, and no intact copy was found.",
     ),
-    (9, &["no_space"], "A disk is full."),
+    (
+        9,
+        &["no_space", "quota_exceeded"],
+        "A disk is full, or a quota would be exceeded.",
+    ),
     (
         10,
         &["partial"],

@@ -8,6 +8,7 @@ pub(crate) mod entry;
 pub(crate) mod error;
 pub(crate) mod impact;
 pub(crate) mod policy;
+pub(crate) mod quota;
 pub(crate) mod status;
 pub(crate) mod stdout;
 pub(crate) mod table;

@@ -134,7 +134,7 @@ fn an_argument_that_is_not_utf8_is_named() {
 
 #[test]
 fn unimplemented_commands_are_unrecognized() {
-    for verb in ["quota", "node", "token"] {
+    for verb in ["ca", "node", "token"] {
         let error = rejects(&format!("{verb} /a"));
         assert_eq!(error.code, Code::Usage);
         assert!(

@@ -57,7 +57,13 @@ pub fn name(name: &OsStr) -> Result<Name> {
 
 fn needs_log(error: &Error, errno: Errno) -> bool {
     let is_rejected_identity = error.code == Code::Denied && error.reason.is_none();
-    let limits = [Errno::ENOSPC, Errno::ENOLCK, Errno::EBUSY, Errno::EIO];
+    let limits = [
+        Errno::ENOSPC,
+        Errno::EDQUOT,
+        Errno::ENOLCK,
+        Errno::EBUSY,
+        Errno::EIO,
+    ];
     is_rejected_identity
         || limits.contains(&errno)
         || matches!(
@@ -100,6 +106,7 @@ fn of_reason(reason: Reason) -> Option<Errno> {
         R::NoSuchSnapshot => Errno::ESTALE,
         R::SnapshotReadOnly => Errno::EROFS,
         R::FileTooLarge => Errno::EFBIG,
+        R::QuotaExceeded(_) => Errno::EDQUOT,
         R::XattrsTooLarge { .. } => Errno::E2BIG,
         R::NoSuchXattr => Errno::ENODATA,
         R::OnlyAdminGivesAway

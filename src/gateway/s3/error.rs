@@ -95,6 +95,9 @@ pub(crate) fn by_code(error: &Error) -> S3Error {
         Code::Denied => S::AccessDenied,
         Code::Conflict | Code::Exists | Code::NotEmpty => S::OperationAborted,
         Code::Locked => return custom("Locked", StatusCode::LOCKED, at(error, &error.message)),
+        Code::NoSpace if error.exceeds_quota() => {
+            return custom("QuotaExceeded", StatusCode::FORBIDDEN, text);
+        }
         Code::NoSpace => {
             return custom(
                 "InsufficientStorage",

@@ -5,6 +5,7 @@
 //! - `cross_shard_rename`, `subtree_rename`, `batch`: operations that span shards
 //! - `locks`, `modes`: contention for locks, and the access of an ordinary user
 //! - `objects`: the keys of a bucket, as S3 gateways use them
+//! - `quotas`: a directory that is kept at its quota
 //! - `redundancies`: erasure-coded and compressed files, and their conversion
 //! - `snapshots`: directory snapshots of a tree that changes
 //! - `watchers`: each keeps a `mirror` of what the others change
@@ -21,6 +22,7 @@ pub(crate) mod long_read;
 pub(crate) mod mirror;
 pub(crate) mod modes;
 pub(crate) mod objects;
+pub(crate) mod quotas;
 pub(crate) mod recorder;
 pub(crate) mod redundancies;
 pub(crate) mod snapshots;

@@ -5,7 +5,7 @@ from playwright.sync_api import expect
 
 pytestmark = pytest.mark.slow
 
-VIEWS = ("Overview", "Nodes", "Shards", "Repair", "Events", "Files", "Keys")
+VIEWS = ("Overview", "Nodes", "Shards", "Repair", "Events", "Files", "Quotas", "Keys")
 
 
 def test_the_first_load_has_at_most_210_kib_and_is_all_that_any_view_needs(console):

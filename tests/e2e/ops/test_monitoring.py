@@ -45,6 +45,7 @@ def _programs():
 def cluster(new_cluster, tmp_path):
     cluster = new_cluster()
     cluster.dfs("mkdir", PROTECTED)
+    cluster.dfs("quota", "set", PROTECTED, "--bytes", "1GiB", "--entries", "1000")
     cluster.dfs("snapshot", "schedule", "set", PROTECTED, "--every", "1h", "--keep", "1")
     cluster.dfs("backup", "create", PROTECTED, tmp_path / "repository")
     cluster.dfs("mirror", "--to", cluster.nodes[0].data / "admin.dfs", PROTECTED, "/copy")

@@ -5,6 +5,7 @@ mod five_nodes;
 mod joining;
 mod membership;
 mod metrics;
+mod quotas;
 mod read_levels;
 mod shards;
 mod snapshot_reads;

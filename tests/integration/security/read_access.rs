@@ -393,6 +393,10 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
             groups,
         }),
         A::RemoveUser(name()),
+        A::SetUserQuota {
+            user: name(),
+            change: Default::default(),
+        },
         A::SetUser(UserChange {
             name: name(),
             add_groups: vec!["admin".into()],

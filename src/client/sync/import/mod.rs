@@ -25,7 +25,8 @@ use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{
-    DfsPath, DirOrigin, ETag, FileInfo, Kind, Policy, Precondition, ReadLevel, SET_ID_BITS,
+    DfsPath, DirOrigin, ETag, FeatureLevel, FileInfo, Kind, Policy, Precondition, QuotaChange,
+    ReadLevel, SET_ID_BITS,
 };
 use dfs_proto::{EntryInfo, Op};
 use futures::future::BoxFuture;
@@ -166,14 +167,15 @@ impl TreeImport<'_> {
         let mut policies = Vec::new();
         // These are sent alone, because a cluster that is too small rejects the entire request.
         let mut storage_policies = Vec::new();
-        let mut origins = Vec::new();
+        let mut last_ops = Vec::new();
         for (entry, existing) in dirs {
-            origins.extend(self.origin_op(&entry, existing.as_ref()));
+            last_ops.extend(self.origin_op(&entry, existing.as_ref()));
+            last_ops.extend(self.quota_op(&entry, existing.as_ref()));
             let present = match &existing {
                 Some(EntryInfo::Dir(dir)) => dir.own_policy(),
                 _ => Policy::default(),
             };
-            if let ImportContent::Dir(policy, _) = &entry.content
+            if let ImportContent::Dir(policy, ..) = &entry.content
                 && !self.options.archive
                 && policy.or(&present) != present
             {
@@ -195,7 +197,7 @@ impl TreeImport<'_> {
                 path: entry.path.clone(),
                 attrs: self.attrs_of(&entry),
             });
-            if let ImportContent::Dir(policy, _) = entry.content
+            if let ImportContent::Dir(policy, ..) = entry.content
                 && self.options.archive
                 && *policy != Policy::default()
             {
@@ -211,7 +213,7 @@ impl TreeImport<'_> {
             }
         }
         self.tree.make_dirs(new_dirs).await?;
-        self.tree.finish_with(origins);
+        self.tree.finish_with(last_ops);
         let fs = self.tree.writer.client.fs();
         for (path, wanted, present) in storage_policies {
             match fs.copy_policy(&path, wanted, present).await {
@@ -220,6 +222,35 @@ impl TreeImport<'_> {
             }
         }
         self.send(policies).await
+    }
+
+    /// Returns the operation that gives a directory its quota. It is sent last, because the tree may
+    /// have been above its limits.
+    fn quota_op(&self, entry: &ImportEntry, existing: Option<&EntryInfo>) -> Option<Op> {
+        let ImportContent::Dir(.., quota) = entry.content else {
+            return None;
+        };
+        if !quota.is_set() || matches!(existing, Some(EntryInfo::Dir(dir)) if dir.quota() == quota)
+        {
+            return None;
+        }
+        let writer = self.tree.writer;
+        let path = entry.path.clone();
+        let may_set = writer
+            .client
+            .rpc
+            .with_hello(|hello| hello.admin && hello.feature_level() >= FeatureLevel::V0_27);
+        if !self.options.archive || !may_set {
+            let why = "that needs -a, an administrator, and dfs 0.27 on all nodes";
+            writer
+                .progress
+                .note(&format!("{path}: its quota is not restored ({why})"));
+            return None;
+        }
+        Some(Op::SetQuota {
+            path,
+            change: QuotaChange::to(quota),
+        })
     }
 
     /// Returns the operation that gives a directory its origin. An existing marker stays, because an
@@ -233,10 +264,10 @@ impl TreeImport<'_> {
             return None;
         }
         match entry.content {
-            ImportContent::Dir(_, DirOrigin::Marker) => {
+            ImportContent::Dir(_, DirOrigin::Marker, _) => {
                 put_marker(&entry.path, &self.attrs_of(entry).changes)
             }
-            ImportContent::Dir(_, DirOrigin::Implicit) if entry.path != *self.root => {
+            ImportContent::Dir(_, DirOrigin::Implicit, _) if entry.path != *self.root => {
                 delete_marker(&entry.path)
             }
             _ => None,

@@ -5,12 +5,24 @@ use crate::rpc::change::ChangeRequest;
 use crate::upload::pipeline::chunk::HeldChunk;
 use crate::upload::pipeline::reservation::Upload;
 use dfs_core::error::Result;
+use dfs_core::limits::MIB;
 use dfs_core::types::Extent;
 use dfs_proto::{Op, Proof, Staged};
 use futures::FutureExt;
 use std::sync::Arc;
 
+/// From this size on, a further request costs little against the transfer that it may save.
+const ANNOUNCED_BYTES_MIN: u64 = 64 * MIB;
+
 impl Upload {
+    /// Fails if a large file of this size would exceed a quota, before its content is sent.
+    pub(crate) async fn announce_size(&self, size: u64) -> Result<()> {
+        if size < ANNOUNCED_BYTES_MIN {
+            return Ok(());
+        }
+        Box::pin(self.send_stage_ops(vec![self.stage_op(size, Vec::new())], Vec::new())).await
+    }
+
     /// Stages a chunk at `offset`. Chunks that finish while a request is in flight share the next.
     pub(super) async fn stage_chunk(
         self: &Arc<Self>,

@@ -146,6 +146,9 @@ impl<'a> Pipeline<'a> {
     }
 
     async fn store_content(&self, source: &mut UploadSource<'_>) -> Result<StoredContent> {
+        self.upload
+            .announce_size(source.size().unwrap_or(0))
+            .await?;
         let progress = self.options.progress;
         let mut hasher = self.hashes_parts.then(FileHasher::default);
         let mut summary = ContentSummary::default();

@@ -302,9 +302,9 @@ impl<'a> TreeWriter<'a> {
     }
 
     /// Reports and counts the failure of one entry. A transient one ends the tree, because each
-    /// further entry would wait for the same timeout.
+    /// further entry would wait for the same timeout. So does a full quota.
     pub(crate) fn fail(&self, error: Error) -> Result<()> {
-        if is_transient(&error) {
+        if is_transient(&error) || error.exceeds_quota() {
             return Err(error);
         }
         self.writer.progress.failed(&error);

@@ -1,5 +1,7 @@
 //! `dfs du`: prints the recursive stats of directories and the sizes of files.
 
+mod by_owner;
+
 use crate::args::globals::ReadFlag;
 use crate::output::error::{Denials, Failure, Outcome};
 use crate::output::text::Escaped;
@@ -19,7 +21,9 @@ const EXAMPLES: &str = "\
 dfs du -h /
 
 # Show the sizes of two directories in bytes
-dfs du /docs /photos";
+dfs du /docs /photos
+# Show who owns how much of a directory
+dfs du -h --by-owner /projects";
 
 /// Show the total size of directories
 ///
@@ -35,6 +39,9 @@ pub struct Args {
     /// Print human-readable sizes, such as 1.5GiB
     #[arg(short = 'h', long)]
     human: bool,
+    /// Print size, entries and name of each owner, the largest first; this lists the entire tree
+    #[arg(long)]
+    by_owner: bool,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
@@ -57,6 +64,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             let total = match info {
                 Ok(EntryInfo::Dir(dir)) if !dir.is_readable() => {
                     Err(Reason::NoReadPermission.into())
+                }
+                Ok(info) if args.by_owner => {
+                    let owners = by_owner::count(&client, path, &info, level, &mut denials).await;
+                    if let Some(owners) = items.record(owners.map_err(Failure::Error))? {
+                        by_owner::show(cx, &client, path, owners, args.human).await?;
+                    }
+                    continue;
                 }
                 Ok(info) => {
                     client

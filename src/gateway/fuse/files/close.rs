@@ -164,10 +164,10 @@ impl Files {
             if !is_ours || !content.is_unsaved || self.given_up.is_cancelled() {
                 return Err(errno);
             }
-            if errno == Errno::ENOSPC {
+            if errno == Errno::ENOSPC || errno == Errno::EDQUOT {
                 // Save the content elsewhere instead of waiting for space, which would hold memory
                 // that all other writers need.
-                let cause = Error::failed("the file is closed and the cluster is full");
+                let cause = Error::failed("the file is closed and the cluster or a quota is full");
                 let cause = cause.at(content.handle.path());
                 self.divert(file, &mut content, &cause).await;
                 return Err(errno);

@@ -3,7 +3,7 @@
 use super::offsets::Offsets;
 use crate::files::Files;
 use crate::inodes::{Inodes, Page};
-use dfs_client::Capacity;
+use crate::kernel::Statfs;
 use dfs_client::types::{BlobId, FileId, Xattrs};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
@@ -25,7 +25,7 @@ pub struct Namespace {
     pub(super) next_dir_handle: AtomicU64,
     pub(super) xattrs: Cache<BlobId, Arc<Xattrs>>,
     /// The cluster's capacity when it was last read.
-    pub(super) capacity: Arc<Mutex<Option<(Capacity, Duration)>>>,
+    pub(super) capacity: Arc<Mutex<Option<(Statfs, Duration)>>>,
     /// Held while the capacity is read.
     pub(super) capacity_request: Arc<tokio::sync::Mutex<()>>,
 }

@@ -48,6 +48,7 @@ pub(super) const ALL: &[(&str, &str)] = embedded![
     "views/keys.js",
     "views/nodes.js",
     "views/overview.js",
+    "views/quotas.js",
     "views/repair.js",
     "views/shards.js",
     "views/sign-in.js",

@@ -7,7 +7,7 @@
 //! - `snapshots`: snapshots and their schedules
 //! - `events`: the cluster's event log
 //! - `batch`, `locks`, `watch`: as the verbs of the command line
-//! - `space`: capacity and its use
+//! - `space`: capacity and its use; `quotas`: the limits on that
 //! - `node`: status, health and metrics
 //!
 //! `Caller` is the first extractor of a handler, so nothing else is parsed for an unknown client.
@@ -23,6 +23,7 @@ mod keys;
 mod links;
 mod locks;
 mod node;
+mod quotas;
 mod snapshots;
 mod space;
 mod watch;
@@ -68,6 +69,7 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
         routes!(node::status),
         routes!(events::list_events),
         routes!(space::df),
+        routes!(quotas::get_quotas),
         routes!(node::healthz),
         routes!(node::readyz),
         routes!(node::metrics),

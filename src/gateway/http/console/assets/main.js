@@ -9,12 +9,13 @@ import { Events } from "./views/events.js";
 import { Keys } from "./views/keys.js";
 import { Nodes } from "./views/nodes.js";
 import { Overview } from "./views/overview.js";
+import { Quotas } from "./views/quotas.js";
 import { Repair } from "./views/repair.js";
 import { Shards } from "./views/shards.js";
 import { SignIn } from "./views/sign-in.js";
 
 const CLUSTER_VIEWS = { Overview, Nodes, Shards, Repair, Events };
-const OWN_VIEWS = { Files, Keys };
+const OWN_VIEWS = { Files, Quotas, Keys };
 
 function App() {
   const { me, isResuming } = useStore(session);

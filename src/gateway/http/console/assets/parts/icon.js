@@ -11,6 +11,7 @@ const PATHS = {
   repair: "M3.5 9a6.5 6.5 0 0112-2.5M16 3v4h-4M16.5 11a6.5 6.5 0 01-12 2.5M4 17v-4h4",
   events: `${RING}M10 6v4l2.5 2`,
   files: "M2.5 4h5l2 2.5h8V16h-15z",
+  quotas: `${RING}M10 2.5V10l5.3 5.3`,
   keys: "M6.5 10a3.5 3.5 0 100 7 3.5 3.5 0 000-7zM9 11l7.5-7.5M14 6l2.5 2.5",
   file: "M4.5 2.5h7l4 4v11h-11zM11.5 2.5v4h4",
   good: `${RING}M7 10.2l2 2 4-4.4`,

@@ -1,0 +1,60 @@
+// The quotas that the key may see, the fullest first.
+
+import { get, url } from "../lib/api.js";
+import { bytes, count } from "../lib/format.js";
+import { filesLink } from "../lib/route.js";
+import { html, useLoad, useState } from "../lib/ui.js";
+import { Button, Card, Empty, Loaded, Meter, Name, Table } from "../parts/widgets.js";
+
+const PAGE_ROWS = 50;
+/** A listing asks every shard. */
+const INTERVAL_MS = 30_000;
+
+const share = (used, limit) => (limit === null ? 0 : limit ? used / limit : 1);
+const fullness = (it) => Math.max(share(it.bytes, it.max_bytes), share(it.entries, it.max_entries));
+
+async function load(top, signal) {
+  const ask = (recursive) => get(url("quotas", top, { recursive }), signal);
+  const all = (await Promise.all([false, true].map(ask))).flatMap((it) => it.quotas);
+  const distinct = new Map(all.map((it) => [it.path ?? it.user, it]));
+  return [...distinct.values()].sort((a, b) => fullness(b) - fullness(a));
+}
+
+function usage(label, format, used, limit) {
+  if (limit === null) return format(used);
+  const fraction = share(used, limit);
+  const tone = fraction >= 1 ? "critical" : fraction >= 0.9 ? "warning" : "";
+  return html`${format(used)} of ${format(limit)}
+    <${Meter} label=${label} fraction=${fraction} tone=${tone} />`;
+}
+
+const row = (it) => html`<tr>
+  <td class="wide">${
+    it.path
+      ? html`<a href=${filesLink(it.path)}><${Name} of=${it.path} /></a>`
+      : html`User <${Name} of=${it.user} />`
+  }</td>
+  <td>${usage("Size", bytes, it.bytes, it.max_bytes)}</td>
+  <td>${usage("Entries", count, it.entries, it.max_entries)}</td>
+</tr>`;
+
+export function Quotas({ me }) {
+  const [limit, setLimit] = useState(PAGE_ROWS);
+  const result = useLoad(
+    (signal) => load(me.key.prefix, signal),
+    [],
+    () => INTERVAL_MS,
+  );
+  const more = html`<${Button} onClick=${() => setLimit(limit + PAGE_ROWS)}>Show more<//>`;
+  const list = (quotas) =>
+    quotas.length
+      ? html`<${Table} label="Quotas" headings=${["Directory or user", "Size", "Entries"]}>
+          ${quotas.slice(0, limit).map(row)}
+        <//>${quotas.length > limit && more}`
+      : html`<${Empty} icon="quotas" title="No quotas">
+          An administrator sets them with <code>dfs quota set</code>.
+        <//>`;
+  return html`<${Card} title="Usage and limits">
+    <${Loaded} result=${result} what="the quotas">${list}<//>
+  <//>`;
+}

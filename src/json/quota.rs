@@ -1,0 +1,67 @@
+//! Pure: the JSON form of quotas, and of the usage of owners.
+
+use dfs_core::types::{DfsPath, QuotaUnit, Uid};
+use dfs_proto::quota::{QuotaInfo, QuotaSubject};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// Quotas with their usage.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Quotas)]
+pub struct QuotasJson<'a> {
+    quotas: Vec<QuotaJson<'a>>,
+}
+
+/// The quota of a directory or of a user.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Quota)]
+struct QuotaJson<'a> {
+    /// The directory; null for the quota of a user.
+    path: Option<&'a str>,
+    /// The user; null for the quota of a directory.
+    user: Option<&'a str>,
+    /// Null: unlimited.
+    max_bytes: Option<u64>,
+    /// Null: unlimited.
+    max_entries: Option<u64>,
+    /// The sizes of the current versions of regular files, including their holes.
+    bytes: u64,
+    /// Entries of all kinds.
+    entries: u64,
+    /// The usage comes from one shard. Otherwise it may be some seconds old.
+    exact: bool,
+}
+
+impl<'a> QuotasJson<'a> {
+    pub fn new(quotas: &'a [QuotaInfo]) -> Self {
+        let quotas = quotas.iter().map(|quota| {
+            let (path, user) = match &quota.subject {
+                QuotaSubject::Dir(path) => (Some(path.as_str()), None),
+                QuotaSubject::User(name) => (None, Some(name.as_str())),
+            };
+            QuotaJson {
+                path,
+                user,
+                max_bytes: quota.limits.bytes,
+                max_entries: quota.limits.entries,
+                bytes: quota.usage.shown(QuotaUnit::Bytes),
+                entries: quota.usage.shown(QuotaUnit::Entries),
+                exact: quota.is_exact,
+            }
+        });
+        QuotasJson {
+            quotas: quotas.collect(),
+        }
+    }
+}
+
+/// A line of `dfs du --by-owner`.
+#[derive(Serialize)]
+pub struct OwnerUsageJson<'a> {
+    pub path: &'a DfsPath,
+    /// The owner's name, or else the number.
+    pub owner: &'a str,
+    pub uid: Uid,
+    pub entries: u64,
+    pub bytes: u64,
+}
