@@ -14,8 +14,7 @@
 //! | `view` | defines the JSON form of a wire type |
 //! | `cluster_event` | the cluster's event log |
 //! | `snapshot`, `diff` | snapshots and their schedules; diffs, rollbacks and mirrors |
-//! | `space` | the capacity of the cluster, and what uses it |
-//! | `quota` | quotas, and the usage of owners |
+//! | `space` | the capacity of the cluster, what uses it, and quotas |
 //! | [`backup`] | backups and their repositories |
 //! | [`batch`] | the operations of an atomic batch |
 //! | [`values`], `timestamp` | parses ETags, versions, read levels and owners; formats times |
@@ -33,7 +32,6 @@ mod key;
 mod listing;
 mod lock;
 pub mod lock_token;
-mod quota;
 mod ready;
 mod snapshot;
 mod space;
@@ -54,9 +52,9 @@ pub use key::{CallerJson, KeyJson, KeysJson, LinkJson};
 pub use listing::{FindCountJson, FindPageJson, FindTrailer};
 pub use listing::{ListingJson, NotModifiedJson, Trailer, TrashJson, VersionsJson, version_state};
 pub use lock::{LockJson, ShownLock, Unlocked, lock_scopes, locks_on};
-pub use quota::{OwnerUsageJson, QuotasJson};
 pub use ready::{DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson};
 pub use snapshot::{ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson};
+pub use space::quota::{OwnerUsageJson, QuotasJson};
 pub use space::{DfJson, DuJson, RedundancySpaceJson};
 pub use status::StatusJson;
 pub use timestamp::{Time, time};

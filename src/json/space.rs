@@ -1,5 +1,7 @@
 //! Where the space of the cluster goes.
 
+pub(crate) mod quota;
+
 use dfs_core::types::{DfsPath, Redundancy};
 use dfs_proto::space::{Content, SnapshotBytes, SpaceReport};
 use dfs_proto::{ChunkBytes, StoredChunks, ToleratedFailures, UsableSpace};

@@ -109,7 +109,8 @@ impl Place {
             Err(error) if may_work_elsewhere(&error) => error,
             reserved => {
                 // A quota limits each spool, but a file that keeps growing uses one after another.
-                let (spool, size) = (reserved?, self.change_end.load(Ordering::Relaxed));
+                let spool = reserved?;
+                let size = self.change_end.load(Ordering::Relaxed);
                 return match spool.upload.announce_size(size).await {
                     Err(error) if error.exceeds_quota() => Err(error),
                     _ => Ok(spool),

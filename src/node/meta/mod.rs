@@ -4,7 +4,6 @@
 //! - `read`, `write`: namespace reads and mutations.
 //! - `validate`: the checks before a mutation; `embedded`: turns its embedded content into chunks.
 //! - `storage_policy`: the checks before a change of redundancy or compression.
-//! - `quotas`: reads quotas, and sets those of users.
 //! - `division`: the parts of a costly mutation; `turns`: one at a time for each user.
 //! - `content`: opens file versions, and serves their extents and pins by ticket.
 //! - `snapshot_reads`: carries the reads below `.snap` from shard to shard.
@@ -28,7 +27,6 @@ pub(crate) mod locks;
 mod lookup;
 pub(crate) mod maintenance;
 mod origin;
-mod quotas;
 mod read;
 mod renewal;
 mod search;

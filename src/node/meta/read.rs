@@ -1,6 +1,8 @@
 //! Handlers for client requests that read the namespace. Each reads through a [`UserView`], which
 //! checks the caller's permissions in the same state.
 
+mod quotas;
+
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::snapshot_reads::unexpected_answer;

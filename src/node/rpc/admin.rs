@@ -137,7 +137,7 @@ impl Node {
             }
             AdminRequest::SetUserQuota { user, change } => {
                 let done = format!("changed the quota of user {user}");
-                self.meta.set_user_quota(user, change).await?;
+                self.cluster.set_user_quota(user, change).await?;
                 Ok(AdminResponse::Done(done))
             }
             AdminRequest::Diagnose(node) => {

@@ -9,7 +9,7 @@ def test_a_full_quota_answers_507_and_can_be_read(cluster, directory):
     cluster.dfs("quota", "set", directory, "--bytes", "4")
     assert cluster.api("PUT", f"/v1/files{directory}/a", b"abc").status == 201
     response = cluster.api("PUT", f"/v1/files{directory}/b", b"de")
-    assert (response.status, json.loads(response.body)["error"]["code"]) == (507, "quota_exceeded")
+    assert (response.status, json.loads(response.body)["code"]) == (507, "quota_exceeded")
 
     applying = json.loads(cluster.api("GET", f"/v1/quotas{directory}/a").body)
     assert applying == cluster.json("quota", "get", directory)

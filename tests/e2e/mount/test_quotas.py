@@ -18,12 +18,21 @@ def test_a_full_quota_gives_edquot_until_something_is_removed(cluster, remote, n
     cluster.dfs("quota", "set", remote, "--bytes", "1MiB", "--entries", "2")
     top = new_mount().path
     (top / "a").write_bytes(b"a" * MIB)
-    (top / "b").write_bytes(b"")
-    assert errno_of((top / "c").mkdir) == errno.EDQUOT
-    assert errno_of((top / "b").write_bytes, b"b") == errno.EDQUOT
-    (top / "a").unlink()
-    (top / "c").write_bytes(b"c")
-    assert cluster.dfs("cat", f"{remote}/c").stdout == b"c"
+    with open(top / "b", "wb", buffering=0) as file:
+        assert errno_of((top / "c").mkdir) == errno.EDQUOT
+        file.write(b"b")
+        assert errno_of(os.fsync, file) == errno.EDQUOT
+        (top / "a").unlink()
+    assert cluster.dfs("cat", f"{remote}/b").stdout == b"b"
+    assert errno_of((top / "c").write_bytes, b"c" * MIB) == errno.EDQUOT
+
+
+def test_writes_beyond_the_quota_fail_before_the_file_is_closed(cluster, remote, new_mount):
+    cluster.dfs("quota", "set", remote, "--bytes", "1GiB")
+    with open(new_mount("--dirty-size", "64MiB").path / "a", "wb", buffering=0) as file:
+        file.seek(1024 * MIB)
+        assert errno_of(file.writelines, [b"a" * MIB] * 256) == errno.EDQUOT
+        file.truncate(0)
 
 
 def test_statfs_shows_the_quota(cluster, remote, new_mount):

@@ -1,11 +1,10 @@
-//! Handlers for the requests that read quotas, and that set those of users.
+//! Handlers for the requests that read quotas.
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, FeatureLevel, Inode, QuotaChange, ReadLevel};
+use dfs_core::types::{DfsPath, Inode, ReadLevel};
 use dfs_proto::quota::{QuotaInfo, QuotaPage};
-use dfs_root::RootCommand;
 use dfs_shard::read::UserView;
 use dfs_store::KeyspaceRead;
 use std::time::Duration;
@@ -69,18 +68,5 @@ impl Meta {
         }
         let quotas = self.cluster.user_quotas(name.as_deref());
         Ok(quotas.into_iter().map(|(_, quota)| quota).collect())
-    }
-
-    /// Changes the quota of a user. Other nodes learn of it with their next heartbeat.
-    pub(crate) async fn set_user_quota(&self, user: String, change: QuotaChange) -> Result<()> {
-        self.cluster
-            .ensure_feature_level(FeatureLevel::V0_27, "set a quota")?;
-        self.cluster
-            .root_command(RootCommand::SetUserQuota { user, change })
-            .await?;
-        self.cluster
-            .catch_up_with_root()
-            .await
-            .map_err(Error::unknown_outcome)
     }
 }
