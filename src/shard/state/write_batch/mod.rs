@@ -30,13 +30,14 @@ pub(crate) use cached::ResolvedDir;
 
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
+use crate::schema::quotas::{QuotaRow, row_key};
 use crate::schema::records::{Header, decode, encode};
 use crate::schema::reject::{OpError, StepResult, corrupt_record};
 use crate::state::write_batch::reattachment_log::ReattachmentLog;
 use bytes::Bytes;
 use cached::{DirCache, DirUndo};
 use dfs_core::error::Result;
-use dfs_core::types::{Inode, ShardTime};
+use dfs_core::types::{Inode, QuotaId, ShardTime};
 use dfs_proto::Rejection;
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use meter::Meter;
@@ -51,6 +52,8 @@ pub struct WriteBatch<'v> {
     header_before: Header,
     staged: BTreeMap<Bytes, Option<Bytes>>,
     dirs: DirCache,
+    /// The changed rows of quotas. They stay decoded too, because each write changes its owner's.
+    changed_quotas: BTreeMap<QuotaId, QuotaRow>,
     /// Path of the shard's root; empty for `/`. `None`: not read yet.
     prefix: Option<Arc<str>>,
     /// The directories that were resolved, by absolute path; the path of `/` is empty.
@@ -86,6 +89,7 @@ pub struct WriteBatch<'v> {
 enum Undo {
     Staged(Bytes, Option<Option<Bytes>>),
     Dir(DirUndo),
+    Quota(QuotaId, Option<Box<QuotaRow>>),
 }
 
 impl<'v> WriteBatch<'v> {
@@ -112,6 +116,7 @@ impl<'v> WriteBatch<'v> {
             header,
             staged: BTreeMap::new(),
             dirs: DirCache::default(),
+            changed_quotas: BTreeMap::new(),
             prefix: None,
             paths: HashMap::new(),
             undo: Vec::new(),
@@ -164,6 +169,11 @@ impl<'v> WriteBatch<'v> {
                 self.staged
                     .insert(keys::dir(inode), dir.record.as_ref().map(encode));
             }
+        }
+        for (id, row) in self.changed_quotas {
+            let value = (row != QuotaRow::default()).then(|| encode(&row));
+            self.staged
+                .insert(Bytes::copy_from_slice(&row_key(id)), value);
         }
         if self.header != self.header_before {
             self.staged
@@ -250,12 +260,14 @@ impl<'v> WriteBatch<'v> {
                 Undo::Staged(key, Some(before)) => drop(self.staged.insert(key, before)),
                 Undo::Staged(key, None) => drop(self.staged.remove(&key)),
                 Undo::Dir(undo) => self.undo_dir(undo)?,
+                Undo::Quota(id, Some(before)) => _ = self.changed_quotas.insert(id, *before),
+                Undo::Quota(id, None) => _ = self.changed_quotas.remove(&id),
             }
         }
         Ok(())
     }
 
-    // --- plain records: all tables but the header and the directories ---
+    // --- plain records: all but the header, the directories and the rows of quotas ---
 
     /// Reads a record, including staged changes.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
@@ -365,8 +377,8 @@ impl<'v> WriteBatch<'v> {
     }
 }
 
-/// Shows the staged changes to code that also serves reads. Does not cover the header and the
-/// directory records.
+/// Shows the staged changes to code that also serves reads. Does not cover the header, the
+/// directory records and the rows of quotas.
 impl KeyspaceRead for WriteBatch<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         WriteBatch::get(self, key)

@@ -6,11 +6,10 @@
 
 use crate::schema::keys;
 use crate::schema::quotas::{self, DirQuota, OwnerCounts, QuotaRow, row_key};
-use crate::schema::records::{DirRecord, Entry, decode, encode};
+use crate::schema::records::{DirRecord, Entry, decode};
 use crate::schema::reject::corrupt_record;
-use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::meter::DIR_COST;
-use bytes::Bytes;
+use crate::state::write_batch::{Undo, WriteBatch};
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Kind, QuotaId, Uid, Usage};
 use std::collections::BTreeMap;
@@ -18,6 +17,9 @@ use std::collections::BTreeMap;
 /// Entries that one request reads to find the owners in the trees that it removes or adds: about a
 /// millisecond. Larger trees get an estimate.
 pub(crate) const ENTRIES_READ_MAX: u64 = 1_000;
+
+/// What a row is charged as. It must not depend on whether an earlier command has changed the row.
+const ROW_BYTES: usize = 40;
 
 /// The usage of a tree by owner.
 #[derive(Debug, Default)]
@@ -54,21 +56,34 @@ impl Direction {
 
 impl WriteBatch<'_> {
     pub(crate) fn quota_row(&self, id: QuotaId) -> Result<QuotaRow> {
-        let row = self.get(&row_key(id))?;
+        self.meter.charge_read(ROW_BYTES)?;
+        if let Some(row) = self.changed_quotas.get(&id) {
+            return Ok(*row);
+        }
+        let row = self.view.get(&row_key(id))?;
         row.map_or(Ok(QuotaRow::default()), |row| decode(&row))
     }
 
     pub(crate) fn put_quota_row(&mut self, id: QuotaId, row: &QuotaRow) {
-        let value = (*row != QuotaRow::default()).then(|| encode(row));
-        self.stage(Bytes::copy_from_slice(&row_key(id)), value);
+        self.bytes += ROW_BYTES;
+        self.meter.charge_staged(ROW_BYTES);
+        let before = self.changed_quotas.insert(id, *row);
+        self.push_undo(Undo::Quota(id, before.map(Box::new)));
     }
 
     /// Returns all rows of directories and owners.
     pub(crate) fn quota_rows(&self) -> Result<BTreeMap<QuotaId, QuotaRow>> {
-        let rows = self.collect(&[keys::QUOTAS], &quotas::DIR_ROWS, usize::MAX)?;
-        rows.iter()
-            .map(|(key, row)| Ok((quotas::id_of(key)?, decode(row)?)))
-            .collect()
+        let mut rows = BTreeMap::<QuotaId, QuotaRow>::new();
+        let end = keys::after(&[keys::QUOTAS]);
+        self.view
+            .scan(&quotas::DIR_ROWS, end.as_deref(), &mut |key, row| {
+                rows.insert(quotas::id_of(key)?, decode(row)?);
+                Ok(true)
+            })?;
+        rows.extend(&self.changed_quotas);
+        rows.retain(|_, row| *row != QuotaRow::default());
+        self.meter.charge_read(rows.len() * ROW_BYTES)?;
+        Ok(rows)
     }
 
     /// Returns up to `limit` directories of the index, from an inode on.
