@@ -2,8 +2,9 @@
 //! The crate documentation defines the rules, which are part of the format.
 
 use crate::epoch::Epoch;
+use crate::tokens::MEMBER_MASK;
 use crate::topology::{HOSTS, LEVELS, NODES, RACKS, Topology, ZONES};
-use crate::walk::{MEMBER_MASK, MISSES_MAX, Ring, member_of};
+use crate::walk::{MISSES_MAX, Ring};
 use dfs_core::limits::COPIES_MAX;
 use dfs_core::types::{ChunkId, FragmentId, NodeId, Redundancy};
 
@@ -176,10 +177,10 @@ impl<'a> FragmentWalk<'a> {
     fn place(&mut self, fragment: FragmentId, down: &dyn Fn(NodeId) -> bool) -> Option<NodeId> {
         let ring = self.ring;
         let is_up = |member: &u16| !down(ring.topology.node(*member));
-        let start = ring.at_or_after(fragment_position(fragment));
+        let start = ring.tokens.at_or_after(fragment_position(fragment));
         let lowest = self.lowest_load()?;
-        let tokens = ring.tokens[start..].iter().chain(&ring.tokens[..start]);
-        let mut nearby = tokens.take(MISSES_MAX).map(|token| member_of(*token));
+        let tokens = (start..ring.tokens.len()).chain(0..start);
+        let mut nearby = tokens.take(MISSES_MAX).map(|at| ring.tokens.member(at));
         let member = match nearby.find(|member| self.load(*member) == lowest && is_up(member)) {
             Some(member) => member,
             // The members with that load are down or have few tokens.
@@ -188,7 +189,7 @@ impl<'a> FragmentWalk<'a> {
                 eligible.retain(|member| self.load(*member)[NODES] == 0 && is_up(member));
                 let lowest = eligible.iter().map(|member| self.load(*member)).min()?;
                 eligible.retain(|member| self.load(*member) == lowest);
-                member_of(ring.tokens[ring.next_token_of(&eligible, start)?])
+                ring.tokens.member(ring.next_token_of(&eligible, start)?)
             }
         };
         self.add(member);

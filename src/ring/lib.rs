@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `epoch` | [`Epoch`]: the stored members and weights of one epoch |
 //! | `topology` | the members' failure domains |
-//! | `walk`, `owners` | [`Ring`]: tokens, and the walk that finds a chunk's [`Owners`] |
+//! | `tokens`, `walk`, `owners` | [`Ring`]: tokens, and the walk that finds a chunk's [`Owners`] |
 //! | `fragments` | the [`Placement`] of a chunk of any redundancy, and its [`FailuresSurvived`] |
 //! | `sweep`, `plan` | the owners of all ranges at once: [`Share`] and [`Movement`] |
 //! | `open` | [`OpenEpochs`]: open epochs, and the nodes that a reader tries |
@@ -55,21 +55,21 @@
 //! takes as many partitions as tokens, and such a table is just the token list with a fixed number
 //! of copies.
 //!
-//! The ring is therefore only the sorted tokens, 8 bytes each, and a lookup is a binary search and
+//! The ring is therefore only the sorted tokens, 4 bytes each, and a lookup is a binary search and
 //! a walk over a few tokens. A small zone would make the walk long. So after 256 tokens without a
 //! pick, the walk determines which members are still eligible. It keeps walking if they have many
 //! tokens, and computes their tokens directly if they have few. This takes about √tokens steps and
 //! gives the same result as an unbounded walk.
 //!
-//! CPU time on a cloud machine, release build, with 6,000 tokens per node, 3 copies and 3 equal
+//! CPU time on a cloud machine, optimised build, with 6,000 tokens per node, 3 copies and 3 equal
 //! zones (`cargo test --release -p dfs-ring tests::measure -- --ignored --nocapture`):
 //!
 //! | nodes | memory | build | owners | owners, one zone down | shares | worst imbalance | movement |
 //! |---|---|---|---|---|---|---|---|
-//! | 3 | 0.1 MB | < 1 ms | 0.1 µs | 2 µs | < 1 ms | 0 % | < 1 ms |
-//! | 100 | 5 MB | 22 ms | 0.5 µs | 4 µs | 25 ms | 3.9 % | 64 ms |
-//! | 1,000 | 48 MB | 0.25 s | 1 µs | 12 µs | 0.24 s | 4.4 % | 0.6 s |
-//! | 10,000 | 480 MB | 2.6 s | 3 µs | 66 µs | 2.5 s | 5.4 % | 6.6 s |
+//! | 3 | 0.1 MB | < 4 ms | 0.1 µs | 4 µs | < 4 ms | 0 % | < 4 ms |
+//! | 100 | 2.5 MB | 57 ms | 0.2 µs | 4 µs | 22 ms | 3.9 % | 63 ms |
+//! | 1,000 | 24 MB | 0.7 s | 0.8 µs | 6 µs | 0.22 s | 4.4 % | 0.6 s |
+//! | 10,000 | 240 MB | 11 s | 2 µs | 29 µs | 2.3 s | 5.4 % | 5.9 s |
 //!
 //! If one of 10,000 nodes is alone in the third zone, a lookup takes 64 µs, whether that node has
 //! the same weight as the others or a thousandth of it. Without zones, 1,000 equal nodes are within
@@ -117,6 +117,7 @@ mod open;
 mod owners;
 mod plan;
 mod sweep;
+mod tokens;
 mod topology;
 mod walk;
 

@@ -8,8 +8,9 @@
 //! shares only the tokens with the walk, and tests compare the two.
 
 use crate::owners::{Owners, Picks};
+use crate::tokens::{MEMBER_BITS, member_of};
 use crate::topology::{LEVELS, Topology};
-use crate::walk::{MEMBER_BITS, Ring, member_of};
+use crate::walk::Ring;
 use dfs_core::limits::COPIES_MAX;
 use std::cmp::min;
 
@@ -91,8 +92,8 @@ impl<'a> Iterator for Sweep<'a> {
 
     fn next(&mut self) -> Option<TokenRange<'a>> {
         let left = self.left?;
-        if let Some(token) = self.ring.tokens.get(left) {
-            let member = member_of(*token);
+        if left < self.ring.tokens.len() {
+            let member = self.ring.tokens.member(left);
             for order in &mut self.orders {
                 order.move_to_front(self.ring.topology.domain(order.level, member), member);
             }
@@ -100,7 +101,7 @@ impl<'a> Iterator for Sweep<'a> {
         self.left = left.checked_sub(1);
         let from = match self.left {
             // The range starts after the previous token, which owns its own position.
-            Some(before) => (self.ring.tokens[before] >> MEMBER_BITS) + 1,
+            Some(before) => (self.ring.tokens.get(before) >> MEMBER_BITS) + 1,
             None => 0,
         };
         Some(TokenRange {
@@ -138,11 +139,11 @@ impl DomainOrder {
     /// Orders all domains as a walk from the start of the ring meets them.
     fn init_from_start(&mut self, ring: &Ring) {
         let mut met: Vec<(u16, u16)> = Vec::with_capacity(self.first_node.len());
-        for token in &ring.tokens {
+        for token in ring.tokens.iter() {
             if met.len() == self.first_node.len() {
                 break;
             }
-            let member = member_of(*token);
+            let member = member_of(token);
             let domain = ring.topology.domain(self.level, member);
             if self.first_node[usize::from(domain)] == NONE {
                 self.first_node[usize::from(domain)] = member;

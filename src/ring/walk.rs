@@ -3,15 +3,12 @@
 
 use crate::epoch::Epoch;
 use crate::owners::{Owners, Picks};
+use crate::tokens::{MEMBER_MASK, Tokens, tokens_of};
 use crate::topology::{LEVELS, Topology};
 use dfs_core::error::Result;
 use dfs_core::limits::COPIES_MAX;
 use dfs_core::types::{self, ChunkHash, NodeId};
 use std::cmp::min;
-
-/// Number of low bits of a token that hold the member index instead of the hash.
-pub(crate) const MEMBER_BITS: u32 = 16;
-pub(crate) const MEMBER_MASK: u64 = (1 << MEMBER_BITS) - 1;
 
 /// Consecutive tokens without a pick after which a walk searches for eligible members directly. A
 /// walk for a domain with a tenth of the tokens reaches this once in 10^11 times.
@@ -29,23 +26,17 @@ const TOKEN_COST: u64 = 4;
 pub struct Ring {
     epoch: types::Epoch,
     pub(crate) topology: Topology,
-    /// Each token takes 8 bytes: the upper 48 bits of a hash, then the member index.
-    pub(crate) tokens: Vec<u64>,
+    pub(crate) tokens: Tokens,
     /// See [`Ring::with_vacancies`].
     pub(crate) before_removals: Option<Box<Ring>>,
 }
 
 impl Ring {
-    /// Validates the epoch and sorts its tokens. Takes a second or two for 10,000 nodes.
+    /// Validates the epoch and sorts its tokens. Takes some seconds for 10,000 nodes.
     pub fn build(epoch: &Epoch) -> Result<Ring> {
         epoch.check()?;
         let topology = Topology::of(epoch);
-        let total: usize = topology.tokens.iter().map(|count| *count as usize).sum();
-        let mut tokens = Vec::with_capacity(total);
-        for member in 0..topology.len() as u16 {
-            tokens.extend(tokens_of(&topology, member));
-        }
-        tokens.sort_unstable();
+        let tokens = Tokens::of(&topology);
         Ok(Ring {
             epoch: epoch.epoch,
             topology,
@@ -71,7 +62,12 @@ impl Ring {
         &self.topology.nodes
     }
 
-    /// Returns the number of tokens. The ring takes 8 bytes of memory for each.
+    /// Returns the memory that the tokens take.
+    pub fn memory_bytes(&self) -> usize {
+        self.tokens.memory_bytes()
+    }
+
+    /// Returns the number of tokens.
     pub fn tokens(&self) -> usize {
         self.tokens.len()
     }
@@ -100,11 +96,6 @@ impl Ring {
         Owners::of(walk.run().iter().map(|member| self.topology.node(*member)))
     }
 
-    /// Returns the index of the first token at or after a position; may be one past the end.
-    pub(crate) fn at_or_after(&self, position: u64) -> usize {
-        self.tokens.partition_point(|token| *token < position)
-    }
-
     /// Returns the index of the next token at or after `at` of one of these members, which are
     /// sorted. Walks on if their tokens are frequent, and otherwise computes them directly. Takes
     /// about √tokens steps at most on average.
@@ -117,14 +108,14 @@ impl Ring {
         }
         if eligible_tokens.saturating_mul(eligible_tokens) > all as u64 / TOKEN_COST {
             let mut circle = (at..all).chain(0..at);
-            return circle.find(|at| eligible.binary_search(&member_of(self.tokens[*at])).is_ok());
+            return circle.find(|at| eligible.binary_search(&self.tokens.member(*at)).is_ok());
         }
-        let from = self.tokens.get(at).or(self.tokens.first())?;
+        let from = self.tokens.get(at % all);
         let theirs = eligible
             .iter()
             .flat_map(|member| tokens_of(&self.topology, *member));
-        let next = theirs.min_by_key(|token| token.wrapping_sub(*from))?;
-        Some(self.at_or_after(next))
+        let next = theirs.min_by_key(|token| token.wrapping_sub(from))?;
+        Some(self.tokens.at_or_after(next))
     }
 }
 
@@ -136,27 +127,6 @@ pub(crate) fn position(hash: &ChunkHash) -> u64 {
         .split_first_chunk::<8>()
         .expect("a hash has at least 8 bytes");
     u64::from_be_bytes(*first) & !MEMBER_MASK
-}
-
-/// Returns token `index` of a node: the seahash of the node id (8 bytes) and the index (4 bytes),
-/// both little-endian.
-pub(crate) fn token(node: NodeId, index: u32) -> u64 {
-    let mut bytes = [0; 12];
-    bytes[..8].copy_from_slice(&node.0.to_le_bytes());
-    bytes[8..].copy_from_slice(&index.to_le_bytes());
-    seahash::hash(&bytes)
-}
-
-/// Returns the member index of a stored token.
-pub(crate) fn member_of(token: u64) -> u16 {
-    (token & MEMBER_MASK) as u16
-}
-
-/// Returns a member's tokens in stored form, unsorted.
-fn tokens_of(topology: &Topology, member: u16) -> impl Iterator<Item = u64> {
-    let node = topology.node(member);
-    let count = topology.tokens[usize::from(member)];
-    (0..count).map(move |index| token(node, index) & !MEMBER_MASK | u64::from(member))
 }
 
 /// One owner lookup.
@@ -174,7 +144,7 @@ struct TokenWalk<'a> {
 
 impl TokenWalk<'_> {
     fn run(&self) -> Picks {
-        let start = self.ring.at_or_after(self.from);
+        let start = self.ring.tokens.at_or_after(self.from);
         let mut picks = Picks::default();
         for level in LEVELS {
             self.round(level, start, &mut picks);
@@ -200,7 +170,7 @@ impl TokenWalk<'_> {
             if at == tokens.len() {
                 at = 0;
             }
-            let member = member_of(tokens[at]);
+            let member = tokens.member(at);
             if self.is_eligible(level, member, picks) {
                 picks.push(member);
                 misses = 0;

@@ -15,6 +15,9 @@ use std::time::Duration;
 
 /// Limit on the number of balancing rounds.
 const ROUNDS_MAX: usize = 5_000;
+/// Estimate of what a shard takes in the maps of a node's location cache and prefix table, whose
+/// B-trees are half full.
+const INDEX_BYTES: usize = 240;
 
 /// Passes the figures of the balancer to `done`. `shards` holds the entry count of each shard.
 pub(crate) fn run(
@@ -153,7 +156,9 @@ fn group_location(group: GroupId, entries: u64, nodes: &[NodeId]) -> GroupLocati
 
 fn memory_bytes(location: &GroupLocation) -> usize {
     size_of::<GroupLocation>()
-        + location.prefix.capacity()
+        + INDEX_BYTES
+        // The prefix table has a copy.
+        + 2 * location.prefix.len()
         + location.voters.capacity() * size_of::<(ReplicaId, NodeId)>()
         + location.stable_voter_ids.capacity() * size_of::<ReplicaId>()
 }

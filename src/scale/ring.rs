@@ -15,7 +15,7 @@ const REPAIR_RATE: f64 = 200e6;
 pub(crate) fn run(options: &ScaleOptions, done: &mut dyn FnMut(Figure)) -> Result<()> {
     let epoch = Epoch::first(members(options.nodes, options.zones))?;
     let ring = Ring::build(&epoch)?;
-    let memory = ring.tokens() as f64 * 8.0 / f64::from(1 << 20);
+    let memory = ring.memory_bytes() as f64 / f64::from(1 << 20);
     done(Figure::new("ring: memory on each node", memory, "MiB"));
     let shares = ring.shares(COPIES);
     let off = shares.iter().map(|share| share.share / share.fair - 1.0);

@@ -2,7 +2,8 @@
 
 use crate::epoch::{Epoch, TOKENS_PER_NODE, weight_of};
 use crate::tests::{chunk, equal, member, ring};
-use crate::walk::{Ring, member_of, position, token};
+use crate::tokens::{member_of, token, tokens_of};
+use crate::walk::{Ring, position};
 use dfs_core::codec;
 use dfs_core::limits::{GIB, RING_MEMBERS_MAX};
 use dfs_core::types::{self, ChunkHash, NodeId};
@@ -76,10 +77,17 @@ fn tokens_are_sorted_and_proportional_to_weight() {
         member(1, 300, "", ""),
         member(2, 0, "", ""),
     ]);
-    assert!(ring.tokens.is_sorted());
+    let mut plain = Vec::from_iter((0..2).flat_map(|member| tokens_of(&ring.topology, member)));
+    plain.sort_unstable();
+    assert_eq!(Vec::from_iter(ring.tokens.iter()), plain);
+    for (at, token) in plain.iter().enumerate() {
+        assert_eq!(ring.tokens.at_or_after(*token), at);
+        assert_eq!(ring.tokens.at_or_after(token + 1), at + 1);
+    }
+    assert!(ring.memory_bytes() < 5 * ring.tokens());
     assert_eq!(ring.nodes(), [NodeId(1), NodeId(3)]);
     assert_eq!(ring.tokens(), 12_000);
-    let first = ring.tokens.iter().filter(|token| member_of(**token) == 0);
+    let first = ring.tokens.iter().filter(|token| member_of(*token) == 0);
     assert_eq!(first.count(), 9_000);
 }
 

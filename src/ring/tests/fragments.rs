@@ -4,8 +4,9 @@ use crate::epoch::Epoch;
 use crate::fragments::{Placement, fragment_position, nodes_of};
 use crate::tests::properties::{members, small_ring};
 use crate::tests::{chunk, equal, member, ring};
+use crate::tokens::member_of;
 use crate::topology::{HOSTS, RACKS, ZONES};
-use crate::walk::{Ring, member_of};
+use crate::walk::Ring;
 use dfs_core::codec::golden;
 use dfs_core::types::{ChunkId, FragmentId, NodeId};
 use proptest::prelude::*;
@@ -33,8 +34,8 @@ fn by_definition(
 ) -> Option<(NodeId, FragmentId)> {
     let from = fragment_position(fragment);
     let mut distances = vec![u64::MAX; ring.nodes().len()];
-    for token in &ring.tokens {
-        let distance = &mut distances[usize::from(member_of(*token))];
+    for token in ring.tokens.iter() {
+        let distance = &mut distances[usize::from(member_of(token))];
         *distance = token.wrapping_sub(from).min(*distance);
     }
     let used = nodes_of(placed);

@@ -4,7 +4,8 @@ use crate::epoch::{Epoch, Member};
 use crate::open::OpenEpochs;
 use crate::plan::compute_movement;
 use crate::tests::{chunk, equal, member};
-use crate::walk::{Ring, token};
+use crate::tokens::token;
+use crate::walk::Ring;
 use dfs_core::types::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +56,7 @@ fn build_time_memory_and_lookup_time() {
         println!(
             "| {nodes} | {} | {:.1} MB | {built:.1?} | {owners:.0?} | {zone_down:.1?} | {shares:.1?}, {:.1} % | {join:.1?} |",
             ring.tokens(),
-            ring.tokens() as f64 * 8e-6,
+            ring.memory_bytes() as f64 * 1e-6,
             off * 100.0,
         );
     }

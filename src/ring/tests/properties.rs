@@ -53,11 +53,10 @@ fn by_definition(
     down: &BTreeSet<NodeId>,
 ) -> Vec<NodeId> {
     let from = crate::walk::position(hash);
-    let start = ring.tokens.partition_point(|token| *token < from);
+    let start = ring.tokens.at_or_after(from);
     let mut met: Vec<u16> = Vec::new();
     for at in 0..ring.tokens.len() {
-        let token = ring.tokens[(start + at) % ring.tokens.len()];
-        let member = crate::walk::member_of(token);
+        let member = ring.tokens.member((start + at) % ring.tokens.len());
         if !met.contains(&member) && !down.contains(&ring.topology.node(member)) {
             met.push(member);
         }
