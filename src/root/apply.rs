@@ -106,6 +106,7 @@ impl RootBatch<'_> {
             RootCommand::AllocateHomeShard { nodes, user, max } => {
                 self.allocate_home_shard(&nodes, user, max)
             }
+            RootCommand::CountShards => self.count_shards(),
             RootCommand::RegisterShard(shard) => self.register_shard(&shard),
             RootCommand::DetachShard(group) => self.detach_shard(group),
             RootCommand::DestroyShards(groups) => self.destroy_shards(&groups),

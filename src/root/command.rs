@@ -153,6 +153,9 @@ pub enum RootCommand {
     },
     /// Changes the quota of a user. Since feature level 0.27.
     SetUserQuota { user: String, change: QuotaChange },
+    /// Starts to keep the number of shards in a record, which raises their limit. Since feature
+    /// level 0.27.
+    CountShards,
 }
 
 /// What the survivors know that a recovered root group may have forgotten.

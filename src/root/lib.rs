@@ -20,6 +20,7 @@
 //! | 0e | reported facts | hash of its key | [`FactKey`](dfs_proto::FactKey), [`Fact`](dfs_proto::Fact) |
 //! | 0f | shards that users have created | group u64 | `UserShard` |
 //! | 10 | home shards that users have created | group u64 | `UserShard` |
+//! | 11 | the number of rows in table 08 | | u64 |
 //!
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.
@@ -85,12 +86,15 @@ pub use command::{BootstrapParams, Rollback, RootCommand, RootEntry, RootOutput,
 pub use events::{events, facts, last_event};
 pub use limits::{
     ACCESS_KEYS_MAX, EPOCHS_OPEN_MAX, ID_RANGE_LEN, KEY_PREFIX_BYTES_MAX, NODES_MAX, SHARDS_MAX,
-    SUPPLEMENTARY_GROUPS_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, USER_ACCESS_KEYS_MAX,
-    USER_GROUPS_MAX, USERS_MAX,
+    SUPPLEMENTARY_GROUPS_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, UNCOUNTED_SHARDS_MAX,
+    USER_ACCESS_KEYS_MAX, USER_GROUPS_MAX, USERS_MAX,
 };
 pub use read::{
-    ca, cluster, destroyed_shards, is_destroyed, node, nodes, removed_shards, ring_epochs, shards,
-    ticket_keys, token, token_infos, user, user_infos, view,
+    ca, cluster, destroyed_shards, is_destroyed, is_removed, node, nodes, oldest_shards,
+    removed_shards, ring_epochs, shard, shard_count, shards, ticket_keys, token, token_infos, user,
+    user_infos, view,
 };
-pub use records::{CaRecord, ClusterRecord, Role, ShardRecord, TicketKey, TokenRecord, UserRecord};
+pub use records::{
+    CaRecord, ClusterRecord, Role, ShardRecord, TicketKey, TokenRecord, UserRecord, shard_of_key,
+};
 pub use staged::StagedRecords;

@@ -32,8 +32,11 @@ pub const ACCESS_KEYS_MAX: usize = 5_000;
 /// Maximum length of an access key's path prefix, in bytes.
 pub const KEY_PREFIX_BYTES_MAX: usize = 256;
 
-/// Maximum number of child shards. The heartbeats report all of them to all nodes.
-pub const SHARDS_MAX: usize = 10_000;
+/// Maximum number of child shards. Every node caches the locations of all of them.
+pub const SHARDS_MAX: usize = 100_000;
+
+/// The same until `RootCommand::CountShards`, as in the versions before 0.27.
+pub const UNCOUNTED_SHARDS_MAX: usize = 10_000;
 
 /// A shard that is not registered this long after its allocation no longer counts for its user: the
 /// split has failed. A split takes a few seconds.

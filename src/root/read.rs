@@ -2,8 +2,8 @@
 
 use crate::records::{
     CA, CLUSTER, CaRecord, ClusterRecord, DESTROYED_SHARDS, EPOCHS, NODES, REMOVED_SHARDS, Role,
-    SHARDS, ShardRecord, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, USER_GROUPS, USERS,
-    UserRecord, key, singleton_key, user_key,
+    SHARD_COUNT, SHARDS, ShardRecord, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, USER_GROUPS,
+    USERS, UserRecord, key, singleton_key, user_key,
 };
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
@@ -101,6 +101,33 @@ pub fn ring_epochs(view: &dyn KeyspaceRead) -> Result<Vec<RingEpoch>> {
 /// Returns the child shards, ordered by id.
 pub fn shards(view: &dyn KeyspaceRead) -> Result<Vec<ShardRecord>> {
     scan_table(view, SHARDS)
+}
+
+/// Returns the oldest child shards, as many as have `bytes_max` bytes of records.
+pub fn oldest_shards(view: &dyn KeyspaceRead, bytes_max: usize) -> Result<Vec<ShardRecord>> {
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    view.scan(&[SHARDS], Some(&[SHARDS + 1]), &mut |key, value| {
+        found.push(codec::decode(value)?);
+        bytes += key.len() + value.len();
+        Ok(bytes < bytes_max)
+    })?;
+    Ok(found)
+}
+
+/// Returns the record of a child shard that is attached.
+pub fn shard(view: &dyn KeyspaceRead, shard: GroupId) -> Result<Option<ShardRecord>> {
+    get_record(view, &key(SHARDS, shard.0))
+}
+
+/// Returns the number of child shards; `None` before `RootCommand::CountShards`.
+pub fn shard_count(view: &dyn KeyspaceRead) -> Result<Option<usize>> {
+    get_record(view, &singleton_key(SHARD_COUNT))
+}
+
+/// Returns whether a shard is removed, and can still be undeleted.
+pub fn is_removed(view: &dyn KeyspaceRead, shard: GroupId) -> Result<bool> {
+    Ok(view.get(&key(REMOVED_SHARDS, shard.0))?.is_some())
 }
 
 /// Returns the removed shards that can still be undeleted.

@@ -26,6 +26,7 @@ pub(crate) const LAST_EVENT_ID: u8 = 13;
 pub(crate) const FACTS: u8 = 14;
 pub(crate) const USER_SHARDS: u8 = 15;
 pub(crate) const HOME_SHARDS: u8 = 16;
+pub(crate) const SHARD_COUNT: u8 = 17;
 
 /// The singleton record with the cluster's identity and counters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +166,14 @@ impl UserRecord {
 /// Returns the key of a row in a table that is keyed by a number.
 pub(crate) fn key(table: u8, number: u64) -> Bytes {
     [&[table][..], &number.to_be_bytes()].concat().into()
+}
+
+/// Returns the shard whose path, removal or destruction a record holds, if any.
+pub fn shard_of_key(key: &[u8]) -> Option<GroupId> {
+    let [SHARDS | REMOVED_SHARDS | DESTROYED_SHARDS, number @ ..] = key else {
+        return None;
+    };
+    Some(GroupId(u64::from_be_bytes(number.try_into().ok()?)))
 }
 
 /// Returns the key of a user's record.

@@ -3,21 +3,26 @@
 
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
-use crate::limits::{ID_RANGE_LEN, SHARD_REGISTRATION_MS_MAX, SHARDS_MAX};
+use crate::limits::{ID_RANGE_LEN, SHARD_REGISTRATION_MS_MAX, SHARDS_MAX, UNCOUNTED_SHARDS_MAX};
 use crate::read;
 use crate::records::{
-    DESTROYED_SHARDS, HOME_SHARDS, REMOVED_SHARDS, SHARDS, ShardRecord, USER_SHARDS, UserShard,
-    encoded, key,
+    DESTROYED_SHARDS, HOME_SHARDS, REMOVED_SHARDS, SHARD_COUNT, SHARDS, ShardRecord, USER_SHARDS,
+    UserShard, encoded, key, singleton_key,
 };
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId, ReplicaId, Uid};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 impl RootBatch<'_> {
     /// Allocates the group id, replica ids and first range of ids of a new shard (rule 5).
     pub fn allocate_shard(&mut self, nodes: &[NodeId]) -> CommandResult {
-        if read::shards(self.view)?.len() >= SHARDS_MAX {
-            let why = format!("there are {SHARDS_MAX} shards already");
+        let (count, max) = match read::shard_count(self.view)? {
+            Some(count) => (count, SHARDS_MAX),
+            None => (read::shards(self.view)?.len(), UNCOUNTED_SHARDS_MAX),
+        };
+        if count >= max {
+            let why = format!("there are {max} shards already");
             return reject(Code::Failed, why, "use fewer, larger shards");
         }
         let voters: Vec<(ReplicaId, NodeId)> = nodes
@@ -88,10 +93,31 @@ impl RootBatch<'_> {
         Ok(start..end)
     }
 
+    /// Stores the number of attached shards. Later commands keep it up to date.
+    pub fn count_shards(&mut self) -> CommandResult {
+        let count = read::shards(self.view)?.len();
+        self.put(singleton_key(SHARD_COUNT), encoded(&count));
+        Ok(Ok(RootOutput::Nothing))
+    }
+
+    /// Updates that number for a command that attaches or detaches these shards.
+    fn update_count(&mut self, groups: &[GroupId], are_attached: bool) -> Result<()> {
+        let Some(mut count) = read::shard_count(self.view)? else {
+            return Ok(());
+        };
+        for group in BTreeSet::from_iter(groups) {
+            let was_attached = self.view.get(&key(SHARDS, group.0))?.is_some();
+            count = (count + usize::from(are_attached)).saturating_sub(usize::from(was_attached));
+        }
+        self.put(singleton_key(SHARD_COUNT), encoded(&count));
+        Ok(())
+    }
+
     /// Records where a shard is attached, unless it is destroyed (rule 6).
     pub fn register_shard(&mut self, shard: &ShardRecord) -> CommandResult {
         // A report can arrive after the shard was destroyed.
         if !read::is_destroyed(self.view, shard.group)? {
+            self.update_count(&[shard.group], true)?;
             self.put(key(SHARDS, shard.group.0), encoded(shard));
             self.put(key(REMOVED_SHARDS, shard.group.0), None);
         }
@@ -101,6 +127,7 @@ impl RootBatch<'_> {
     /// Records that a shard was removed with the directory that it was attached to.
     pub fn detach_shard(&mut self, group: GroupId) -> CommandResult {
         if !read::is_destroyed(self.view, group)? {
+            self.update_count(&[group], false)?;
             self.put(key(SHARDS, group.0), None);
             self.put(key(REMOVED_SHARDS, group.0), encoded(&group));
         }
@@ -109,6 +136,7 @@ impl RootBatch<'_> {
 
     /// Marks shards as destroyed (rule 6).
     pub fn destroy_shards(&mut self, groups: &[GroupId]) -> CommandResult {
+        self.update_count(groups, false)?;
         for group in groups {
             self.put(key(SHARDS, group.0), None);
             self.put(key(REMOVED_SHARDS, group.0), None);

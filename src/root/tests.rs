@@ -4,6 +4,7 @@ mod accounts;
 mod events;
 mod redundancies;
 mod settings;
+mod shard_count;
 mod user_shards;
 
 use super::*;
