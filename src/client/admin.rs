@@ -12,7 +12,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, FeatureLevel, GroupId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::space::SpaceRequest;
-use dfs_proto::{AdminRequest, ClientRequest, ClientResponse, FsckCursor, FsckPart};
+use dfs_proto::{AdminRequest, ClientRequest, ClientResponse, FsckCursor, FsckPart, MoreGroups};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -97,7 +97,14 @@ impl<'a> Admin<'a> {
             {
                 let _ = self.rpc.pool().check_quorum(GroupId::ROOT, node).await;
             }
-            self.rpc.call(Destination::Any, call::ClusterStatus).await
+            let mut status = self.rpc.call(Destination::Any, call::ClusterStatus).await?;
+            let mut next = status.extensions.take().map(|MoreGroups(first)| first);
+            while let Some(first) = next {
+                let (groups, after) = self.call(ShardPage(first)).await?;
+                status.groups.extend(groups);
+                next = after.filter(|after| *after > first);
+            }
+            Ok(status)
         })
     }
 
@@ -112,15 +119,20 @@ impl<'a> Admin<'a> {
             // A snapshot is checked with its directory.
             let snapshot = path.split_snapshot();
             let path = snapshot.as_ref().map_or(path, |snapshot| &snapshot.dir);
+            self.rpc.complete_routes_below(path).await?;
             // Those of these shards that are gone after the first check were merged or removed.
             let mut merged = self.shards_below(path);
             let mut all = self.fsck_shard(path, chunks, None).await?;
+            self.rpc
+                .complete_routes_to(self.rpc.shard_of(path), vec![path.clone()])
+                .await;
             let first = self.rpc.shard_of(path);
             let mut visited = BTreeSet::from([first]);
             // Repeat until no new shard appears: a shard that is split before its check has ended leaves
             // entries in a new one.
             loop {
                 self.rpc.fetch_routes(first).await?;
+                self.rpc.complete_routes_below(path).await?;
                 let mut pending = self.shards_below(path);
                 merged.retain(|shard, _| !pending.contains_key(shard));
                 pending.retain(|shard, _| !visited.contains(shard));
@@ -243,6 +255,7 @@ impl<'a> Admin<'a> {
                 // New shards may have been split off meanwhile.
                 self.rpc.fetch_routes(first).await?;
             }
+            self.rpc.complete_routes_below(&DfsPath::root()).await?;
             let mut shards = self.rpc.pool().routes(|routes| routes.shards());
             shards.retain(|shard| visited.insert(*shard));
             for shard in shards {
@@ -325,6 +338,7 @@ fn is_admin_change(request: &AdminRequest) -> bool {
         | AdminRequest::Ring
         | AdminRequest::Locate(_)
         | AdminRequest::LocateFragments(_)
+        | AdminRequest::ShardPage(_)
         | AdminRequest::Plan(_)
         | AdminRequest::Scrub { .. }
         | AdminRequest::Repair

@@ -461,6 +461,7 @@ pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
             dir: Inode(3),
         },
         PeerRequest::Join(join.clone()),
+        PeerRequest::Bulk(dfs_proto::BulkRequest::CoalescedDigest { digest: 7 }),
         PeerRequest::RelayFragment {
             fragment: chunk(1).chunk.into(),
             len: 5,

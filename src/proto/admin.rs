@@ -10,6 +10,7 @@ pub mod space;
 pub(crate) mod status;
 
 use crate::accounts::{RateLimits, UserChange};
+use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, QuotaChange, Uid};
@@ -109,6 +110,8 @@ pub enum AdminRequest {
         user: String,
         change: QuotaChange,
     },
+    /// Returns a page of the groups of the status, from this one on. From 0.27 on.
+    ShardPage(GroupId),
 }
 
 /// The kind of member that a join token admits.
@@ -178,6 +181,8 @@ pub enum AdminResponse {
     Events(events::EventPage),
     Control(control::ControlResponse),
     LocatedFragments(Vec<redundancy::ChunkLocation>),
+    /// The groups, and the first one of the next page.
+    ShardPage(Vec<GroupInfo>, Option<GroupId>),
 }
 
 /// The responses of all cluster members to one request.

@@ -7,6 +7,7 @@
 //! entry to its table, and handle the request in the node's `rpc`.
 
 pub mod admin;
+mod bulk;
 mod chunk_read;
 mod chunk_repair;
 mod chunk_write;
@@ -34,6 +35,9 @@ use dfs_core::types::{
 use table::calls;
 
 pub use crate::peer::ReferencePage;
+pub use bulk::{
+    CoalescedDigest, HeartbeatsFrom, ListAssignedShared, LocationsSince, ReferencedInShards,
+};
 pub use chunk_read::{FragmentHead, GetChunk, WrongParity};
 pub use chunk_repair::{ListAssigned, Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};

@@ -295,6 +295,8 @@ pub enum ClientRequest {
     },
     /// Returns the next matches of a search in one shard. Since version 0.27.
     Find(Box<FindRequest>),
+    /// Returns a `Hello` with these routes. Since version 0.27.
+    Routes(crate::read::routes::RouteQuery),
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,

@@ -22,6 +22,7 @@
 //! | `change::snapshot` | the operations on snapshots and schedules, and their listing |
 //! | `read::info`, `read::ticket` | the data in those responses, and the tickets for chunk access |
 //! | `read::in_snapshot` | which snapshot a response comes from |
+//! | `read::routes` | the queries for some of the routes |
 //! | `read::scan` | the keys of a bucket in S3's order |
 //! | `read::find`, `read::filter`, [`glob`] | searches, their conditions, and name patterns |
 //! | `read::validator`, `read::subtree` | the tags with which a client validates cached attributes and entire subtrees |
@@ -63,8 +64,8 @@ pub use admin::redundancy::{
 pub use admin::space::{self, ChunkBytes, UsableSpace};
 pub use admin::status::{
     CheckRole, ClusterStatus, DiskStatus, Health, HealthCheck, LOST_CHUNKS_MAX, LostFile,
-    LostFiles, NodeStatus, NodeUsage, REMOVED_PREFIX, ReportedChecks, ReportedDisks, Severity,
-    Traffic, UnavailableChunks, VersionState,
+    LostFiles, MoreGroups, NodeStatus, NodeUsage, REMOVED_PREFIX, ReportedChecks, ReportedDisks,
+    Severity, Traffic, UnavailableChunks, VersionState,
 };
 pub use admin::{
     AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, RepairInfo,
@@ -97,12 +98,15 @@ pub use client::{ClientRequest, ClientResponse};
 pub use cluster::heartbeat::{
     ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,
     HandshakeResponse, HeartbeatResponse, Incarnation, LocationCursor, LocationDelta,
-    NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaReport,
+    NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaDelta, ReplicaReport, ReplicasRecorded,
 };
 pub use cluster::join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
 pub use cluster::view::{
     AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState,
     RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
+};
+pub use peer::bulk::{
+    BulkRequest, BulkResponse, GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences,
 };
 pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
@@ -118,6 +122,7 @@ pub use read::info::{
     RingHealth, RouteInfo,
 };
 pub use read::lock_query::{LockInfo, LockQuery, LockResponse};
+pub use read::routes::{ROUTE_PATHS_MAX, RouteQuery, are_routes_cut};
 pub use read::scan::{
     ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };

@@ -10,6 +10,7 @@
 //! Raft snapshot:  frame(RaftSnapshot) raw bytes   frame(PeerResponse)
 //! ```
 
+pub(crate) mod bulk;
 mod results;
 
 use crate::admin::doctor::NodeFacts;
@@ -36,7 +37,7 @@ use dfs_core::types::{
 };
 use serde::{Deserialize, Serialize};
 
-pub use results::{CheckedChunks, CheckedRecords, LogEnd, ReferencePage, SearchStep};
+pub use results::{CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, ReferencePage, SearchStep};
 
 /// A request from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -346,6 +347,8 @@ pub enum PeerRequest {
         compression: Compression,
         next: NodeId,
     },
+    /// Since version 0.27.
+    Bulk(bulk::BulkRequest),
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -442,6 +445,7 @@ pub enum PeerResponse {
     /// `Assigned` for any redundancy. Since version 0.25.
     AssignedFragments(ReferencePage),
     Relayed(RelayReport),
+    Bulk(bulk::BulkResponse),
 }
 
 /// One frame of the response to [`PeerRequest::RelayFragment`].
@@ -453,19 +457,6 @@ pub enum RelayReport {
     Stored,
     /// The next node's copy is verified and durable. If that write fails, this report is left out.
     NextStored,
-}
-
-/// How thoroughly a node checks that it has a chunk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ChunkCheck {
-    /// The chunk is known to the store and not marked corrupt.
-    Known,
-    /// In addition, a large chunk's file exists and has the right length.
-    Present,
-    /// In addition, a small chunk is read and verified.
-    Read,
-    /// Like [`ChunkCheck::Present`], for a caller that only counts copies: the chunk is not pinned.
-    CountOnly,
 }
 
 /// One Raft message to a replica.

@@ -137,7 +137,7 @@ pub use group::replica::RaftGroup;
 pub use membership::{bootstrap_members, members_in_log, members_of};
 pub use options::{COALESCED_HEARTBEAT_INTERVAL, ELECTION_TIMEOUT_MIN, GroupOptions};
 pub use recovery::{SoleVoter, force_sole_voter, intact_end, voter_sets};
-pub use status::{Eligibility, GroupStatus, Members};
+pub use status::{Eligibility, GroupStatus, Members, QuiesceObserver, Quiesced};
 pub use storage::log::LogStore;
 pub use traits::{
     AppliedMark, BuiltRaftSnapshot, Committed, CommittedPayload, PeerTransport,

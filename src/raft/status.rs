@@ -50,3 +50,15 @@ pub enum Eligibility {
     /// heartbeats, and rejects messages, proposals and read barriers.
     Suspended,
 }
+
+/// The role in which a replica is quiesced.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Quiesced {
+    /// It leads, and these nodes need coalesced heartbeats.
+    Leader(Vec<NodeId>),
+    /// It follows a leader on this node.
+    Follower(NodeId),
+}
+
+/// Is told when a replica quiesces, and with `None` when it wakes. It must not call the replica.
+pub type QuiesceObserver = Box<dyn Fn(Option<Quiesced>) + Send>;

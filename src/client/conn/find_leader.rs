@@ -31,7 +31,7 @@ const HELLO_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const HELLO_TIMEOUT_RTTS: u32 = 6;
 /// Upper bound of that timeout. Also used for the last available node, which may be on a slow
 /// network or have just crashed.
-const HELLO_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+pub(super) const HELLO_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// Interval between checks for incoming packets from a node.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest interval between liveness probes of a node that is working on a long request.
@@ -61,7 +61,7 @@ impl ConnectionPool {
         let mut last = conn.route_query.lock().await;
         if let Some(last) = &*last
             && last.sent_at >= called_at
-            && (last.shard.is_none() || last.shard == shard || last.result.is_err())
+            && (self.covers(last.shard, shard) || last.result.is_err())
         {
             return last.result.clone();
         }
@@ -73,6 +73,11 @@ impl ConnectionPool {
             result: result.clone(),
         });
         result
+    }
+
+    /// Returns whether a query for one shard, or with `None` a hello, also answers another query.
+    fn covers(&self, sent: Option<GroupId>, wanted: Option<GroupId>) -> bool {
+        sent == wanted || sent.is_none() && !self.has_partial_routes()
     }
 
     /// Like [`Self::query_routes`], and dials the node if necessary.
@@ -87,15 +92,26 @@ impl ConnectionPool {
         shard: Option<GroupId>,
         limit: Duration,
     ) -> Result<()> {
+        let mut single = None;
         if let Some(shard) = shard {
             let reply = call_hello(conn, &shard_hello_frame(shard), limit).await?;
+            single = decode_hello(&reply).ok();
             // Otherwise the node has the shard at another path, or not at all; fetch all routes.
-            if decode_hello(&reply).is_ok_and(|hello| self.learn_shard(&hello, conn.address)) {
+            if single
+                .as_ref()
+                .is_some_and(|hello| self.learn_shard(hello, conn.address))
+            {
                 return Ok(());
             }
         }
-        let reply = call_hello(conn, &hello_frame(), limit).await?;
-        self.learn(&decode_hello(&reply)?, conn.address).await;
+        if single.is_none() || !self.has_partial_routes() {
+            let reply = call_hello(conn, &hello_frame(), limit).await?;
+            self.learn(&decode_hello(&reply)?, conn.address).await;
+        }
+        if let Some(hello) = single.filter(|_| self.has_partial_routes()) {
+            let now = self.env.clock.now();
+            self.routes(|it| it.replace(hello.node, &hello.routes, now, |_, id| Some(id) == shard));
+        }
         Ok(())
     }
 
@@ -146,11 +162,11 @@ impl ConnectionPool {
             && last.except == except
             && now.saturating_sub(last.at) < ttl
         {
-            if last.shard.is_none() || last.shard == scope {
+            if self.covers(last.shard, scope) {
                 return;
             }
             // Several shards need a lookup; one query for all routes is cheaper than one per shard.
-            scope = None;
+            scope = scope.filter(|_| self.has_partial_routes());
         }
         self.query_peers(scope, except).await;
         let at = self.env.clock.now();
@@ -278,13 +294,14 @@ impl ConnectionPool {
     /// No node responds.
     pub(crate) async fn refresh(&self, shard: GroupId, timeout: Duration) -> Result<()> {
         let leader = self.find_leader(shard).await;
+        let scope = self.has_partial_routes().then_some(shard);
         if let Some(node) = leader
-            && self.query_node(node, None).await.is_ok()
+            && self.query_node(node, scope).await.is_ok()
         {
             return Ok(());
         }
         let conn = self.connect_any(leader, timeout).await?;
-        self.query_routes(&conn, None, timeout.min(HELLO_TIMEOUT_MAX))
+        self.query_routes(&conn, scope, timeout.min(HELLO_TIMEOUT_MAX))
             .await
     }
 }

@@ -5,6 +5,7 @@
 //! - `endpoints`, `address_cache`: the addresses that were configured, and those of earlier runs
 //! - `last_leader`: the node that is dialled first
 //! - `first_reads`: the reads that travel with the first hello
+//! - `partial_routes`: fetches routes on demand, if the cluster has very many
 //! - `quorum`: checks the reports of nodes that others are down
 //! - `replicas`: the nodes to which follower and bounded reads go
 //! - `transport`: the traits that hide QUIC
@@ -22,6 +23,7 @@ pub(crate) mod last_leader;
 pub(crate) mod liveness;
 pub(crate) mod load;
 pub(crate) mod nearest;
+mod partial_routes;
 pub(crate) mod peers;
 pub(crate) mod pool;
 pub(crate) mod quorum;

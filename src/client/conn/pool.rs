@@ -190,6 +190,11 @@ impl ConnectionPool {
         self.state.lock().peers.open_count()
     }
 
+    /// Returns whether a hello has only some of the routes.
+    pub(crate) fn has_partial_routes(&self) -> bool {
+        self.routes(|routes| routes.is_partial())
+    }
+
     /// Applies a hello response that has all routes and nodes.
     pub(super) async fn learn(&self, hello: &HelloResponse, address: SocketAddr) {
         self.learn_peers(hello, address);

@@ -56,6 +56,7 @@ impl<'a> Fs<'a> {
                         .await?;
                     return Ok((info, denied));
                 }
+                self.rpc.complete_routes_below(path).await?;
                 let mut stats = dir.stats;
                 let mut shards = 0;
                 let mut denied = Vec::new();

@@ -67,6 +67,7 @@ impl<'a> Fs<'a> {
         mut change: ChangeRequest,
     ) -> BoxFuture<'a, Result<Vec<Result<ChangeReport>>>> {
         Box::pin(async move {
+            self.rpc.prepare_routes(&change).await;
             if let Some(shared) = self.rpc.generate_shared_id(&change) {
                 change.ids = shared;
             }

@@ -214,6 +214,7 @@ impl<'a> Locks<'a> {
     /// `unavailable` if a shard below the directory does not respond within the client's timeout.
     pub async fn find_below(self, top: &DfsPath) -> Result<Option<(DfsPath, LockInfo)>> {
         self.rpc.refresh_routes(self.rpc.shard_of(top)).await;
+        self.rpc.complete_routes_below(top).await?;
         let roots = self.rpc.shard_roots().into_iter();
         let below = roots.map(|(root, _)| root);
         let below = below.filter(|root| root != top && root.is_at_or_below(top));

@@ -106,6 +106,13 @@ impl<'a> Locks<'a> {
             Err(error) => return Err(error),
         };
         self.rpc.refresh_routes(shard).await;
+        let last_path = match &found {
+            Some(FileLocation::Renamed(path)) => path,
+            _ => path,
+        };
+        self.rpc
+            .complete_routes_to(shard, vec![last_path.clone()])
+            .await;
         let shard_of =
             |path: &DfsPath| self.rpc.pool().routes(|routes| routes.shard_of_entry(path));
         Ok(match &found {

@@ -151,6 +151,9 @@ impl Rpc {
             } else {
                 retry.attempt_timeout(attempt_timeout)
             };
+            if let Destination::Path(path) | Destination::Replica(path) = to {
+                self.bypass_failed_shard(path).await;
+            }
             if let Some(moved) = self.retarget_read(to, &request) {
                 frame = self.encode_request(&moved);
                 request = Cow::Owned(moved);
@@ -269,6 +272,7 @@ impl Rpc {
             return false;
         }
         self.pool().handle_redirect(node, None).await;
+        self.complete_routes_to(shard, vec![path.clone()]).await;
         self.shard_of(path) != shard
     }
 

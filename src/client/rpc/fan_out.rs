@@ -153,6 +153,9 @@ impl Rpc {
     ) -> BoxFuture<'a, Result<ChangeResponse>> {
         Box::pin(async move {
             change.ensure_op_count()?;
+            if let Some(path) = change.path_of(&change.ops[0]) {
+                self.bypass_failed_shard(path).await;
+            }
             if change.atomic {
                 return Box::pin(self.send_atomic(change)).await;
             }
@@ -171,6 +174,8 @@ impl Rpc {
             fan_out.record_response(&all, sent);
             self.refresh_routes(first).await;
             let left = fan_out.take_pending();
+            self.complete_routes_to(first, paths_of(change, &left))
+                .await;
             Box::pin(self.fan_out(fan_out, left)).await
         })
     }
@@ -179,6 +184,15 @@ impl Rpc {
     pub(crate) async fn send_one(&self, op: Op) -> Result<OpOutput> {
         let sent = self.send(&ChangeRequest::new(vec![op])).await?;
         Ok(sent.into_single()?.1)
+    }
+
+    /// Fetches the missing routes of several changes, whose order and id depend on their shards.
+    pub(crate) async fn prepare_routes(&self, change: &ChangeRequest) {
+        if change.ops.len() > 1 && self.pool().has_partial_routes() {
+            let paths = paths_of(change, &Vec::from_iter(0..change.ops.len()));
+            self.complete_routes_to(self.route_ops(change, &[0])[0], paths)
+                .await;
+        }
     }
 
     /// Generates one id for changes that span several shards. `None`: they already have an id, or a
@@ -206,6 +220,7 @@ impl Rpc {
                 return Ok(sent);
             }
             self.refresh_routes(shard).await;
+            self.complete_routes_to(shard, paths_of(change, &[0])).await;
             let paused = retry.pause(&*self.env().rng, no_owner_error(change, 0), Backoff::Quick);
             paused.await.map_err(user_error)?;
         }
@@ -232,9 +247,12 @@ impl Rpc {
             let Some(first) = indices.first() else {
                 return fan_out.finish();
             };
+            let redirecting = self.route_ops(fan_out.change, &[*first])[0];
             for shard in called {
                 self.refresh_routes(shard).await;
             }
+            self.complete_routes_to(redirecting, paths_of(fan_out.change, &indices))
+                .await;
             let cause = no_owner_error(fan_out.change, *first);
             let rng = &*self.env().rng;
             if let Err(error) = retry.pause(rng, cause, Backoff::Quick).await {
@@ -297,6 +315,14 @@ impl Rpc {
             ops.map(target).collect()
         })
     }
+}
+
+/// Returns the paths by which the operations at these indices are routed.
+fn paths_of(change: &ChangeRequest, indices: &[usize]) -> Vec<DfsPath> {
+    let paths = indices
+        .iter()
+        .filter_map(|index| change.path_of(&change.ops[*index]));
+    paths.cloned().collect()
 }
 
 /// Returns the error for an operation that every shard redirects.

@@ -21,9 +21,46 @@ impl Rpc {
         self.pool().routes(|routes| routes.all())
     }
 
-    /// Fetches the routes from a shard's leader, to learn about shards that were split off it.
+    /// Fetches the routes from a shard's leader, to learn about shards that were split off it. If
+    /// the cluster has too many, this fetches only the shard's own.
     pub(crate) fn fetch_routes(&self, shard: GroupId) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.pool().refresh(shard, self.timeout()))
+    }
+
+    /// Fetches the routes at and below a directory, unless a hello has all routes.
+    pub(crate) fn complete_routes_below<'a>(
+        &'a self,
+        top: &'a DfsPath,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(self.pool().fetch_tree_routes(top, self.timeout()))
+    }
+
+    /// Fetches the routes to paths that may have left a shard, unless a hello has all routes. Only
+    /// logs a failure.
+    pub(crate) fn complete_routes_to(
+        &self,
+        shard: GroupId,
+        paths: Vec<DfsPath>,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(error) = self
+                .pool()
+                .fetch_path_routes(shard, &paths, self.timeout())
+                .await
+            {
+                tracing::debug!(%shard, %error, "cannot fetch the routes to some paths");
+            }
+        })
+    }
+
+    /// Fetches the routes to a path whose presumed shard cannot redirect it.
+    pub(super) async fn bypass_failed_shard(&self, path: &DfsPath) {
+        if self.pool().has_partial_routes() {
+            let shard = self.shard_of(path);
+            if self.pool().may_hide_children(shard) {
+                self.complete_routes_to(shard, vec![path.clone()]).await;
+            }
+        }
     }
 
     /// Like [`Rpc::fetch_routes`], but only logs a failure.

@@ -87,6 +87,9 @@ impl Rpc {
             && !matches!(change.ops[0].plain(), Op::Rename { to, .. } if !self.may_share(to))
             && !self.involves_other_shards(&change.ops[0])
         {
+            if let Some(path) = change.path_of(&change.ops[0]) {
+                self.bypass_failed_shard(path).await;
+            }
             let rpc = self.clone();
             let shard = self.route_ops(&change, &[0])[0];
             // The batch follows no redirect: if another shard failed, the callers whose operations

@@ -2,12 +2,14 @@
 
 use dfs_core::limits::SESSION_HORIZON_MS;
 use dfs_core::types::{DfsPath, GroupId, NodeId, ShardTime};
-use dfs_proto::RouteInfo;
-use std::collections::BTreeMap;
+use dfs_proto::{RouteInfo, are_routes_cut};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Maximum number of routes. Beyond it, those with the longest prefixes are dropped.
-const ROUTES_MAX: usize = 10_000;
+/// Maximum number of routes: twice the shards of the largest cluster, because some may be stale.
+/// Beyond it, those with the longest prefixes are dropped.
+const ROUTES_MAX: usize = 200_000;
 /// A cached shard time older than this is refreshed before a new session uses it: a sixth of the
 /// session horizon.
 const SHARD_TIME_TTL: Duration = Duration::from_millis(SESSION_HORIZON_MS / 6);
@@ -23,6 +25,8 @@ pub(crate) struct Routes {
     /// The shards that a node has reported to have no quorum, with that node and the surviving
     /// voters.
     lost: BTreeMap<GroupId, (NodeId, Vec<NodeId>)>,
+    /// The cluster has too many routes for a hello, so they are fetched when they are needed.
+    is_partial: bool,
 }
 
 /// The leader of a shard according to the nodes. A node's report about itself is the most reliable.
@@ -35,27 +39,46 @@ struct Leader {
 }
 
 impl Routes {
-    /// Replaces the routes with those received from the node `by` at `now`. Skips malformed
-    /// prefixes; nodes redirect a request whose route is missing.
+    /// Applies the routes of a hello that was received from the node `by` at `now`.
     pub(crate) fn learn(&mut self, by: NodeId, infos: &[RouteInfo], now: Duration) {
-        let mut routes: Vec<_> = infos
-            .iter()
-            .filter_map(|info| Some((DfsPath::parse(&info.prefix).ok()?, info.shard)))
-            .collect();
-        routes.sort_by(|a, b| {
-            let a = a.0.as_str();
-            let b = b.0.as_str();
-            b.len().cmp(&a.len()).then_with(|| a.cmp(b))
+        self.is_partial = are_routes_cut(infos);
+        let is_complete = !self.is_partial;
+        self.replace(by, infos, now, |_, _| is_complete);
+    }
+
+    pub(crate) fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    /// Adds routes, and drops the others whose prefix and shard the query has `covered`. Skips
+    /// malformed prefixes; nodes redirect a request whose route is missing.
+    pub(crate) fn replace(
+        &mut self,
+        by: NodeId,
+        infos: &[RouteInfo],
+        now: Duration,
+        covered: impl Fn(&DfsPath, GroupId) -> bool,
+    ) {
+        let mut dropped = BTreeSet::from_iter(infos.iter().map(|info| info.shard));
+        self.routes.retain(|(prefix, shard)| {
+            dropped.extend(covered(prefix, *shard).then_some(*shard));
+            !dropped.contains(shard)
         });
-        let extra = routes.len().saturating_sub(ROUTES_MAX);
-        routes.drain(..extra);
-        let kept: std::collections::BTreeSet<GroupId> = routes.iter().map(|r| r.1).collect();
-        self.times.retain(|shard, _| kept.contains(shard));
-        self.leaders.retain(|shard, _| kept.contains(shard));
-        self.lost.retain(|shard, _| kept.contains(shard));
-        self.routes = routes;
-        for info in infos.iter().filter(|info| kept.contains(&info.shard)) {
-            self.update_shard(by, info, now);
+        for info in infos {
+            if let Ok(prefix) = DfsPath::parse(&info.prefix) {
+                dropped.remove(&info.shard);
+                self.routes.push((prefix, info.shard));
+                self.update_shard(by, info, now);
+            }
+        }
+        self.routes
+            .sort_by(|a, b| order(a.0.as_str()).cmp(&order(b.0.as_str())));
+        let extra = self.routes.len().saturating_sub(ROUTES_MAX);
+        dropped.extend(self.routes.drain(..extra).map(|(_, shard)| shard));
+        for shard in dropped {
+            self.times.remove(&shard);
+            self.leaders.remove(&shard);
+            self.lost.remove(&shard);
         }
     }
 
@@ -116,10 +139,16 @@ impl Routes {
     /// Returns the shard with the longest prefix of `path`, or the shard of `/` if no route
     /// matches.
     pub(crate) fn shard_of(&self, path: &DfsPath) -> GroupId {
-        self.routes
-            .iter()
-            .find(|(prefix, _)| path.is_at_or_below(prefix))
-            .map_or(GroupId::FIRST, |(_, shard)| *shard)
+        let path = path.as_str();
+        let ends = path.rmatch_indices('/').map(|(at, _)| at.max(1));
+        let mut prefixes = std::iter::once(path).chain(ends.map(|end| &path[..end]));
+        let found = prefixes.find_map(|prefix| {
+            let at = self
+                .routes
+                .partition_point(|it| order(it.0.as_str()) < order(prefix));
+            self.routes.get(at).filter(|it| it.0.as_str() == prefix)
+        });
+        found.map_or(GroupId::FIRST, |(_, shard)| *shard)
     }
 
     /// Returns the shard that stores the directory entry of `path`. For a shard's root, that is the
@@ -139,7 +168,7 @@ impl Routes {
     /// Returns all known shards, always including that of `/`.
     pub(crate) fn shards(&self) -> Vec<GroupId> {
         let known = self.routes.iter().map(|(_, shard)| *shard);
-        let all: std::collections::BTreeSet<_> = known.chain([GroupId::FIRST]).collect();
+        let all: BTreeSet<_> = known.chain([GroupId::FIRST]).collect();
         all.into_iter().collect()
     }
 
@@ -172,6 +201,11 @@ impl Routes {
         let (time, received_at) = self.times.get(&shard)?;
         (now.saturating_sub(*received_at) < SHARD_TIME_TTL).then_some(*time)
     }
+}
+
+/// Returns the key by which the routes are sorted.
+fn order(prefix: &str) -> (Reverse<usize>, &str) {
+    (Reverse(prefix.len()), prefix)
 }
 
 #[cfg(test)]

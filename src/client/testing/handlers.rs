@@ -268,6 +268,7 @@ impl State {
     fn ensure_can_serve(&self, node: NodeId, call: &ClientRequest) -> Result<()> {
         let level = match call {
             ClientRequest::Hello { .. }
+            | ClientRequest::Routes(_)
             | ClientRequest::Replicas { .. }
             | ClientRequest::Owners { .. }
             | ClientRequest::LocateChunks { .. }

@@ -53,7 +53,7 @@ impl Cluster {
     pub(crate) fn ensure_trusted(&self, caller: &Caller, request: &ClientRequest) -> Result<()> {
         let is_exempt = match request {
             // Routes let a client find a node that has the root group.
-            ClientRequest::Hello { .. } => true,
+            ClientRequest::Hello { .. } | ClientRequest::Routes(_) => true,
             ClientRequest::ForShard { request, .. } if !caller.admin => {
                 matches!(codec::decode(request), Ok(ClientRequest::Hello { .. }))
             }

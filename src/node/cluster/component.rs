@@ -9,14 +9,17 @@ use crate::cluster::view::{ClusterState, SavedTimes, ViewCache, ticket_keys};
 use crate::local::Local;
 use crate::peers::Peers;
 use crate::replica::manager::Replicas;
+use crate::replica::prefixes::PrefixTable;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::Result;
 use dfs_core::limits::ADVERTISED_NODES_MAX;
-use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReplicaId, ShardTime, Uid};
+use dfs_core::types::{
+    ClusterIncarnation, FeatureLevel, GroupId, NodeId, ReplicaId, ShardTime, Uid,
+};
 use dfs_env::Env;
 use dfs_net::Endpoint;
 use dfs_proto::{ClusterView, FaultReport, GroupLocation, NodeAddress};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -42,9 +45,10 @@ pub(crate) struct Cluster {
     pub(super) root_hint: Mutex<Option<NodeId>>,
     /// The node heartbeats received while this node leads the root group.
     pub(super) liveness: Mutex<Liveness>,
-    /// The group locations that this node publishes as root leader, with the time until which they
-    /// count as fresh and the term they belong to.
-    pub(super) location_log: Mutex<(Option<(Duration, u64)>, LocationLog)>,
+    /// The group locations that this node publishes as root leader. Locked before `liveness`.
+    pub(super) location_log: Mutex<LocationLog>,
+    /// The prefix of each group's [`location`](Self::location).
+    pub(super) prefixes: RwLock<PrefixTable>,
     pub(super) tickets: Tickets,
     pub(super) usage: UsageState,
     /// What this node has found out about itself and its links.
@@ -89,6 +93,7 @@ impl Cluster {
             hung_peers: Mutex::default(),
             liveness: Mutex::default(),
             location_log: Mutex::default(),
+            prefixes: RwLock::default(),
             tickets: Tickets::default(),
             usage: UsageState::default(),
         })
@@ -199,6 +204,9 @@ impl Cluster {
     pub(crate) fn propagate_view(&self, more: &[dfs_proto::NodeAddress]) {
         let view = self.view();
         self.tickets.set_keys(ticket_keys(&view.cluster));
+        self.replicas
+            .set_sends_digests(self.has_reached(FeatureLevel::V0_27));
+        self.replicas.mark_all_for_visit();
         let ban = self.ban();
         let is_known = view.cluster.version > 0;
         (self.peers).set_cluster_incarnation(is_known.then_some(ban.incarnation));

@@ -4,10 +4,10 @@
 //! A node that sends heartbeats but cannot be reached at its address counts as unresponsive since
 //! the first failed attempt to reach it. So does a node since it has reported that its data disk hangs.
 
-use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
+use crate::cluster::reported::ReportedReplicas;
+use dfs_core::types::{GroupId, LogIndex, NodeId};
 pub use dfs_proto::REMOVED_PREFIX;
-use dfs_proto::{Fault, FaultReport, GroupLocation, NodeHeartbeat, ReplicaReport};
-use dfs_root::ShardRecord;
+use dfs_proto::{Fault, FaultReport, GroupLocation, NodeHeartbeat};
 use dfs_store::reserve::LOW_SPACE_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +29,9 @@ pub struct Liveness {
     /// Monotonic start time of the leadership. A node that has sent no heartbeat counts as
     /// unresponsive since then.
     since: Duration,
+    /// Without their lists of replicas.
     latest: BTreeMap<NodeId, (Duration, NodeHeartbeat)>,
+    pub(super) replicas: ReportedReplicas,
     checks: BTreeMap<NodeId, Check>,
     /// Since when each node has reported a hung data disk.
     hung_since: BTreeMap<NodeId, Duration>,
@@ -58,8 +60,12 @@ impl Liveness {
         self
     }
 
-    /// Records a node's latest heartbeat.
-    pub fn record(&mut self, node: NodeId, heartbeat: NodeHeartbeat, now: Duration) {
+    /// Records a node's latest heartbeat. Returns false instead if it has only the changes to a list
+    /// of replicas that is not the recorded one.
+    pub fn record(&mut self, node: NodeId, mut heartbeat: NodeHeartbeat, now: Duration) -> bool {
+        if !self.replicas.record(node, &mut heartbeat) {
+            return false;
+        }
         let last = self.last(node, now);
         if last.is_none_or(|(age, last)| {
             age > ONLINE_WITHIN || last.incarnation != heartbeat.incarnation
@@ -73,6 +79,7 @@ impl Liveness {
             self.hung_since.remove(&node);
         }
         self.latest.insert(node, (now, heartbeat));
+        true
     }
 
     /// Returns the nodes that send heartbeats and are due for an attempt to reach them.
@@ -126,8 +133,8 @@ impl Liveness {
         now.saturating_sub(unusable.map_or(last, |since| since.min(last)))
     }
 
-    /// Returns a node's latest heartbeat and its age; `None`: there was none during this
-    /// leadership.
+    /// Returns a node's latest heartbeat, without its replicas, and its age; `None`: there was none
+    /// during this leadership.
     pub fn last(&self, node: NodeId, now: Duration) -> Option<(Duration, &NodeHeartbeat)> {
         let (at, heartbeat) = self.latest.get(&node)?;
         Some((now.saturating_sub(*at), heartbeat))
@@ -151,85 +158,37 @@ impl Liveness {
             .collect()
     }
 
-    /// Returns the location of each group, as reported by its leader with the highest term.
-    /// Registered child shards and `removed` shards, which have no path, are included even if no
-    /// leader reports them.
-    pub fn locations(
-        &self,
-        now: Duration,
-        children: &[ShardRecord],
-        removed: &[GroupId],
-    ) -> Vec<GroupLocation> {
-        let mut locations: BTreeMap<GroupId, GroupLocation> = BTreeMap::new();
-        let broken = self.broken();
-        for (node, (at, heartbeat)) in &self.latest {
-            let fresh = now.saturating_sub(*at) <= ONLINE_WITHIN;
-            for replica in heartbeat
-                .replicas
-                .iter()
-                .filter(|replica| replica.is_leader)
-            {
-                let location = GroupLocation {
-                    group: replica.group,
-                    prefix: prefix_of(replica.group),
-                    leader: fresh.then_some(*node),
-                    term: replica.term,
-                    voters: replica.voters.clone(),
-                    stable_voter_ids: replica.stable_voter_ids.clone(),
-                    learners: replica.learners.clone(),
-                    broken: broken_members(replica, &broken),
-                    applied: replica.applied,
-                    entries: replica.entries,
-                    bytes: replica.bytes,
-                    deletions: replica.deletions,
-                    rate: replica.rate,
-                };
-                let known = locations
-                    .entry(replica.group)
-                    .or_insert_with(|| location.clone());
-                if known.term <= location.term {
-                    *known = location;
-                }
-            }
-        }
-        for shard in children {
-            let location = locations.entry(shard.group);
-            location
-                .or_insert_with(|| unknown_location(shard.group))
-                .prefix = shard.prefix.to_string();
-        }
-        for shard in removed {
-            let location = locations.entry(*shard);
-            location.or_insert_with(|| unknown_location(*shard)).prefix = REMOVED_PREFIX.into();
-        }
-        locations.into_values().collect()
+    /// Returns the groups whose locations may have changed since the last call.
+    pub(super) fn take_changed(&mut self, now: Duration) -> BTreeSet<GroupId> {
+        let heard = self.heard(now).collect();
+        self.replicas.take_changed(heard)
     }
 
-    /// Returns the replicas that their nodes report as unusable.
-    fn broken(&self) -> BTreeMap<GroupId, Vec<ReplicaId>> {
-        let mut broken: BTreeMap<GroupId, Vec<ReplicaId>> = BTreeMap::new();
-        let replicas = self
-            .latest
-            .values()
-            .flat_map(|(_, heartbeat)| &heartbeat.replicas);
-        for one in replicas.filter(|one| one.broken) {
-            broken.entry(one.group).or_default().push(one.replica);
-        }
-        broken
+    /// Returns the location of a group, as reported by its leader with the highest term.
+    pub(super) fn location(&self, group: GroupId, now: Duration) -> Option<GroupLocation> {
+        let leaders = self.replicas.of_group(group).filter(|(_, it)| it.is_leader);
+        let (node, leader) = leaders.max_by_key(|(_, it)| it.term)?;
+        let members = leader.voters.iter().chain(&leader.learners);
+        let broken = self.replicas.of_group(group).filter(|(_, it)| {
+            it.broken && members.clone().any(|(member, _)| *member == it.replica)
+        });
+        let (age, _) = self.last(node, now)?;
+        Some(GroupLocation {
+            group,
+            prefix: prefix_of(group),
+            leader: (age <= ONLINE_WITHIN).then_some(node),
+            term: leader.term,
+            voters: leader.voters.clone(),
+            stable_voter_ids: leader.stable_voter_ids.clone(),
+            learners: leader.learners.clone(),
+            broken: broken.map(|(_, it)| it.replica).collect(),
+            applied: leader.applied,
+            entries: leader.entries,
+            bytes: leader.bytes,
+            deletions: leader.deletions,
+            rate: leader.rate,
+        })
     }
-}
-
-/// Returns the broken replicas that are members of this leader's group; they must be replaced.
-fn broken_members(
-    leader: &ReplicaReport,
-    broken: &BTreeMap<GroupId, Vec<ReplicaId>>,
-) -> Vec<ReplicaId> {
-    let is_member = |id: &ReplicaId| {
-        let mut members = leader.voters.iter().chain(&leader.learners);
-        members.any(|(member, _)| member == id)
-    };
-    let broken = broken.get(&leader.group).into_iter().flatten();
-    broken.copied().filter(is_member).collect()
 }
 
 /// Returns the location of a group that no leader has reported.

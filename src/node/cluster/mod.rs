@@ -13,6 +13,7 @@
 //! - `quotas`: exchanges the usage of quotas through the root leader; `usage` has the state for it.
 //! - `feature_level`: what all nodes understand, and which versions are refused.
 //! - `tickets`: issues and verifies the tickets that give access to chunks.
+//! - `reported`: the lists of replicas in node heartbeats, as deltas.
 
 pub(crate) mod accounts;
 mod ban;
@@ -23,6 +24,7 @@ pub(crate) mod feature_level;
 pub(crate) mod liveness;
 pub(crate) mod quotas;
 mod redundancies;
+pub(crate) mod reported;
 pub(crate) mod root_leader;
 pub(crate) mod routing;
 pub(crate) mod settings;

@@ -2,15 +2,22 @@
 //! nodes and the changed group locations.
 
 use crate::cluster::component::Cluster;
-use crate::cluster::liveness::Liveness;
-use crate::cluster::view::locations::fresh_until;
+use crate::cluster::liveness::{Liveness, REMOVED_PREFIX, unknown_location};
+use crate::cluster::view::locations::LocationLog;
 use crate::replica::group::RootGroup;
+use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{
     GroupLocation, HeartbeatResponse, LocationCursor, LocationDelta, NodeHeartbeat, NodeState,
+    ReplicasRecorded,
 };
+use dfs_store::meta::ReadView;
 use parking_lot::{MappedMutexGuard, MutexGuard};
+use std::time::Duration;
+
+/// A page of heartbeats ends once it has this size, which is about half a frame.
+const HEARTBEAT_PAGE_BYTES: usize = 4 << 20;
 
 impl Cluster {
     /// Returns the heartbeats that this node has received in its current term as root leader.
@@ -43,15 +50,12 @@ impl Cluster {
             let error = error.because(Reason::NodeRemoved);
             return Err(error.hint("the node was removed; join again with an empty directory"));
         }
-        let groups = heartbeat.replicas.iter().map(|replica| replica.group);
-        let groups = groups.chain(heartbeat.awaiting_repair.iter().copied());
-        let destroyed = root.read(|view| {
-            let is_destroyed =
-                groups.map(|group| Ok((group, dfs_root::is_destroyed(view, group)?)));
-            let all: Vec<(GroupId, bool)> = is_destroyed.collect::<Result<_>>()?;
-            Ok(all.into_iter().filter(|(_, destroyed)| *destroyed))
-        })?;
-        let destroyed = destroyed.map(|(group, _)| group).collect();
+        let mut destroyed = Vec::new();
+        for group in &heartbeat.awaiting_repair {
+            if root.read(|view| dfs_root::is_destroyed(view, *group))? {
+                destroyed.push(*group);
+            }
+        }
         self.peers
             .clock()
             .advance_to(heartbeat.time.max(root.time()));
@@ -65,7 +69,7 @@ impl Cluster {
         let reported = heartbeat.location_cursor;
         let mut liveness = self.liveness(root);
         // A heartbeat starts to age only after the round trips that the next one may need.
-        liveness.record(from, heartbeat, self.peers.with_round_trips(now));
+        let is_recorded = liveness.record(from, heartbeat, self.peers.with_round_trips(now));
         let known = self.view();
         let members = known.members().map(|node| node.node);
         let offline = liveness.offline(members, now, self.offline_after());
@@ -75,14 +79,22 @@ impl Cluster {
             // The leader too learns who is online from the response to its own heartbeat.
             self.local.heartbeat_now.notify_one();
         }
+        let mut extensions = wall_clock.report();
+        let mut groups = LocationDelta::default();
+        // Otherwise the node ignores the response, and sends its complete list.
+        if is_recorded {
+            extensions.set(&ReplicasRecorded);
+            groups = self.location_delta(root, term, reported)?;
+            destroyed.extend(self.liveness(root).replicas.destroyed_on(from));
+        }
         Ok(HeartbeatResponse {
             view: version,
             online,
             offline: offline.into_iter().collect(),
-            groups: self.location_delta(root, term, reported)?,
+            groups,
             destroyed,
             time: self.peers.clock().now(),
-            extensions: wall_clock.report(),
+            extensions,
         })
     }
 
@@ -98,44 +110,89 @@ impl Cluster {
         term: u64,
         reported: LocationCursor,
     ) -> Result<LocationDelta> {
+        Ok(self.updated_locations(root, term)?.since(reported))
+    }
+
+    /// Brings the published locations up to date. Only a new round reads all shards.
+    fn updated_locations(
+        &self,
+        root: &RootGroup,
+        term: u64,
+    ) -> Result<MutexGuard<'_, LocationLog>> {
         let mut log = self.location_log.lock();
-        let (until, log) = &mut *log;
-        let began = self.env.clock.now();
-        let locations = match *until {
-            Some((until, then)) if then == term && began < until => None,
-            _ => Some(self.all_group_locations(root)?),
-        };
+        let mut liveness = self.liveness(root);
         if root.raft.term() != term {
             return Err(Error::new(
                 Code::Redirect,
                 "another node leads the root group",
             ));
         }
-        if let Some(locations) = locations {
-            log.update(term, locations);
-            *until = Some((fresh_until(began, self.env.clock.now()), term));
-        }
-        Ok(log.since(reported))
+        let now = self.env.clock.now();
+        let mut changed = liveness.take_changed(now);
+        changed.extend(self.replicas.take_changed_shards());
+        let updated = root.read(|view| {
+            if log.needs_new_round(term) {
+                changed.extend(liveness.replicas.groups());
+                changed.extend(dfs_root::shards(view)?.iter().map(|shard| shard.group));
+                changed.extend(dfs_root::removed_shards(view)?);
+                let all = changed
+                    .iter()
+                    .map(|group| locate(view, &mut liveness, *group, now));
+                log.update(
+                    term,
+                    all.filter_map(Result::transpose).collect::<Result<_>>()?,
+                );
+                return Ok(());
+            }
+            for group in &changed {
+                log.set(*group, locate(view, &mut liveness, *group, now)?);
+            }
+            Ok(())
+        });
+        updated.inspect_err(|_| liveness.replicas.put_back(changed))?;
+        Ok(log)
     }
 
     /// Returns the locations of all groups, as known to the root leader.
     pub(crate) fn all_group_locations(&self, root: &RootGroup) -> Result<Vec<GroupLocation>> {
-        let shards =
-            root.read(|view| Ok((dfs_root::shards(view)?, dfs_root::removed_shards(view)?)))?;
-        let now = self.env.clock.now();
-        let locations = self.liveness(root).locations(now, &shards.0, &shards.1);
-        root.read(|view| {
-            let mut left = Vec::with_capacity(locations.len());
-            for location in locations {
-                if !dfs_root::is_destroyed(view, location.group)? {
-                    left.push(location);
-                }
-            }
-            Ok(left)
-        })
+        Ok(self.updated_locations(root, root.raft.term())?.all())
     }
 
-    /// Returns the last heartbeat of every node. Called on the root group's leader.
+    /// Returns a value that changes with the locations that this node publishes as root leader.
+    pub(crate) fn published_locations(&self) -> LocationCursor {
+        self.location_log.lock().end()
+    }
+
+    /// Like [`Self::last_heartbeats_as_leader`], with the replicas.
+    pub(crate) fn complete_heartbeats(&self, root: &RootGroup) -> Vec<LastHeartbeat> {
+        let mut heartbeats = self.last_heartbeats_as_leader(root);
+        for (node, _, heartbeat) in &mut heartbeats {
+            heartbeat.replicas = self.liveness(root).replicas.of_node(*node);
+        }
+        heartbeats
+    }
+
+    /// Returns a page of [`Self::complete_heartbeats`], and the first node of the next one.
+    pub(crate) fn heartbeat_page(
+        &self,
+        root: &RootGroup,
+        first: NodeId,
+    ) -> (Vec<LastHeartbeat>, Option<NodeId>) {
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        let all = self.last_heartbeats_as_leader(root).into_iter();
+        for (node, age, mut heartbeat) in all.filter(|(node, ..)| *node >= first) {
+            if bytes >= HEARTBEAT_PAGE_BYTES {
+                return (page, Some(node));
+            }
+            heartbeat.replicas = self.liveness(root).replicas.of_node(node);
+            bytes += codec::encoded_len(&heartbeat);
+            page.push((node, age, heartbeat));
+        }
+        (page, None)
+    }
+
+    /// Returns the last heartbeat of every node, without its replicas. Called on the root leader.
     pub(crate) fn last_heartbeats_as_leader(&self, root: &RootGroup) -> Vec<LastHeartbeat> {
         let now = self.env.clock.now();
         let view = self.view();
@@ -151,6 +208,29 @@ impl Cluster {
         });
         heartbeats.collect()
     }
+}
+
+/// Returns the location of a group. A registered or removed shard has one even if no leader reports
+/// it, and a destroyed one has none.
+fn locate(
+    view: &ReadView,
+    liveness: &mut Liveness,
+    group: GroupId,
+    now: Duration,
+) -> Result<Option<GroupLocation>> {
+    let reported = liveness.location(group, now);
+    let prefix = if let Some(shard) = dfs_root::shard(view, group)? {
+        shard.prefix.to_string()
+    } else if dfs_root::is_removed(view, group)? {
+        REMOVED_PREFIX.into()
+    } else if dfs_root::is_destroyed(view, group)? {
+        liveness.replicas.mark_destroyed(group);
+        return Ok(None);
+    } else {
+        return Ok(reported);
+    };
+    let location = reported.unwrap_or_else(|| unknown_location(group));
+    Ok(Some(GroupLocation { prefix, ..location }))
 }
 
 /// A node's last heartbeat: the node, the heartbeat's age in milliseconds, and its content.

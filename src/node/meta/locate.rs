@@ -4,26 +4,25 @@ use crate::caller::Caller;
 use crate::cluster::view::ClusterState;
 use crate::meta::component::Meta;
 use dfs_core::error::{Invalid, Reason, Result};
-use dfs_core::types::{ChunkId, GroupId, NodeId};
-use dfs_proto::{ClientResponse, NodeAddress};
+use dfs_core::types::{ChunkId, FeatureLevel, GroupId, NodeId};
+use dfs_proto::{ClientResponse, NodeAddress, RouteInfo};
 use dfs_ring::nodes_of;
 
 impl Meta {
-    /// Returns this node's identity and the routes to all shards, or to one shard only. The short
-    /// form matters after a node failure, when very many clients look for one leader among very
-    /// many shards.
-    pub(crate) fn hello_response(&self, caller: &Caller, about: Option<GroupId>) -> ClientResponse {
-        let (routes, nodes) = match about {
-            None => (self.cluster.routes(), self.cluster.advertised_nodes()),
-            Some(shard) => {
-                let route: Vec<_> = self.cluster.route_to(shard).into_iter().collect();
-                let leader = route.iter().flat_map(|route| &route.leader);
-                let lost = route.iter().flat_map(|route| &route.no_quorum);
-                let voters = lost.flat_map(|lost| lost.down.iter().chain(&lost.survivors));
-                let nodes = addresses_of(&self.cluster.view(), leader.chain(voters));
-                (route, nodes)
-            }
-        };
+    /// Returns this node's identity and the routes for a client of this version.
+    pub(crate) fn hello_response(&self, caller: &Caller, version: &str) -> ClientResponse {
+        let routes = self.cluster.routes(FeatureLevel::of(version));
+        let nodes = self.cluster.advertised_nodes();
+        ClientResponse::Hello(self.cluster.hello(caller, routes, nodes))
+    }
+
+    /// Returns a hello with only these routes and their nodes. The short form matters after a node
+    /// failure, when very many clients look for one leader among very many shards.
+    pub(crate) fn short_hello(&self, caller: &Caller, routes: Vec<RouteInfo>) -> ClientResponse {
+        let leaders = routes.iter().flat_map(|route| &route.leader);
+        let lost = routes.iter().flat_map(|route| &route.no_quorum);
+        let voters = lost.flat_map(|lost| lost.down.iter().chain(&lost.survivors));
+        let nodes = addresses_of(&self.cluster.view(), leaders.chain(voters));
         ClientResponse::Hello(self.cluster.hello(caller, routes, nodes))
     }
 

@@ -9,6 +9,7 @@
 
 use crate::meta::component::Meta;
 use crate::meta::sweep::{Expiring, ROWS_PER_VIEW, Sweep, propose_until_done, read_stale};
+use crate::replica::activity::{FULL_VISIT_INTERVAL, Visits};
 use crate::replica::group::Group;
 use crate::storage::has_rows;
 use crate::worker::{Errors, Worker};
@@ -36,6 +37,8 @@ const TIME_SLICE: Duration = Duration::from_secs(1);
 const SCAN_TIME_DIVISOR: u32 = 64;
 /// Interval at which all tables are checked, whether or not anything is known to be due.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
+/// The same for a shard that has not changed since the last check, and in which no row waits.
+const IDLE_EXPIRY_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Interval between scans for expired versions.
 const VERSION_SCAN_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Changelog rows are kept for this long, up to `CHANGELOG_BYTES_MAX` in total.
@@ -57,6 +60,7 @@ const ID_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Maintains all shards that this node leads.
 #[derive(Default)]
 pub(crate) struct MaintenanceWorker {
+    visits: Visits,
     known: BTreeMap<GroupId, ShardMaintenance>,
     /// Whether the latest run left work, so that the next one starts at once.
     more: bool,
@@ -74,13 +78,14 @@ impl Worker for MaintenanceWorker {
 
     async fn work(&mut self, meta: &Arc<Meta>, errors: &Errors) {
         self.more = false;
-        let led = meta.replicas.shards().into_iter();
-        let led: Vec<Arc<Group>> = led.filter(|shard| shard.raft.is_leader()).collect();
-        self.known
-            .retain(|group, _| led.iter().any(|shard| shard.id == *group));
-        for shard in led {
+        let forget = |group: &GroupId| drop(self.known.remove(group));
+        for shard in meta.replicas.due_leaders(&mut self.visits, forget) {
             let maintenance = self.known.entry(shard.id).or_default();
-            match maintenance.run(meta, &shard, errors).await {
+            let result = maintenance.run(meta, &shard, errors).await;
+            if result != Ok(false) || maintenance.has_work_soon(meta, &shard) {
+                self.visits.again(shard.id);
+            }
+            match result {
                 Ok(left) => self.more |= left,
                 // For example, the proposal queue is full of user requests. Maintenance waits.
                 Err(error) if error.code.is_retryable() => {}
@@ -147,6 +152,8 @@ impl SweepSchedule {
 struct ShardMaintenance {
     sweeps: [SweepSchedule; 8],
     next_expiry_at: Duration,
+    /// Applied index at the start of the last check of all tables; 0 if that has left work.
+    expiry_applied: u64,
     next_version_scan_at: Duration,
     next_id_request_at: Duration,
     /// Position of the version scan, and the files found whose old versions are not dropped yet.
@@ -179,6 +186,7 @@ impl Default for ShardMaintenance {
         ShardMaintenance {
             sweeps: tables.map(SweepSchedule::new),
             next_expiry_at: Duration::ZERO,
+            expiry_applied: 0,
             next_version_scan_at: Duration::ZERO,
             next_id_request_at: Duration::ZERO,
             version_scan: None,
@@ -192,6 +200,27 @@ impl Default for ShardMaintenance {
 }
 
 impl ShardMaintenance {
+    /// Returns when all tables are checked next.
+    fn expiry_due_at(&self, applied: u64) -> Duration {
+        let has_waiting_rows = self.sweeps.iter().any(|sweep| sweep.next_due.is_some());
+        if applied != self.expiry_applied || has_waiting_rows {
+            self.next_expiry_at
+        } else {
+            self.next_expiry_at + IDLE_EXPIRY_INTERVAL
+        }
+    }
+
+    /// Returns whether work is due before the worker would visit a quiesced shard anyway.
+    fn has_work_soon(&self, meta: &Meta, shard: &Group) -> bool {
+        let then = meta.env.clock.now() + FULL_VISIT_INTERVAL;
+        let time = shard
+            .proposer
+            .time()
+            .plus_ms(FULL_VISIT_INTERVAL.as_millis() as u64);
+        self.last_applied != self.expiry_applied
+            || self.sweeps.iter().any(|sweep| sweep.has_work(then, time))
+    }
+
     /// Runs one time slice. Returns true if work remains.
     async fn run(&mut self, meta: &Meta, shard: &Group, errors: &Errors) -> Result<bool> {
         let now = meta.env.clock.now();
@@ -199,7 +228,7 @@ impl ShardMaintenance {
         let applied = shard.raft.applied();
         let is_idle = applied == self.last_applied
             && !self.awaits_upgrade
-            && now < self.next_expiry_at.min(self.next_version_scan_at)
+            && now < self.expiry_due_at(applied).min(self.next_version_scan_at)
             && !self.sweeps.iter().any(|sweep| sweep.has_work(now, time));
         if is_idle {
             return Ok(false);
@@ -221,7 +250,10 @@ impl ShardMaintenance {
         }
         if now >= self.next_expiry_at {
             self.next_expiry_at = now + EXPIRY_INTERVAL;
-            if !trim_history(throttle, shard, &header).await? {
+            self.expiry_applied = 0;
+            if trim_history(throttle, shard, &header).await? {
+                self.expiry_applied = applied;
+            } else {
                 self.next_expiry_at = now;
                 more = true;
             }

@@ -80,7 +80,7 @@ impl Meta {
                 // The target of a rename has been renamed or split off since, so that its path
                 // leads to another shard. Older shards come first, because they are the parents.
                 Some(Reason::OpenFileLost) if trace.seeks_target() => {
-                    let shards = untried.get_or_insert_with(|| self.known_shards());
+                    let shards = untried.get_or_insert_with(|| self.cluster.known_shards());
                     shards.remove(&shard);
                     trace = trace.in_shard(shards.pop_first().ok_or(Reason::OpenFileLost)?);
                 }
@@ -121,15 +121,6 @@ impl Meta {
             // Another snapshot may have taken the name.
             _ => Err(Reason::NoSuchSnapshot.into()),
         }
-    }
-
-    /// Returns all shards that this node has heard of, including merged and removed ones.
-    fn known_shards(&self) -> BTreeSet<GroupId> {
-        let mut shards = self.cluster.located_groups();
-        shards.extend(self.cluster.routes().iter().map(|route| route.shard));
-        shards.extend(self.replicas.shards().iter().map(|shard| shard.id));
-        shards.remove(&GroupId::ROOT);
-        shards
     }
 
     async fn trace_at_leader(

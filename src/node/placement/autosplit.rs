@@ -122,7 +122,7 @@ impl Worker for AutosplitWorker {
         let led = placement.replicas.shards().into_iter();
         let led: Vec<Arc<Group>> = led.filter(|shard| shard.raft.is_leader()).collect();
         self.states
-            .retain(|id, _| led.iter().any(|shard| shard.id == *id));
+            .retain(|id, _| led.binary_search_by_key(id, |shard| shard.id).is_ok());
         for shard in led {
             let state = self.states.entry(shard.id).or_default();
             let began = placement.env.clock.now();

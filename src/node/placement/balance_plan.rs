@@ -7,7 +7,7 @@
 //!    the CA's key.
 //! 2. A group takes part in one move at a time, and a node in one move of each kind. Neither kind
 //!    waits for the other: under a changing load leader transfers may never stop, and a replica
-//!    move may take an hour.
+//!    move may take an hour. A leader transfer may take idle groups along.
 //! 3. Every move reduces the sum of the squared loads, so no sequence of moves forms a cycle.
 //! 4. Small imbalances are tolerated, because they cost less than a move.
 //! 5. A move never spreads a group less evenly over zones, racks and hosts.
@@ -33,6 +33,10 @@ const LEADER_TOLERANCE_DIVISOR: u64 = 5;
 /// Load attributed to leading an idle group. It exceeds the real cost, so that one node failure
 /// does not remove many leaders.
 const IDLE_LEADER_LOAD: u64 = 100;
+/// A leader transfer takes along one idle group for each this many by which its two nodes differ, up
+/// to a limit.
+const IDLE_TRANSFER_DIVISOR: u64 = 16;
+const IDLE_TRANSFERS_MAX: u64 = 64;
 
 /// A replica move or a leader transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +86,7 @@ pub struct BalancePlanner<'a> {
 }
 
 /// Nodes and groups that are part of a move in flight, or cannot take part in one.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MoveConstraints {
     nodes: BTreeSet<(MoveKind, NodeId)>,
     groups: BTreeSet<GroupId>,
@@ -157,6 +161,34 @@ impl BalancePlanner<'_> {
                 self.constraints.can_be_target(step.kind, step.to),
                 "rules 2 and 6: the target is unavailable: {step}"
             );
+        }
+        moves
+    }
+
+    /// Returns further transfers of idle groups between the nodes of the planned leader transfers.
+    /// One at a time, a thousand leaders would need more than an hour.
+    pub fn plan_idle_transfers(&self, planned: &[Move]) -> Vec<Move> {
+        let loads = self.loads(|it| Vec::from_iter(it.leader.map(|node| (node, leader_load(it)))));
+        let counts = self.loads(|it| Vec::from_iter(it.leader.map(|node| (node, 1))));
+        let mut open = HashMap::new();
+        for step in planned.iter().filter(|it| it.kind == MoveKind::Leader) {
+            let gap = |of: &Loads| of[&step.from].saturating_sub(of[&step.to]);
+            let count = gap(&counts).min(gap(&loads) / IDLE_LEADER_LOAD) / IDLE_TRANSFER_DIVISOR;
+            open.insert(Some(step.from), (*step, count.min(IDLE_TRANSFERS_MAX)));
+        }
+        let mut moving = self.constraints.groups.clone();
+        moving.extend(planned.iter().map(|step| step.group));
+        let mut moves = Vec::new();
+        for location in self.stable_groups() {
+            let group = location.group;
+            if let Some((step, left @ 1..)) = open.get_mut(&location.leader)
+                && location.rate == 0
+                && !moving.contains(&group)
+                && voters(location).any(|node| node == step.to)
+            {
+                *left -= 1;
+                moves.push(Move { group, ..*step });
+            }
         }
         moves
     }
@@ -462,6 +494,24 @@ mod tests {
             };
             self.nodes.iter().map(|info| on(info.node)).collect()
         }
+    }
+
+    #[test]
+    fn thousands_of_idle_leaders_spread_in_few_rounds() {
+        let mut cluster = TestCluster::new(&["", "", ""]);
+        (0..2_000).for_each(|_| cluster.add_group([1, 2, 3], 0));
+        for _ in 0..50 {
+            let planner = BalancePlanner {
+                nodes: &cluster.nodes,
+                online: &[1, 2, 3].map(NodeId).into(),
+                groups: &cluster.groups,
+                constraints: &MoveConstraints::default(),
+            };
+            let mut moves = planner.plan();
+            moves.extend(planner.plan_idle_transfers(&moves));
+            moves.into_iter().for_each(|step| cluster.apply(step));
+        }
+        assert_eq!(cluster.moves(), []);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::replica::group::RootGroup;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::NodeId;
-use dfs_proto::FaultReport;
+use dfs_proto::{FaultReport, LocationCursor};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,6 +29,17 @@ const EXCLUDED_FOR: Duration = Duration::from_secs(600);
 #[derive(Default)]
 pub(crate) struct BalanceWorker {
     constraints: Arc<Mutex<MoveConstraints>>,
+    /// The inputs of the last plan, if it had no moves.
+    balanced: Option<PlanInputs>,
+}
+
+/// Identifies all that a plan depends on.
+#[derive(PartialEq, Eq)]
+struct PlanInputs {
+    locations: LocationCursor,
+    view: u64,
+    online: BTreeSet<NodeId>,
+    constraints: MoveConstraints,
 }
 
 impl Worker for BalanceWorker {
@@ -43,12 +54,24 @@ impl Worker for BalanceWorker {
         let Some(root) = placement.replicas.leading_root() else {
             return;
         };
+        if let Err(error) = placement.cluster.raise_shard_limit(&root).await {
+            errors.record(&error);
+        }
         let constraints = &self.constraints;
         let faulty = placement.faulty_nodes(&root);
         constraints
             .lock()
             .set_faulty(faulty, placement.env.clock.now());
-        let moves = match placement.plan_balancing_moves(&root, &constraints.lock()) {
+        let inputs = PlanInputs {
+            locations: placement.cluster.published_locations(),
+            view: placement.cluster.view().cluster.version,
+            online: placement.cluster.online_nodes(),
+            constraints: constraints.lock().clone(),
+        };
+        if self.balanced.as_ref() == Some(&inputs) {
+            return;
+        }
+        let moves = match placement.plan_balancing_moves(&root, &inputs.constraints) {
             Ok(moves) => moves,
             Err(error) => {
                 tracing::debug!(%error, "cannot plan balancing moves");
@@ -56,6 +79,7 @@ impl Worker for BalanceWorker {
                 return;
             }
         };
+        self.balanced = moves.is_empty().then_some(inputs);
         for step in moves {
             constraints.lock().begin(&step);
             let this = placement.clone();
@@ -95,7 +119,9 @@ impl Placement {
             groups: &self.cluster.all_group_locations(root)?,
             constraints,
         };
-        Ok(planner.plan())
+        let mut moves = planner.plan();
+        moves.extend(planner.plan_idle_transfers(&moves));
+        Ok(moves)
     }
 
     /// Returns the nodes whose last heartbeat reported a full disk or another fault.

@@ -7,6 +7,7 @@
 use crate::placement::component::Placement;
 use crate::placement::leadership::LEADER_TRANSFER_TIMEOUT;
 use crate::placement::member_plan::MemberState;
+use crate::replica::activity::Visits;
 use crate::replica::network::snapshot_transfer::fits;
 use crate::replica::state_machine::BuildOutcome;
 use crate::worker::{Errors, Worker};
@@ -35,6 +36,7 @@ type Exclusions = BTreeMap<(GroupId, NodeId), Duration>;
 /// Looks for other nodes whenever a Raft snapshot does not fit on its sender or receiver.
 #[derive(Default)]
 pub(crate) struct RaftSnapshotSpaceWorker {
+    visits: Visits,
     checked: CheckedReplicas,
 }
 
@@ -53,7 +55,7 @@ impl Worker for RaftSnapshotSpaceWorker {
         if self.checked.len() > CHECKED_REPLICAS_MAX {
             self.checked.clear();
         }
-        for (group, running) in placement.replicas.all() {
+        for (group, running) in placement.replicas.due_replicas(&mut self.visits) {
             let raft = running.raft();
             let machine = running.machine();
             let build = machine.take_build_outcome();

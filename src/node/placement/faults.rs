@@ -4,6 +4,7 @@
 use crate::cluster::faults::report::{WITNESSES_MAX, describe};
 use crate::placement::component::Placement;
 use crate::placement::leadership::LEADER_TRANSFER_TIMEOUT;
+use crate::replica::activity::Visits;
 use crate::worker::{Errors, Worker};
 use dfs_core::types::{NodeId, ReplicaId};
 use dfs_proto::Fault;
@@ -29,6 +30,7 @@ const TRANSFERS_MAX: usize = 64;
 /// Publishes this node's faults, and tells its replicas whether they may lead.
 #[derive(Default)]
 pub(crate) struct FaultWorker {
+    visits: Visits,
     /// When the data disk was last seen hung.
     hung_at: Option<Duration>,
 }
@@ -80,7 +82,7 @@ impl Worker for FaultWorker {
         let faults = self.current_faults(placement);
         placement.log_fault_changes(&faults);
         placement.cluster.set_faults(faults, has_stalled_disk);
-        placement.update_eligibility();
+        placement.update_eligibility(&mut self.visits);
     }
 }
 
@@ -160,9 +162,9 @@ impl Placement {
         }
     }
 
-    fn update_eligibility(&self) {
+    fn update_eligibility(&self, visits: &mut Visits) {
         let report = self.cluster.faults();
-        for (group, running) in self.replicas.all() {
+        for (group, running) in self.replicas.due_replicas(visits) {
             let eligibility = match report.worst_for(group) {
                 None => Eligibility::Eligible,
                 Some(Fault::DiskHung) => Eligibility::Suspended,

@@ -8,6 +8,7 @@ use crate::placement::component::Placement;
 use crate::placement::member_plan::{
     MemberChange, MemberPlanner, MemberState, has_quorum_without, tie_breaker,
 };
+use crate::replica::activity::Visits;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
@@ -45,6 +46,7 @@ pub(crate) type ReplicaCounts = BTreeMap<NodeId, usize>;
 /// Executes the next membership change of each group that this node leads.
 #[derive(Default)]
 pub(crate) struct MembershipWorker {
+    visits: Visits,
     /// The latest warning about each group, and its time.
     logged: BTreeMap<GroupId, (Duration, Error)>,
     /// Checks that are still to come at the shorter interval.
@@ -65,16 +67,19 @@ impl Worker for MembershipWorker {
 
     async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         let loads = placement.replica_counts_by_node();
-        for (group, running) in placement.replicas.all() {
+        for (group, running) in placement.replicas.due_replicas(&mut self.visits) {
             if !running.raft().is_leader() {
                 // Learner progress from one term of leadership is meaningless in a later one.
                 (placement.learners.lock()).retain(|(other, _), _| *other != group);
                 continue;
             }
-            match placement
+            let result = placement
                 .advance_membership(group, running.raft(), &loads)
-                .await
-            {
+                .await;
+            if result != Ok(false) || !running.raft().members().learners.is_empty() {
+                self.visits.again(group);
+            }
+            match result {
                 Ok(has_changed) => {
                     self.logged.remove(&group);
                     if has_changed {
@@ -116,7 +121,7 @@ impl Worker for StaleReplicaWorker {
 
     async fn work(&mut self, placement: &Arc<Placement>, errors: &Errors) {
         let mut leaderless = Vec::new();
-        for (group, running) in placement.replicas.all() {
+        for (group, running) in placement.replicas.awake() {
             if running.raft().since_leader_contact() >= LEADERLESS_AFTER {
                 leaderless.push((group, running.raft().status().replica));
             }
@@ -263,14 +268,8 @@ impl Placement {
     }
 
     /// Returns the number of replicas on each node.
-    pub(super) fn replica_counts_by_node(&self) -> ReplicaCounts {
-        let mut loads = BTreeMap::new();
-        for location in self.cluster.view().groups.iter() {
-            for (_, node) in location.voters.iter().chain(&location.learners) {
-                *loads.entry(*node).or_default() += 1;
-            }
-        }
-        loads
+    pub(super) fn replica_counts_by_node(&self) -> Arc<ReplicaCounts> {
+        self.cluster.view().groups.replica_counts()
     }
 
     async fn apply_member_change(

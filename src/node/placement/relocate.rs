@@ -98,6 +98,7 @@ impl Placement {
             return Err(Error::new(Code::Conflict, why).hint(hint));
         }
         requests.insert(group, (to.clone(), now));
+        self.replicas.mark_for_visit(group);
         Ok(false)
     }
 

@@ -188,7 +188,18 @@ pub(super) fn ensure_corruption(group: GroupId, error: Error) -> Result<Error> {
 
 fn survey_root(view: &ReadView) -> Result<RootSurvey> {
     let attached = dfs_root::shards(view)?.into_iter();
-    let attached = attached.map(|shard| (shard.group, shard.prefix.to_string()));
+    // The prefixes only name shards in messages, and all of them may not fit in a frame.
+    let mut bytes = 0;
+    let attached = attached.map(|shard| {
+        bytes += shard.prefix.as_str().len();
+        let fits = bytes <= dfs_core::limits::PAGE_BYTES_MAX;
+        let prefix = if fits {
+            shard.prefix.as_str()
+        } else {
+            "(unknown)"
+        };
+        (shard.group, prefix.to_owned())
+    });
     let removed = dfs_root::removed_shards(view)?.into_iter();
     let removed = removed.map(|group| (group, REMOVED_PREFIX.to_owned()));
     Ok(RootSurvey {

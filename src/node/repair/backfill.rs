@@ -16,13 +16,13 @@
 //! cannot be queried, the chunk counts as missing instead.
 
 use crate::chunk::repair_queue::HINT_DELAY;
+use crate::repair::all_shards::ALL_SHARDS_QUERY_MAX;
 use crate::repair::backlog::Backlog;
 use crate::repair::component::{Repair, UnreadableChunks};
-use crate::repair::gc::ALL_SHARDS_QUERY_MAX;
 use crate::repair::scan::{BackfillScan, ColocatedShards, ScanBackoff, ScanTopology};
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, Epoch, FragmentId, GroupId};
+use dfs_core::types::{ChunkHash, Epoch, FeatureLevel, FragmentId, GroupId};
 use dfs_proto::call::{self, ReferencePage};
 use futures::future::select;
 use std::collections::BTreeSet;
@@ -49,10 +49,9 @@ struct Reach {
 impl Reach {
     fn of(repair: &Repair) -> Reach {
         let view = repair.cluster.view();
-        let leaderless = view.groups.iter().filter(|group| group.leader.is_none());
         Reach {
             online_nodes: view.online.len(),
-            leaderless_groups: leaderless.count(),
+            leaderless_groups: view.groups.leaderless(),
             is_cut_off: repair.cluster.is_cut_off(),
         }
     }
@@ -94,6 +93,7 @@ impl Worker for BackfillWorker {
         repair.resolve_suspect_chunks().await;
         repair.send_repair_hints().await;
         let now = repair.env.clock.now();
+        repair.shared_pages.evict(now);
         // A full node gets a hint for every copy that it rejects. Defer the scan until there is
         // space.
         if repair.storage.ensure_chunk_space().is_ok()
@@ -131,7 +131,11 @@ impl Worker for BackfillWorker {
                     had_space: repair.storage.ensure_chunk_space().is_ok(),
                     chunks: scan.missing_sample,
                 };
-                pause
+                let took = repair.env.clock.now().saturating_sub(scan.began);
+                let routine = self
+                    .backoff
+                    .until_routine_scan(took, repair.cluster.ticket_time());
+                routine.filter(|_| scan.excess == 0).unwrap_or(pause)
             }
             Err(error) => {
                 tracing::debug!(%error, "backfill scan failed");
@@ -175,6 +179,7 @@ impl Repair {
         scan: &mut BackfillScan,
     ) -> Result<()> {
         let began = self.env.clock.now();
+        scan.began = began;
         let mut failed = None;
         // List a shard's children only after its references, so that a concurrent split is not
         // missed.
@@ -192,10 +197,9 @@ impl Repair {
                     tracing::debug!(%group, %error, "cannot query a shard's chunk references");
                     // Continue with all known shards, so that their chunks do not wait for this
                     // one.
-                    let known = self.cluster.view();
-                    pending.extend(known.groups.iter().map(|location| location.group));
-                    pending.retain(|group| *group != GroupId::ROOT);
-                    failed = Some(error);
+                    if failed.replace(error).is_none() {
+                        pending.extend(self.cluster.known_shards());
+                    }
                     self.fetch_backlog(topology, scan, false).await?;
                 }
             }
@@ -266,7 +270,7 @@ impl Repair {
             self.ensure_scan_topology(topology)?;
             let began = self.env.clock.now();
             let wanted = self
-                .fetch_reference_page(group, start, topology.epoch)
+                .fetch_reference_page(group, start, topology.epoch, scan.began)
                 .await?;
             from = wanted.next;
             colocated.record(wanted.colocated);
@@ -288,13 +292,23 @@ impl Repair {
         group: GroupId,
         from: ChunkHash,
         epoch: Epoch,
+        began: Duration,
     ) -> Result<ReferencePage> {
         let leads = self.replicas.leads(group);
         let limit = PAGE_REFERENCES;
+        let age_ms = self.env.clock.now().saturating_sub(began).as_millis() as u64;
+        let shared = call::ListAssignedShared {
+            group,
+            from,
+            limit,
+            epoch,
+            age_ms,
+        };
         if leads {
-            return self
-                .list_assigned_colocated(group, self.local.id, from, limit, epoch)
-                .await;
+            return self.list_assigned(self.local.id, shared).await;
+        }
+        if self.cluster.has_reached(FeatureLevel::V0_27) {
+            return self.cluster.call_leader(group, shared, QUERY_TIMEOUT).await;
         }
         let request = call::ListAssigned {
             group,

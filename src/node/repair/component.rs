@@ -4,8 +4,11 @@ use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::repair::progress::BackfillProgress;
+use crate::repair::shared_pages::SharedPages;
+use crate::repair::stall::GcFailures;
 use crate::replica::manager::Replicas;
 use crate::storage::Storage;
+use dfs_core::error::Error;
 use dfs_core::types::{ChunkHash, Epoch, Extensions, FragmentId};
 use dfs_env::{Env, ScanThrottle};
 use dfs_proto::RepairInfo;
@@ -48,6 +51,7 @@ pub(crate) struct Repair {
     pub(super) throttle: ScanThrottle,
     /// Progress of the backfill task.
     pub(super) backfill: BackfillProgress,
+    pub(super) shared_pages: SharedPages,
     /// Corrupt copies that no other node could replace, with the time of their next check.
     pub(super) suspect_chunks: Mutex<BTreeMap<FragmentId, Duration>>,
     /// Those of the last complete backfill scan.
@@ -76,6 +80,7 @@ impl Repair {
             cluster,
             chunks,
             backfill: BackfillProgress::default(),
+            shared_pages: SharedPages::default(),
             suspect_chunks: Mutex::default(),
             unreadable_chunks: Mutex::default(),
             scrub: Scrub::default(),
@@ -88,6 +93,11 @@ impl Repair {
     /// Returns the counters of scrub and garbage collection.
     pub(crate) fn totals(&self) -> &RepairTotals {
         &self.totals
+    }
+
+    /// Returns why garbage collection is stalled, if it is.
+    pub(crate) fn gc_stall(&self) -> Option<Error> {
+        self.gc.failures.lock().stall.clone()
     }
 
     /// Returns the backfill progress, for display to operators.
@@ -132,6 +142,7 @@ pub(super) struct GcState {
     pub follow_ups: Mutex<Vec<Duration>>,
     /// The bytes that the latest cycle has freed; `None`: it has failed, or there was none.
     pub freed_bytes: Mutex<Option<u64>>,
+    pub failures: Mutex<GcFailures>,
 }
 
 impl GcState {
@@ -140,6 +151,7 @@ impl GcState {
             cursor: tokio::sync::Mutex::new(ChunkHash([0; 32])),
             follow_ups: Mutex::default(),
             freed_bytes: Mutex::default(),
+            failures: Mutex::default(),
         }
     }
 

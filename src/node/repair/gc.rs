@@ -50,24 +50,27 @@
 //! Each incarnation of the node starts scanning at a random hash, so all chunks are eventually
 //! collected even if the node restarts often.
 //!
-//! Memory use: one page of hashes for each shard being queried, and the pin table.
+//! Memory use: one page of hashes for each node or shard being queried, and the pin table.
 
 use crate::chunk::pins::Pins;
 use crate::peers::ensure_result_count;
+use crate::repair::all_shards::{ShardQueries, query_all_shards};
 use crate::repair::component::Repair;
 use crate::worker::detach::detach;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{HAVE_HASHES_MAX, RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS, REQUEST_TIMEOUT};
-use dfs_core::types::{ChunkHash, ChunkId, FragmentId, FragmentLayout, GroupId};
+use dfs_core::types::{
+    ChunkHash, ChunkId, FeatureLevel, FragmentId, FragmentLayout, GroupId, NodeId,
+};
 use dfs_env::{Clock, ScanThrottle};
-use dfs_proto::call;
+use dfs_proto::{GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences, call};
 use dfs_shard::schema::command::CHUNK_PIN_MS;
 use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_store::chunks::{self, ChunkDisks};
 use futures::future::{BoxFuture, try_join_all};
-use futures::stream::{self, FuturesUnordered, StreamExt};
-use std::collections::BTreeSet;
+use futures::stream::{self, StreamExt};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,14 +85,8 @@ const FOLLOW_UPS: [Duration; 3] = [
     GRACE_MIN.saturating_mul(5),
 ];
 const _: () = assert!(GRACE_MIN.as_millis() as u64 > 2 * CHUNK_PIN_MS);
-/// Chunks per query to a shard. A query is sent as four requests that share one log entry.
-const PAGE_CHUNKS: usize = 4 * HAVE_HASHES_MAX;
-/// Shards queried concurrently.
-const SHARD_CONCURRENCY: usize = 16;
-/// All shards must respond within this time, or the result is void. A file can move from a shard
-/// that is queried late to one that was queried early, and the source keeps its references only for
-/// [`EXPORT_RETENTION_MS`].
-pub(super) const ALL_SHARDS_QUERY_MAX: Duration = Duration::from_millis(EXPORT_RETENTION_MS / 2);
+/// Chunks per query. A page is a little longer if its last hash has several fragments.
+const PAGE_CHUNKS: usize = GC_QUERY_CHUNKS_MAX / 2;
 /// Delays between retries of a page whose query failed. A leader change or a write burst must not
 /// abort a cycle that takes hours.
 const RETRY_DELAYS_SECONDS: [u64; 4] = [1, 2, 4, 8];
@@ -144,53 +141,59 @@ pub(super) trait ReferenceSource: Send + Sync {
 
 impl ReferenceSource for Repair {
     fn query_references(&self, chunks: Vec<ChunkId>) -> BoxFuture<'_, Result<Vec<bool>>> {
-        Box::pin(async move {
-            let mut referenced = vec![false; chunks.len()];
-            let began = self.env.clock.now();
-            let mut pending = vec![GroupId::FIRST];
-            let mut visited = BTreeSet::new();
-            let mut queries = FuturesUnordered::new();
-            loop {
-                while queries.len() < SHARD_CONCURRENCY
-                    && let Some(group) = pending.pop()
+        Box::pin(query_all_shards(self, &*self.env.clock, chunks))
+    }
+}
+
+impl ShardQueries for Repair {
+    fn shards_by_leader(&self) -> BTreeMap<NodeId, Vec<GroupId>> {
+        let mut led: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
+        if self.cluster.has_reached(FeatureLevel::V0_27) {
+            let down = self.cluster.peers().down();
+            for location in self.cluster.view().groups.iter() {
+                if let Some(node) = location.leader.filter(|node| !down.contains(node))
+                    && location.group != GroupId::ROOT
                 {
-                    // A shard that has just moved is listed by both parents.
-                    if !visited.insert(group) {
-                        continue;
-                    }
-                    // A chunk that one shard references is kept, so skip it in later queries.
-                    let unresolved = (0..chunks.len()).filter(|index| !referenced[*index]);
-                    let unresolved: Vec<usize> = unresolved.collect();
-                    if unresolved.is_empty() {
-                        return Ok(referenced);
-                    }
-                    let asked = unresolved.iter().map(|index| chunks[*index]).collect();
-                    queries.push(async move {
-                        let one = self.query_shard_references(group, asked).await?;
-                        // List the children after the query, to include any that were split off in
-                        // between.
-                        Ok::<_, Error>((
-                            unresolved,
-                            one,
-                            self.cluster.child_shards_of(group).await?,
-                        ))
-                    });
+                    led.entry(node).or_default().push(location.group);
                 }
-                let Some(response) = queries.next().await else {
-                    break;
-                };
-                let (unresolved, one, (children, moved_children)) = response?;
-                for (index, here) in unresolved.into_iter().zip(one) {
-                    referenced[index] |= here;
-                }
-                pending.extend(children.into_iter().chain(moved_children));
             }
-            if self.env.clock.now().saturating_sub(began) > ALL_SHARDS_QUERY_MAX {
-                let why = "the shards were too slow to report their chunk references";
-                tracing::warn!(shards = visited.len(), "{why}; no chunks are deleted");
-                return Err(Error::new(Code::Busy, why).hint("garbage collection is retried later"));
+        }
+        led
+    }
+
+    fn query_node(
+        &self,
+        node: NodeId,
+        mut shards: Vec<GroupId>,
+        chunks: Vec<ChunkId>,
+    ) -> BoxFuture<'_, Result<ShardReferences>> {
+        Box::pin(async move {
+            if node == self.local.id {
+                return Ok(self.check_led_shards(shards, chunks).await);
             }
-            Ok(referenced)
+            shards.truncate(GC_QUERY_SHARDS_MAX);
+            let request = call::ReferencedInShards { shards, chunks };
+            self.cluster
+                .peers()
+                .call(node, request, REQUEST_TIMEOUT)
+                .await
+        })
+    }
+
+    fn query_shard(
+        &self,
+        shard: GroupId,
+        chunks: Vec<ChunkId>,
+    ) -> BoxFuture<'_, Result<ShardReferences>> {
+        Box::pin(async move {
+            let referenced = self.query_shard_references(shard, chunks).await?;
+            // List the children after the query, to include any that were split off in between.
+            let (attached, moved) = self.cluster.child_shards_of(shard).await?;
+            let responded = vec![(shard, [attached, moved].concat())];
+            Ok(ShardReferences {
+                referenced,
+                responded,
+            })
         })
     }
 }
@@ -406,7 +409,10 @@ impl Repair {
                 throttle: &this.throttle,
                 grace: mode.grace(),
             };
+            let first = *from;
             let stats = cycle.run(&mut from).await;
+            let now = this.env.clock.now();
+            (this.gc.failures.lock()).record(stats.as_ref().err(), *from != first, now);
             log_cycle(mode, &stats);
             *this.gc.freed_bytes.lock() = stats.as_ref().ok().map(|stats| stats.bytes);
             if let Ok(stats) = &stats {

@@ -5,12 +5,14 @@
 //! - `restore`: fetches the missing ones, in the order of `backlog`.
 //! - `queue`: repairs single fragments between scans; `excess`: deletes those that belong elsewhere.
 //! - `disks`: checks, replaces and drains the chunk disks.
-//! - `gc`: deletes unreferenced chunks.
-//! - `references`: the shard leader's side of backfill and garbage collection.
+//! - `gc`: deletes unreferenced chunks; `all_shards` finds them, and `stall` notices if that fails.
+//! - `references`: the shard leader's side of backfill and garbage collection; `shared_pages` keeps
+//!   its scans for other nodes.
 //! - `space`: counts what uses the space of the cluster.
 //! - `scrub`: verifies all stored chunks and records.
 //! - `records`, `log`: repair a replica's corrupt records and its corrupt log.
 
+mod all_shards;
 pub(crate) mod backfill;
 mod backlog;
 pub(crate) mod component;
@@ -25,4 +27,6 @@ mod references;
 mod restore;
 mod scan;
 pub(crate) mod scrub;
+mod shared_pages;
 pub(crate) mod space;
+mod stall;

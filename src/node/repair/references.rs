@@ -1,17 +1,23 @@
 //! The shard leader's side of backfill and garbage collection: reports which chunks its shard
 //! references.
 
+use crate::cluster::view::ClusterState;
+use crate::repair::all_shards::Responses;
 use crate::repair::component::Repair;
+use crate::repair::scan::ScanTopology;
+use crate::repair::shared_pages::{PageKey, ScannedPage};
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, ChunkId, Epoch, GroupId, NodeId, ReadLevel};
-use dfs_proto::call::ReferencePage;
+use dfs_proto::ShardReferences;
+use dfs_proto::call::{ListAssignedShared, ReferencePage};
 use dfs_shard::read;
 use dfs_shard::state::transactions::prepared_chunks;
 use dfs_store::meta::ReadView as StoreView;
-use futures::future::join_all;
+use futures::{FutureExt, StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 /// Maximum number of references scanned for one request.
 const SCANNED_REFERENCES_MAX: u32 = 20_000;
@@ -19,6 +25,12 @@ const SCANNED_REFERENCES_MAX: u32 = 20_000;
 /// A colocated shard that is not ready within this time is left out of a response and queried
 /// separately.
 const COLOCATED_READY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Shards that one request wakes at a time. Their barriers share the syncs of the log.
+const SHARD_CONCURRENCY: usize = 32;
+/// Time for one shard in a query of several, and for all of them. The rest is queried separately.
+const LED_SHARD_TIMEOUT: Duration = Duration::from_secs(5);
+const LED_SHARDS_TIMEOUT: Duration = Duration::from_secs(25);
 
 impl Repair {
     /// Returns which of the chunks are referenced, as of a log entry proposed for this request.
@@ -45,15 +57,52 @@ impl Repair {
         shard.read(ReadLevel::Linearizable, read).await
     }
 
-    /// Lists the fragments of referenced chunks that belong on a node in the given epoch.
-    async fn list_assigned_chunks(
+    /// Like [`Self::check_chunks_referenced`] for several shards, and also lists their children.
+    /// Leaves out those that this node does not lead, or that fail.
+    pub(crate) async fn check_led_shards(
         &self,
-        group: GroupId,
+        shards: Vec<GroupId>,
+        chunks: Vec<ChunkId>,
+    ) -> ShardReferences {
+        let query = |shard, chunks| {
+            let checked = async move {
+                let referenced = self.check_chunks_referenced(shard, chunks).await?;
+                let (attached, moved) = self.cluster.child_shards_as_leader(shard).await?;
+                let responded = vec![(shard, [attached, moved].concat())];
+                Ok(ShardReferences {
+                    referenced,
+                    responded,
+                })
+            };
+            let late = |_| Error::unavailable("the shard did not respond");
+            async move { timeout(LED_SHARD_TIMEOUT, checked).await.map_err(late)? }.boxed()
+        };
+        let mut responses = Responses::new(chunks);
+        // The requester gets the error of a shard when it queries that one.
+        let _ = timeout(
+            LED_SHARDS_TIMEOUT,
+            responses.collect(shards, SHARD_CONCURRENCY, query),
+        )
+        .await;
+        ShardReferences {
+            referenced: responses.referenced,
+            responded: responses.children.into_iter().collect(),
+        }
+    }
+
+    /// Lists the fragments of referenced chunks that belong on a node in the given epoch.
+    pub(crate) async fn list_assigned(
+        &self,
         requester: NodeId,
-        from: ChunkHash,
-        limit: u32,
-        epoch: Epoch,
+        request: ListAssignedShared,
     ) -> Result<ReferencePage> {
+        let ListAssignedShared {
+            group,
+            from,
+            limit,
+            epoch,
+            age_ms,
+        } = request;
         let view = self.cluster.view();
         if view.newest_epoch() != epoch {
             return Err(Error::new(
@@ -67,36 +116,44 @@ impl Repair {
             let why = format!("this node considers node {requester} offline");
             return Err(Error::new(Code::Busy, why));
         }
-        let limit = limit.min(SCANNED_REFERENCES_MAX) as usize;
-        let shard = self.replicas.shard(group)?;
-        self.chunks.fence_commits(&shard, epoch).await?;
-        let read = move |records: &StoreView| {
-            let page = read::references(records, from, limit)?;
-            let next = page.next;
-            let assigned = |(chunk, len)| Some((view.acting_fragment(chunk, requester)?, len));
-            let chunks = page.chunks.into_iter().filter_map(assigned);
-            Ok(ReferencePage {
-                chunks: chunks.collect(),
-                next,
-                colocated: Vec::new(),
-            })
+        let key = PageKey {
+            group,
+            from,
+            limit,
+            view: view.cluster.version,
+            topology: ScanTopology::of(&view),
         };
-        shard.read(ReadLevel::Linearizable, read).await
+        let scan = Box::pin(self.scan_page(view, group, from, limit));
+        let age = Duration::from_millis(age_ms);
+        self.shared_pages
+            .get(key, requester, self.env.clock.now(), age, scan)
+            .await
     }
 
-    /// Like [`Self::list_assigned_chunks`], but also covers the other shards that this node leads
+    /// Scans one page of a shard's references. It also covers the other shards that this node leads
     /// in the same keyspace, as after a split. One scan of the keyspace finds the references of all
     /// of them; a scan for each of hundreds of shards would take hours.
-    pub(crate) async fn list_assigned_colocated(
+    async fn scan_page(
         &self,
+        view: Arc<ClusterState>,
         group: GroupId,
-        requester: NodeId,
         from: ChunkHash,
         limit: u32,
-        epoch: Epoch,
-    ) -> Result<ReferencePage> {
-        let others = self.colocated_led_shards(group, epoch).into_iter();
-        let ready = join_all(others.map(|shard| self.fence_colocated_shard(shard, epoch))).await;
+    ) -> Result<ScannedPage> {
+        let epoch = view.newest_epoch();
+        let mut others = self.colocated_led_shards(group, epoch);
+        // Those that a backfill visits next come first, in case the time does not suffice for all.
+        others.sort_by_key(|other| group.0.wrapping_sub(other.id.0));
+        let fences = Vec::from_iter(
+            others
+                .into_iter()
+                .map(|it| self.fence_colocated_shard(it, epoch)),
+        );
+        let ready = stream::iter(fences).buffer_unordered(SHARD_CONCURRENCY);
+        let ready: Vec<_> = ready
+            .take_until(sleep(COLOCATED_READY_TIMEOUT))
+            .collect()
+            .await;
         // Collect the chunks of prepared transactions before scanning the references. A transaction
         // that commits in between then appears in the references.
         let query = move || {
@@ -109,25 +166,29 @@ impl Repair {
         };
         let reported = self.env.run_blocking(query).await;
         let (colocated, awaited): (Vec<_>, Vec<_>) = reported.into_iter().unzip();
-        let ReferencePage {
-            mut chunks, next, ..
-        } = self
-            .list_assigned_chunks(group, requester, from, limit, epoch)
-            .await?;
-        let view = self.cluster.view();
-        for (chunk, len) in awaited.into_iter().flatten() {
-            let is_here = chunk.hash >= from && next.is_none_or(|next| chunk.hash < next);
-            if is_here && let Some(fragment) = view.acting_fragment(chunk, requester) {
-                chunks.push((fragment, len));
+        let limit = limit.min(SCANNED_REFERENCES_MAX) as usize;
+        let shard = self.replicas.shard(group)?;
+        self.chunks.fence_commits(&shard, epoch).await?;
+        let read = move |records: &StoreView| {
+            let page = read::references(records, from, limit)?;
+            let next = page.next;
+            let awaited = awaited.into_iter().flatten().filter(|(chunk, _)| {
+                chunk.hash >= from && next.is_none_or(|next| chunk.hash < next)
+            });
+            let mut fragments = Vec::new();
+            for (chunk, len) in page.chunks.into_iter().chain(awaited) {
+                let acting_set = view.acting_set(chunk).into_iter();
+                fragments.extend(acting_set.map(|(node, fragment)| (node, fragment, len)));
             }
-        }
-        chunks.sort_unstable_by_key(|(fragment, _)| *fragment);
-        chunks.dedup_by_key(|(fragment, _)| *fragment);
-        Ok(ReferencePage {
-            chunks,
-            next,
-            colocated,
-        })
+            fragments.sort_unstable();
+            fragments.dedup_by_key(|(node, fragment, _)| (*node, *fragment));
+            Ok(ScannedPage {
+                fragments,
+                next,
+                colocated,
+            })
+        };
+        shard.read_in_background(read).await
     }
 
     /// Returns the other shards that this node leads in the same keyspace as `group`. Returns none
@@ -151,19 +212,14 @@ impl Repair {
     }
 
     /// Waits until a shard has applied every commit from older epochs, and returns it with its
-    /// leader term. Returns `None` if this node is not the leader or the wait times out.
+    /// leader term. Returns `None` if this node is not the leader.
     async fn fence_colocated_shard(
         &self,
         shard: Arc<Group>,
         epoch: Epoch,
     ) -> Option<(Arc<Group>, u64)> {
         let term = shard.raft.term();
-        let fenced = tokio::time::timeout(
-            COLOCATED_READY_TIMEOUT,
-            self.chunks.fence_commits(&shard, epoch),
-        )
-        .await;
-        let is_fenced = matches!(fenced, Ok(Ok(())));
+        let is_fenced = self.chunks.fence_commits(&shard, epoch).await.is_ok();
         let leads = is_fenced && shard.raft.background_read_barrier().await.is_ok();
         (leads && shard.raft.term() == term).then_some((shard, term))
     }

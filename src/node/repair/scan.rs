@@ -4,13 +4,16 @@
 use crate::chunk::fetch::Absence;
 use crate::cluster::view::ClusterState;
 use crate::repair::backlog::Backlog;
-use dfs_core::types::{ChunkId, Epoch, FragmentId, GroupId, NodeId};
+use dfs_core::types::{ChunkId, Epoch, FragmentId, GroupId, NodeId, ShardTime};
 use dfs_proto::LOST_CHUNKS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Longest interval between two scans.
+/// Interval between two routine scans, unless they are slow.
 const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(600);
+/// That interval is doubled until it is this multiple of a scan's duration, up to 21 hours.
+const ROUTINE_PAUSE_FACTOR: u32 = 100;
+const ROUTINE_DOUBLINGS_MAX: u32 = 7;
 /// Delay after a scan that changed something or was the first with this set of nodes. It exceeds
 /// the node heartbeat interval: a shard's leader reports what belongs here, and may learn later
 /// than this node that another node is offline.
@@ -33,7 +36,7 @@ const COUNTED_EXACTLY_MAX: usize = 65_536;
 const MISSING_SAMPLE_MAX: usize = 64;
 
 /// The epoch and the offline nodes that a scan runs under. A change to either invalidates the scan.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct ScanTopology {
     pub epoch: Epoch,
     offline: BTreeSet<NodeId>,
@@ -51,6 +54,8 @@ impl ScanTopology {
 /// What one backfill scan found and did.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BackfillScan {
+    /// Monotonic time of its start.
+    pub began: Duration,
     /// Chunks of which a replica or fragment belongs on this node.
     pub wanted: DistinctChunks,
     /// Wanted chunks that are still missing after the scan.
@@ -225,6 +230,21 @@ impl ScanBackoff {
         self.delay
     }
 
+    /// Replaces the delay of [`Self::after_scan`] once scans find nothing to do. Routine scans start
+    /// at multiples of their interval in cluster time, so that the nodes share them.
+    pub fn until_routine_scan(&self, took: Duration, time: ShardTime) -> Option<Duration> {
+        let mut interval = SCAN_INTERVAL_MAX;
+        for _ in 0..ROUTINE_DOUBLINGS_MAX {
+            if interval < took.saturating_mul(ROUTINE_PAUSE_FACTOR) {
+                interval *= 2;
+            }
+        }
+        // A scan that began a moment early is not repeated at once.
+        let earliest = u128::from(time.0) + RESCAN_DELAY.as_millis();
+        let delay = earliest.next_multiple_of(interval.as_millis()) - u128::from(time.0);
+        (self.delay == SCAN_INTERVAL_MAX).then(|| Duration::from_millis(delay as u64))
+    }
+
     /// Returns the delay after a failed scan.
     pub fn after_failure(&mut self, topology_changed: bool) -> Duration {
         self.failure_delay = if topology_changed {
@@ -255,6 +275,28 @@ mod tests {
             scan.record_missing(ChunkHash::of(&number.to_le_bytes()).into(), 9, absence);
         }
         scan
+    }
+
+    #[test]
+    fn routine_scans_start_together_and_pause_longer_if_they_are_slow() {
+        let mut backoff = ScanBackoff::default();
+        for _ in 0..4 {
+            assert_eq!(
+                backoff.until_routine_scan(Duration::ZERO, ShardTime(0)),
+                None
+            );
+            backoff.after_scan(&BackfillScan::default(), false);
+        }
+        for (took, now, next) in [
+            (1, 10, 600),
+            (5, 400, 600),
+            (20, 700, 2_400),
+            (9_999, 5, 76_800),
+        ] {
+            let delay =
+                backoff.until_routine_scan(Duration::from_secs(took), ShardTime(now * 1_000));
+            assert_eq!(delay, Some(Duration::from_secs(next - now)));
+        }
     }
 
     #[test]

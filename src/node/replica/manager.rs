@@ -2,8 +2,10 @@
 
 use crate::local::Local;
 use crate::peers::Peers;
+use crate::replica::activity::{Activity, Visits};
 use crate::replica::group::{Group, GroupContext, RootGroup};
 use crate::replica::metrics::ReplicaMetrics;
+use crate::replica::prefixes::{Match, PrefixTable, owner};
 use crate::replica::state_machine::GroupStateMachine;
 use crate::replica::state_machine::suspects::SuspectGroups;
 use crate::storage::Storage;
@@ -11,10 +13,9 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId, ReplicaId};
 use dfs_env::{Env, wait_until};
 use dfs_raft::RaftGroup;
-use dfs_shard::read::strip_shard_prefix;
 use dfs_store::meta::MetaStore;
-use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -61,6 +62,12 @@ pub struct Replicas {
     pub(super) peers: Arc<Peers>,
     pub(super) context: GroupContext,
     pub(super) running: RwLock<BTreeMap<GroupId, RunningReplica>>,
+    /// Replicas call it under their own locks, so its holder must not call them.
+    pub(super) activity: Arc<Mutex<Activity>>,
+    /// All nodes understand a coalesced heartbeat that has only a digest.
+    pub(super) sends_digests: AtomicBool,
+    /// What the replicas were last told about the disk's free space.
+    pub(super) has_low_log_space: Mutex<bool>,
     /// Notified when a replica is added to `running`.
     pub(super) started: Notify,
     /// Unusable replicas, with the reason.
@@ -95,6 +102,9 @@ impl Replicas {
             peers,
             context,
             running: RwLock::default(),
+            activity: Arc::default(),
+            sends_digests: AtomicBool::new(false),
+            has_low_log_space: Mutex::new(false),
             started: Notify::new(),
             broken: RwLock::default(),
             awaiting_repair: RwLock::default(),
@@ -147,6 +157,7 @@ impl Replicas {
         tracing::error!(%group, %replica, %why, "a replica must be replaced");
         self.awaiting_repair.write().remove(&group);
         self.broken.write().insert(group, (replica, why));
+        self.mark_for_visit(group);
     }
 
     /// Registers the replicas that must be replaced and those that need log repair. Neither kind is
@@ -169,6 +180,94 @@ impl Replicas {
         if let Some((_, known)) = self.awaiting_repair.write().get_mut(&group) {
             *known = why;
         }
+    }
+
+    /// Adds a replica that has started.
+    pub(super) fn add_running(&self, group: GroupId, running: RunningReplica) {
+        let activity = self.activity.clone();
+        let observer = move |role| activity.lock().set(group, role);
+        observer(None);
+        running.raft().observe_quiescence(Some(Box::new(observer)));
+        let is_low = self.has_low_log_space.lock();
+        running.raft().set_low_space(*is_low);
+        let other = self.running.write().insert(group, running);
+        assert!(other.is_none(), "rule 1: group {group} runs twice");
+    }
+
+    /// Removes a replica that has stopped, or is about to.
+    pub(super) fn take_running(&self, group: GroupId) -> Option<RunningReplica> {
+        let running = self.running.write().remove(&group)?;
+        running.raft().observe_quiescence(None);
+        self.activity.lock().remove(group);
+        self.context
+            .machines
+            .prefixes
+            .write()
+            .set(group, None, None);
+        Some(running)
+    }
+
+    /// Returns the groups that a worker has to visit now. Some may have no running replica.
+    pub(crate) fn due(&self, visits: &mut Visits) -> BTreeSet<GroupId> {
+        self.activity.lock().take_due(visits, self.env.clock.now())
+    }
+
+    /// Like [`Self::due`], for the running replicas.
+    pub(crate) fn due_replicas(&self, visits: &mut Visits) -> Vec<(GroupId, RunningReplica)> {
+        self.running_among(self.due(visits))
+    }
+
+    /// Like [`Self::due`], for the shards that this node leads. Passes the others to `forget`.
+    pub(crate) fn due_leaders(
+        &self,
+        visits: &mut Visits,
+        mut forget: impl FnMut(&GroupId),
+    ) -> Vec<Arc<Group>> {
+        let mut led = Vec::new();
+        for group in self.due(visits) {
+            match self.local_shard(group) {
+                Some(shard) if shard.raft.is_leader() => led.push(shard),
+                _ => forget(&group),
+            }
+        }
+        led
+    }
+
+    /// Returns the replicas that are not quiesced. Only their groups can have a member that lags.
+    pub(crate) fn awake(&self) -> Vec<(GroupId, RunningReplica)> {
+        let awake = self.activity.lock().awake.clone();
+        self.running_among(awake)
+    }
+
+    fn running_among(&self, groups: BTreeSet<GroupId>) -> Vec<(GroupId, RunningReplica)> {
+        let running = |group| Some((group, self.running(group)?));
+        groups.into_iter().filter_map(running).collect()
+    }
+
+    /// Has every worker visit a group, without waking it.
+    pub(crate) fn mark_for_visit(&self, group: GroupId) {
+        self.activity.lock().mark(group);
+    }
+
+    /// Has every worker visit all replicas.
+    pub(crate) fn mark_all_for_visit(&self) {
+        self.activity.lock().mark_all();
+    }
+
+    /// Returns the shards whose records in the local root replica have changed since the last call.
+    pub(crate) fn take_changed_shards(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.context.machines.changed_shards.lock())
+    }
+
+    /// Returns the prefixes of the local shard replicas.
+    pub(crate) fn prefixes(&self) -> RwLockReadGuard<'_, PrefixTable> {
+        self.context.machines.prefixes.read()
+    }
+
+    /// Returns the running shard replicas on the way to a path.
+    pub(crate) fn shards_along(&self, path: &DfsPath) -> Vec<Match> {
+        let is_running = |shard| self.running.read().contains_key(&shard);
+        self.prefixes().along(path, is_running)
     }
 
     /// Returns all running replicas, ordered by group.
@@ -231,18 +330,7 @@ impl Replicas {
     /// # Errors
     /// `redirect` if no local shard covers the path.
     pub fn shard_of(&self, path: &DfsPath) -> Result<Arc<Group>> {
-        let running = self.running.read();
-        let mut found: Option<(usize, &Arc<Group>)> = None;
-        for group in running.values().filter_map(RunningReplica::shard) {
-            let Some(prefix) = group.machine.prefix() else {
-                continue;
-            };
-            let longer = found.is_none_or(|(len, _)| prefix.len() > len);
-            if longer && strip_shard_prefix(path.as_str(), &prefix).is_some() {
-                found = Some((prefix.len(), group));
-            }
-        }
-        let found = found.map(|(_, group)| group.clone());
+        let found = owner(self.shards_along(path)).and_then(|shard| self.local_shard(shard));
         found.ok_or_else(|| {
             let why = "this node has no replica of the shard that owns the path";
             Error::new(Code::Redirect, why).at(path)

@@ -84,6 +84,10 @@ impl Node {
                 let chunks = self.locate_file_chunks(caller, path).await?;
                 Ok(AdminResponse::LocatedFragments(chunks))
             }
+            AdminRequest::ShardPage(first) => {
+                let (groups, next) = Box::pin(self.status.group_page(first)).await?;
+                Ok(AdminResponse::ShardPage(groups, next))
+            }
             AdminRequest::Plan(weights) => self.plan_ring_change(&weights).map(AdminResponse::Plan),
             AdminRequest::Scrub { now } => self.collect_scrub_status(now).await,
             AdminRequest::Events(query) => {

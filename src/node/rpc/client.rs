@@ -73,7 +73,10 @@ impl Node {
             ensure_in_scope(&key.scope, &call)?;
         }
         match call {
-            ClientRequest::Hello { .. } => Ok(self.meta.hello_response(caller, None)),
+            ClientRequest::Hello { version } => Ok(self.meta.hello_response(caller, &version)),
+            ClientRequest::Routes(query) => Ok(self
+                .meta
+                .short_hello(caller, self.cluster.select_routes(&query))),
             ClientRequest::Mutate {
                 shard,
                 mutation,
@@ -287,7 +290,10 @@ impl Node {
                 caller.ensure_admin("clean up the cluster")?;
                 self.gc(shard, now).await
             }
-            ClientRequest::Hello { .. } => Ok(self.meta.hello_response(caller, Some(shard))),
+            ClientRequest::Hello { .. } => {
+                let route = Vec::from_iter(self.cluster.route_to(shard));
+                Ok(self.meta.short_hello(caller, route))
+            }
             _ => Err(Error::usage(
                 "this request cannot be addressed to a single shard",
             )),

@@ -69,6 +69,7 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         | ClientRequest::Pin { .. }
         | ClientRequest::RenewTicket(_)
         | ClientRequest::RenewRead(_)
+        | ClientRequest::Routes(_)
         | ClientRequest::Replicas { .. }
         | ClientRequest::FindDir { .. }
         | ClientRequest::Owners { .. }

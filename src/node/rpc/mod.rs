@@ -13,6 +13,7 @@
 
 mod accounts;
 mod admin;
+mod bulk;
 mod cancel;
 pub(crate) mod client;
 mod control;

@@ -11,7 +11,7 @@ use dfs_core::types::{
     ChunkHash, ChunkId, Compression, FragmentId, GroupId, NodeId, ReadLevel, Subject,
 };
 use dfs_net::Stream;
-use dfs_proto::call::PinVersion;
+use dfs_proto::call::{ListAssignedShared, PinVersion};
 use dfs_proto::call::{PutChunk, RelayChunk};
 use dfs_proto::space::{SpaceAnswer, SpaceQuery};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
@@ -218,9 +218,14 @@ impl Node {
                 limit,
                 epoch,
             } => {
-                let page = self
-                    .repair
-                    .list_assigned_colocated(group, from, first, limit, epoch);
+                let request = ListAssignedShared {
+                    group,
+                    from: first,
+                    limit,
+                    epoch,
+                    age_ms: 0,
+                };
+                let page = self.repair.list_assigned(from, request);
                 Ok(page.await?.into())
             }
             PeerRequest::FindRecord { origin, key } => {
@@ -333,7 +338,7 @@ impl Node {
                 let root = self.replicas.ensure_root_leader()?;
                 root.raft.read_barrier().await?;
                 Ok(PeerResponse::NodeHeartbeats(
-                    self.cluster.last_heartbeats_as_leader(&root),
+                    self.cluster.complete_heartbeats(&root),
                 ))
             }
             PeerRequest::Users => {
@@ -437,6 +442,10 @@ impl Node {
             PeerRequest::Diagnose => {
                 let facts = Box::pin(self.diagnose_self()).await?;
                 Ok(PeerResponse::Diagnosis(Box::new(facts)))
+            }
+            PeerRequest::Bulk(request) => {
+                let response = Box::pin(self.handle_bulk_request(from, request)).await;
+                response.map(PeerResponse::Bulk)
             }
             PeerRequest::LogEnd(group) => Ok(PeerResponse::LogEnd(self.repair.log_end(group)?)),
             PeerRequest::PutChunk { .. }

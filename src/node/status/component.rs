@@ -3,8 +3,10 @@
 use crate::auth::component::Auth;
 use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
+use crate::cluster::reported::SentReplicas;
 use crate::local::Local;
 use crate::repair::component::{Repair, UnreadableChunks};
+use crate::replica::activity::Visits;
 use crate::replica::manager::Replicas;
 use crate::status::metrics::Metrics;
 use crate::status::vitals::Vitals;
@@ -35,7 +37,9 @@ pub(crate) struct Status {
     /// Cached statistics of the shards that this node leads.
     pub(super) shard_stats: Mutex<BTreeMap<GroupId, CachedShardStats>>,
     /// Uninitialized replicas: assigned to this node but never created here, and since when.
-    pub(super) uninitialized: Mutex<BTreeMap<(GroupId, ReplicaId), Duration>>,
+    pub(super) uninitialized: Mutex<BTreeMap<GroupId, BTreeMap<ReplicaId, Duration>>>,
+    /// Locked while a heartbeat is in flight.
+    pub(super) heartbeats: tokio::sync::Mutex<HeartbeatState>,
     pub(super) vitals: Mutex<Vitals>,
     /// For each shard that this node leads and that has snapshots, schedules or recorded copies.
     pub(super) snapshots: Mutex<BTreeMap<GroupId, SnapshotVitals>>,
@@ -74,6 +78,7 @@ impl Status {
             repair,
             shard_stats: Mutex::default(),
             uninitialized: Mutex::default(),
+            heartbeats: tokio::sync::Mutex::default(),
             vitals: Mutex::default(),
             snapshots: Mutex::default(),
             lost_files: Mutex::default(),
@@ -98,6 +103,15 @@ impl Status {
     pub(crate) fn reported_entry_count(&self, shard: GroupId) -> Option<u64> {
         self.shard_stats.lock().get(&shard).map(|one| one.entries)
     }
+}
+
+/// What the next heartbeat continues from.
+#[derive(Default)]
+pub(super) struct HeartbeatState {
+    pub visits: Visits,
+    pub sent: SentReplicas,
+    /// The root leader has confirmed that it has the list in `sent`.
+    pub is_recorded: bool,
 }
 
 /// Statistics of a shard at an applied index, cached so that an unchanged shard is not read again.

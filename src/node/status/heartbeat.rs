@@ -8,11 +8,14 @@
 use crate::cluster::component::HEARTBEAT_TIMEOUT;
 use crate::cluster::liveness::ONLINE_WITHIN;
 use crate::cluster::root_leader::LastHeartbeat;
+use crate::cluster::view::ClusterState;
 use crate::status::component::Status;
 use crate::worker::{Errors, Worker};
-use dfs_core::error::{Code, Result};
-use dfs_core::types::GroupId;
-use dfs_proto::{GroupLocation, call};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{FeatureLevel, GroupId, NodeId};
+use dfs_proto::{
+    GroupLocation, HeartbeatResponse, LocationCursor, NodeHeartbeat, ReplicasRecorded, call,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +34,8 @@ const _: () = assert!(ONLINE_WITHIN.as_secs() >= 2 * HEARTBEAT_INTERVAL.as_secs(
 
 /// Timeout for fetching the node heartbeats from the root group's leader.
 const HEARTBEAT_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Deltas that one query for the locations fetches: enough for the most shards at the longest paths.
+const LOCATION_DELTAS_MAX: usize = 256;
 
 /// Looks for nodes that have changed their address while the root group is unreachable. Separate
 /// from the [`HeartbeatWorker`], because one heartbeat can block for seconds on each of many dead
@@ -103,10 +108,25 @@ impl Worker for HeartbeatWorker {
 }
 
 impl Status {
-    /// Sends one heartbeat to the root leader and processes the response.
-    pub(crate) async fn send_heartbeat(&self) -> Result<()> {
-        let heartbeat = self.build_heartbeat().await;
-        let sent = heartbeat.location_cursor;
+    /// Sends the changed replicas if the root leader has the others, and otherwise all. Returns the
+    /// response with the cursor that it answers.
+    async fn exchange_heartbeat(&self) -> Result<(LocationCursor, HeartbeatResponse)> {
+        let mut state = self.heartbeats.lock().await;
+        // A second round sends no delta, and so is the last.
+        loop {
+            let is_delta = std::mem::take(&mut state.is_recorded)
+                && self.cluster.has_reached(FeatureLevel::V0_27);
+            let heartbeat = self.next_heartbeat(&mut state, is_delta).await;
+            let cursor = heartbeat.location_cursor;
+            let response = self.deliver_heartbeat(heartbeat).await?;
+            state.is_recorded = response.extensions.contains::<ReplicasRecorded>();
+            if state.is_recorded || !is_delta {
+                return Ok((cursor, response));
+            }
+        }
+    }
+
+    async fn deliver_heartbeat(&self, heartbeat: NodeHeartbeat) -> Result<HeartbeatResponse> {
         let wall_clock = &self.cluster.peers().wall_clock;
         let sent_ms = wall_clock.uptime_ms();
         let mut handled = None;
@@ -129,6 +149,28 @@ impl Status {
                 response
             }
         };
+        Ok(response)
+    }
+
+    /// Has the workers visit the local replicas that a heartbeat response concerns.
+    fn mark_affected(&self, before: &ClusterState, relocated: &[GroupId]) {
+        let view = self.cluster.view();
+        if before.online != view.online || before.offline != view.offline {
+            self.replicas.mark_all_for_visit();
+        }
+        for group in relocated {
+            let mut locations = [before, &view]
+                .into_iter()
+                .filter_map(|it| it.location(*group));
+            if locations.any(|it| it.replicas_on(self.local.id).next().is_some()) {
+                self.replicas.mark_for_visit(*group);
+            }
+        }
+    }
+
+    /// Sends one heartbeat to the root leader and processes the response.
+    pub(crate) async fn send_heartbeat(&self) -> Result<()> {
+        let (sent, response) = self.exchange_heartbeat().await?;
         self.cluster.peers().clock().advance_to(response.time);
         self.replicas.remove_destroyed(response.destroyed);
         let now = self.env.clock.now();
@@ -142,14 +184,17 @@ impl Status {
             .map(|at| now.saturating_sub(at));
         // An unreachable node is offline although its heartbeats are answered.
         let id = self.local.id;
-        let is_back = self.cluster.view().offline.contains(&id) && !response.offline.contains(&id);
-        self.cluster.views().apply_heartbeat_response(
+        let before = self.cluster.view();
+        let is_back = before.offline.contains(&id) && !response.offline.contains(&id);
+        let relocated = self.cluster.views().apply_heartbeat_response(
             now,
             response.online,
             response.offline,
             sent,
             response.groups,
         );
+        self.cluster.update_prefixes(relocated.iter().copied());
+        self.mark_affected(&before, &relocated);
         if is_back || away.is_some_and(|away| away >= self.cluster.offline_after() / 2) {
             // This node may have missed chunk writes meanwhile, and the nodes that have them may
             // consider it offline.
@@ -173,7 +218,21 @@ impl Status {
             let own = self.build_heartbeat().await;
             let now = self.env.clock.now();
             self.cluster.liveness(&root).record(self.local.id, own, now);
-            return Ok(self.cluster.last_heartbeats_as_leader(&root));
+            return Ok(self.cluster.complete_heartbeats(&root));
+        }
+        if self.cluster.has_reached(FeatureLevel::V0_27) {
+            let mut heartbeats = Vec::new();
+            let mut next = Some(NodeId(0));
+            while let Some(first) = next {
+                let request = call::HeartbeatsFrom { first };
+                let (page, after) = self
+                    .cluster
+                    .call_root_leader(request, HEARTBEAT_QUERY_TIMEOUT)
+                    .await?;
+                heartbeats.extend(page);
+                next = after.filter(|after| *after > first);
+            }
+            return Ok(heartbeats);
         }
         self.cluster
             .call_root_leader(call::ListHeartbeats, HEARTBEAT_QUERY_TIMEOUT)
@@ -186,8 +245,29 @@ impl Status {
         if let Some(root) = self.replicas.leading_root() {
             return self.cluster.all_group_locations(&root);
         }
-        self.cluster
-            .call_root_leader(call::ListGroups, HEARTBEAT_QUERY_TIMEOUT)
-            .await
+        if !self.cluster.has_reached(FeatureLevel::V0_27) {
+            return self
+                .cluster
+                .call_root_leader(call::ListGroups, HEARTBEAT_QUERY_TIMEOUT)
+                .await;
+        }
+        let mut cache = self.cluster.view().groups.clone();
+        for _ in 0..LOCATION_DELTAS_MAX {
+            let cursor = cache.cursor();
+            let request = call::LocationsSince { cursor };
+            let delta = self
+                .cluster
+                .call_root_leader(request, HEARTBEAT_QUERY_TIMEOUT)
+                .await?;
+            let is_complete = delta.is_complete;
+            cache.apply_delta(cursor, delta);
+            if is_complete {
+                return Ok(cache.iter().cloned().collect());
+            }
+        }
+        Err(Error::new(
+            Code::Busy,
+            "the locations of the groups keep changing",
+        ))
     }
 }

@@ -55,7 +55,7 @@ impl Call {
             R::Resolve { .. } | R::ResolveAsOwner { .. } => Call::Resolve,
             R::PutChunk { .. } | R::PutChunkWith { .. } => Call::PutChunk,
             R::GetChunk { .. } | R::GetChunkUnverified { .. } => Call::GetChunk,
-            R::Hello { .. } => Call::Hello,
+            R::Hello { .. } | R::Routes(_) => Call::Hello,
             R::Watch(_) => Call::Watch,
             R::Lock(LockQuery::Wait { .. }) => Call::LockWait,
             R::Admin(_) | R::Account(_) | R::Gc { .. } | R::FsckPart { .. } => Call::Admin,

@@ -9,6 +9,7 @@ use crate::status::events::changes::{Facts, compare, is_without_root};
 use crate::status::events::damper::Damper;
 use crate::status::events::pending::Pending;
 use crate::status::events::records::records;
+use crate::status::health::HealthSummary;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::GroupId;
@@ -25,6 +26,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Without the root group, an evaluation asks every node. So the interval grows by a second for
 /// each this many nodes, which bounds the requests that a node receives.
 const NODES_PER_INTERVAL: usize = 32;
+/// An evaluation reads all groups, so the interval also grows by a second for each this many.
+const GROUPS_PER_INTERVAL: usize = 20_000;
+/// While the summary of the health stays the same, the evaluation is repeated at this interval.
+const UNCHANGED_INTERVAL: Duration = Duration::from_secs(30);
 /// After an outage or its own start, a root leader reports nothing for this long. The nodes that saw
 /// the outage store their events meanwhile.
 const HANDOVER_TIME: Duration = Duration::from_millis(2_500);
@@ -46,6 +51,8 @@ pub(crate) struct MonitorWorker {
     has_logged_outage: bool,
     /// From when on this node may report as root leader; `None` until it has reached the root group.
     reports_from: Option<Duration>,
+    /// The summary before the last evaluation and its time, if that had nothing to report.
+    unchanged: Option<(HealthSummary, Duration)>,
 }
 
 impl MonitorWorker {
@@ -68,6 +75,20 @@ impl MonitorWorker {
                 tracing::info!("this node reaches the root group again");
             }
         }
+    }
+
+    /// Publishes the last evaluation again if it still holds. Returns whether it did.
+    fn republish(&self, status: &Status, summary: Option<&HealthSummary>) -> bool {
+        let now = status.env.clock.now();
+        if let Some((before, at)) = &self.unchanged
+            && summary == Some(before)
+            && now < *at + UNCHANGED_INTERVAL
+            && let Some((expires, _)) = &mut *status.latest_health.lock()
+        {
+            *expires = now + HEALTH_AGE_MAX;
+            return true;
+        }
+        false
     }
 
     /// Evaluates and publishes the health, if that is this node's task.
@@ -156,7 +177,7 @@ impl Worker for MonitorWorker {
         let intervals = if self.is_in_outage() {
             1 + status.cluster.view().members().count() / NODES_PER_INTERVAL
         } else {
-            1
+            1 + status.cluster.view().groups.len() / GROUPS_PER_INTERVAL
         };
         let interval = INTERVAL * u32::try_from(intervals).unwrap_or(u32::MAX);
         let due = status.env.clock.now() + interval;
@@ -168,6 +189,12 @@ impl Worker for MonitorWorker {
 
     async fn work(&mut self, status: &Arc<Status>, errors: &Errors) {
         self.check_contact(status);
+        let now = status.env.clock.now();
+        let may_report = self.reports_from.is_some_and(|from| now >= from);
+        let summary = status.health_summary().filter(|_| may_report);
+        if self.republish(status, summary.as_ref()) {
+            return;
+        }
         let reported = match self.evaluate(status).await {
             Ok(Some(health)) => self.report(status, &health),
             other => {
@@ -175,6 +202,8 @@ impl Worker for MonitorWorker {
                 other.map(drop)
             }
         };
+        let is_quiet = reported.is_ok() && self.pending.is_empty() && !self.damper.is_waiting();
+        self.unchanged = summary.filter(|_| is_quiet).map(|summary| (summary, now));
         let stored = self.store(status).await;
         for error in [reported, stored].into_iter().filter_map(Result::err) {
             tracing::debug!(%error, "cannot record the cluster's health yet");

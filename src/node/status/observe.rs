@@ -54,6 +54,24 @@ impl Status {
         }
     }
 
+    /// Returns the state of the nodes alone, if this node leads the root group and no heartbeat is
+    /// overdue. Calls no other node.
+    pub(super) fn observe_nodes(&self) -> Option<Observed> {
+        let root = self.replicas.leading_root()?;
+        let view = self.cluster.view();
+        let heartbeats = self.cluster.last_heartbeats_as_leader(&root);
+        let ages = ages_of(&heartbeats);
+        let is_recent = |node| ages.get(&node).is_some_and(|age| *age <= OVERDUE_AFTER);
+        let are_all_recent = view.members().all(|info| is_recent(info.node));
+        are_all_recent.then(|| Observed {
+            root_error: None,
+            heartbeats,
+            locations: Vec::new(),
+            offline: view.offline.clone(),
+            down: BTreeSet::new(),
+        })
+    }
+
     async fn observe_through_root(&self) -> Result<Observed> {
         let reported = self.ask_root(|| self.last_heartbeats()).await?;
         let (heartbeats, down) = self.verify_heartbeats(reported).await;

@@ -29,6 +29,7 @@ impl Status {
         checks.extend(self.fault_checks());
         checks.extend(self.certificate_checks());
         checks.extend(self.snapshot_checks());
+        checks.extend(self.gc_check());
         let followers = self.followers();
         let counters = Counters {
             at: now,
@@ -97,7 +98,7 @@ impl Status {
             let what = format!("it accepts no new data ({})", error.message);
             problems.push(("disk_full", what));
         }
-        for (group, running) in self.replicas.all() {
+        for (group, running) in self.replicas.awake() {
             if running.raft().is_leader() && running.machine().lacks_snapshot_space() {
                 let what = format!(
                     "it leads group {group} and has no disk space to build the Raft snapshot \
@@ -143,6 +144,17 @@ impl Status {
         checks
     }
 
+    fn gc_check(&self) -> Option<HealthCheck> {
+        let subject = format!("node {}", self.local.id);
+        let why = self.repair.gc_stall()?.message;
+        let what = format!(
+            "{subject}: garbage collection keeps failing, so removed data is not freed ({why})"
+        );
+        let hint =
+            "every shard must respond within a minute; look for slow nodes with `dfs doctor`";
+        Some(warning("gc_stalled", &subject, what, hint))
+    }
+
     fn certificate_checks(&self) -> Vec<HealthCheck> {
         let credentials = self.auth.identity().credentials();
         let now = self.env.clock.wall();
@@ -158,7 +170,7 @@ impl Status {
     fn followers(&self) -> Vec<Follower> {
         let view = self.cluster.view();
         let mut followers = Vec::new();
-        for (group, running) in self.replicas.all() {
+        for (group, running) in self.replicas.awake() {
             let raft = running.raft();
             let Some(progress) = raft.progress().filter(|_| raft.is_leader()) else {
                 continue;

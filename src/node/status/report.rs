@@ -1,9 +1,11 @@
 //! Collects this node's state from the other components, for its heartbeat.
 
-use crate::status::component::{CachedShardStats, Status};
+use crate::cluster::reported::ReportsByGroup;
+use crate::status::component::{CachedShardStats, HeartbeatState, Status};
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, LogIndex, ReplicaId};
 use dfs_proto::{NodeHeartbeat, NodeReport, ReplicaReport};
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -15,14 +17,63 @@ const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 const UNINITIALIZED_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Status {
-    /// Builds this node's heartbeat. It uses the cached disk space, because a disk query waits
-    /// behind pending writes and a node that is unresponsive for seconds is considered down.
+    /// Builds this node's heartbeat, with all its replicas.
     pub(crate) async fn build_heartbeat(&self) -> NodeHeartbeat {
-        let space = self.storage.last_space();
-        let (disk_total, disk_available) = space.map_or((0, 0), |s| (s.total, s.available));
-        let (chunks, chunk_bytes) = self.storage.chunk_store().totals();
-        let mut replicas = Vec::new();
-        for (group, running) in self.replicas.all() {
+        let reports = self.replica_reports(self.own_groups()).await;
+        NodeHeartbeat {
+            replicas: reports.into_values().flatten().collect(),
+            ..self.heartbeat_without_replicas()
+        }
+    }
+
+    /// Builds the next heartbeat for the root leader, with all replicas or only the changed ones.
+    pub(super) async fn next_heartbeat(
+        &self,
+        state: &mut HeartbeatState,
+        is_delta: bool,
+    ) -> NodeHeartbeat {
+        let due = self.replicas.due(&mut state.visits);
+        let groups = if is_delta { due } else { self.own_groups() };
+        let reports = self.replica_reports(groups).await;
+        // These reports change without any activity of their groups.
+        for report in reports.values().flatten() {
+            let counted = self.shard_stats.lock().get(&report.group).map(|it| it.at);
+            let lacks_stats = report.is_leader && counted != Some(report.applied);
+            if report.broken || report.rate > 0 || lacks_stats {
+                state.visits.again(report.group);
+            }
+        }
+        for group in self.uninitialized.lock().keys() {
+            state.visits.again(*group);
+        }
+        let mut heartbeat = self.heartbeat_without_replicas();
+        state.sent.fill(&mut heartbeat, reports, is_delta);
+        heartbeat
+    }
+
+    /// Returns the groups that have a running replica on this node, or expect one.
+    fn own_groups(&self) -> BTreeSet<GroupId> {
+        let view = self.cluster.view();
+        let expected = view
+            .groups
+            .iter()
+            .filter(|it| it.replicas_on(self.local.id).next().is_some());
+        let running = self.replicas.all().into_iter().map(|(group, _)| group);
+        running.chain(expected.map(|it| it.group)).collect()
+    }
+
+    /// Returns the reports about these groups, and about those with a broken replica.
+    async fn replica_reports(&self, mut groups: BTreeSet<GroupId>) -> ReportsByGroup {
+        let broken = self.replicas.broken().into_iter();
+        let mut broken = Vec::from_iter(broken.map(|(group, replica, _)| (group, replica)));
+        groups.extend(broken.iter().map(|(group, _)| group));
+        let mut reports = ReportsByGroup::new();
+        for group in groups {
+            broken.extend(self.missing_replicas(group));
+            let replicas = reports.entry(group).or_insert(Vec::with_capacity(1));
+            let Some(running) = self.replicas.running(group) else {
+                continue;
+            };
             let raft = running.raft();
             let status = raft.status();
             let is_leader = raft.is_leader();
@@ -45,16 +96,23 @@ impl Status {
             }
             replicas.push(replica);
         }
-        let broken = self.replicas.broken().into_iter();
-        let broken = broken.map(|(group, replica, _)| (group, replica));
-        for (group, replica) in broken.chain(self.missing_replicas()) {
-            replicas.push(ReplicaReport {
+        for (group, replica) in broken {
+            reports.entry(group).or_default().push(ReplicaReport {
                 group,
                 replica,
                 broken: true,
                 ..ReplicaReport::default()
             });
         }
+        reports
+    }
+
+    /// Uses the cached disk space, because a disk query waits behind pending writes and a node that
+    /// is unresponsive for seconds is considered down.
+    fn heartbeat_without_replicas(&self) -> NodeHeartbeat {
+        let space = self.storage.last_space();
+        let (disk_total, disk_available) = space.map_or((0, 0), |s| (s.total, s.available));
+        let (chunks, chunk_bytes) = self.storage.chunk_store().totals();
         let uptime = self.env.clock.now().saturating_sub(self.started);
         NodeHeartbeat {
             incarnation: self.cluster.peers().incarnation(),
@@ -64,7 +122,7 @@ impl Status {
             chunks,
             chunk_bytes,
             uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
-            replicas,
+            replicas: Vec::new(),
             repair: Some(self.repair.backfill_info()),
             clean_epoch: self.repair.clean_epoch(),
             has_ca_kek: self.auth.identity().has_ca_kek(),
@@ -136,27 +194,28 @@ impl Status {
         }
     }
 
-    /// Returns the replicas that their groups expect on this node but that it does not have. Either
+    /// Returns the replicas that a group expects on this node but that it does not have. Either
     /// the node dropped one for a successor that never became a member, or it never applied the
     /// split that creates one, because it installed a later Raft snapshot of the parent.
-    fn missing_replicas(&self) -> Vec<(GroupId, ReplicaId)> {
+    fn missing_replicas(&self, group: GroupId) -> Vec<(GroupId, ReplicaId)> {
         let view = self.cluster.view();
         let now = self.env.clock.now();
         let mut uninitialized = self.uninitialized.lock();
-        let before = std::mem::take(&mut *uninitialized);
+        let before = uninitialized.remove(&group).unwrap_or_default();
         let mut missing = Vec::new();
-        for location in view.groups.iter() {
-            let members = location.voters.iter().chain(&location.learners);
-            for (replica, _) in members.filter(|(_, node)| *node == self.local.id) {
-                let key = (location.group, *replica);
-                if self.replicas.is_tombstoned(location.group, *replica) {
-                    missing.push(key);
-                } else if self.replicas.local_replica_id(location.group).is_none() {
-                    let since = before.get(&key).copied().unwrap_or(now);
-                    uninitialized.insert(key, since);
-                    if now.saturating_sub(since) >= UNINITIALIZED_TIMEOUT {
-                        missing.push(key);
-                    }
+        let location = view.location(group).into_iter();
+        for replica in location.flat_map(|it| it.replicas_on(self.local.id)) {
+            let local = self.replicas.local_replica_id(group);
+            if local != Some(replica) && self.replicas.is_tombstoned(group, replica) {
+                missing.push((group, replica));
+            } else if local.is_none() {
+                let since = before.get(&replica).copied().unwrap_or(now);
+                uninitialized
+                    .entry(group)
+                    .or_default()
+                    .insert(replica, since);
+                if now.saturating_sub(since) >= UNINITIALIZED_TIMEOUT {
+                    missing.push((group, replica));
                 }
             }
         }
@@ -173,7 +232,7 @@ impl Status {
                 ));
             }
         }
-        for (group, running) in self.replicas.all() {
+        for (group, running) in self.replicas.awake() {
             let members = running.raft().members();
             let reverted = running.raft().reverted_replicas();
             for (replica, node) in members.voters.iter().chain(&members.learners) {

@@ -1,6 +1,7 @@
 //! Keeps the [`SnapshotVitals`] of the shards that this node leads in memory, for its heartbeat and its
 //! metrics. Only a recovery can corrupt a snapshot, so only a recovered cluster looks for corruption.
 
+use crate::replica::activity::Visits;
 use crate::replica::group::Group;
 use crate::status::component::Status;
 use crate::status::vitals::snapshots::SnapshotVitals;
@@ -23,6 +24,7 @@ const CHECKS_MAX: usize = 16;
 /// Refreshes the snapshot vitals.
 #[derive(Default)]
 pub(crate) struct SnapshotVitalsWorker {
+    visits: Visits,
     /// The applied index at which each shard was last read, so that an idle one is not read again.
     read_at: BTreeMap<GroupId, u64>,
     /// The incarnation of the cluster in which each shard was last searched for corruption.
@@ -40,12 +42,11 @@ impl Worker for SnapshotVitalsWorker {
     }
 
     async fn work(&mut self, status: &Arc<Status>, errors: &Errors) {
-        let mut led = status.replicas.shards();
-        led.retain(|shard| shard.raft.is_leader());
-        let is_led = |id: &GroupId| led.iter().any(|shard| shard.id == *id);
-        self.read_at.retain(|id, _| is_led(id));
-        self.searched_in.retain(|id, _| is_led(id));
-        status.snapshots.lock().retain(|id, _| is_led(id));
+        let led = status.replicas.due_leaders(&mut self.visits, |id| {
+            self.read_at.remove(id);
+            self.searched_in.remove(id);
+            status.snapshots.lock().remove(id);
+        });
         let mut result = Ok(());
         for shard in led {
             result = result.and(self.refresh(status, &shard).await);
@@ -64,6 +65,7 @@ impl SnapshotVitalsWorker {
         if self.read_at.get(&shard.id) == Some(&applied) {
             return Ok(());
         }
+        self.visits.again(shard.id);
         let read = |view: &ReadView| home::listing(view);
         let listing = shard.read(ReadLevel::Stale, read).await?;
         self.read_at.insert(shard.id, applied);

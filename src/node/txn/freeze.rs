@@ -21,6 +21,18 @@ use std::time::Duration;
 /// requests meanwhile.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Most shards that one rename, removal or snapshot freezes. One log entry lists them all.
+const FROZEN_SHARDS_MAX: usize = 10_000;
+
+/// Rejects a change that would freeze this many shards, if they are too many.
+pub(super) fn ensure_freezable(shards: usize) -> Result<()> {
+    if shards <= FROZEN_SHARDS_MAX {
+        return Ok(());
+    }
+    let why = format!("the directory spans more than {FROZEN_SHARDS_MAX} shards");
+    Err(Error::failed(why).hint("run the command on its subdirectories, one at a time"))
+}
+
 impl Coordinator {
     /// Freezes these shards and their descendants, one level at a time, and adds them to
     /// `prepared`.
@@ -35,6 +47,7 @@ impl Coordinator {
         // reattached.
         let mut level = Vec::from_iter(reattachments.into_iter().map(|it| (it.shard, it)));
         while !level.is_empty() {
+            ensure_freezable(prepared.waiting.len() + level.len())?;
             level.iter().try_for_each(|(_, it)| ensure_valid_path(it))?;
             let freezes = level.drain(..).map(|(top, reattachment)| async move {
                 let frozen = self.freeze(shard.id, user, reattachment, TxnStep::Freeze);

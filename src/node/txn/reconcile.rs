@@ -4,6 +4,7 @@
 //! shard's location and the counters are reconciled.
 
 use crate::cluster::liveness::REMOVED_PREFIX;
+use crate::replica::activity::Visits;
 use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::worker::{Errors, Worker};
@@ -27,6 +28,7 @@ pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 /// Reconciles the shards that this node leads.
 #[derive(Default)]
 pub(crate) struct ReconcileWorker {
+    visits: Visits,
     /// Shards that needed no work, each with its applied index at that time.
     reconciled: BTreeMap<GroupId, u64>,
 }
@@ -44,11 +46,9 @@ impl Worker for ReconcileWorker {
     }
 
     async fn work(&mut self, coordinator: &Arc<Coordinator>, errors: &Errors) {
-        for shard in coordinator.replicas.shards() {
+        let forget = |group: &GroupId| _ = self.reconciled.remove(group);
+        for shard in coordinator.replicas.due_leaders(&mut self.visits, forget) {
             let group = shard.id;
-            if !shard.raft.is_leader() {
-                continue;
-            }
             let applied = shard.raft.applied();
             let prefix = shard.machine.prefix();
             let reported = coordinator
@@ -62,6 +62,7 @@ impl Worker for ReconcileWorker {
             if is_reported && self.reconciled.get(&group) == Some(&applied) {
                 continue;
             }
+            self.visits.again(group);
             match coordinator.reconcile_shard(&shard).await {
                 Ok(true) => drop(self.reconciled.insert(group, applied)),
                 Ok(false) => {}

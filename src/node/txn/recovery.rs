@@ -1,6 +1,7 @@
 //! Background task that resolves in-doubt cross-shard transactions after their coordinator crashed
 //! or lost leadership. It runs on the leader of every shard that took part.
 
+use crate::replica::activity::Visits;
 use crate::replica::group::Group;
 use crate::txn::coordinator::{Coordinator, forget_txn};
 use crate::txn::step::unexpected_response;
@@ -30,6 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// without a leader.
 #[derive(Default)]
 pub(crate) struct RecoveryWorker {
+    visits: Visits,
     known: BTreeMap<GroupId, Arc<tokio::sync::Mutex<TxnRecovery>>>,
 }
 
@@ -42,22 +44,22 @@ impl Worker for RecoveryWorker {
     }
 
     async fn work(&mut self, coordinator: &Arc<Coordinator>, errors: &Errors) {
-        let led = coordinator.replicas.shards().into_iter();
-        let led: Vec<Arc<Group>> = led.filter(|shard| shard.raft.is_leader()).collect();
-        self.known
-            .retain(|group, _| led.iter().any(|shard| shard.id == *group));
+        let forget = |group: &GroupId| drop(self.known.remove(group));
+        let led = coordinator.replicas.due_leaders(&mut self.visits, forget);
         coordinator
             .in_doubt
             .lock()
-            .retain(|group, _| self.known.contains_key(group));
+            .retain(|group, waits| !waits.is_empty() && self.known.contains_key(group));
         for shard in led {
             let recovery = self.known.entry(shard.id).or_default().clone();
             let Ok(mut recovery) = recovery.try_lock_owned() else {
+                self.visits.again(shard.id);
                 continue;
             };
             if recovery.empty_at_index == shard.raft.applied() {
                 continue;
             }
+            self.visits.again(shard.id);
             let this = coordinator.clone();
             let errors = errors.clone();
             let work = async move {

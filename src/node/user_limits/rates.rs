@@ -50,7 +50,7 @@ impl Cost {
     pub(crate) fn of(request: &ClientRequest) -> Cost {
         let (requests, bytes, renewals) = match request {
             // Clients use it to find leaders and to tell whether a node is alive.
-            ClientRequest::Hello { .. } => (0, 0, 0),
+            ClientRequest::Hello { .. } | ClientRequest::Routes(_) => (0, 0, 0),
             // An idle watcher keeps polling. The number of its requests is limited instead.
             ClientRequest::Watch(_) => (0, 0, 0),
             ClientRequest::ForShard { request, .. } if is_hello(request) => (0, 0, 0),

@@ -2,7 +2,7 @@
 //! node adds to its heartbeat.
 
 use crate::read::info::{GroupInfo, RingHealth};
-use dfs_core::types::{ClusterId, Extension, Extensions, FileVersion, NodeId};
+use dfs_core::types::{ClusterId, Extension, Extensions, FileVersion, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -81,6 +81,14 @@ impl ClusterStatus {
         let checks = self.checks.iter();
         checks.map(|check| check.message.clone()).collect()
     }
+}
+
+/// The first group that did not fit into a [`ClusterStatus`]. `AdminRequest::ShardPage` has the rest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoreGroups(pub GroupId);
+
+impl Extension for MoreGroups {
+    const TAG: u16 = 98;
 }
 
 /// The health of the cluster in one word.

@@ -14,6 +14,7 @@ use crate::admin::{
 };
 use crate::call::table::{ClientCall, calls};
 use crate::client::{ClientRequest, ClientResponse};
+use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, QuotaChange, SecretKey, Uid};
 
@@ -37,6 +38,8 @@ calls! {
     Ring -> RingInfo { Ring(ring) => ring }
     Locate(path: DfsPath) -> Vec<LocatedChunk> { Located(chunks) => chunks }
     LocateFragments(path: DfsPath) -> Vec<ChunkLocation> { LocatedFragments(chunks) => chunks }
+    ShardPage(first: GroupId)
+        -> (Vec<GroupInfo>, Option<GroupId>) { ShardPage(groups, next) => (groups, next) }
     Plan(weights: Vec<u32>) -> PlanInfo { Plan(plan) => plan }
     Scrub { now: bool } -> MemberResponses<ScrubInfo> { Scrub(nodes) => nodes }
     Repair -> MemberResponses<RepairInfo> { Repair(nodes) => nodes }

@@ -150,6 +150,30 @@ pub struct NodeHeartbeat {
     pub extensions: Extensions,
 }
 
+/// Numbers the list of replicas in a [`NodeHeartbeat`], so that the next one can have only the
+/// changes. Since version 0.27.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaDelta {
+    /// Unique within the node's incarnation.
+    pub number: u64,
+    /// The heartbeat has only the groups that differ from the list with this number; `None`: all.
+    pub base: Option<u64>,
+    /// The groups of that list of which the node no longer has a replica.
+    pub removed: Vec<GroupId>,
+}
+
+impl Extension for ReplicaDelta {
+    const TAG: u16 = 96;
+}
+
+/// Says in a [`HeartbeatResponse`] that the root leader has the node's complete list of replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicasRecorded;
+
+impl Extension for ReplicasRecorded {
+    const TAG: u16 = 97;
+}
+
 /// What a node tells a peer that probes it. While the root group is unreachable, this takes the
 /// place of the root leader's heartbeat responses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -272,6 +296,12 @@ pub struct GroupLocation {
 }
 
 impl GroupLocation {
+    /// Returns the voters and learners on a node.
+    pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = ReplicaId> {
+        let members = self.voters.iter().chain(&self.learners);
+        members.filter_map(move |(replica, on)| (*on == node).then_some(*replica))
+    }
+
     /// Returns the voters that count when computing how many failures the group tolerates.
     pub fn stable_voters(&self) -> impl Iterator<Item = &(ReplicaId, NodeId)> {
         let is_stable =

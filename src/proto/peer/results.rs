@@ -64,3 +64,16 @@ pub struct CheckedChunks {
     /// Cursor for the next batch; `None`: this was the last one.
     pub next: Option<ChunkHash>,
 }
+
+/// How thoroughly a node checks that it has a chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChunkCheck {
+    /// The chunk is known to the store and not marked corrupt.
+    Known,
+    /// In addition, a large chunk's file exists and has the right length.
+    Present,
+    /// In addition, a small chunk is read and verified.
+    Read,
+    /// Like [`ChunkCheck::Present`], for a caller that only counts copies: the chunk is not pinned.
+    CountOnly,
+}

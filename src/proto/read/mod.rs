@@ -6,6 +6,7 @@ pub mod glob;
 pub(crate) mod in_snapshot;
 pub(crate) mod info;
 pub(crate) mod lock_query;
+pub(crate) mod routes;
 pub(crate) mod scan;
 pub(crate) mod subtree;
 pub(crate) mod ticket;

@@ -16,6 +16,7 @@ use crate::format::message::{QuiesceRequest, Request, Response};
 use crate::group::quiesce_state::State;
 use crate::group::replica::RaftGroup;
 use crate::options::{COALESCED_HEARTBEAT_INTERVAL, ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
+use crate::status::{QuiesceObserver, Quiesced};
 use dfs_core::limits::with_round_trips;
 use dfs_core::types::{NodeId, ReplicaId};
 use futures::future::join_all;
@@ -33,12 +34,20 @@ impl RaftGroup {
         self.quiescence.allowed.store(true, Ordering::Relaxed);
     }
 
+    /// Replaces the observer. The previous one is not called after this has returned.
+    pub fn observe_quiescence(&self, observer: Option<QuiesceObserver>) {
+        *self.quiescence.observer.lock() = observer;
+    }
+
     /// Wakes the replica if it is quiesced. A leader then sends a heartbeat immediately.
     pub fn wake(&self) {
         if !self.quiescence.is_quiesced() {
             return;
         }
-        if self.quiescence.leave() == State::QuiescedLeader {
+        let before = self.quiescence.leave();
+        if let State::QuiescedFollower { .. } = before {
+            *self.last_leader_contact.lock() = self.clock.now();
+        } else if before == State::QuiescedLeader {
             // Its last quorum acknowledgement is old, which is no reason to support a candidate.
             let limit = self.quorum_timeout(ELECTION_TIMEOUT_MAX, &self.metrics());
             let until = Instant::now() + limit;
@@ -97,7 +106,9 @@ impl RaftGroup {
         if self.responsive_replicas().len() <= others.len() {
             return false;
         }
-        self.quiescence.enter(State::QuiescedLeader);
+        let followers = others.iter().map(|(_, node)| *node).collect();
+        self.quiescence
+            .enter(State::QuiescedLeader, Quiesced::Leader(followers));
         // Activity in the meantime did not see the quiesced state, so check again.
         if self
             .prepare_quiesce()
@@ -148,18 +159,20 @@ impl RaftGroup {
         };
         self.record_leader_contact(from, round_trip);
         let now = self.clock.now();
-        self.quiescence.enter(State::QuiescedFollower {
+        let state = State::QuiescedFollower {
             leader: *node,
             last_heartbeat: now,
             timeout: with_round_trips(2 * COALESCED_HEARTBEAT_INTERVAL, round_trip),
             settled_at: with_round_trips(now, round_trip),
-        });
+        };
+        self.quiescence.enter(state, Quiesced::Follower(*node));
         true
     }
 
     /// Returns the nodes that need coalesced heartbeats for this replica, or `None` unless it is a
     /// quiesced leader.
-    pub fn quiesced_followers(&self) -> Option<Vec<NodeId>> {
+    #[cfg(test)]
+    pub(crate) fn quiesced_followers(&self) -> Option<Vec<NodeId>> {
         if !self.quiescence.is_quiesced() || *self.quiescence.state.lock() != State::QuiescedLeader
         {
             return None;
@@ -181,15 +194,15 @@ impl RaftGroup {
                 ..
             } if *leader == by => {
                 *last_heartbeat = now;
-                *self.last_leader_contact.lock() = now;
                 true
             }
             _ => false,
         }
     }
 
-    /// Wakes the replica if the coalesced heartbeats for its leader have timed out.
-    pub fn check_leader_timeout(&self) {
+    /// Wakes the replica if the coalesced heartbeats for its leader have timed out. `confirmed` is
+    /// the time of the last one that the node has handled for all groups of that leader's node.
+    pub fn check_leader_timeout(&self, confirmed: Duration) {
         if !self.quiescence.is_quiesced() {
             return;
         }
@@ -199,9 +212,21 @@ impl RaftGroup {
             timeout,
             ..
         } = state
-            && self.clock.now().saturating_sub(last_heartbeat) >= timeout
+            && self
+                .clock
+                .now()
+                .saturating_sub(last_heartbeat.max(confirmed))
+                >= timeout
         {
             self.wake();
+            *self.last_leader_contact.lock() = last_heartbeat.max(confirmed);
         }
+    }
+}
+
+impl Drop for RaftGroup {
+    /// Ends the timer task of a quiesced replica.
+    fn drop(&mut self) {
+        self.quiescence.woken.notify_one();
     }
 }

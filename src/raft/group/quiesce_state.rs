@@ -1,14 +1,12 @@
 //! Whether a replica is quiesced, and in which role. Shared by `RaftGroup` and its timer task;
 //! `quiesce` describes the protocol.
 
+use crate::status::{QuiesceObserver, Quiesced};
 use dfs_core::types::NodeId;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
-
-/// How often a task that waits for a replica to wake checks whether the replica still exists.
-const STOP_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The quiescence state of one replica.
 #[derive(Default)]
@@ -19,6 +17,8 @@ pub(super) struct Quiescence {
     quiesced: AtomicBool,
     pub(super) state: Mutex<State>,
     pub(super) woken: Notify,
+    /// Called under the lock of `state`, so that it sees the changes in order.
+    pub(super) observer: Mutex<Option<QuiesceObserver>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,23 +43,31 @@ impl Quiescence {
     }
 
     /// Enters a quiesced state.
-    pub(super) fn enter(&self, state: State) {
+    pub(super) fn enter(&self, state: State, role: Quiesced) {
         let mut current = self.state.lock();
         *current = state;
         self.quiesced.store(true, Ordering::SeqCst);
+        self.report(Some(role));
     }
 
     /// Becomes active, and returns the previous state.
     pub(super) fn leave(&self) -> State {
         let mut state = self.state.lock();
         self.quiesced.store(false, Ordering::SeqCst);
+        self.report(None);
         std::mem::take(&mut *state)
     }
 
-    /// Waits until the replica is active. May return early.
+    fn report(&self, role: Option<Quiesced>) {
+        if let Some(observer) = &*self.observer.lock() {
+            observer(role);
+        }
+    }
+
+    /// Waits until the replica is active or dropped. May return early.
     pub(super) async fn wait_active(&self) {
         if self.is_quiesced() {
-            let _ = tokio::time::timeout(STOP_POLL_INTERVAL, self.woken.notified()).await;
+            self.woken.notified().await;
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::group::barrier::Barrier;
 use crate::group::compaction::LagTracker;
 use crate::group::election_state::ElectionState;
 use crate::group::follower_read_state::ReadIndexRequests;
-use crate::group::quiesce_state::Quiescence;
+use crate::group::quiesce_state::{Quiescence, State};
 use crate::network::client::NetworkFactory;
 use crate::status::{Eligibility, GroupStatus};
 use crate::storage::log::{Installing, LogStore};
@@ -178,8 +178,11 @@ impl RaftGroup {
     }
 
     /// Returns the time since another replica last contacted this one as its leader, or since the
-    /// start if none has.
+    /// start if none has. Zero on a quiesced follower, which wakes when that contact ends.
     pub fn since_following(&self) -> Duration {
+        if let State::QuiescedFollower { .. } = *self.quiescence.state.lock() {
+            return Duration::ZERO;
+        }
         let last = *self.last_leader_contact.lock();
         self.clock.now().saturating_sub(last)
     }

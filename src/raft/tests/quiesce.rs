@@ -21,7 +21,7 @@ pub(super) async fn run_coalesced_heartbeats(
         let running = || (1..=3).filter(|id| cluster.is_running(*id));
         for id in running() {
             cluster.group(id).allow_quiesce();
-            cluster.group(id).check_leader_timeout();
+            cluster.group(id).check_leader_timeout(Duration::ZERO);
             if unreachable.contains(&id) || cluster.group(id).quiesced_followers().is_none() {
                 continue;
             }

@@ -3,6 +3,7 @@
 mod events;
 mod five_nodes;
 mod joining;
+mod many_routes;
 mod membership;
 mod metrics;
 mod quotas;

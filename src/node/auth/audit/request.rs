@@ -220,7 +220,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         | R::Staged { .. }
         | R::Confirm { .. }
         | R::FindDir { .. } => named("upload"),
-        R::Hello { .. } | R::Replicas { .. } => named("connect"),
+        R::Hello { .. } | R::Replicas { .. } | R::Routes(_) => named("connect"),
         R::Lock(LockQuery::Wait { op, .. } | LockQuery::Leave(op) | LockQuery::Blocker(op)) => {
             named("lock").at(op.path())
         }
@@ -400,6 +400,7 @@ fn administration(request: &AdminRequest) -> Action {
         R::Tokens => named("token ls"),
         R::Ring => named("ring show"),
         R::Locate(path) | R::LocateFragments(path) => named("ring locate").at(path),
+        R::ShardPage(_) => named("status"),
         R::Plan(_) => named("ring plan"),
         R::Repair => named("repair"),
     }

@@ -5,7 +5,6 @@
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
 use crate::cluster::faults::quorum::count_voters;
 use crate::cluster::liveness::{REMOVED_PREFIX, has_hung_disk, unknown_location};
-use crate::cluster::view::reports::Reports;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId};
@@ -25,6 +24,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Nodes that one round probes in rotation, and that it probes again because they did not respond.
 /// Bounded, because all nodes of a large cluster may be probing.
 const ROUND_NODES_MAX: usize = 32;
+/// Records of registered shards in one report: about 10,000. Their replicas report the others.
+const REGISTERED_BYTES_MAX: usize = 512 << 10;
 
 /// Probes all nodes while the root group is unreachable, and otherwise the missing voters of groups
 /// that seem to have no quorum.
@@ -63,7 +64,8 @@ impl Worker for ProbeWorker {
         let all = if is_cut_off {
             Vec::from_iter(cluster.peers.addresses().into_iter().map(|it| it.node))
         } else {
-            *cluster.reports.lock() = Reports::default();
+            let dropped = std::mem::take(&mut *cluster.reports.lock());
+            cluster.update_prefixes(dropped.groups());
             cluster.missing_voters()
         };
         let reports = cluster.probe(self.select(&all)).await;
@@ -87,6 +89,7 @@ impl Cluster {
         if self.is_cut_off() {
             let own = self.local_locations();
             self.reports.lock().record(self.local.id, &own);
+            self.update_prefixes(own.iter().map(|it| it.group));
         }
         let others: Vec<NodeId> = nodes.into_iter().collect();
         let others = others.into_iter().filter(|node| *node != self.local.id);
@@ -103,6 +106,7 @@ impl Cluster {
             && self.is_cut_off()
         {
             self.reports.lock().record(node, &report.groups);
+            self.update_prefixes(report.groups.iter().map(|it| it.group));
         }
         if report.as_ref().is_ok_and(|it| has_hung_disk(&it.heartbeat)) {
             self.hung_peers.lock().insert(node, self.env.clock.now());
@@ -153,7 +157,10 @@ impl Cluster {
         let mut locations = BTreeMap::new();
         // An unreadable root replica is reported and repaired elsewhere.
         let root = self.replicas.initialized_root();
-        let registered = root.and_then(|root| root.read(|it| dfs_root::shards(it)).ok());
+        let registered = root.and_then(|root| {
+            root.read(|it| dfs_root::oldest_shards(it, REGISTERED_BYTES_MAX))
+                .ok()
+        });
         for shard in registered.unwrap_or_default() {
             let location = GroupLocation {
                 prefix: shard.prefix.to_string(),

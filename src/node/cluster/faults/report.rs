@@ -48,6 +48,7 @@ impl Cluster {
         report.has_stalled_disk = has_stalled_disk;
         if report.faults != faults {
             report.faults = faults;
+            self.replicas.mark_all_for_visit();
             self.local.heartbeat_now.notify_one();
         }
     }

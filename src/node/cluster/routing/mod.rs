@@ -8,41 +8,48 @@ mod leader;
 
 use crate::cluster::component::Cluster;
 use crate::cluster::liveness::prefix_of;
+use crate::replica::prefixes::{Match, PrefixTable, owner};
+use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel, ShardTime};
-use dfs_proto::{RouteInfo, call};
+use dfs_core::types::{DfsPath, FeatureLevel, GroupId, NodeId, ShardTime};
+use dfs_proto::{RouteInfo, RouteQuery, call};
 use dfs_shard::read;
 use dfs_shard::state::transactions;
 use dfs_store::meta::ReadView;
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter::successors;
 use std::time::Duration;
 
-/// Most routes sent to a client. A client that lacks a route is redirected.
+/// A hello has all routes if they take at most this size: about a thousand.
+const HELLO_ROUTES_BYTES_MAX: usize = 64 << 10;
+/// Size at which any list of routes is cut. It exceeds that of the routes to the deepest path.
+const ROUTES_BYTES_MAX: usize = 4 << 20;
+/// Most routes in any list. A client before 0.27 keeps no more.
 const ROUTES_MAX: usize = 10_000;
+/// Approximate size of a route, excluding its prefix.
+const ROUTE_BYTES: usize = 32;
 /// Together these exceed the heartbeat interval of a new shard's leader.
 const LOCATION_POLLS_MAX: u32 = 15;
 const LOCATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maps the paths of one request to their shards. It caches the prefixes, because there may be
-/// thousands of paths and of shards.
+/// Maps the paths of one request to their shards. It repeats its answers, so that a plan stays
+/// consistent while shards move.
 pub(crate) struct PathRouter<'n> {
     cluster: &'n Cluster,
-    /// Shard prefixes as of the first lookup.
-    prefixes: Option<PrefixTable>,
+    answers: BTreeMap<DfsPath, GroupId>,
 }
-
-/// Shards by prefix, without the initial slash. Hashing every ancestor of a deep path would take
-/// quadratic time.
-pub(crate) type PrefixTable = BTreeMap<String, GroupId>;
 
 impl PathRouter<'_> {
     /// Returns the shard with the longest matching prefix, according to local knowledge.
     pub(crate) fn shard_for(&mut self, path: &DfsPath) -> GroupId {
-        let cluster = self.cluster;
-        let prefixes = self.prefixes.get_or_insert_with(|| cluster.prefix_table());
-        longest_prefix_match(prefixes, path)
+        if let Some(shard) = self.answers.get(path) {
+            return *shard;
+        }
+        let shard = self.cluster.shard_id_for_path(path);
+        if self.answers.len() < ROUTES_MAX {
+            self.answers.insert(path.clone(), shard);
+        }
+        shard
     }
 }
 
@@ -68,12 +75,58 @@ impl Cluster {
         Err(error.hint("`dfs shard ls` lists them"))
     }
 
-    /// Returns the routes to all shards that this node knows.
-    pub(crate) fn routes(&self) -> Vec<RouteInfo> {
-        let all = self.known_shards().into_iter();
+    /// Returns the routes for a hello. If they are many, a client that can ask for the others gets
+    /// only that of `/`.
+    pub(crate) fn routes(&self, client: FeatureLevel) -> Vec<RouteInfo> {
+        let is_large = |table: &PrefixTable| {
+            let mut bytes = 0;
+            table.iter().any(|(_, prefix)| {
+                bytes += ROUTE_BYTES + prefix.len();
+                bytes > HELLO_ROUTES_BYTES_MAX
+            })
+        };
+        let are_many = is_large(&self.prefixes.read());
+        if are_many && client >= FeatureLevel::V0_27 && self.has_reached(FeatureLevel::V0_27) {
+            return self.routes_of([GroupId::FIRST, GroupId::ROOT]);
+        }
+        self.routes_of(self.known_shards())
+    }
+
+    /// Returns the routes that a client has asked for.
+    pub(crate) fn select_routes(&self, query: &RouteQuery) -> Vec<RouteInfo> {
+        match query {
+            RouteQuery::Paths(paths) => {
+                // In order of the paths, so that a cut list still serves the first.
+                let mut seen = BTreeSet::new();
+                let along = paths.iter().flat_map(|path| self.shards_along(path));
+                let shards = [GroupId::FIRST].into_iter().chain(along.map(|it| it.shard));
+                self.routes_of(shards.filter(|shard| seen.insert(*shard)))
+            }
+            RouteQuery::Below { top, first } => {
+                let mut shards = self.prefixes.read().below(top);
+                shards.extend(self.replicas.prefixes().below(top));
+                self.routes_of(BTreeSet::from_iter(shards).split_off(first))
+            }
+        }
+    }
+
+    /// Returns the routes of as many of these shards as fit; see [`dfs_proto::are_routes_cut`].
+    fn routes_of(&self, shards: impl IntoIterator<Item = GroupId>) -> Vec<RouteInfo> {
         let down = self.peers.down();
-        let routes = all.filter_map(|shard| self.route(shard, &down));
-        routes.take(ROUTES_MAX).collect()
+        let mut routes = Vec::new();
+        let mut bytes = 0;
+        for route in shards.into_iter().filter_map(|it| self.route(it, &down)) {
+            bytes += codec::encoded_len(&route);
+            if routes.len() == ROUTES_MAX || bytes > ROUTES_BYTES_MAX {
+                // An older node could not answer the queries that the mark leads to.
+                if self.has_reached(FeatureLevel::V0_27) {
+                    routes.extend(self.route(GroupId::ROOT, &down));
+                }
+                break;
+            }
+            routes.push(route);
+        }
+        routes
     }
 
     /// Returns the route to one shard, if this node knows it. That of the root group matches no
@@ -98,9 +151,13 @@ impl Cluster {
                 !down.contains(node)
             }
         };
+        let names = match here {
+            Some(_) => self.replicas.prefixes().names(shard),
+            None => self.prefixes.read().names(shard),
+        };
         Some(RouteInfo {
             prefix,
-            names: None,
+            names,
             shard,
             leader: leader.or_else(|| self.leader_of(shard)).filter(may_lead),
             // Use the applied time, because the next leader would not know of any time beyond it.
@@ -109,7 +166,8 @@ impl Cluster {
         })
     }
 
-    fn known_shards(&self) -> BTreeSet<GroupId> {
+    /// Returns all shards that this node has heard of, including merged and removed ones.
+    pub(crate) fn known_shards(&self) -> BTreeSet<GroupId> {
         let mut all = self.located_groups();
         all.extend(self.replicas.shards().into_iter().map(|shard| shard.id));
         all.remove(&GroupId::ROOT);
@@ -135,25 +193,40 @@ impl Cluster {
         }
     }
 
-    fn prefix_table(&self) -> PrefixTable {
-        let all = self.known_shards().into_iter();
-        // A prefix that is not a path belongs to a shard that is removed or not known yet.
-        let relative_prefix = |shard| Some(self.shard_prefix(shard)?.strip_prefix('/')?.to_owned());
-        all.filter_map(|shard| Some((relative_prefix(shard)?, shard)))
-            .collect()
+    /// Updates the prefix table after the locations of these groups have changed.
+    pub(crate) fn update_prefixes(&self, groups: impl Iterator<Item = GroupId>) {
+        for group in groups {
+            // Locked first, so that an older location cannot overwrite a newer one.
+            let mut table = self.prefixes.write();
+            let location = self.location(group);
+            let prefix = location.as_ref().map(|it| it.prefix.as_str());
+            // A prefix that is not a path belongs to a shard that is removed or not known yet.
+            table.set(group, prefix.filter(|it| it.starts_with('/')), None);
+        }
+    }
+
+    /// Returns the shards on the way to a path. A local replica overrides its shard's location.
+    fn shards_along(&self, path: &DfsPath) -> Vec<Match> {
+        let is_remote = |shard| {
+            let here = self.replicas.local_shard(shard);
+            here.is_none_or(|it| it.machine.prefix().is_none() && !it.machine.has_state())
+        };
+        let mut found = self.replicas.shards_along(path);
+        found.extend(self.prefixes.read().along(path, is_remote));
+        found
     }
 
     /// Returns a router for the paths of one request.
     pub(crate) fn path_router(&self) -> PathRouter<'_> {
         PathRouter {
             cluster: self,
-            prefixes: None,
+            answers: BTreeMap::new(),
         }
     }
 
     /// Returns the shard with the longest prefix of one path, according to local knowledge.
     pub(crate) fn shard_id_for_path(&self, path: &DfsPath) -> GroupId {
-        self.path_router().shard_for(path)
+        owner(self.shards_along(path)).unwrap_or(GroupId::FIRST)
     }
 
     /// Returns a group's child shards, and those that recently moved out of it.
@@ -185,33 +258,6 @@ impl Cluster {
                 transactions::shards_in_transit(view)?,
             ))
         };
-        shard.read(ReadLevel::Linearizable, read).await
-    }
-}
-
-fn longest_prefix_match(prefixes: &PrefixTable, path: &DfsPath) -> GroupId {
-    let path = path.as_str().trim_start_matches('/');
-    let mut ancestors = successors(Some(path), |&at| match at.rfind('/') {
-        Some(cut) => Some(&at[..cut]),
-        None => (!at.is_empty()).then_some(""),
-    });
-    let owner = ancestors.find_map(|at| prefixes.get(at).copied());
-    owner.unwrap_or(GroupId::FIRST)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_longest_prefix_of_complete_names_owns_a_path() {
-        let known = [("", 1), ("a", 2), ("a/b/c", 3)];
-        let known = known.map(|(prefix, shard)| (prefix.to_owned(), GroupId(shard)));
-        let known = PrefixTable::from(known);
-        let owner = |path| longest_prefix_match(&known, &DfsPath::parse(path).unwrap()).0;
-        let paths = ["/", "/ab", "/a", "/a/b", "/a/b/cd", "/a/b/c/d"];
-        assert_eq!(paths.map(owner), [1, 1, 2, 2, 2, 3]);
-        let unknown = longest_prefix_match(&PrefixTable::new(), &DfsPath::root());
-        assert_eq!(unknown, GroupId::FIRST);
+        shard.read_in_background(read).await
     }
 }

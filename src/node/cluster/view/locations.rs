@@ -2,18 +2,13 @@
 //! ([`LocationLog`]). Each node caches what it has received ([`LocationCache`]) and sends its
 //! cursor with its next heartbeat, so idle groups cause no traffic, however many there are.
 
-use dfs_core::types::GroupId;
+use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{GroupLocation, LocationCursor, LocationDelta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-/// Minimum interval between the root leader's refreshes of the locations: there may be thousands of
-/// nodes and as many groups.
-const REFRESH_INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// The pause after a refresh is this multiple of its duration, up to `REFRESH_INTERVAL_MAX`.
-const REFRESH_PAUSE_FACTOR: u32 = 4;
-const REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Group ids in one page of the cache.
+const PAGE_GROUPS: u64 = 256;
 /// Approximate maximum size of one delta; the next delta continues from there.
 const BYTES_MAX: usize = 2 << 20;
 /// Approximate size of a location, excluding its prefix.
@@ -22,36 +17,53 @@ const LOCATION_BYTES: usize = 64;
 /// can be dropped.
 const DESTROYED_MAX: usize = 100_000;
 
-/// Returns until when the result of a refresh is served, given its start and end times.
-pub fn fresh_until(began: Duration, ended: Duration) -> Duration {
-    let took = ended.saturating_sub(began);
-    ended + (took * REFRESH_PAUSE_FACTOR).clamp(REFRESH_INTERVAL_MIN, REFRESH_INTERVAL_MAX)
-}
+type Page = BTreeMap<GroupId, Arc<GroupLocation>>;
 
-/// A node's cache of group locations.
+/// A node's cache of group locations. Each heartbeat response makes a copy, which shares the pages
+/// that have not changed.
 #[derive(Clone, Default)]
 pub struct LocationCache {
-    all: BTreeMap<GroupId, Arc<GroupLocation>>,
+    pages: BTreeMap<u64, Arc<Page>>,
+    /// The voters and learners on each node that has any.
+    replica_counts: Arc<BTreeMap<NodeId, usize>>,
+    leaderless: usize,
     cursor: LocationCursor,
     /// Cached groups that the current round has not mentioned yet.
     unconfirmed: BTreeSet<GroupId>,
 }
 
 impl LocationCache {
+    fn find(&self, group: GroupId) -> Option<&Arc<GroupLocation>> {
+        self.pages.get(&(group.0 / PAGE_GROUPS))?.get(&group)
+    }
+
     pub fn get(&self, group: GroupId) -> Option<&GroupLocation> {
-        self.all.get(&group).map(Arc::as_ref)
+        self.find(group).map(Arc::as_ref)
     }
 
     pub fn get_shared(&self, group: GroupId) -> Option<Arc<GroupLocation>> {
-        self.all.get(&group).cloned()
+        self.find(group).cloned()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &GroupLocation> + Clone {
-        self.all.values().map(Arc::as_ref)
+        self.pages
+            .values()
+            .flat_map(|page| page.values())
+            .map(Arc::as_ref)
     }
 
     pub fn len(&self) -> usize {
-        self.all.len()
+        self.pages.values().map(|page| page.len()).sum()
+    }
+
+    /// Returns the number of replicas on each node.
+    pub fn replica_counts(&self) -> Arc<BTreeMap<NodeId, usize>> {
+        self.replica_counts.clone()
+    }
+
+    /// Returns the number of groups without a leader.
+    pub fn leaderless(&self) -> usize {
+        self.leaderless
     }
 
     /// Returns the position up to which changes have been received.
@@ -60,28 +72,56 @@ impl LocationCache {
     }
 
     /// Applies the delta that was returned for a cursor. Ignores it if the cache has advanced
-    /// since.
-    pub fn apply_delta(&mut self, requested: LocationCursor, delta: LocationDelta) {
+    /// since. Returns the groups that have changed.
+    pub fn apply_delta(&mut self, requested: LocationCursor, delta: LocationDelta) -> Vec<GroupId> {
         if requested != self.cursor {
-            return;
+            return Vec::new();
         }
         if (delta.cursor.term, delta.cursor.round) != (requested.term, requested.round) {
-            self.unconfirmed = self.all.keys().copied().collect();
+            self.unconfirmed = self.iter().map(|location| location.group).collect();
         }
+        let mut changed = Vec::new();
         for location in delta.changed {
-            self.unconfirmed.remove(&location.group);
-            self.all.insert(location.group, Arc::new(location));
+            changed.push(location.group);
+            self.set(location.group, Some(Arc::new(location)));
         }
-        for group in delta.destroyed {
-            self.unconfirmed.remove(&group);
-            self.all.remove(&group);
-        }
+        let mut gone = delta.destroyed;
         if delta.is_complete {
-            for group in std::mem::take(&mut self.unconfirmed) {
-                self.all.remove(&group);
-            }
+            gone.extend(&self.unconfirmed);
+        }
+        for group in gone {
+            changed.push(group);
+            self.set(group, None);
         }
         self.cursor = delta.cursor;
+        changed
+    }
+
+    fn set(&mut self, group: GroupId, new: Option<Arc<GroupLocation>>) {
+        self.unconfirmed.remove(&group);
+        let number = group.0 / PAGE_GROUPS;
+        let page = Arc::make_mut(self.pages.entry(number).or_default());
+        let old = match new.clone() {
+            Some(new) => page.insert(group, new),
+            None => page.remove(&group),
+        };
+        if page.is_empty() {
+            self.pages.remove(&number);
+        }
+        let counts = Arc::make_mut(&mut self.replica_counts);
+        for (location, sign) in [(new, 1), (old, -1)] {
+            let Some(location) = location else { continue };
+            if location.leader.is_none() {
+                self.leaderless = self.leaderless.saturating_add_signed(sign);
+            }
+            for (_, node) in location.voters.iter().chain(&location.learners) {
+                let count = counts.entry(*node).or_default();
+                *count = count.saturating_add_signed(sign);
+                if *count == 0 {
+                    counts.remove(node);
+                }
+            }
+        }
     }
 }
 
@@ -100,10 +140,32 @@ pub struct LocationLog {
 }
 
 impl LocationLog {
+    /// Returns whether the log has to start again with [`Self::update`].
+    pub fn needs_new_round(&self, term: u64) -> bool {
+        self.term != term || self.destroyed > DESTROYED_MAX
+    }
+
+    /// Returns the position of the newest change.
+    pub fn end(&self) -> LocationCursor {
+        LocationCursor {
+            term: self.term,
+            round: self.round,
+            upto: self.newest,
+        }
+    }
+
+    /// Returns the locations of all groups, in order of id.
+    pub fn all(&self) -> Vec<GroupLocation> {
+        self.locations
+            .values()
+            .filter_map(|(_, it)| it.clone())
+            .collect()
+    }
+
     /// Compares the current locations of all groups with the log, and appends the differences.
     pub fn update(&mut self, term: u64, locations: Vec<GroupLocation>) {
         let round = if self.term == term { self.round + 1 } else { 0 };
-        if self.term != term || self.destroyed > DESTROYED_MAX {
+        if self.needs_new_round(term) {
             *self = LocationLog {
                 term,
                 round,
@@ -112,10 +174,7 @@ impl LocationLog {
         }
         let existing: BTreeSet<GroupId> = locations.iter().map(|location| location.group).collect();
         for location in locations {
-            let known = self.locations.get(&location.group);
-            if known.is_none_or(|(_, known)| known.as_ref() != Some(&location)) {
-                self.append(location.group, Some(location));
-            }
+            self.set(location.group, Some(location));
         }
         let known = self
             .locations
@@ -124,11 +183,15 @@ impl LocationLog {
         let known = known.map(|(group, _)| *group);
         let ended: Vec<GroupId> = known.filter(|group| !existing.contains(group)).collect();
         for group in ended {
-            self.append(group, None);
+            self.set(group, None);
         }
     }
 
-    fn append(&mut self, group: GroupId, location: Option<GroupLocation>) {
+    /// Appends the location of one group if it has changed; `None`: the group does not exist.
+    pub fn set(&mut self, group: GroupId, location: Option<GroupLocation>) {
+        if self.locations.get(&group).and_then(|(_, it)| it.as_ref()) == location.as_ref() {
+            return;
+        }
         self.newest += 1;
         self.destroyed += usize::from(location.is_none());
         if let Some((number, was)) = self.locations.insert(group, (self.newest, location)) {
@@ -207,11 +270,22 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_refresh_is_cached_for_longer() {
-        let ms = Duration::from_millis;
-        assert_eq!(fresh_until(ms(1_000), ms(1_001)), ms(1_051));
-        assert_eq!(fresh_until(ms(1_000), ms(1_060)), ms(1_300));
-        assert_eq!(fresh_until(ms(1_000), ms(9_000)), ms(10_000));
+    fn the_counts_follow_the_locations_and_a_copy_keeps_its_own() {
+        let on = |group, node| GroupLocation {
+            voters: vec![(Default::default(), NodeId(node))],
+            ..group_location(group, 1, 1)
+        };
+        let mut leader = LocationLog::default();
+        let mut node = LocationCache::default();
+        leader.update(1, vec![on(1, 7), on(2, 8), on(1_000, 7)]);
+        sync(&mut node, &leader);
+        let copy = node.clone();
+        leader.set(GroupId(1), Some(on(1, 8)));
+        leader.set(GroupId(1_000), None);
+        sync(&mut node, &leader);
+        assert_eq!(*node.replica_counts(), [(NodeId(8), 2)].into());
+        assert_eq!((node.len(), node.leaderless()), (2, 2));
+        assert_eq!((copy.len(), copy.replica_counts()[&NodeId(7)]), (3, 2));
     }
 
     fn sync(node: &mut LocationCache, leader: &LocationLog) -> LocationDelta {

@@ -255,7 +255,7 @@ impl ViewCache {
     }
 
     /// Applies a heartbeat response. The delta comes with the location cursor that the heartbeat
-    /// carried.
+    /// carried. Returns the groups whose locations have changed.
     pub fn apply_heartbeat_response(
         &self,
         at: Duration,
@@ -263,12 +263,12 @@ impl ViewCache {
         offline: Vec<NodeId>,
         cursor: LocationCursor,
         delta: LocationDelta,
-    ) {
+    ) -> Vec<GroupId> {
         let mut current = self.current.write();
         // Under the lock, so that a reader who sees this time also gets the new state.
         *self.last_response.write() = Some(at);
         let mut groups = current.groups.clone();
-        groups.apply_delta(cursor, delta);
+        let changed = groups.apply_delta(cursor, delta);
         *current = Arc::new(ClusterState {
             cluster: current.cluster.clone(),
             rings: current.rings.clone(),
@@ -279,6 +279,7 @@ impl ViewCache {
             offline: offline.into_iter().collect(),
             groups,
         });
+        changed
     }
 
     /// Installs a newer view and schedules saving it. Returns false if the view is not newer.

@@ -66,11 +66,12 @@ impl Replicas {
         let Some(space) = self.storage.measure_space(is_low).await else {
             return 0;
         };
-        // Repeat on every check, because replicas may have started since the last one.
-        for (_, running) in self.all() {
-            running
-                .raft()
-                .set_low_space(space.available < LOG_SPACE_BYTES);
+        let mut is_low = self.has_low_log_space.lock();
+        if *is_low != (space.available < LOG_SPACE_BYTES) {
+            *is_low = !*is_low;
+            for (_, running) in self.all() {
+                running.raft().set_low_space(*is_low);
+            }
         }
         self.suspects()
             .set_disk_full(space.available < SCARCE_SPACE_BYTES);

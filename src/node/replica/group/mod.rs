@@ -214,6 +214,15 @@ impl Group {
         self.read_erased(level, read).await.map(downcast)
     }
 
+    /// Runs a linearizable read for a scan of all shards. An idle group quiesces again at once.
+    pub async fn read_in_background<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.raft.background_read_barrier().await?;
+        self.read(ReadLevel::Stale, read).await
+    }
+
     fn read_erased(&self, level: ReadLevel, read: ReadFn) -> BoxFuture<'_, ReadResult> {
         Box::pin(async move {
             let result = self.reader.read(level, read).await.flatten();

@@ -168,8 +168,7 @@ impl Replicas {
                 Group::start(&self.context, self.peers.clone(), group, replica).await?,
             ),
         };
-        let other = self.running.write().insert(group, running.clone());
-        assert!(other.is_none(), "rule 1: group {group} runs twice");
+        self.add_running(group, running.clone());
         self.started.notify_waiters();
         let watch = self.clone().watch_leadership(running.clone());
         self.env.spawn.spawn("leadership", Box::pin(watch));
@@ -261,7 +260,7 @@ impl Replicas {
         }
         let replica = ended.status().replica;
         tracing::warn!(%group, %replica, "restarting a replica with corrupt records");
-        self.running.write().remove(&group);
+        self.take_running(group);
         // A starting replica reports its whole log as synced, so wait until it is.
         let wal = &self.context.wal;
         let last = wal.state(group).last.unwrap_or_default();
@@ -362,7 +361,7 @@ impl Replicas {
             // the tree is deleted.
             self.flush_metadata().await?;
         }
-        let running = self.running.write().remove(&group);
+        let running = self.take_running(group);
         if let Some(running) = &running {
             running.raft().shutdown().await?;
         }
@@ -385,6 +384,7 @@ impl Replicas {
         self.broken.write().remove(&group);
         self.suspects().clear(group);
         self.awaiting_repair.write().remove(&group);
+        self.mark_for_visit(group);
         tracing::info!(%group, "a replica was removed from this node");
         Ok(())
     }

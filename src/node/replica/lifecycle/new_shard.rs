@@ -42,7 +42,7 @@ impl Worker for SplitReplicaWorker {
             tokio::time::sleep(START_RETRY_INTERVAL).await;
         }
         let all = replicas.all().into_iter();
-        for (group, _) in all.filter(|(group, _)| !before.contains(group)) {
+        for (group, _) in all.filter(|(group, _)| before.binary_search(group).is_err()) {
             replicas.campaign_for_new_shard(group);
         }
     }

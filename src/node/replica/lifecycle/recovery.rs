@@ -73,7 +73,7 @@ impl Replicas {
         self.update_recovery(add).await?;
         for (group, replica) in replicas {
             self.awaiting_repair.write().remove(&group);
-            let running = self.running.write().remove(&group);
+            let running = self.take_running(group);
             if let Some(running) = running
                 && let Err(error) = running.raft().shutdown().await
             {

@@ -1,6 +1,9 @@
 //! Keeps idle groups quiesced. Sends each peer one coalesced heartbeat for all quiesced groups that
 //! this node leads, and wakes local followers whose leader's node has become unresponsive.
+//!
+//! A heartbeat has only a digest of those groups. The list follows if the peer's digest differs.
 
+use crate::replica::activity::Visits;
 use crate::replica::manager::Replicas;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
@@ -8,12 +11,15 @@ use dfs_core::limits::RAFT_MESSAGES_MAX;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{PeerResponse, call};
 use dfs_raft::{COALESCED_HEARTBEAT_INTERVAL, ELECTION_TIMEOUT_MIN};
-use std::collections::BTreeMap;
+use futures::future::join_all;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Sends coalesced heartbeats and checks quiesced followers.
 #[derive(Default)]
-pub(crate) struct CoalescedHeartbeatWorker;
+pub(crate) struct CoalescedHeartbeatWorker {
+    visits: Visits,
+}
 
 impl Worker for CoalescedHeartbeatWorker {
     type Component = Replicas;
@@ -25,35 +31,76 @@ impl Worker for CoalescedHeartbeatWorker {
     }
 
     async fn work(&mut self, replicas: &Arc<Replicas>, _: &Errors) {
-        let mut followers: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
-        for (group, running) in replicas.all() {
-            let raft = running.raft();
+        for (group, running) in replicas.due_replicas(&mut self.visits) {
             // Node liveness depends on the root group, so it never quiesces.
             if group != GroupId::ROOT {
-                raft.allow_quiesce();
-            }
-            raft.check_leader_timeout();
-            for to in raft.quiesced_followers().unwrap_or_default() {
-                followers.entry(to).or_default().push(group);
+                running.raft().allow_quiesce();
             }
         }
-        for (to, groups) in &followers {
-            for groups in groups.chunks(RAFT_MESSAGES_MAX) {
-                let sending = replicas
-                    .clone()
-                    .send_coalesced_heartbeat(*to, groups.to_vec());
-                // Connection work must not run on the Raft thread.
-                replicas
-                    .env
-                    .spawn
-                    .spawn("coalesced heartbeat", Box::pin(sending));
-            }
+        replicas.check_leader_timeouts();
+        let followers = Vec::from_iter(replicas.activity.lock().led.keys().copied());
+        for to in followers {
+            let sending = replicas.clone().send_coalesced_heartbeat(to);
+            // Connection work must not run on the Raft thread.
+            replicas
+                .env
+                .spawn
+                .spawn("coalesced heartbeat", Box::pin(sending));
         }
     }
 }
 
 impl Replicas {
-    async fn send_coalesced_heartbeat(self: Arc<Self>, to: NodeId, groups: Vec<GroupId>) {
+    /// Sets whether all nodes understand digests.
+    pub(crate) fn set_sends_digests(&self, sends: bool) {
+        self.sends_digests.store(sends, Ordering::Relaxed);
+    }
+
+    /// Checks the quiesced followers of the nodes that have not sent a matching digest in time.
+    fn check_leader_timeouts(&self) {
+        let now = self.env.clock.now();
+        let mut unconfirmed = Vec::new();
+        for set in self.activity.lock().followed.values() {
+            if now >= set.confirmed + 2 * COALESCED_HEARTBEAT_INTERVAL {
+                unconfirmed.extend(set.groups.iter().map(|group| (*group, set.confirmed)));
+            }
+        }
+        for (group, confirmed) in unconfirmed {
+            if let Some(raft) = self.raft(group) {
+                raft.check_leader_timeout(confirmed);
+            }
+        }
+    }
+
+    async fn send_coalesced_heartbeat(self: Arc<Self>, to: NodeId) {
+        let digest = self.activity.lock().led.get(&to).map(|set| set.digest);
+        if let Some(digest) = digest.filter(|_| self.sends_digests.load(Ordering::Relaxed)) {
+            let request = call::CoalescedDigest { digest };
+            if self.peers.call(to, request, ELECTION_TIMEOUT_MIN).await == Ok(true) {
+                return;
+            }
+        }
+        let groups = match self.activity.lock().led.get(&to) {
+            Some(set) => Vec::from_iter(set.groups.iter().copied()),
+            None => return,
+        };
+        let lists = groups.chunks(RAFT_MESSAGES_MAX);
+        join_all(lists.map(|list| self.send_group_list(to, list.to_vec()))).await;
+    }
+
+    /// Handles a coalesced heartbeat with a digest. Returns whether it is that of the quiesced
+    /// followers of the sending node.
+    pub(crate) fn handle_coalesced_digest(&self, from: NodeId, digest: u128) -> bool {
+        match self.activity.lock().followed.get_mut(&from) {
+            Some(set) if set.digest == digest => {
+                set.confirmed = self.env.clock.now();
+                true
+            }
+            _ => false,
+        }
+    }
+
+    async fn send_group_list(&self, to: NodeId, groups: Vec<GroupId>) {
         let request = call::CoalescedHeartbeat {
             groups: groups.clone(),
         };

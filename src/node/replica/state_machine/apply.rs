@@ -30,6 +30,8 @@ pub(crate) struct AppliedEntries {
     pub reattached: bool,
     /// The new rows of the changelog.
     pub rows: Vec<(Revision, Bytes)>,
+    /// The shards whose records in the root group have changed.
+    pub changed_shards: Vec<GroupId>,
 }
 
 /// Applies entries on top of `before` and publishes their changes. Stops early once `bytes_max`
@@ -50,6 +52,10 @@ pub(super) fn apply_entries(
         done.replies = entries.iter().map(|_| Box::new(()) as Reply).collect();
     } else if before.group == GroupId::ROOT {
         (changes, done.replies) = apply_root(&view, entries)?;
+        let shards = changes
+            .iter()
+            .filter_map(|(key, _)| dfs_root::shard_of_key(key));
+        done.changed_shards = shards.collect();
     } else {
         let mut batch = dfs_shard::WriteBatch::new(&view)?;
         done.replies = apply_shard(&mut batch, entries, bytes_max)?;

@@ -1,11 +1,14 @@
 //! What the state machines of one node share.
 
 use crate::replica::metrics::ReplicaMetrics;
+use crate::replica::prefixes::PrefixTable;
 use crate::replica::state_machine::spool::SPOOL_DIR;
 use crate::replica::state_machine::suspects::SuspectGroups;
-use dfs_core::types::NodeId;
+use dfs_core::types::{GroupId, NodeId};
 use dfs_env::Env;
 use dfs_store::meta::MetaStore;
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -26,6 +29,10 @@ pub struct MachineContext {
     pub suspects: SuspectGroups,
     /// Notified when the records of the local root replica change.
     pub root_changed: Notify,
+    /// The shards whose records have changed there, until this node takes them as root leader.
+    pub changed_shards: Mutex<BTreeSet<GroupId>>,
+    /// The prefixes of the local shard replicas. It may list one that is not running.
+    pub(crate) prefixes: RwLock<PrefixTable>,
     /// Notified when the store has a replica that is still to be started, as after a split.
     pub replica_added: Notify,
     pub metrics: ReplicaMetrics,
@@ -48,6 +55,8 @@ impl MachineContext {
             applied_bytes_max,
             suspects: SuspectGroups::default(),
             root_changed: Notify::new(),
+            changed_shards: Mutex::default(),
+            prefixes: RwLock::default(),
             replica_added: Notify::new(),
             metrics: ReplicaMetrics::default(),
         })

@@ -147,6 +147,10 @@ impl GroupStateMachine {
             // Ignore corruption here: the next read reports it.
             let (link, is_removed) = read.unwrap_or_default();
             let prefix = link.map_or(String::new(), |link| link.prefix());
+            let header = self.view().and_then(|view| dfs_shard::read::header(&view));
+            let names = header.ok().and_then(|header| header.names);
+            let attached = (!is_removed).then_some(&*prefix);
+            (self.context.prefixes.write()).set(self.group, attached, names);
             *self.prefix.write() = (!is_removed).then(|| prefix.into());
             self.watchers.notify_all();
         }
@@ -354,6 +358,9 @@ impl GroupStateMachine {
         let (count, applied) = self.context.raft_env.run_blocking(work).await?;
         let took = self.now().saturating_sub(began);
         self.metrics().record_apply(took, count);
+        if self.group == GroupId::ROOT {
+            (self.context.changed_shards.lock()).extend(applied.changed_shards);
+        }
         if applied.has_split {
             self.context.replica_added.notify_one();
         }

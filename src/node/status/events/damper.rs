@@ -38,6 +38,11 @@ impl Damper {
         self.waiting.clear();
     }
 
+    /// Returns whether the last round has left a change unreported.
+    pub(crate) fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Notes that a fact has changed. Returns whether every round has seen that for `delay`.
     pub(super) fn has_lasted(&mut self, key: &FactKey, delay: Duration) -> bool {
         let since = self.previous.get(key).copied().unwrap_or(self.now);

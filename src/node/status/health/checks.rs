@@ -71,16 +71,18 @@ pub(crate) fn critical(code: &str, subject: &str, message: String, hint: &str) -
 pub(super) fn merge(findings: Vec<HealthCheck>) -> Vec<HealthCheck> {
     let mut positions = BTreeMap::new();
     let mut merged: Vec<(HealthCheck, Vec<String>)> = Vec::new();
+    let mut seen = BTreeSet::new();
     for finding in findings {
         let key = (finding.code.clone(), finding.subject.clone());
         let at = *positions.entry(key).or_insert(merged.len());
+        let is_new = seen.insert((at, finding.message.clone()));
         let Some((check, messages)) = merged.get_mut(at) else {
             let messages = vec![finding.message.clone()];
             merged.push((finding, messages));
             continue;
         };
         check.severity = check.severity.max(finding.severity);
-        if !messages.contains(&finding.message) {
+        if is_new {
             messages.push(finding.message);
         }
     }

@@ -4,6 +4,7 @@
 //! - `checks`: the list of checks, and the facts that they are raised from.
 //! - `nodes`, `links`, `groups`, `copies`: the checks of nodes, links, Raft groups and chunks.
 //! - `evaluate`: puts them together.
+//! - `paging`: keeps the status of very many groups within a frame.
 
 pub(super) mod checks;
 mod copies;
@@ -11,35 +12,76 @@ mod evaluate;
 mod groups;
 mod links;
 mod nodes;
+mod paging;
 #[cfg(test)]
 mod tests;
 
 use crate::caller::Caller;
 use crate::status::component::Status;
 use crate::status::health::checks::Facts;
+use crate::status::observe::Observed;
 use dfs_core::error::Result;
-use dfs_proto::ClusterStatus;
+use dfs_core::types::{Extensions, GroupId};
+use dfs_proto::{ClusterStatus, GroupInfo, HealthCheck, LocationCursor, MoreGroups};
+
+/// Changes whenever the health may have, and costs nothing for each group.
+#[derive(PartialEq, Eq)]
+pub(super) struct HealthSummary {
+    locations: LocationCursor,
+    view: u64,
+    /// The other fields are those of a status without groups.
+    checks: Vec<HealthCheck>,
+    extensions: Extensions,
+}
 
 impl Status {
     /// Returns the cluster's health, nodes, groups and chunk counts. Needs no quorum.
     pub(crate) async fn cluster_status(&self) -> Result<ClusterStatus> {
-        let observed = self.observe().await;
+        Ok(self.status_of(&self.observe().await))
+    }
+
+    /// Returns `None` unless this node leads the root group and hears from all nodes.
+    pub(super) fn health_summary(&self) -> Option<HealthSummary> {
+        let status = self.status_of(&self.observe_nodes()?);
+        Some(HealthSummary {
+            locations: self.cluster.published_locations(),
+            view: self.cluster.view().cluster.version,
+            checks: status.checks,
+            extensions: status.extensions,
+        })
+    }
+
+    /// Returns a page of the groups in the status, and the first group of the next one.
+    pub(crate) async fn group_page(
+        &self,
+        first: GroupId,
+    ) -> Result<(Vec<GroupInfo>, Option<GroupId>)> {
+        let mut groups = self.cluster_status().await?.groups;
+        let next = paging::cut_groups(&mut groups, first);
+        Ok((groups, next))
+    }
+
+    fn status_of(&self, observed: &Observed) -> ClusterStatus {
         let view = self.cluster.view();
-        Ok(evaluate::evaluate(&Facts {
+        evaluate::evaluate(&Facts {
             cluster: self.local.cluster,
             node: self.local.id,
             view: &view,
-            observed: &observed,
+            observed,
             is_recovering: self.cluster.is_recovering(),
             offline_after: self.cluster.offline_after(),
-        }))
+        })
     }
 
-    /// Like [`Self::cluster_status`], without what the caller may not learn.
+    /// Like [`Self::cluster_status`], without what the caller may not learn or a frame cannot hold.
     pub(crate) async fn cluster_status_for(&self, caller: &Caller) -> Result<ClusterStatus> {
         let mut status = self.cluster_status().await?;
         if !caller.admin {
             redact(&mut status);
+        }
+        paging::cut_checks(&mut status.checks);
+        if let Some(next) = paging::cut_groups(&mut status.groups, GroupId::ROOT) {
+            status.extensions.set(&MoreGroups(next));
         }
         Ok(status)
     }

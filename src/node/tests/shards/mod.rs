@@ -7,6 +7,7 @@ mod depth_limit;
 mod division;
 mod in_doubt;
 mod leases;
+mod many;
 mod objects;
 mod posix;
 mod snapshot_reads;

@@ -199,7 +199,14 @@ fn a_hello_for_one_shard_returns_only_its_route() {
         client.submit(&process, "/a", mkdir("/a")).await.unwrap();
         split(&process, "/a").await.unwrap();
         let second = process.node.replicas.shard_of(&path("/a")).unwrap().id;
-        let greeting = |about| match process.node.meta.hello_response(&ann(), about) {
+        let node = &process.node;
+        let respond = |about| match about {
+            None => node.meta.hello_response(&ann(), "0.27.0"),
+            Some(shard) => node
+                .meta
+                .short_hello(&ann(), Vec::from_iter(node.cluster.route_to(shard))),
+        };
+        let greeting = |about| match respond(about) {
             ClientResponse::Hello(hello) => hello,
             other => panic!("{other:?}"),
         };

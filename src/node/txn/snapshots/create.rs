@@ -7,6 +7,7 @@ use crate::storage::has_rows;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::drain::{DRAIN_TIMEOUT, DrainGuard, drain_pauses};
 use crate::txn::finish::{PreparedTxns, Waiting, join_bounded};
+use crate::txn::freeze::ensure_freezable;
 use crate::txn::split::{REPLICAS_PER_NODE_MAX, SplitPurpose};
 use crate::txn::step::{must_retry, unexpected_response};
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -187,6 +188,7 @@ impl Coordinator {
                     probes.push(self.snapshot_state(shard));
                 }
             }
+            ensure_freezable(seen.len())?;
             for state in join_bounded(probes).await {
                 let state = state?;
                 if !state.is_supported {

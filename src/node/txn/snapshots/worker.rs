@@ -2,6 +2,7 @@
 //! up their expired and removed snapshots. Each job gets its own task, because it may wait long for
 //! a shard without a leader.
 
+use crate::replica::activity::Visits;
 use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::worker::{Errors, Worker};
@@ -31,6 +32,7 @@ const EAGER_CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Runs the schedules and cleanups of all shards that this node leads.
 #[derive(Default)]
 pub(crate) struct SnapshotWorker {
+    visits: Visits,
     known: BTreeMap<GroupId, ShardJobs>,
 }
 
@@ -43,12 +45,9 @@ impl Worker for SnapshotWorker {
     }
 
     async fn work(&mut self, coordinator: &Arc<Coordinator>, errors: &Errors) {
-        let mut before = std::mem::take(&mut self.known);
-        for shard in coordinator.replicas.shards() {
-            if !shard.raft.is_leader() {
-                continue;
-            }
-            let mut jobs = before.remove(&shard.id).unwrap_or_default();
+        let forget = |group: &GroupId| drop(self.known.remove(group));
+        for shard in coordinator.replicas.due_leaders(&mut self.visits, forget) {
+            let jobs = self.known.entry(shard.id).or_default();
             match jobs.refresh(&shard).await {
                 Ok(()) => {
                     jobs.start_schedule(coordinator, &shard, errors);
@@ -57,7 +56,9 @@ impl Worker for SnapshotWorker {
                 Err(error) if error.code.is_retryable() => {}
                 Err(error) => errors.record(&error),
             }
-            self.known.insert(shard.id, jobs);
+            if jobs.needs_polling(&shard) {
+                self.visits.again(shard.id);
+            }
         }
     }
 }
@@ -79,6 +80,14 @@ struct ShardJobs {
 }
 
 impl ShardJobs {
+    /// Returns whether a job may become due before the worker visits a quiesced shard anyway.
+    fn needs_polling(&self, shard: &Group) -> bool {
+        self.applied != shard.raft.applied()
+            || !self.schedules.is_empty()
+            || self.newest > self.cleaned_newest
+            || self.newest > 0 && shard.machine.prefix().is_none()
+    }
+
     async fn refresh(&mut self, shard: &Group) -> Result<()> {
         let applied = shard.raft.applied();
         if applied != self.applied {
