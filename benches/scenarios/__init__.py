@@ -15,6 +15,7 @@ _NAMES = [
     "threads",
     "redundancy",
     "shards",
+    "idle_shards",
     "sharing",
     "failover",
     "distance",
