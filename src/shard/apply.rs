@@ -20,7 +20,7 @@ use crate::state::changelog;
 use crate::state::transactions::transactions;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::budget::USER_ENTRY_WORK_MAX;
-use crate::txn::{self, merge, split};
+use crate::txn::{self, merge, merge_range, split, split_range};
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{ShardTime, Timestamp, Uid};
@@ -56,6 +56,7 @@ pub fn apply_bytes(batch: &mut WriteBatch<'_>, command: &[u8]) -> Result<ApplyOu
 
 /// Applies one command to the write batch; see [`apply_bytes`].
 pub fn apply(batch: &mut WriteBatch<'_>, command: &Command) -> Result<ApplyOutput> {
+    assert!(!batch.has_new_layout(), "the batch must be finished first");
     match command {
         Command::Propose(proposal) => propose(batch, proposal),
         Command::StateMachine(version) => {
@@ -80,6 +81,12 @@ pub fn apply(batch: &mut WriteBatch<'_>, command: &Command) -> Result<ApplyOutpu
         }
         Command::Merge(merge) => {
             change_boundary(batch, merge.time, |batch| merge::merge(batch, merge))
+        }
+        Command::SplitRange(split, names) => change_boundary(batch, split.time, |batch| {
+            split_range::split(batch, split, names)
+        }),
+        Command::MergeRange(merge) => {
+            change_boundary(batch, merge.time, |batch| merge_range::merge(batch, merge))
         }
     }
 }

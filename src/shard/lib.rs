@@ -12,6 +12,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`schema`] | keys, records, commands and rejections |
+//! | `view` | a shard's own part of a directory that is divided by name range |
 //! | [`state`] | the write batch, path resolution, checksums, intents and junctions |
 //! | `bootstrap` | the first records of the first shard |
 //! | [`quotas`] | enforces quotas, and reports their usage |
@@ -92,6 +93,7 @@ pub mod testing;
 mod tests;
 pub mod transfer;
 pub mod txn;
+mod view;
 pub mod watch;
 
 pub use apply::{apply, apply_bytes};
@@ -99,3 +101,4 @@ pub use bootstrap::bootstrap;
 pub use schema::records::STATE_MACHINE_VERSION;
 pub use sessions::has_final_reply;
 pub use state::write_batch::WriteBatch;
+pub use view::ShardView;

@@ -488,7 +488,9 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
             let found = read::lookup(*view, &next);
             found.is_ok_and(|found| !matches!(found, read::LookupResult::Junction { .. }))
         };
-        let owners: Vec<_> = shards.iter().copied().filter(is_owner).collect();
+        let parts: Vec<_> = shards.iter().copied().filter(is_owner).collect();
+        let mut owners = parts.clone();
+        owners.retain(|view| parts.len() == 1 || read::header(*view).unwrap().names.is_none());
         let [view] = owners[..] else {
             panic!("{} shards have {next}", owners.len());
         };
@@ -516,6 +518,7 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
         };
         // The validator depends on the shard boundaries.
         dir.attrs.extensions.take::<SubtreeTag>();
+        dir.set_without_ranges(None);
         let version = exact.then_some(dir.version);
         let xattrs = read::xattrs(view, &next);
         let keep = read::settings_at(view, &next).unwrap().keep_versions;
@@ -523,14 +526,28 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
             "{} {version:?} {xattrs:?} keeps {keep}",
             attrs(&dir.attrs)
         ));
-        let trash = read::deleted(view, &next).unwrap().into_iter();
-        lines.extend(trash.map(|row| format!("{shown}: had {} {:?}", row.name, row.kind)));
+        let mut trash = Vec::from_iter(
+            parts
+                .iter()
+                .flat_map(|it| read::deleted(*it, &next).unwrap()),
+        );
+        trash.sort_by(|one, other| one.name.cmp(&other.name));
+        lines.extend(
+            trash
+                .iter()
+                .map(|row| format!("{shown}: had {} {:?}", row.name, row.kind)),
+        );
+        let record = |view| read::dir_record(view, inode_of(view, &next)).unwrap();
         let entries = keys::rows_of(keys::ENTRIES, inode_of(view, &next));
-        let mut visit = |key: &[u8], _: &[u8]| {
-            todo.push(next.join(&keys::name_of(key)?)?);
-            Ok(true)
-        };
-        (view.scan(&entries, keys::after(&entries).as_deref(), &mut visit)).unwrap();
+        for part in parts {
+            assert_eq!(record(part).inherited(), record(view).inherited());
+            let mut visit = |key: &[u8], _: &[u8]| {
+                todo.push(next.join(&keys::name_of(key)?)?);
+                Ok(true)
+            };
+            (part.scan(&entries, keys::after(&entries).as_deref(), &mut visit)).unwrap();
+        }
+        todo.sort();
     }
     lines
 }

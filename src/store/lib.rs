@@ -76,6 +76,20 @@ pub trait KeyspaceRead {
     }
 }
 
+impl KeyspaceRead for &dyn KeyspaceRead {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        (**self).get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
+        (**self).scan(from, to, visit)
+    }
+
+    fn is_exclusive(&self) -> bool {
+        (**self).is_exclusive()
+    }
+}
+
 /// A change to one record: its key and new value. `None` deletes the record.
 pub type RecordChange = (Bytes, Option<Bytes>);
 

@@ -30,11 +30,7 @@ const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 6] = [
         Reason::OnlyOwnerRewrites,
         Invalid::Snapshot,
     ),
-    (
-        FeatureLevel::V0_27,
-        Reason::OnlyAdminSetsQuota,
-        Invalid::Snapshot,
-    ),
+    (FeatureLevel::V0_27, Reason::RangeInUse, Invalid::Snapshot),
 ];
 
 thread_local! {

@@ -318,6 +318,11 @@ pub enum Reason {
     /// `EDQUOT`.
     QuotaExceeded(QuotaExcess),
     OnlyAdminSetsQuota,
+    /// The request needs all entries of a directory in one shard.
+    DirDivided,
+    RangeTooLarge,
+    /// An empty name range has trash, locks or snapshots, or its parent has too many segments.
+    RangeInUse,
 }
 
 /// How a request is malformed.
@@ -379,6 +384,9 @@ impl Reason {
             | R::HasChildShards
             | R::HasUploads
             | R::HasMovedLocks
+            | R::DirDivided
+            | R::RangeTooLarge
+            | R::RangeInUse
             | R::TooLargeToMerge { .. }
             | R::HasEvictedSlots
             | R::DependsAcrossShards

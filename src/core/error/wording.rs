@@ -210,6 +210,9 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::LockedBelow => "a lock is held in or below the directory",
         R::TokenBelow => "the lock token is for a lock in or below the directory",
         R::OnlyOwnerLocksSticky => "permission denied (only its owner may lock a sticky directory)",
+        R::DirDivided => "the directory is divided among several shards",
+        R::RangeTooLarge => "the range has too many names for one split",
+        R::RangeInUse => "the range still has trash, locks or snapshots, or too many neighbours",
         R::HasMovedLocks => "a file with advisory locks has recently been moved out of it",
         R::RangeLocked { holder, .. } => {
             return format!("some of the bytes are locked by uid {holder}");
@@ -394,6 +397,9 @@ fn hint(reason: Reason) -> Option<String> {
         R::LockedBelow => "try again when the locks are released or have expired",
         R::TokenBelow => "release the lock, and try again without its token",
         R::OnlyOwnerLocksSticky => "lock a name in it instead",
+        R::DirDivided => "lock a file in it instead",
+        R::RangeTooLarge => "split at a later name first",
+        R::RangeInUse => "try again once they are gone; `dfs gc --now` empties the trash",
         R::HasMovedLocks => "try again after the TTL of those locks",
         R::LeaseLost => "lock it again, and read it again before you change it",
         R::NoSuchLease => "`dfs stat` shows whether it is locked",

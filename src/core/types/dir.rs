@@ -1,6 +1,5 @@
 //! What only directories have.
 
-use crate::types::path::Name;
 use crate::values::{DirVersion, FileId, Uid};
 use serde::{Deserialize, Serialize};
 
@@ -39,15 +38,6 @@ pub enum DirOrigin {
     Implicit,
     /// Created by an S3 key that ends in `/`.
     Marker,
-}
-
-/// The names of a directory that one shard owns, if the directory is divided among several.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NameRange {
-    /// The first name; `None`: from the beginning.
-    pub start: Option<Name>,
-    /// The first name beyond the range; `None`: to the end.
-    pub end: Option<Name>,
 }
 
 /// Totals over everything below a directory in its own shard, excluding the directory itself and

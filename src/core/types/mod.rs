@@ -2,20 +2,22 @@
 //!
 //! `path` has names and paths, and `dir` what only directories have. `subject` and `credentials`
 //! describe certificates, and `snapshot` snapshots. `redundancy` checks and parses redundancies.
-//! The other types are in the folder `values`.
+//! `route` maps paths and names to shards. The other types are in the folder `values`.
 
 mod credentials;
 mod dir;
 mod path;
 mod redundancy;
+mod route;
 mod secret_key;
 mod snapshot;
 mod subject;
 
 pub use crate::values::*;
 pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_until};
-pub use dir::{DirOrigin, DirTag, NameRange, RecursiveStats};
+pub use dir::{DirOrigin, DirTag, RecursiveStats};
 pub use path::{DfsPath, Name, SnapshotPath};
+pub use route::{NameRange, RouteKey, ShardMap};
 pub use secret_key::SecretKey;
 pub use snapshot::{CopyKind, SnapshotOrigin, time_in_name};
 pub use subject::{Subject, SubjectKind};

@@ -16,8 +16,8 @@ use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
 use dfs_core::types::{
     ChunkHash, ChunkRange, Compression, DfsPath, Extensions, Extent, Inode, Name, OpSeq, Policy,
-    Precondition, QuotaChange, Replacement, S3Checksum, SessionId, SessionSlot, ShardTime, Special,
-    UploadId, Xattrs,
+    Precondition, QuotaChange, Replacement, RouteKey, S3Checksum, SessionId, SessionSlot,
+    ShardTime, Special, UploadId, Xattrs,
 };
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -159,6 +159,19 @@ impl From<ObjectOp> for Op {
 }
 
 impl Op {
+    /// Returns what the operation is routed by, given its path. The attributes, policy and snapshots of a
+    /// shard's root are in that shard; everything else is with the path's directory entry.
+    pub fn route_key<'p>(&self, path: &'p DfsPath) -> RouteKey<'p> {
+        match self.plain() {
+            Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::SetQuota { .. } | Op::Snapshot(_) => {
+                path.into()
+            }
+            Op::Lease(lease) if lease.enters_dir() => path.into(),
+            Op::Object(op) if op.enters_dir() => path.into(),
+            _ => RouteKey::entry(path),
+        }
+    }
+
     /// Wraps this operation in an [`Op::Posix`].
     pub fn posix(self, options: PosixOptions) -> Op {
         let op = Box::new(self);

@@ -5,7 +5,7 @@ use crate::read::info::EntryInfo;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::DEPTH_MAX;
-use dfs_core::types::{DfsPath, FileId, Name, ReadLevel};
+use dfs_core::types::{DfsPath, FileId, Name, ReadLevel, RouteKey};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -70,6 +70,11 @@ impl FindRequest {
         }
     }
 
+    /// Returns what the request is routed by.
+    pub fn route_key(&self) -> RouteKey<'_> {
+        RouteKey::position(&self.dir, self.from.first_name())
+    }
+
     /// Returns whether the search needs the permissions of a listing with attributes.
     pub fn reads_attributes(&self) -> bool {
         self.attrs || self.filter.needs_attributes()
@@ -93,6 +98,11 @@ impl FindRequest {
 }
 
 impl FindPosition {
+    /// Returns the position among the names of the search's directory.
+    pub fn first_name(&self) -> &[u8] {
+        self.0.first().map_or(&[], Name::as_bytes)
+    }
+
     /// Returns the position of `path` in a search of its ancestor `dir`.
     pub fn of(path: &DfsPath, dir: &DfsPath) -> FindPosition {
         FindPosition(path.names().skip(dir.depth()).collect())

@@ -45,7 +45,32 @@ impl Extension for StatsWithheld {
     const TAG: u16 = 101;
 }
 
+/// Marks a directory in a response that leaves out its name ranges, and names its shard. Never stored.
+#[derive(Serialize, Deserialize)]
+struct WithoutRanges(GroupId);
+
+impl Extension for WithoutRanges {
+    const TAG: u16 = 122;
+}
+
 impl DirInfo {
+    /// Returns the directory's shard if the totals, times and version leave out its name ranges.
+    /// A `Stat` of the single path includes them.
+    pub fn without_ranges(&self) -> Option<GroupId> {
+        self.attrs
+            .extensions
+            .get()
+            .map(|WithoutRanges(shard)| shard)
+    }
+
+    /// Sets the result of [`Self::without_ranges`].
+    pub fn set_without_ranges(&mut self, shard: Option<GroupId>) {
+        match shard {
+            Some(shard) => self.attrs.extensions.set(&WithoutRanges(shard)),
+            None => drop(self.attrs.extensions.take::<WithoutRanges>()),
+        }
+    }
+
     /// Clears `stats`, for a user who may not read and search the directory.
     pub fn withhold_stats(&mut self) {
         self.stats = RecursiveStats::default();
@@ -61,7 +86,8 @@ impl DirInfo {
     /// tell it. They count the directories at all depths.
     pub fn links(&self) -> Option<u32> {
         let below = self.stats.dirs.saturating_add(self.stats.junctions);
-        (below <= 1 && self.is_readable()).then(|| 2 + below as u32)
+        (below <= 1 && self.is_readable() && self.without_ranges().is_none())
+            .then(|| 2 + below as u32)
     }
 
     /// Returns the validator of this state of the directory.

@@ -70,6 +70,19 @@ impl ScanRequest {
         }
     }
 
+    /// Returns the position among the names of `dir`, which is on the way to [`Self::start_dir`].
+    pub fn start_name_in(&self, dir: &DfsPath) -> &[u8] {
+        let prefix = self.prefix.as_bytes();
+        let position = if self.from.starts_with(prefix) {
+            &self.from
+        } else {
+            prefix
+        };
+        let mut names = position.split(|byte| *byte == b'/');
+        let depth = dir.depth().saturating_sub(self.bucket.depth());
+        names.nth(depth).unwrap_or_default()
+    }
+
     /// Follows the components that end in `/`, up to the first that no path can have.
     fn dir_of(&self, position: &[u8]) -> DfsPath {
         let mut dir = self.bucket.clone();

@@ -3,7 +3,9 @@
 
 use crate::read::info::NodeAddress;
 use dfs_core::error::WatchEnd;
-use dfs_core::types::{DfsPath, FileId, FileVersion, GroupId, Kind, Revision, Timestamp, TxnId};
+use dfs_core::types::{
+    DfsPath, FileId, FileVersion, GroupId, Kind, NameRange, Revision, Timestamp, TxnId,
+};
 use serde::{Deserialize, Serialize};
 
 /// What a watch covers.
@@ -38,6 +40,15 @@ impl WatchScope {
     /// Classifies an absolute path, in which `/` itself is the empty string.
     pub fn relation(&self, path: &str) -> Relation {
         let own = self.path.as_str().trim_end_matches('/');
+        if let Some((dir, names)) = NameRange::of_prefix(path) {
+            // A name range stands for the entries that it contains.
+            return match self.relation(dir) {
+                Relation::Same => Relation::Inside,
+                Relation::Inside if self.recursive => Relation::Inside,
+                Relation::Ancestor if names.is_on_path(dir, own) => Relation::Ancestor,
+                _ => Relation::Unrelated,
+            };
+        }
         let is_above = |rest: &str| rest.starts_with('/');
         match path.strip_prefix(own) {
             Some("") => Relation::Same,

@@ -95,6 +95,7 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
     check.pins(&header)?;
     check.splits(&header)?;
     check.former_children()?;
+    check.name_ranges(&header)?;
     check.snapshot_home(&header);
     check.transactions()?;
     check.quotas();

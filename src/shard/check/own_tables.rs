@@ -1,11 +1,14 @@
 //! Pure: checks the tables that belong to one shard against the counters in its header.
 
 use crate::check::Check;
+use crate::read;
 use crate::schema::history::{ChildJunction, OwnJunction};
 use crate::schema::keys;
+use crate::schema::ranges::Layout;
 use crate::schema::records::{
     ChangeRow, FormerChild, Header, LoggedChange, Pin, SessionSlotRow, encode,
 };
+use crate::state::junctions;
 use crate::state::snapshots::{self, home};
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Revision, Uid};
@@ -131,6 +134,28 @@ impl Check<'_> {
             Ok(false) => self.problem("the snapshot names and rows do not agree".to_owned()),
             Err(error) => self.problem(format!("snapshot names: {}", error.message)),
         }
+    }
+
+    /// Checks that each name of the root belongs either to this shard or to one child.
+    pub(super) fn name_ranges(&mut self, header: &Header) -> Result<()> {
+        let Some(layout) = Layout::read(self.view, header)? else {
+            return Ok(());
+        };
+        // The ranges of a purged directory are destroyed one by one.
+        if read::is_removed(self.view)? {
+            return Ok(());
+        }
+        let children = junctions::child_ranges(self.view)?;
+        let counted = read::dir_record(self.view, header.root)?.division().ranges;
+        let mut all = layout;
+        for (_, names) in &children {
+            all.add(names.clone(), header.root);
+        }
+        let is_complete = all.intervals() == [header.names.clone().unwrap_or_default()];
+        if !is_complete || counted != children.len() as u64 {
+            self.problem("the shard's layout and its name ranges do not agree".to_owned());
+        }
+        Ok(())
     }
 
     pub(super) fn former_children(&mut self) -> Result<()> {

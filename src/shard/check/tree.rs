@@ -37,7 +37,8 @@ struct Dir {
 
 impl Dir {
     fn new(inode: Inode, live: bool, record: &mut DirRecord) -> Dir {
-        let mut computed = DirDelta::checksum(attrs_hash(inode, record));
+        let ranges = DirDelta::of_ranges(record.division().ranges);
+        let mut computed = ranges.plus(DirDelta::checksum(attrs_hash(inode, record)));
         computed.newest.mtime = record.attrs.mtime;
         let prefixes = DIR_ROWS
             .iter()

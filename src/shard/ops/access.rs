@@ -312,7 +312,9 @@ pub(crate) fn reattachment(
         return Ok(());
     };
     let root = batch.dir(batch.header().root)?;
-    let parent = from.dirs.last().map(|step| &step.within);
+    // The directory's own shard checks its name.
+    let parent = from.dirs.last().filter(|_| from.range_step().is_none());
+    let parent = parent.map(|step| &step.within);
     if let Some(parent) = parent.filter(|dir| !user.owns(*dir) && !user.owns(&root.attrs)) {
         if parent.mode & STICKY != 0 {
             return reject(Reason::StickyDir);
@@ -334,7 +336,7 @@ pub(crate) fn reattachment(
 fn owns_tree(user: &Principal, dir: &DirRecord) -> bool {
     let own_sum = RecursiveStats::owner_hash(user.uid).wrapping_mul(dir.stats.dirs);
     let owns_all = user.owns(&dir.attrs) && dir.stats.owner_sum == own_sum;
-    user.admin || dir.stats.entries == 0 || owns_all
+    user.admin || dir.shown_stats().entries == 0 || owns_all
 }
 
 /// Returns whether the caller owns an entry or its directory; true for a junction (rule 3).

@@ -31,6 +31,9 @@ pub(crate) fn set_attrs(
             let mut record = batch.dir(dir.inode())?.clone();
             attrs::authorize(caller, &record.attrs, Kind::Dir, changes)?;
             attrs::apply(batch, caller, &mut record.attrs, Kind::Dir, changes)?;
+            if changes.mtime.is_some() {
+                record.edit_division(|it| it.mtime_set = caller.wall);
+            }
             change_dir(batch, caller, location, dir.inode(), record)?
         }
     };

@@ -36,6 +36,7 @@ pub(crate) fn mkdir(
             create(batch, caller, missing, &attrs, DirOrigin::Plain).map(|dir| dir.inode())
         });
         let dir = walked.map_err(|error| access::unless_hidden(batch, caller, path, error))?;
+        batch.ensure_owns(dir.inode, &name)?;
         ensure_no_intent(batch, dir.inode, &name)?;
         let location = EntryLocation::new(dir, name);
         access::search(caller, &location)?;

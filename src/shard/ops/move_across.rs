@@ -288,6 +288,6 @@ fn retain(batch: &mut WriteBatch<'_>, name: &Name, entry: Entry) -> StepResult<(
         due: at.plus_ms(EXPORT_RETENTION_MS),
         user: None,
     };
-    trash::insert(batch, root, name, &row)?;
+    trash::insert(batch, root, &batch.hidden_name(name), &row)?;
     Ok(())
 }

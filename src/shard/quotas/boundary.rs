@@ -88,12 +88,15 @@ pub(crate) fn before_split(
 }
 
 impl ChildQuotas {
-    /// Returns the new shard's quota table. Call it once `resolve::is_own` is false for the
-    /// directories that have left.
-    pub(crate) fn into_records(mut self, batch: &mut WriteBatch<'_>) -> Result<Vec<RecordChange>> {
+    /// Returns the new shard's quota table. `has_left` tells which directories it gets.
+    pub(crate) fn into_records(
+        mut self,
+        batch: &mut WriteBatch<'_>,
+        has_left: impl Fn(&mut WriteBatch<'_>, Inode) -> Result<bool>,
+    ) -> Result<Vec<RecordChange>> {
         let mut records = Vec::new();
         for dir in batch.indexed_dirs(Inode(0), usize::MAX)? {
-            if !resolve::is_own(batch, dir)? {
+            if has_left(batch, dir)? {
                 let id = QuotaId::Dir(dir);
                 self.0.insert(id, batch.quota_row(id)?);
                 batch.put_quota_row(id, &QuotaRow::default());

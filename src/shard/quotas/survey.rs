@@ -30,7 +30,7 @@ pub struct Survey {
 }
 
 /// The quota of a directory, as one shard sees it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirUsage {
     pub id: QuotaId,
     pub path: DfsPath,
@@ -105,7 +105,7 @@ pub fn survey(view: &dyn KeyspaceRead) -> Result<Survey> {
             if found.elsewhere.is_some() {
                 survey.usage.insert(found.id, found.local);
             }
-            if quota.inode == inode {
+            if quota.inode == inode && !batch.header().is_range_of(inode) {
                 survey.dirs.push(found);
             }
         }

@@ -5,7 +5,7 @@
 //! split off, and its pages released.
 
 use crate::read::paths::{LookupResult, UserView, dir_path, file_info, may_read};
-use crate::read::records::{header, parent_link};
+use crate::read::records::{header, owns_name, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{OldVersion, Page, PageIndex, Upload, decode};
 use crate::schema::steps::Principal;
@@ -252,7 +252,9 @@ pub(super) fn without_users(page: Page) -> Vec<Extent> {
 pub fn upload(view: &dyn KeyspaceRead, upload: &UploadRef) -> Result<Upload> {
     let dir = upload.entry.dir;
     let name = &upload.entry.name;
-    dir_path(view, dir)?.ok_or(Reason::WrongShard)?;
+    if dir_path(view, dir)?.is_none() || !owns_name(view, &header(view)?, dir, name)? {
+        return Err(Reason::WrongShard.into());
+    }
     let row = view.get(&keys::upload(dir, name, upload.id))?;
     decode(&row.ok_or(Reason::NoSuchUpload)?)
 }

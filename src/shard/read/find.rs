@@ -3,7 +3,7 @@
 
 use crate::read::list::{listed_bytes, page_limit};
 use crate::read::paths::{UserView, dir_info, file_info};
-use crate::read::records::{dir_record, header};
+use crate::read::records::{dir_record, header, interval_at};
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, Header, decode};
 use crate::schema::steps::Principal;
@@ -45,12 +45,17 @@ impl UserView<'_> {
     pub(crate) fn find_within(&self, request: &FindRequest, work_max: usize) -> Result<FindPage> {
         let matcher = request.filter.compile()?;
         let (inode, record, user) = self.readable_dir(&request.dir)?;
+        let header = header(self.view)?;
+        let names = interval_at(self.view, &header, inode, request.from.first_name())?;
+        let next_range = names
+            .ok_or_else(|| Reason::WrongShard.at(&request.dir))?
+            .end;
         let mut search = Search {
             view: self.view,
             user,
             request,
             matcher,
-            header: header(self.view)?,
+            header,
             intent_dirs: WriteBatch::new(self.view)?.intent_dirs()?,
             top_depth: request.dir.depth(),
             page: FindPage::default(),
@@ -62,7 +67,12 @@ impl UserView<'_> {
         allowed.map_err(|reason| reason.at(&request.dir))?;
         let mut open = Vec::new();
         if request.depth_max != Some(0) && !search.can_skip(inode, &record) {
-            open.push(search.open(request.dir.clone(), inode, &record, &request.from.0)?);
+            let mut top = search.open(request.dir.clone(), inode, &record, &request.from.0)?;
+            if let Some(name) = &next_range {
+                top.end = top.end.into_iter().chain([keys::entry(inode, name)]).min();
+                top.locked.take_if(|locked| *locked >= *name);
+            }
+            open.push(top);
         }
         while search.page.next.is_none()
             && let Some(dir) = open.last_mut()
@@ -71,6 +81,9 @@ impl UserView<'_> {
                 Some(subdir) => open.push(subdir),
                 None => drop(open.pop()),
             }
+        }
+        if search.page.next.is_none() {
+            search.page.next = next_range.map(|name| FindPosition(vec![name]));
         }
         Ok(search.page)
     }

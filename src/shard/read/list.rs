@@ -1,8 +1,9 @@
 //! Pure: lists a directory's entries and its deletions.
 
 use crate::read::paths::{UserView, dir_info, file_info};
-use crate::read::records::{dir_record, header};
+use crate::read::records::{dir_record, header, interval_at, partial_layout};
 use crate::schema::keys;
+use crate::schema::ranges::key_bounds;
 use crate::schema::records::{Deleted, DirRecord, Entry, decode};
 use crate::schema::reject::corrupt_record;
 use crate::schema::steps::Principal;
@@ -12,9 +13,12 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_core::types::{ChunkHash, DfsPath, DirTag, DirVersion, GroupId, Inode, Name, ShardTime};
+use dfs_core::types::{
+    ChunkHash, DfsPath, DirTag, DirVersion, FileId, GroupId, Inode, Name, NameRange, ShardTime,
+};
 use dfs_proto::{DeletedInfo, EntryInfo};
 use dfs_store::KeyspaceRead;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Upper estimates of the bytes that a listed directory has beyond those of its entry, and of those
@@ -37,6 +41,18 @@ pub enum Listing {
     },
 }
 
+/// A page of the entries that one shard has of a directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangePage {
+    /// The directory.
+    pub id: FileId,
+    pub entries: Vec<(Name, EntryInfo)>,
+    /// More entries precede `end`.
+    pub more: bool,
+    /// The first name of the next shard; `None`: the directory ends in this one.
+    pub end: Option<Name>,
+}
+
 /// The parameters of a listing.
 #[derive(Clone, Debug, Default)]
 pub struct ListQuery<'a> {
@@ -54,7 +70,7 @@ pub struct ListQuery<'a> {
 
 /// The newest deletions of a directory that were found so far. The trash is ordered by name and may
 /// have any size, so it is read in steps.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrashListing {
     by_age: BTreeMap<(ShardTime, u64, Name), DeletedInfo>,
     /// The directory and the key at which the next step starts.
@@ -74,13 +90,14 @@ impl UserView<'_> {
     /// Returns one page of a directory's entries in name order, bounded by `limit` and
     /// `PAGE_BYTES_MAX`. Errors as [`lookup`](Self::lookup), `conflict` for a file, `busy`
     /// while a name that would be on the page has an intent. Names need read permission on the
-    /// directory, and attributes also search permission.
+    /// directory, and attributes also search permission. `Reason::DirDivided` asks for
+    /// [`list_range`](Self::list_range) instead.
     pub fn list(&self, path: &DfsPath, query: &ListQuery<'_>) -> Result<Listing> {
         let view = self.view;
-        let (inode, record, user) = self.readable_dir(path)?;
-        if query.attrs {
-            let searched = user.search(&record.attrs, path.depth());
-            searched.map_err(|reason| reason.at(path))?;
+        let user = self.user;
+        let (inode, record) = self.listable_dir(path, query.attrs)?;
+        if partial_layout(view, &header(view)?, inode)?.is_some() {
+            return Err(Reason::DirDivided.at(path));
         }
         let dir = DirTag {
             id: record.attrs.id,
@@ -96,16 +113,63 @@ impl UserView<'_> {
         if is_known && first_locked_name(view, inode, None)?.is_none() {
             return Ok(Listing::NotModified);
         }
-        let limit = page_limit(query.limit);
-        let prefix = keys::rows_of(keys::ENTRIES, inode);
-        let from = match query.after {
-            Some(name) => keys::successor(&keys::entry(inode, name)),
-            None => prefix.clone(),
+        let (entries, more) = self.page(path, inode, &NameRange::default(), query)?;
+        Ok(Listing::Page { dir, entries, more })
+    }
+
+    /// Like [`list`](Self::list) for any directory, but ends where another shard's names begin. The page
+    /// starts at `start`, or else after `query.after`. Fails with `redirect` unless the shard owns that
+    /// position.
+    pub fn list_range(
+        &self,
+        path: &DfsPath,
+        start: Option<&Name>,
+        query: &ListQuery<'_>,
+    ) -> Result<RangePage> {
+        let (inode, record) = self.listable_dir(path, query.attrs)?;
+        let position = start.or(query.after).map_or(&[][..], Name::as_bytes);
+        let interval = interval_at(self.view, &header(self.view)?, inode, position)?;
+        let interval = interval.ok_or_else(|| Reason::WrongShard.at(path))?;
+        let names = NameRange {
+            start: start.cloned(),
+            ..interval
         };
+        let (entries, more) = self.page(path, inode, &names, query)?;
+        Ok(RangePage {
+            id: record.attrs.id,
+            entries,
+            more,
+            end: names.end,
+        })
+    }
+
+    fn listable_dir(&self, path: &DfsPath, attrs: bool) -> Result<(Inode, DirRecord)> {
+        let (inode, record, user) = self.readable_dir(path)?;
+        if attrs {
+            let searched = user.search(&record.attrs, path.depth());
+            searched.map_err(|reason| reason.at(path))?;
+        }
+        Ok((inode, record))
+    }
+
+    /// Returns the first entries with these names, and whether there are more.
+    fn page(
+        &self,
+        path: &DfsPath,
+        inode: Inode,
+        names: &NameRange,
+        query: &ListQuery<'_>,
+    ) -> Result<(Vec<(Name, EntryInfo)>, bool)> {
+        let UserView { view, user } = *self;
+        let limit = page_limit(query.limit);
+        let (mut from, to) = key_bounds(keys::ENTRIES, inode, names);
+        if let Some(name) = query.after {
+            from = from.max(keys::successor(&keys::entry(inode, name)));
+        }
         let mut page: Vec<(Name, Entry)> = Vec::new();
         let mut bytes = 0;
         let mut more = false;
-        view.scan(&from, keys::after(&prefix).as_deref(), &mut |key, value| {
+        view.scan(&from, to.as_deref(), &mut |key, value| {
             more = page.len() == limit || bytes >= PAGE_BYTES_MAX;
             if !more {
                 let entry: Entry = decode(value)?;
@@ -124,7 +188,7 @@ impl UserView<'_> {
             .into_iter()
             .map(|(name, entry)| Ok((name, entry_info(view, user, shard, entry, query.attrs)?)))
             .collect::<Result<_>>()?;
-        Ok(Listing::Page { dir, entries, more })
+        Ok((entries, more))
     }
 
     /// Returns the best tag by which to validate a listing of this state later. Errors as

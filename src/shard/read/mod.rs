@@ -11,6 +11,7 @@
 //! - `policy`: the policies and settings that apply to a path.
 //! - `quotas`: the quotas on a path, and below it.
 //! - `list`: directory listings.
+//! - `ranges`: the attributes of a directory that is divided by name range.
 //! - [`as_of`]: the reads at and below `.snap`.
 //! - `scan`: the keys of a bucket, in S3's order.
 //! - `find`: the entries of a tree that match a filter.
@@ -36,6 +37,7 @@ mod multipart;
 mod paths;
 mod policy;
 mod quotas;
+mod ranges;
 mod records;
 mod references;
 mod scan;
@@ -54,18 +56,19 @@ pub use due::{
     Due, VersionsWalk, deletions_due, dirs_due, history_due, is_own, leases_due, pins_due,
     released_due, retained_due, uploads_due,
 };
-pub use list::{ListQuery, Listing, TrashListing};
+pub use list::{ListQuery, Listing, RangePage, TrashListing};
 pub use locate::{Probe, Probed, Search, probe};
 pub use metered::Metered;
 pub use paths::{LookupResult, UserView, dir_path};
 pub use policy::{policy_redundancies, settings_at, settings_in};
-pub(crate) use records::dir_record;
+pub use ranges::{add_ranges, range_state};
 pub use records::{
     child_shards, deletions, header, parent_link, session_slot, shards_to_destroy, stats,
 };
+pub(crate) use records::{dir_record, owns_name};
 pub use references::{ReferencePage, are_referenced, known_chunks, references, staged_chunks};
 pub use space::{walk_retained, walk_space};
-pub use split_point::{nearest_half, split_point};
+pub use split_point::{nearest_half, range_by_load, range_by_size, split_point};
 pub use trace::{Trace, Traced, may_find_dir, trace};
 pub use unchecked::{deleted, list, lookup, policies, resolve, stat, versions, xattrs};
 pub use uploads::{UploadFilter, unfinished_upload, unfinished_uploads};

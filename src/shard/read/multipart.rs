@@ -2,6 +2,7 @@
 
 use crate::read::metered::Metered;
 use crate::read::paths::{LookupResult, UserView, dir_path};
+use crate::read::records::{header, owns_name};
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{Upload, decode};
@@ -9,7 +10,7 @@ use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::{Code, Reason, Result};
-use dfs_core::types::{DfsPath, Inode, UploadId};
+use dfs_core::types::{DfsPath, Inode, NameRange, UploadId};
 use dfs_proto::{MultipartInfo, MultipartQuery, MultipartResponse, PartsPage, UploadsPage};
 
 /// Uploads that one page of a scan looks at. With the longest paths, the page has 2 MiB.
@@ -51,6 +52,9 @@ impl UserView<'_> {
             }
             Ok(LookupResult::File { .. }) | Err(_) => return Err(missing()),
         };
+        if !owns_name(self.view, &header(self.view)?, dir, &name)? {
+            return Err(Reason::WrongShard.at(path));
+        }
         let rows = MultipartKeys::new(dir, &name, id);
         let upload: Upload = decode(&self.view.get(&rows.upload())?.ok_or_else(missing)?)?;
         if upload.user != user.uid && !user.admin {
@@ -75,7 +79,7 @@ impl UserView<'_> {
     }
 
     /// Scans the uploads table rather than the tree, which is far larger.
-    fn uploads(&self, top: &DfsPath, from: Option<&Bytes>) -> Result<UploadsPage> {
+    pub(crate) fn uploads(&self, top: &DfsPath, from: Option<&Bytes>) -> Result<UploadsPage> {
         let (_, record, user) = self.readable_dir(top)?;
         let table = keys::table(keys::UPLOADS);
         let mut page = UploadsPage::default();
@@ -112,6 +116,10 @@ impl UserView<'_> {
         }
         if page.next.is_none() && record.stats.junctions > 0 {
             for child in junctions::attached_children(&mut WriteBatch::new(self.view)?)? {
+                // The node continues in the name ranges by itself.
+                if NameRange::of_prefix(&child.prefix).is_some() {
+                    continue;
+                }
                 let root = DfsPath::parse(&child.prefix)?;
                 if root.is_at_or_below(top) && self.may_reach(&root)? {
                     page.child_shards.push(root);

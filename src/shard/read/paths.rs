@@ -1,7 +1,7 @@
 //! Pure: resolves a path to a file, directory or junction, checking the user's permissions on
 //! the way, and a directory to its path.
 
-use crate::read::records::{dir_record, header, parent_link};
+use crate::read::records::{dir_record, header, owns_name, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, ParentLink, decode};
 use crate::schema::reject::corrupt_record;
@@ -110,6 +110,9 @@ impl<'a> UserView<'a> {
                 return Err(Reason::NameLocked.at(path));
             }
             let bytes = view.get(&keys::entry(at, &name))?;
+            if bytes.is_none() && !owns_name(view, &header, at, &name)? {
+                return Err(Reason::WrongShard.at(path));
+            }
             let is_last = names.peek().is_none();
             match decode(&bytes.ok_or_else(|| Reason::NoSuchEntry.at(path))?)? {
                 Entry::Dir { inode, .. } => at = inode,
@@ -244,6 +247,7 @@ pub(super) fn dir_info(
     let policy = record.policy;
     let quota = record.quota;
     let origin = record.origin;
+    let has_ranges = record.division().ranges > 0;
     let mut dir = DirInfo {
         stats: record.shown_stats(),
         version: record.version,
@@ -257,6 +261,7 @@ pub(super) fn dir_info(
     dir.set_own_policy(policy);
     dir.attrs.extensions.set_or_remove(&quota);
     dir.set_origin(origin);
+    dir.set_without_ranges(has_ranges.then_some(shard));
     dir
 }
 

@@ -48,7 +48,8 @@ impl UserView<'_> {
         self.readable_dir(top)?;
         let metered = Metered::new(self.view);
         let batch = &mut WriteBatch::new(&metered)?;
-        let root = from.is_none().then_some(batch.header().root);
+        let has_root = from.is_none() && batch.header().names.is_none();
+        let root = has_root.then_some(batch.header().root);
         let indexed = batch.indexed_dirs(from.unwrap_or(Inode(0)), SCANNED_DIRS_MAX + 1)?;
         let mut found = Vec::new();
         for (scanned, inode) in root.into_iter().chain(indexed).enumerate() {

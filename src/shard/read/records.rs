@@ -1,11 +1,14 @@
 //! Pure: reads single records and the shard's small tables.
 
 use crate::schema::keys;
+use crate::schema::ranges::Layout;
 use crate::schema::records::{DirRecord, Header, ParentLink, SessionSlotRow, decode};
 use crate::schema::reject::corrupt_record;
 use crate::state::junctions::is_reconciled;
 use dfs_core::error::Result;
-use dfs_core::types::{GroupId, Inode, RecursiveStats, SessionId, SessionSlot, ShardTime};
+use dfs_core::types::{
+    GroupId, Inode, Name, NameRange, RecursiveStats, SessionId, SessionSlot, ShardTime,
+};
 use dfs_store::KeyspaceRead;
 
 /// Reads the shard's header.
@@ -109,4 +112,38 @@ pub fn session_slot(
 ) -> Result<Option<SessionSlotRow>> {
     let row = view.get(&keys::session_slot(session, slot))?;
     row.map(|bytes| decode(&bytes)).transpose()
+}
+
+/// Returns whether a name in one of the shard's directories belongs to it, and not to another range.
+pub(crate) fn owns_name(
+    view: &dyn KeyspaceRead,
+    header: &Header,
+    dir: Inode,
+    name: &Name,
+) -> Result<bool> {
+    Ok(dir != header.root || Layout::read(view, header)?.is_none_or(|it| it.owns(dir, name)))
+}
+
+/// Returns the shard's layout if it has only some of the names of this directory.
+pub(crate) fn partial_layout(
+    view: &dyn KeyspaceRead,
+    header: &Header,
+    dir: Inode,
+) -> Result<Option<Layout>> {
+    if dir != header.root {
+        return Ok(None);
+    }
+    Ok(Layout::read(view, header)?.filter(|it| it.intervals() != [NameRange::default()]))
+}
+
+/// Returns the names around a position that the shard has of one of its directories; `None`: another
+/// range owns that position.
+pub(crate) fn interval_at(
+    view: &dyn KeyspaceRead,
+    header: &Header,
+    dir: Inode,
+    position: &[u8],
+) -> Result<Option<NameRange>> {
+    let layout = partial_layout(view, header, dir)?;
+    Ok(layout.map_or(Some(NameRange::default()), |it| it.interval_at(position)))
 }

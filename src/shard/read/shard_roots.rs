@@ -51,7 +51,8 @@ impl UserView<'_> {
             }
             let shard = keys::number_at(&key, 1).map(GroupId);
             let shard = shard.ok_or_else(|| corrupt_record("a child shard's key is too short"))?;
-            let Some(link) = junctions::link_of(&mut batch, shard)? else {
+            let link = junctions::link_of(&mut batch, shard)?;
+            let Some(link) = link.filter(|it| it.range_step().is_none()) else {
                 continue;
             };
             let root = DfsPath::parse(&link.prefix())?;

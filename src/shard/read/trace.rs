@@ -301,6 +301,12 @@ fn follow(
                     trace.file.path = joined(&absolute(&row.path), rest)?;
                 }
             }
+            (LoggedChange::RangeSplit(shard, names), _)
+                if names.is_on_path(prefix, at.as_str()) =>
+            {
+                seen.origin.shard = *shard;
+                break;
+            }
             (LoggedChange::Split(shard), Some(_)) => {
                 seen.origin.shard = *shard;
                 seen.root_depth += row.path.split('/').count() as u16;

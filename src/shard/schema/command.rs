@@ -7,10 +7,10 @@ use crate::schema::cross_shard::CrossShard;
 use crate::schema::quotas::QuotaTask;
 use crate::schema::records::IdRange;
 pub use crate::schema::steps::Principal;
-use crate::schema::steps::{Merge, Split, TxnOutput, TxnStep};
+use crate::schema::steps::{Merge, MergeRange, Split, TxnOutput, TxnStep};
 use bytes::Bytes;
 use dfs_core::types::{
-    FileVersion, GroupId, Inode, Name, PinId, Revision, ShardTime, Timestamp, Uid,
+    FileVersion, GroupId, Inode, Name, NameRange, PinId, Revision, ShardTime, Timestamp, Uid,
 };
 use dfs_proto::{Mutation, OpResult, Rejection};
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,11 @@ pub enum Command {
     /// Merges a child shard into this one. The output has the form of a proposal with one
     /// operation.
     Merge(Merge),
+    /// Like `Split`, for these names of the shard's root. This command and the next need state machine
+    /// version 9.
+    SplitRange(Split, NameRange),
+    /// Like `Merge`, for an empty name range.
+    MergeRange(Box<MergeRange>),
 }
 
 /// The work of one log entry, with the leader's clocks. It is applied in the order of the fields.

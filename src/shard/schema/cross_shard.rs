@@ -2,6 +2,7 @@
 //!
 //! The operations themselves are never rewritten. [`txn`](crate::txn) describes the protocol.
 
+use crate::schema::payload::ChildJunction;
 use crate::schema::records::ParentLink;
 use dfs_core::codec;
 use dfs_core::limits::PARTICIPANTS_MAX;
@@ -124,6 +125,29 @@ impl Reattachment {
     pub fn unlinks_root(&self) -> bool {
         let [from, to] = [&self.from, &self.to].map(|link| Some(&link.as_ref()?.dirs.last()?.name));
         from.is_some() && (from != to || self.changes_parent_dir())
+    }
+
+    /// Returns the change by which a shard keeps its path, but gets another parent.
+    pub fn handover(shard: GroupId, from: ParentLink, parent: GroupId) -> Reattachment {
+        let dirs = from.dirs.clone();
+        Reattachment {
+            shard,
+            from: Some(from),
+            to: Some(ParentLink { parent, dirs }),
+            require_empty: false,
+        }
+    }
+
+    /// Returns how this reattachment changes the link of one of the shard's children.
+    pub fn of_child(&self, child: &ChildJunction) -> Reattachment {
+        let below = |link: &ParentLink| link.to_child(self.shard, &child.steps);
+        Reattachment {
+            shard: child.shard,
+            from: self.from.as_ref().map(below),
+            to: self.to.as_ref().map(below),
+            // The children of an empty shard are the name ranges of its root.
+            require_empty: self.require_empty,
+        }
     }
 
     /// Returns whether the shard's junction ends up in another directory.

@@ -17,6 +17,7 @@
 //! | 0b | history | directory u64, name, 00, sequence u64 | `Entry`, or empty | its directory |
 //! | 0b | history | directory u64, 00, sequence u64 | `DirRecord` | its directory |
 //! | 0c | retained | shard's root u64, id u64 | `Retained` | the shard's root |
+//! | 0d | layouts | anchor u64 | `Layout` | the header |
 //!
 //! A split leaves these records in place, so a shard may share a keyspace with other shards.
 //! Therefore code that must be deterministic across replicas never scans an entire tree table, and
@@ -45,6 +46,7 @@
 //! | 4b | pins | inode u64, version u64, pin id | `Pin` | copied |
 //! | 4b | pins of a user | 0u64, uid u32 | their number | copied |
 //! | 4c | former children | hour u64, group u64, hash of the path u64 | `FormerChild` | stays in the parent |
+//! | 4e | merging range | | reserved transaction ids | stays in the parent |
 //! | 4f | junction log | 00, revision u64 | `OwnJunction` | stays in the parent |
 //! | 4f | junction log | 01, revision u64, group u64, 01 if attached or 00 | `ChildJunction` | stays in the parent |
 //! | 50 | locks | directory u64, name, 00; no name: all entries | `Lease` | divided |
@@ -78,6 +80,7 @@ pub const DELETED: u8 = 0x09;
 pub const RELEASED: u8 = 0x0a;
 pub const HISTORY: u8 = 0x0b;
 pub const RETAINED: u8 = 0x0c;
+pub const LAYOUTS: u8 = 0x0d;
 pub const SESSION_SLOTS: u8 = 0x40;
 pub const SESSION_SLOTS_BY_AGE: u8 = 0x41;
 pub const EVICTED: u8 = 0x42;
@@ -91,6 +94,7 @@ pub const TO_DESTROY: u8 = 0x49;
 pub const SPLITS: u8 = 0x4a;
 pub const PINS: u8 = 0x4b;
 pub const FORMER_CHILDREN: u8 = 0x4c;
+pub const MERGING_RANGE: u8 = 0x4e;
 pub const JUNCTION_LOG: u8 = 0x4f;
 pub const LOCKS: u8 = 0x50;
 pub const RANGE_LOCKS: u8 = 0x51;

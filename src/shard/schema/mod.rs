@@ -8,6 +8,7 @@
 //! - [`keys`]: the key layout of all tables.
 //! - [`records`], [`txn_record`], [`leases`]: the values in those tables.
 //! - [`history`]: the suffix of a change row, and the rows of the junction log.
+//! - [`ranges`]: what the shards of a directory store that is divided by name range.
 //! - [`snapshots`]: what each shard of a directory snapshot stores.
 //! - [`snapshot_home`]: what only its home shard stores, and the tasks on snapshots.
 //! - [`quotas`]: the quota table, and the tasks that update it.
@@ -22,6 +23,7 @@ pub mod leases;
 pub mod multipart;
 pub mod payload;
 pub mod quotas;
+pub mod ranges;
 pub mod records;
 pub(crate) mod reject;
 pub mod snapshot_home;

@@ -154,7 +154,7 @@ pub struct ChildJunction {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SplitOff {
     pub group: GroupId,
-    /// Its root directory.
+    /// Its [anchor](crate::schema::records::Header::anchor).
     pub root: Inode,
     pub voters: Vec<(ReplicaId, NodeId)>,
     /// Its records outside the tree tables.

@@ -101,7 +101,7 @@ pub struct DirQuota {
     pub depth: u16,
     pub limits: Quota,
     /// The directory of this shard that has its part of the tree. It differs from `inode` if that is
-    /// above the shard's root, or if the shard has only a range of its names.
+    /// above the shard's root.
     pub local: Inode,
 }
 
@@ -157,7 +157,7 @@ impl DirRecord {
         let high = i128::from(self.subtree_fields().bytes_high.max(0));
         Usage {
             bytes: (high << 64) | i128::from(self.stats.bytes),
-            entries: self.stats.entries as i64,
+            entries: self.stats.entries.saturating_sub(self.division().ranges) as i64,
         }
     }
 

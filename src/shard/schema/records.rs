@@ -27,7 +27,7 @@ pub struct Header {
     pub incarnation: ClusterIncarnation,
     /// The shard's root directory.
     pub root: Inode,
-    /// The shard's part of that directory; `None`: all of it, as always in this build.
+    /// The names with which a range was split off that directory; `None`: the shard is no range.
     pub names: Option<NameRange>,
     pub time: ShardTime,
     /// Revision of the newest change.
@@ -97,14 +97,6 @@ pub struct ParentLink {
     pub parent: GroupId,
     /// The path from `/` down to the shard's own root.
     pub dirs: Vec<PathStep>,
-}
-
-impl ParentLink {
-    /// Returns the path of the shard's root.
-    pub fn prefix(&self) -> String {
-        let names = self.dirs.iter().map(|step| step.name.as_str());
-        names.flat_map(|name| ["/", name]).collect()
-    }
 }
 
 /// A path at which a child shard was attached. It may have executed requests for that path.
@@ -219,21 +211,6 @@ pub struct DirRecord {
 }
 
 impl DirRecord {
-    /// Returns the stats that users are shown: their bytes saturate instead of wrapping.
-    pub fn shown_stats(&self) -> RecursiveStats {
-        let mut stats = self.stats;
-        if self.subtree_fields().bytes_high > 0 {
-            stats.bytes = u64::MAX;
-        }
-        stats
-    }
-
-    /// Returns the attributes that users are shown.
-    pub(crate) fn into_shown_attrs(mut self) -> Attrs {
-        self.attrs.extensions.take::<SubtreeFields>();
-        self.attrs
-    }
-
     pub(crate) fn subtree_fields(&self) -> SubtreeFields {
         self.attrs.extensions.get().unwrap_or_default()
     }
@@ -483,6 +460,14 @@ pub enum LoggedChange {
     MovedOut {
         /// Its new absolute path.
         to: String,
+    },
+    /// Like `Split`, for these names of the shard's root.
+    RangeSplit(GroupId, NameRange),
+    /// Like `Merged`, for an empty name range.
+    RangeMerged {
+        shard: GroupId,
+        last: Revision,
+        names: NameRange,
     },
 }
 

@@ -3,14 +3,14 @@
 
 use crate::schema::cross_shard::{Move, Participant, Reattachment, Staging};
 use crate::schema::payload::{ChildJunction, Piece, SessionSlots};
-use crate::schema::records::{IdRange, ParentLink};
+use crate::schema::records::{DirRecord, IdRange, ParentLink};
 use crate::schema::snapshot_home::{SnapshotTask, SnapshotTotals};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, PARTICIPANTS_MAX, REQUEST_TOKENS_MAX};
 use dfs_core::types::{
-    ClusterIncarnation, DfsPath, FileId, Gid, GroupId, Inode, NodeId, ReplicaId, Revision,
-    ShardTime, Timestamp, TxnId, Uid,
+    ClusterIncarnation, DfsPath, FileId, Gid, GroupId, Inode, NameRange, NodeId, ReplicaId,
+    Revision, ShardTime, Timestamp, TxnId, Uid,
 };
 use dfs_proto::{LockToken, Op, OpResult};
 use serde::{Deserialize, Serialize};
@@ -68,6 +68,33 @@ pub struct Merge {
     pub last: Revision,
 }
 
+/// The command that takes the names of an empty range back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergeRange {
+    pub time: ShardTime,
+    pub wall: Timestamp,
+    /// The user who requested the merge.
+    pub user: Uid,
+    /// The range, and then the ranges that were split off it. All are frozen.
+    #[serde(deserialize_with = "codec::at_most::<_, _, PARTICIPANTS_MAX>")]
+    pub frozen: Vec<Participant>,
+    /// The state of the frozen range.
+    pub range: RangeState,
+}
+
+/// One shard's part of a divided directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeState {
+    pub root: DirRecord,
+    pub revision: Revision,
+    /// `None`: the shard is that of the directory itself.
+    pub parent: Option<GroupId>,
+    /// The ranges that are its children.
+    pub children: Vec<(GroupId, NameRange)>,
+    /// A transaction may be about to change one of its names.
+    pub has_intents: bool,
+}
+
 /// One step of a cross-shard transaction (two-phase commit).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnStep {
@@ -99,6 +126,8 @@ pub enum TxnStep {
     FreezeForMerge(Box<Freeze>),
     /// Work on directory snapshots. Since state machine version 7.
     Snapshot(Box<SnapshotTask>),
+    /// `Freeze`, for the merge of a name range. Since state machine version 9.
+    FreezeRangeForMerge(Box<Freeze>),
 }
 
 impl From<SnapshotTask> for TxnStep {

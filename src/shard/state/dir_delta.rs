@@ -63,6 +63,14 @@ impl DirDelta {
         delta
     }
 
+    /// Returns what this many name ranges add to their directory.
+    pub fn of_ranges(count: u64) -> DirDelta {
+        let mut delta = DirDelta::default();
+        delta.stats.entries = count;
+        delta.stats.junctions = count;
+        delta
+    }
+
     /// Returns the delta that subtracts these stats and this checksum. Bounds are never lowered.
     pub fn negated(self) -> DirDelta {
         DirDelta {

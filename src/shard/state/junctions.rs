@@ -16,10 +16,9 @@ use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreac
 use crate::state::intents::ensure_no_intent_below;
 use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
-use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::SESSION_HORIZON_MS;
-use dfs_core::types::{GroupId, Inode, Name};
+use dfs_core::types::{GroupId, Inode, Name, NameRange};
 use dfs_store::KeyspaceRead;
 
 /// Announces that an entry is about to be renamed, replaced, removed or undeleted. Rejects a
@@ -79,7 +78,8 @@ pub(crate) fn ensure_no_snapshots(batch: &mut WriteBatch<'_>, entry: &Entry) -> 
 
 fn note_link(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<()> {
     let link = link_of(batch, shard)?;
-    if let Some(link) = &link {
+    // No operation changes the path of a range.
+    if let Some(link) = link.as_ref().filter(|it| it.range_step().is_none()) {
         let prefix = link.prefix();
         let until = batch.header().time;
         let former = FormerChild {
@@ -112,14 +112,14 @@ pub(crate) fn add_former_child(batch: &mut WriteBatch<'_>, former: &FormerChild)
     Ok(())
 }
 
-/// Returns the attached child shards with their present paths.
+/// Returns the attached child shards with their present prefixes.
 pub(crate) fn attached_children(batch: &mut WriteBatch<'_>) -> Result<Vec<FormerChild>> {
     let mut children = Vec::new();
     let until = batch.header().time;
-    for (shard, _) in child_rows(batch)? {
+    for (shard, child) in child_rows(batch)? {
         children.extend(link_of(batch, shard)?.map(|link| FormerChild {
             shard,
-            prefix: link.prefix(),
+            prefix: child.prefix_at(&link.prefix()),
             until,
         }));
     }
@@ -200,6 +200,10 @@ fn steps_to_child(
     if batch.header().has_isolation() && batch.get(&keys::to_destroy(shard))?.is_some() {
         return Ok(None);
     }
+    if child.names.is_some() {
+        let step = batch.dir(child.dir)?.step_to_range(child.dir);
+        return Ok((from == child.dir).then(|| vec![step]));
+    }
     let mut dir = child.dir;
     let mut name = child.name.clone();
     let mut inode = child.root;
@@ -261,16 +265,23 @@ pub(crate) fn child_row(batch: &WriteBatch<'_>, shard: GroupId) -> Result<Option
     row.map(|row| decode(&row)).transpose()
 }
 
-fn child_rows(batch: &WriteBatch<'_>) -> Result<Vec<(GroupId, ChildShard)>> {
+/// Returns the rows of all child shards.
+pub(crate) fn child_rows(view: &dyn KeyspaceRead) -> Result<Vec<(GroupId, ChildShard)>> {
     let table = keys::table(keys::CHILD_SHARDS);
-    let rows = batch.collect(&table, &table, usize::MAX)?.into_iter();
-    let row = |(key, row): (Bytes, Bytes)| {
-        let shard = keys::number_at(&key, 1).map(GroupId);
-        let shard =
-            shard.ok_or_else(|| corrupt_record("a key of the child shard table is too short"))?;
-        Ok((shard, decode(&row)?))
-    };
-    rows.map(row).collect()
+    let mut rows = Vec::new();
+    view.scan(&table, keys::after(&table).as_deref(), &mut |key, row| {
+        rows.push((GroupId(keys::split_last_number(key)?.1), decode(row)?));
+        Ok(true)
+    })?;
+    Ok(rows)
+}
+
+/// Returns the child shards that are name ranges of this shard's root.
+pub(crate) fn child_ranges(view: &dyn KeyspaceRead) -> Result<Vec<(GroupId, NameRange)>> {
+    let rows = child_rows(view)?.into_iter();
+    Ok(Vec::from_iter(
+        rows.filter_map(|(shard, row)| Some((shard, row.names?))),
+    ))
 }
 
 /// Updates a child shard's row after its junction has moved within this shard.

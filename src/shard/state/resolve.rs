@@ -143,6 +143,7 @@ pub(crate) fn locate(
             dir
         }
     };
+    batch.ensure_owns(dir.inode, &name)?;
     ensure_no_intent(batch, dir.inode, &name)?;
     Ok(Some(EntryLocation::new(dir, name)))
 }
@@ -162,6 +163,7 @@ pub(crate) fn target_entry(
         ensure_no_intent(batch, dir.inode, &name)?;
         dir = EntryLocation::new(dir, name).enter(batch, inode)?;
     }
+    batch.ensure_owns(dir.inode, &entry.name)?;
     ensure_no_intent(batch, dir.inode, &entry.name)?;
     check_name(&entry.name)?;
     let location = EntryLocation::new(dir, entry.name.clone());
@@ -201,6 +203,7 @@ pub(crate) fn walk_to_parent(
     ancestors.next_back();
     let mut dir = root_dir(batch)?;
     for (name, depth) in ancestors.zip(1..).skip(prefix.matches('/').count()) {
+        batch.ensure_owns(dir.inode, &name)?;
         ensure_no_intent(batch, dir.inode, &name)?;
         let location = EntryLocation::new(dir, name);
         let inode = match find(batch, location.parent, &location.name)?.map(|found| found.entry) {
@@ -259,13 +262,11 @@ pub fn strip_shard_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     (rest.is_empty() || rest.starts_with('/')).then_some(rest)
 }
 
-/// Returns whether a path is the shard's own root.
+/// Returns whether a path is the shard's own root. A range has only a copy of its attributes.
 pub(crate) fn is_own_root(batch: &mut WriteBatch<'_>, path: &DfsPath) -> Result<bool> {
     let prefix = batch.prefix()?;
-    Ok(matches!(
-        strip_shard_prefix(path.as_str(), &prefix),
-        Some("" | "/")
-    ))
+    let rest = strip_shard_prefix(path.as_str(), &prefix);
+    Ok(matches!(rest, Some("" | "/")) && batch.header().names.is_none())
 }
 
 /// Returns whether a directory is reachable from the shard's root, deleted or not. An inode from a

@@ -12,16 +12,19 @@
 //!    one page.
 
 use crate::schema::keys;
+use crate::schema::ranges::Layout;
 use crate::schema::records::{
     Deleted, DirRecord, Entry, OldVersion, PageIndex, Released, Upload, decode,
 };
 use crate::schema::reject::corrupt_record;
 use crate::schema::snapshots::Retained;
 use crate::state::{pages, versions};
+use crate::view::{KeyMap, ShardView};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{BlobId, FileInfo, FileVersion, Inode, PageId, PageRef, Pages};
 use dfs_store::KeyspaceRead;
+use std::sync::Arc;
 
 /// The tree tables.
 pub const TABLES: [u8; 11] = [
@@ -302,13 +305,57 @@ fn pages_left(view: &dyn KeyspaceRead, paged: &Pages) -> Result<Vec<PageRef>> {
     }
 }
 
+/// Like a [`SubtreeIter`] from a shard's root, but reads and returns the records as they are stored.
+/// It needs only the tree tables.
+pub struct StoredTreeIter {
+    records: SubtreeIter,
+    map: Option<Arc<KeyMap>>,
+    /// The layout leads to all other records, so it comes last.
+    layout: Option<Record>,
+}
+
+impl StoredTreeIter {
+    /// Starts at a shard's [anchor](crate::schema::records::Header::anchor).
+    ///
+    /// # Errors
+    /// `corrupt` for a corrupt layout.
+    pub fn new(stored: &dyn KeyspaceRead, anchor: Inode) -> Result<StoredTreeIter> {
+        let key = Layout::key(anchor);
+        let row = stored.get(&key)?;
+        let layout = row.as_deref().map(decode::<Layout>).transpose()?;
+        Ok(StoredTreeIter {
+            records: SubtreeIter::new(layout.as_ref().map_or(anchor, |it| it.dir)),
+            map: layout.map(KeyMap::new),
+            layout: row.map(|row| (key, row)),
+        })
+    }
+
+    /// Returns the next record, or `None` at the end. Fails like [`SubtreeIter::next`].
+    pub fn next(&mut self, stored: &dyn KeyspaceRead) -> Result<Option<Record>> {
+        let shown = ShardView::with_map(stored, self.map.clone());
+        match (self.records.next(&shown)?, &self.map) {
+            (None, _) => Ok(self.layout.take()),
+            (Some((key, value)), Some(map)) => {
+                let (key, value) = map.to_stored((key, Some(value)))?;
+                Ok(value.map(|value| (key, value)))
+            }
+            (record, None) => Ok(record),
+        }
+    }
+}
+
 /// Returns at most `max` keys of a subtree that can be removed next (rule 1 of this module). Empty
 /// once the subtree is gone.
 ///
 /// # Errors
 /// As [`SubtreeIter::next`].
-pub fn next_keys(view: &dyn KeyspaceRead, root: Inode, max: usize) -> Result<Vec<Bytes>> {
-    let mut records = SubtreeIter::new(root);
+pub fn next_keys(view: &dyn KeyspaceRead, anchor: Inode, max: usize) -> Result<Vec<Bytes>> {
+    let mut records = StoredTreeIter::new(view, anchor)?;
+    // The removal may be repeated, and without a layout it would take all rows of the directory. So the
+    // layout of the directory's own shard stays until the keyspace is removed.
+    if records.map.as_ref().is_some_and(|map| map.dir() == anchor) {
+        records.layout = None;
+    }
     let mut found = Vec::new();
     while found.len() < max
         && let Some((key, _)) = records.next(view)?

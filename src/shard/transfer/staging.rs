@@ -38,7 +38,7 @@ pub(super) fn create(batch: &mut WriteBatch<'_>) -> StepResult<Staging> {
     let never = Timestamp::default();
     let record = DirRecord {
         parent: batch.header().root,
-        name: Some(name()),
+        name: Some(batch.hidden_name(&name())),
         attrs: Attrs {
             id,
             uid: Uid(0),
@@ -69,7 +69,7 @@ pub(super) fn create(batch: &mut WriteBatch<'_>) -> StepResult<Staging> {
         due: header.time.plus_ms(STAGING_TTL_MS),
         user: None,
     };
-    trash::insert(batch, root, &name(), &row)?;
+    trash::insert(batch, root, &batch.hidden_name(&name()), &row)?;
     Ok(staging)
 }
 
@@ -83,7 +83,7 @@ pub(super) fn create_dir(batch: &mut WriteBatch<'_>, inode: Inode, dir: DirRecor
 }
 
 fn find(batch: &WriteBatch<'_>, staging: Staging) -> Result<Option<StoredDeletion>> {
-    let key = keys::deleted(batch.header().root, &name(), staging.0);
+    let key = keys::deleted(batch.header().root, &batch.hidden_name(&name()), staging.0);
     let Some(raw) = batch.get(&key)? else {
         return Ok(None);
     };
@@ -106,10 +106,11 @@ pub(crate) fn contains(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<bool> {
     while top != root && batch.dir(top)?.parent != root {
         top = batch.dir(top)?.parent;
     }
-    if top == root || batch.dir(top)?.name != Some(name()) {
+    let name = batch.hidden_name(&name());
+    if top == root || batch.dir(top)?.name.as_ref() != Some(&name) {
         return Ok(false);
     }
-    let prefix = keys::deletions_of(root, &name());
+    let prefix = keys::deletions_of(root, &name);
     let mut is_staged = false;
     batch.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, row| {
         let row: Deleted = decode(row)?;

@@ -11,7 +11,7 @@ use crate::state::intents::ensure_attached;
 use crate::state::transactions::find_transaction;
 use crate::state::write_batch::WriteBatch;
 use crate::transfer::{import, staging};
-use crate::txn::{freeze, prepare, recovery, snapshot};
+use crate::txn::{freeze, merge_range, prepare, recovery, snapshot};
 use dfs_core::error::Result;
 use dfs_core::types::{ShardTime, Timestamp, TxnId};
 use dfs_proto::Rejection;
@@ -34,6 +34,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, step: &TxnStep, wall: Timestamp) -> Step
         }
         TxnStep::Freeze(request) => return freeze::freeze(batch, request, false),
         TxnStep::FreezeForMerge(request) => return freeze::freeze(batch, request, true),
+        TxnStep::FreezeRangeForMerge(request) => return merge_range::freeze(batch, request),
         TxnStep::Snapshot(task) => return snapshot::apply(batch, task, wall),
         TxnStep::Resolve(txn) => return Ok(TxnOutput::Resolved(resolve(batch, *txn)?)),
         TxnStep::Discard(staged) => staging::discard(batch, *staged)?,

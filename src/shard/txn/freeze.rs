@@ -36,6 +36,7 @@ use crate::state::leases::locks;
 use crate::state::snapshots::home;
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
+use crate::txn::range_rows;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DirOrigin, GroupId, Timestamp, TxnId};
 
@@ -59,7 +60,7 @@ pub(super) fn freeze(
     if link.is_some() && paths[0] != paths[1] && !is_merge {
         locks::ensure_none_below(batch, root)?;
     }
-    let entries = batch.dir(root)?.stats.entries;
+    let entries = batch.dir(root)?.shown_stats().entries;
     if reattachment.require_empty && entries > 0 {
         return reject(Reason::NotEmpty { entries });
     }
@@ -117,7 +118,7 @@ pub(super) fn finish(
     }
     batch.set_reattached();
     let Some(txn) = commit_id else {
-        return Ok(());
+        return range_rows::finish_merge(batch, false);
     };
     for child in attached_children(batch)? {
         add_former_child(batch, &child)?;
@@ -140,7 +141,8 @@ pub(super) fn finish(
         };
         junction_log::record_own(batch, &moved);
     }
-    if let Some(to) = frozen.to {
+    if let Some(mut to) = frozen.to {
+        let of_range = to.take_range_step();
         let name = to.dirs.last().map(|step| step.name.clone());
         let reattachment = Reattachment {
             shard: batch.header().group,
@@ -150,7 +152,9 @@ pub(super) fn finish(
         };
         // As in `entries::keep_renamed`.
         let origin = match record.origin {
-            DirOrigin::Implicit if reattachment.unlinks_root() => DirOrigin::Plain,
+            DirOrigin::Implicit if reattachment.unlinks_root() && of_range.is_none() => {
+                DirOrigin::Plain
+            }
             origin => origin,
         };
         let mut record = DirRecord {
@@ -158,6 +162,9 @@ pub(super) fn finish(
             origin,
             ..record
         };
+        if let Some(inherited) = of_range {
+            record.set_inherited(inherited);
+        }
         // As in `entries::with_new_ctime`. The shard cannot tell whether its root was undeleted or
         // an ancestor, and a needless ctime is the harmless error.
         if batch.header().has_isolation() && (frozen.was_removed || reattachment.unlinks_root()) {
@@ -167,5 +174,5 @@ pub(super) fn finish(
         batch.apply_delta(root, DirDelta::checksum(hash))?;
         batch.put(keys::parent_link(), encode(&to));
     }
-    Ok(())
+    range_rows::finish_merge(batch, true)
 }

@@ -21,7 +21,7 @@ use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{MOVED_BYTES_MAX, MOVED_NAMES_MAX, SESSION_HORIZON_MS};
-use dfs_core::types::{GroupId, ShardTime, Uid};
+use dfs_core::types::{GroupId, NameRange, ShardTime, Uid};
 use dfs_proto::{Recollection, RequestId, Scope, StoredReply, redirect_deferred, was_redirected};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,12 @@ pub(super) fn look_up(
     let is_in_tree = |prefix: &str| {
         matches!(lookup.scope, Scope::Trees(_)) && ancestry(prefix).any(|at| paths.contains(at))
     };
-    children.retain(|child| has_at_or_below(&paths, &child.prefix) || is_in_tree(&child.prefix));
+    children.retain(|child| match NameRange::of_prefix(&child.prefix) {
+        Some((dir, names)) => {
+            is_in_tree(&child.prefix) || paths.iter().any(|path| names.is_on_path(dir, path))
+        }
+        None => has_at_or_below(&paths, &child.prefix) || is_in_tree(&child.prefix),
+    });
     Ok(ShardLookup {
         recollections,
         next: children.iter().map(|child| child.shard).collect(),

@@ -29,6 +29,8 @@
 //!
 //! [`split`] and [`merge`] create and remove shard boundaries, and [`query`] serves the reads of a
 //! coordinator. [`lookup`] finds the replies to earlier requests, wherever their shards are by now.
+//! [`split_range`] and [`merge_range`] divide a directory by name range, with `range_rows`.
+//! [`range_read`] serves the reads that span its shards.
 //! [`snapshot`] freezes shards for a directory snapshot.
 //! After a lost quorum, [`survey`] reports what shards must agree on, and [`recovery`] repairs it.
 
@@ -36,11 +38,15 @@ mod decision;
 mod freeze;
 pub mod lookup;
 pub mod merge;
+pub mod merge_range;
 mod prepare;
 pub mod query;
+pub mod range_read;
+mod range_rows;
 pub mod recovery;
 pub mod snapshot;
 pub mod split;
+pub mod split_range;
 pub mod survey;
 pub mod trial;
 

@@ -10,7 +10,7 @@ use crate::schema::cross_shard::{Incoming, Reattachment};
 use crate::schema::payload::{Piece, SessionSlots};
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
-use crate::schema::steps::Principal;
+use crate::schema::steps::{Principal, RangeState};
 use crate::sessions::evicted;
 use crate::state::caller::Caller;
 use crate::state::intents::{ensure_attached, ensure_no_intent_below};
@@ -20,6 +20,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::transfer::export::{self, Cursor, TreeLimits};
 use crate::txn::lookup::{self, Lookup, ShardLookup};
 use crate::txn::merge;
+use crate::txn::range_read::{RangeAnswer, RangeRead};
 use crate::txn::snapshot::{self, SnapshotState};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
@@ -118,6 +119,16 @@ pub enum Query {
     Usage,
     /// The usage in all shards of the quota of a directory that is in this shard, or above it.
     QuotaUsage(Inode),
+    /// The shard's part of its root directory, now or as of a snapshot.
+    RangeState(Option<SnapshotId>),
+    /// The same of a range that this transaction has frozen for a merge.
+    MergeRange(TxnId),
+    /// A user's read of that part.
+    InRange {
+        user: Principal,
+        dir: DfsPath,
+        read: RangeRead,
+    },
 }
 
 /// The response to the [`Query`] of the same name.
@@ -160,6 +171,8 @@ pub enum Response {
     Usage(ShardTotals),
     /// `None`: the directory has no path or no quota.
     QuotaUsage(Option<Usage>),
+    RangeState(Option<Box<RangeState>>),
+    InRange(RangeAnswer),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -244,6 +257,18 @@ pub fn respond(
             let (slots, next) = lookup::export_slots(view, from)?;
             Ok(Response::MergeSlots { slots, next })
         }
+        Query::RangeState(snapshot) => {
+            if snapshot.is_none() {
+                ensure_attached(batch)?;
+            }
+            range_state(view, snapshot)
+        }
+        Query::MergeRange(txn) => {
+            merge::ensure_frozen_by(view, txn).and_then(|()| range_state(view, None))
+        }
+        Query::InRange { user, dir, read } => {
+            Ok(Response::InRange(read.run(view, &user, &dir, now)?))
+        }
         Query::Root => {
             let root = batch.dir(batch.header().root)?;
             Ok(Response::Root(root.origin, root.stats))
@@ -288,6 +313,12 @@ pub fn respond(
         Query::Coverage { home } => Ok(Response::Coverage(as_of::coverage(view, home)?)),
         Query::Lookup(wanted) => Ok(Response::Lookup(lookup::look_up(batch, &wanted, now)?)),
     })
+}
+
+fn range_state(view: &dyn KeyspaceRead, snapshot: Option<SnapshotId>) -> StepResult<Response> {
+    Ok(Response::RangeState(
+        read::range_state(view, snapshot)?.map(Box::new),
+    ))
 }
 
 fn settings_of(view: &dyn KeyspaceRead, dirs: &[DfsPath]) -> Result<Vec<Settings>> {

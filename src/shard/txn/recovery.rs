@@ -29,8 +29,8 @@ use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::{ResolvedDir, WriteBatch};
 use crate::state::{changelog, checksum, entries, junctions, leases};
 use crate::transfer::staging::{self, STAGING_TTL_MS};
-use crate::txn::survey::is_export;
-use crate::txn::{freeze, prepare};
+use crate::txn::survey::{is_export, own_link};
+use crate::txn::{freeze, prepare, range_rows};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
@@ -155,9 +155,12 @@ fn relink(
     ensure_not_frozen(batch)?;
     ensure_no_intent_below(batch, batch.header().root)?;
     let was_removed = matches!(attach_state(batch)?, AttachState::Detached);
-    let link = batch.parent_link()?.ok_or(OUTDATED)?;
+    let link = own_link(batch)?.ok_or(OUTDATED)?;
     if Some(link).filter(|_| !was_removed) != *from {
         return reject(OUTDATED);
+    }
+    if to.as_ref().is_some_and(|to| to.range_step().is_none()) {
+        range_rows::become_directory(batch)?;
     }
     let frozen = Frozen {
         coordinator: batch.header().group,
@@ -195,7 +198,17 @@ fn adopt(
 fn detach(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, shard: GroupId) -> StepResult<()> {
     ensure_not_frozen(batch)?;
     ensure_no_intent_below(batch, batch.header().root)?;
-    let ChildShard { dir, name, .. } = junctions::child_row(batch, shard)?.ok_or(OUTDATED)?;
+    let ChildShard {
+        dir, name, names, ..
+    } = junctions::child_row(batch, shard)?.ok_or(OUTDATED)?;
+    if let Some(names) = names {
+        let id = batch.dir(dir)?.attrs.id;
+        changelog::record_root(batch, caller, id, LoggedChange::Attributes)?;
+        range_rows::take_names(batch, vec![names])?;
+        if batch.get(&keys::to_destroy(shard))?.is_none() {
+            range_rows::subtract(batch)?;
+        }
+    }
     batch.delete(keys::child_shard(shard));
     batch.delete(keys::to_destroy(shard));
     let is_junction =
@@ -295,10 +308,22 @@ fn place(
 }
 
 /// Returns the shard's `lost+found`, and creates it if necessary. If a file or a junction has
-/// that name, it is `lost+found.1`, and so on.
+/// that name, it is `lost+found.1`, and so on. If another range has it, it starts with the first name of
+/// the shard's own.
 fn lost_and_found(batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<Arc<ResolvedDir>> {
     let root = resolve::live_dir(batch, batch.header().root)?.ok_or(OUTDATED)?;
-    for name in names_like(LOST_AND_FOUND) {
+    let starts = batch
+        .layout()?
+        .intervals()
+        .into_iter()
+        .map(|it| it.start.map_or(String::new(), String::from));
+    let in_ranges =
+        starts.flat_map(|start| [".", "\u{1}"].map(|it| [&start, it, LOST_AND_FOUND].concat()));
+    let in_ranges = in_ranges.filter_map(|name| Name::parse(&name).ok());
+    for name in names_like(LOST_AND_FOUND).chain(in_ranges) {
+        if batch.ensure_owns(root.inode, &name).is_err() {
+            continue;
+        }
         ensure_no_intent(batch, root.inode, &name)?;
         let location = EntryLocation::new(root.clone(), name);
         let inode = match resolve::find(batch, root.inode, &location.name)?.map(|it| it.entry) {

@@ -26,6 +26,7 @@ use crate::state::snapshots::{self, home};
 use crate::state::transactions::find_transaction;
 use crate::state::write_batch::{WriteBatch, has_intents};
 use crate::state::{entries, trash};
+use crate::txn::range_rows;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{GroupId, Inode, SnapshotId, Timestamp, TxnId};
 use dfs_proto::SnapshotOp;
@@ -245,6 +246,9 @@ fn purge_live_tree(batch: &mut WriteBatch<'_>, wall: Timestamp) -> StepResult<()
         home::remove(batch, &name, &snapshot)?;
     }
     home::put_record(batch, &HomeRecord::default());
+    if batch.header().has_name_ranges() {
+        range_rows::purge(batch)?;
+    }
     let root = resolve::root_dir(batch)?;
     let at = batch.header().time;
     let revision = batch.header().revision;

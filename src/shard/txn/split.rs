@@ -23,13 +23,14 @@ use crate::schema::cross_shard::Reattachment;
 use crate::schema::history::JunctionChange;
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
+use crate::schema::ranges::Anchor;
 use crate::schema::records::{
     ChildShard, DirRecord, Entry, Header, LoggedChange, ParentLink, encode,
 };
 use crate::schema::reject::{StepResult, corrupt_record, reject};
 use crate::schema::steps::{NewShard, Principal, Split};
 use crate::state::caller::Caller;
-use crate::state::changelog::junction_log;
+use crate::state::changelog::{Stamp, junction_log};
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{ensure_attached, ensure_no_intent_below};
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
@@ -105,21 +106,22 @@ fn reattachments(
     dir: Inode,
     new: GroupId,
 ) -> Result<Vec<Reattachment>> {
-    let children = junctions::children_under(batch, dir)?.into_iter();
-    let reattachments = children.map(|child| {
-        let from = junctions::link_of(batch, child.shard)?;
-        let to = from.clone().map(|link| ParentLink {
-            parent: new,
-            ..link
-        });
-        Ok(Reattachment {
-            shard: child.shard,
-            from,
-            to,
-            require_empty: false,
-        })
-    });
-    reattachments.collect()
+    let children = junctions::child_rows_below(batch, dir)?;
+    handover(batch, &children, new)
+}
+
+/// Returns the reattachments that make `new` the parent of those of `children` that are attached.
+pub(super) fn handover(
+    batch: &mut WriteBatch<'_>,
+    children: &[(GroupId, ChildShard)],
+    new: GroupId,
+) -> Result<Vec<Reattachment>> {
+    let mut reattachments = Vec::new();
+    for (shard, _) in children {
+        let link = junctions::link_of(batch, *shard)?;
+        reattachments.extend(link.map(|link| Reattachment::handover(*shard, link, new)));
+    }
+    Ok(reattachments)
 }
 
 /// Applies `Command::Split`.
@@ -134,7 +136,52 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     let (location, found) = validate(batch, &request.path)?;
     let inode = found.entry.inode();
     let id = found.entry.id();
-    let handed_over = reattachments(batch, inode, shard)?;
+    let children = junctions::child_rows_below(batch, inode)?;
+    let record_change = |batch: &mut WriteBatch<'_>, caller: &Caller<'_>| {
+        Ok(changelog::record(
+            batch,
+            caller,
+            id,
+            &location,
+            LoggedChange::Split(shard),
+        ))
+    };
+    let (stamp, mut records) = commit(
+        batch,
+        request,
+        request.path.as_str(),
+        children,
+        record_change,
+    )?;
+    let quotas = boundary::before_split(batch, inode, None)?;
+    let moved = leases::all_below(batch, inode)?;
+    records.extend(leases::split_off(batch, moved, shard)?);
+    let junction = Entry::Junction { inode, id, shard };
+    entries::set(batch, stamp, &location, Some(&found), Some(&junction))?;
+    make_root(batch, location, inode, shard)?;
+    records.extend(quotas.into_records(batch, |batch, dir| Ok(!resolve::is_own(batch, dir)?))?);
+    let header = initial_header(batch, inode, &request.new);
+    records.extend(initial_records(batch, &header)?);
+    batch.split_off(SplitOff {
+        group: shard,
+        root: inode,
+        voters: request.new.voters.clone(),
+        records,
+    });
+    Ok(junction.output(Effect::Changed))
+}
+
+/// Commits the split of a directory or a range, logs it, and hands these children over to the new
+/// shard at `prefix`. Returns their rows there.
+pub(super) fn commit(
+    batch: &mut WriteBatch<'_>,
+    request: &Split,
+    prefix: &str,
+    children: Vec<(GroupId, ChildShard)>,
+    record_change: impl FnOnce(&mut WriteBatch<'_>, &Caller<'_>) -> Result<Stamp>,
+) -> StepResult<(Stamp, Vec<RecordChange>)> {
+    let shard = request.new.group;
+    let handed_over = handover(batch, &children, shard)?;
     if Reattachment::digest(&handed_over) != request.reattachments {
         return reject(Reason::PreparationOutdated);
     }
@@ -143,9 +190,9 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
         return reject(Reason::PreparationOutdated);
     }
     transactions::commit(batch, &request.frozen, None)?;
-    let quotas = boundary::before_split(batch, inode, None)?;
+
     let mut records = Vec::new();
-    for (child, row) in junctions::child_rows_below(batch, inode)? {
+    for (child, row) in children {
         batch.delete(keys::child_shard(child));
         records.push((keys::child_shard(child), Some(encode(&row))));
     }
@@ -155,37 +202,15 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     };
     let mut caller = Caller::new(&user, request.wall);
     caller.txn = request.frozen.first().map(|first| first.txn);
-    let stamp = changelog::record(batch, &caller, id, &location, LoggedChange::Split(shard));
-    batch.put(keys::split(stamp.revision), encode(&shard));
+    let stamp = record_change(batch, &caller)?;
     let revision = stamp.revision;
-    let path = request.path.as_str();
-    junction_log::record_child(batch, revision, shard, path, JunctionChange::Attached)?;
-    for reattachment in &handed_over {
-        let path = reattachment
-            .from
-            .as_ref()
-            .map_or(String::new(), ParentLink::prefix);
-        junction_log::record_child(
-            batch,
-            revision,
-            reattachment.shard,
-            &path,
-            JunctionChange::HandedOver,
-        )?;
+    batch.put(keys::split(revision), encode(&shard));
+    junction_log::record_child(batch, revision, shard, prefix, JunctionChange::Attached)?;
+    for Reattachment { shard, from, .. } in handed_over {
+        let path = from.as_ref().map_or(String::new(), ParentLink::prefix);
+        junction_log::record_child(batch, revision, shard, &path, JunctionChange::HandedOver)?;
     }
-    records.extend(leases::split_off(batch, inode, shard)?);
-    let junction = Entry::Junction { inode, id, shard };
-    entries::set(batch, stamp, &location, Some(&found), Some(&junction))?;
-    make_root(batch, location, inode, shard)?;
-    records.extend(quotas.into_records(batch)?);
-    records.extend(initial_records(batch, inode, &request.new)?);
-    batch.split_off(SplitOff {
-        group: shard,
-        root: inode,
-        voters: request.new.voters.clone(),
-        records,
-    });
-    Ok(junction.output(Effect::Changed))
+    Ok((stamp, records))
 }
 
 /// Makes a directory that no longer counts in its parent the root of a child shard.
@@ -213,16 +238,14 @@ fn make_root(
     Ok(())
 }
 
-/// Returns the new shard's initial records outside the tree tables.
-fn initial_records(
-    batch: &mut WriteBatch<'_>,
-    root: Inode,
-    new: &NewShard,
-) -> Result<Vec<RecordChange>> {
-    let parent = batch.header().clone();
-    let header = Header {
+/// Returns the header of a new shard that has an entire directory.
+pub(super) fn initial_header(batch: &WriteBatch<'_>, root: Inode, new: &NewShard) -> Header {
+    let mut parent = batch.header().clone();
+    parent.extensions.take::<Anchor>();
+    Header {
         group: new.group,
         root,
+        names: None,
         ids: new.ids,
         next_ids: None,
         changes_trimmed: parent.revision,
@@ -230,11 +253,19 @@ fn initial_records(
         deletions: 0,
         content_checksum: 0,
         ..parent
-    };
-    let link = junctions::link_of(batch, new.group)?;
-    let link = link.ok_or_else(|| corrupt_record("a new shard has no path"))?;
+    }
+}
+
+/// Returns the new shard's initial records outside the tree tables.
+pub(super) fn initial_records(
+    batch: &mut WriteBatch<'_>,
+    header: &Header,
+) -> Result<Vec<RecordChange>> {
+    let link = junctions::link_of(batch, header.group)?;
+    let mut link = link.ok_or_else(|| corrupt_record("a new shard has no path"))?;
+    link.take_range_step();
     let mut records = vec![
-        (keys::header(), Some(encode(&header))),
+        (keys::header(), Some(encode(header))),
         (keys::parent_link(), Some(encode(&link))),
         (keys::unreconciled(), Some(Bytes::new())),
     ];

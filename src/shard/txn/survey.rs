@@ -60,7 +60,7 @@ pub struct JunctionSurvey {
     pub shard: GroupId,
     /// The child's root directory.
     pub root: Inode,
-    /// Its identity. `None`: the junction is gone, and the child waits to be destroyed.
+    /// Its identity. `None`: it is a name range, or its junction is gone and it waits to be destroyed.
     pub id: Option<FileId>,
     /// The link that the child must have. `None`: the junction is in the trash, or gone.
     pub link: Option<ParentLink>,
@@ -79,12 +79,22 @@ pub fn survey(view: &dyn KeyspaceRead, moved: &BTreeSet<MoveId>) -> Result<Shard
         root: header.root,
         id: read::dir_record(view, header.root)?.attrs.id,
         ids_end: header.next_ids.unwrap_or(header.ids).end,
-        link: read::parent_link(view)?.filter(|_| !is_removed),
+        link: own_link(&mut WriteBatch::new(view)?)?.filter(|_| !is_removed),
         junctions: child_junctions(view)?,
         in_doubt: unfinished.filter_map(|(_, row)| row.peer_shard()).collect(),
         exports: exports(view, &header)?,
         imports: imports(view, &header, moved)?,
     })
+}
+
+/// Returns the shard's link in the form in which its parent computes it.
+pub(super) fn own_link(batch: &mut WriteBatch<'_>) -> Result<Option<ParentLink>> {
+    let mut link = batch.parent_link()?;
+    if let Some(link) = link.as_mut().filter(|_| batch.header().names.is_some()) {
+        let root = batch.header().root;
+        link.dirs.push(batch.dir(root)?.step_to_range(root));
+    }
+    Ok(link)
 }
 
 fn child_junctions(view: &dyn KeyspaceRead) -> Result<Vec<JunctionSurvey>> {

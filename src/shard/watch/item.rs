@@ -56,7 +56,12 @@ impl<'a> Watcher<'a> {
         if let Some(moved) = &details.moved {
             return self.describe_move(row, moved, here, item);
         }
-        let relation = here.relation;
+        let relation = match &row.change {
+            LoggedChange::RangeSplit(_, names) | LoggedChange::RangeMerged { names, .. } => {
+                self.scope.relation(&names.prefix_in(self.prefix))
+            }
+            _ => here.relation,
+        };
         let id = row.id;
         match row.change {
             LoggedChange::Created(kind) => {
@@ -71,11 +76,16 @@ impl<'a> Watcher<'a> {
                 item.boundary = Some(Boundary::Ended(WatchEnd::Removed));
             }
             LoggedChange::Removed => item.change = here.change(id, EventKind::Remove),
-            LoggedChange::Split(shard) if relation != Relation::Unrelated => {
+            LoggedChange::Split(shard) | LoggedChange::RangeSplit(shard, _)
+                if relation != Relation::Unrelated =>
+            {
                 let takes_over = relation.is_on_the_way();
                 item.boundary = Some(Boundary::Split { shard, takes_over });
             }
-            LoggedChange::Merged { shard, last } if relation == Relation::Inside => {
+            LoggedChange::Merged { shard, last }
+            | LoggedChange::RangeMerged { shard, last, .. }
+                if relation == Relation::Inside =>
+            {
                 item.boundary = Some(Boundary::Merged { shard, last });
             }
             _ => {}

@@ -49,7 +49,8 @@ pub fn changes(
         is_complete: true,
     };
     // Only a poll that its watcher no longer needs asks about a shard outside the scope.
-    let Some(prefix) = prefix.filter(|it| scope.relation(it) != Relation::Unrelated) else {
+    let relation_at = |dir: &str| scope.relation(&header.prefix_at(dir));
+    let Some(prefix) = prefix.filter(|it| relation_at(it) != Relation::Unrelated) else {
         return Err(ended(WatchEnd::Foreign));
     };
     let watcher = Watcher::new(user, scope, &prefix);
@@ -68,11 +69,17 @@ pub fn changes(
         }
         let (row, details) = ChangeRow::decode_with_details(value)?;
         let details = details.ok_or_else(|| ended(WatchEnd::Trimmed))?;
-        // The item of a split says which shard joins.
-        let is_split = matches!(row.change, LoggedChange::Split(_));
+        // The item of a split says which shard joins, and the children of a merged range are followed
+        // already.
+        let changes_boundary = matches!(
+            row.change,
+            LoggedChange::Split(_)
+                | LoggedChange::RangeSplit(..)
+                | LoggedChange::RangeMerged { .. }
+        );
         let (leaves, joins) = moves
             .remove(&revision)
-            .filter(|_| !is_split)
+            .filter(|_| !changes_boundary)
             .unwrap_or_default();
         let mut item = Item {
             revision,
@@ -161,7 +168,10 @@ fn departure(
     row: &ChangeRow,
     next: &NextMove,
 ) -> Result<Boundary> {
-    if scope.relation(prefix).is_on_the_way() {
+    if scope
+        .relation(&read::header(view)?.prefix_at(prefix))
+        .is_on_the_way()
+    {
         return Ok(match next.parent.filter(|_| next.is_removed) {
             Some(parent) => Boundary::Detached {
                 parent,

@@ -68,7 +68,7 @@ pub fn position(
     let Some(prefix) = prefix else {
         return Ok(position);
     };
-    position.role = match scope.relation(&prefix) {
+    position.role = match scope.relation(&header.prefix_at(&prefix)) {
         Relation::Ancestor | Relation::Same => Role::Owner,
         Relation::Inside => Role::Inner,
         Relation::Unrelated => return Ok(position),
@@ -147,6 +147,9 @@ pub(super) fn authorize(
             Some(Entry::Dir { inode, .. }) => dir = inode,
             Some(Entry::Junction { .. }) => return Ok(WatchedEntry::Elsewhere),
             Some(Entry::File { .. }) if depth == names.len() => return Ok(WatchedEntry::Plain),
+            None if !read::owns_name(view, header, dir, name)? => {
+                return Ok(WatchedEntry::Elsewhere);
+            }
             Some(Entry::File { .. }) | None => return Ok(WatchedEntry::Missing),
         }
     }
@@ -217,6 +220,9 @@ pub(super) fn children_at(
         paths.entry(shard).or_insert(before);
         true
     })?;
+    for (shard, names) in junctions::child_ranges(view)? {
+        paths.entry(shard).or_insert(Some(names.prefix_in("")));
+    }
     let mut batch = WriteBatch::new(view)?;
     let root = batch.header().root;
     for child in junctions::children_under(&mut batch, root)? {

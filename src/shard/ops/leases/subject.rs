@@ -92,13 +92,16 @@ impl Subject {
         let location = match self {
             Subject::Name(location) => location,
             Subject::Entries(dir) => {
-                let attrs = &batch.dir(*dir)?.attrs;
+                let record = batch.dir(*dir)?;
+                let attrs = &record.attrs;
                 // The users of a sticky directory must not be able to block each other's entries.
                 let is_shared = attrs.mode & STICKY != 0 && !caller.user.owns(attrs);
                 return if !caller.user.may(attrs, WRITE | SEARCH) {
                     reject(Reason::NoWritePermission)
                 } else if is_shared {
                     reject(Reason::OnlyOwnerLocksSticky)
+                } else if record.division().ranges > 0 {
+                    reject(Reason::DirDivided)
                 } else {
                     Ok(())
                 };

@@ -3,7 +3,8 @@
 use crate::read::content::ResolvedContent;
 use dfs_core::error::Result;
 use dfs_core::types::{
-    BlobId, DfsPath, DirTag, FileVersion, GroupId, Inode, Name, PageId, Policy, SnapshotId, Xattrs,
+    BlobId, DfsPath, DirTag, FileVersion, GroupId, Inode, Name, PageId, Policy, Revision,
+    SnapshotId, Xattrs,
 };
 use dfs_proto::{EntryInfo, Origin, SeenAt};
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,13 @@ pub enum SnapshotQuery {
     },
     Xattrs,
     Policies,
+    /// A `List` that has found no entry before `start`, where another name range begins.
+    ListFrom {
+        start: Name,
+        after: Option<Name>,
+        limit: u32,
+        attrs: bool,
+    },
 }
 
 /// The answer to the [`SnapshotQuery`] of the same name.
@@ -95,6 +103,13 @@ pub struct PendingRead {
 }
 
 impl PendingRead {
+    /// Sends the read to another shard of the directory that it has reached.
+    pub(super) fn continue_in(&mut self, shard: GroupId) {
+        let revision = Revision(0);
+        self.origin = Origin { shard, revision };
+        self.hint = Some(shard);
+    }
+
     /// Returns the id of the directory, blob or page that the read needs next.
     pub fn next_record(&self) -> u64 {
         match self.missing.last() {

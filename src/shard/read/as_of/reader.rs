@@ -3,15 +3,15 @@
 use crate::read::as_of::progress::ReadProgress;
 use crate::read::metered::Metered;
 use crate::read::paths::{dir_info, file_info};
-use crate::read::records::header;
+use crate::read::records::{header, interval_at, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, Header, decode};
 use crate::schema::snapshots::SnapshotRow;
 use crate::schema::steps::Principal;
-use crate::state::snapshots;
-use dfs_core::error::Result;
+use crate::state::{junctions, snapshots};
+use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, READ_NAMES_MAX};
-use dfs_core::types::{FileInfo, Inode, Name};
+use dfs_core::types::{FileInfo, GroupId, Inode, Name, NameRange};
 use dfs_proto::{DirInfo, EntryInfo, InSnapshot, Origin};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
@@ -76,6 +76,9 @@ impl<'a> SnapshotReader<'a> {
     /// Returns a directory's record as of a snapshot; `None` if another shard holds it. `parent` is
     /// a directory that this shard holds. If that is still its parent, no walk to the root is needed.
     pub fn dir(&self, row: &SnapshotRow, parent: Inode, dir: Inode) -> Result<Option<DirRecord>> {
+        if self.header.is_range_of(dir) {
+            return Ok(None);
+        }
         let live = self.view.get(&keys::dir(dir))?;
         let live = live.map(|raw| decode::<DirRecord>(&raw)).transpose()?;
         let is_held = live.is_some_and(|live| live.parent == parent)
@@ -85,6 +88,27 @@ impl<'a> SnapshotReader<'a> {
         } else {
             Ok(None)
         }
+    }
+
+    /// Returns the names around a position that this shard has of a directory, or else the next shard on
+    /// the way to their owner. The history of a name is always with its present owner.
+    pub fn interval_at(&self, dir: Inode, name: &[u8]) -> Result<Result<NameRange, GroupId>> {
+        if let Some(interval) = interval_at(&self.view, &self.header, dir, name)? {
+            return Ok(Ok(interval));
+        }
+        let next = if self
+            .header
+            .names
+            .as_ref()
+            .is_none_or(|own| own.contains(name))
+        {
+            let mut children = junctions::child_ranges(&self.view)?.into_iter();
+            children.find(|it| it.1.contains(name)).map(|it| it.0)
+        } else {
+            parent_link(&self.view)?.map(|link| link.parent)
+        };
+        // A range is destroyed only after all its snapshots.
+        Ok(Err(next.ok_or(Reason::NoSuchSnapshot)?))
     }
 
     /// Like [`dir`](Self::dir), for a directory on a path.

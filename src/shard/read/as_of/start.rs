@@ -166,6 +166,12 @@ impl SnapshotReader<'_> {
                 after,
                 limit,
                 attrs,
+            }
+            | SnapshotQuery::ListFrom {
+                after,
+                limit,
+                attrs,
+                ..
             } => {
                 roots.retain(|(name, _)| Some(name) > after.as_ref());
                 let limit = page_limit(*limit as usize);

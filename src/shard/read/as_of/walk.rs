@@ -8,6 +8,7 @@ use crate::read::as_of::reader::SnapshotReader;
 use crate::read::content::{ResolvedContent, splits_after, without_hidden, without_users};
 use crate::read::list::{listed_bytes, page_limit};
 use crate::read::paths::may_read;
+use crate::read::records::dir_record;
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, PageIndex, decode};
 use crate::schema::snapshots::SnapshotRow;
@@ -22,6 +23,7 @@ use dfs_core::types::{
 };
 use dfs_proto::{EntryInfo, InSnapshot, OpenFile, Origin, VersionRef};
 use dfs_store::KeyspaceRead;
+use std::rc::Rc;
 
 /// Names of other times that one step of a listing skips: a few milliseconds.
 const SKIPPED_NAMES_MAX: usize = 2 * PAGE_ENTRIES_MAX;
@@ -75,7 +77,7 @@ impl SnapshotReader<'_> {
         let mut names = path.names().skip(read.depth).peekable();
         let mut parent = self.header.root;
         let mut last_name = None;
-        while let Some(record) = self.cached_dir(row, parent, read.dir)? {
+        while let Some(record) = self.reached_dir(row, parent, read)? {
             read.steps += 1;
             read.origin = row.origin;
             read.hint = None;
@@ -90,6 +92,10 @@ impl SnapshotReader<'_> {
             };
             let searched = self.user.search(&record.attrs, read.depth);
             searched.map_err(|reason| reason.at(&path))?;
+            if let Err(shard) = self.interval_at(read.dir, name.as_bytes())? {
+                read.continue_in(shard);
+                return Ok(false);
+            }
             parent = read.dir;
             read.depth += 1;
             match self.entry(row, parent, &name)? {
@@ -123,6 +129,23 @@ impl SnapshotReader<'_> {
         Ok(false)
     }
 
+    /// Returns the record of the directory that a read has reached; `None` if another shard must go on.
+    fn reached_dir(
+        &mut self,
+        row: &SnapshotRow,
+        parent: Inode,
+        read: &PendingRead,
+    ) -> Result<Option<Rc<DirRecord>>> {
+        if !self.header.is_range_of(read.dir) || read.hint != Some(self.header.group) {
+            return self.cached_dir(row, parent, read.dir);
+        }
+        // The directory's own shard has applied the mode and the policy before it sent the read on.
+        let mut record = dir_record(&self.view, read.dir)?;
+        record.attrs.mode = 0o777;
+        record.policy = Policy::default();
+        Ok(Some(Rc::new(record)))
+    }
+
     /// Answers a read of a directory. Returns false if a listing needs another step.
     fn read_dir(
         &self,
@@ -138,7 +161,9 @@ impl SnapshotReader<'_> {
                 }
                 read.answer = Some(SnapshotAnswer::Stat(Box::new(EntryInfo::Dir(info))));
             }
-            SnapshotQuery::List { .. } => return self.list(row, read, &record.attrs),
+            SnapshotQuery::List { .. } | SnapshotQuery::ListFrom { .. } => {
+                return self.list(row, read, &record.attrs);
+            }
             SnapshotQuery::Resolve { .. } => return Err(Reason::IsDir.at(&read.path)),
             SnapshotQuery::Xattrs => self.read_xattrs(read, &record.attrs)?,
             SnapshotQuery::Policies => {}
@@ -149,33 +174,48 @@ impl SnapshotReader<'_> {
     /// Reads a page of a listing. Returns false if it has only skipped names so far: a client
     /// resumes after the last entry, so every page but the last needs one.
     fn list(&self, row: &SnapshotRow, read: &mut PendingRead, dir: &Attrs) -> Result<bool> {
-        let SnapshotQuery::List {
-            after,
-            limit,
-            attrs,
-        } = &mut read.query
-        else {
-            unreachable!("only a listing gets here");
+        let (start, after, limit, attrs) = match &mut read.query {
+            SnapshotQuery::List {
+                after,
+                limit,
+                attrs,
+            } => (None, after, *limit, *attrs),
+            SnapshotQuery::ListFrom {
+                start,
+                after,
+                limit,
+                attrs,
+            } => (Some(&*start), after, *limit, *attrs),
+            _ => unreachable!("only a listing gets here"),
         };
         if !self.user.may(dir, READ) {
             return Err(Reason::NoReadPermission.at(&read.path));
         }
-        if *attrs {
+        if attrs {
             let searched = self.user.search(dir, read.depth);
             searched.map_err(|reason| reason.at(&read.path))?;
         }
+        let position = start.max(after.as_ref()).map_or(&[][..], Name::as_bytes);
+        let next_range = match self.interval_at(read.dir, position)? {
+            Ok(interval) => interval.end,
+            Err(shard) => {
+                read.continue_in(shard);
+                return Ok(false);
+            }
+        };
+        let is_beyond = |name: &Name| next_range.as_ref().is_some_and(|end| name >= end);
         let mut entries = Vec::new();
-        let limit = page_limit(*limit as usize);
+        let wanted = page_limit(limit as usize);
         let inode = read.dir;
         let mut bytes = 0;
         let mut visit = |name: Name, raw: &[u8]| -> Result<bool> {
-            let is_full = entries.len() == limit || bytes >= PAGE_BYTES_MAX || self.is_spent();
-            if is_full && !entries.is_empty() {
+            let is_full = entries.len() == wanted || bytes >= PAGE_BYTES_MAX || self.is_spent();
+            if is_full && !entries.is_empty() || is_beyond(&name) {
                 return Ok(false);
             }
             let entry: Entry = decode(raw)?;
-            bytes += name.as_str().len() + listed_bytes(&entry, raw.len(), *attrs);
-            entries.push((name, self.listed_info(row, inode, entry, *attrs)?));
+            bytes += name.as_str().len() + listed_bytes(&entry, raw.len(), attrs);
+            entries.push((name, self.listed_info(row, inode, entry, attrs)?));
             Ok(true)
         };
         let end = snapshots::scan_entries_at(
@@ -188,15 +228,26 @@ impl SnapshotReader<'_> {
         )?;
         if let ScanEnd::Paused(name) = &end
             && entries.is_empty()
+            && !is_beyond(name)
         {
             *after = Some(name.clone());
             read.hint = Some(self.header.group);
             return Ok(false);
         }
+        if let Some(start) = next_range.clone().filter(|_| entries.is_empty()) {
+            let after = after.take();
+            read.query = SnapshotQuery::ListFrom {
+                start,
+                after,
+                limit,
+                attrs,
+            };
+            return self.list(row, read, dir);
+        }
         read.answer = Some(SnapshotAnswer::List {
             dir: InSnapshot(row.id).listing_tag(dir.id),
             entries,
-            more: end != ScanEnd::Complete,
+            more: end != ScanEnd::Complete || next_range.is_some(),
         });
         Ok(true)
     }
@@ -236,7 +287,7 @@ impl SnapshotReader<'_> {
             SnapshotQuery::Stat => {
                 read.answer = Some(SnapshotAnswer::Stat(Box::new(self.file_info(row, file))));
             }
-            SnapshotQuery::List { .. } => {
+            SnapshotQuery::List { .. } | SnapshotQuery::ListFrom { .. } => {
                 return Err(Reason::NotDir { kind: file.kind() }.at(&read.path));
             }
             SnapshotQuery::Resolve { version, as_owner } => {

@@ -9,8 +9,9 @@
 mod entries;
 
 use crate::read::paths::{LookupResult, UserView, file_info, may_read};
-use crate::read::records::{dir_record, prefix};
+use crate::read::records::{dir_record, header, partial_layout, prefix};
 use crate::schema::keys;
+use crate::schema::ranges::Layout;
 use crate::schema::records::{DirRecord, Entry};
 use crate::schema::steps::Principal;
 use crate::state::permission::{READ, SEARCH};
@@ -77,12 +78,22 @@ impl UserView<'_> {
             _ => return self.empty_page(&request.bucket),
         };
         let names = base.names().skip(request.bucket.depth());
+        let key: String = names.map(|name| format!("{name}/")).collect();
+        let mut end = None;
+        if let Some(layout) = partial_layout(self.view, &header(self.view)?, inode)? {
+            if layout.interval_at(request.start_name_in(&base)).is_none() {
+                return Err(Reason::WrongShard.at(&start));
+            }
+            let position = request.from.strip_prefix(key.as_bytes()).unwrap_or(&[]);
+            end = next_foreign_key(&layout, position).map(|it| [key.as_bytes(), &it].concat());
+        }
         let mut walk = KeyWalk {
             view: self.view,
             user,
             request,
             has_intents: has_intents(self.view)?,
-            key: names.map(|name| format!("{name}/")).collect(),
+            key,
+            end,
             position: request.from.clone(),
             items: Vec::new(),
             items_left: (request.limit as usize).clamp(1, PAGE_ENTRIES_MAX),
@@ -92,6 +103,10 @@ impl UserView<'_> {
         };
         if walk.is_within_prefix() {
             walk.run(inode, record)?;
+            if let Some(end) = walk.end.take().filter(|_| !walk.is_stopped) {
+                walk.position = walk.position.max(end);
+                walk.is_stopped = true;
+            }
         }
         if is_below_top && !walk.is_stopped {
             walk.position = walk.position.max(position_after_prefix(&walk.key));
@@ -116,6 +131,31 @@ impl UserView<'_> {
     }
 }
 
+/// Returns the first key after `position` that belongs to another name range. Both are relative to the
+/// divided directory.
+///
+/// The owner changes at each boundary. It also changes around the keys of a directory whose name is a
+/// prefix of a boundary: `a` is stored before `a-b`, but `a/x` is listed after it.
+fn next_foreign_key(layout: &Layout, position: &[u8]) -> Option<Vec<u8>> {
+    let intervals = layout.intervals();
+    let mut candidates = Vec::new();
+    for name in intervals
+        .iter()
+        .flat_map(|it| it.start.iter().chain(&it.end))
+    {
+        let name = name.as_bytes();
+        candidates.push(name.to_vec());
+        for len in (0..name.len()).filter(|len| name[*len] < b'/') {
+            candidates.extend([b"/", b"0"].map(|next| [&name[..len], next].concat()));
+        }
+    }
+    let is_foreign = |key: &Vec<u8>| {
+        let name = key.strip_suffix(b"/").unwrap_or(key);
+        key[..] > *position && !intervals.iter().any(|it| it.contains(name))
+    };
+    candidates.into_iter().filter(is_foreign).min()
+}
+
 fn is_absent(error: &Error) -> bool {
     matches!(
         error.reason,
@@ -133,6 +173,8 @@ struct KeyWalk<'a> {
     key: String,
     /// All keys before it are done.
     position: Vec<u8>,
+    /// The first key of another name range.
+    end: Option<Vec<u8>>,
     items: Vec<ScanItem>,
     items_left: usize,
     /// Estimated size of the items.
@@ -221,7 +263,11 @@ impl KeyWalk<'_> {
             self.key.clone_from(locked);
             return Err(Reason::NameLocked.at(self.path()));
         }
-        Ok(next.map(|(_, entry)| entry))
+        let is_own = self
+            .end
+            .as_deref()
+            .is_none_or(|end| self.key.as_bytes() < end);
+        Ok(next.filter(|_| is_own).map(|(_, entry)| entry))
     }
 
     /// Returns the entry if it is a directory whose entries must be read.

@@ -24,33 +24,39 @@ use crate::schema::keys;
 use crate::schema::leases::{LeaseRow, Place};
 use crate::schema::records::{Entry, encode};
 use crate::state::write_batch::WriteBatch;
+use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Inode};
 use dfs_store::RecordChange;
 use table::{replace, rows_below};
 
-/// Takes out the leases below a directory that becomes the shard `new`, and returns that shard's
-/// records. It starts with this shard's time, so the leases end when they would have ended here.
+/// Returns the records of the leases in and below a directory.
+pub(crate) fn all_below(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Vec<(Bytes, Bytes)>> {
+    let mut rows = Vec::new();
+    for table in TABLES {
+        rows.extend(rows_below(batch, table, dir)?);
+    }
+    Ok(rows)
+}
+
+/// Takes out the leases that go to the shard `new`, and returns that shard's records. It starts with
+/// this shard's time, so the leases end when they would have ended here.
 pub(crate) fn split_off(
     batch: &mut WriteBatch<'_>,
-    dir: Inode,
+    rows: Vec<(Bytes, Bytes)>,
     new: GroupId,
 ) -> Result<Vec<RecordChange>> {
-    let mut records = Vec::new();
     let mut counts = Counts::default();
-    for table in TABLES {
-        for (key, value) in rows_below(batch, table, dir)? {
-            let left = match LeaseRow::decode(&key, &value)? {
-                LeaseRow::Lock(_) => None,
-                LeaseRow::File(file) => Some(encode(&ranges::forward(file, Place::Split(new)))),
-            };
-            // The recursive stats leave with the directory.
-            replace(batch, key.clone(), left)?;
-            counts.add(&key, &value)?;
-            records.push((key, value));
-        }
+    for (key, value) in &rows {
+        let left = match LeaseRow::decode(key, value)? {
+            LeaseRow::Lock(_) => None,
+            LeaseRow::File(file) => Some(encode(&ranges::forward(file, Place::Split(new)))),
+        };
+        // The recursive stats leave with the directory.
+        replace(batch, key.clone(), left)?;
+        counts.add(key, value)?;
     }
-    let records = records.into_iter().chain(counts.records());
+    let records = rows.into_iter().chain(counts.records());
     Ok(records.map(|(key, value)| (key, Some(value))).collect())
 }
 

@@ -48,6 +48,20 @@ impl WriteBatch<'_> {
         self.find_dir(inode)?.ok_or_else(|| missing_dir(inode))
     }
 
+    /// Like [`dir`](Self::dir), but neither caches nor charges the record. For scans of many.
+    pub(crate) fn peek_dir(&self, inode: Inode) -> Result<DirRecord> {
+        let record = match self.dirs.get(&inode) {
+            Some(cached) => cached.record.clone(),
+            None => self
+                .view
+                .get(&keys::dir(inode))?
+                .as_deref()
+                .map(decode)
+                .transpose()?,
+        };
+        record.ok_or_else(|| missing_dir(inode))
+    }
+
     /// Replaces a directory's record; `None` removes it. Returns the change of its attribute hash,
     /// which the caller must add to the checksums from this directory upward.
     pub(crate) fn set_dir(&mut self, inode: Inode, record: Option<DirRecord>) -> Result<u64> {

@@ -19,6 +19,7 @@ mod dirs;
 mod history;
 mod ids;
 mod intent_cache;
+mod layout;
 pub(crate) mod meter;
 mod paths;
 pub(crate) mod reattachment_log;
@@ -31,6 +32,7 @@ pub(crate) use cached::ResolvedDir;
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
 use crate::schema::quotas::{QuotaRow, row_key};
+use crate::schema::ranges::Layout;
 use crate::schema::records::{Header, decode, encode};
 use crate::schema::reject::{OpError, StepResult, corrupt_record};
 use crate::state::write_batch::reattachment_log::ReattachmentLog;
@@ -50,6 +52,8 @@ pub struct WriteBatch<'v> {
     view: &'v dyn KeyspaceRead,
     header: Header,
     header_before: Header,
+    /// The layout of the read view. A command that changes it ends the batch.
+    layout: Option<Layout>,
     staged: BTreeMap<Bytes, Option<Bytes>>,
     dirs: DirCache,
     /// The changed rows of quotas. They stay decoded too, because each write changes its owner's.
@@ -112,6 +116,7 @@ impl<'v> WriteBatch<'v> {
             extents_opened: 0,
             names_measured: 0,
             view,
+            layout: Layout::read(view, &header)?,
             header_before: header.clone(),
             header,
             staged: BTreeMap::new(),

@@ -6,7 +6,7 @@
 
 use crate::schema::keys;
 use crate::schema::quotas::{self, DirQuota, OwnerCounts, QuotaRow, row_key};
-use crate::schema::records::{DirRecord, Entry, decode};
+use crate::schema::records::{Entry, decode};
 use crate::schema::reject::corrupt_record;
 use crate::state::write_batch::meter::DIR_COST;
 use crate::state::write_batch::{Undo, WriteBatch};
@@ -99,7 +99,10 @@ impl WriteBatch<'_> {
     pub(crate) fn dir_usage(&mut self, quota: &DirQuota) -> Result<(Usage, Option<Usage>)> {
         let record = self.dir(quota.local)?;
         let local = record.usage();
-        if quota.local == quota.inode && record.stats.junctions == 0 {
+        if quota.local == quota.inode
+            && record.stats.junctions == 0
+            && !self.header.is_range_of(quota.inode)
+        {
             return Ok((local, None));
         }
         Ok((local, Some(self.quota_row(quota.id())?.elsewhere)))
@@ -174,7 +177,7 @@ impl WriteBatch<'_> {
         let record = self.dir(dir)?;
         if record.stats.entries > affordable {
             let mut usage = record.usage();
-            usage.entries -= record.stats.junctions as i64;
+            usage.entries = (record.stats.entries - record.stats.junctions) as i64;
             return Ok(TreeOwners::estimate(record.attrs.uid, usage));
         }
         Ok(TreeOwners {
@@ -227,13 +230,6 @@ impl WriteBatch<'_> {
     /// Does not cache the record, because a count reads all directories of the shard.
     fn dir_owner(&self, dir: Inode) -> Result<Uid> {
         self.charge(DIR_COST)?;
-        let owner = match self.dirs.get(&dir) {
-            Some(cached) => cached.record.as_ref().map(|record| record.attrs.uid),
-            None => match self.view.get(&keys::dir(dir))? {
-                Some(row) => Some(decode::<DirRecord>(&row)?.attrs.uid),
-                None => None,
-            },
-        };
-        owner.ok_or_else(|| corrupt_record(format!("the record of directory {dir} is missing")))
+        Ok(self.peek_dir(dir)?.attrs.uid)
     }
 }

@@ -30,6 +30,8 @@ enum Step {
     /// One operation, or an atomic batch of several, with the events before and after the commit.
     Request(Vec<Op>, [Interleaving; 2]),
     Split(String),
+    SplitRange(String),
+    MergeRange(String),
     /// A merge; with `true`, its leader dies before the commit.
     Merge(String, bool),
     /// Time passes, and maintenance runs.
@@ -46,6 +48,8 @@ impl Comparison {
         match step {
             Step::Request(ops, between) => self.request(ops, between),
             Step::Split(at) => drop(self.sharded.split(&at)),
+            Step::SplitRange(at) => drop(self.sharded.split_range(&at)),
+            Step::MergeRange(at) => drop(self.sharded.merge_range(&at)),
             Step::Merge(at, dies) => {
                 let before_commit = |_: &mut ShardSet| {
                     if dies {
@@ -154,11 +158,13 @@ fn any_step(between: BoxedStrategy<Interleaving>) -> impl Strategy<Value = Step>
     let ops = prop_oneof![3 => Just(1), 2 => 2usize..5];
     let ops = ops.prop_flat_map(|count| prop::collection::vec(any_op(), count));
     prop_oneof![
-        14 => (ops, [between.clone(), between]).prop_map(|(ops, it)| Step::Request(ops, it)),
-        2 => any_path().prop_map(Step::Split),
-        1 => (any_path(), prop::bool::weighted(0.2)).prop_map(|(at, dies)| Step::Merge(at, dies)),
-        1 => prop_oneof![Just(1_000), Just(1_000_000)].prop_map(Step::Wait),
-    ]
+            14 => (ops, [between.clone(), between]).prop_map(|(ops, it)| Step::Request(ops, it)),
+            2 => any_path().prop_map(Step::Split),
+    3 => any_path().prop_map(Step::SplitRange),
+    2 => any_path().prop_map(Step::MergeRange),
+            1 => (any_path(), prop::bool::weighted(0.2)).prop_map(|(at, dies)| Step::Merge(at, dies)),
+            1 => prop_oneof![Just(1_000), Just(1_000_000)].prop_map(Step::Wait),
+        ]
 }
 
 fn any_interleaving() -> BoxedStrategy<Interleaving> {

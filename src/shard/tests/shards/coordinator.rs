@@ -4,7 +4,7 @@
 use crate::schema::command::{Command, Request};
 use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Reattachment, Role};
 use crate::schema::payload::Piece;
-use crate::schema::records::{IdRange, ParentLink};
+use crate::schema::records::IdRange;
 use crate::schema::steps::{Decision, Freeze, Merge, NewShard, Prepare, Split, TxnOutput, TxnStep};
 use crate::testing::{mkdir_all, path};
 use crate::tests::content_support::reserve;
@@ -15,11 +15,13 @@ use crate::txn::query::{Exported, Query, Response, respond};
 use crate::txn::{merge, split, trial};
 use dfs_core::error::{Code, Reason};
 use dfs_core::limits::MOVED_BYTES_MAX;
-use dfs_core::types::{DfsPath, GroupId, NodeId, Precondition, Replacement, ReplicaId, UploadId};
+use dfs_core::types::{
+    DfsPath, GroupId, NodeId, Precondition, Replacement, ReplicaId, RouteKey, UploadId,
+};
 use dfs_proto::{Effect, EntryRef, LockTokens, Op, OpOutput, OpResult, Rejection, UploadRef};
 use std::collections::{BTreeMap, BTreeSet};
 
-type Outcome<T> = Result<T, Rejection>;
+pub type Outcome<T> = Result<T, Rejection>;
 
 /// The operations of each shard by index, with its halves of renames.
 type Parts = BTreeMap<GroupId, Vec<(usize, Option<Move>)>>;
@@ -32,16 +34,8 @@ pub struct Pending {
     pub steps: Vec<(GroupId, TxnStep)>,
 }
 
-/// Returns the directory whose shard executes an operation.
-fn dir_of(op: &Op) -> DfsPath {
-    let at = op.path().unwrap();
-    match op.plain() {
-        Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::SetQuota { .. } | Op::Snapshot(_) => {
-            at.clone()
-        }
-        Op::Lease(lease) if lease.enters_dir() => at.clone(),
-        _ => at.parent().unwrap_or_else(DfsPath::root),
-    }
+fn key_of(op: &Op) -> RouteKey<'_> {
+    op.route_key(op.path().unwrap())
 }
 
 impl ShardSet {
@@ -98,7 +92,7 @@ impl ShardSet {
         );
     }
 
-    fn resolve(&mut self, coordinator: GroupId, participants: &[Participant]) {
+    pub fn resolve(&mut self, coordinator: GroupId, participants: &[Participant]) {
         for &Participant { shard, txn, .. } in participants {
             let Ok(TxnOutput::Resolved(decision)) = self.step(coordinator, TxnStep::Resolve(txn))
             else {
@@ -114,7 +108,7 @@ impl ShardSet {
     /// Runs all steps before the commit.
     pub fn prepare(&mut self, ops: Vec<Op>, atomic: bool) -> Outcome<Pending> {
         let mut pending = Pending {
-            coordinator: self.owner(&dir_of(&ops[0])),
+            coordinator: self.owner(key_of(&ops[0])),
             request: self.client.request(ops),
             steps: Vec::new(),
         };
@@ -163,10 +157,10 @@ impl ShardSet {
             known.require_empty |= reattachment.require_empty;
         }
         for root in combined.values().filter_map(|it| it.from.as_ref()) {
-            let root = path(&root.prefix());
+            let root = path(&format!("{}/", root.prefix()));
             let is_inside = |op: &Op| match op {
                 Op::Rename { to, .. } if *to != root && to.is_at_or_below(&root) => true,
-                _ => dir_of(op).is_at_or_below(&root),
+                _ => path(key_of(op).path()).is_at_or_below(&root),
             };
             if ops.len() > 1 && ops.iter().any(is_inside) {
                 return Err(Reason::PreparationOutdated.into());
@@ -209,13 +203,13 @@ impl ShardSet {
     fn transfer(&mut self, ops: &[Op], forbidden: &BTreeSet<usize>) -> Outcome<Parts> {
         let mut parts = Parts::new();
         for (at, op) in ops.iter().enumerate() {
-            let source = self.owner(&dir_of(op));
+            let source = self.owner(key_of(op));
             let mut add = |shard, half| parts.entry(shard).or_default().push((at, half));
             let Op::Rename { from, to, replace } = op.plain() else {
                 add(source, None);
                 continue;
             };
-            let target = self.owner(&to.parent().unwrap());
+            let target = self.owner(RouteKey::entry(to));
             let swaps = *replace == Replacement::Exchange;
             let is_local =
                 source == target || to.is_at_or_below(from) || swaps && from.is_at_or_below(to);
@@ -350,7 +344,7 @@ impl ShardSet {
     }
 
     /// Freezes a shard and its descendants, and adds them to `frozen`. Returns their reattachments.
-    fn freeze(
+    pub fn freeze(
         &mut self,
         coordinator: GroupId,
         reattachment: Reattachment,
@@ -372,24 +366,7 @@ impl ShardSet {
         frozen.push(participant);
         let mut all = vec![reattachment.clone()];
         for child in children {
-            let below = |link: &ParentLink| ParentLink {
-                parent: reattachment.shard,
-                dirs: [&link.dirs[..], &child.steps].concat(),
-            };
-            let from = reattachment.from.as_ref().map(below);
-            let to = reattachment.to.as_ref().map(below);
-            let shard = child.shard;
-            let require_empty = false;
-            all.extend(self.freeze(
-                coordinator,
-                Reattachment {
-                    shard,
-                    from,
-                    to,
-                    require_empty,
-                },
-                frozen,
-            )?);
+            all.extend(self.freeze(coordinator, reattachment.of_child(&child), frozen)?);
         }
         Ok(all)
     }
@@ -403,9 +380,24 @@ impl ShardSet {
 
     /// Splits a directory off, after `edit` has seen the command.
     pub fn split_with(&mut self, at: &str, edit: impl FnOnce(&mut Split)) -> Outcome<GroupId> {
-        let parent = self.owner(&path(at).parent().unwrap());
+        let parent = self.owner(RouteKey::entry(&path(at)));
         let group = self.ids().last().unwrap().next();
         let reattachments = split::plan(&self.state(parent), &path(at), group).unwrap_or_default();
+        self.commit_split(parent, at, reattachments, |mut split| {
+            edit(&mut split);
+            Command::Split(split)
+        })
+    }
+
+    /// Freezes the shards that are handed over, and applies the command that creates the next shard.
+    pub fn commit_split(
+        &mut self,
+        parent: GroupId,
+        at: &str,
+        reattachments: Vec<Reattachment>,
+        finish: impl FnOnce(Split) -> Command,
+    ) -> Outcome<GroupId> {
+        let group = self.ids().last().unwrap().next();
         let next = group.0 << 41;
         let end = (group.0 << 41) + (1 << 24);
         let mut command = Split {
@@ -425,9 +417,8 @@ impl ShardSet {
         let all_frozen = reattachments
             .try_for_each(|one| self.freeze(parent, one, &mut command.frozen).map(drop));
         let frozen = command.frozen.clone();
-        edit(&mut command);
-        let result =
-            all_frozen.and_then(|()| self.apply(parent, &Command::Split(command)).requests[0][0]);
+        let command = finish(command);
+        let result = all_frozen.and_then(|()| self.apply(parent, &command).requests[0][0]);
         self.resolve(parent, &frozen);
         result.map(|_| group)
     }
@@ -442,7 +433,7 @@ impl ShardSet {
         at: &str,
         before_commit: impl FnOnce(&mut ShardSet) -> Outcome<()>,
     ) -> Outcome<()> {
-        let parent = self.owner(&path(at).parent().unwrap());
+        let parent = self.owner(RouteKey::entry(&path(at)));
         let reattachment = merge::plan(&self.state(parent), &path(at));
         let reattachment = reattachment.map_err(|why| why.reason.unwrap())?;
         let mut frozen = Vec::new();

@@ -23,6 +23,8 @@ enum Step {
     /// A change, with some of the tokens ever issued.
     Change(Op, Vec<Index>),
     Split(String),
+    SplitRange(String),
+    MergeRange(String),
     Merge(String),
     /// Time passes; with `true`, maintenance runs.
     Wait(u64, bool),
@@ -66,6 +68,8 @@ impl Model {
             Step::LockFile(which) => self.lock_file(which),
             Step::Change(op, which) => self.change(op, &which),
             Step::Split(at) => drop(self.sharded.split(&at)),
+            Step::SplitRange(at) => drop(self.sharded.split_range(&at)),
+            Step::MergeRange(at) => drop(self.sharded.merge_range(&at)),
             Step::Merge(at) => drop(self.sharded.merge(&at)),
             Step::Wait(ms, maintains) => {
                 self.tree.time += ms;
@@ -90,7 +94,8 @@ impl Model {
         let is_free = self.is_dir(&dir_of(&at, scope)) == Some(true) && !self.held().any(overlaps);
         let op = acquire(text, scope, self.last_id);
         let result = self.sharded.try_op(lease(op.clone()));
-        assert_eq!(result.is_ok(), is_free, "{op:?}: {result:?}");
+        let is_divided = scope == Entries && self.sharded.is_divided(&at);
+        assert_eq!(result.is_ok(), is_free && !is_divided, "{op:?}: {result:?}");
         if let Ok(output) = result {
             let token = op.token(&output).unwrap();
             let mut earlier = self.issued.iter().filter(|(it, _)| overlaps(it));
@@ -194,14 +199,16 @@ fn any_step() -> impl Strategy<Value = Step> {
     let tokens = prop::collection::vec(any::<Index>(), 0..3);
     let wait = prop_oneof![Just(TTL / 2), Just(TTL)];
     prop_oneof![
-        4 => (any_path(), scope).prop_map(|(at, scope)| Step::Acquire(at, scope)),
-        2 => any::<(Index, bool)>().prop_map(|(which, goes_on)| Step::Renew(which, goes_on)),
-        3 => any::<Index>().prop_map(Step::LockFile),
-        14 => (any_op(), tokens).prop_map(|(op, which)| Step::Change(op, which)),
-        2 => any_path().prop_map(Step::Split),
-        2 => any_path().prop_map(Step::Merge),
-        2 => (wait, any::<bool>()).prop_map(|(ms, maintains)| Step::Wait(ms, maintains)),
-    ]
+            4 => (any_path(), scope).prop_map(|(at, scope)| Step::Acquire(at, scope)),
+            2 => any::<(Index, bool)>().prop_map(|(which, goes_on)| Step::Renew(which, goes_on)),
+            3 => any::<Index>().prop_map(Step::LockFile),
+            14 => (any_op(), tokens).prop_map(|(op, which)| Step::Change(op, which)),
+            2 => any_path().prop_map(Step::Split),
+    3 => any_path().prop_map(Step::SplitRange),
+    2 => any_path().prop_map(Step::MergeRange),
+            2 => any_path().prop_map(Step::Merge),
+            2 => (wait, any::<bool>()).prop_map(|(ms, maintains)| Step::Wait(ms, maintains)),
+        ]
 }
 
 proptest! {

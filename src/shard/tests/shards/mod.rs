@@ -5,6 +5,7 @@
 //! - `comparison`: random histories, against one shard that has the entire tree.
 //! - `lease_model`: random histories with locks, against a map of paths.
 //! - `history`: snapshots, against the live tree of their moment.
+//! - `ranges`: directories that are divided by name range.
 //! - `scan`: listings in S3's order, against a sorted map of keys.
 //! - `find`: searches, against a walk by listings.
 
@@ -22,6 +23,7 @@ mod objects;
 mod path_limits;
 mod posix;
 mod quotas;
+mod ranges;
 mod reattachment;
 mod recovery;
 mod rename;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::Precondition::{self, Absent};
-use dfs_core::types::{DirOrigin, Replacement, Special};
+use dfs_core::types::{DirOrigin, Replacement, RouteKey, Special};
 use dfs_proto::{Body, ObjectOp, ObjectStep, Op, Removal, ScanEntry, ScanItem, ScanRequest};
 use dfs_store::{KeyspaceRead, VisitRecord};
 use proptest::prelude::*;
@@ -33,7 +33,8 @@ fn show(item: &ScanItem) -> String {
 fn scan_within(set: &ShardSet, mut request: ScanRequest, records: usize) -> Result<Vec<String>> {
     let mut found = Vec::new();
     loop {
-        let owner = set.owner(&request.start_dir());
+        let start = request.start_dir();
+        let owner = set.owner(RouteKey::position(&start, request.start_name_in(&start)));
         let run = |shard| {
             UserView::new(&set.state(shard), &set.client.user).scan_within(&request, records)
         };
@@ -333,12 +334,16 @@ proptest! {
     #[test]
     fn scans_agree_with_a_sorted_map(
         paths in prop::collection::vec(any_path(), 0..30),
+        boundaries in prop::collection::vec("[aé][-.0a]{0,3}", 0..4),
         queries in prop::collection::vec(
             ("(a[-/a]{0,3})?", "/?|[-./0a]{1,2}", "([aé][-./0a]{0,4})?", 1..6_u32, 0..30_usize),
             24,
         ),
     ) {
-        let (set, keys) = build(paths);
+        let (mut set, keys) = build(paths);
+        for name in boundaries {
+            let _ = set.split_range(&format!("/b/{name}"));
+        }
         for (prefix, delimiter, after, limit, records) in queries {
             let request = ScanRequest { limit, ..request(&prefix, &delimiter, &after) };
             let found = scan_within(&set, request, records).unwrap();

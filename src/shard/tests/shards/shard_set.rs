@@ -8,13 +8,13 @@ use crate::schema::quotas::QuotaTask;
 use crate::schema::records::{ChangeRow, Header, encode};
 use crate::schema::steps::{TxnOutput, TxnStep};
 use crate::state::intents::WithoutIntents;
-use crate::state::subtree::SubtreeIter;
+use crate::state::subtree::StoredTreeIter;
 use crate::testing::{MemKeyspace, TestShard, describe, path};
 use crate::txn::split::inherited_counters;
-use crate::{WriteBatch, apply, check, read};
+use crate::{ShardView, WriteBatch, apply, check, read};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, GroupId, Policy, ShardTime};
+use dfs_core::types::{GroupId, Policy, RouteKey, ShardMap, ShardTime};
 use dfs_proto::{Op, OpResult, Rejection};
 use dfs_store::meta::TREE_TABLES;
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
@@ -102,26 +102,39 @@ impl ShardSet {
     }
 
     /// Returns the state of a shard's first replica.
-    pub fn state(&self, shard: GroupId) -> SharedView<'_> {
+    pub fn state(&self, shard: GroupId) -> ShardView<SharedView<'_>> {
+        ShardView::new(self.stored(shard)).unwrap()
+    }
+
+    /// Like [`Self::state`], of the second replica.
+    pub fn second_state(&self, shard: GroupId) -> ShardView<&dyn KeyspaceRead> {
+        ShardView::new(self.exclusive_state(shard) as &dyn KeyspaceRead).unwrap()
+    }
+
+    fn stored(&self, shard: GroupId) -> SharedView<'_> {
         let own = &self.shards[&shard].own;
         let tree = &self.tree;
         SharedView { own, tree }
     }
 
-    /// Returns the state of a shard's second replica.
+    /// Returns the stored records of a shard's second replica.
     pub fn exclusive_state(&self, shard: GroupId) -> &MemKeyspace {
         &self.shards[&shard].alone
     }
 
-    /// Returns the shard that has the entries of a directory.
-    pub fn owner(&self, dir: &DfsPath) -> GroupId {
-        let depth = |shard: GroupId| {
-            let view = self.state(shard);
-            let link = read::parent_link(&view).unwrap();
-            let root = link.map_or(DfsPath::root(), |link| path(&link.prefix()));
-            (!read::is_removed(&view).unwrap() && dir.is_at_or_below(&root)).then(|| root.depth())
+    /// Returns the shard that owns a path or a name.
+    pub fn owner<'k>(&self, key: impl Into<RouteKey<'k>>) -> GroupId {
+        let route = |shard: GroupId| {
+            let view = self.stored(shard);
+            let root = read::parent_link(&view)
+                .unwrap()
+                .map_or(String::new(), |link| link.prefix());
+            let prefix = read::header(&view).unwrap().prefix_at(&root);
+            (!read::is_removed(&view).unwrap()).then_some((prefix, shard))
         };
-        self.ids().into_iter().max_by_key(|it| depth(*it)).unwrap()
+        ShardMap::from_iter(self.ids().into_iter().filter_map(route))
+            .get(key.into())
+            .unwrap()
     }
 
     fn write_shared(&mut self, shard: GroupId, changes: Vec<RecordChange>) {
@@ -133,8 +146,9 @@ impl ShardSet {
 
     /// Returns the records of a shard's first replica: its own tables and its subtree.
     pub fn records(&self, shard: GroupId) -> MemKeyspace {
-        let view = self.state(shard);
-        let mut subtree = SubtreeIter::new(read::header(&view).unwrap().root);
+        let view = self.stored(shard);
+        let anchor = read::header(&view).unwrap().anchor();
+        let mut subtree = StoredTreeIter::new(&view, anchor).unwrap();
         let tree = std::iter::from_fn(|| subtree.next(&view).unwrap());
         MemKeyspace(tree.chain(view.own.0.clone()).collect())
     }
@@ -146,15 +160,16 @@ impl ShardSet {
     /// Applies a command on both replicas of a shard, and asserts that they agree.
     pub fn apply(&mut self, shard: GroupId, command: &Command) -> ApplyOutput {
         let run = |view: &dyn KeyspaceRead| {
-            let mut batch = WriteBatch::new(view).unwrap();
+            let view = ShardView::new(view).unwrap();
+            let mut batch = WriteBatch::new(&view).unwrap();
             let output = apply(&mut batch, command).unwrap();
             (
                 (output, batch.work()),
                 batch.take_split_off(),
-                batch.finish(),
+                view.to_stored(batch.finish()).unwrap(),
             )
         };
-        let (output, new, changes) = run(&self.state(shard));
+        let (output, new, changes) = run(&self.stored(shard));
         let (other_output, other_new, other_changes) = run(&self.shards[&shard].alone);
         assert_eq!((&output, &new), (&other_output, &other_new));
         self.write_shared(shard, changes);
@@ -174,7 +189,10 @@ impl ShardSet {
     pub fn check(&self) {
         for (shard, replicas) in &self.shards {
             assert!(self.records(*shard) == replicas.alone, "shard {shard}");
-            for view in [&self.state(*shard) as &dyn KeyspaceRead, &replicas.alone] {
+            for view in [
+                &self.state(*shard) as &dyn KeyspaceRead,
+                &self.second_state(*shard),
+            ] {
                 assert_eq!(
                     check::check(view).unwrap().problems,
                     [""; 0],
@@ -186,8 +204,8 @@ impl ShardSet {
 
     /// See [`describe`].
     pub fn describe(&self, at: &str, exact: bool) -> Vec<String> {
-        let views = self.shards.values();
-        let views: Vec<_> = views.map(|it| &it.alone as &dyn KeyspaceRead).collect();
+        let views = Vec::from_iter(self.shards.keys().map(|it| self.second_state(*it)));
+        let views: Vec<_> = views.iter().map(|it| it as &dyn KeyspaceRead).collect();
         describe(&views, at, exact)
     }
 
@@ -212,10 +230,11 @@ impl ShardSet {
 
     /// Changes the records of both replicas of a shard at the present time, without a command.
     pub fn edit(&mut self, shard: GroupId, edit: impl FnOnce(&mut WriteBatch<'_>)) {
-        let mut batch = WriteBatch::new(self.exclusive_state(shard)).unwrap();
+        let view = self.second_state(shard);
+        let mut batch = WriteBatch::new(&view).unwrap();
         batch.advance_time(self.now());
         edit(&mut batch);
-        let changes = batch.finish();
+        let changes = view.to_stored(batch.finish()).unwrap();
         self.write_shared(shard, changes.clone());
         self.shards.get_mut(&shard).unwrap().alone.write(changes);
     }
@@ -262,7 +281,7 @@ impl ShardSet {
     /// Reconciles a new shard and its parent. Each task arrives twice.
     pub fn reconcile(&mut self, shard: GroupId) {
         let counted = inherited_counters(&self.state(shard)).unwrap();
-        assert_eq!(inherited_counters(&self.shards[&shard].alone), Ok(counted));
+        assert_eq!(inherited_counters(&self.second_state(shard)), Ok(counted));
         let parent = read::parent_link(&self.state(shard))
             .unwrap()
             .unwrap()

@@ -385,6 +385,8 @@ enum Step {
     /// One operation or an atomic batch, and what happens before its participants have applied it.
     Request(Vec<Op>, Vec<Step>),
     Split(String),
+    SplitRange(String),
+    MergeRange(String),
     Merge(String),
     /// The watcher makes these moves.
     Watch(Vec<usize>),
@@ -419,6 +421,8 @@ impl Model {
         match step {
             Step::Request(ops, between) => self.request(&ops, between),
             Step::Split(at) => drop(self.sharded.split(&at)),
+            Step::SplitRange(at) => drop(self.sharded.split_range(&at)),
+            Step::MergeRange(at) => drop(self.sharded.merge_range(&at)),
             Step::Merge(at) => drop(self.sharded.merge(&at)),
             Step::Watch(moves) => {
                 for choice in moves {
@@ -551,12 +555,14 @@ fn any_step(between: BoxedStrategy<Vec<Step>>) -> impl Strategy<Value = Step> {
     let root =
         || prop_oneof![4 => any_path(), 1 => Just(WATCHED.to_owned()), 1 => Just("/p".to_owned())];
     prop_oneof![
-        14 => (ops, between).prop_map(|(ops, between)| Step::Request(ops, between)),
-        2 => root().prop_map(Step::Split),
-        2 => root().prop_map(Step::Merge),
-        3 => prop::collection::vec(0usize..64, 0..30).prop_map(Step::Watch),
-        1 => Just(Step::Resume),
-    ]
+            14 => (ops, between).prop_map(|(ops, between)| Step::Request(ops, between)),
+            2 => root().prop_map(Step::Split),
+    3 => root().prop_map(Step::SplitRange),
+    2 => root().prop_map(Step::MergeRange),
+            2 => root().prop_map(Step::Merge),
+            3 => prop::collection::vec(0usize..64, 0..30).prop_map(Step::Watch),
+            1 => Just(Step::Resume),
+        ]
 }
 
 fn any_steps() -> impl Strategy<Value = Vec<Step>> {

@@ -5,6 +5,6 @@
 //! - `model`: random histories.
 //! - `rules`: one case for each rule of saving, retaining and freeing.
 
-mod harness;
+pub mod harness;
 mod model;
 mod rules;

@@ -6,13 +6,14 @@ use crate::schema::keys;
 use crate::schema::snapshot_home::DirSnapshot;
 use crate::state::snapshots::home;
 use crate::testing::{MemKeyspace, admin, path};
-use crate::tests::shards::shard_set::FIRST;
-use crate::{WriteBatch, read};
+use crate::tests::shards::shard_set::{FIRST, ShardSet};
+use crate::{ShardView, WriteBatch, read};
 use dfs_core::codec;
 use dfs_core::types::{
     ChunkHash, Content, Extensions, Extent, Name, SnapshotId, SnapshotOrigin, Uid, WallTime,
 };
 use dfs_proto::{EntryInfo, InSnapshot, SnapshotAttrs};
+use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
 
 /// The encoded subtree that each validator has stood for.
@@ -37,7 +38,7 @@ impl Snapshotted {
             let Some(top) = read::dir_path(&home, root).unwrap() else {
                 continue;
             };
-            let ask = |at: &str, query| self.serve(&home, &format!("{top}/.snap/s{at}"), query);
+            let ask = |at: &str, query| self.set.serve(&home, &format!("{top}/.snap/s{at}"), query);
             let mut listed = Vec::new();
             for at in tree.dirs.keys() {
                 let SnapshotAnswer::Stat(info) = ask(at, SnapshotQuery::Stat) else {
@@ -78,10 +79,22 @@ impl Snapshotted {
             }
         }
     }
+}
+
+impl ShardSet {
+    /// Runs one read below `.snap/s`, where `s` is a snapshot of the first shard.
+    pub fn read_snapshot(&self, id: SnapshotId, at: &str, query: SnapshotQuery) -> SnapshotAnswer {
+        self.serve(
+            &with_name(self.exclusive_state(FIRST), id),
+            &format!("/.snap/s{at}"),
+            query,
+        )
+    }
 
     /// Runs one read. Each shard has only its own records, as if all were on different nodes.
     fn serve(&self, home: &MemKeyspace, at: &str, query: SnapshotQuery) -> SnapshotAnswer {
-        let started = as_of::start_reads(home, &admin(), &[(path(at), query)]);
+        let home = ShardView::new(home as &dyn KeyspaceRead).unwrap();
+        let started = as_of::start_reads(&home, &admin(), &[(path(at), query)]);
         let mut progress = started.unwrap().remove(0);
         loop {
             let read = match &progress {
@@ -90,7 +103,7 @@ impl Snapshotted {
             };
             let mut shards = vec![read.origin.shard];
             while progress.pending() == Some(&read) {
-                let view = self.set.exclusive_state(shards.pop().expect(at));
+                let view = &self.second_state(shards.pop().expect(at));
                 let reads = vec![read.clone()];
                 let resumed = as_of::resume_reads(view, &admin(), read.snapshot, reads);
                 let mut resumed = resumed.unwrap().unwrap();

@@ -1,0 +1,275 @@
+//! Pure: splits a range of the names of the shard's root off into a shard of its own. As in the
+//! [`split`] of a directory, no tree record moves.
+//!
+//! 1. Only a counted range is split off, because `rmdir` and quotas rely on the totals. The command
+//!    counts the root's own rows in the range, and takes the totals of subdirectories from their records.
+//! 2. A range lies within one interval that the shard owns, so ranges are nested or disjoint.
+//! 3. A lock on all entries of the directory and a split exclude each other.
+
+use crate::quotas::boundary;
+use crate::schema::cross_shard::Reattachment;
+use crate::schema::keys;
+use crate::schema::leases::{LeaseRow, Place};
+use crate::schema::payload::SplitOff;
+use crate::schema::ranges::{Anchor, Layout, key_bounds, reserved_name};
+use crate::schema::records::{ChildShard, DirRecord, Entry, LoggedChange, encode};
+use crate::schema::reject::{StepResult, WALK_MAX, reject, unreachable_dir};
+use crate::schema::steps::Split;
+use crate::state::caller::Caller;
+use crate::state::dir_delta::{DirDelta, attrs_hash};
+use crate::state::intents::{ensure_attached, ensure_no_intent_below};
+use crate::state::leases::{self, locks};
+use crate::state::subtree::{DIR_ROWS, DirRow};
+use crate::state::write_batch::WriteBatch;
+use crate::state::{changelog, junctions, resolve};
+use crate::txn::{range_rows, split};
+use bytes::Bytes;
+use dfs_core::error::{Reason, Result};
+use dfs_core::limits::SNAPSHOTS_NAME;
+use dfs_core::types::{
+    DfsPath, DirOrigin, DirVersion, Extensions, GroupId, Inode, Name, NameRange, RecursiveStats,
+    Timestamp,
+};
+use dfs_proto::{Effect, OpOutput};
+use dfs_store::KeyspaceRead;
+use dfs_store::record::record_hash;
+
+/// Most rows that one split counts: about half a second, during which writes to the shard wait. It
+/// exceeds the default of `split_entries`, so a shard of that size can be split at any name.
+const COUNTED_ROWS_MAX: u64 = 1 << 20;
+
+/// Returns the names from `start` to the end of the interval that this shard owns.
+///
+/// # Errors
+/// `redirect` if another shard owns the name; `exists` if a range starts there already.
+pub fn names_from(view: &dyn KeyspaceRead, dir: &DfsPath, start: Name) -> Result<NameRange> {
+    let found = WriteBatch::new(view)?.attempt(|batch| {
+        range_rows::ensure_root(batch, dir)?;
+        let interval = batch.layout()?.interval_at(start.as_bytes());
+        let interval = interval.ok_or(Reason::WrongShard)?;
+        let start = Some(start);
+        if interval.start == start && batch.header().names.is_some() {
+            return reject(Reason::AlreadyShardRoot);
+        }
+        Ok(NameRange { start, ..interval })
+    })?;
+    found.map_err(|why| why.reason.at(dir))
+}
+
+/// Returns the reattachments of the shards below a range that is to become the shard `new`.
+///
+/// # Errors
+/// The rejection that the command itself would get, unless that is for the size of the range.
+pub fn plan(
+    view: &dyn KeyspaceRead,
+    dir: &DfsPath,
+    names: &NameRange,
+    new: GroupId,
+) -> Result<Vec<Reattachment>> {
+    let planned = WriteBatch::new(view)?.attempt(|batch| {
+        let children = validate(batch, dir, names)?;
+        Ok(split::handover(batch, &children, new)?)
+    })?;
+    planned.map_err(|why| why.reason.at(dir))
+}
+
+/// Checks that a range can become a shard, and returns the child shards below it.
+fn validate(
+    batch: &mut WriteBatch<'_>,
+    dir: &DfsPath,
+    names: &NameRange,
+) -> StepResult<Vec<(GroupId, ChildShard)>> {
+    ensure_attached(batch)?;
+    let root = range_rows::ensure_root(batch, dir)?;
+    let mut rest = batch.layout()?;
+    let is_own = names.start.is_some() && rest.intervals().iter().any(|it| it.covers(names));
+    let is_part = !rest.cut(names).is_empty() && !rest.segments.is_empty();
+    if !is_own || !is_part || !batch.header().has_name_ranges() {
+        return reject(Reason::PreparationOutdated);
+    }
+    if locks::find(batch, root, None)?.is_some() {
+        return reject(Reason::LockedBelow);
+    }
+    // Intents stay in this shard, and the first split changes the name of staged trees.
+    ensure_no_intent_below(batch, root)?;
+    let mut children = Vec::new();
+    for (shard, child) in junctions::child_rows_below(batch, root)? {
+        if is_in_range(batch, names, child.dir, &child.name)? {
+            if !child.reconciled {
+                return reject(Reason::Unreconciled);
+            }
+            children.push((shard, child));
+        }
+    }
+    Ok(children)
+}
+
+/// Returns whether a name in one of the shard's directories leaves with a range.
+fn is_in_range(
+    batch: &mut WriteBatch<'_>,
+    names: &NameRange,
+    dir: Inode,
+    name: &Name,
+) -> Result<bool> {
+    let mut at = dir;
+    let mut top = Some(name.clone());
+    for _ in 0..WALK_MAX {
+        if at == batch.header().root {
+            let leaves = |it: Name| it.as_str() != SNAPSHOTS_NAME && names.contains(it.as_bytes());
+            return Ok(top.is_some_and(leaves));
+        }
+        let record = batch.dir(at)?;
+        (at, top) = (record.parent, record.name.clone());
+    }
+    Err(unreachable_dir(dir))
+}
+
+/// Applies `Command::SplitRange`.
+pub(crate) fn split(
+    batch: &mut WriteBatch<'_>,
+    request: &Split,
+    names: &NameRange,
+) -> StepResult<OpOutput> {
+    let shard = request.new.group;
+    let root = resolve::root_entry(batch)?;
+    let dir = root.inode();
+    // The command is a duplicate.
+    if junctions::child_row(batch, shard)?.is_some() {
+        return Ok(root.output(Effect::Unchanged));
+    }
+    let children = validate(batch, &request.path, names)?;
+    let mut totals = count(batch, names)?;
+    let record_change = |batch: &mut WriteBatch<'_>, caller: &Caller<'_>| {
+        let change = LoggedChange::RangeSplit(shard, names.clone());
+        changelog::record_root(batch, caller, root.id(), change)
+    };
+    let prefix = names.prefix_in(request.path.as_str());
+    let (_, mut records) = split::commit(batch, request, &prefix, children, record_change)?;
+
+    let moved = leases_in(batch, names)?;
+    let of_root = keys::rows_of(keys::LOCKS, dir);
+    totals.stats.leases += moved.iter().filter(|it| it.0.starts_with(&of_root)).count() as u64;
+    records.extend(leases::split_off(batch, moved, shard)?);
+
+    let record = root_of_range(batch.dir(dir)?, dir, totals);
+    let quotas =
+        boundary::before_split(batch, dir, Some((record.usage(), record.stats.junctions)))?;
+    records.extend(quotas.into_records(batch, |batch, dir| {
+        is_in_range(batch, names, dir, &reserved_name())
+    })?);
+
+    let mut header = split::initial_header(batch, dir, &request.new);
+    let anchor = Inode(header.ids.next);
+    header.ids.next += 1;
+    header.names = Some(names.clone());
+    header.extensions.set(&Anchor(anchor));
+    let mut layout = batch.layout()?;
+    let segments = layout.cut(names);
+    batch.set_layout(&layout);
+    batch.put(
+        Layout::key(anchor),
+        encode(&Layout {
+            dir,
+            anchor,
+            segments,
+        }),
+    );
+
+    // The record is written in its stored form, because this shard's view passes it on unchanged.
+    batch.set_dir(
+        anchor,
+        Some(DirRecord {
+            parent: anchor,
+            ..record
+        }),
+    )?;
+    batch.apply_delta(dir, totals.negated())?;
+    range_rows::attach(
+        batch,
+        shard,
+        ChildShard::of_range(dir, names.clone(), false),
+    )?;
+
+    records.extend(split::initial_records(batch, &header)?);
+    batch.split_off(SplitOff {
+        group: shard,
+        root: anchor,
+        voters: request.new.voters.clone(),
+        records,
+    });
+    Ok(root.output(Effect::Changed))
+}
+
+/// Returns what the rows of a range add to the root, apart from the locks on its names (rule 1).
+fn count(batch: &WriteBatch<'_>, names: &NameRange) -> StepResult<DirDelta> {
+    let root = batch.header().root;
+    let hidden = keys::deletions_of(root, &reserved_name());
+    let subtree = |entry: &Entry| match entry {
+        Entry::Dir { inode, .. } => batch.peek_dir(*inode).map(|it| DirDelta::of_dir(&it)),
+        Entry::File { .. } | Entry::Junction { .. } => Ok(DirDelta::of_leaf(entry)),
+    };
+    let mut totals = DirDelta::default();
+    let mut rows = 0;
+    for table in DIR_ROWS {
+        let (from, to) = key_bounds(table, root, names);
+        batch.scan(&from, to.as_deref(), &mut |key, value| {
+            rows += 1;
+            if !key.starts_with(&hidden) {
+                match DirRow::decode(key, value)? {
+                    DirRow::Entry(entry) => totals = totals.plus(subtree(&entry)?),
+                    DirRow::Deleted(row) => {
+                        totals = totals.plus(DirDelta::checksum(subtree(&row.entry)?.checksum));
+                    }
+                    DirRow::Upload(_) => totals.stats.uploads += 1,
+                }
+                totals.checksum = totals.checksum.wrapping_add(record_hash(key, value));
+            }
+            Ok(rows <= COUNTED_ROWS_MAX)
+        })?;
+    }
+    if rows > COUNTED_ROWS_MAX {
+        return reject(Reason::RangeTooLarge);
+    }
+    Ok(totals)
+}
+
+/// Returns the records of the leases that leave with a range.
+fn leases_in(batch: &mut WriteBatch<'_>, names: &NameRange) -> Result<Vec<(Bytes, Bytes)>> {
+    let mut moved = Vec::new();
+    for (key, value) in leases::all_below(batch, batch.header().root)? {
+        let (dir, name) = match LeaseRow::decode(&key, &value)? {
+            LeaseRow::Lock(_) => {
+                // A lock on all entries has no name, and stays with its directory.
+                let name = keys::name_of(&key).unwrap_or_else(|_| reserved_name());
+                (keys::inode_of(&key)?, name)
+            }
+            LeaseRow::File(file) => match file.place {
+                Place::Here { dir, name } => (dir, name),
+                Place::Renamed(_) | Place::Split(_) => continue,
+            },
+        };
+        if is_in_range(batch, names, dir, &name)? {
+            moved.push((key, value));
+        }
+    }
+    Ok(moved)
+}
+
+/// Returns the root record of a new range. Its version and times count only the changes in the range,
+/// and it is implicit so that it is no S3 key itself.
+fn root_of_range(parent: &DirRecord, dir: Inode, totals: DirDelta) -> DirRecord {
+    let mut record = DirRecord {
+        origin: DirOrigin::Implicit,
+        version: DirVersion(0),
+        stats: RecursiveStats::default(),
+        ..parent.clone()
+    };
+    record.attrs.mtime = Timestamp::default();
+    record.attrs.ctime = Timestamp::default();
+    record.attrs.xattrs = None;
+    record.attrs.extensions = Extensions::default();
+    record.edit_subtree_fields(|it| it.trash_due = parent.subtree_fields().trash_due);
+    record.checksum = attrs_hash(dir, &mut record);
+    totals.add_to(&mut record, true);
+    record
+}
