@@ -73,20 +73,15 @@ fn a_put_continues_when_the_leader_dies() {
     make_tree(&cluster, "tree", 1, 150);
     let leader = cluster.leader(1);
     // The only node that the client was given dies, so the client must discover the others.
-    let put = cluster.command_at(leader, &["--json", "put", "-r", "tree", "/stored"]);
-    let put = { put }.stdout(std::process::Stdio::piped()).spawn();
-    let mut put = put.unwrap();
-    let mut reader = std::io::BufReader::new(put.stdout.take().unwrap());
-    let mut line = String::new();
-    for _ in 0..10 {
-        assert_ne!(
-            std::io::BufRead::read_line(&mut reader, &mut line).unwrap(),
-            0
-        );
-    }
+    // Its 43 MB take ten seconds at this rate. Its output shows no progress, because it may commit all
+    // files together.
+    let args = ["put", "-q", "-r", "--bwlimit", "4MiB", "tree", "/stored"];
+    let stored = || cluster.members[leader].files("chunks").len();
+    let before = stored();
+    let mut put = cluster.command_at(leader, &args).spawn().unwrap();
+    until(HEALTHY_WITHIN, "a chunk is stored", || stored() > before);
     assert!(put.try_wait().unwrap().is_none(), "the put was too short");
     cluster.kill(leader);
-    std::io::copy(&mut reader, &mut std::io::sink()).unwrap();
     assert_eq!(put.wait().unwrap().code(), Some(0));
 
     for reader in (0..3).filter(|index| *index != leader) {
