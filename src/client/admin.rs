@@ -198,7 +198,11 @@ impl<'a> Admin<'a> {
     async fn fsck_child_shard(self, mut root: DfsPath, shard: GroupId) -> Result<Option<FsckPart>> {
         let mut lookups = 0;
         loop {
-            match self.fsck_shard(&root, false, None).await {
+            let start = self
+                .rpc
+                .dir_of_range(shard)
+                .map(|_| FsckCursor::Range { shard, from: None });
+            match self.fsck_shard(&root, false, start).await {
                 Err(error) if error.code == Code::NotFound && lookups < SHARD_LOOKUPS_MAX => {
                     lookups += 1
                 }
@@ -296,7 +300,7 @@ fn destination(request: &ClientRequest) -> Destination<'_> {
     match request {
         ClientRequest::FsckPart { path, .. }
         | ClientRequest::Admin(AdminRequest::Locate(path) | AdminRequest::LocateFragments(path)) => {
-            Destination::Path(path)
+            Destination::Path(path.into())
         }
         ClientRequest::Space(
             SpaceRequest::Uploads { shard, .. } | SpaceRequest::Abort { shard, .. },
@@ -332,6 +336,8 @@ fn is_admin_change(request: &AdminRequest) -> bool {
         | AdminRequest::RemoveToken(_)
         | AdminRequest::SplitShard(_)
         | AdminRequest::MergeShard(_)
+        | AdminRequest::SplitRange { .. }
+        | AdminRequest::MergeRange { .. }
         | AdminRequest::TransferShard { .. }
         | AdminRequest::MoveShard { .. } => true,
         AdminRequest::Nodes

@@ -33,7 +33,7 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
         SpaceRequest::Quotas(path("/d")),
         SpaceRequest::QuotasBelow {
             path: path("/"),
-            from: Some(Inode(2)),
+            from: Some(vec![2].into()),
         },
         SpaceRequest::UserQuotas(Some("ann".into())),
     ];

@@ -1,5 +1,6 @@
 //! Pure: the JSON form of the cluster's status.
 
+use crate::admin::{NamesJson, dir_of, names_of};
 use crate::values::text;
 use dfs_core::types::{ClusterId, GroupId, NodeId};
 use dfs_proto::{
@@ -69,7 +70,12 @@ impl<'a> StatusJson<'a> {
             notes: &status.notes,
             failures_tolerated: status.failures_tolerated,
             nodes: status.nodes.iter().map(node_json).collect(),
-            shards: status.groups.iter().map(shard_json).collect(),
+            shards: status
+                .groups
+                .iter()
+                .zip(names_of(&status.groups))
+                .map(shard_json)
+                .collect(),
             ring: ring_json(status.ring),
             by_redundancy: by_redundancy.collect(),
         }
@@ -184,6 +190,8 @@ struct ShardJson<'a> {
     shard: GroupId,
     /// A path, or `(root group)`, `(new shard)` or `(removed)`.
     prefix: &'a str,
+    /// The shard's part of that directory; `null` for the directory's own shard.
+    names: Option<NamesJson>,
     #[schema(value_type = Option<u64>)]
     leader: Option<NodeId>,
     #[schema(value_type = Vec<u64>)]
@@ -270,11 +278,12 @@ fn ring_json(ring: RingHealth) -> RingJson {
     }
 }
 
-fn shard_json(group: &GroupInfo) -> ShardJson<'_> {
+fn shard_json((group, names): (&GroupInfo, Option<NamesJson>)) -> ShardJson<'_> {
     let known = |figure: u64| (group.term > 0).then_some(figure);
     ShardJson {
         shard: group.group,
-        prefix: &group.prefix,
+        prefix: dir_of(&group.prefix),
+        names,
         leader: group.leader,
         replicas: &group.replicas,
         term: known(group.term),

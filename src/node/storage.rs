@@ -266,7 +266,7 @@ impl Worker for KeyspaceGcWorker {
 ///
 /// # Errors
 /// Errors of the KV engine.
-pub(crate) fn has_rows(view: &ReadView, table: u8) -> Result<bool, Error> {
+pub(crate) fn has_rows(view: &GroupView, table: u8) -> Result<bool, Error> {
     let mut any = false;
     let start = keys::table(table);
     view.scan(&start, keys::after(&start).as_deref(), &mut |_, _| {
@@ -275,6 +275,9 @@ pub(crate) fn has_rows(view: &ReadView, table: u8) -> Result<bool, Error> {
     })?;
     Ok(any)
 }
+
+/// One state of a group's records, as its state machine sees them.
+pub(crate) type GroupView = dfs_shard::ShardView<ReadView>;
 
 #[cfg(test)]
 mod tests {

@@ -29,7 +29,7 @@ use dfs_root::CaRecord;
 use dfs_shard::read::{header, is_removed, parent_link};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::ParentLink;
-use dfs_shard::state::subtree::SubtreeIter;
+use dfs_shard::state::subtree::StoredTreeIter;
 use dfs_store::chunks::{ChunkOptions, DiskAccess, DiskOwner, DiskPlan};
 use dfs_store::meta::{FlushOptions, ReadView, TREE_TABLES};
 use dfs_store::record::record_hash;
@@ -237,6 +237,8 @@ impl Opened {
             },
             raft: GroupOptions::small(),
             split_thresholds: SplitThresholds {
+                // Shards of a few entries would otherwise become too many to simulate.
+                pause: Duration::from_secs(60),
                 entries: start.split_entries,
                 rate: 0,
                 merge_entries: start.split_entries / 3,
@@ -373,7 +375,7 @@ impl SimNode {
             if !shard.raft.is_leader() {
                 continue;
             }
-            scan_own_records(&shard.machine.view()?, &mut |key, _| {
+            scan_own_records(&shard.machine.state()?.1, &mut |key, _| {
                 if matches!(key, [keys::HISTORY | keys::RETAINED | keys::SNAPSHOTS, ..]) {
                     found.push((shard.id, key.to_vec()));
                 }
@@ -389,8 +391,8 @@ impl SimNode {
         let mut states = Vec::new();
         for (group, running) in self.node.replicas.all() {
             let view = match running {
-                RunningReplica::Root(root) => root.machine.view()?,
-                RunningReplica::Shard(shard) => shard.machine.view()?,
+                RunningReplica::Root(root) => root.machine.state()?.1,
+                RunningReplica::Shard(shard) => shard.machine.state()?.1,
             };
             states.push((group, view));
         }
@@ -440,7 +442,7 @@ fn scan_own_records(view: &ReadView, visit: &mut VisitRecord<'_>) -> Result<()> 
     } else {
         view.scan(&[], Some(&[TREE_TABLES.start]), visit)?;
         view.scan(&[TREE_TABLES.end], None, visit)?;
-        let mut part = SubtreeIter::new(header(view)?.root);
+        let mut part = StoredTreeIter::new(view, header(view)?.anchor())?;
         while let Some((key, value)) = part.next(view)? {
             visit(&key, &value)?;
         }

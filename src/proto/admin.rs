@@ -13,7 +13,7 @@ use crate::accounts::{RateLimits, UserChange};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use dfs_core::error::Error;
-use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, QuotaChange, Uid};
+use dfs_core::types::{DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, Uid};
 use serde::{Deserialize, Serialize};
 
 /// A request that only administrators may send.
@@ -112,6 +112,16 @@ pub enum AdminRequest {
     },
     /// Returns a page of the groups of the status, from this one on. From 0.27 on.
     ShardPage(GroupId),
+    /// Makes the names of a directory from `at` to the end of their range a shard. From 0.27 on.
+    SplitRange {
+        path: DfsPath,
+        at: Name,
+    },
+    /// Merges the empty range that owns the name `at` into its parent shard. From 0.27 on.
+    MergeRange {
+        path: DfsPath,
+        at: Name,
+    },
 }
 
 /// The kind of member that a join token admits.

@@ -23,6 +23,7 @@ use crate::change::reply::Origin;
 use crate::cluster::heartbeat::{self, HandshakeRequest, HandshakeResponse, HeartbeatResponse};
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::view::ClusterView;
+use crate::peer::range::RangeChange;
 use crate::peer::{
     self, CheckedChunks, CheckedRecords, PeerRequest, PeerResponse, RaftMessage, SearchStep,
 };
@@ -151,6 +152,9 @@ calls! {
 
     /// Merges a child shard into its parent. Returns the shard that was merged away.
     MergeShard { group: GroupId, path: DfsPath, user: Uid } -> GroupId { Merged(shard) => shard }
+
+    /// Splits off or merges a name range. Returns the range.
+    ChangeRange { group: GroupId, change: RangeChange, user: Uid } -> GroupId { SplitOff(shard) => shard }
 
     /// Serves an encoded read for a transaction. Returns its encoded response or rejection.
     TxnQuery { group: GroupId, query: Bytes } -> Bytes { TxnQuery(response) => response }

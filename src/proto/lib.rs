@@ -108,6 +108,7 @@ pub use cluster::view::{
 pub use peer::bulk::{
     BulkRequest, BulkResponse, GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences,
 };
+pub use peer::range::RangeChange;
 pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
     PeerResponse, RaftMessage, RelayReport, SearchStep,

@@ -11,6 +11,7 @@
 //! ```
 
 pub(crate) mod bulk;
+pub(crate) mod range;
 mod results;
 
 use crate::admin::doctor::NodeFacts;
@@ -35,6 +36,7 @@ use dfs_core::types::{
     ChunkHash, ChunkId, Compression, DfsPath, Epoch, FileVersion, FragmentId, GroupId, Inode,
     LogIndex, NodeId, PinId, Redundancy, ReplicaId, Uid,
 };
+use range::RangeChange;
 use serde::{Deserialize, Serialize};
 
 pub use results::{CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, ReferencePage, SearchStep};
@@ -349,6 +351,12 @@ pub enum PeerRequest {
     },
     /// Since version 0.27.
     Bulk(bulk::BulkRequest),
+    /// Since version 0.27. The response is `SplitOff`, with the range in either case.
+    ChangeRange {
+        group: GroupId,
+        change: RangeChange,
+        user: Uid,
+    },
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.

@@ -6,8 +6,8 @@ use crate::records::Spent;
 use bytes::Bytes;
 use dfs_core::codec::golden;
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, DfsPath, Epoch, Extensions, Gid, GroupId, NodeId, ReplicaId,
-    ShardTime, Uid, WallTime,
+    ClusterId, ClusterIncarnation, Epoch, Extensions, Gid, GroupId, NodeId, ReplicaId, ShardTime,
+    Uid, WallTime,
 };
 use dfs_proto::{
     GroupAccount, Incarnation, NewUser, NodeInfo, NodeState, RingEpoch, RingMember, UserAccount,
@@ -60,7 +60,7 @@ fn shard() -> ShardRecord {
     ShardRecord {
         group: GroupId(4),
         parent: GroupId::FIRST,
-        prefix: DfsPath::parse("/a").expect("a valid path"),
+        prefix: String::from("/a"),
     }
 }
 

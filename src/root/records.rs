@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, DfsPath, Extensions, Gid, GroupId, NodeId, ReplicaId, ShardTime,
-    Uid, WallTime,
+    ClusterId, ClusterIncarnation, Extensions, Gid, GroupId, NodeId, ReplicaId, ShardTime, Uid,
+    WallTime,
 };
 use dfs_proto::{AccountTable, UserAccount, UserInfo};
 use serde::{Deserialize, Serialize};
@@ -63,7 +63,7 @@ pub struct ShardRecord {
     pub group: GroupId,
     /// The shard that holds its junction.
     pub parent: GroupId,
-    pub prefix: DfsPath,
+    pub prefix: String,
 }
 
 /// A shard that counts against a limit of the user whose rename or snapshot has created it.

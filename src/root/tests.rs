@@ -590,7 +590,7 @@ fn latest_registration_of_a_shard_wins() {
         let shard = ShardRecord {
             group: GroupId(2),
             parent: GroupId::FIRST,
-            prefix: DfsPath::parse(prefix).unwrap(),
+            prefix: String::from(prefix),
         };
         records
             .apply_now(RootCommand::RegisterShard(shard.clone()))

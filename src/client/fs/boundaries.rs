@@ -50,6 +50,10 @@ impl<'a> Fs<'a> {
                 if dir.stats.junctions == 0 {
                     return Ok((info, Vec::new()));
                 }
+                if dir.without_ranges().is_some() {
+                    info = self.stat(path, level).await?;
+                    continue;
+                }
                 if path.is_snapshot_path() {
                     let denied = self
                         .add_snapshot_shards(path, &mut dir.stats, level)
@@ -99,10 +103,7 @@ impl<'a> Fs<'a> {
         path: &DfsPath,
         level: ReadLevel,
     ) -> Result<Vec<Result<RecursiveStats>>> {
-        let all = self.rpc.shard_roots().into_iter();
-        // Ancestors come first.
-        let below = all.rev().map(|(root, _)| root);
-        let below = below.filter(|root| root != path && root.is_at_or_below(path));
+        let below = self.rpc.roots_below(path);
         let fetch = |root: DfsPath| async move { (self.stat(&root, level).await, root) };
         let mut responses = stream::iter(below)
             .map(fetch)
@@ -181,7 +182,10 @@ impl<'a> Fs<'a> {
         loop {
             let path = dir.clone();
             let request = call::ShardRoots { path, from };
-            let page = self.rpc.call(Destination::Path(dir), request).await?;
+            let page = self
+                .rpc
+                .call(Destination::Path(dir.into()), request)
+                .await?;
             roots.extend(page.roots);
             from = page.next;
             if from.is_none() {

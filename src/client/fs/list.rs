@@ -93,7 +93,7 @@ impl Pages {
             let client = &self.client;
             let path = &self.path;
             let options = &self.options;
-            let page = match self.wants_cursor {
+            let mut page = match self.wants_cursor {
                 Some(recursive) => {
                     let request = client
                         .fs()
@@ -110,9 +110,36 @@ impl Pages {
                     .await?)
                     .ok_or_else(|| invalid_response("a listing").at(path))?,
             };
+            if page.dir.is_unversioned() {
+                self.add_version(&mut page).await;
+            }
             self.advance(&page)?;
             Ok(Some(page))
         })
+    }
+
+    /// Gives a page of a divided directory the version from before the first page. The listing is one
+    /// point in time if all ranges together still have that version after the last.
+    async fn add_version(&mut self, page: &mut Page) {
+        let known = self
+            .validator
+            .filter(|it| it.id == page.dir.id && !it.is_unversioned());
+        let Some(known) = known else {
+            self.changed = true;
+            return;
+        };
+        page.dir = known;
+        if !page.more || page.entries.len() as u64 >= self.remaining {
+            let options = ListOptions {
+                attrs: false,
+                ..self.options.clone()
+            };
+            let is_current = self
+                .client
+                .fs()
+                .is_listing_current(&self.path, known, &options);
+            self.changed |= Box::pin(is_current).await != Ok(true);
+        }
     }
 
     fn advance(&mut self, page: &Page) -> Result<()> {

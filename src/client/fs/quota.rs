@@ -58,7 +58,7 @@ impl<'a> Fs<'a> {
             let user = self.rpc.with_hello(|hello| hello.user.1.clone());
             let dirs = self
                 .rpc
-                .call(Destination::Path(path), call::Quotas(path.clone()));
+                .call(Destination::Path(path.into()), call::Quotas(path.clone()));
             let (dirs, own) = futures::join!(dirs, self.user_quotas(Some(user)));
             Ok([none_if_too_old(dirs).map_err(|error| error.at(path))?, own?].concat())
         })
@@ -115,7 +115,10 @@ impl<'a> Fs<'a> {
                 path: dir.clone(),
                 from,
             };
-            let page = self.rpc.call(Destination::Path(dir), request).await?;
+            let page = self
+                .rpc
+                .call(Destination::Path(dir.into()), request)
+                .await?;
             quotas.extend(page.quotas);
             from = page.next;
             if from.is_none() {

@@ -6,7 +6,7 @@ use crate::options::{FirstRead, ListOptions};
 use crate::report::Page;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    DfsPath, DirTag, FileInfo, Kind, Name, Policy, ReadLevel, SnapshotId, Xattrs,
+    DfsPath, DirTag, FileInfo, Kind, Name, Policy, ReadLevel, RouteKey, SnapshotId, Xattrs,
 };
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{DeletedInfo, EntryInfo, StatTag, snapshot_of};
@@ -61,13 +61,27 @@ impl<'a> Fs<'a> {
         paths: &[DfsPath],
         level: ReadLevel,
     ) -> Result<Vec<Result<EntryInfo>>> {
-        self.rpc.stat_many(paths, level).await
+        let mut infos = self.rpc.stat_many(paths, level).await?;
+        for (path, info) in paths.iter().zip(&mut infos) {
+            if info.as_ref().is_ok_and(EntryInfo::lacks_ranges) {
+                *info = Box::pin(self.stat(path, level)).await;
+            }
+        }
+        Ok(infos)
     }
 
-    /// Like a linearizable [`Fs::stat_many`] of a few paths. Concurrent calls share a request.
+    /// Like a linearizable [`Fs::stat_many`] of a few paths. Concurrent calls share a request. It asks no
+    /// name range of a divided directory; see [`EntryInfo::lacks_ranges`].
     #[doc(hidden)]
     pub fn stat_shared(self, paths: Vec<DfsPath>) -> BoxFuture<'a, Result<Vec<Result<EntryInfo>>>> {
         Box::pin(self.rpc.stat_shared(paths))
+    }
+
+    /// Like [`Fs::stat_shared`] of one path, for a caller that needs neither the totals nor the times of a
+    /// directory.
+    #[doc(hidden)]
+    pub async fn stat_without_ranges(self, path: &DfsPath) -> Result<EntryInfo> {
+        self.stat_shared(vec![path.clone()]).await?.remove(0)
     }
 
     /// Fetches one page of at most `limit` entries that follow the name `after`. Only the attribute
@@ -89,7 +103,9 @@ impl<'a> Fs<'a> {
             known,
             level,
         };
-        let mut page = self.read_path(path, options.level, request).await?;
+        let mut page = self
+            .read_at(path, RouteKey::page(path, after), options.level, request)
+            .await?;
         if let Some(page) = &mut page
             && options.attrs
         {
@@ -154,7 +170,18 @@ impl<'a> Fs<'a> {
         level: ReadLevel,
         request: impl FnOnce(DfsPath, ReadLevel) -> C,
     ) -> Result<C::Response> {
-        let (to, level) = self.rpc.read_destination(path, level);
+        self.read_at(path, path.into(), level, request).await
+    }
+
+    /// Like [`Fs::read_path`], for a read that starts at a position in a directory.
+    pub(crate) async fn read_at<C: ClientCall>(
+        self,
+        path: &DfsPath,
+        key: RouteKey<'_>,
+        level: ReadLevel,
+        request: impl FnOnce(DfsPath, ReadLevel) -> C,
+    ) -> Result<C::Response> {
+        let (to, level) = self.rpc.read_destination(key, level);
         let response = self.rpc.call(to, request(path.clone(), level)).await;
         response.map_err(|error| error.at(path))
     }

@@ -184,14 +184,13 @@ impl<'a> Locks<'a> {
     ) -> Result<Vec<Option<LockInfo>>> {
         let mut by_shard: BTreeMap<GroupId, VecDeque<usize>> = BTreeMap::new();
         for (index, (path, scope)) in paths.iter().enumerate() {
-            let shard = self.rpc.shard_of(&scope.dir_of(path));
+            let shard = self.rpc.shard_of(scope.route_key(path));
             by_shard.entry(shard).or_default().push_back(index);
         }
         let mut all = vec![None; paths.len()];
         for mut left in by_shard.into_values() {
             while let Some((path, scope)) = left.front().map(|index| &paths[*index]) {
-                let dir = scope.dir_of(path);
-                let (to, level) = self.rpc.read_destination(&dir, level);
+                let (to, level) = self.rpc.read_destination(scope.route_key(path), level);
                 let part = left.iter().take(BATCH_ITEMS_MAX);
                 let paths = part.map(|index| paths[*index].clone()).collect();
                 let found = self.rpc.call(to, call::Locks { paths, level }).await;
@@ -215,16 +214,14 @@ impl<'a> Locks<'a> {
     pub async fn find_below(self, top: &DfsPath) -> Result<Option<(DfsPath, LockInfo)>> {
         self.rpc.refresh_routes(self.rpc.shard_of(top)).await;
         self.rpc.complete_routes_below(top).await?;
-        let roots = self.rpc.shard_roots().into_iter();
-        let below = roots.map(|(root, _)| root);
-        let below = below.filter(|root| root != top && root.is_at_or_below(top));
+        let below = self.rpc.roots_below(top);
         let dirs = Vec::from_iter(std::iter::once(top.clone()).chain(below));
         for dir in &dirs {
             let query = call::LockBelow {
                 dir: dir.clone(),
                 top: top.clone(),
             };
-            let found = self.query_lock(Destination::Path(dir), query).await;
+            let found = self.query_lock(Destination::Path(dir.into()), query).await;
             if let Some(lock) = found.map_err(|error| error.at(top))? {
                 return Ok(Some(lock));
             }

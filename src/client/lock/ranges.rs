@@ -119,12 +119,12 @@ impl RangeLocks {
     /// Returns another owner's lock that conflicts with this one, if any (`F_GETLK`).
     pub async fn query(&self, range: ByteRange, mode: RangeMode) -> Result<Option<LockInfo>> {
         let op = self.op(self.token(), range, Some(mode));
-        let dir = op.dir();
+
         let path = op.path().clone();
-        let query = call::BlockingLock(op);
+        let query = call::BlockingLock(op.clone());
         let lock = self
             .locks()
-            .query_lock(Destination::Path(&dir), query)
+            .query_lock(Destination::Path(op.route_key()), query)
             .await;
         lock.map_err(|error| error.at(&path))
     }

@@ -64,8 +64,11 @@ impl Locks<'_> {
                 }
             }
         }
-        let dir = op().dir();
-        let leaving = self.query_lock(Destination::Path(&dir), call::LeaveLockQueue(op()));
+        let op = op();
+        let leaving = self.query_lock(
+            Destination::Path(op.route_key()),
+            call::LeaveLockQueue(op.clone()),
+        );
         if !matches!(timeout(LEAVE_TIMEOUT, leaving).await, Ok(Ok(_))) {
             tracing::debug!("cannot leave the queue for a lock");
         }
@@ -81,11 +84,17 @@ impl Locks<'_> {
     ) -> Result<()> {
         loop {
             let op = op();
-            let dir = op.dir();
+
             let path = op.path().clone();
             let waited_ms = millis(self.client.env().clock.now().saturating_sub(arrived));
-            let poll = call::WaitForLock { op, waited_ms };
-            match self.query_lock(Destination::Path(&dir), poll).await {
+            let poll = call::WaitForLock {
+                op: op.clone(),
+                waited_ms,
+            };
+            match self
+                .query_lock(Destination::Path(op.route_key()), poll)
+                .await
+            {
                 Ok(None) => return Ok(()),
                 Ok(Some(reason)) => {
                     tracing::debug!(%path, "waiting in the queue for a lock");

@@ -7,7 +7,7 @@ use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::source::UploadSource;
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, ETag, ReadLevel, UploadId, Xattrs};
+use dfs_core::types::{DfsPath, ETag, ReadLevel, RouteKey, UploadId, Xattrs};
 use dfs_proto::call::client as call;
 use dfs_proto::{
     Completion, MultipartInfo, MultipartOp, MultipartStep, Op, PartDigests, PartsPage,
@@ -139,7 +139,10 @@ impl Objects<'_> {
             limit,
         };
         let dir = upload.path.parent().unwrap_or_else(DfsPath::root);
-        let page = self.rpc.call(Destination::Path(&dir), query).await;
+        let page = self
+            .rpc
+            .call(Destination::Path(RouteKey::entry(&upload.path)), query)
+            .await;
         page.map_err(|error| error.at(&dir))
     }
 

@@ -3,7 +3,7 @@
 use crate::client::Objects;
 use crate::error::invalid_response;
 use dfs_core::error::Result;
-use dfs_core::types::{Attrs, DfsPath, ReadLevel};
+use dfs_core::types::{Attrs, DfsPath, ReadLevel, RouteKey};
 use dfs_proto::call::client as call;
 use dfs_proto::{ScanEntry, ScanItem, ScanPage, ScanRequest};
 use futures::future::BoxFuture;
@@ -92,7 +92,10 @@ impl<'a> Objects<'a> {
     async fn scan_shard(self, request: ScanRequest, level: ReadLevel) -> Result<ScanPage> {
         let bucket = request.bucket.clone();
         let start = request.start_dir();
-        let (to, level) = self.rpc.read_destination(&start, level);
+        let name = request.start_name_in(&start).to_vec();
+        let (to, level) = self
+            .rpc
+            .read_destination(RouteKey::position(&start, &name), level);
         let request = call::Scan(Box::new(ScanRequest { level, ..request }));
         let page = self.rpc.call(to, request).await;
         page.map_err(|error| error.at(&bucket))

@@ -9,7 +9,7 @@ use crate::rpc::component::{RequestFrame, Rpc};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
+use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel, RouteKey};
 use dfs_proto::call::ClientCall;
 use dfs_proto::{ClientRequest, ClientResponse};
 use futures::future::BoxFuture;
@@ -29,10 +29,10 @@ pub(crate) enum Destination<'a> {
     Shard(GroupId),
     /// The leader of the shard that owns this path at the time of each attempt. A follower or
     /// bounded read is offered to the shard's followers first.
-    Path(&'a DfsPath),
+    Path(RouteKey<'a>),
     /// Any node with a replica of the shard that owns this path; the caller accepts stale data. A
     /// node without a replica redirects, and the request then goes to the leader.
-    Replica(&'a DfsPath),
+    Replica(RouteKey<'a>),
     /// Any node.
     Any,
     /// Only this node.
@@ -52,9 +52,10 @@ impl Rpc {
     /// Returns the destination for a read at `level`, and the level to put in the request.
     pub(crate) fn read_destination<'a>(
         &self,
-        path: &'a DfsPath,
+        path: impl Into<RouteKey<'a>>,
         level: ReadLevel,
     ) -> (Destination<'a>, ReadLevel) {
+        let path = path.into();
         let to = match level {
             ReadLevel::Stale | ReadLevel::Since(_) => Destination::Replica(path),
             _ => Destination::Path(path),
@@ -272,7 +273,7 @@ impl Rpc {
             return false;
         }
         self.pool().handle_redirect(node, None).await;
-        self.complete_routes_to(shard, vec![path.clone()]).await;
+        self.complete_routes_for(shard, path).await;
         self.shard_of(path) != shard
     }
 

@@ -154,7 +154,7 @@ impl Rpc {
         Box::pin(async move {
             change.ensure_op_count()?;
             if let Some(path) = change.path_of(&change.ops[0]) {
-                self.bypass_failed_shard(path).await;
+                self.bypass_failed_shard(path.into()).await;
             }
             if change.atomic {
                 return Box::pin(self.send_atomic(change)).await;
@@ -299,17 +299,10 @@ impl Rpc {
     /// Returns the shard that owns each of the operations at these indices.
     pub(super) fn route_ops(&self, change: &ChangeRequest, indices: &[usize]) -> Vec<GroupId> {
         self.pool().routes(|routes| {
-            let target = |op: &Op| match (op.plain(), change.path_of(op)) {
-                // The attributes and the policy of a shard's root are in that shard; everything
-                // else is in the parent directory's shard.
-                (Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::SetQuota { .. }, Some(path)) => {
-                    routes.shard_of(path)
-                }
-                (Op::Snapshot(_), Some(path)) => routes.shard_of(path),
-                (Op::Lease(lease), Some(path)) if lease.enters_dir() => routes.shard_of(path),
-                (Op::Object(op), Some(path)) if op.enters_dir() => routes.shard_of(path),
-                (_, Some(path)) => routes.shard_of_entry(path),
-                (_, None) => GroupId::FIRST,
+            let target = |op: &Op| {
+                change
+                    .path_of(op)
+                    .map_or(GroupId::FIRST, |path| routes.shard_of(op.route_key(path)))
             };
             let ops = indices.iter().map(|index| &change.ops[*index]);
             ops.map(target).collect()

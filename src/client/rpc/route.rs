@@ -2,12 +2,26 @@
 
 use crate::rpc::component::Rpc;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, GroupId};
+use dfs_core::types::{DfsPath, GroupId, RouteKey};
 use futures::future::BoxFuture;
 
 impl Rpc {
-    pub(crate) fn shard_of(&self, path: &DfsPath) -> GroupId {
-        self.pool().routes(|routes| routes.shard_of(path))
+    pub(crate) fn shard_of<'k>(&self, key: impl Into<RouteKey<'k>>) -> GroupId {
+        self.pool().routes(|routes| routes.shard_of(key))
+    }
+
+    /// Returns the directory of a shard that is a name range.
+    pub(crate) fn dir_of_range(&self, shard: GroupId) -> Option<DfsPath> {
+        self.pool()
+            .routes(|routes| routes.dir_of_range(shard).cloned())
+    }
+
+    /// Returns the distinct roots of the cached shards below a directory, ancestors first.
+    pub(crate) fn roots_below(&self, top: &DfsPath) -> Vec<DfsPath> {
+        let mut roots = Vec::from_iter(self.shard_roots().into_iter().rev().map(|(root, _)| root));
+        roots.retain(|root| root != top && root.is_at_or_below(top));
+        roots.dedup();
+        roots
     }
 
     /// Returns true if the cached routes contain the shard.
@@ -54,12 +68,21 @@ impl Rpc {
     }
 
     /// Fetches the routes to a path whose presumed shard cannot redirect it.
-    pub(super) async fn bypass_failed_shard(&self, path: &DfsPath) {
+    pub(super) async fn bypass_failed_shard(&self, key: RouteKey<'_>) {
         if self.pool().has_partial_routes() {
-            let shard = self.shard_of(path);
+            let shard = self.shard_of(key);
             if self.pool().may_hide_children(shard) {
-                self.complete_routes_to(shard, vec![path.clone()]).await;
+                self.complete_routes_for(shard, key).await;
             }
+        }
+    }
+
+    /// Like [`Rpc::complete_routes_to`], for one key.
+    pub(super) async fn complete_routes_for(&self, shard: GroupId, key: RouteKey<'_>) {
+        match key.to_path() {
+            Some(path) => self.complete_routes_to(shard, vec![path]).await,
+            // After a failure, the request is redirected again.
+            None => drop(self.complete_routes_below(&key.path()).await),
         }
     }
 

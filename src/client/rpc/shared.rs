@@ -88,7 +88,7 @@ impl Rpc {
             && !self.involves_other_shards(&change.ops[0])
         {
             if let Some(path) = change.path_of(&change.ops[0]) {
-                self.bypass_failed_shard(path).await;
+                self.bypass_failed_shard(path.into()).await;
             }
             let rpc = self.clone();
             let shard = self.route_ops(&change, &[0])[0];
@@ -179,7 +179,7 @@ impl Rpc {
     ) -> Result<Resolved> {
         let path = at.clone();
         let request = call::ResolveAsOwner { path, version };
-        let results = self.call(Destination::Path(at), request).await?;
+        let results = self.call(Destination::Path(at.into()), request).await?;
         exactly(1, results)?.remove(0).map_err(user_error)
     }
 

@@ -24,7 +24,7 @@ impl<'a> Snapshots<'a> {
     pub fn list(self, dir: &'a DfsPath) -> BoxFuture<'a, Result<DirSnapshots>> {
         Box::pin(async move {
             let request = call::Snapshots { path: dir.clone() };
-            match self.rpc.call(Destination::Path(dir), request).await {
+            match self.rpc.call(Destination::Path(dir.into()), request).await {
                 Err(error) => Err(self.name_old_node(error).await.at(dir)),
                 listed => listed,
             }

@@ -1,7 +1,7 @@
 //! Pure: the client's routing table. Maps paths to shards, and caches each shard's leader and time.
 
 use dfs_core::limits::SESSION_HORIZON_MS;
-use dfs_core::types::{DfsPath, GroupId, NodeId, ShardTime};
+use dfs_core::types::{DfsPath, GroupId, NameRange, NodeId, RouteKey, ShardMap, ShardTime};
 use dfs_proto::{RouteInfo, are_routes_cut};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +17,9 @@ const SHARD_TIME_TTL: Duration = Duration::from_millis(SESSION_HORIZON_MS / 6);
 /// The client's cached copy of the shard map.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    /// Sorted by prefix length, longest first.
-    routes: Vec<(DfsPath, GroupId)>,
+    /// The root directory and the prefix of each shard.
+    prefixes: BTreeMap<GroupId, (DfsPath, String)>,
+    shards: ShardMap<GroupId>,
     leaders: BTreeMap<GroupId, Leader>,
     /// The latest known time of each shard, and when it was received, by the client's clock.
     times: BTreeMap<GroupId, (ShardTime, Duration)>,
@@ -60,33 +61,48 @@ impl Routes {
         covered: impl Fn(&DfsPath, GroupId) -> bool,
     ) {
         let mut dropped = BTreeSet::from_iter(infos.iter().map(|info| info.shard));
-        self.routes.retain(|(prefix, shard)| {
-            dropped.extend(covered(prefix, *shard).then_some(*shard));
-            !dropped.contains(shard)
-        });
+        let known = self.prefixes.iter();
+        dropped
+            .extend(known.filter_map(|(shard, (root, _))| covered(root, *shard).then_some(*shard)));
         for info in infos {
-            if let Ok(prefix) = DfsPath::parse(&info.prefix) {
+            if let Some(root) = DfsPath::of_prefix(&info.prefix).filter(|_| !info.prefix.is_empty())
+            {
                 dropped.remove(&info.shard);
-                self.routes.push((prefix, info.shard));
+                self.remove_route(info.shard);
+                self.shards.insert(&info.prefix, info.shard);
+                self.prefixes
+                    .insert(info.shard, (root, info.prefix.clone()));
                 self.update_shard(by, info, now);
             }
         }
-        self.routes
-            .sort_by(|a, b| order(a.0.as_str()).cmp(&order(b.0.as_str())));
-        let extra = self.routes.len().saturating_sub(ROUTES_MAX);
-        dropped.extend(self.routes.drain(..extra).map(|(_, shard)| shard));
+        let extra = self
+            .prefixes
+            .len()
+            .saturating_sub(ROUTES_MAX + dropped.len());
+        if extra > 0 {
+            dropped.extend(self.all().into_iter().take(extra).map(|(_, shard)| shard));
+        }
         for shard in dropped {
+            self.remove_route(shard);
             self.times.remove(&shard);
             self.leaders.remove(&shard);
             self.lost.remove(&shard);
         }
     }
 
+    fn remove_route(&mut self, shard: GroupId) {
+        if let Some((_, prefix)) = self.prefixes.remove(&shard) {
+            self.shards.remove(&prefix, shard);
+        }
+    }
+
     /// Applies the route of a single shard. Returns false if the table does not have the shard at
     /// that prefix; all routes should then be fetched.
     pub(crate) fn learn_shard(&mut self, by: NodeId, info: &RouteInfo, now: Duration) -> bool {
-        let at = DfsPath::parse(&info.prefix);
-        let is_known = at.is_ok_and(|at| self.routes.contains(&(at, info.shard)));
+        let is_known = self
+            .prefixes
+            .get(&info.shard)
+            .is_some_and(|it| it.1 == info.prefix);
         if is_known {
             self.update_shard(by, info, now);
         }
@@ -136,38 +152,37 @@ impl Routes {
         }
     }
 
-    /// Returns the shard with the longest prefix of `path`, or the shard of `/` if no route
-    /// matches.
-    pub(crate) fn shard_of(&self, path: &DfsPath) -> GroupId {
-        let path = path.as_str();
-        let ends = path.rmatch_indices('/').map(|(at, _)| at.max(1));
-        let mut prefixes = std::iter::once(path).chain(ends.map(|end| &path[..end]));
-        let found = prefixes.find_map(|prefix| {
-            let at = self
-                .routes
-                .partition_point(|it| order(it.0.as_str()) < order(prefix));
-            self.routes.get(at).filter(|it| it.0.as_str() == prefix)
-        });
-        found.map_or(GroupId::FIRST, |(_, shard)| *shard)
+    /// Returns the shard that owns a path or a name, or the shard of `/` if no route matches.
+    pub(crate) fn shard_of<'k>(&self, key: impl Into<RouteKey<'k>>) -> GroupId {
+        self.shards.get(key.into()).unwrap_or(GroupId::FIRST)
     }
 
     /// Returns the shard that stores the directory entry of `path`. For a shard's root, that is the
     /// parent shard.
     pub(crate) fn shard_of_entry(&self, path: &DfsPath) -> GroupId {
-        match path.parent() {
-            Some(parent) if self.routes.len() > 1 => self.shard_of(&parent),
-            _ => self.shard_of(path),
-        }
+        self.shard_of(RouteKey::entry(path))
     }
 
-    /// Returns the root path and id of each known shard.
+    /// Returns the root directory of a shard that is a name range.
+    pub(crate) fn dir_of_range(&self, shard: GroupId) -> Option<&DfsPath> {
+        let (root, prefix) = self.prefixes.get(&shard)?;
+        NameRange::of_prefix(prefix).map(|_| root)
+    }
+
+    /// Returns the root path and id of each known shard, the longest paths first.
     pub(crate) fn all(&self) -> Vec<(DfsPath, GroupId)> {
-        self.routes.clone()
+        let mut all = Vec::from_iter(
+            self.prefixes
+                .iter()
+                .map(|(shard, it)| (it.0.clone(), *shard)),
+        );
+        all.sort_by(|a, b| order(a.0.as_str()).cmp(&order(b.0.as_str())));
+        all
     }
 
     /// Returns all known shards, always including that of `/`.
     pub(crate) fn shards(&self) -> Vec<GroupId> {
-        let known = self.routes.iter().map(|(_, shard)| *shard);
+        let known = self.prefixes.keys().copied();
         let all: BTreeSet<_> = known.chain([GroupId::FIRST]).collect();
         all.into_iter().collect()
     }

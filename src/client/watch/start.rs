@@ -141,8 +141,11 @@ impl Fs<'_> {
                 }
             }
         };
-        // Only now, so that the cursor does not follow what the child shards contribute.
-        if options.attrs {
+        // Only now, so that the cursor does not follow what name ranges and child shards contribute.
+        if page.dir.is_unversioned() && cursor.is_some() {
+            let again = Box::pin(self.list_page(path, after, limit, None, options)).await?;
+            page = again.unwrap_or(page);
+        } else if options.attrs {
             let filled = self.fill_child_shard_attrs(path, &mut page.entries, options.level);
             filled.await?;
         }

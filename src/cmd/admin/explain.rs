@@ -6,7 +6,7 @@ use crate::output::text::Escaped;
 use crate::support::context::Context;
 use dfs_client::admin;
 use dfs_core::error::Error;
-use dfs_core::types::{DfsPath, ReadLevel};
+use dfs_core::types::{DfsPath, ReadLevel, ShardMap};
 use dfs_json::admin::ExplainJson;
 use dfs_proto::{ChunkLocation, EntryInfo, GroupInfo};
 
@@ -48,14 +48,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 /// Returns the shard with the longest prefix of `path`.
 fn shard_of<'a>(groups: &'a [GroupInfo], path: &DfsPath) -> Option<&'a GroupInfo> {
-    let contains_path = |group: &&GroupInfo| {
-        let prefix = DfsPath::parse(&group.prefix);
-        prefix.is_ok_and(|prefix| path.is_at_or_below(&prefix))
-    };
-    groups
-        .iter()
-        .filter(contains_path)
-        .max_by_key(|group| group.prefix.len())
+    let shards = ShardMap::from_iter(groups.iter().map(|it| &it.prefix).zip(0_usize..));
+    groups.get(shards.get(path.into())?)
 }
 
 fn show(

@@ -3,6 +3,7 @@
 use crate::admin::node::show_done;
 use crate::admin::node_names::{resolve, resolve_all};
 use crate::output::error::Outcome;
+use crate::output::status::shard_label;
 use crate::output::table::Table;
 use crate::output::text::Count;
 use crate::support::confirm::ConfirmFlags;
@@ -11,8 +12,8 @@ use dfs_client::{Client, admin};
 use dfs_core::config::units::human_size;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MERGED_ENTRIES_MAX;
-use dfs_core::types::{DfsPath, GroupId, NodeId};
-use dfs_json::admin::{ListedShardJson, SplitJson};
+use dfs_core::types::{DfsPath, GroupId, Name, NodeId, RouteKey, ShardMap};
+use dfs_json::admin::{ListedShardJson, SplitJson, dir_of, names_of};
 use dfs_proto::GroupInfo;
 use std::time::Duration;
 
@@ -25,11 +26,15 @@ dfs shard ls";
 
 const SPLIT_EXAMPLES: &str = "\
 # Give a busy directory its own shard
-dfs shard split /photos";
+dfs shard split /photos
+# Give the names of /logs from 2025 on a shard of their own
+dfs shard split /logs --at 2025";
 
 const MERGE_EXAMPLES: &str = "\
 # Merge the shard at /photos back into its parent
-dfs shard merge /photos";
+dfs shard merge /photos
+# Remove the empty range of /logs that starts at 2025
+dfs shard merge /logs --at 2025";
 
 const TRANSFER_EXAMPLES: &str = "\
 # Make node 3 the leader of shard 2
@@ -57,6 +62,9 @@ enum Verb {
         /// Directory that becomes the root of the new shard
         #[arg(value_name = "PATH")]
         path: String,
+        /// Split off only the names from NAME to the end of their range
+        #[arg(long, value_name = "NAME")]
+        at: Option<String>,
     },
     /// Merge a shard back into its parent shard
     ///
@@ -69,6 +77,9 @@ enum Verb {
         /// Root directory of the shard
         #[arg(value_name = "PATH")]
         path: String,
+        /// Merge the name range that has NAME; it must be empty, without trash or snapshots
+        #[arg(long, value_name = "NAME")]
+        at: Option<String>,
         #[command(flatten)]
         confirm: ConfirmFlags,
     },
@@ -103,15 +114,43 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     let done = match args.verb {
         Verb::Ls => return show(cx, &client.admin().shards().await?),
-        Verb::Split { path } => {
+        Verb::Split { path, at } => {
             let path = DfsPath::parse(&path)?;
-            let shard = client.admin().call(admin::SplitShard(path.clone())).await?;
+            let shard = match at.as_deref().map(Name::parse).transpose()? {
+                Some(at) => {
+                    client
+                        .admin()
+                        .call(admin::SplitRange {
+                            path: path.clone(),
+                            at,
+                        })
+                        .await?
+                }
+                None => client.admin().call(admin::SplitShard(path.clone())).await?,
+            };
             if cx.json() {
                 return cx.out.json(&SplitJson { path: &path, shard });
             }
-            format!("{path} is now shard {shard}")
+            match at {
+                Some(at) => format!("the names of {path} from {at} on are now shard {shard}"),
+                None => format!("{path} is now shard {shard}"),
+            }
         }
-        Verb::Merge { path, confirm } => {
+        Verb::Merge {
+            path,
+            at: Some(at),
+            confirm,
+        } => {
+            let (path, at) = (DfsPath::parse(&path)?, Name::parse(&at)?);
+            if confirm.shows_action() {
+                let action = describe_range_merge(&client.admin().shards().await?, &path, &at)?;
+                if !confirm.allow(cx, &action).await? {
+                    return Ok(());
+                }
+            }
+            client.admin().call(admin::MergeRange { path, at }).await?
+        }
+        Verb::Merge { path, confirm, .. } => {
             let path = DfsPath::parse(&path)?;
             if confirm.shows_action() {
                 let action = describe_merge(&client.admin().shards().await?, &path)?;
@@ -168,6 +207,24 @@ fn describe_merge(shards: &[GroupInfo], path: &DfsPath) -> Result<String> {
     Err(Error::new(Code::Conflict, why).at(path))
 }
 
+/// Like [`describe_merge`], for the range of a directory that has a name.
+fn describe_range_merge(shards: &[GroupInfo], dir: &DfsPath, at: &Name) -> Result<String> {
+    let map = ShardMap::from_iter(shards.iter().map(|it| &it.prefix).zip(0_usize..));
+    let owner = map
+        .get(RouteKey::position(dir, at.as_bytes()))
+        .map(|index| &shards[index]);
+    match owner.filter(|it| it.prefix != dir.as_str() && dir_of(&it.prefix) == dir.as_str()) {
+        None => Err(Error::not_found(format!("no name range has {at}")).at(dir)),
+        Some(range) if range.entries > 0 => {
+            Err(Error::new(Code::NotEmpty, format!("the range at {at} is not empty")).at(dir))
+        }
+        Some(range) => Ok(format!(
+            "merge the empty shard {} ({dir} at {at}) into its parent",
+            range.group
+        )),
+    }
+}
+
 /// Describes a move. The shard's leader checks the failure domains only when it starts.
 async fn describe_move(client: &Client, id: GroupId, to: &[NodeId]) -> Outcome<String> {
     let shards = client.admin().shards().await?;
@@ -219,21 +276,25 @@ async fn move_replicas(cx: &Context, client: &Client, shard: GroupId, to: Vec<No
 }
 
 fn show(cx: &Context, groups: &[GroupInfo]) -> Outcome {
-    let mut shards: Vec<&GroupInfo> = groups.iter().collect();
-    shards.retain(|group| group.group != GroupId::ROOT);
-    shards.sort_by(|a, b| a.prefix.cmp(&b.prefix));
+    let mut shards = Vec::from_iter(groups.iter().zip(names_of(groups)));
+    shards.retain(|(group, _)| group.group != GroupId::ROOT);
+    shards.sort_by_cached_key(|(group, names)| {
+        (dir_of(&group.prefix), names.clone().map(|it| it.start))
+    });
     if cx.json() {
-        let rows = shards.into_iter().map(ListedShardJson);
+        let rows = shards
+            .iter()
+            .map(|(group, names)| ListedShardJson(group, names));
         return cx.out.json(&Vec::from_iter(rows));
     }
     let mut table = Table::new(&[
         "SHARD", "PREFIX", "LEADER", "REPLICAS", "ENTRIES", "BYTES", "OPS/S",
     ]);
-    for shard in shards {
+    for (shard, names) in shards {
         let replicas: Vec<String> = shard.replicas.iter().map(ToString::to_string).collect();
         table.row(vec![
             shard.group.to_string(),
-            shard.prefix.clone(),
+            shard_label(shard, names),
             shard.leader.map_or("none".into(), |node| node.to_string()),
             replicas.join(","),
             shard.entries.to_string(),

@@ -5,6 +5,7 @@ use crate::output::table::Table;
 use crate::output::text::{Count, Escaped};
 use dfs_core::config::units::{human_duration, human_size};
 use dfs_core::types::{GroupId, NodeId};
+use dfs_json::admin::{NamesJson, dir_of, names_of};
 use dfs_proto::{
     CheckRole, ClusterStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, REMOVED_PREFIX,
     RingHealth, ToleratedFailures,
@@ -215,8 +216,9 @@ fn render_shards(groups: &[GroupInfo]) -> String {
     let mut table = Table::new(&[
         "SHARD", "PREFIX", "LEADER", "REPLICAS", "ENTRIES", "BYTES", "OPS/S", "TO PURGE",
     ]);
+    let mut names = BTreeMap::from_iter(groups.iter().map(|it| it.group).zip(names_of(groups)));
     for group in shown {
-        table.row(shard_row(group));
+        table.row(shard_row(group, names.remove(&group.group).flatten()));
     }
     let mut summary = Count(shards as u64, "shard", "shards").to_string();
     match (is_cut, leaderless) {
@@ -231,7 +233,7 @@ fn render_shards(groups: &[GroupInfo]) -> String {
     format!("{table}{summary}; `dfs shard ls` lists them all\n")
 }
 
-fn shard_row(group: &GroupInfo) -> Vec<String> {
+fn shard_row(group: &GroupInfo, names: Option<NamesJson>) -> Vec<String> {
     let replicas: Vec<String> = group.replicas.iter().map(NodeId::to_string).collect();
     let known = |figure: String| match group.term {
         0 => UNKNOWN.to_owned(),
@@ -239,7 +241,7 @@ fn shard_row(group: &GroupInfo) -> Vec<String> {
     };
     vec![
         group.group.to_string(),
-        safe(&group.prefix),
+        shard_label(group, names),
         group.leader.map_or("none".into(), |it| it.to_string()),
         or_dash(&replicas.join(",")),
         known(group.entries.to_string()),
@@ -278,4 +280,13 @@ fn or_dash(text: &str) -> String {
     } else {
         safe(text)
     }
+}
+
+/// Returns the root of a shard for a table, with the names of a range as a half-open interval.
+pub fn shard_label(group: &GroupInfo, names: Option<NamesJson>) -> String {
+    let Some(NamesJson { start, end }) = names else {
+        return safe(&group.prefix);
+    };
+    let [start, end] = [start, end].map(|name| name.unwrap_or_else(|| "...".into()));
+    safe(&format!("{} [{start}, {end})", dir_of(&group.prefix)))
 }

@@ -11,6 +11,20 @@ pub struct DirTag {
 }
 
 impl DirTag {
+    /// Returns the tag of a page of a directory that is divided by name range. No shard has the version
+    /// of such a directory, so the tag validates nothing.
+    pub fn unversioned(id: FileId) -> DirTag {
+        DirTag {
+            id,
+            version: DirVersion(0),
+        }
+    }
+
+    /// Returns whether this is such a tag.
+    pub fn is_unversioned(self) -> bool {
+        self == DirTag::unversioned(self.id)
+    }
+
     /// Parses exactly the text that `Display` writes: `dVERSION-ID`.
     pub fn parse(text: &str) -> Option<DirTag> {
         let (version, id) = text.strip_prefix('d')?.split_once('-')?;

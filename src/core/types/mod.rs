@@ -17,7 +17,7 @@ pub use crate::values::*;
 pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_until};
 pub use dir::{DirOrigin, DirTag, RecursiveStats};
 pub use path::{DfsPath, Name, SnapshotPath};
-pub use route::{NameRange, RouteKey, ShardMap};
+pub use route::{NameRange, NestingOrder, RouteKey, ShardMap};
 pub use secret_key::SecretKey;
 pub use snapshot::{CopyKind, SnapshotOrigin, time_in_name};
 pub use subject::{Subject, SubjectKind};

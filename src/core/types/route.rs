@@ -48,8 +48,8 @@ impl NameRange {
     }
 
     /// Returns a key that sorts a range before the ranges within it.
-    pub fn nesting_order(&self) -> impl Ord + '_ {
-        (&self.start, Reverse(self.end_order()))
+    pub fn nesting_order(&self) -> NestingOrder<'_> {
+        NestingOrder(self.start.as_ref(), Reverse(self.end_order()))
     }
 
     /// Returns whether a path leads through a name that this range of the directory `dir` contains.
@@ -74,6 +74,20 @@ impl NameRange {
     }
 }
 
+/// See [`NameRange::nesting_order`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NestingOrder<'a>(Option<&'a Name>, Reverse<(bool, Option<&'a Name>)>);
+
+impl DfsPath {
+    /// Returns the directory that a shard's prefix names; `None` if the shard has no path.
+    pub fn of_prefix(prefix: &str) -> Option<DfsPath> {
+        match parse_prefix(prefix).0 {
+            "" => Some(DfsPath::root()),
+            dir => DfsPath::parse(dir).ok(),
+        }
+    }
+}
+
 /// Returns the component of a path that follows `dir`. No range has `.snap`.
 fn next_name<'p>(dir: &str, path: &'p str) -> Option<&'p [u8]> {
     let below = path.strip_prefix(dir)?.strip_prefix('/')?;
@@ -83,7 +97,7 @@ fn next_name<'p>(dir: &str, path: &'p str) -> Option<&'p [u8]> {
 
 /// What a request is routed by: a file or directory, or a name in a directory. The two differ for the
 /// root of a shard, whose name is in the parent shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RouteKey<'a> {
     /// Empty for `/`.
     path: &'a str,
@@ -108,9 +122,27 @@ impl<'a> RouteKey<'a> {
         }
     }
 
+    /// Returns the key of the page of a listing that follows a name, or of its first page.
+    pub fn page(dir: &'a DfsPath, after: Option<&'a Name>) -> RouteKey<'a> {
+        RouteKey {
+            name: after.map(Name::as_bytes),
+            ..dir.into()
+        }
+    }
+
+    /// Returns a path whose routes include the key's; `None` if its position is no valid name.
+    pub fn to_path(self) -> Option<DfsPath> {
+        let name = std::str::from_utf8(self.name.unwrap_or_default()).ok()?;
+        let path = format!("{}/{}", self.path, name.trim_end_matches('\0'));
+        DfsPath::parse(&path)
+            .ok()
+            .filter(|_| name != SNAPSHOTS_NAME)
+    }
+
     /// Returns the file or directory, without the name in it.
-    pub fn path(self) -> &'a str {
-        if self.path.is_empty() { "/" } else { self.path }
+    pub fn path(self) -> DfsPath {
+        // Only the empty text of `/` is not valid.
+        DfsPath::parse(self.path).unwrap_or_else(|_| DfsPath::root())
     }
 
     /// Returns the directories that may be roots of shards, the deepest first, each with the name by
@@ -176,21 +208,39 @@ impl<T: Copy + Ord> ShardMap<T> {
         }
     }
 
-    /// Returns the shards that lead to a key, from its owner up.
-    pub fn on_the_way<'a>(&'a self, key: RouteKey<'a>) -> impl Iterator<Item = T> + 'a {
+    /// Returns the shards that lead to a key, from its owner up. Each comes with a rank, by which the
+    /// results of two maps can be compared: the highest owns the key.
+    pub fn on_the_way<'a>(
+        &'a self,
+        key: RouteKey<'a>,
+    ) -> impl Iterator<Item = ((usize, NestingOrder<'a>), T)> + 'a {
         key.steps().flat_map(|(dir, name)| {
             let shards = self.dirs.get(dir).map_or(&[][..], Vec::as_slice);
             // Only the shard of the directory itself starts before all names.
             let name = name.unwrap_or_default();
             let started = shards.partition_point(|(names, _)| names.starts_by(name));
             let around = shards[..started].iter().rev();
-            around.filter_map(move |(names, shard)| names.contains(name).then_some(*shard))
+            around.filter_map(move |(names, shard)| {
+                names
+                    .contains(name)
+                    .then_some(((dir.len(), names.nesting_order()), *shard))
+            })
         })
     }
 
     /// Returns the owner of a key.
     pub fn get(&self, key: RouteKey<'_>) -> Option<T> {
-        self.on_the_way(key).next()
+        self.on_the_way(key).next().map(|(_, shard)| shard)
+    }
+
+    /// Returns the shards of a directory and of all below it.
+    pub fn below(&self, top: &DfsPath) -> Vec<T> {
+        let top = top.as_str().trim_end_matches('/');
+        // `0` is the character after `/`.
+        let [start, end] = [format!("{top}/"), format!("{top}0")].map(Box::<str>::from);
+        let deeper = self.dirs.range(start..end).map(|(_, shards)| shards);
+        let shards = self.dirs.get(top).into_iter().chain(deeper).flatten();
+        shards.map(|(_, shard)| *shard).collect()
     }
 }
 

@@ -331,7 +331,7 @@ impl Context {
 }
 
 async fn stat_dir(fs: Fs<'_>, bucket: &DfsPath) -> S3Result<DirInfo> {
-    match fs.stat(bucket, LEVEL).await {
+    match fs.stat_without_ranges(bucket).await {
         Ok(EntryInfo::Dir(dir)) => Ok(dir),
         Ok(_) => Err(no_such_bucket(bucket)),
         Err(error) => Err(to_s3(error, bucket)),

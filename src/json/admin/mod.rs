@@ -33,4 +33,6 @@ pub use settings::{
     PolicyApplyJson, PolicyJson, PolicySetting, PolicyValue, SettingJson, SettingOrigin,
     SettingValue, SettingsJson,
 };
-pub use shards::{ExplainJson, FsckJson, ListedShardJson, RecoveryJson, SplitJson};
+pub use shards::{
+    ExplainJson, FsckJson, ListedShardJson, NamesJson, RecoveryJson, SplitJson, dir_of, names_of,
+};

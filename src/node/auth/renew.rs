@@ -3,13 +3,13 @@
 
 use crate::auth::component::Auth;
 use crate::caller::Caller;
+use crate::storage::GroupView;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::Subject;
 use dfs_identity::ADMIN_DAYS;
 use dfs_proto::{ClientResponse, call};
-use dfs_store::meta::ReadView;
 
 impl Auth {
     /// Renews the caller's certificate, with the rights of the certificate presented.
@@ -59,7 +59,7 @@ impl Auth {
 }
 
 /// Returns true if the user was admitted with at least these rights and has not been removed.
-fn is_active_user(root: &ReadView, subject: &Subject) -> Result<bool> {
+fn is_active_user(root: &GroupView, subject: &Subject) -> Result<bool> {
     let Subject::User { name, admin, .. } = subject else {
         return Ok(false);
     };

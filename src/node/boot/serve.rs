@@ -212,6 +212,7 @@ async fn start(
         limits: WorkLimits::default(),
         raft: GroupOptions::default(),
         split_thresholds: SplitThresholds {
+            pause: Duration::ZERO,
             entries: settings.split_entries,
             rate: settings.split_rate,
             merge_entries: settings.merge_entries,

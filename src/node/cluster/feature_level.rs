@@ -67,6 +67,17 @@ impl Cluster {
         .await
     }
 
+    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for name ranges.
+    pub(crate) async fn ensure_name_ranges_enabled(&self, shard: &Group) -> Result<()> {
+        self.ensure_enabled(
+            shard,
+            Header::has_name_ranges,
+            FeatureLevel::V0_27,
+            "divide a directory",
+        )
+        .await
+    }
+
     async fn ensure_enabled(
         &self,
         shard: &Group,

@@ -5,6 +5,7 @@ use crate::cluster::component::Cluster;
 use crate::cluster::liveness::{Liveness, REMOVED_PREFIX, unknown_location};
 use crate::cluster::view::locations::LocationLog;
 use crate::replica::group::RootGroup;
+use crate::storage::GroupView;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId};
@@ -12,7 +13,6 @@ use dfs_proto::{
     GroupLocation, HeartbeatResponse, LocationCursor, LocationDelta, NodeHeartbeat, NodeState,
     ReplicasRecorded,
 };
-use dfs_store::meta::ReadView;
 use parking_lot::{MappedMutexGuard, MutexGuard};
 use std::time::Duration;
 
@@ -213,7 +213,7 @@ impl Cluster {
 /// Returns the location of a group. A registered or removed shard has one even if no leader reports
 /// it, and a destroyed one has none.
 fn locate(
-    view: &ReadView,
+    view: &GroupView,
     liveness: &mut Liveness,
     group: GroupId,
     now: Duration,

@@ -94,7 +94,7 @@ impl Meta {
             return Ok(contents.collect());
         }
         let shard = self.shard_to_read(&files[0].0, level)?;
-        (shard.load).record(files.len() as u64, |at| files[at as usize].0.parent());
+        (shard.load).record_entries(files.len(), |at| Some(&files[at].0));
         let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| {
             resolve_first(UserView::new(view, &user), &files, as_owner)

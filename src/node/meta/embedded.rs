@@ -12,7 +12,8 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{ATOMIC_BATCH_SHARDS_MAX, EMBEDDED_BYTES_MAX};
 use dfs_core::types::{
-    Ack, ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, Extent, GroupId, Policy, Settings,
+    Ack, ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, Extent, GroupId, Policy, RouteKey,
+    Settings,
 };
 use dfs_proto::{
     Body, Data, Edit, EntryInfo, MultipartStep, Mutation, ObjectStep, Op, Target, Write,
@@ -59,11 +60,11 @@ impl Meta {
         if mutation.atomic {
             let mut router = self.cluster.path_router();
             let ops = mutation.ops.iter().filter(|op| has_embedded(op));
-            for dir in ops.filter_map(|op| op.path()?.parent()) {
+            for path in ops.filter_map(Op::path) {
                 by_shard
-                    .entry(router.shard_for(&dir))
+                    .entry(router.shard_for(RouteKey::entry(path)))
                     .or_default()
-                    .insert(dir);
+                    .extend(path.parent());
             }
         }
         by_shard.remove(&own);

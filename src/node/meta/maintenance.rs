@@ -11,6 +11,7 @@ use crate::meta::component::Meta;
 use crate::meta::sweep::{Expiring, ROWS_PER_VIEW, Sweep, propose_until_done, read_stale};
 use crate::replica::activity::{FULL_VISIT_INTERVAL, Visits};
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use crate::storage::has_rows;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Error, Result};
@@ -23,7 +24,6 @@ use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::Header;
 use dfs_store::KeyspaceRead;
-use dfs_store::meta::ReadView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -336,7 +336,7 @@ impl ShardMaintenance {
             if files.is_empty() {
                 let began = throttle.now();
                 let time = shard.proposer.time();
-                let next = move |view: &ReadView| {
+                let next = move |view: &GroupView| {
                     let found = walk.next(view, time, ROWS_PER_VIEW)?;
                     Ok((walk, found))
                 };
@@ -386,7 +386,7 @@ async fn trim_changelog(
 ) -> Result<bool> {
     loop {
         let now = shard.proposer.time();
-        let due = move |view: &ReadView| {
+        let due = move |view: &GroupView| {
             read::changes_due(
                 view,
                 now,
@@ -410,7 +410,7 @@ async fn trim_changelog(
 }
 
 /// Returns the minute in which the least recently used session slot was last used.
-fn oldest_slot_minute(view: &ReadView) -> Result<Option<u64>> {
+fn oldest_slot_minute(view: &GroupView) -> Result<Option<u64>> {
     let mut oldest = None;
     let start = keys::table(keys::SESSION_SLOTS_BY_AGE);
     view.scan(&start, keys::after(&start).as_deref(), &mut |key, _| {

@@ -12,6 +12,7 @@
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
+use crate::storage::GroupView;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Inode, ReadLevel, Revision};
@@ -21,7 +22,6 @@ use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::txn::query::{Query, Response};
 use dfs_store::KeyspaceRead;
-use dfs_store::meta::ReadView;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -101,7 +101,7 @@ impl Meta {
     ) -> Result<SearchStep<Bytes>> {
         let shard = self.replicas.shard(origin.shard)?;
         let has_state = shard.machine.has_state();
-        let read = move |view: &ReadView| {
+        let read = move |view: &GroupView| {
             // Before the origin's revision, a page may still have belonged to an upload.
             if !has_state || read::header(view)?.revision < origin.revision {
                 return Err(Error::unavailable("this node's replica is behind"));
@@ -137,7 +137,7 @@ impl Meta {
             return Err(Reason::TooManyPins.into());
         }
         // Read the splits only now: one that is not listed has copied the pin.
-        let read = move |view: &ReadView| search_step(view, pin.origin, None);
+        let read = move |view: &GroupView| search_step(view, pin.origin, None);
         shard.read(ReadLevel::Linearizable, read).await
     }
 

@@ -2,6 +2,7 @@
 //! checks the caller's permissions in the same state.
 
 mod quotas;
+pub(super) mod ranges;
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
@@ -9,11 +10,13 @@ use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::READ_NAMES_MAX;
-use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
+use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel, RouteKey};
 use dfs_proto::{ClientResponse, EntryInfo, FindRequest, ScanRequest};
 use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
-use dfs_shard::read::{ListQuery, Listing, TrashListing, UserView};
+use dfs_shard::read::{ListQuery, Listing, UserView};
+use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
+use ranges::PageRequest;
 use std::sync::Arc;
 
 /// Returns how many of the first paths one read resolves: at least one, if there is one.
@@ -31,16 +34,21 @@ impl Meta {
     ///
     /// # Errors
     /// `redirect` if there is none; `Reason::NoQuorum` unless the read may be stale.
-    pub(super) fn shard_to_read(&self, path: &DfsPath, level: ReadLevel) -> Result<Arc<Group>> {
-        let shard = self.replicas.shard_of(path)?;
+    pub(super) fn shard_to_read<'k>(
+        &self,
+        key: impl Into<RouteKey<'k>>,
+        level: ReadLevel,
+    ) -> Result<Arc<Group>> {
+        let key = key.into();
+        let shard = self.replicas.shard_of(key)?;
         if !shard.can_serve_alone(level)
             && let Err(error) = self.cluster.ensure_quorum(shard.id)
         {
             // A child shard without a local replica may own the path, and have a quorum.
-            return Err(if self.cluster.shard_id_for_path(path) == shard.id {
+            return Err(if self.cluster.shard_id_for_path(key) == shard.id {
                 error
             } else {
-                Reason::WrongShard.at(path)
+                Reason::WrongShard.at(key.path())
             });
         }
         Ok(shard)
@@ -54,15 +62,23 @@ impl Meta {
         level: ReadLevel,
     ) -> Result<ClientResponse> {
         if path.is_snapshot_path() {
-            let query = SnapshotQuery::Stat;
-            return self.read_snapshot(caller, path, query, level).await;
+            let entry = self
+                .stat_in_snapshots(caller, vec![path], level)
+                .await?
+                .remove(0)?;
+            return self
+                .with_ranges(entry, level)
+                .await
+                .map(ClientResponse::Stat);
         }
         let shard = self.shard_to_read(&path, level)?;
-        shard.load.record(1, |_| path.parent());
+        shard.load.record_entries(1, |_| Some(&path));
         let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).stat(&path);
         let entry = shard.read_names(level, read).await?;
-        Ok(ClientResponse::Stat(entry))
+        self.with_ranges(entry, level)
+            .await
+            .map(ClientResponse::Stat)
     }
 
     /// Returns the entry or the error for each path. The shard of the first path serves them all.
@@ -95,7 +111,7 @@ impl Meta {
         level: ReadLevel,
     ) -> Result<Vec<Result<EntryInfo>>> {
         let shard = self.shard_to_read(&paths[0], level)?;
-        (shard.load).record(paths.len() as u64, |at| paths[at as usize].parent());
+        (shard.load).record_entries(paths.len(), |at| paths.get(at));
         let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| {
             paths
@@ -153,8 +169,15 @@ impl Meta {
                 },
             );
         }
-        let shard = self.shard_to_read(&path, level)?;
+        let shard = self.shard_to_read(RouteKey::page(&path, after.as_ref()), level)?;
         shard.load.record(1, |_| Some(path.clone()));
+        let page = PageRequest {
+            dir: path.clone(),
+            after: after.clone(),
+            limit,
+            attrs,
+            level,
+        };
         let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| {
             let query = ListQuery {
@@ -165,7 +188,13 @@ impl Meta {
             };
             UserView::new(view, &user).list(&path, &query)
         };
-        Ok(match shard.read_names(level, read).await? {
+        let listing = match shard.read_names(level, read).await {
+            Err(error) if error.is(Reason::DirDivided) => {
+                Box::pin(self.list_divided(caller, &shard, page, known)).await?
+            }
+            listing => listing?,
+        };
+        Ok(match listing {
             Listing::NotModified => ClientResponse::NotModified,
             Listing::Page { dir, entries, more } => ClientResponse::List {
                 dir,
@@ -184,7 +213,10 @@ impl Meta {
     ) -> Result<ClientResponse> {
         let start = request.start_dir();
         let level = request.level;
-        let shard = self.shard_to_read(&start, level)?;
+        let shard = self.shard_to_read(
+            RouteKey::position(&start, request.start_name_in(&start)),
+            level,
+        )?;
         shard.load.record(1, |_| Some(start.clone()));
         let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).scan(&request);
@@ -203,7 +235,7 @@ impl Meta {
             return Err(error.hint("list its directories instead"));
         }
         let level = request.level;
-        let shard = self.shard_to_read(&request.dir, level)?;
+        let shard = self.shard_to_read(request.route_key(), level)?;
         shard.load.record(1, |_| Some(request.dir.clone()));
         let _permit = caller.acquire_read_permit().await;
         let user = caller.principal();
@@ -237,10 +269,13 @@ impl Meta {
         from: Option<bytes::Bytes>,
     ) -> Result<ClientResponse> {
         let _permit = caller.acquire_read_permit().await;
-        let page = self.read_at(caller, path, ReadLevel::Linearizable, move |view, path| {
-            view.shard_roots(path, from.as_ref())
-        });
-        page.await.map(ClientResponse::ShardRoots)
+        match self
+            .page_below(caller, &path, from, RangeRead::ShardRoots)
+            .await?
+        {
+            (_, RangeAnswer::ShardRoots(page)) => Ok(ClientResponse::ShardRoots(page)),
+            _ => Err(unexpected_answer()),
+        }
     }
 
     /// Returns the policies that apply to a path.
@@ -288,15 +323,9 @@ impl Meta {
             self.list(caller, path, None, 1, false, None, level).await?;
             return Ok(ClientResponse::Deleted(Vec::new()));
         }
-        let mut listing = TrashListing::default();
-        loop {
-            let step =
-                move |view: UserView<'_>, path: &DfsPath| view.deleted_step(path, listing.clone());
-            listing = self.read_at(caller, path.clone(), level, step).await?;
-            if let Some(all) = listing.finished() {
-                return Ok(ClientResponse::Deleted(all));
-            }
-        }
+        self.trash(caller, &path, level)
+            .await
+            .map(ClientResponse::Deleted)
     }
 
     /// Returns the snapshots and schedules of a directory.

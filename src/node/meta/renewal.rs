@@ -4,6 +4,7 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::origin::SHARD_TIMEOUT;
+use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, ReadLevel};
 use dfs_proto::{ClientResponse, OpenFile, ReadTicket, RenewalTicket};
@@ -11,7 +12,6 @@ use dfs_shard::read::as_of::{ReadProgress, SnapshotAnswer};
 use dfs_shard::read::{self, Trace, Traced};
 use dfs_shard::schema::command::Principal;
 use dfs_shard::txn::query::{Query, Response};
-use dfs_store::meta::ReadView;
 use std::collections::BTreeSet;
 
 /// Steps of one trace. They cover some millions of changes between two renewals.
@@ -145,7 +145,7 @@ impl Meta {
         if !shard.machine.has_state() {
             return Err(Error::unavailable("this node's replica is behind"));
         }
-        let read = move |view: &ReadView| read::trace(view, &user, trace);
+        let read = move |view: &GroupView| read::trace(view, &user, trace);
         shard.read(ReadLevel::Stale, read).await
     }
 }

@@ -7,6 +7,7 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::origin::SHARD_TIMEOUT;
+use crate::storage::GroupView;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::PAGE_BYTES_MAX;
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, SnapshotId};
@@ -17,7 +18,6 @@ use dfs_shard::read::as_of::{
 use dfs_shard::schema::command::Principal;
 use dfs_shard::txn::query::{Query, Response};
 use dfs_store::KeyspaceRead;
-use dfs_store::meta::ReadView;
 use futures::future::BoxFuture;
 use std::collections::{BTreeSet, VecDeque};
 
@@ -189,7 +189,7 @@ impl Meta {
         if let Some(local) = local.filter(|local| local.machine.has_state()) {
             let user = user.clone();
             let reads = reads.to_vec();
-            let resume = move |view: &ReadView| as_of::resume_reads(view, &user, snapshot, reads);
+            let resume = move |view: &GroupView| as_of::resume_reads(view, &user, snapshot, reads);
             if let Ok(Some(resumed)) = local.read(ReadLevel::Stale, resume).await {
                 return Ok(Some(resumed));
             }
@@ -226,5 +226,5 @@ impl Meta {
 
 /// Returns the error for an answer that does not fit its query.
 pub(super) fn unexpected_answer() -> Error {
-    Error::failed("unexpected response to a read of a snapshot")
+    Error::failed("unexpected response to a read")
 }

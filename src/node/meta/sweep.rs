@@ -3,6 +3,7 @@
 //! machine checks each row again.
 
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::PURGE_BATCH_DEFAULT;
@@ -11,7 +12,6 @@ use dfs_env::ScanThrottle;
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::keys;
-use dfs_store::meta::ReadView;
 use std::time::Duration;
 
 /// Rows scanned under one read view.
@@ -52,7 +52,7 @@ impl Expiring {
         }
     }
 
-    fn find_due(self, view: &ReadView, from: Option<Bytes>, time: ShardTime) -> Result<read::Due> {
+    fn find_due(self, view: &GroupView, from: Option<Bytes>, time: ShardTime) -> Result<read::Due> {
         let limit = ROWS_PER_VIEW;
         match self {
             Expiring::Deletions { now } => read::deletions_due(view, from, time, now, limit),
@@ -167,7 +167,7 @@ pub(super) async fn propose_until_done(
 /// Reads the locally applied state without a read barrier.
 pub(super) async fn read_stale<T: Send + 'static>(
     shard: &Group,
-    read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
+    read: impl FnOnce(&GroupView) -> Result<T> + Send + 'static,
 ) -> Result<T> {
     shard.read(ReadLevel::Stale, read).await
 }

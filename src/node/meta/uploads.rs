@@ -3,12 +3,14 @@
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
+use crate::meta::snapshot_reads::unexpected_answer;
+use crate::storage::GroupView;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{ChunkId, ChunkRange, GroupId, ReadLevel, Uid};
+use dfs_core::types::{ChunkId, ChunkRange, GroupId, ReadLevel, RouteKey, Uid};
 use dfs_proto::{ClientResponse, MultipartQuery, MultipartResponse, UploadRef};
 use dfs_shard::read;
+use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
-use dfs_store::meta::ReadView;
 
 impl Meta {
     /// Issues a new write ticket for one of the caller's uploads.
@@ -36,11 +38,21 @@ impl Meta {
         caller: &Caller,
         query: MultipartQuery,
     ) -> Result<MultipartResponse> {
-        let _permit = match query {
-            MultipartQuery::Parts { .. } => None,
-            MultipartQuery::Uploads { .. } => caller.acquire_read_permit().await,
+        let shard = match &query {
+            MultipartQuery::Parts { path, .. } => {
+                self.shard_to_read(RouteKey::entry(path), ReadLevel::Linearizable)?
+            }
+            MultipartQuery::Uploads { dir, from } => {
+                let _permit = caller.acquire_read_permit().await;
+                return match self
+                    .page_below(caller, dir, from.clone(), RangeRead::Uploads)
+                    .await?
+                {
+                    (_, RangeAnswer::Uploads(page)) => Ok(MultipartResponse::Uploads(page)),
+                    _ => Err(unexpected_answer()),
+                };
+            }
         };
-        let shard = self.shard_to_read(&query.dir(), ReadLevel::Linearizable)?;
         let user = caller.principal();
         let read =
             move |view: &dyn KeyspaceRead| read::UserView::new(view, &user).multipart(&query);
@@ -58,7 +70,7 @@ impl Meta {
         let shard = self.replicas.shard(shard)?;
         let user = caller.uid;
         let queried = chunks.clone();
-        let read = move |view: &ReadView| read::known_chunks(view, user, &queried);
+        let read = move |view: &GroupView| read::known_chunks(view, user, &queried);
         let lengths = shard.read(ReadLevel::Linearizable, read).await?;
         self.sign_chunks(user, chunks.into_iter().zip(lengths))
     }
@@ -74,7 +86,7 @@ impl Meta {
         let shard = self.replicas.shard(shard)?;
         let user = caller.uid;
         let ids: Vec<ChunkId> = chunks.iter().map(|(_, chunk)| *chunk).collect();
-        let read = move |view: &ReadView| read::staged_chunks(view, user, &upload, &chunks);
+        let read = move |view: &GroupView| read::staged_chunks(view, user, &upload, &chunks);
         let lengths = shard.read(ReadLevel::Linearizable, read).await?;
         self.sign_chunks(user, ids.into_iter().zip(lengths))
     }

@@ -4,16 +4,17 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::locate::addresses_of;
+use crate::meta::read::ranges::PageRequest;
 use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
-use dfs_core::types::{DfsPath, GroupId, Name, NodeId, ReadLevel, Revision, TxnId};
+use dfs_core::types::{DfsPath, DirTag, GroupId, Name, NodeId, ReadLevel, Revision, TxnId};
 use dfs_proto::ClientResponse;
 use dfs_proto::watch::{ChangePage, Point, WatchQuery, WatchRequest, WatchResponse, WatchScope};
 use dfs_shard::read::{ListQuery, Listing, UserView};
 use dfs_shard::watch;
 use dfs_store::KeyspaceRead;
-use dfs_store::meta::ReadView;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,11 +81,11 @@ impl Meta {
                 self.poll(caller, shard, scope, after, wait).await?
             }
             WatchQuery::CatchUp { after } => {
-                let read = move |view: &ReadView| watch::changes(view, &user, &scope, after);
+                let read = move |view: &GroupView| watch::changes(view, &user, &scope, after);
                 read_when_decided(shard, read).await?
             }
             WatchQuery::Position(point) => {
-                let read = move |view: &ReadView| watch::position(view, &user, &scope, point);
+                let read = move |view: &GroupView| watch::position(view, &user, &scope, point);
                 let position = read_when_decided(shard, read).await?;
                 return Ok(WatchResponse::Position(position));
             }
@@ -120,7 +121,7 @@ impl Meta {
         loop {
             let waiter = watchers.register(&asker.1);
             let shared = asker.clone();
-            let read = move |view: &ReadView| watch::changes(view, &shared.0, &shared.1, upto);
+            let read = move |view: &GroupView| watch::changes(view, &shared.0, &shared.1, upto);
             let mut page = match shard.read(ReadLevel::Stale, read).await {
                 Err(error) if is_behind(&error) => return Err(Reason::WrongShard.into()),
                 page => ChangePage { after, ..page? },
@@ -160,7 +161,7 @@ impl Meta {
     }
 
     /// Returns one page of a directory, with the shard's position for a recursive watch of that
-    /// directory. Both are read from one state.
+    /// directory. Both are read from one state, unless the directory is divided.
     pub(crate) async fn list_with_position(
         &self,
         caller: &Caller,
@@ -193,6 +194,13 @@ impl Meta {
         let shard = self.shard_to_read(&path, level)?;
         shard.load.record(1, |_| Some(path.clone()));
         let user = caller.principal();
+        let page = PageRequest {
+            dir: path.clone(),
+            after: after.clone(),
+            limit,
+            attrs,
+            level,
+        };
         let recursive = true;
         let scope = WatchScope { path, recursive };
         let read = move |view: &dyn KeyspaceRead| {
@@ -203,7 +211,10 @@ impl Meta {
                 known: None,
             };
             let seen = UserView::new(view, &user);
-            let listing = seen.list(&scope.path, &query)?;
+            let listing = match seen.list(&scope.path, &query) {
+                Err(error) if error.is(Reason::DirDivided) => None,
+                listing => Some(listing?),
+            };
             let validator = seen.validator(&scope.path, attrs)?;
             match watch::position(view, &user, &scope, Point::Now) {
                 // The directory can be listed, but not watched.
@@ -211,18 +222,25 @@ impl Meta {
                 position => Ok((listing, validator, Some(position?))),
             }
         };
-        match shard.read_names(level, read).await? {
-            (Listing::Page { dir, entries, more }, validator, position) => {
-                Ok(ClientResponse::ListWithPosition {
-                    dir,
-                    entries,
-                    more,
-                    time: self.env.clock.wall(),
-                    position: position.map(|position| (shard.id, position)),
-                    validator,
-                })
-            }
-            (Listing::NotModified, ..) => Err(Error::failed("a listing without a tag has no page")),
+        let (listing, mut validator, position) = shard.read_names(level, read).await?;
+        let listing = if let Some(listing) = listing {
+            listing
+        } else {
+            // Without one of the ranges there is no validator, but the other pages can be listed.
+            let tag = Box::pin(self.tag_of_ranges(&page)).await;
+            validator = tag.map_or(DirTag::unversioned(validator.id), |(tag, _)| tag);
+            Box::pin(self.list_divided(caller, &shard, page, None)).await?
+        };
+        match listing {
+            Listing::Page { dir, entries, more } => Ok(ClientResponse::ListWithPosition {
+                dir,
+                entries,
+                more,
+                time: self.env.clock.wall(),
+                position: position.map(|position| (shard.id, position)),
+                validator,
+            }),
+            Listing::NotModified => Err(Error::failed("a listing without a tag has no page")),
         }
     }
 }
@@ -240,7 +258,7 @@ fn is_behind(error: &Error) -> bool {
 /// `busy` if that takes too long.
 async fn read_when_decided<T: Send + 'static>(
     shard: &Group,
-    read: impl Fn(&ReadView) -> Result<T> + Send + Sync + 'static,
+    read: impl Fn(&GroupView) -> Result<T> + Send + Sync + 'static,
 ) -> Result<T> {
     let read = Arc::new(read);
     let mut awaited = None::<BTreeSet<TxnId>>;
@@ -249,7 +267,7 @@ async fn read_when_decided<T: Send + 'static>(
         let changed = shard.machine.next_change(deadline);
         let read = read.clone();
         let earlier = awaited.take();
-        let attempt = move |view: &ReadView| {
+        let attempt = move |view: &GroupView| {
             let mut open = watch::in_doubt(view)?;
             open.retain(|txn| earlier.as_ref().is_none_or(|it| it.contains(txn)));
             Ok((open.is_empty().then(|| read(view)).transpose()?, open))

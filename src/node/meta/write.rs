@@ -283,7 +283,7 @@ impl Meta {
         // Count the load only here, because a request that waits for another shard is retried many
         // times.
         let ops = &request.mutation.ops;
-        (shard.load).record(ops.len() as u64, |at| ops[at as usize].path()?.parent());
+        (shard.load).record_entries(ops.len(), |at| ops[at].path());
         // A prepared transaction goes on without its client. Preparing may take longer than a client
         // waits for one attempt, and its retry then gets the cached reply.
         let cancellation = match prepared {

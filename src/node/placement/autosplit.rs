@@ -8,10 +8,11 @@ use crate::caller::ADMIN_UID;
 use crate::placement::component::{Placement, SplitThresholds};
 use crate::replica::group::Group;
 use crate::worker::{Errors, Worker};
-use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, GroupId, Revision};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{DfsPath, GroupId, NameRange, Revision};
 use dfs_shard::read;
 use dfs_shard::state::snapshots::home;
+use dfs_shard::txn::{merge_range, split};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Consecutive checks in which a shard must be busy. A single burst does not cause a split.
 const BUSY_CHECKS: u32 = 5;
-/// Cooldown after a split, or after a search that found no split point.
+/// Cooldown after a split by load, or after a search that found no split point.
 const COOLDOWN: Duration = Duration::from_secs(60);
 /// Cooldown for an unchanged shard whose merge was rejected. It is long because each attempt
 /// freezes the shard.
@@ -46,6 +47,12 @@ impl fmt::Display for Trigger {
     }
 }
 
+/// What is split off a shard.
+enum SplitPoint {
+    Dir(DfsPath),
+    Range(NameRange),
+}
+
 /// Per-shard state that is kept between checks.
 #[derive(Default)]
 struct ShardState {
@@ -53,9 +60,10 @@ struct ShardState {
     /// Time of the first check in the current idle period.
     idle_since: Option<Duration>,
     cooldown_until: Duration,
-    /// Entry count when no split point was found. The shard must grow by a tenth before the next
-    /// search.
-    unsplittable_entries: u64,
+    /// Since when the shard is too large, without a successful split.
+    large_since: Option<Duration>,
+    /// Why it cannot be split, once that is worth reporting.
+    obstacle: Option<Error>,
     /// The shard's revision at the last rejected merge, and the end of that cooldown.
     failed_merge: Option<(Revision, Duration)>,
 }
@@ -77,6 +85,13 @@ impl ShardState {
             0 => self.idle_since.or(Some(now)),
             _ => None,
         };
+        let is_large = thresholds.entries > 0 && entries >= thresholds.entries;
+        if is_large && self.large_since.is_none() {
+            // A cooldown for another reason must not let the shard grow further.
+            self.cooldown_until = self.cooldown_until.min(now + thresholds.pause);
+        }
+        self.large_since = is_large.then(|| self.large_since.unwrap_or(now));
+        self.obstacle.take_if(|_| !is_large);
         if now < self.cooldown_until {
             return None;
         }
@@ -86,15 +101,10 @@ impl ShardState {
         {
             return (thresholds.merge_entries > 0).then_some(Trigger::Idle);
         }
-        let has_grown = entries
-            >= self
-                .unsplittable_entries
-                .saturating_add(self.unsplittable_entries / 10);
-        if self.busy_checks >= BUSY_CHECKS {
-            return Some(Trigger::Busy);
+        if is_large {
+            return Some(Trigger::Large);
         }
-        (thresholds.entries > 0 && entries >= thresholds.entries && has_grown)
-            .then_some(Trigger::Large)
+        (self.busy_checks >= BUSY_CHECKS).then_some(Trigger::Busy)
     }
 
     /// Returns whether a merge was recently rejected at this same revision.
@@ -138,8 +148,20 @@ impl Worker for AutosplitWorker {
                 } else {
                     now + COOLDOWN
                 };
+                let is_transient = error.code.is_retryable() || error.code == Code::Unavailable;
+                if state
+                    .large_since
+                    .is_some_and(|since| !is_transient || now > since + COOLDOWN)
+                {
+                    state.obstacle = Some(error);
+                }
             }
         }
+        let stuck = self
+            .states
+            .iter()
+            .filter_map(|(id, it)| Some((*id, it.obstacle.as_ref()?)));
+        placement.status.set_unsplittable(stuck);
     }
 }
 
@@ -150,7 +172,6 @@ impl Placement {
         state: &mut ShardState,
     ) -> Result<()> {
         let now = self.env.clock.now();
-        let machine = shard.machine.clone();
         // The entries are counted for the next node heartbeat.
         let Some(entries) = self.status.reported_entry_count(shard.id) else {
             return Ok(());
@@ -162,44 +183,60 @@ impl Placement {
         if trigger == Trigger::Idle {
             return self.merge_idle_shard(shard, state).await;
         }
-        let view = self.cluster.view();
-        let nodes = view.members().count();
-        let helps = trigger == Trigger::Large || nodes > 1;
-        if !self.coordinator.has_capacity_for_shard() || !helps {
+        let Some(root) = shard
+            .machine
+            .prefix()
+            .and_then(|it| DfsPath::of_prefix(&it))
+        else {
             return Ok(());
-        }
-        let path = match trigger {
-            Trigger::Busy => self.load_split_point(shard),
-            Trigger::Large | Trigger::Idle => {
-                // The search can be slow, so it bypasses the queue of user reads.
-                let limit = thresholds.entries;
-                let find_split_point = move || read::split_point(&machine.view()?, limit);
-                self.env.run_blocking(find_split_point).await?
+        };
+        // The reported count may be from before the last split.
+        let entries = read::stats(&shard.machine.view()?)?.entries;
+        let has_capacity = self.coordinator.has_capacity_for_shard();
+        match trigger {
+            Trigger::Large if entries < thresholds.entries => return Ok(()),
+            Trigger::Large if !has_capacity => return Err(no_capacity()),
+            Trigger::Busy if !has_capacity || self.cluster.view().members().count() < 2 => {
+                return Ok(());
             }
-        };
+            _ => {}
+        }
+        // The search can be slow, so it bypasses the queue of user reads.
+        let (searched, top) = (shard.clone(), root.clone());
+        let search = move || split_point(&searched, &top, trigger, thresholds.entries);
+        let point = self.env.run_blocking(search).await?;
         state.cooldown_until = now + COOLDOWN;
-        let Some(path) = path else {
-            state.unsplittable_entries = entries;
-            return Ok(());
+        let (path, split) = match point {
+            None if trigger == Trigger::Busy => return Ok(()),
+            None => return Err(Error::failed("no directory or name divides its entries")),
+            Some(SplitPoint::Dir(path)) => (
+                path.to_string(),
+                self.coordinator
+                    .split_as_leader(shard.id, path, ADMIN_UID)
+                    .await,
+            ),
+            Some(SplitPoint::Range(names)) => (
+                names.prefix_in(root.as_str()),
+                self.coordinator
+                    .split_names(shard, root, names, ADMIN_UID)
+                    .await,
+            ),
         };
-        let rate = shard.load.rate(now);
-        let id = shard.id;
-        match self
-            .coordinator
-            .split_as_leader(shard.id, path.clone(), ADMIN_UID)
-            .await
-        {
+        match split {
             Ok(new) => {
+                let rate = shard.load.rate(now);
                 tracing::info!(
-                    shard = %id, %path, %new, %trigger, entries, rate,
+                    shard = %shard.id, %path, %new, %trigger, entries, rate,
                     "split shard automatically"
                 );
-                Ok(())
             }
             // A concurrent request has already split it.
-            Err(error) if error.code == Code::Exists => Ok(()),
-            Err(error) => Err(error),
+            Err(error) if error.code == Code::Exists => {}
+            Err(error) => return Err(error),
         }
+        state.large_since = None;
+        state.obstacle = None;
+        Ok(())
     }
 
     async fn merge_idle_shard(&self, shard: &Group, state: &mut ShardState) -> Result<()> {
@@ -211,6 +248,12 @@ impl Placement {
         if shard.applied_header()?.snapshot_summary().newest > 0
             || home::is_home(&shard.machine.view()?)?
         {
+            return Ok(());
+        }
+        if shard.applied_header()?.names.is_some() {
+            if shard.machine.prefix().is_some() && merge_range::is_unused(&shard.machine.view()?)? {
+                self.coordinator.merge_range(shard.id, ADMIN_UID).await?;
+            }
             return Ok(());
         }
         let has_children = dfs_shard::txn::merge::has_children(&shard.machine.view()?)?;
@@ -228,18 +271,36 @@ impl Placement {
         }
         merged.map(drop)
     }
+}
 
-    /// Returns a splittable directory that receives a large part of the shard's load.
-    fn load_split_point(&self, shard: &Group) -> Option<DfsPath> {
-        let root = match shard.machine.prefix()? {
-            root if root.is_empty() => DfsPath::root(),
-            prefix => DfsPath::parse(&prefix).ok()?,
-        };
-        let view = shard.machine.view().ok()?;
-        let is_splittable =
-            |path: &DfsPath| dfs_shard::txn::split::ensure_splittable(&view, path).is_ok();
-        shard.load.best_split_dir(&root, is_splittable)
-    }
+/// Returns a part of a shard with much of its load or of its entries. A directory is preferred to a
+/// range, because renames and batches within a directory then stay in one shard.
+fn split_point(
+    shard: &Group,
+    root: &DfsPath,
+    trigger: Trigger,
+    limit: u64,
+) -> Result<Option<SplitPoint>> {
+    let view = shard.machine.view()?;
+    let is_splittable = |path: &DfsPath| split::ensure_splittable(&view, path).is_ok();
+    let dir = match trigger {
+        Trigger::Busy => shard.load.best_split_dir(root, is_splittable),
+        Trigger::Large | Trigger::Idle => read::split_point(&view, limit)?,
+    };
+    let names = match trigger {
+        _ if dir.is_some() => return Ok(dir.map(SplitPoint::Dir)),
+        Trigger::Busy => read::range_by_load(&view, &shard.load.recent_names(root))?,
+        Trigger::Large | Trigger::Idle => read::range_by_size(&view)?,
+    };
+    Ok(names.map(SplitPoint::Range))
+}
+
+fn no_capacity() -> Error {
+    Error::new(
+        Code::NoSpace,
+        "the nodes have too many replicas for another shard",
+    )
+    .hint("add nodes")
 }
 
 #[cfg(test)]
@@ -247,6 +308,7 @@ mod tests {
     use super::*;
 
     const THRESHOLDS: SplitThresholds = SplitThresholds {
+        pause: Duration::ZERO,
         entries: 1_000,
         rate: 500,
         merge_entries: 100,
@@ -306,19 +368,20 @@ mod tests {
     }
 
     #[test]
-    fn an_unsplittable_shard_is_searched_again_only_after_growing() {
+    fn a_shard_is_reported_only_while_it_is_too_large() {
         let mut state = ShardState::default();
         assert_eq!(state.evaluate(THRESHOLDS, 0, 999, second(9)), None);
         assert_eq!(
             state.evaluate(THRESHOLDS, 0, 1_000, second(9)),
             Some(Trigger::Large)
         );
-        state.unsplittable_entries = 1_000;
-        assert_eq!(state.evaluate(THRESHOLDS, 0, 1_099, second(9)), None);
-        assert_eq!(
-            state.evaluate(THRESHOLDS, 0, 1_100, second(9)),
-            Some(Trigger::Large)
-        );
+        state.obstacle = Some(no_capacity());
+        state.cooldown_until = second(70);
+        assert_eq!(state.evaluate(THRESHOLDS, 0, 1_100, second(12)), None);
+        assert!(state.obstacle.is_some());
+        assert_eq!(state.evaluate(THRESHOLDS, 0, 999, second(15)), None);
+        assert!(state.obstacle.is_none());
+        state.cooldown_until = Duration::ZERO;
         let never = SplitThresholds::default();
         for _ in 0..9 {
             assert_eq!(state.evaluate(never, 1 << 40, 1 << 40, second(9)), None);

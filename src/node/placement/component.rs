@@ -79,6 +79,8 @@ impl Placement {
 /// split.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SplitThresholds {
+    /// The shortest time between two splits of a shard by size.
+    pub pause: Duration,
     pub entries: u64,
     /// Operations per second.
     pub rate: u64,

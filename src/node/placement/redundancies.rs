@@ -12,6 +12,7 @@
 
 use crate::placement::component::Placement;
 use crate::replica::group::RootGroup;
+use crate::storage::GroupView;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
@@ -19,7 +20,6 @@ use dfs_core::types::{GroupId, Inode, ReadLevel, Redundancy};
 use dfs_proto::{RedundanciesInUse, StoredChunks, call};
 use dfs_root::RootCommand;
 use dfs_shard::read;
-use dfs_store::meta::ReadView;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -160,7 +160,7 @@ impl Placement {
         from: Inode,
     ) -> Result<(Vec<Redundancy>, Option<Inode>)> {
         let shard = self.replicas.shard(group)?;
-        let scan = move |view: &ReadView| read::policy_redundancies(view, from, PAGE_DIRS);
+        let scan = move |view: &GroupView| read::policy_redundancies(view, from, PAGE_DIRS);
         shard.read(ReadLevel::Linearizable, scan).await
     }
 }

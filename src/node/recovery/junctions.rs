@@ -54,7 +54,9 @@ fn repair_links(shards: &Shards<'_>, parents: &Parents<'_>) -> (Repairs, BTreeSe
             let detach = (parent, RecoveryStep::Detach(junction.shard));
             let Some(child) = shards.get(&junction.shard) else {
                 // The child is destroyed, and the parent has forgotten why.
-                repairs.extend(junction.id.map(|_| detach));
+                // A name range has no id here, and is also destroyed if no replica has survived.
+                repairs
+                    .extend((junction.id.is_some() || junction.link.is_some()).then_some(detach));
                 continue;
             };
             if parents[&junction.shard].len() > 1 {

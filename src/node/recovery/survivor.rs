@@ -155,7 +155,7 @@ impl Recovery {
         };
         let read = move || match group {
             GroupId::ROOT => survey_root(&view).map(Contents::Root),
-            _ => survey(&view, &moved).map(Contents::Shard),
+            _ => survey(&dfs_shard::ShardView::new(view)?, &moved).map(Contents::Shard),
         };
         let is_intact = !is_broken && report.last.index > LogIndex(0);
         match self.env.run_blocking(read).await {

@@ -376,6 +376,7 @@ fn check_root(view: &dyn KeyspaceRead) -> Result<(FsckReport, u64)> {
 /// Checks a shard. Its state digest covers the header and the root directory's record, which hold
 /// counts and checksums of all other records.
 fn check_shard(view: &dyn KeyspaceRead) -> Result<(FsckReport, u64)> {
+    let view = &dfs_shard::ShardView::new(view)?;
     let report = dfs_shard::check::check(view)?;
     let header = read::header(view)?;
     let mut state = blake3::Hasher::new();

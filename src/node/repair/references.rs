@@ -7,13 +7,13 @@ use crate::repair::component::Repair;
 use crate::repair::scan::ScanTopology;
 use crate::repair::shared_pages::{PageKey, ScannedPage};
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, ChunkId, Epoch, GroupId, NodeId, ReadLevel};
 use dfs_proto::ShardReferences;
 use dfs_proto::call::{ListAssignedShared, ReferencePage};
 use dfs_shard::read;
 use dfs_shard::state::transactions::prepared_chunks;
-use dfs_store::meta::ReadView as StoreView;
 use futures::{FutureExt, StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ impl Repair {
         // A recovered group may have forgotten files, or a whole child shard. The operator may
         // still want their chunks.
         let is_held = self.cluster.is_recovering();
-        let read = move |view: &StoreView| {
+        let read = move |view: &GroupView| {
             if is_held {
                 return Ok(vec![true; chunks.len()]);
             }
@@ -169,7 +169,7 @@ impl Repair {
         let limit = limit.min(SCANNED_REFERENCES_MAX) as usize;
         let shard = self.replicas.shard(group)?;
         self.chunks.fence_commits(&shard, epoch).await?;
-        let read = move |records: &StoreView| {
+        let read = move |records: &GroupView| {
             let page = read::references(records, from, limit)?;
             let next = page.next;
             let awaited = awaited.into_iter().flatten().filter(|(chunk, _)| {

@@ -5,12 +5,12 @@ use crate::peers::Peers;
 use crate::replica::activity::{Activity, Visits};
 use crate::replica::group::{Group, GroupContext, RootGroup};
 use crate::replica::metrics::ReplicaMetrics;
-use crate::replica::prefixes::{Match, PrefixTable, owner};
+use crate::replica::prefixes::PrefixTable;
 use crate::replica::state_machine::GroupStateMachine;
 use crate::replica::state_machine::suspects::SuspectGroups;
 use crate::storage::Storage;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, GroupId, ReplicaId};
+use dfs_core::types::{GroupId, ReplicaId, RouteKey};
 use dfs_env::{Env, wait_until};
 use dfs_raft::RaftGroup;
 use dfs_store::meta::MetaStore;
@@ -199,11 +199,7 @@ impl Replicas {
         let running = self.running.write().remove(&group)?;
         running.raft().observe_quiescence(None);
         self.activity.lock().remove(group);
-        self.context
-            .machines
-            .prefixes
-            .write()
-            .set(group, None, None);
+        self.context.machines.prefixes.write().set(group, None);
         Some(running)
     }
 
@@ -264,12 +260,6 @@ impl Replicas {
         self.context.machines.prefixes.read()
     }
 
-    /// Returns the running shard replicas on the way to a path.
-    pub(crate) fn shards_along(&self, path: &DfsPath) -> Vec<Match> {
-        let is_running = |shard| self.running.read().contains_key(&shard);
-        self.prefixes().along(path, is_running)
-    }
-
     /// Returns all running replicas, ordered by group.
     pub fn all(&self) -> Vec<(GroupId, RunningReplica)> {
         let running = self.running.read();
@@ -325,15 +315,20 @@ impl Replicas {
         shards.cloned().collect()
     }
 
-    /// Returns the local shard replica with the longest prefix of `path`.
+    /// Returns the local shard replica that is nearest to a key.
     ///
     /// # Errors
     /// `redirect` if no local shard covers the path.
-    pub fn shard_of(&self, path: &DfsPath) -> Result<Arc<Group>> {
-        let found = owner(self.shards_along(path)).and_then(|shard| self.local_shard(shard));
+    pub fn shard_of<'k>(&self, key: impl Into<RouteKey<'k>>) -> Result<Arc<Group>> {
+        let key = key.into();
+        let prefixes = self.prefixes();
+        let found = prefixes
+            .shards()
+            .on_the_way(key)
+            .find_map(|(_, shard)| self.local_shard(shard));
         found.ok_or_else(|| {
             let why = "this node has no replica of the shard that owns the path";
-            Error::new(Code::Redirect, why).at(path)
+            Error::new(Code::Redirect, why).at(key.path())
         })
     }
 

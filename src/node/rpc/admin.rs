@@ -10,6 +10,7 @@ use crate::meta::write::ensure_leader;
 use crate::node::Node;
 use crate::placement::decommission::{Decommission, weight_changed_message};
 use crate::replica::group::RootGroup;
+use crate::storage::GroupView;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
@@ -21,7 +22,6 @@ use dfs_proto::{
 };
 use dfs_ring::Ring;
 use dfs_root::RootCommand;
-use dfs_store::meta::ReadView as StoreView;
 use futures::future::join_all;
 use std::time::Duration;
 
@@ -99,6 +99,19 @@ impl Node {
                 path.ensure_live()?;
                 let shard = self.coordinator.split_shard(path, caller.uid).await?;
                 Ok(AdminResponse::SplitOff(shard))
+            }
+            AdminRequest::SplitRange { path, at } => {
+                path.join(&at)?.ensure_live()?;
+                Box::pin(self.coordinator.split_range(&path, &at, caller.uid))
+                    .await
+                    .map(AdminResponse::SplitOff)
+            }
+            AdminRequest::MergeRange { path, at } => {
+                let shard =
+                    Box::pin(self.coordinator.merge_range_at(&path, &at, caller.uid)).await?;
+                Ok(AdminResponse::Done(format!(
+                    "merged shard {shard} ({path} at {at}) into its parent shard"
+                )))
             }
             AdminRequest::MergeShard(path) => {
                 path.ensure_live()?;
@@ -332,7 +345,7 @@ impl Node {
             self.repair.run_gc_on_all_nodes().await?;
         }
         cleaned?;
-        let left = |view: &StoreView| dfs_shard::read::deletions(view);
+        let left = |view: &GroupView| dfs_shard::read::deletions(view);
         let left = shard.read(ReadLevel::Linearizable, left).await?;
         Ok(ClientResponse::Gc { left })
     }

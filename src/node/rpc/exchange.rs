@@ -4,6 +4,7 @@
 use crate::auth::audit::event::{Actor, Event};
 use crate::auth::audit::request::Audited;
 use crate::caller::{Caller, Cancellation, local_failure_as_unavailable};
+use crate::cluster::component::Cluster;
 use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::group::Group;
@@ -15,7 +16,7 @@ use dfs_core::codec;
 use dfs_core::error::compat;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
-use dfs_core::types::{ChunkRange, Compression, FeatureLevel};
+use dfs_core::types::{ChunkRange, Compression, DfsPath, FeatureLevel, RouteKey};
 use dfs_net::{Account, Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
 use dfs_proto::{ClientRequest, ClientResponse};
@@ -78,7 +79,10 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     // Capture the replica now: if it is replaced meanwhile, it is unknown which one served the read.
     let replica = call.since().map(|since| node.replicas.shard(since.shard));
     let range = requested_range(&call);
-    let response = node.execute(&caller, call, &mut bill, stream).await;
+    let response = match path_in_range(&node.cluster, &call, &incoming.version) {
+        Some(path) => ClientResponse::Failed(too_old_for_ranges().at(path)),
+        None => node.execute(&caller, call, &mut bill, stream).await,
+    };
     node.audit(peer, remote, Some(&caller), audited, &response);
     let mut failure = failure_of(&response);
     if let (Some(range), None) = (range, failure) {
@@ -157,6 +161,41 @@ fn check_version(call: &ClientRequest, known: &ClientVersion) -> Result<()> {
         }),
         _ => Ok(()),
     }
+}
+
+/// Returns a path of the request that a name range owns, if the client is too old to route there. It
+/// would be redirected until its timeout.
+fn path_in_range(
+    cluster: &Cluster,
+    call: &ClientRequest,
+    version: &ClientVersion,
+) -> Option<DfsPath> {
+    version
+        .get()
+        .filter(|level| **level < FeatureLevel::V0_27)?;
+    let keys: Vec<RouteKey<'_>> = match call {
+        ClientRequest::Stat { path, .. } => vec![path.into()],
+        ClientRequest::List { path, after, .. } => vec![RouteKey::page(path, after.as_ref())],
+        ClientRequest::StatMany { paths, .. } => paths.iter().map(RouteKey::from).collect(),
+        ClientRequest::Resolve { files, .. } => files.iter().map(|it| (&it.0).into()).collect(),
+        ClientRequest::Mutate { mutation, .. } => mutation
+            .ops
+            .iter()
+            .filter_map(|op| Some(op.route_key(op.path()?)))
+            .collect(),
+        _ => return None,
+    };
+    let is_in_range = |key: &RouteKey<'_>| {
+        cluster
+            .shard_names(cluster.shard_id_for_path(*key))
+            .is_some()
+    };
+    keys.into_iter().find(is_in_range).map(RouteKey::path)
+}
+
+fn too_old_for_ranges() -> Error {
+    Error::failed("this client is too old for a directory that is divided by name range")
+        .hint(format!("upgrade it to {} or newer", FeatureLevel::V0_27))
 }
 
 /// Wraps a response that was just read from a replica with that replica's applied index. The index

@@ -378,6 +378,14 @@ impl Node {
                 let shard = self.coordinator.split_as_leader(group, path, user).await?;
                 Ok(PeerResponse::SplitOff(shard))
             }
+            PeerRequest::ChangeRange {
+                group,
+                change,
+                user,
+            } => {
+                let changed = self.coordinator.change_range_as_leader(group, change, user);
+                Box::pin(changed).await.map(PeerResponse::SplitOff)
+            }
             PeerRequest::MergeShard { group, path, user } => {
                 let shard = self.coordinator.merge_as_leader(group, path, user).await?;
                 Ok(PeerResponse::Merged(shard))

@@ -41,6 +41,8 @@ pub(crate) struct Status {
     /// Locked while a heartbeat is in flight.
     pub(super) heartbeats: tokio::sync::Mutex<HeartbeatState>,
     pub(super) vitals: Mutex<Vitals>,
+    /// The shards that this node leads and that are too large, but cannot be split.
+    pub(super) unsplittable: Mutex<Vec<dfs_proto::HealthCheck>>,
     /// For each shard that this node leads and that has snapshots, schedules or recorded copies.
     pub(super) snapshots: Mutex<BTreeMap<GroupId, SnapshotVitals>>,
     /// The chunks whose files were looked up last, and those files.
@@ -80,6 +82,7 @@ impl Status {
             uninitialized: Mutex::default(),
             heartbeats: tokio::sync::Mutex::default(),
             vitals: Mutex::default(),
+            unsplittable: Mutex::default(),
             snapshots: Mutex::default(),
             lost_files: Mutex::default(),
             metrics: Metrics::default(),

@@ -10,13 +10,13 @@
 use crate::chunk::survey::ChunkSurvey;
 use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
+use crate::storage::GroupView;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, ChunkId, DfsPath, GroupId, NodeId, ReadLevel, Redundancy};
 use dfs_proto::{
     CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, LostFile, REMOVED_PREFIX,
     VersionState, call,
 };
-use dfs_store::meta::ReadView;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -126,7 +126,7 @@ impl Status {
             None => {
                 // A missing path is the caller's error, not a finding.
                 let target = path.clone();
-                let exists = move |view: &ReadView| dfs_shard::read::stat(view, &target);
+                let exists = move |view: &GroupView| dfs_shard::read::stat(view, &target);
                 shard.read(ReadLevel::Linearizable, exists).await?;
                 self.fsck_records(shard.id, chunks, &mut found).await?;
                 Box::pin(self.fsck_snapshots(shard.id, &mut found)).await?;
@@ -143,6 +143,11 @@ impl Status {
             }
             Some(FsckCursor::Detached { shard, from }) => {
                 Box::pin(self.fsck_detached(shard, from, &mut found)).await?
+            }
+            Some(FsckCursor::Range { shard, from }) => {
+                let next = Box::pin(self.fsck_by_id(shard, from, &mut found)).await;
+                next.is_some()
+                    .then_some(FsckCursor::Range { shard, from: next })
             }
             Some(FsckCursor::Chunks(nodes)) => {
                 let left = self.fsck_chunk_bytes(nodes, &mut found).await;
@@ -176,24 +181,37 @@ impl Status {
         let state = self.coordinator.snapshot_state(group).await;
         let mut next = None;
         if state.is_ok_and(|state| state.has_rows) {
-            let checked = if self.replicas.leads(group) {
-                self.fsck_detached_shard(group, from).await
-            } else {
-                let request = call::FsckDetached { group, from };
-                self.cluster
-                    .call_leader(group, request, DETACHED_TIMEOUT)
-                    .await
-            };
-            match checked {
-                Ok((part, rest)) => {
-                    found.add(part);
-                    next = rest;
-                }
-                Err(error) => found.add_problem(format!("shard {group}: not checked ({error})")),
-            }
+            next = self.fsck_by_id(group, from, found).await;
         }
         let shard = GroupId(group.0 + u64::from(next.is_none()));
         Ok(Some(FsckCursor::Detached { shard, from: next }))
+    }
+
+    /// Has the leader of a shard that no path names run one part. Returns where the next one starts.
+    async fn fsck_by_id(
+        &self,
+        group: GroupId,
+        from: Option<ChunkHash>,
+        found: &mut FsckPart,
+    ) -> Option<ChunkHash> {
+        let checked = if self.replicas.leads(group) {
+            self.fsck_detached_shard(group, from).await
+        } else {
+            let request = call::FsckDetached { group, from };
+            self.cluster
+                .call_leader(group, request, DETACHED_TIMEOUT)
+                .await
+        };
+        match checked {
+            Ok((part, next)) => {
+                found.add(part);
+                next
+            }
+            Err(error) => {
+                found.add_problem(format!("shard {group}: not checked ({error})"));
+                None
+            }
+        }
     }
 
     /// Checks the records (`from` is `None`) or some references of a shard that this node leads.
@@ -208,10 +226,15 @@ impl Status {
         let mut found = FsckPart::default();
         let Some(from) = from else {
             self.fsck_records(group, true, &mut found).await?;
-            // What is left of its tree is a copy, or was removed.
-            found.report.dirs = 0;
-            found.report.files = 0;
-            found.report.versions = 0;
+            if shard.machine.prefix().is_some() {
+                // It is a name range, whose root the directory's own shard has counted.
+                found.report.dirs = found.report.dirs.saturating_sub(1);
+            } else {
+                // What is left of its tree is a copy, or was removed.
+                found.report.dirs = 0;
+                found.report.files = 0;
+                found.report.versions = 0;
+            }
             return Ok((found, Some(ChunkHash([0; 32]))));
         };
         let next = self.fsck_references(group, from, &mut found).await?;
@@ -433,7 +456,7 @@ impl Status {
     }
 
     async fn is_referenced_in_shard(&self, shard: GroupId, chunk: ChunkId) -> Result<bool> {
-        let read = move |view: &ReadView| dfs_shard::read::are_referenced(view, &[chunk]);
+        let read = move |view: &GroupView| dfs_shard::read::are_referenced(view, &[chunk]);
         let shard = self.replicas.shard(shard)?;
         let referenced = shard.read(ReadLevel::Linearizable, read).await?;
         Ok(referenced.contains(&true))

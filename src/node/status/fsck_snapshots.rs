@@ -4,13 +4,13 @@
 //! it implies ([`Coverage`]), so a snapshot is whole if the numbers add up.
 
 use crate::status::component::Status;
+use crate::storage::GroupView;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{GroupId, Name, ReadLevel, SnapshotId};
 use dfs_proto::FsckPart;
 use dfs_shard::read::as_of::{Coverage, SnapshotPart, snapshot_names};
 use dfs_shard::txn::query::{Query, Response};
-use dfs_store::meta::ReadView;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,7 +45,7 @@ impl Status {
         home: GroupId,
     ) -> Result<(Vec<(Name, SnapshotId)>, Option<Error>)> {
         let shard = self.replicas.shard(home)?;
-        let names = |view: &ReadView| snapshot_names(view);
+        let names = |view: &GroupView| snapshot_names(view);
         let mut suspects = shard.read(ReadLevel::Linearizable, names).await?;
         let mut failure = None;
         for count in 0..COUNTS {

@@ -7,7 +7,8 @@ use crate::status::vitals::certificates;
 use crate::status::vitals::lag::Follower;
 use crate::status::vitals::rates::Counters;
 use dfs_core::config::units::human_duration;
-use dfs_core::types::{Extensions, valid_until};
+use dfs_core::error::Error;
+use dfs_core::types::{Extensions, GroupId, valid_until};
 use dfs_proto::{
     DiskStatus, HealthCheck, ReportedChecks, ReportedDisks, Severity, UnavailableChunks,
 };
@@ -29,6 +30,7 @@ impl Status {
         checks.extend(self.fault_checks());
         checks.extend(self.certificate_checks());
         checks.extend(self.snapshot_checks());
+        checks.extend(self.unsplittable.lock().clone());
         checks.extend(self.gc_check());
         let followers = self.followers();
         let counters = Counters {
@@ -54,6 +56,22 @@ impl Status {
         extensions.set_or_remove(&self.reported_lost_files());
         extensions.set_or_remove(&UnavailableChunks(self.repair.unavailable_chunks()));
         extensions
+    }
+
+    /// Sets the shards that are too large, each with the reason why it cannot be split.
+    pub(crate) fn set_unsplittable<'e>(&self, shards: impl Iterator<Item = (GroupId, &'e Error)>) {
+        /// Keeps the heartbeat small if no shard can be split.
+        const REPORTED_MAX: usize = 8;
+        let check = |(shard, error): (GroupId, &Error)| {
+            let prefix = self.cluster.shard_prefix(shard).unwrap_or_default();
+            let what = format!(
+                "shard {shard} ({prefix}) is too large and cannot be split: {}",
+                error.message
+            );
+            let hint = error.hint.as_deref().unwrap_or("raise `split_entries`");
+            warning("shard_too_large", &format!("shard {shard}"), what, hint)
+        };
+        *self.unsplittable.lock() = shards.take(REPORTED_MAX).map(check).collect();
     }
 
     /// Returns the message of each problem of this node.

@@ -5,12 +5,12 @@ use crate::replica::activity::Visits;
 use crate::replica::group::Group;
 use crate::status::component::Status;
 use crate::status::vitals::snapshots::SnapshotVitals;
+use crate::storage::GroupView;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
 use dfs_core::types::{ClusterIncarnation, GroupId, ReadLevel};
 use dfs_proto::{DirSnapshots, HealthCheck};
 use dfs_shard::state::snapshots::home;
-use dfs_store::meta::ReadView;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ impl SnapshotVitalsWorker {
             return Ok(());
         }
         self.visits.again(shard.id);
-        let read = |view: &ReadView| home::listing(view);
+        let read = |view: &GroupView| home::listing(view);
         let listing = shard.read(ReadLevel::Stale, read).await?;
         self.read_at.insert(shard.id, applied);
         let mut all = status.snapshots.lock();

@@ -14,6 +14,7 @@
 //! 5. It stays while it or a descendant has a snapshot row. Its live tree is purged instead.
 
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use dfs_core::error::Result;
 use dfs_core::limits::{RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS};
@@ -26,7 +27,6 @@ use dfs_shard::schema::steps::TxnStep;
 use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_shard::state::junctions::is_child_reconciled;
 use dfs_shard::txn::query::{Query, Response};
-use dfs_store::meta::ReadView;
 use std::time::Duration;
 
 /// Interval between the attempts to destroy a shard that stays for snapshots, perhaps for years.
@@ -39,7 +39,7 @@ impl Coordinator {
     /// # Errors
     /// The reason why one cannot be destroyed now. The caller retries.
     pub(super) async fn destroy_purged_children(&self, shard: &Group) -> Result<bool> {
-        let query = |view: &ReadView| {
+        let query = |view: &GroupView| {
             let early = read::header(view)?.release_early_before;
             let purged = read::shards_to_destroy(view)?.into_iter();
             let with_state = purged.map(|(child, removed)| {

@@ -78,7 +78,9 @@ fn takes_intent(step: &TxnStep, dir: Option<&DfsPath>) -> bool {
         TxnStep::Prepare(prepare) | TxnStep::PrepareWithTokens(prepare, _) => {
             dir.is_none_or(|dir| prepare.ops.iter().any(|(op, _)| is_within(op, dir)))
         }
-        TxnStep::Freeze(_) | TxnStep::FreezeForMerge(_) => dir.is_none(),
+        TxnStep::Freeze(_) | TxnStep::FreezeForMerge(_) | TxnStep::FreezeRangeForMerge(_) => {
+            dir.is_none()
+        }
         _ => false,
     }
 }

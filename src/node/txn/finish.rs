@@ -175,7 +175,8 @@ impl Coordinator {
             // Best effort: updating the root group now gives clients the new routes sooner.
             let this = &this;
             let reports = moved.into_iter().map(|it| async move {
-                this.report_junction_location(it.shard, it.to.as_ref())
+                let names = this.cluster.shard_names(it.shard);
+                this.report_junction_location(it.shard, it.to.as_ref(), names)
                     .await
             });
             join_bounded(reports.collect()).await;

@@ -7,10 +7,9 @@ use crate::txn::finish::{PreparedTxns, Waiting, join_bounded};
 use crate::txn::plan::Obstacle;
 use crate::txn::step::{must_retry, unexpected_response};
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::types::{DfsPath, GroupId, Uid};
+use dfs_core::types::{DfsPath, GroupId, NameRange, Uid};
 use dfs_root::RootCommand;
 use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
-use dfs_shard::schema::payload::ChildJunction;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::{Freeze, TxnOutput, TxnStep};
 use std::collections::BTreeMap;
@@ -107,9 +106,7 @@ impl Coordinator {
         else {
             return Err(unexpected_response());
         };
-        let children = children
-            .iter()
-            .map(|child| reattachment_of_child(&reattachment, child));
+        let children = children.iter().map(|child| reattachment.of_child(child));
         let children = children.filter(|child| child.from != child.to).collect();
         let mut frozen = self.register(participant);
         let place = |link: &Option<ParentLink>| link.as_ref().map(|it| (it.parent, it.prefix()));
@@ -137,10 +134,16 @@ impl Coordinator {
         &self,
         shard: GroupId,
         link: Option<&ParentLink>,
+        names: Option<NameRange>,
     ) -> Result<()> {
         match link {
+            // The range's own leader reports it.
+            Some(link) if link.range_step().is_some() && names.is_none() => Ok(()),
             Some(link) => {
-                let prefix = DfsPath::parse(&link.prefix())?;
+                let prefix = match names {
+                    Some(names) => names.prefix_in(&link.prefix()),
+                    None => DfsPath::parse(&link.prefix())?.to_string(),
+                };
                 self.register_shard(shard, link.parent, prefix).await
             }
             None => {
@@ -148,20 +151,6 @@ impl Coordinator {
                 self.cluster.root_command(detach).await.map(drop)
             }
         }
-    }
-}
-
-/// Returns how a shard's reattachment changes the link of one of its children.
-fn reattachment_of_child(parent: &Reattachment, child: &ChildJunction) -> Reattachment {
-    let below = |link: &ParentLink| ParentLink {
-        parent: parent.shard,
-        dirs: [&link.dirs[..], &child.steps].concat(),
-    };
-    Reattachment {
-        shard: child.shard,
-        from: parent.from.as_ref().map(below),
-        to: parent.to.as_ref().map(below),
-        require_empty: false,
     }
 }
 

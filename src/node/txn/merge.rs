@@ -2,11 +2,12 @@
 //! stages a copy of its records, and commits with one log entry.
 
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, StagedTree};
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, GroupId, ReadLevel, Revision, Uid};
+use dfs_core::types::{DfsPath, GroupId, ReadLevel, Revision, TxnId, Uid};
 use dfs_shard::schema::command::Command;
 use dfs_shard::schema::cross_shard::{Participant, Staging};
 use dfs_shard::schema::steps::{Merge, TxnStep};
@@ -14,7 +15,6 @@ use dfs_shard::transfer::export::Cursor;
 use dfs_shard::transfer::renumber::Renumbering;
 use dfs_shard::txn::merge;
 use dfs_shard::txn::query::{Query, Response};
-use dfs_store::meta::ReadView;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl Coordinator {
     ) -> Result<GroupId> {
         let shard = self.replicas.shard(group)?;
         let target = path.clone();
-        let plan = move |view: &ReadView| merge::plan(view, &target);
+        let plan = move |view: &GroupView| merge::plan(view, &target);
         let reattachment = shard.read(ReadLevel::Linearizable, plan).await?;
         let leadership = shard.proposer.leadership();
         let freeze = |step: fn(_) -> _| self.freeze(group, user, reattachment.clone(), step);
@@ -109,6 +109,17 @@ impl Coordinator {
                 None => break (staging, last),
             }
         };
+        self.adopt_slots(shard, child, txn).await?;
+        Ok(copied)
+    }
+
+    /// Has a shard adopt the session slots of a child that is frozen by `txn`.
+    pub(super) async fn adopt_slots(
+        self: &Arc<Self>,
+        shard: &Group,
+        child: GroupId,
+        txn: TxnId,
+    ) -> Result<()> {
         let mut from = None;
         loop {
             let response = self
@@ -117,13 +128,13 @@ impl Coordinator {
             let Response::MergeSlots { slots, next } = response.map_err(must_retry)? else {
                 return Err(unexpected_response());
             };
-            let filter = move |view: &ReadView| merge::new_slots(view, slots);
+            let filter = move |view: &GroupView| merge::new_slots(view, slots);
             let step = TxnStep::AdoptSlots(Box::new(shard.read(ReadLevel::Stale, filter).await?));
             let adopted = self.send_before_decision(shard.id, step, STEP_TIMEOUT);
             adopted.await?.map_err(must_retry)?;
             from = next;
             if from.is_none() {
-                return Ok(copied);
+                return Ok(());
             }
         }
     }

@@ -6,7 +6,7 @@
 
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::ATOMIC_BATCH_SHARDS_MAX;
-use dfs_core::types::{DfsPath, GroupId, Replacement};
+use dfs_core::types::{DfsPath, GroupId, Replacement, RouteKey};
 use dfs_proto::{LeaseOp, Mutation, Op, OpResult, Rejection};
 use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::records::ParentLink;
@@ -28,6 +28,18 @@ pub(super) enum Obstacle {
     Denied(Denials),
     /// Its operations depend on each other across the boundary of the shard at this path.
     Boundary(DfsPath),
+}
+
+impl Obstacle {
+    /// Returns the error for a split or merge, which can only start again.
+    pub fn into_error(self) -> Error {
+        match self {
+            Obstacle::Failed(error) => error,
+            Obstacle::NotEmpty(_) | Obstacle::Denied(_) | Obstacle::Boundary(_) => {
+                Reason::PreparationOutdated.into()
+            }
+        }
+    }
 }
 
 impl From<Error> for Obstacle {
@@ -70,26 +82,30 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Routes a request that `coordinator` has received. `shard_of` names the owner of a directory.
+    /// Routes a request that `coordinator` has received. `root_of` names the root of a shard.
     ///
     /// Only an atomic batch has operations in other shards. Those of an ordinary request are
     /// redirected, as is a batch whose first operation belongs elsewhere.
-    pub fn new(
+    pub fn new<'m>(
         coordinator: GroupId,
-        mutation: &Mutation,
-        mut shard_of: impl FnMut(&DfsPath) -> GroupId,
+        mutation: &'m Mutation,
+        mut shard_of: impl FnMut(RouteKey<'m>) -> GroupId,
+        root_of: impl Fn(GroupId) -> Option<DfsPath>,
     ) -> Plan {
         let mut plan = Plan::default();
         for (index, op) in mutation.ops.iter().enumerate() {
-            let dir = mutation.atomic.then(|| routing_dir(op)).flatten();
-            let source = dir.as_ref().map_or(coordinator, &mut shard_of);
+            let key = op
+                .path()
+                .filter(|_| mutation.atomic)
+                .map(|path| op.route_key(path));
+            let source = key.map_or(coordinator, &mut shard_of);
             if index == 0 && source != coordinator {
                 break;
             }
-            if let Some(dir) = dir {
-                plan.add_root(source, &dir, &mut shard_of);
+            if let Some(key) = key {
+                plan.add_root(source, key, &root_of);
             }
-            match plan.cross_rename(index, op, source, &mut shard_of) {
+            match plan.cross_rename(index, op, source, &mut shard_of, &root_of) {
                 Some(rename) => plan.renames.push(rename),
                 None if source != coordinator => drop(plan.remote.insert(index, source)),
                 None => {}
@@ -102,37 +118,37 @@ impl Plan {
     fn add_root(
         &mut self,
         shard: GroupId,
-        dir: &DfsPath,
-        shard_of: &mut impl FnMut(&DfsPath) -> GroupId,
+        key: RouteKey<'_>,
+        root_of: impl Fn(GroupId) -> Option<DfsPath>,
     ) -> DfsPath {
-        let root = self.roots.entry(shard).or_insert_with(|| {
-            let within = ancestry(dir).take_while(|above| shard_of(above) == shard);
-            within.last().unwrap_or_else(|| dir.clone())
-        });
-        root.clone()
+        let root = || root_of(shard).unwrap_or_else(|| key.path());
+        self.roots.entry(shard).or_insert_with(root).clone()
     }
 
-    fn cross_rename(
+    fn cross_rename<'m>(
         &mut self,
         index: usize,
-        op: &Op,
+        op: &'m Op,
         source: GroupId,
-        shard_of: &mut impl FnMut(&DfsPath) -> GroupId,
+        shard_of: &mut impl FnMut(RouteKey<'m>) -> GroupId,
+        root_of: &impl Fn(GroupId) -> Option<DfsPath>,
     ) -> Option<CrossRename> {
         let Op::Rename { from, to, replace } = op.plain() else {
             return None;
         };
-        let from_dir = from.parent()?;
-        let to_dir = to.parent()?;
-        let target = shard_of(&to_dir);
+        if from.is_root() || to.is_root() {
+            return None;
+        }
+        let [from_key, to_key] = [from, to].map(RouteKey::entry);
+        let target = shard_of(to_key);
         // The source rejects these by their paths alone.
         let contains_other =
             to.is_at_or_below(from) || *replace == Replacement::Exchange && from.is_at_or_below(to);
-        if target == source || contains_other || shard_of(&from_dir) != source {
+        if target == source || contains_other || shard_of(from_key) != source {
             return None;
         }
-        let source_root = self.add_root(source, &from_dir, shard_of);
-        let target_root = self.add_root(target, &to_dir, shard_of);
+        let source_root = self.add_root(source, from_key, root_of);
+        let target_root = self.add_root(target, to_key, root_of);
         Some(CrossRename {
             index,
             from: from.clone(),
@@ -272,24 +288,11 @@ pub(super) fn combine(reported: impl IntoIterator<Item = Reattachment>) -> Vec<R
     by_shard.into_values().collect()
 }
 
-/// Returns the directory whose shard executes an operation.
-fn routing_dir(op: &Op) -> Option<DfsPath> {
-    let path = op.path()?;
-    match (op.plain(), path.parent()) {
-        // The attributes of a shard's root directory are stored in that shard.
-        (Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::SetQuota { .. }, _) | (_, None) => {
-            Some(path.clone())
-        }
-        (Op::Lease(lease), _) if lease.enters_dir() => Some(path.clone()),
-        (_, parent) => parent,
-    }
-}
-
 /// Returns a path and all its ancestors.
 fn ancestry(path: &DfsPath) -> impl Iterator<Item = DfsPath> + use<> {
     std::iter::successors(Some(path.clone()), DfsPath::parent)
 }
 
 fn root_path(link: &ParentLink) -> Option<DfsPath> {
-    DfsPath::parse(&link.prefix()).ok()
+    DfsPath::of_prefix(&link.prefix())
 }

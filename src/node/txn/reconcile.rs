@@ -6,18 +6,18 @@
 use crate::cluster::liveness::REMOVED_PREFIX;
 use crate::replica::activity::Visits;
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{DfsPath, GroupId, ReadLevel};
+use dfs_core::types::{GroupId, ReadLevel};
 use dfs_proto::call;
 use dfs_root::{RootCommand, ShardRecord};
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::state::junctions;
 use dfs_shard::txn::split;
-use dfs_store::meta::ReadView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl Worker for ReconcileWorker {
         for shard in coordinator.replicas.due_leaders(&mut self.visits, forget) {
             let group = shard.id;
             let applied = shard.raft.applied();
-            let prefix = shard.machine.prefix();
+            let prefix = shard.machine.route_prefix();
             let reported = coordinator
                 .cluster
                 .view()
@@ -81,7 +81,7 @@ impl Coordinator {
     /// location and corrects its counters. Returns true if nothing needed doing.
     async fn reconcile_shard(&self, shard: &Arc<Group>) -> Result<bool> {
         let view = self.cluster.view();
-        let query = |view: &ReadView| {
+        let query = |view: &GroupView| {
             let link = read::parent_link(view)?;
             Ok((
                 link,
@@ -101,13 +101,17 @@ impl Coordinator {
             return Ok(destroying? && !unreconciled);
         };
         let attached = (!is_removed).then_some(&link);
-        let prefix = attached.map_or(REMOVED_PREFIX.into(), |link| link.prefix());
+        let header = shard.applied_header()?;
+        let prefix = attached.map_or(REMOVED_PREFIX.into(), |link| {
+            header.prefix_at(&link.prefix())
+        });
         let known = view
             .location(shard.id)
             .map(|location| location.prefix.as_str());
         let is_known = known == Some(prefix.as_str());
         if !is_known {
-            self.report_junction_location(shard.id, attached).await?;
+            self.report_junction_location(shard.id, attached, header.names)
+                .await?;
         }
         if unreconciled && children_reconciled {
             self.reconcile_split_counters(shard, Some(link.parent))
@@ -121,7 +125,7 @@ impl Coordinator {
         &self,
         group: GroupId,
         parent: GroupId,
-        prefix: DfsPath,
+        prefix: String,
     ) -> Result<()> {
         let record = ShardRecord {
             group,

@@ -3,6 +3,7 @@
 
 use crate::replica::activity::Visits;
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use crate::txn::coordinator::{Coordinator, forget_txn};
 use crate::txn::step::unexpected_response;
 use crate::worker::{Errors, Worker};
@@ -14,7 +15,6 @@ use dfs_shard::schema::steps::{Decision, RecoveryStep, TxnOutput, TxnStep};
 use dfs_shard::schema::txn_record::{Committed, Frozen, Prepared, Transaction};
 use dfs_shard::state::transactions::transactions;
 use dfs_shard::txn::is_expired;
-use dfs_store::meta::ReadView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +110,7 @@ impl TxnRecovery {
         shard: &Arc<Group>,
     ) -> Result<()> {
         let applied = shard.raft.applied();
-        let work = |view: &ReadView| transactions(view);
+        let work = |view: &GroupView| transactions(view);
         let all = shard.read(ReadLevel::Stale, work).await?;
         self.first_seen
             .retain(|txn, _| all.iter().any(|(there, _)| there == txn));

@@ -2,17 +2,17 @@
 //! received it.
 
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::{Denials, Obstacle, Plan, combine};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Uid};
-use dfs_proto::{Op, OpResult, is_rejected};
+use dfs_proto::{Mutation, Op, OpResult, is_rejected};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
 use dfs_shard::state::transactions::commits;
 use dfs_shard::txn::trial::{self, Trial, reattached_paths};
-use dfs_store::meta::ReadView;
 use std::sync::Arc;
 
 impl Coordinator {
@@ -91,12 +91,11 @@ impl Coordinator {
         if !(may_reattach || mutation.atomic) || !self.has_child_shards() {
             return Ok(None);
         }
-        let mut router = self.cluster.path_router();
-        let mut plan = Plan::new(shard.id, mutation, |dir| router.shard_for(dir)).without(denials);
+        let mut plan = self.plan(shard.id, mutation).without(denials);
         if !mutation.atomic && !plan.renames.is_empty() {
             let tried = request.clone();
             let now = shard.proposer.time();
-            let read = move |view: &ReadView| trial::forbidden_ops(view, &tried, now);
+            let read = move |view: &GroupView| trial::forbidden_ops(view, &tried, now);
             let forbidden = shard.read(ReadLevel::Stale, read).await?;
             plan.renames.retain(|it| !forbidden.contains(&it.index));
         }
@@ -139,6 +138,17 @@ impl Coordinator {
         Ok((is_committed || !is_local).then_some(since))
     }
 
+    /// Routes the operations of a request that this shard has received.
+    pub(super) fn plan(&self, shard: GroupId, mutation: &Mutation) -> Plan {
+        let mut router = self.cluster.path_router();
+        Plan::new(
+            shard,
+            mutation,
+            |key| router.shard_for(key),
+            |it| self.cluster.shard_root(it),
+        )
+    }
+
     /// Returns whether this node knows of any shard other than the first.
     fn has_child_shards(&self) -> bool {
         let is_child = |group: GroupId| !GroupId::BUILTIN.contains(&group);
@@ -176,7 +186,7 @@ fn cause_of_abort(trial: &Trial) -> Option<(usize, &OpResult)> {
 /// has committed it, which a participant may not know yet.
 async fn try_locally(shard: &Group, request: &Request) -> Result<(Trial, bool)> {
     let request = request.clone();
-    let read = move |view: &ReadView| {
+    let read = move |view: &GroupView| {
         let id = Some((&request.mutation).into());
         let is_committed = commits(view)?.values().any(|commit| commit.request == id);
         Ok((trial::of_request(view, &request)?, is_committed))

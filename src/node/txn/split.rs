@@ -5,10 +5,13 @@
 //! of the new shard, flushes its metadata and starts the replica. A separate task reconciles the
 //! counters afterwards.
 
+mod ranges;
+
 use crate::caller::ADMIN_UID;
 use crate::replica::group::Group;
 use crate::replica::group::clock::Leadership;
 use crate::replica::state_machine::apply::BOOTSTRAP_POSITION;
+use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Obstacle;
@@ -16,7 +19,9 @@ use crate::txn::reconcile::RECONCILE_INTERVAL;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{REQUEST_TIMEOUT, USER_HOME_SHARDS_MAX};
-use dfs_core::types::{DfsPath, FeatureLevel, GroupId, LogIndex, NodeId, ReadLevel, Uid};
+use dfs_core::types::{
+    DfsPath, FeatureLevel, GroupId, LogIndex, NameRange, NodeId, ReadLevel, RouteKey, Uid,
+};
 use dfs_proto::{OpResult, call};
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput};
@@ -24,8 +29,7 @@ use dfs_shard::schema::command::{ApplyOutput, Command};
 use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::records::IdRange;
 use dfs_shard::schema::steps::{NewShard, Split};
-use dfs_shard::txn::split;
-use dfs_store::meta::ReadView;
+use dfs_shard::txn::{split, split_range};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,7 +83,7 @@ impl Coordinator {
         path: DfsPath,
         user: Uid,
     ) -> Result<GroupId> {
-        let Some(above) = path.parent() else {
+        if path.is_root() {
             let error = match change {
                 BoundaryChange::Split => Reason::AlreadyShardRoot.into(),
                 BoundaryChange::Merge => {
@@ -87,15 +91,12 @@ impl Coordinator {
                 }
             };
             return Err(error.at(&path));
-        };
-        // Follow redirects: this node may not know of recent splits of ancestor directories.
-        let mut redirects = 0;
-        let mut outcome_unknown = false;
-        let until = self.env.clock.now() + BUSY_RETRY_TIMEOUT;
-        loop {
-            let group = self.cluster.shard_id_for_path(&above);
+        }
+        let path = &path;
+        self.retry_boundary_change(|| async move {
+            let group = self.cluster.shard_id_for_path(RouteKey::entry(path));
             let path = path.clone();
-            let result = match (self.replicas.leads(group), change) {
+            match (self.replicas.leads(group), change) {
                 (true, BoundaryChange::Split) => self.split_as_leader(group, path, user).await,
                 (true, BoundaryChange::Merge) => self.merge_as_leader(group, path, user).await,
                 (false, BoundaryChange::Split) => {
@@ -110,7 +111,21 @@ impl Coordinator {
                         .call_leader(group, request, REQUEST_TIMEOUT)
                         .await
                 }
-            };
+            }
+        })
+        .await
+    }
+
+    /// Repeats a split or merge while it is busy or redirected. This node may not know of recent splits.
+    async fn retry_boundary_change<F: Future<Output = Result<GroupId>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<GroupId> {
+        let mut redirects = 0;
+        let mut outcome_unknown = false;
+        let until = self.env.clock.now() + BUSY_RETRY_TIMEOUT;
+        loop {
+            let result = attempt().await;
             let result = result.map_err(|mut error| {
                 // An earlier attempt may have succeeded and caused this rejection.
                 outcome_unknown |= error.may_have_happened;
@@ -160,25 +175,36 @@ impl Coordinator {
         shard.raft.read_barrier().await?;
         // Validate first, so that the root group allocates no ids in vain.
         let target = path.clone();
-        let query = move |view: &ReadView| split::ensure_splittable(view, &target);
+        let query = move |view: &GroupView| split::ensure_splittable(view, &target);
         shard.read(ReadLevel::Linearizable, query).await?;
         let new = self.allocate_shard_ids(&shard.raft, user, purpose).await?;
+        self.split_off(&shard, path, None, new, user).await
+    }
+
+    /// Makes a directory, or with `names` a range of the shard's root, the shard `new`.
+    async fn split_off(
+        self: &Arc<Self>,
+        shard: &Arc<Group>,
+        path: DfsPath,
+        names: Option<NameRange>,
+        new: NewShard,
+        user: Uid,
+    ) -> Result<GroupId> {
         let nodes: Vec<NodeId> = new.voters.iter().map(|(_, node)| *node).collect();
         let new_group = new.group;
         let target = path.clone();
-        let query = move |view: &ReadView| split::plan(view, &target, new_group);
+        let range = names.clone();
+        let query = move |view: &GroupView| match range {
+            Some(names) => split_range::plan(view, &target, &names, new_group),
+            None => split::plan(view, &target, new_group),
+        };
         let reattachments = shard.read(ReadLevel::Stale, query).await?;
         let leadership = shard.proposer.leadership();
         let digest = Reattachment::digest(&reattachments);
         let mut prepared = PreparedTxns::default();
-        let frozen = self.freeze_trees(&shard, user, reattachments, &mut prepared);
-        let frozen = frozen.await.map_err(|obstacle| match obstacle {
-            Obstacle::Failed(error) => error,
-            Obstacle::NotEmpty(_) | Obstacle::Denied(_) | Obstacle::Boundary(_) => {
-                Reason::PreparationOutdated.into()
-            }
-        });
-        let command = Command::Split(Split {
+        let frozen = self.freeze_trees(shard, user, reattachments, &mut prepared);
+        let frozen = frozen.await.map_err(Obstacle::into_error);
+        let split = Split {
             time: shard.proposer.time(),
             wall: self.env.clock.wall().into(),
             user,
@@ -186,21 +212,28 @@ impl Coordinator {
             new,
             frozen: prepared.participants(),
             reattachments: digest,
-        });
+        };
+        let (prefix, command) = match names {
+            Some(names) => (
+                names.prefix_in(path.as_str()),
+                Command::SplitRange(split, names),
+            ),
+            None => (path.to_string(), Command::Split(split)),
+        };
         // Keep the voters fixed. The current voters get the new shard's records by applying this
         // entry; a replacement voter would have none.
         let kept = frozen.and_then(|()| shard.raft.pin_voters(&nodes));
         let proposed = match &kept {
-            Ok(_) => Self::propose_boundary_change(&shard, leadership, &command).await,
+            Ok(_) => Self::propose_boundary_change(shard, leadership, &command).await,
             Err(error) => Err(error.clone()),
         };
         // A frozen shard that misses the decision asks for it.
         let results = proposed.as_ref().map(std::slice::from_ref);
-        let _ = self.finish(&shard, prepared, results).await;
+        let _ = self.finish(shard, prepared, results).await;
         proposed?.map_err(|why| why.reason.at(&path))?;
         self.wait_for_first_leader(new_group).await;
         drop(kept);
-        let known = self.register_shard(new_group, group, path).await;
+        let known = self.register_shard(new_group, shard.id, prefix).await;
         if let Err(error) = known {
             tracing::debug!(
                 shard = %new_group, %error,

@@ -3,6 +3,7 @@
 
 use crate::replica::group::Group;
 use crate::replica::group::proposer::{TxnStepResult, weight_of};
+use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::drain::{DRAIN_TIMEOUT, drain_pauses, needs_drain};
 use dfs_core::codec;
@@ -11,7 +12,6 @@ use dfs_core::types::{GroupId, ReadLevel, TxnId};
 use dfs_proto::{Rejection, call};
 use dfs_shard::schema::steps::{Decision, TxnStep};
 use dfs_shard::txn::query::{Query, Response, respond};
-use dfs_store::meta::ReadView;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -150,7 +150,7 @@ impl Coordinator {
     ) -> Result<QueryResult> {
         let now = shard.proposer.time();
         let piece_bytes = self.limits.piece_bytes;
-        let read = move |view: &ReadView| respond(view, query, now, piece_bytes);
+        let read = move |view: &GroupView| respond(view, query, now, piece_bytes);
         shard.read(level, read).await
     }
 

@@ -3,7 +3,6 @@
 
 use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
-use crate::txn::plan::Plan;
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, GroupId, Replacement};
@@ -58,8 +57,7 @@ impl Coordinator {
     }
 
     fn outgoing_paths(&self, shard: GroupId, request: &Request) -> BTreeMap<GroupId, Vec<DfsPath>> {
-        let mut router = self.cluster.path_router();
-        let plan = Plan::new(shard, &request.mutation, |dir| router.shard_for(dir));
+        let plan = self.plan(shard, &request.mutation);
         let mut paths: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for rename in plan.renames.into_iter().take(BATCH_ITEMS_MAX) {
             paths.entry(rename.source).or_default().push(rename.from);

@@ -1,6 +1,7 @@
 //! The quotas that clients are shown, and the usage that nodes exchange through the root leader.
 
-use dfs_core::types::{ClusterIncarnation, DfsPath, GroupId, Inode, Quota, QuotaId, Usage};
+use bytes::Bytes;
+use dfs_core::types::{ClusterIncarnation, DfsPath, GroupId, Quota, QuotaId, Usage};
 use serde::{Deserialize, Serialize};
 
 /// A quota with its usage.
@@ -26,7 +27,7 @@ pub enum QuotaSubject {
 pub struct QuotaPage {
     pub quotas: Vec<QuotaInfo>,
     /// Where the next page starts; `None` on the last page.
-    pub next: Option<Inode>,
+    pub next: Option<Bytes>,
 }
 
 /// What a node tells the root leader about the shards that have changed since its last report.

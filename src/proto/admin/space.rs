@@ -6,7 +6,7 @@ use crate::admin::redundancy::StoredChunks;
 use crate::change::op::UploadRef;
 use bytes::Bytes;
 use dfs_core::types::{
-    ChunkHash, ChunkId, DfsPath, Extension, Extensions, GroupId, Inode, Redundancy, Timestamp, Uid,
+    ChunkHash, ChunkId, DfsPath, Extension, Extensions, GroupId, Redundancy, Timestamp, Uid,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ pub enum SpaceRequest {
     /// shard. This and the next two exist from 0.27 on.
     Quotas(DfsPath),
     /// Lists the quotas at and below a directory, in its own shard. Sent to that shard's leader.
-    QuotasBelow { path: DfsPath, from: Option<Inode> },
+    QuotasBelow { path: DfsPath, from: Option<Bytes> },
     /// Returns the quota of a user. `None`: the caller's, or for an administrator those of all users.
     /// Any node serves it.
     UserQuotas(Option<String>),

@@ -16,7 +16,7 @@ use crate::call::table::{ClientCall, calls};
 use crate::client::{ClientRequest, ClientResponse};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
-use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, QuotaChange, SecretKey, Uid};
+use dfs_core::types::{DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, SecretKey, Uid};
 
 calls! {
     impl ClientCall;
@@ -46,6 +46,8 @@ calls! {
 
     SplitShard(path: DfsPath) -> GroupId { SplitOff(shard) => shard }
     MergeShard(path: DfsPath) -> String { Done(text) => text }
+    SplitRange { path: DfsPath, at: Name } -> GroupId { SplitOff(shard) => shard }
+    MergeRange { path: DfsPath, at: Name } -> String { Done(text) => text }
     TransferShard { shard: GroupId, to: NodeId } -> String { Done(text) => text }
     /// Returns `None` while the move is in progress.
     MoveShard { shard: GroupId, to: Vec<NodeId>, first: bool } -> Option<String> {

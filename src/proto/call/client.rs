@@ -159,7 +159,7 @@ calls! {
         -> UploadPage { Uploads(page) => page }
     Abort { shard: GroupId, upload: UploadRef, idle_ms_min: u64 } -> () { Aborted => () }
     Quotas(path: DfsPath) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
-    QuotasBelow { path: DfsPath, from: Option<Inode> } -> QuotaPage { QuotaPage(page) => page }
+    QuotasBelow { path: DfsPath, from: Option<Bytes> } -> QuotaPage { QuotaPage(page) => page }
     UserQuotas(user: Option<String>) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
 }
 

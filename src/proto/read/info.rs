@@ -122,6 +122,11 @@ impl EntryInfo {
         }
     }
 
+    /// Returns whether this is a directory [without its ranges](DirInfo::without_ranges).
+    pub fn lacks_ranges(&self) -> bool {
+        matches!(self, EntryInfo::Dir(dir) if dir.without_ranges().is_some())
+    }
+
     /// Returns the identity of the entry.
     pub fn id(&self) -> FileId {
         match self {
@@ -270,7 +275,7 @@ impl HelloResponse {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteInfo {
     pub prefix: String,
-    /// The shard's part of the directory at `prefix`; `None`: all of it, as always in this build.
+    /// Always `None`. The names of a range are in its prefix, which clients before 0.27 then skip.
     pub names: Option<NameRange>,
     pub shard: GroupId,
     pub leader: Option<NodeId>,
@@ -406,6 +411,11 @@ pub enum FsckCursor {
     Detached {
         shard: GroupId,
         /// Resume with the references to this chunk; `None`: start with the shard's records.
+        from: Option<ChunkHash>,
+    },
+    /// Check a name range of the directory, with `from` as in `Detached`. Since version 0.27.
+    Range {
+        shard: GroupId,
         from: Option<ChunkHash>,
     },
 }

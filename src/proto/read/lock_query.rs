@@ -3,7 +3,7 @@
 
 use crate::change::lease::{FileLocation, Held, LeaseOp, LockScope};
 use dfs_core::error::Reason;
-use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, Uid};
+use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, RouteKey, Uid};
 use serde::{Deserialize, Serialize};
 
 /// A request to the leader of a shard. Each `op` is an `Acquire`, or a `SetRange` with a mode.
@@ -54,6 +54,14 @@ pub struct LockInfo {
 }
 
 impl LockScope {
+    /// Returns what a request about the lock on a path is routed by.
+    pub fn route_key(self, path: &DfsPath) -> RouteKey<'_> {
+        match self {
+            LockScope::Name => RouteKey::entry(path),
+            LockScope::Entries => path.into(),
+        }
+    }
+
     /// Returns the directory whose shard has the lock of this scope on `path`.
     pub fn dir_of(self, path: &DfsPath) -> DfsPath {
         let parent = path.parent().filter(|_| self == LockScope::Name);
@@ -62,9 +70,11 @@ impl LockScope {
 }
 
 impl LeaseOp {
-    /// Returns the directory whose shard has the lease.
-    pub fn dir(&self) -> DfsPath {
-        self.scope().unwrap_or(LockScope::Name).dir_of(self.path())
+    /// Returns what a request about the lease is routed by.
+    pub fn route_key(&self) -> RouteKey<'_> {
+        self.scope()
+            .unwrap_or(LockScope::Name)
+            .route_key(self.path())
     }
 }
 

@@ -9,7 +9,7 @@ fn register(group: u64) -> RootCommand {
     RootCommand::RegisterShard(ShardRecord {
         group: GroupId(group),
         parent: GroupId::FIRST,
-        prefix: DfsPath::parse("/a").unwrap(),
+        prefix: String::from("/a"),
     })
 }
 

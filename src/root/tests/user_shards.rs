@@ -31,7 +31,7 @@ fn a_shard_counts_for_its_user_from_its_allocation_until_it_is_destroyed() {
     let shard = ShardRecord {
         group,
         parent: GroupId::FIRST,
-        prefix: DfsPath::parse("/a").unwrap(),
+        prefix: String::from("/a"),
     };
     for command in [
         RootCommand::RegisterShard(shard),

@@ -78,11 +78,14 @@ pub struct TrashListing {
 }
 
 impl TrashListing {
-    /// Returns the deletions, oldest first, if the step that returned this listing was the last.
-    pub fn finished(&self) -> Option<Vec<DeletedInfo>> {
-        self.next
-            .is_none()
-            .then(|| self.by_age.values().cloned().collect())
+    /// Returns whether the shard has no further step. A further range of the directory can continue it.
+    pub fn is_finished(&self) -> bool {
+        self.next.is_none()
+    }
+
+    /// Returns the deletions, oldest first.
+    pub fn into_deletions(self) -> Vec<DeletedInfo> {
+        self.by_age.into_values().collect()
     }
 }
 
@@ -207,8 +210,8 @@ impl UserView<'_> {
         let mut listing = TrashListing::default();
         loop {
             listing = self.deleted_step(path, listing)?;
-            if let Some(all) = listing.finished() {
-                return Ok(all);
+            if listing.is_finished() {
+                return Ok(listing.into_deletions());
             }
         }
     }
@@ -222,7 +225,8 @@ impl UserView<'_> {
         let prefix = keys::rows_of(keys::DELETED, inode);
         let (from, mut by_age) = match earlier.next {
             Some((dir, from)) if dir == inode => (from, earlier.by_age),
-            _ => (prefix.clone(), BTreeMap::new()),
+            Some(_) => (prefix.clone(), BTreeMap::new()),
+            None => (prefix.clone(), earlier.by_age),
         };
         let mut rows = 0;
         let mut next = None;
@@ -263,7 +267,7 @@ pub(super) fn listed_bytes(entry: &Entry, stored_bytes: usize, with_attrs: bool)
 }
 
 /// Returns the number of entries that [`ListQuery::limit`] stands for.
-pub(super) fn page_limit(limit: usize) -> usize {
+pub fn page_limit(limit: usize) -> usize {
     match limit {
         0 => PAGE_ENTRIES_MAX,
         limit => limit.min(PAGE_ENTRIES_MAX),

@@ -56,12 +56,12 @@ pub use due::{
     Due, VersionsWalk, deletions_due, dirs_due, history_due, is_own, leases_due, pins_due,
     released_due, retained_due, uploads_due,
 };
-pub use list::{ListQuery, Listing, RangePage, TrashListing};
+pub use list::{ListQuery, Listing, RangePage, TrashListing, page_limit};
 pub use locate::{Probe, Probed, Search, probe};
 pub use metered::Metered;
 pub use paths::{LookupResult, UserView, dir_path};
 pub use policy::{policy_redundancies, settings_at, settings_in};
-pub use ranges::{add_ranges, range_state};
+pub use ranges::{add_ranges, range_state, tag_of_ranges};
 pub use records::{
     child_shards, deletions, header, parent_link, session_slot, shards_to_destroy, stats,
 };

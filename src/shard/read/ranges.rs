@@ -5,7 +5,7 @@ use crate::schema::steps::RangeState;
 use crate::state::intents::{first_locked_name, has_path};
 use crate::state::{junctions, snapshots};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{RecursiveStats, SnapshotId};
+use dfs_core::types::{DirTag, DirVersion, RecursiveStats, SnapshotId};
 use dfs_proto::DirInfo;
 use dfs_store::KeyspaceRead;
 
@@ -68,4 +68,22 @@ pub fn add_ranges(info: &mut DirInfo, states: &[RangeState]) {
     info.attrs.mtime = combined.attrs.mtime;
     info.attrs.ctime = combined.attrs.ctime;
     info.set_without_ranges(None);
+}
+
+/// Returns the tag of a directory from the states of all its shards, and whether it validates a listing
+/// now. It does not while a name may be about to change, nor for the attributes of subdirectories.
+pub fn tag_of_ranges(states: &[RangeState], with_attrs: bool) -> Option<(DirTag, bool)> {
+    let id = states.first()?.root.attrs.id;
+    let version = DirVersion(
+        states
+            .iter()
+            .map(|it| it.root.version.0)
+            .fold(0, u64::wrapping_add),
+    );
+    let has_subdirs =
+        |it: &RangeState| it.root.stats.dirs + it.root.stats.junctions > it.children.len() as u64;
+    let is_uncertain = states
+        .iter()
+        .any(|it| it.has_intents || with_attrs && has_subdirs(it));
+    Some((DirTag { id, version }, !is_uncertain))
 }

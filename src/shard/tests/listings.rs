@@ -173,7 +173,7 @@ fn a_large_trash_is_read_in_steps_that_find_its_newest_entries() {
 
     let view = UserView::unchecked(&shard.keyspace);
     let first = view.deleted_step(&path("/d"), TrashListing::default());
-    assert!(first.unwrap().finished().is_none());
+    assert!(!first.unwrap().is_finished());
     let found = view.deleted(&path("/d")).unwrap().into_iter();
     let newest = (9_000 - 4_096..9_000).map(|number| format!("z{number:04}f"));
     assert!(found.map(|it| it.name.to_string()).eq(newest));

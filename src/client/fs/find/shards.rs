@@ -219,7 +219,9 @@ impl Task {
                 ..request.clone()
             }))
         };
-        let page = fs.read_path(dir, request.level, call).await?;
+        let page = fs
+            .read_at(dir, request.route_key(), request.level, call)
+            .await?;
         let leads_back = |item: &FindItem| match item {
             FindItem::Junction(path, _) => path == dir || !path.is_at_or_below(dir),
             FindItem::Match(..) | FindItem::Failed(_) => false,

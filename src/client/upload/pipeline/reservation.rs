@@ -14,11 +14,11 @@ use crate::rpc::change::ChangeRequest;
 use crate::state::batcher::Batcher;
 use crate::state::opid::OpId;
 use crate::upload::pipeline::uploader::Uploader;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::{CHUNK_BYTES_MAX, TICKET_TTL_MS};
 use dfs_core::types::{
     ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, Extent, GroupId, Redundancy, Revision,
-    UploadId,
+    RouteKey, UploadId,
 };
 use dfs_proto::call::client as call;
 use dfs_proto::{Effect, EntryRef, Op, OpOutput, Origin, Proof, UploadRef, WriteTicket};
@@ -181,16 +181,32 @@ impl Upload {
         let entry = &self.reference.entry;
         let origin = self.place.lock().origin;
         let dir = entry.dir;
-        let (shard, path) = client
+        let found = client
             .rpc
             .call(Destination::Any, call::FindDir { origin, dir })
-            .await?;
-        let path = path.join(&entry.name)?;
+            .await;
+        let path = match &found {
+            Ok((_, dir)) => dir.join(&entry.name)?,
+            Err(error) if error.is(Reason::DirRemoved) => self.path(),
+            Err(error) => return Err(error.clone()),
+        };
+        client.rpc.refresh_routes(origin.shard).await;
+        client
+            .rpc
+            .complete_routes_to(origin.shard, vec![path.clone()])
+            .await;
+        // All shards of a divided directory have its inode, so the name decides among them. One without
+        // the upload may also refuse to tell the path.
+        let owner = client.rpc.shard_of(RouteKey::entry(&path));
+        let shard = if owner != origin.shard && client.rpc.dir_of_range(owner) == path.parent() {
+            owner
+        } else {
+            found?.0
+        };
         if shard == origin.shard {
             self.place.lock().path = path;
             return Ok(false);
         }
-        client.rpc.refresh_routes(origin.shard).await;
         // Do not keep the old origin: that shard may be merged and destroyed.
         let revision = Revision(0);
         let origin = Origin { shard, revision };

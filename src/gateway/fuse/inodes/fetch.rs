@@ -80,10 +80,25 @@ impl Inodes {
         let request = |path: DfsPath| async move {
             let started = self.start();
             let mut infos = self.client.fs().stat_shared(vec![path.clone()]).await?;
-            let info = infos.pop().ok_or_else(no_attrs)??;
+            let info = self
+                .with_ranges(&path, infos.pop().ok_or_else(no_attrs)??)
+                .await;
             Ok(self.learn(started, self.expect_file(&info, id, &path)?))
         };
         self.with_entry(id, request).await
+    }
+
+    /// Adds the times of its name ranges to a divided directory. If one does not respond soon, they are
+    /// left out, so that the names in the others stay reachable.
+    async fn with_ranges(&self, path: &DfsPath, info: EntryInfo) -> EntryInfo {
+        if !info.lacks_ranges() {
+            return info;
+        }
+        let stat = Box::pin(self.client.fs().stat(path, ReadLevel::Linearizable));
+        match tokio::time::timeout(ROOT_WAIT_MAX, stat).await {
+            Ok(Ok(complete)) if complete.id() == info.id() => complete,
+            _ => info,
+        }
     }
 
     /// Returns the attributes in the reply to a stat of `path`, with the mount's id for the file.
@@ -201,14 +216,19 @@ impl Inodes {
                 .await?;
             let child = infos.pop();
             let parent = infos.pop().ok_or_else(no_attrs)??;
-            self.learn(started, self.expect_file(&parent, dir, &path)?);
+            let parent_stat = self.expect_file(&parent, dir, &path)?;
+            if !parent.lacks_ranges() {
+                self.learn(started, parent_stat);
+            }
             let snapshot = snapshot_in(&parent);
             let stat = match child.ok_or_else(no_attrs)? {
                 // Another snapshot has taken the name between the two reads.
                 Ok(info) if snapshot.is_some() && snapshot_in(&info) != snapshot => {
                     return Err(Reason::StalePath.at(&path));
                 }
-                Ok(info) => self.stat_of(&info, &child_path)?,
+                Ok(info) => {
+                    self.stat_of(&self.with_ranges(&child_path, info).await, &child_path)?
+                }
                 // The directory is `.snap`, and has no such name.
                 Err(error) if error.is(Reason::NoSuchSnapshot) && snapshot.is_none() => {
                     return Ok(Ok(None));
@@ -249,6 +269,7 @@ impl Inodes {
         };
         let (page, path, read_at) = self.with_entry(dir, request).await?;
         let snapshot = page.snapshot();
+        let can_be_validated = !page.dir.is_unversioned();
         let mut entries = Vec::with_capacity(page.entries.len());
         for (name, info) in page.entries {
             // In a listing of `.snap`, each entry names its own snapshot.
@@ -275,7 +296,7 @@ impl Inodes {
         if !page.continues(after) {
             return Err(Error::failed("the listing of a directory does not advance"));
         }
-        if !self.options.strict {
+        if can_be_validated && !self.options.strict {
             self.state.lock().cache.listings.insert(dir, &page);
         }
         Ok(page)

@@ -45,7 +45,7 @@ pub(super) async fn publisher(
 
 async fn of_bucket(shared: &Shared, bucket: &DfsPath) -> S3Result<Option<Arc<AccessKey>>> {
     let node = shared.gateway.node_client();
-    let Some(EntryInfo::Dir(dir)) = found(node.fs().stat(bucket, LEVEL).await)? else {
+    let Some(EntryInfo::Dir(dir)) = found(node.fs().stat_without_ranges(bucket).await)? else {
         return Ok(None);
     };
     if dir.attrs.xattrs.is_none() {

@@ -175,7 +175,7 @@ impl Cluster {
             let status = running.raft().status();
             let last = view.location(group);
             let last = last.cloned().unwrap_or_else(|| unknown_location(group));
-            let prefix = match running.machine().prefix() {
+            let prefix = match running.machine().route_prefix() {
                 _ if GroupId::BUILTIN.contains(&group) => last.prefix.clone(),
                 Some(prefix) => prefix.to_string(),
                 None => REMOVED_PREFIX.into(),

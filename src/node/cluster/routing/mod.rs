@@ -8,15 +8,15 @@ mod leader;
 
 use crate::cluster::component::Cluster;
 use crate::cluster::liveness::prefix_of;
-use crate::replica::prefixes::{Match, PrefixTable, owner};
+use crate::replica::prefixes::PrefixTable;
+use crate::storage::GroupView;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{DfsPath, FeatureLevel, GroupId, NodeId, ShardTime};
+use dfs_core::types::{DfsPath, FeatureLevel, GroupId, NameRange, NodeId, RouteKey, ShardTime};
 use dfs_proto::{RouteInfo, RouteQuery, call};
 use dfs_shard::read;
 use dfs_shard::state::transactions;
-use dfs_store::meta::ReadView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -36,20 +36,16 @@ const LOCATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// consistent while shards move.
 pub(crate) struct PathRouter<'n> {
     cluster: &'n Cluster,
-    answers: BTreeMap<DfsPath, GroupId>,
+    answers: BTreeMap<RouteKey<'n>, GroupId>,
 }
 
-impl PathRouter<'_> {
-    /// Returns the shard with the longest matching prefix, according to local knowledge.
-    pub(crate) fn shard_for(&mut self, path: &DfsPath) -> GroupId {
-        if let Some(shard) = self.answers.get(path) {
-            return *shard;
-        }
-        let shard = self.cluster.shard_id_for_path(path);
-        if self.answers.len() < ROUTES_MAX {
-            self.answers.insert(path.clone(), shard);
-        }
-        shard
+impl<'n> PathRouter<'n> {
+    /// Returns the shard that owns a key, according to local knowledge.
+    pub(crate) fn shard_for(&mut self, key: RouteKey<'n>) -> GroupId {
+        *self
+            .answers
+            .entry(key)
+            .or_insert_with(|| self.cluster.shard_id_for_path(key))
     }
 }
 
@@ -98,13 +94,13 @@ impl Cluster {
             RouteQuery::Paths(paths) => {
                 // In order of the paths, so that a cut list still serves the first.
                 let mut seen = BTreeSet::new();
-                let along = paths.iter().flat_map(|path| self.shards_along(path));
-                let shards = [GroupId::FIRST].into_iter().chain(along.map(|it| it.shard));
+                let along = paths.iter().flat_map(|path| self.shards_along(path.into()));
+                let shards = [GroupId::FIRST].into_iter().chain(along);
                 self.routes_of(shards.filter(|shard| seen.insert(*shard)))
             }
             RouteQuery::Below { top, first } => {
-                let mut shards = self.prefixes.read().below(top);
-                shards.extend(self.replicas.prefixes().below(top));
+                let mut shards = self.prefixes.read().shards().below(top);
+                shards.extend(self.replicas.prefixes().shards().below(top));
                 self.routes_of(BTreeSet::from_iter(shards).split_off(first))
             }
         }
@@ -151,13 +147,9 @@ impl Cluster {
                 !down.contains(node)
             }
         };
-        let names = match here {
-            Some(_) => self.replicas.prefixes().names(shard),
-            None => self.prefixes.read().names(shard),
-        };
         Some(RouteInfo {
             prefix,
-            names,
+            names: None,
             shard,
             leader: leader.or_else(|| self.leader_of(shard)).filter(may_lead),
             // Use the applied time, because the next leader would not know of any time beyond it.
@@ -177,10 +169,9 @@ impl Cluster {
 
     /// Returns a shard's prefix. A local replica is preferred, because it is more recent than the
     /// cluster view.
-    fn shard_prefix(&self, shard: GroupId) -> Option<String> {
+    pub(crate) fn shard_prefix(&self, shard: GroupId) -> Option<String> {
         if let Some(here) = self.replicas.local_shard(shard) {
-            match here.machine.prefix() {
-                Some(prefix) if prefix.is_empty() => return Some("/".into()),
+            match here.machine.route_prefix() {
                 Some(prefix) => return Some(prefix.to_string()),
                 // A replica with state but no prefix belongs to a removed shard.
                 None if here.machine.has_state() => return None,
@@ -201,19 +192,37 @@ impl Cluster {
             let location = self.location(group);
             let prefix = location.as_ref().map(|it| it.prefix.as_str());
             // A prefix that is not a path belongs to a shard that is removed or not known yet.
-            table.set(group, prefix.filter(|it| it.starts_with('/')), None);
+            table.set(group, prefix.filter(|it| it.starts_with('/')));
         }
     }
 
-    /// Returns the shards on the way to a path. A local replica overrides its shard's location.
-    fn shards_along(&self, path: &DfsPath) -> Vec<Match> {
+    /// Returns the shards on the way to a key, its owner last. A local replica overrides its shard's location.
+    fn shards_along(&self, key: RouteKey<'_>) -> Vec<GroupId> {
         let is_remote = |shard| {
             let here = self.replicas.local_shard(shard);
             here.is_none_or(|it| it.machine.prefix().is_none() && !it.machine.has_state())
         };
-        let mut found = self.replicas.shards_along(path);
-        found.extend(self.prefixes.read().along(path, is_remote));
-        found
+        let (local, located) = (self.replicas.prefixes(), self.prefixes.read());
+        let mut found =
+            Vec::from_iter(local.shards().on_the_way(key).filter(|it| !is_remote(it.1)));
+        found.extend(
+            located
+                .shards()
+                .on_the_way(key)
+                .filter(|it| is_remote(it.1)),
+        );
+        found.sort_unstable();
+        found.into_iter().map(|(_, shard)| shard).collect()
+    }
+
+    /// Returns the root directory of a shard, if this node knows it.
+    pub(crate) fn shard_root(&self, shard: GroupId) -> Option<DfsPath> {
+        DfsPath::of_prefix(&self.shard_prefix(shard)?)
+    }
+
+    /// Returns the names with which a shard was split off, if this node knows it as a range.
+    pub(crate) fn shard_names(&self, shard: GroupId) -> Option<NameRange> {
+        NameRange::of_prefix(&self.shard_prefix(shard)?).map(|(_, names)| names)
     }
 
     /// Returns a router for the paths of one request.
@@ -225,8 +234,10 @@ impl Cluster {
     }
 
     /// Returns the shard with the longest prefix of one path, according to local knowledge.
-    pub(crate) fn shard_id_for_path(&self, path: &DfsPath) -> GroupId {
-        owner(self.shards_along(path)).unwrap_or(GroupId::FIRST)
+    pub(crate) fn shard_id_for_path<'k>(&self, key: impl Into<RouteKey<'k>>) -> GroupId {
+        self.shards_along(key.into())
+            .pop()
+            .unwrap_or(GroupId::FIRST)
     }
 
     /// Returns a group's child shards, and those that recently moved out of it.
@@ -252,7 +263,7 @@ impl Cluster {
         group: GroupId,
     ) -> Result<(Vec<GroupId>, Vec<GroupId>)> {
         let shard = self.replicas.shard(group)?;
-        let read = |view: &ReadView| {
+        let read = |view: &GroupView| {
             Ok((
                 read::child_shards(view)?,
                 transactions::shards_in_transit(view)?,

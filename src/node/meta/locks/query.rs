@@ -8,6 +8,7 @@ use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, ReadLevel, ShardTime};
 use dfs_proto::{ClientResponse, FileLocation, LeaseInfo, LeaseOp, LockInfo, LockScope};
 use dfs_shard::ops::leases;
+use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
 
 impl Meta {
@@ -22,7 +23,7 @@ impl Meta {
         let Some((path, scope)) = paths.first() else {
             return Ok(ClientResponse::Locks(Vec::new()));
         };
-        let shard = self.shard_to_read(&scope.dir_of(path), level)?;
+        let shard = self.shard_to_read(scope.route_key(path), level)?;
         let user = caller.principal();
         let now = shard_time(&shard);
         let read = move |view: &dyn KeyspaceRead| {
@@ -50,11 +51,17 @@ impl Meta {
         top: DfsPath,
     ) -> Result<Option<(DfsPath, LockInfo)>> {
         let shard = self.shard_to_read(dir, ReadLevel::Linearizable)?;
-        let user = caller.principal();
-        let now = shard_time(&shard);
-        let read = move |view: &dyn KeyspaceRead| leases::lock_below(view, &user, &top, now);
-        let found = shard.read_names(ReadLevel::Linearizable, read).await?;
-        Ok(found.map(|(path, lease)| (path, lock_info(lease, now))))
+        let reader = self.range_reader(caller, &shard, dir, ReadLevel::Linearizable);
+        let mut pending = vec![shard.id];
+        while let Some(part) = pending.pop() {
+            if let RangeAnswer::LockBelow(Some((path, lease)), now) =
+                reader.read(part, RangeRead::LockBelow(top.clone())).await?
+            {
+                return Ok(Some((path, lock_info(lease, now))));
+            }
+            pending.extend(reader.children(part).await?);
+        }
+        Ok(None)
     }
 
     /// Returns where a shard has last seen a file with one of the caller's advisory locks.

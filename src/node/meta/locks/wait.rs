@@ -37,7 +37,7 @@ impl Meta {
                 let why = "this operation locks nothing, or its TTL is out of range";
                 Error::usage(why).because(Reason::InvalidTtl)
             })?;
-            let shard = self.shard_to_read(&op.dir(), ReadLevel::Linearizable)?;
+            let shard = self.shard_to_read(op.route_key(), ReadLevel::Linearizable)?;
             Ok::<_, Error>((shard, contender))
         };
         match query {

@@ -2,10 +2,13 @@
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
+use crate::meta::snapshot_reads::unexpected_answer;
+use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, Inode, ReadLevel};
+use dfs_core::types::{DfsPath, ReadLevel};
 use dfs_proto::quota::{QuotaInfo, QuotaPage};
 use dfs_shard::read::UserView;
+use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
 use std::time::Duration;
 
@@ -31,15 +34,16 @@ impl Meta {
         &self,
         caller: &Caller,
         path: DfsPath,
-        from: Option<Inode>,
+        from: Option<Bytes>,
     ) -> Result<QuotaPage> {
         let _permit = caller.acquire_read_permit().await;
-        let shard = self.shard_to_read(&path, ReadLevel::Linearizable)?;
-        let user = caller.principal();
-        let read =
-            move |view: &dyn KeyspaceRead| UserView::new(view, &user).quotas_below(&path, from);
-        let (dirs, next) = shard.read_names(ReadLevel::Linearizable, read).await?;
-        let quotas = self.cluster.describe_quotas(shard.id, dirs).await;
+        let (shard, RangeAnswer::Quotas(dirs, next)) = self
+            .page_below(caller, &path, from, RangeRead::Quotas)
+            .await?
+        else {
+            return Err(unexpected_answer());
+        };
+        let quotas = self.cluster.describe_quotas(shard, dirs).await;
         Ok(QuotaPage { quotas, next })
     }
 

@@ -1,6 +1,7 @@
 //! Answers what a count asks about this node's chunks and the shards that it leads.
 
 use crate::repair::component::Repair;
+use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkHash, GroupId, ReadLevel};
@@ -8,7 +9,6 @@ use dfs_env::KvEngine;
 use dfs_proto::space::{DiskUse, SampledChunk, Sampling, SpaceAnswer, SpaceQuery, WalkPage};
 use dfs_shard::read::{walk_retained, walk_space};
 use dfs_store::chunks::next_hash;
-use dfs_store::meta::ReadView;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ impl Repair {
                 cursor,
                 sampling,
             } => {
-                let walk = move |view: &ReadView| walk_space(view, cursor, sampling, PAGE_ITEMS);
+                let walk = move |view: &GroupView| walk_space(view, cursor, sampling, PAGE_ITEMS);
                 self.walk_led_shard(group, walk).await
             }
             SpaceQuery::Retained {
@@ -34,7 +34,8 @@ impl Repair {
                 cursor,
                 sampling,
             } => {
-                let walk = move |view: &ReadView| walk_retained(view, cursor, sampling, PAGE_ITEMS);
+                let walk =
+                    move |view: &GroupView| walk_retained(view, cursor, sampling, PAGE_ITEMS);
                 self.walk_led_shard(group, walk).await
             }
             SpaceQuery::Chunks { from, sampling } => self.list_sampled(from, sampling).await,
@@ -55,7 +56,7 @@ impl Repair {
     async fn walk_led_shard(
         &self,
         group: GroupId,
-        walk: impl FnOnce(&ReadView) -> Result<WalkPage> + Send + 'static,
+        walk: impl FnOnce(&GroupView) -> Result<WalkPage> + Send + 'static,
     ) -> Result<SpaceAnswer> {
         self.cluster.ensure_quorum(group)?;
         let shard = self.replicas.shard(group)?;

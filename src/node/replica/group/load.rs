@@ -1,9 +1,9 @@
 //! Measures a shard's load, and which directories cause it, on the node that serves the shard. The
 //! metadata request handlers record into it; node heartbeats and automatic splitting read it.
 
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, Name};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ const RATE_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum share of a shard's load that justifies splitting off a directory.
 const SHARE_MIN: f64 = 0.1;
 
+/// Number of recent entries from which a name range is chosen.
+const RECENT_MAX: usize = 256;
+
 /// The load of one shard.
 #[derive(Default)]
 pub struct ShardLoad {
@@ -36,6 +39,8 @@ struct LoadStats {
     /// Number of sampled operations in each directory.
     dirs: BTreeMap<DfsPath, u64>,
     samples: u64,
+    /// The entries of the last sampled operations, oldest first.
+    recent: VecDeque<DfsPath>,
 }
 
 impl ShardLoad {
@@ -49,6 +54,32 @@ impl ShardLoad {
         {
             self.stats.lock().sample(dir, samples);
         }
+    }
+
+    /// Like [`Self::record`], for operations on single entries.
+    pub fn record_entries<'p>(
+        &self,
+        operations: usize,
+        path: impl FnOnce(usize) -> Option<&'p DfsPath>,
+    ) {
+        self.record(operations as u64, |at| {
+            let path = path(at as usize)?;
+            let recent = &mut self.stats.lock().recent;
+            if recent.len() == RECENT_MAX {
+                recent.pop_front();
+            }
+            recent.push_back(path.clone());
+            path.parent()
+        });
+    }
+
+    /// Returns the names in `root` through which the last sampled operations have passed, oldest first.
+    pub fn recent_names(&self, root: &DfsPath) -> Vec<Name> {
+        let stats = self.stats.lock();
+        let below = stats.recent.iter().filter(|path| path.is_at_or_below(root));
+        below
+            .filter_map(|path| path.names().nth(root.depth()))
+            .collect()
     }
 
     /// Returns the recent rate in operations per second.
@@ -65,6 +96,9 @@ impl ShardLoad {
                 stats.last = Some((served, now));
             }
             Some(_) => {}
+        }
+        if stats.rate < 1.0 {
+            stats.recent = VecDeque::new();
         }
         stats.rate.round() as u64
     }

@@ -19,6 +19,7 @@ use crate::replica::group::pipeline::NodeInFlight;
 use crate::replica::group::proposer::Proposer;
 use crate::replica::group::reader::{ReadFn, ReadResult, Reader};
 use crate::replica::state_machine::{GroupStateMachine, MachineContext};
+use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, LogIndex, ReadLevel, ReplicaId, ShardTime};
 use dfs_env::Env;
@@ -30,7 +31,6 @@ use dfs_shard::schema::keys;
 use dfs_shard::schema::steps::{Decision, TxnStep};
 use dfs_shard::state::intents::WithoutIntents;
 use dfs_store::KeyspaceRead;
-use dfs_store::meta::ReadView;
 use dfs_store::wal::Wal;
 use futures::future::BoxFuture;
 use std::any::Any;
@@ -208,7 +208,7 @@ impl Group {
     pub async fn read<T: Send + 'static>(
         &self,
         level: ReadLevel,
-        read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
+        read: impl FnOnce(&GroupView) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let read: ReadFn = Box::new(|cached| read(&cached.view).map(erase));
         self.read_erased(level, read).await.map(downcast)
@@ -217,7 +217,7 @@ impl Group {
     /// Runs a linearizable read for a scan of all shards. An idle group quiesces again at once.
     pub async fn read_in_background<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
+        read: impl FnOnce(&GroupView) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         self.raft.background_read_barrier().await?;
         self.read(ReadLevel::Stale, read).await
@@ -332,7 +332,7 @@ impl Group {
     /// read.
     pub async fn cached_reply(&self, request: &Request) -> Result<Option<Vec<OpResult>>> {
         let request = request.clone();
-        let read = move |view: &ReadView| {
+        let read = move |view: &GroupView| {
             let sent = &request.mutation;
             let user = request.user.uid;
             let is_final = dfs_shard::has_final_reply(view, &request)?;
@@ -403,7 +403,7 @@ impl RootGroup {
     /// # Errors
     /// The error of `read`; `busy` for corruption that another replica can cover; `unavailable`
     /// while the replica is waiting for its first Raft snapshot.
-    pub fn read<T>(&self, read: impl FnOnce(&ReadView) -> Result<T>) -> Result<T> {
+    pub fn read<T>(&self, read: impl FnOnce(&GroupView) -> Result<T>) -> Result<T> {
         if !self.machine.has_state() {
             return Err(Error::unavailable(
                 "this node has not received the root group's records yet",

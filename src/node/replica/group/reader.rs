@@ -6,13 +6,13 @@
 //! fault in the KV engine must not stall a thread that serves connections.
 
 use crate::replica::state_machine::GroupStateMachine;
+use crate::storage::GroupView;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::READ_VIEW_AGE_MAX;
 use dfs_core::types::ReadLevel;
 use dfs_env::Env;
 use dfs_raft::RaftGroup;
-use dfs_store::meta::ReadView;
 use dfs_store::{KeyspaceRead, VisitRecord};
 use std::any::Any;
 use std::cell::RefCell;
@@ -155,7 +155,7 @@ impl Reader {
 
 /// A view that caches the first records read from it. The reads of a batch mostly walk through the
 /// same directories, and a view never changes.
-pub struct CachedView<V = ReadView> {
+pub struct CachedView<V = GroupView> {
     pub view: V,
     records: RefCell<Vec<(Vec<u8>, Option<Bytes>)>>,
     records_max: usize,

@@ -7,9 +7,9 @@ use dfs_core::types::{GroupId, LogIndex, NodeId, Revision};
 use dfs_raft::{Committed, CommittedPayload, Reply, bootstrap_members};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::payload::SplitOff;
-use dfs_store::RecordChange;
 use dfs_store::meta::{MetaStore, ReadView, ReplicaApplyState, ReplicaRecord, SplitChild};
 use dfs_store::wal::LogPosition;
+use dfs_store::{KeyspaceRead, RecordChange};
 use std::sync::Arc;
 
 /// The bootstrap state counts as the first log entry.
@@ -57,6 +57,7 @@ pub(super) fn apply_entries(
             .filter_map(|(key, _)| dfs_root::shard_of_key(key));
         done.changed_shards = shards.collect();
     } else {
+        let view = dfs_shard::ShardView::new(&view as &dyn KeyspaceRead)?;
         let mut batch = dfs_shard::WriteBatch::new(&view)?;
         done.replies = apply_shard(&mut batch, entries, bytes_max)?;
         for child in batch.take_split_off() {
@@ -64,7 +65,7 @@ pub(super) fn apply_entries(
         }
         done.has_split = !splits.is_empty();
         done.reattached = batch.is_reattached();
-        changes = batch.finish();
+        changes = view.to_stored(batch.finish())?;
         done.rows = changes.iter().filter_map(changelog_row).collect();
     }
     // Drop the view first, so that the old values need not be retained for it.
@@ -115,7 +116,7 @@ fn apply_shard(
 ) -> Result<Vec<Reply>> {
     let mut replies = Vec::with_capacity(entries.len());
     for entry in entries {
-        if batch.bytes() >= bytes_max {
+        if batch.bytes() >= bytes_max || batch.has_new_layout() {
             break;
         }
         replies.push(match &entry.payload {

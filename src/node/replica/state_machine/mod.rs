@@ -20,6 +20,7 @@ pub use context::MachineContext;
 use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::state_machine::apply::apply_entries;
 use crate::replica::state_machine::convert::{applied_mark, staged_keyspace};
+use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, Inode, LogIndex, ReplicaId, ShardIndex, ShardTime};
 use dfs_env::wait_until;
@@ -53,12 +54,12 @@ pub(crate) fn no_replica(group: GroupId) -> Error {
     Error::new(Code::Redirect, why)
 }
 
-/// Returns the root directory of a shard's local tree, even if its replica is not running. `None`:
+/// Returns the anchor of a shard's local tree, even if its replica is not running. `None`:
 /// the records are missing or corrupt, or the group is not a shard.
 pub(crate) fn tree_root(store: &Arc<MetaStore>, group: GroupId) -> Option<Inode> {
     let (_, view) = store.replica_view(group).ok()??;
     let header = (group != GroupId::ROOT).then(|| dfs_shard::read::header(&view))?;
-    header.ok().map(|header| header.root)
+    header.ok().map(|header| header.anchor())
 }
 
 /// The outcome of building a Raft snapshot.
@@ -94,6 +95,8 @@ pub struct GroupStateMachine {
     /// Path of the shard's root in the newest records; empty for `/`. `None`: there are no records
     /// yet, or the shard was removed.
     prefix: RwLock<Option<Arc<str>>>,
+    /// The shard's prefix in the routes.
+    route_prefix: RwLock<Option<Arc<str>>>,
     /// The polls that wait for the shard's changes.
     pub watchers: watchers::Watchers,
 }
@@ -116,6 +119,7 @@ impl GroupStateMachine {
             last_build: Mutex::default(),
             lacks_snapshot_space: AtomicBool::new(false),
             prefix: RwLock::default(),
+            route_prefix: RwLock::default(),
             watchers: watchers::Watchers::default(),
         });
         machine.refresh_prefix();
@@ -126,6 +130,11 @@ impl GroupStateMachine {
     /// `None` while the replica is waiting for its first Raft snapshot, and for a removed shard.
     pub fn prefix(&self) -> Option<Arc<str>> {
         self.prefix.read().clone()
+    }
+
+    /// Like [`Self::prefix`], with the names of a range, and `/` for that directory.
+    pub fn route_prefix(&self) -> Option<Arc<str>> {
+        self.route_prefix.read().clone()
     }
 
     /// Returns the shard time in the local state, or 0 if it cannot be read.
@@ -148,9 +157,11 @@ impl GroupStateMachine {
             let (link, is_removed) = read.unwrap_or_default();
             let prefix = link.map_or(String::new(), |link| link.prefix());
             let header = self.view().and_then(|view| dfs_shard::read::header(&view));
-            let names = header.ok().and_then(|header| header.names);
-            let attached = (!is_removed).then_some(&*prefix);
-            (self.context.prefixes.write()).set(self.group, attached, names);
+            let dir = if prefix.is_empty() { "/" } else { &prefix };
+            let route = header.map_or_else(|_| dir.to_owned(), |it| it.prefix_at(dir));
+            let route = (!is_removed).then_some(&*route);
+            self.context.prefixes.write().set(self.group, route);
+            *self.route_prefix.write() = route.map(Arc::from);
             *self.prefix.write() = (!is_removed).then(|| prefix.into());
             self.watchers.notify_all();
         }
@@ -187,11 +198,18 @@ impl GroupStateMachine {
     ///
     /// # Errors
     /// `redirect` if the replica was removed.
-    pub fn view(&self) -> Result<ReadView> {
-        self.context.store.view(self.replica_records()?.0.keyspaces)
+    pub fn view(&self) -> Result<GroupView> {
+        let stored = self
+            .context
+            .store
+            .view(self.replica_records()?.0.keyspaces)?;
+        match self.group {
+            GroupId::ROOT => Ok(GroupView::unmapped(stored)),
+            _ => GroupView::new(stored),
+        }
     }
 
-    /// Returns a view of the records, together with its applied position.
+    /// Returns a view of the records as they are stored, together with its applied position.
     ///
     /// # Errors
     /// `redirect` if the replica was removed.

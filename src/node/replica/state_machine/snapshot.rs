@@ -8,7 +8,7 @@ use crate::replica::state_machine::spool::SpoolFile;
 use crate::replica::state_machine::{BuildOutcome, GroupStateMachine, tree_root};
 use dfs_core::error::{Code, Error, Result};
 use dfs_raft::{AppliedMark, BuiltRaftSnapshot, ReceivedRaftSnapshot, StagedRaftSnapshot};
-use dfs_shard::state::subtree::SubtreeIter;
+use dfs_shard::state::subtree::StoredTreeIter;
 use dfs_store::KeyspaceRead;
 use dfs_store::meta::snapshot::{self, RaftSnapshotMeta, SubtreeIterator};
 use std::sync::atomic::Ordering;
@@ -128,13 +128,15 @@ impl GroupStateMachine {
 /// Returns the records of a shard's tree. Reads the shard's header only at the first call, which
 /// never comes for the root group or for a shard that has its keyspace to itself.
 pub(crate) fn shard_tree() -> SubtreeIterator {
-    let mut subtree: Option<SubtreeIter> = None;
+    let mut subtree: Option<StoredTreeIter> = None;
     Box::new(move |view: &dyn KeyspaceRead| {
         if let Some(subtree) = &mut subtree {
             return subtree.next(view);
         }
-        let root = dfs_shard::read::header(view)?.root;
-        subtree.insert(SubtreeIter::new(root)).next(view)
+        let anchor = dfs_shard::read::header(view)?.anchor();
+        subtree
+            .insert(StoredTreeIter::new(view, anchor)?)
+            .next(view)
     })
 }
 

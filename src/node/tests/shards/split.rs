@@ -106,7 +106,7 @@ async fn assert_consistent(process: &TestProcess, client: &SplitClient, what: &s
     for name in &client.names {
         let at = path(name);
         let shard = process.node.replicas.shard_of(&at).unwrap();
-        let read = move |view: &dfs_store::meta::ReadView| read::stat(view, &at);
+        let read = move |view: &crate::storage::GroupView| read::stat(view, &at);
         let found = shard.read(ReadLevel::Linearizable, read).await;
         assert!(found.is_ok(), "{what}: {name}: {found:?}");
     }

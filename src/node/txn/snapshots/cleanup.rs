@@ -6,6 +6,7 @@
 //! 2. It drops none during a recovery, in which a home shard may have forgotten a snapshot.
 
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::step::unexpected_response;
 use dfs_core::error::Result;
@@ -14,7 +15,6 @@ use dfs_core::types::{GroupId, ReadLevel, SnapshotId};
 use dfs_shard::schema::snapshot_home::SnapshotTask;
 use dfs_shard::state::snapshots::{self, home};
 use dfs_shard::txn::query::{Query, Response};
-use dfs_store::meta::ReadView;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl Coordinator {
     pub(crate) fn clean_up_snapshots<'a>(&'a self, shard: &'a Group) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             expire_temporary(shard).await?;
-            let rows = |view: &ReadView| snapshots::rows(view);
+            let rows = |view: &GroupView| snapshots::rows(view);
             let mut by_home: BTreeMap<GroupId, Vec<SnapshotId>> = BTreeMap::new();
             for row in shard.read(ReadLevel::Stale, rows).await? {
                 by_home.entry(row.home).or_default().push(row.id);
@@ -67,7 +67,7 @@ impl Coordinator {
 }
 
 async fn expire_temporary(shard: &Group) -> Result<()> {
-    let first_expiry = |view: &ReadView| {
+    let first_expiry = |view: &GroupView| {
         let all = home::by_name(view)?;
         Ok(all
             .iter()

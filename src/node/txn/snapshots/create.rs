@@ -3,6 +3,7 @@
 
 use crate::cluster::feature_level::upgrade_pending;
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use crate::storage::has_rows;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::drain::{DRAIN_TIMEOUT, DrainGuard, drain_pauses};
@@ -20,7 +21,6 @@ use dfs_shard::schema::steps::{TxnOutput, TxnStep};
 use dfs_shard::txn::query::{Query, Response};
 use dfs_shard::txn::snapshot::{self, SnapshotPlan, SnapshotState};
 use dfs_shard::txn::split::ensure_splittable;
-use dfs_store::meta::ReadView;
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Coordinator {
             let path = op.path.clone();
             let tried = request.clone();
             let wall = self.env.clock.wall().into();
-            let plan = move |view: &ReadView| snapshot::plan(view, &tried, &op, wall);
+            let plan = move |view: &GroupView| snapshot::plan(view, &tried, &op, wall);
             match shard.read(ReadLevel::Stale, plan).await? {
                 SnapshotPlan::Propose => {}
                 // The state machine then redirects the client to the new shard.
@@ -88,7 +88,11 @@ impl Coordinator {
 
     /// Waits until a directory or, for `None`, the entire shard has no intent, and keeps it so.
     /// Admits one caller at a time, because concurrent snapshots would abort each other.
-    async fn drain(&self, shard: &Group, dir: Option<&DfsPath>) -> Result<DrainGuard> {
+    pub(in crate::txn) async fn drain(
+        &self,
+        shard: &Group,
+        dir: Option<&DfsPath>,
+    ) -> Result<DrainGuard> {
         let guard = self.drains.start(shard.id, dir);
         if !guard.is_first {
             return Err(Reason::SnapshotPending.into());
@@ -96,7 +100,7 @@ impl Coordinator {
         shard.wait_for_imports().await;
         for pause in drain_pauses(self.cluster.peers().with_round_trips(DRAIN_TIMEOUT)) {
             let dir = dir.cloned();
-            let has_intents = move |view: &ReadView| match dir {
+            let has_intents = move |view: &GroupView| match dir {
                 Some(dir) => {
                     Ok(ensure_splittable(view, &dir).is_err_and(|it| it.is(Reason::NameLocked)))
                 }
@@ -120,7 +124,7 @@ impl Coordinator {
         home: &Group,
         prepared: &mut PreparedTxns,
     ) -> Result<(ShardTime, SnapshotTotals)> {
-        let state = |view: &ReadView| snapshot::state(view);
+        let state = |view: &GroupView| snapshot::state(view);
         self.probe_shards(home.read(ReadLevel::Stale, state).await?.children)
             .await?;
         prepared.drain = Some(self.drain(home, None).await?);

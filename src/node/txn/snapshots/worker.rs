@@ -4,6 +4,7 @@
 
 use crate::replica::activity::Visits;
 use crate::replica::group::Group;
+use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
@@ -11,7 +12,6 @@ use dfs_core::types::{GroupId, ReadLevel};
 use dfs_shard::read;
 use dfs_shard::schema::snapshot_home::Schedule;
 use dfs_shard::state::snapshots::home;
-use dfs_store::meta::ReadView;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl ShardJobs {
     async fn refresh(&mut self, shard: &Group) -> Result<()> {
         let applied = shard.raft.applied();
         if applied != self.applied {
-            let query = |view: &ReadView| Ok((read::header(view)?, home::record(view)?));
+            let query = |view: &GroupView| Ok((read::header(view)?, home::record(view)?));
             let (header, record) = shard.read(ReadLevel::Stale, query).await?;
             self.newest = header.snapshot_summary().newest;
             self.schedules = record.schedules.into_values().collect();

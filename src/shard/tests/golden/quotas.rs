@@ -90,7 +90,7 @@ fn quota_message_encoding_is_stable() {
         SpaceRequest::Quotas(path("/a")),
         SpaceRequest::QuotasBelow {
             path: path("/b"),
-            from: Some(Inode(2)),
+            from: Some(vec![2].into()),
         },
         SpaceRequest::UserQuotas(Some("ann".into())),
     ];
@@ -110,7 +110,7 @@ fn quota_message_encoding_is_stable() {
         SpaceResponse::Quotas(info(QuotaSubject::User("ann".into()))),
         SpaceResponse::QuotaPage(QuotaPage {
             quotas: info(QuotaSubject::Dir(path("/a"))),
-            next: Some(Inode(3)),
+            next: Some(vec![3].into()),
         }),
     ];
     let cursor = UsageCursor { term: 1, upto: 2 };

@@ -160,7 +160,7 @@ impl ShardSet {
             let root = path(&format!("{}/", root.prefix()));
             let is_inside = |op: &Op| match op {
                 Op::Rename { to, .. } if *to != root && to.is_at_or_below(&root) => true,
-                _ => path(key_of(op).path()).is_at_or_below(&root),
+                _ => key_of(op).path().is_at_or_below(&root),
             };
             if ops.len() > 1 && ops.iter().any(is_inside) {
                 return Err(Reason::PreparationOutdated.into());

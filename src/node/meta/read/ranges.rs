@@ -1,0 +1,322 @@
+//! Serves the reads that span the shards of a directory which is divided by name range.
+//!
+//! The node that has received a request reads its own replica at the request's level, and asks the
+//! leaders of the other shards. A shard that does not respond fails the read, and is never left out.
+
+use crate::caller::Caller;
+use crate::meta::component::Meta;
+use crate::meta::snapshot_reads::unexpected_answer;
+use crate::replica::group::Group;
+use crate::storage::GroupView;
+use bytes::Bytes;
+use dfs_core::codec;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::PAGE_BYTES_MAX;
+use dfs_core::types::{DfsPath, DirTag, GroupId, Name, ReadLevel, RouteKey, SnapshotId};
+use dfs_proto::{DeletedInfo, EntryInfo, snapshot_of};
+use dfs_shard::read::{self, Listing, TrashListing};
+use dfs_shard::schema::command::Principal;
+use dfs_shard::schema::steps::RangeState;
+use dfs_shard::state::intents::WithoutIntents;
+use dfs_shard::txn::query::{Query, Response, respond};
+use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
+use dfs_store::KeyspaceRead;
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
+
+/// Ranges that one read asks at a time.
+const CONCURRENT_RANGES_MAX: usize = 32;
+/// The first byte of an encoded [`RangeCursor`]. A shard's own cursor starts with a table instead.
+const RANGE_CURSOR: u8 = 0xff;
+
+/// The parameters of one page of a listing.
+pub(in crate::meta) struct PageRequest {
+    pub dir: DfsPath,
+    pub after: Option<Name>,
+    pub limit: u32,
+    pub attrs: bool,
+    pub level: ReadLevel,
+}
+
+/// Where a paged read continues among the shards of a directory. A client may forge it, so each shard
+/// checks the path and the permissions.
+#[derive(Serialize, Deserialize)]
+struct RangeCursor {
+    /// The shards that are left; the current one is last.
+    pending: Vec<GroupId>,
+    from: Option<Bytes>,
+}
+
+/// Reads the shards of one directory for one request.
+pub(in crate::meta) struct RangeReader<'a> {
+    meta: &'a Meta,
+    /// The replica that the request was routed to.
+    local: &'a Group,
+    user: Principal,
+    dir: &'a DfsPath,
+    level: ReadLevel,
+}
+
+impl RangeReader<'_> {
+    pub async fn read(&self, shard: GroupId, read: RangeRead) -> Result<RangeAnswer> {
+        let user = self.user.clone();
+        let dir = self.dir.clone();
+        if shard == self.local.id {
+            let now = self.local.proposer.time();
+            let run = move |view: &dyn KeyspaceRead| read.run(view, &user, &dir, now);
+            return self.local.read_names(self.level, run).await;
+        }
+        match self
+            .meta
+            .ask_range(shard, Query::InRange { user, dir, read }, self.level)
+            .await?
+        {
+            Response::InRange(answer) => Ok(answer),
+            _ => Err(unexpected_answer()),
+        }
+    }
+
+    /// Returns the ranges that were split off a shard. Call it after reading that shard, so that no
+    /// names are missed.
+    pub async fn children(&self, shard: GroupId) -> Result<Vec<GroupId>> {
+        let root = self.local.machine.prefix();
+        let state = if shard != self.local.id {
+            self.meta.range_state(shard, None, self.level).await?
+        } else if root.as_deref() == Some(self.dir.as_str().trim_end_matches('/')) {
+            self.local
+                .read(ReadLevel::Stale, |view| read::range_state(view, None))
+                .await?
+        } else {
+            None
+        };
+        Ok(children_of(state.as_slice()))
+    }
+}
+
+impl Meta {
+    pub(in crate::meta) fn range_reader<'a>(
+        &'a self,
+        caller: &Caller,
+        local: &'a Group,
+        dir: &'a DfsPath,
+        level: ReadLevel,
+    ) -> RangeReader<'a> {
+        RangeReader {
+            meta: self,
+            local,
+            user: caller.principal(),
+            dir,
+            level,
+        }
+    }
+
+    /// Asks the leader of a shard. Without one, a read that may be stale takes the local replica.
+    async fn ask_range(&self, shard: GroupId, query: Query, level: ReadLevel) -> Result<Response> {
+        let mut response = Box::pin(self.coordinator.send_query(shard, query.clone())).await;
+        if let (Err(_), ReadLevel::Stale | ReadLevel::Since(_)) = (&response, level)
+            && let Some(local) = self
+                .replicas
+                .local_shard(shard)
+                .filter(|it| it.machine.prefix().is_some())
+        {
+            let now = local.applied_time();
+            let read = move |view: &GroupView| respond(&WithoutIntents(view), query, now, 0);
+            response = local.read(ReadLevel::Stale, read).await;
+        }
+        // The client must not follow a redirect that was meant for this node.
+        response?.map_err(|why| match why.reason.code() {
+            Code::Redirect => Reason::PreparationOutdated.into(),
+            _ => why.reason.into(),
+        })
+    }
+
+    async fn range_state(
+        &self,
+        shard: GroupId,
+        snapshot: Option<SnapshotId>,
+        level: ReadLevel,
+    ) -> Result<Option<RangeState>> {
+        match self
+            .ask_range(shard, Query::RangeState(snapshot), level)
+            .await?
+        {
+            Response::RangeState(state) => Ok(state.map(|it| *it)),
+            _ => Err(unexpected_answer()),
+        }
+    }
+
+    /// Returns the states of a directory's shard and of all its ranges, from the top down.
+    async fn range_states(
+        &self,
+        top: GroupId,
+        snapshot: Option<SnapshotId>,
+        level: ReadLevel,
+    ) -> Result<Vec<RangeState>> {
+        let mut all = Vec::new();
+        let mut pending = vec![top];
+        while !pending.is_empty() {
+            let reads = stream::iter(pending).map(|shard| self.range_state(shard, snapshot, level));
+            let states: Vec<_> = reads.buffered(CONCURRENT_RANGES_MAX).try_collect().await?;
+            let known = all.len();
+            all.extend(states.into_iter().flatten());
+            pending = children_of(&all[known..]);
+        }
+        Ok(all)
+    }
+
+    /// Completes the attributes of a divided directory. Any other entry is returned unchanged.
+    pub(super) async fn with_ranges(
+        &self,
+        mut entry: EntryInfo,
+        level: ReadLevel,
+    ) -> Result<EntryInfo> {
+        if let EntryInfo::Dir(dir) = &mut entry
+            && let Some(shard) = dir.without_ranges()
+        {
+            let states = Box::pin(self.range_states(shard, snapshot_of(&dir.attrs), level)).await?;
+            read::add_ranges(dir, &states);
+        }
+        Ok(entry)
+    }
+
+    /// Returns the tag of a divided directory, and whether it validates such a listing now.
+    pub(in crate::meta) async fn tag_of_ranges(
+        &self,
+        page: &PageRequest,
+    ) -> Result<(DirTag, bool)> {
+        let top = self.cluster.shard_id_for_path(&page.dir);
+        let states = self.range_states(top, None, page.level).await?;
+        read::tag_of_ranges(&states, page.attrs).ok_or_else(unexpected_answer)
+    }
+
+    /// Returns a page of a divided directory, from as many ranges as it takes to fill it.
+    pub(in crate::meta) async fn list_divided(
+        &self,
+        caller: &Caller,
+        local: &Group,
+        page: PageRequest,
+        known: Option<DirTag>,
+    ) -> Result<Listing> {
+        let reader = self.range_reader(caller, local, &page.dir, page.level);
+        let wanted = read::page_limit(page.limit as usize);
+        let mut entries = Vec::new();
+        let mut start = None;
+        let mut id = None;
+        loop {
+            let key = RouteKey::page(&page.dir, start.as_ref().or(page.after.as_ref()));
+            let shard = self.cluster.shard_id_for_path(key);
+            // After a full page, one more entry shows whether the listing goes on.
+            let limit = (wanted - entries.len()).max(1) as u32;
+            let list = RangeRead::List {
+                start,
+                after: page.after.clone(),
+                limit,
+                attrs: page.attrs,
+            };
+            let RangeAnswer::List(part) = reader.read(shard, list).await? else {
+                return Err(unexpected_answer());
+            };
+            if *id.get_or_insert(part.id) != part.id {
+                // Another directory has taken the path.
+                return Err(Reason::PreparationOutdated.at(&page.dir));
+            }
+            let more = !append(&mut entries, part.entries, wanted) || part.more;
+            start = part.end;
+            if more || start.is_none() {
+                if let Some(known) = known.filter(|it| it.id == part.id)
+                    && self.tag_of_ranges(&page).await? == (known, true)
+                {
+                    return Ok(Listing::NotModified);
+                }
+                let dir = DirTag::unversioned(part.id);
+                return Ok(Listing::Page { dir, entries, more });
+            }
+        }
+    }
+
+    /// Returns the newest deletions of a directory, oldest first.
+    pub(super) async fn trash(
+        &self,
+        caller: &Caller,
+        dir: &DfsPath,
+        level: ReadLevel,
+    ) -> Result<Vec<DeletedInfo>> {
+        let local = self.shard_to_read(dir, level)?;
+        let reader = self.range_reader(caller, &local, dir, level);
+        let mut pending = vec![local.id];
+        let mut listing = TrashListing::default();
+        while let Some(&shard) = pending.last() {
+            let RangeAnswer::Trash(found) = reader.read(shard, RangeRead::Trash(listing)).await?
+            else {
+                return Err(unexpected_answer());
+            };
+            listing = found;
+            if listing.is_finished() {
+                pending.pop();
+                pending.extend(reader.children(shard).await?);
+            }
+        }
+        Ok(listing.into_deletions())
+    }
+
+    /// Returns a page of something that the shards of a directory have below it, and its shard.
+    pub(in crate::meta) async fn page_below(
+        &self,
+        caller: &Caller,
+        dir: &DfsPath,
+        from: Option<Bytes>,
+        read: fn(Option<Bytes>) -> RangeRead,
+    ) -> Result<(GroupId, RangeAnswer)> {
+        let local = self.shard_to_read(dir, ReadLevel::Linearizable)?;
+        let reader = self.range_reader(caller, &local, dir, ReadLevel::Linearizable);
+        let RangeCursor { mut pending, from } = match from.as_deref() {
+            Some([RANGE_CURSOR, rest @ ..]) => {
+                codec::decode(rest).map_err(|_| Error::usage("bad cursor").at(dir))?
+            }
+            _ => RangeCursor {
+                pending: Vec::new(),
+                from,
+            },
+        };
+        let shard = pending.last().copied().unwrap_or(local.id);
+        let mut answer = reader.read(shard, read(from)).await?;
+        let next = answer.cursor_mut().ok_or_else(unexpected_answer)?;
+        if next.is_none() {
+            pending.pop();
+            pending.extend(reader.children(shard).await?);
+        }
+        if !pending.is_empty() {
+            let cursor = codec::encode(&RangeCursor {
+                pending,
+                from: next.take(),
+            });
+            *next = Some([&[RANGE_CURSOR], &cursor[..]].concat().into());
+        }
+        Ok((shard, answer))
+    }
+}
+
+fn children_of(states: &[RangeState]) -> Vec<GroupId> {
+    states
+        .iter()
+        .flat_map(|it| &it.children)
+        .map(|(shard, _)| *shard)
+        .collect()
+}
+
+/// Adds the entries of the next range to a page. Returns false unless all fit.
+fn append(page: &mut Vec<(Name, EntryInfo)>, next: Vec<(Name, EntryInfo)>, limit: usize) -> bool {
+    if page.is_empty() {
+        *page = next;
+        return true;
+    }
+    let mut bytes = codec::encoded_len(page);
+    for entry in next {
+        if page.len() == limit || bytes >= PAGE_BYTES_MAX {
+            return false;
+        }
+        bytes += codec::encoded_len(&entry);
+        page.push(entry);
+    }
+    true
+}

@@ -1,0 +1,208 @@
+//! Splits and merges the name ranges of a directory.
+
+use super::SplitPurpose;
+use crate::replica::group::Group;
+use crate::storage::GroupView;
+use crate::txn::coordinator::Coordinator;
+use crate::txn::finish::PreparedTxns;
+use crate::txn::plan::Obstacle;
+use crate::txn::step::{must_retry, unexpected_response};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{DfsPath, FeatureLevel, GroupId, Name, NameRange, ReadLevel, RouteKey, Uid};
+use dfs_proto::{RangeChange, call};
+use dfs_shard::schema::command::Command;
+use dfs_shard::schema::cross_shard::Reattachment;
+use dfs_shard::schema::steps::{MergeRange, RangeState, TxnStep};
+use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::{merge_range, split_range};
+use std::sync::Arc;
+
+impl Coordinator {
+    /// Makes the names of a directory from `at` to the end of their range a shard. The directory
+    /// becomes a shard first, unless it is one.
+    ///
+    /// # Errors
+    /// The reason why it cannot be split; `unavailable` if the outcome is unknown.
+    pub(crate) async fn split_range(
+        self: &Arc<Self>,
+        dir: &DfsPath,
+        at: &Name,
+        user: Uid,
+    ) -> Result<GroupId> {
+        self.cluster
+            .ensure_feature_level(FeatureLevel::V0_27, "divide a directory")?;
+        if let Err(error) = Box::pin(self.split_shard(dir.clone(), user)).await
+            && error.code != Code::Exists
+        {
+            return Err(error);
+        }
+        let split = self.retry_boundary_change(|| {
+            let owner = self
+                .cluster
+                .shard_id_for_path(RouteKey::position(dir, at.as_bytes()));
+            self.change_range(owner, RangeChange::Split(dir.clone(), at.clone()), user)
+        });
+        split.await.map_err(|error| match error.code {
+            Code::Exists => Error {
+                message: format!("a range starts at {at} already"),
+                ..error
+            },
+            _ => error,
+        })
+    }
+
+    /// Merges the range of a directory that owns a name, and returns its id.
+    ///
+    /// # Errors
+    /// `not_found` if no range does; `not_empty`; otherwise as [`Self::merge_shard`].
+    pub(crate) async fn merge_range_at(
+        self: &Arc<Self>,
+        dir: &DfsPath,
+        at: &Name,
+        user: Uid,
+    ) -> Result<GroupId> {
+        let range = self
+            .cluster
+            .shard_id_for_path(RouteKey::position(dir, at.as_bytes()));
+        if self.cluster.shard_root(range).as_ref() != Some(dir)
+            || self.cluster.shard_names(range).is_none()
+        {
+            let error = Error::not_found(format!("no name range has {at}")).at(dir);
+            return Err(error.hint("`dfs shard ls` lists the ranges"));
+        }
+        self.merge_range(range, user)
+            .await
+            .map_err(|error| match error.code {
+                Code::NotEmpty => {
+                    Error::new(Code::NotEmpty, format!("the range at {at} is not empty"))
+                        .at(dir)
+                        .hint("only an empty range can be merged")
+                }
+                _ => error.at(dir),
+            })
+    }
+
+    /// Like [`Self::merge_range_at`], for the range with this id.
+    pub(crate) async fn merge_range(
+        self: &Arc<Self>,
+        range: GroupId,
+        user: Uid,
+    ) -> Result<GroupId> {
+        self.retry_boundary_change(|| async move {
+            let state = self.state_of_range(range, Query::RangeState(None)).await?;
+            let parent = state.parent.ok_or_else(unexpected_response)?;
+            self.change_range(parent, RangeChange::Merge(range), user)
+                .await
+        })
+        .await
+    }
+
+    async fn state_of_range(&self, range: GroupId, query: Query) -> Result<RangeState> {
+        match self.send_query(range, query).await?.map_err(must_retry)? {
+            Response::RangeState(Some(state)) => Ok(*state),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    async fn change_range(
+        self: &Arc<Self>,
+        group: GroupId,
+        change: RangeChange,
+        user: Uid,
+    ) -> Result<GroupId> {
+        if self.replicas.leads(group) {
+            return Box::pin(self.change_range_as_leader(group, change, user)).await;
+        }
+        let request = call::ChangeRange {
+            group,
+            change,
+            user,
+        };
+        self.cluster
+            .call_leader(group, request, super::REQUEST_TIMEOUT)
+            .await
+    }
+
+    /// Splits or merges a range of a shard that this node leads, and returns the range's id.
+    pub(crate) async fn change_range_as_leader(
+        self: &Arc<Self>,
+        group: GroupId,
+        change: RangeChange,
+        user: Uid,
+    ) -> Result<GroupId> {
+        let shard = self.replicas.shard(group)?;
+        match change {
+            RangeChange::Split(dir, at) => {
+                let path = dir.clone();
+                let names = move |view: &GroupView| split_range::names_from(view, &path, at);
+                let names = shard.read(ReadLevel::Linearizable, names).await?;
+                self.split_names(&shard, dir, names, user).await
+            }
+            RangeChange::Merge(range) => self
+                .merge_child_range(&shard, range, user)
+                .await
+                .map(|()| range),
+        }
+    }
+
+    /// Splits these names off the root of a shard that this node leads.
+    pub(crate) async fn split_names(
+        self: &Arc<Self>,
+        shard: &Arc<Group>,
+        dir: DfsPath,
+        names: NameRange,
+        user: Uid,
+    ) -> Result<GroupId> {
+        self.cluster.ensure_name_ranges_enabled(shard).await?;
+        let _drained = self.drain(shard, None).await?;
+        // Validate first, so that the root group allocates no ids in vain.
+        let (path, range, id) = (dir.clone(), names.clone(), shard.id);
+        let validate = move |view: &GroupView| split_range::plan(view, &path, &range, id);
+        shard.read(ReadLevel::Linearizable, validate).await?;
+        let new = self
+            .allocate_shard_ids(&shard.raft, user, SplitPurpose::General)
+            .await?;
+        self.split_off(shard, dir, Some(names), new, user).await
+    }
+
+    async fn merge_child_range(
+        self: &Arc<Self>,
+        shard: &Arc<Group>,
+        range: GroupId,
+        user: Uid,
+    ) -> Result<()> {
+        let plan = move |view: &GroupView| merge_range::plan(view, range);
+        let reattachment = shard.read(ReadLevel::Linearizable, plan).await?;
+        let leadership = shard.proposer.leadership();
+        let (frozen, children) = self
+            .freeze(shard.id, user, reattachment, TxnStep::FreezeRangeForMerge)
+            .await?;
+        let txn = frozen.participant.txn;
+        let mut prepared = PreparedTxns::default();
+        prepared.waiting.push(frozen);
+        let handover =
+            |it: Reattachment| Some(Reattachment::handover(it.shard, it.from?, shard.id));
+        let children = children.into_iter().filter_map(handover).collect();
+        let proposed = async {
+            let frozen = self.freeze_trees(shard, user, children, &mut prepared);
+            frozen.await.map_err(Obstacle::into_error)?;
+            self.adopt_slots(shard, range, txn).await?;
+            let command = Command::MergeRange(Box::new(MergeRange {
+                range: self.state_of_range(range, Query::MergeRange(txn)).await?,
+                time: shard.proposer.time(),
+                wall: self.env.clock.wall().into(),
+                user,
+                frozen: prepared.participants(),
+            }));
+            Self::propose_boundary_change(shard, leadership, &command).await
+        };
+        let proposed = proposed.await;
+        let notified = self
+            .finish(shard, prepared, proposed.as_ref().map(std::slice::from_ref))
+            .await;
+        proposed?.map_err(|why| why.reason)?;
+        notified?;
+        tracing::info!(shard = %range, into = %shard.id, "merged a name range");
+        Ok(())
+    }
+}
