@@ -1,5 +1,7 @@
 //! Client requests and responses. Append variants, never reorder: the position is the wire format.
 
+mod level;
+
 use crate::accounts::{AccountRequest, AccountResponse};
 use crate::admin::space::{SpaceRequest, SpaceResponse};
 use crate::admin::status::ClusterStatus;
@@ -16,6 +18,7 @@ use crate::read::info::{
     NodeAddress, Resolved,
 };
 use crate::read::lock_query::{LockInfo, LockQuery, LockResponse};
+use crate::read::routes::RouteQuery;
 use crate::read::scan::{ScanPage, ScanRequest};
 use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
 use crate::read::validator::StatTag;
@@ -296,7 +299,7 @@ pub enum ClientRequest {
     /// Returns the next matches of a search in one shard. Since version 0.27.
     Find(Box<FindRequest>),
     /// Returns a `Hello` with these routes. Since version 0.27.
-    Routes(crate::read::routes::RouteQuery),
+    Routes(RouteQuery),
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
@@ -334,53 +337,6 @@ impl ClientRequest {
         }
         let (_, id, request): (u32, String, &[u8]) = codec::decode(frame).ok()?;
         Some((id, frame.slice_ref(request)))
-    }
-
-    /// Returns this read with another consistency level. Other requests are returned unchanged.
-    pub fn at_level(mut self, new: ReadLevel) -> ClientRequest {
-        match &mut self {
-            ClientRequest::Stat { level, .. }
-            | ClientRequest::StatUnless { level, .. }
-            | ClientRequest::StatMany { level, .. }
-            | ClientRequest::List { level, .. }
-            | ClientRequest::ListWithPosition { level, .. }
-            | ClientRequest::Resolve { level, .. }
-            | ClientRequest::Locks { level, .. }
-            | ClientRequest::Xattrs { level, .. }
-            | ClientRequest::Policy { level, .. }
-            | ClientRequest::Versions { level, .. }
-            | ClientRequest::Deleted { level, .. } => *level = new,
-            ClientRequest::Scan(request) => request.level = new,
-            ClientRequest::Find(request) => request.level = new,
-            _ => {}
-        }
-        self
-    }
-
-    /// Returns the log index that a replica must have applied to serve this read. The response to
-    /// such a read is [`ClientResponse::AsOf`]. `None`: another request, or another level.
-    pub fn since(&self) -> Option<ShardIndex> {
-        self.level()?.since()
-    }
-
-    /// Returns the consistency level of a read; `None` for other requests.
-    pub fn level(&self) -> Option<ReadLevel> {
-        match self {
-            ClientRequest::Stat { level, .. }
-            | ClientRequest::StatUnless { level, .. }
-            | ClientRequest::StatMany { level, .. }
-            | ClientRequest::List { level, .. }
-            | ClientRequest::ListWithPosition { level, .. }
-            | ClientRequest::Resolve { level, .. }
-            | ClientRequest::Locks { level, .. }
-            | ClientRequest::Xattrs { level, .. }
-            | ClientRequest::Policy { level, .. }
-            | ClientRequest::Versions { level, .. }
-            | ClientRequest::Deleted { level, .. } => Some(*level),
-            ClientRequest::Scan(request) => Some(request.level),
-            ClientRequest::Find(request) => Some(request.level),
-            _ => None,
-        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests leases across splits, merges, cross-shard transactions and recoveries.
 
+mod model;
+
 use crate::ops::leases::{locate_file, lock_on};
 use crate::schema::keys;
 use crate::schema::steps::{RecoveryStep, TxnStep};

@@ -3,7 +3,7 @@
 //! - `shard_set`: shards whose replicas differ in whether they share a keyspace.
 //! - `coordinator`: runs the protocols in steps, as a node does.
 //! - `comparison`: random histories, against one shard that has the entire tree.
-//! - `lease_model`: random histories with locks, against a map of paths.
+//! - `leases::model`: random histories with locks, against a map of paths.
 //! - `history`: snapshots, against the live tree of their moment.
 //! - `ranges`: directories that are divided by name range.
 //! - `scan`: listings in S3's order, against a sorted map of keys.
@@ -15,7 +15,6 @@ mod comparison;
 mod coordinator;
 mod find;
 mod history;
-mod lease_model;
 mod leases;
 mod lookup;
 mod merge;
