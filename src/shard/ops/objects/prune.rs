@@ -14,6 +14,7 @@ use crate::state::leases::locks;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::usage::Direction;
 use crate::state::{changelog, checksum, entries, transactions, trash};
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -86,6 +87,7 @@ pub(super) fn prune_upward(
         } else {
             let key = keys::entry(location.parent, &location.name);
             checksum::replace(batch, key, Some(&found.raw), None)?;
+            batch.count_entry(&found.entry, Direction::Out)?;
         }
         if let Some(xattrs) = attrs.xattrs {
             retained::give_up_xattrs(batch, xattrs)?;

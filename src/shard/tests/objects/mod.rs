@@ -9,15 +9,18 @@ mod pruning;
 mod versions;
 
 use crate::read::{self, LookupResult};
+use crate::schema::command::MaintenanceTask;
+use crate::schema::quotas::QuotaTask;
 use crate::testing::{TestShard, path, rename};
 use bytes::Bytes;
 use dfs_core::types::{DirOrigin, ETag, Precondition, Replacement, S3Checksum, UploadId, Xattrs};
 use dfs_proto::{ObjectOp, ObjectStep, Op, PutObject};
 
-/// Returns a shard with the empty bucket.
+/// Returns a shard with the empty bucket. It counts its owners, so that its checks cover the counters.
 fn bucket() -> TestShard {
     let mut shard = TestShard::default();
     shard.mkdir("/b");
+    shard.run_task(MaintenanceTask::Quotas(QuotaTask::CountOwners));
     shard
 }
 
