@@ -6,7 +6,7 @@
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::{Denials, Obstacle};
-use crate::txn::step::{must_retry, unexpected_response};
+use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Inode, QuotaExcess, Replacement, Uid, Usage};
 use dfs_proto::{Op, Rejection};
@@ -14,6 +14,7 @@ use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::quotas::DirQuota;
 use dfs_shard::schema::records::ParentLink;
+use dfs_shard::schema::steps::TxnStep;
 use dfs_shard::txn::query::{Query, Response};
 use std::collections::BTreeMap;
 
@@ -46,7 +47,7 @@ impl Coordinator {
     }
 
     /// Returns a limit that these shards exceed together, and the new link of one that adds to it.
-    /// Parents must come before their children.
+    /// If they fit, tells them the usage elsewhere. Parents must come before their children.
     async fn find_excess<'a>(
         &self,
         moved: &[&'a Reattachment],
@@ -57,11 +58,13 @@ impl Coordinator {
         }
         let mut changes = BTreeMap::<Inode, Usage>::new();
         let mut entered = BTreeMap::new();
+        let mut usages = Vec::new();
         let mut owners = BTreeMap::<Uid, (Usage, &ParentLink)>::new();
         for (child, response) in moved.iter().zip(join_bounded(queries).await) {
             let Response::Usage(totals) = response?.map_err(must_retry)? else {
                 return Err(unexpected_response());
             };
+            usages.push(totals.usage);
             for quota in only_in(&child.from, &child.to) {
                 *changes.entry(quota.inode).or_default() += -totals.usage;
             }
@@ -76,6 +79,7 @@ impl Coordinator {
         }
         // A shard that was removed a moment ago must not count twice.
         self.cluster.refresh_usage().await;
+        let mut totals = BTreeMap::new();
         for (inode, (quota, link)) in entered {
             // A quota inside an undeleted tree comes back with its usage.
             if moved
@@ -90,15 +94,42 @@ impl Coordinator {
             let Response::QuotaUsage(before) = response.map_err(must_retry)? else {
                 return Err(unexpected_response());
             };
-            if let Some(before) = before
-                && let Some(excess) = quota.limits.excess(quota.holder(), before, changes[&inode])
-            {
+            let Some(before) = before else { continue };
+            if let Some(excess) = quota.limits.excess(quota.holder(), before, changes[&inode]) {
                 return Ok(Some((excess, link)));
             }
+            totals.insert(inode, before + changes[&inode]);
         }
-        Ok(owners.into_iter().find_map(|(owner, (change, link))| {
+        let excess = owners.into_iter().find_map(|(owner, (change, link))| {
             Some((self.cluster.owner_excess(owner, change)?, link))
-        }))
+        });
+        if excess.is_none() {
+            self.send_usage_elsewhere(moved, usages, &totals).await?;
+        }
+        Ok(excess)
+    }
+
+    /// Without this, a shard could use the entire limit of a quota that it has just entered.
+    async fn send_usage_elsewhere(
+        &self,
+        moved: &[&Reattachment],
+        usages: Vec<Usage>,
+        totals: &BTreeMap<Inode, Usage>,
+    ) -> Result<()> {
+        let mut steps = Vec::new();
+        for (child, own) in moved.iter().zip(usages) {
+            let elsewhere = |it: DirQuota| Some((it.inode, *totals.get(&it.inode)? - own));
+            let entered = only_in(&child.to, &child.from);
+            let quotas = Vec::from_iter(entered.into_iter().filter_map(elsewhere));
+            if !quotas.is_empty() {
+                let step = TxnStep::EnterQuotas(quotas);
+                steps.push(self.send_before_decision(child.shard, step, STEP_TIMEOUT));
+            }
+        }
+        for result in join_bounded(steps).await {
+            result?.map_err(must_retry)?;
+        }
+        Ok(())
     }
 }
 

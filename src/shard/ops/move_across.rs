@@ -159,7 +159,8 @@ pub(crate) fn replay_half(
     op: &Op,
     half: &Move,
 ) -> Result<OpResult> {
-    batch.attempt(|batch| apply_half(batch, caller, op, half))
+    let run = |batch: &mut WriteBatch<'_>| apply_half(batch, caller, op, half);
+    batch.attempt(|batch| within_quotas(batch, caller, op, Some(half), run))
 }
 
 fn apply_half(

@@ -1,5 +1,5 @@
-//! Pure: moves usage between a shard and the others in the entry of a split or merge, so that each
-//! side sees the same totals as before.
+//! Pure: moves usage between a shard and the others in the entry of a split, merge or rename, so that
+//! each side sees the same totals as before.
 
 use crate::schema::quotas::{DirQuota, QuotaRow, index_key, row_key};
 use crate::schema::records::encode;
@@ -9,7 +9,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::usage::{Direction, TreeOwners};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Inode, QuotaId, Usage};
+use dfs_core::types::{Inode, QuotaId, ShardTime, Usage};
 use dfs_store::RecordChange;
 use std::collections::BTreeMap;
 
@@ -150,6 +150,41 @@ pub(crate) fn before_merge(
         }
     }
     batch.edit_owner_counts(|counts| counts.is_shifted |= owners.is_estimate);
+    Ok(())
+}
+
+/// Accounts for this shard's half of a rename. The other half takes these changes back.
+pub(super) fn after_rename(
+    batch: &mut WriteBatch<'_>,
+    changes: Vec<(QuotaId, Usage)>,
+) -> Result<()> {
+    let now = batch.header().time;
+    for (id, change) in changes {
+        let mut row = batch.quota_row(id)?;
+        row.elsewhere = (row.elsewhere - change).at_least(Usage::ZERO);
+        // Holds are apart, or steady renames would hide all removals elsewhere.
+        if (-change).raises()
+            && (row.floor_until == ShardTime(0) || now > row.floor_until.plus_ms(HOLD_MS))
+        {
+            row.floor_until = now.plus_ms(HOLD_MS);
+        }
+        batch.put_quota_row(id, &row);
+    }
+    Ok(())
+}
+
+/// Applies `TxnStep::EnterQuotas`. If the transaction aborts, a later update drops the unused rows.
+pub(crate) fn enter(batch: &mut WriteBatch<'_>, quotas: &[(Inode, Usage)]) -> Result<()> {
+    if !batch.header().has_quotas() {
+        return Ok(());
+    }
+    for (dir, elsewhere) in quotas {
+        let id = QuotaId::Dir(*dir);
+        let mut row = batch.quota_row(id)?;
+        row.elsewhere = elsewhere.at_least(Usage::ZERO);
+        row.floor_until = batch.header().time.plus_ms(HOLD_MS);
+        batch.put_quota_row(id, &row);
+    }
     Ok(())
 }
 

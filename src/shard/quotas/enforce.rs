@@ -3,8 +3,9 @@
 //! 1. An operation is rejected only if it raises a usage above its limit.
 //! 2. A participant checks at prepare, and never at commit. The shard's own changes are not checked.
 //! 3. Each half of a cross-shard rename ignores the quotas whose usage the other half takes back:
-//!    those above both paths, and those of owners.
+//!    those above both paths, and those of owners. It adjusts their usage elsewhere instead.
 
+use crate::quotas::boundary;
 use crate::schema::cross_shard::Move;
 use crate::schema::quotas::DirQuota;
 use crate::schema::reject::{OpError, StepResult, reject};
@@ -26,6 +27,24 @@ pub(crate) fn within_quotas<T>(
 ) -> StepResult<T> {
     batch.usage_log.clear();
     let output = run(batch)?;
+    if let (Some(_), Op::Rename { from, to, .. }) = (half, op.plain()) {
+        let common = from
+            .names()
+            .zip(to.names())
+            .take_while(|(from, to)| from == to)
+            .count();
+        let log = &mut batch.usage_log;
+        let dirs = log
+            .dirs
+            .extract_if(.., |(quota, _)| usize::from(quota.depth) <= common);
+        let mut moved = Vec::from_iter(dirs.map(|(quota, change)| (quota.id(), change)));
+        moved.extend(
+            log.owners
+                .drain(..)
+                .map(|(owner, change)| (QuotaId::User(owner), change)),
+        );
+        boundary::after_rename(batch, moved)?;
+    }
     if is_checked(batch, caller) {
         check(batch, op, half)?;
     }
@@ -37,17 +56,6 @@ fn is_checked(batch: &WriteBatch<'_>, caller: &Caller<'_>) -> bool {
 }
 
 fn check(batch: &mut WriteBatch<'_>, op: &Op, half: Option<&Move>) -> StepResult<()> {
-    if let (Some(_), Op::Rename { from, to, .. }) = (half, op.plain()) {
-        let common = from
-            .names()
-            .zip(to.names())
-            .take_while(|(from, to)| from == to)
-            .count();
-        let log = &mut batch.usage_log;
-        log.dirs
-            .retain(|(quota, _)| usize::from(quota.depth) > common);
-        log.owners.clear();
-    }
     while let Some((quota, change)) = batch.usage_log.dirs.pop() {
         if let Some(excess) = dir_excess(batch, &quota, change, change)? {
             let at_target = match (half, op.plain()) {

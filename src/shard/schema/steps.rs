@@ -10,7 +10,7 @@ use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, PARTICIPANTS_MAX, REQUEST_TOKENS_MAX};
 use dfs_core::types::{
     ClusterIncarnation, DfsPath, FileId, Gid, GroupId, Inode, NameRange, NodeId, ReplicaId,
-    Revision, ShardTime, Timestamp, TxnId, Uid,
+    Revision, ShardTime, Timestamp, TxnId, Uid, Usage,
 };
 use dfs_proto::{LockToken, Op, OpResult};
 use serde::{Deserialize, Serialize};
@@ -128,6 +128,9 @@ pub enum TxnStep {
     Snapshot(Box<SnapshotTask>),
     /// `Freeze`, for the merge of a name range. Since state machine version 9.
     FreezeRangeForMerge(Box<Freeze>),
+    /// Tells a frozen shard the usage elsewhere of the directory quotas that it is about to enter.
+    /// Needs feature level 0.27.
+    EnterQuotas(Vec<(Inode, Usage)>),
 }
 
 impl From<SnapshotTask> for TxnStep {

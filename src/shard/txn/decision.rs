@@ -1,5 +1,6 @@
 //! Pure: applies the steps of cross-shard transactions, and keeps their decisions.
 
+use crate::quotas::boundary;
 use crate::schema::command::CHUNK_PIN_MS;
 use crate::schema::keys;
 use crate::schema::records::encode;
@@ -43,6 +44,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, step: &TxnStep, wall: Timestamp) -> Step
             sessions::merge_session_slots(batch, slots)?;
         }
         TxnStep::Finish { txn, decision } => finish(batch, *txn, *decision, wall)?,
+        TxnStep::EnterQuotas(quotas) => boundary::enter(batch, quotas)?,
         TxnStep::Forget(txn) => forget(batch, *txn)?,
         TxnStep::Recover(step) => recovery::apply(batch, step, wall)?,
     }

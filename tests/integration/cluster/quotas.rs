@@ -179,6 +179,26 @@ fn no_verb_gets_past_a_quota_and_each_works_once_it_is_raised() {
 }
 
 #[test]
+fn a_shard_that_enters_a_full_quota_cannot_grow() {
+    let cluster = &start(1);
+    run(
+        cluster,
+        &[
+            "mkdir -p /q/removed /outside",
+            "shard split /q/removed",
+            "shard split /outside",
+            "rm -r /q/removed",
+            "put f1000 /q/f",
+            "quota set /q --bytes 1000",
+            "mv /outside /q/moved",
+        ],
+    );
+    rejected(cluster, "put f1 /q/moved/f");
+    run(cluster, &["undelete /q/removed"]);
+    rejected(cluster, "put f1 /q/removed/f");
+}
+
+#[test]
 fn one_of_sixteen_writers_gets_the_last_megabyte() {
     let cluster = &start(1);
     run(cluster, &["mkdir /q", "quota set /q --bytes 1MiB"]);

@@ -46,6 +46,16 @@ fn chown(at: &str, owner: Uid) -> Op {
 }
 
 impl ShardSet {
+    /// Returns these directories, with a limit of 100 bytes for `/q` or for a user.
+    fn with_quota(holder: QuotaHolder, dirs: &[&str]) -> ShardSet {
+        let mut set = ShardSet::with(dirs, &[]);
+        match holder {
+            QuotaHolder::Dir { .. } => set.as_admin(set_quota("/q", bytes(100))),
+            QuotaHolder::User(uid) => set.update_quota(FIRST, QuotaId::User(uid), bytes(100), 0),
+        }
+        set
+    }
+
     fn as_admin(&mut self, op: Op) {
         self.client.user = admin();
         self.op(op);
@@ -139,12 +149,8 @@ fn an_announced_size_fails_before_any_content() {
 #[test]
 fn a_split_and_a_merge_keep_the_totals_on_both_sides() {
     for holder in [TOP, QuotaHolder::User(ann().uid)] {
-        let mut set = ShardSet::with(&["/q/a/inner", "/q/b"], &[]);
+        let mut set = ShardSet::with_quota(holder, &["/q/a/inner", "/q/b"]);
         set.as_admin(set_quota("/q/a/inner", bytes(1_000)));
-        match holder {
-            QuotaHolder::Dir { .. } => set.as_admin(set_quota("/q", bytes(100))),
-            QuotaHolder::User(uid) => set.update_quota(FIRST, QuotaId::User(uid), bytes(100), 0),
-        }
         for (at, size) in [("/q/f", 10), ("/q/a/f", 30), ("/q/b/f", 50)] {
             set.op(file(at, size));
         }
@@ -166,6 +172,38 @@ fn a_split_and_a_merge_keep_the_totals_on_both_sides() {
                 set.quota_survey(child).usage.is_empty(),
                 "a merged shard has usage"
             );
+        }
+    }
+}
+
+#[test]
+fn a_range_split_keeps_the_totals_on_both_sides() {
+    for holder in [TOP, QuotaHolder::User(ann().uid)] {
+        let mut set = ShardSet::with_quota(holder, &["/q/m"]);
+        set.as_admin(set_quota("/q/m", bytes(1_000)));
+        for (at, size) in [("/q/a", 10), ("/q/m/f", 30), ("/q/x", 50)] {
+            set.op(file(at, size));
+        }
+        for boundary in ["/q/g", "/q/t"] {
+            set.split_range(boundary).unwrap();
+            for at in ["/q/b", "/q/m/new", "/q/y"] {
+                assert_eq!(set.excess(file(at, 11)), (holder, 90), "{at}");
+            }
+        }
+        set.op(rename("/q/x", "/q/b", Never));
+        set.check();
+    }
+}
+
+#[test]
+fn a_cross_shard_rename_keeps_the_totals_on_both_sides() {
+    for holder in [TOP, QuotaHolder::User(ann().uid)] {
+        let mut set = ShardSet::with_quota(holder, &["/q/a"]);
+        set.op(file("/q/f", 90));
+        set.split("/q/a").unwrap();
+        set.op(rename("/q/f", "/q/a/f", Never));
+        for at in ["/q/new", "/q/a/new"] {
+            assert_eq!(set.excess(file(at, 11)), (holder, 90), "{at}");
         }
     }
 }
