@@ -75,3 +75,13 @@ def test_a_new_group_and_a_revocation_reach_a_running_mount(cluster, remote, b, 
     os.stat(mount.path)
     os.statvfs(mount.path)
     assert mount.stop() == 0
+
+
+def test_an_open_reaches_the_directory_that_has_replaced_a_private_one(cluster, remote, new_mount):
+    cluster.dfs("mkdir", "--mode", "700", f"{remote}/current")
+    cluster.dfs("mkdir", f"{remote}/next")
+    cluster.dfs("put", "-", f"{remote}/next/f", input=b"new")
+    mount = new_mount(user="ann").path
+    assert errno_of(os.stat, mount / "current/f") == "EACCES"
+    cluster.dfs("mv", "--exchange", f"{remote}/current", f"{remote}/next")
+    assert (mount / "current/f").read_bytes() == b"new"

@@ -11,7 +11,7 @@ use crate::options::MountOptions;
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::types::{DfsPath, FileId, Kind, Name, ReadLevel, SnapshotId};
 use dfs_client::{AttrChanges, Client, EntryInfo, Env, admin, snapshot_of};
-use dfs_client::{Error, ListOptions, Reason, Result};
+use dfs_client::{Code, Error, ListOptions, Reason, Result};
 use fuser::Errno;
 use rustix::process::{getegid, geteuid};
 use std::sync::Arc;
@@ -177,6 +177,19 @@ impl Inodes {
             }
             Ok(None) => self.locked(|state, now| state.table.former_path(dir, now)),
             Err(error) if error.is(Reason::StalePath) => Some(self.path(dir).map_err(|_| error)?),
+            // The directory that has taken the path of `dir` may have other permissions.
+            Err(error) if error.code == Code::Denied => {
+                let former = self.locked(|state, now| state.table.former_path(dir, now));
+                if let Some(path) = former.and_then(|former| former.join(name).ok()) {
+                    let info =
+                        Box::pin(self.client.fs().stat(&path, ReadLevel::Linearizable)).await;
+                    if info.is_ok() {
+                        self.locked(|state, now| state.table.take_displaced(dir, now));
+                        return Err(Reason::StalePath.at(&path));
+                    }
+                }
+                return Err(error);
+            }
             Err(error) => return Err(error),
         };
         if let Some(path) = former.and_then(|former| former.join(name).ok()) {
