@@ -17,6 +17,7 @@ const CONCURRENT_SHARDS_MAX: usize = 16;
 
 impl<'a> Fs<'a> {
     /// Changes the limits of a directory or a user. They may be below the usage. Safe to repeat.
+    /// Returns the operation id for a directory; the change of a user has none.
     ///
     /// # Errors
     /// `denied` unless the user is an administrator; `not_found`; `conflict` for a file, or while a
@@ -26,18 +27,18 @@ impl<'a> Fs<'a> {
         subject: QuotaSubject,
         change: QuotaChange,
         ids: &'a OpIds,
-    ) -> BoxFuture<'a, Result<()>> {
+    ) -> BoxFuture<'a, Result<Option<String>>> {
         Box::pin(async move {
             let cluster = self.client.admin();
             let result = match subject {
                 QuotaSubject::Dir(path) => self
                     .change(Op::SetQuota { path, change }, ids)
                     .await
-                    .map(drop),
+                    .map(|report| Some(report.op_id)),
                 QuotaSubject::User(user) => cluster
                     .call(admin::SetUserQuota { user, change })
                     .await
-                    .map(drop),
+                    .map(|_| None),
             };
             match result {
                 Err(error) if error.is_unknown_request() => Err(cluster

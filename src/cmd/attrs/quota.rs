@@ -63,7 +63,7 @@ enum QuotaVerb {
         #[command(flatten)]
         subject: Subject,
     },
-    /// Show every quota that applies to a path, the nearest first, or that of a user
+    /// Show the quotas that apply to your writes to a path, the nearest first, or that of a user
     #[command(after_help = GET_EXAMPLES)]
     Get {
         #[command(flatten)]
@@ -104,7 +104,11 @@ impl Subject {
     fn parse(self) -> Result<QuotaSubject> {
         match self.user {
             Some(name) => Ok(QuotaSubject::User(name)),
-            None => DfsPath::parse(&self.path.unwrap_or_default()).map(QuotaSubject::Dir),
+            None => DfsPath::parse(&self.path.unwrap_or_default())
+                .map(QuotaSubject::Dir)
+                .map_err(|error| {
+                    error.hint("give the absolute path of a directory, or --user USER")
+                }),
         }
     }
 }
@@ -150,18 +154,26 @@ async fn change(cx: &Context, subject: QuotaSubject, change: QuotaChange, op: Op
         QuotaSubject::Dir(path) => cx.connect_to_change(&op.lock, [path]).await?,
         QuotaSubject::User(_) => cx.connect().await?,
     };
-    client
+    let op_id = client
         .fs()
         .set_quota(subject.clone(), change, &op.single())
         .await?;
+    if let (QuotaSubject::Dir(path), Some(id)) = (&subject, &op_id) {
+        cx.note_op(path, id);
+    }
     let mut quotas = get(&subject, &client)
         .await
         .map_err(Error::unknown_outcome)?;
-    quotas.retain(|quota| quota.subject == subject);
+    let above = quotas
+        .extract_if(.., |quota| quota.subject != subject)
+        .count();
     if cx.json() {
-        return cx.out.json(&QuotasJson::new(&quotas));
+        return cx.out.json(&QuotasJson::new(&quotas).with_op_id(op_id));
     }
     if !cx.quiet() {
+        if quotas.is_empty() && above > 0 {
+            print_note("other quotas still apply there; `dfs quota get` shows them");
+        }
         quotas.iter().flat_map(excess_notes).for_each(print_note);
     }
     Ok(())
@@ -175,7 +187,10 @@ async fn get(subject: &QuotaSubject, client: &Client) -> Result<Vec<QuotaInfo>> 
 }
 
 fn parse_bytes(text: &str) -> Result<Limit> {
-    (text != "none").then(|| parse_size(text)).transpose()
+    (text != "none")
+        .then(|| parse_size(text))
+        .transpose()
+        .map_err(|error| error.hint("write a size such as 100GiB, or `none`"))
 }
 
 fn parse_entries(text: &str) -> Result<Limit> {

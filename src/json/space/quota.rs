@@ -10,6 +10,9 @@ use utoipa::ToSchema;
 #[schema(as = Quotas)]
 pub struct QuotasJson<'a> {
     quotas: Vec<QuotaJson<'a>>,
+    /// Only in the result of a change to a directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    op_id: Option<String>,
 }
 
 /// The quota of a directory or of a user.
@@ -51,7 +54,12 @@ impl<'a> QuotasJson<'a> {
         });
         QuotasJson {
             quotas: quotas.collect(),
+            op_id: None,
         }
+    }
+
+    pub fn with_op_id(self, op_id: Option<String>) -> Self {
+        QuotasJson { op_id, ..self }
     }
 }
 

@@ -148,7 +148,7 @@ async fn limit_entries(admin: &Client, subject: QuotaSubject, limit: u64) -> Res
         bytes: None,
         entries: Some(Some(limit)),
     };
-    admin.fs().set_quota(subject, change, IDS).await
+    admin.fs().set_quota(subject, change, IDS).await.map(drop)
 }
 
 fn is_accepted<T>(result: Result<T>) -> Result<bool> {
