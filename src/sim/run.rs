@@ -16,7 +16,7 @@ use crate::workload::redundancies::Redundancies;
 use crate::workload::snapshots::{self, model::SharedModel};
 use crate::workload::subtree_rename::{self, Subtrees};
 use crate::workload::watchers::Watcher;
-use crate::workload::{batch, edits, long_read, modes, quotas};
+use crate::workload::{batch, edits, long_read, modes, quotas, ranges};
 use dfs_client::{Client, OpIds, admin};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use futures::future::BoxFuture;
@@ -175,6 +175,7 @@ impl Run {
         let watcher = self.watchers[number].clone();
         let recorder = self.recorder.clone();
         let tls = self.cluster.user_tls();
+        let has_ranges = self.is_sharded && ranges::is_enabled(self.seed);
         let is_sharded = self.is_sharded;
         move |connector: &Connector, client: &Client, seed: u64| {
             let spawn = |task: BoxFuture<'static, ()>| connector.env.spawn.spawn("workload", task);
@@ -193,6 +194,18 @@ impl Run {
                 )));
                 spawn(Box::pin(locks.disturb(client, is_sharded, seed)));
             } else if number == 1 && is_sharded {
+                if has_ranges {
+                    spawn(Box::pin(ranges::divide(
+                        client.clone(),
+                        recorder.clone(),
+                        seed,
+                    )));
+                    spawn(Box::pin(ranges::work(
+                        client.clone(),
+                        recorder.clone(),
+                        seed,
+                    )));
+                }
                 let user = connector.with_identity(tls);
                 spawn(Box::pin(async move {
                     modes::work(client, user.connect().await, recorder, seed).await;

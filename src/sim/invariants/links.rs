@@ -70,7 +70,9 @@ async fn compare(client: &Client, link: &ParentLink) -> Result<Option<String>> {
         if actual != Some((copy.uid, copy.gid, copy.mode, copy.policy)) {
             return Ok(Some(format!("{dir} has {actual:?}, not {copy:?}")));
         }
-        dir = dir.join(&step.name)?;
+        if link.range_step() != Some(step) {
+            dir = dir.join(&step.name)?;
+        }
     }
     client.fs().stat(&dir, level).await.map(|_| None)
 }

@@ -13,7 +13,7 @@ use dfs_client::{
     ByteRange, Client, EntryInfo, Input, LockGuard, LockOptions, LockScope, LockToken, NoProgress,
     OpIds, PutOptions, RangeLocks, RangeMode,
 };
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileInfo, ReadLevel, Replacement};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -254,8 +254,9 @@ impl Locks {
         let Err(error) = result else {
             return true;
         };
-        if !matches!(error.code, Code::Locked | Code::NotFound) && !self.recorder.is_excused(&error)
-        {
+        let is_expected =
+            matches!(error.code, Code::Locked | Code::NotFound) || error.is(Reason::DirDivided);
+        if !is_expected && !self.recorder.is_excused(&error) {
             let text = format!("the lock workload failed: {:?} {error}", error.code);
             self.recorder.violation(text);
         }

@@ -6,6 +6,7 @@
 //! - `locks`, `modes`: contention for locks, and the access of an ordinary user
 //! - `objects`: the keys of a bucket, as S3 gateways use them
 //! - `quotas`: a directory that is kept at its quota
+//! - `ranges`: directories that are divided by name range
 //! - `redundancies`: erasure-coded and compressed files, and their conversion
 //! - `snapshots`: directory snapshots of a tree that changes
 //! - `watchers`: each keeps a `mirror` of what the others change
@@ -23,6 +24,7 @@ pub(crate) mod mirror;
 pub(crate) mod modes;
 pub(crate) mod objects;
 pub(crate) mod quotas;
+pub(crate) mod ranges;
 pub(crate) mod recorder;
 pub(crate) mod redundancies;
 pub(crate) mod snapshots;

@@ -10,6 +10,7 @@ use dfs_client::{
 };
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Kind};
+use dfs_shard::txn::recovery::LOST_AND_FOUND;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -210,7 +211,7 @@ impl Watcher {
             let listings = listings.await?;
             level = dirs.into_iter().zip(listings).collect();
         }
-        Ok((tree, cursor))
+        Ok((without_salvaged_copies(tree), cursor))
     }
 
     fn apply(&self, event: WatchEvent) {
@@ -253,4 +254,13 @@ impl Watcher {
     fn has_failed(&self) -> bool {
         self.state.lock().has_failed
     }
+}
+
+/// A recovery may salvage an entry that also exists elsewhere, but a mirror has one node for each id.
+fn without_salvaged_copies(mut tree: Tree) -> Tree {
+    let is_salvaged = |at: &&DfsPath| at.as_str().contains(LOST_AND_FOUND);
+    let is_copy = |at: &&DfsPath| tree.values().filter(|it| it.0 == tree[*at].0).count() > 1;
+    let copies = Vec::from_iter(tree.keys().filter(is_salvaged).filter(is_copy).cloned());
+    tree.retain(|at, _| !copies.iter().any(|copy| at.is_at_or_below(copy)));
+    tree
 }

@@ -16,13 +16,14 @@ const ATTEMPT_TIMEOUT: &str = "10s";
 const PAUSE_MS_MAX: u64 = 2_000;
 /// Acceptable error codes: the directory is missing, is already a shard, is not a shard, or has a
 /// child shard.
-const EXPECTED_CODES: [&str; 3] = ["not_found", "exists", "conflict"];
+const EXPECTED_CODES: [&str; 4] = ["not_found", "exists", "conflict", "not_empty"];
 
 /// Counts of successful shard operations, and of all commands attempted.
 #[derive(Debug, Default)]
 pub struct AdminStats {
     pub splits: u64,
     pub merges: u64,
+    pub range_splits: u64,
     pub transfers: u64,
     pub commands: u64,
 }
@@ -56,15 +57,30 @@ impl AdminWorkload {
     pub fn run(mut self) -> AdminStats {
         while !self.shared.stop.load(Ordering::Relaxed) {
             let dir = self.rng.pick(&self.dirs).clone();
-            match self.rng.below(5) {
+            match self.rng.below(6) {
                 0..=1 => self.stats.splits += u64::from(self.attempt(&["split", &dir])),
                 2..=3 => self.stats.merges += u64::from(self.attempt(&["merge", &dir])),
+                4 => self.divide(),
                 _ => self.transfer(),
             }
             let pause = self.rng.below(PAUSE_MS_MAX);
             std::thread::sleep(Duration::from_millis(pause));
         }
         self.stats
+    }
+
+    /// Splits off or merges a name range. Half of the directories stay whole, so that they can be merged.
+    fn divide(&mut self) {
+        let dir = self
+            .rng
+            .pick(&self.dirs[..self.dirs.len().div_ceil(2)])
+            .clone();
+        let at = *self.rng.pick(&["f2", "f6", "z"]);
+        if self.attempt(&["split", &dir, "--at", at]) {
+            self.stats.range_splits += 1;
+        } else {
+            self.attempt(&["merge", &dir, "--at", at]);
+        }
     }
 
     fn transfer(&mut self) {

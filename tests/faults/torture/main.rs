@@ -197,7 +197,10 @@ fn torture() {
     let rewritten: u64 = reports.iter().map(|report| report.rewritten).sum();
     println!("torture: {rewritten} files converted to another policy");
     println!("torture: shard operations: {admin_stats:?}");
-    let enough = admin_stats.splits > 0 && admin_stats.merges > 0 && rewritten > 0;
+    let enough = admin_stats.splits > 0
+        && admin_stats.merges > 0
+        && admin_stats.range_splits > 0
+        && rewritten > 0;
     assert!(
         minutes < SHARD_OPS_REQUIRED_FROM_MINUTES || enough,
         "{admin_stats:?}"
