@@ -3,7 +3,7 @@
 use super::records::{IDS, dir, former_child, link, page, slot_row};
 use super::snapshot_home;
 use super::values::{PAGE, extensions, file, name, time};
-use super::{golden, golden_by_version, golden_grown, golden_variants, leases};
+use super::{golden, golden_by_version, golden_grown, golden_variants, leases, ranges};
 use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
 use crate::schema::cross_shard::{
     CrossShard, Incoming, Move, Participant, Reattachment, Role, Staging,
@@ -14,7 +14,7 @@ use crate::schema::payload::{
 };
 use crate::schema::records::{IdRange, PageIndex};
 use crate::schema::steps::{
-    Decision, Freeze, Merge, NewShard, Prepare, RecoveryStep, Split, Stage, TxnStep,
+    Decision, Freeze, Merge, MergeRange, NewShard, Prepare, RecoveryStep, Split, Stage, TxnStep,
 };
 use crate::schema::txn_record::{Committed, Frozen, Prepared, Transaction};
 use crate::testing::{path, undelete};
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use dfs_core::error::Reason;
 use dfs_core::types::{
     BlobId, FileId, FileVersion, Gid, GroupId, Inode, NodeId, OpSeq, PageId, PinId, ReplicaId,
-    Revision, SessionId, SessionSlot, ShardTime, TxnId, Uid,
+    Revision, SessionId, SessionSlot, ShardTime, TxnId, Uid, Usage,
 };
 use dfs_proto::{Mutation, RequestId};
 
@@ -124,10 +124,18 @@ fn command_encoding_is_stable() {
     let commands = vec![
         Command::Propose(proposal),
         Command::StateMachine(1),
-        Command::Split(split),
+        Command::Split(split.clone()),
         Command::Merge(merge),
+        Command::SplitRange(split, ranges::names()),
+        Command::MergeRange(Box::new(MergeRange {
+            time,
+            wall,
+            user,
+            frozen: vec![PARTICIPANT],
+            range: ranges::state(),
+        })),
     ];
-    golden_variants("commands", commands);
+    golden_by_version("commands", [4; 8], commands);
 }
 
 #[test]
@@ -232,8 +240,10 @@ fn step_encoding_is_stable() {
         TxnStep::Forget(TxnId(4)),
         TxnStep::Recover(Box::new(RecoveryStep::Detach(GroupId(5)))),
         TxnStep::PrepareWithTokens(Box::new(prepare), vec![leases::token()]),
-        TxnStep::FreezeForMerge(Box::new(freeze)),
+        TxnStep::FreezeForMerge(Box::new(freeze.clone())),
         snapshot_home::step(),
+        TxnStep::FreezeRangeForMerge(Box::new(freeze)),
+        TxnStep::EnterQuotas(vec![(Inode(2), Usage::of_entry(3))]),
     ];
     let recovery_steps = vec![
         RecoveryStep::Raise {
@@ -254,7 +264,7 @@ fn step_encoding_is_stable() {
         RecoveryStep::SalvageImports(TxnId(6)),
     ];
     golden_variants("recovery-steps", recovery_steps);
-    golden_by_version("steps", [9, 11, 11, 11, 11, 11], steps);
+    golden_by_version("steps", [9, 11, 11, 11, 11, 11, 12, 12], steps);
     golden_variants("decisions", vec![Decision::Abort, COMMIT]);
     golden_variants(
         "roles",

@@ -13,6 +13,7 @@ mod objects;
 mod ops;
 mod posix;
 mod quotas;
+mod ranges;
 mod records;
 mod snapshot_history;
 mod snapshot_home;
@@ -51,11 +52,12 @@ fn golden_by_version<T: Serialize + DeserializeOwned + PartialEq + Debug, const 
     counts: [usize; N],
     mut all: Vec<T>,
 ) {
-    for (value, index) in all.iter().zip(0..) {
-        assert_eq!(codec::encode(value)[1], index, "the position of {value:?}");
+    for (value, index) in all.iter().zip(0_u32..) {
+        let position = codec::decode_start::<u32>(&codec::encode(value)).unwrap().0;
+        assert_eq!(position, index, "the position of {value:?}");
     }
     let mut next = [0; 256];
-    next[0] = all.len() as u8;
+    postcard::to_slice(&all.len(), &mut next).unwrap();
     let missing = postcard::from_bytes::<T>(&next).ok();
     assert_eq!(missing, None, "a variant has no golden bytes");
     for (before, version) in counts.into_iter().zip(2..N + 2).rev() {

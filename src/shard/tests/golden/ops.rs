@@ -282,7 +282,12 @@ fn reason_encoding_is_stable() {
     golden_by_version(
         "reasons",
         counts,
-        [eighth, super::quotas::reasons()].concat(),
+        [
+            eighth,
+            super::quotas::reasons(),
+            super::ranges::REASONS.into(),
+        ]
+        .concat(),
     );
 }
 

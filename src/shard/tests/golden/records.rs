@@ -236,8 +236,14 @@ fn change_row_encoding_is_stable() {
         LoggedChange::Reattached,
         LoggedChange::Recovered { after: Revision(7) },
         LoggedChange::MovedOut { to: "/to".into() },
+        LoggedChange::RangeSplit(GroupId(8), super::ranges::names()),
+        LoggedChange::RangeMerged {
+            shard: GroupId(9),
+            last: Revision(10),
+            names: super::ranges::names(),
+        },
     ];
-    super::golden_grown("changes", 10, changes);
+    super::golden_by_version("changes", [10, 11, 11, 11, 11, 11, 11, 11], changes);
     let row = ChangeRow {
         time: ShardTime(1),
         wall: time(2),

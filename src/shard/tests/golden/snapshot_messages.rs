@@ -145,8 +145,14 @@ fn the_encoding_of_reads_is_stable() {
         },
         SnapshotQuery::Xattrs,
         SnapshotQuery::Policies,
+        SnapshotQuery::ListFrom {
+            start: name("b"),
+            after: Some(name("a")),
+            limit: 4,
+            attrs: true,
+        },
     ];
-    super::golden_variants("snapshot-read-queries", queries);
+    super::golden_by_version("snapshot-read-queries", [5; 8], queries);
     let file = super::values::file();
     let info = EntryInfo::File(file.clone());
     let answers = vec![

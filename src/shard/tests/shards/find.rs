@@ -1,6 +1,6 @@
 //! Tests searches: random histories against a walk by listings, their cost, and intents.
 
-use crate::read::{ListQuery, Listing, UserView};
+use crate::read::{ListQuery, UserView};
 use crate::testing::{
     admin, ann, bob, mkdir_all, path, put, remove, rename, set_attrs, undelete, write,
 };
@@ -8,7 +8,7 @@ use crate::tests::content_support::{data, replace};
 use crate::tests::shards::shard_set::ShardSet;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::Precondition::{Absent, Supersede};
-use dfs_core::types::{DfsPath, Extent, Gid, Kind, Replacement, Special, Uid, WallTime};
+use dfs_core::types::{DfsPath, Extent, Gid, Kind, Replacement, RouteKey, Special, Uid, WallTime};
 use dfs_proto::{
     AttrChanges, Body, EntryInfo, Filter, FindItem, FindPage, FindPosition, FindRequest, Op,
     Removal, SizeTest,
@@ -20,13 +20,17 @@ use proptest::sample::select;
 /// Later than the clock of any test.
 const FUTURE_MS: i64 = 1 << 40;
 
-/// Reads from the shard of a directory, as the set's user.
-fn read<T>(set: &ShardSet, dir: &DfsPath, read: impl FnOnce(UserView<'_>) -> T) -> T {
-    read(UserView::new(&set.state(set.owner(dir)), &set.client.user))
+/// Reads from the shard of a key, as the set's user.
+fn read<'k, T>(
+    set: &ShardSet,
+    key: impl Into<RouteKey<'k>>,
+    read: impl FnOnce(UserView<'_>) -> T,
+) -> T {
+    read(UserView::new(&set.state(set.owner(key)), &set.client.user))
 }
 
 fn page(set: &ShardSet, request: &FindRequest) -> Result<FindPage> {
-    read(set, &request.dir, |view| view.find(request))
+    read(set, request.route_key(), |view| view.find(request))
 }
 
 /// Tests one entry as a client does.
@@ -55,7 +59,9 @@ fn test(
 fn find(set: &ShardSet, mut request: FindRequest, work: usize) -> Vec<FindItem> {
     let mut found = Vec::new();
     while request.depth_max != Some(0) {
-        let page = read(set, &request.dir, |view| view.find_within(&request, work));
+        let page = read(set, request.route_key(), |view| {
+            view.find_within(&request, work)
+        });
         let page = page.unwrap_or_else(|error| FindPage {
             items: vec![FindItem::Failed(error.into())],
             ..FindPage::default()
@@ -90,10 +96,22 @@ fn walk(set: &ShardSet, request: &FindRequest, dir: &DfsPath) -> Vec<FindItem> {
         attrs: request.reads_attributes(),
         ..ListQuery::default()
     };
-    let entries = match read(set, dir, |view| view.list(dir, &query)) {
-        Ok(Listing::Page { entries, .. }) => entries,
-        other => return vec![FindItem::Failed(other.unwrap_err().into())],
-    };
+    let mut entries = Vec::new();
+    let mut start = None;
+    loop {
+        let key = RouteKey::page(dir, start.as_ref());
+        let page = match read(set, key, |view| {
+            view.list_range(dir, start.as_ref(), &query)
+        }) {
+            Ok(page) => page,
+            Err(error) => return vec![FindItem::Failed(error.into())],
+        };
+        entries.extend(page.entries);
+        start = page.end;
+        if start.is_none() {
+            break;
+        }
+    }
     let mut found = Vec::new();
     for (name, info) in entries {
         let at = dir.join(&name).unwrap();
@@ -259,8 +277,12 @@ fn change(set: &mut ShardSet, kind: u8, new: &str, choice: usize) {
         9 | 10 => vec![parent, rename(old, &new, Replacement::Never)],
         11 => vec![remove(old, Removal::Tree), undelete(old)],
         12 => vec![remove(old, Removal::Tree)],
+        13 | 14 => {
+            set.split_range(old).ok();
+            return;
+        }
         _ if !is_dir => return,
-        _ if set.at(old) == set.owner(&path(old).parent().unwrap()) => {
+        _ if set.at(old) == set.owner(RouteKey::entry(&path(old))) => {
             set.split(old).ok();
             return;
         }
@@ -311,7 +333,7 @@ proptest! {
 
     #[test]
     fn searches_agree_with_a_walk(
-        changes in prop::collection::vec((0..16_u8, PATHS, 0..1_000_usize), 0..60),
+        changes in prop::collection::vec((0..18_u8, PATHS, 0..1_000_usize), 0..60),
         queries in prop::collection::vec((any_request(), 0..100_usize), 24),
     ) {
         let mut set = ShardSet::with(&["/t"], &[]);
