@@ -8,6 +8,7 @@
 //! | `change`, `event` | the result of a change; an event of a watch |
 //! | `lock`, [`lock_token`] | locks, and the text of their tokens |
 //! | `status`, `error` | the state of the cluster; a failure |
+//! | [`name_range`] | the part of a directory that a shard has |
 //! | `key` | access keys, their users and their download links |
 //! | `transfer`, `xattr` | downloads, trees and syncs; extended attributes |
 //! | [`admin`], `ready` | the administrative verbs; the ready lines of servers |
@@ -56,7 +57,7 @@ pub use ready::{DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, Node
 pub use snapshot::{ScheduleJson, SchedulesJson, SnapshotJson, SnapshotsJson};
 pub use space::quota::{OwnerUsageJson, QuotasJson};
 pub use space::{DfJson, DuJson, RedundancySpaceJson};
-pub use status::StatusJson;
+pub use status::{StatusJson, name_range};
 pub use timestamp::{Time, time};
 pub use transfer::{GetJson, SyncChangeJson, SyncJson, TreeJson};
 pub use values::text;

@@ -1,6 +1,8 @@
 //! Pure: the JSON form of the cluster's status.
 
-use crate::admin::{NamesJson, dir_of, names_of};
+pub mod name_range;
+
+use crate::status::name_range::{NamesJson, dir_of, names_of};
 use crate::values::text;
 use dfs_core::types::{ClusterId, GroupId, NodeId};
 use dfs_proto::{

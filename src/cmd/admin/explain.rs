@@ -6,7 +6,7 @@ use crate::output::text::Escaped;
 use crate::support::context::Context;
 use dfs_client::admin;
 use dfs_core::error::Error;
-use dfs_core::types::{DfsPath, ReadLevel, ShardMap};
+use dfs_core::types::{DfsPath, NameRange, ReadLevel, ShardMap};
 use dfs_json::admin::ExplainJson;
 use dfs_proto::{ChunkLocation, EntryInfo, GroupInfo};
 
@@ -65,11 +65,12 @@ fn show(
     let leader = shard
         .leader
         .map_or("none".into(), |node| format!("node {node}"));
+    let prefix = NameRange::describe_prefix(&shard.prefix);
     let replicas: Vec<String> = shard.replicas.iter().map(ToString::to_string).collect();
     cx.out.line(format_args!(
         "   shard: {}, rooted at {}",
         shard.group,
-        Escaped::always(&shard.prefix)
+        Escaped::always(&prefix)
     ))?;
     cx.out
         .line(format_args!("  leader: {leader} (term {})", shard.term))?;

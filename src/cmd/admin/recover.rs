@@ -7,7 +7,7 @@ use crate::support::confirm::ask;
 use crate::support::context::Context;
 use dfs_client::admin;
 use dfs_core::error::Error;
-use dfs_core::types::GroupId;
+use dfs_core::types::{GroupId, NameRange};
 use dfs_json::admin::RecoveryJson;
 use dfs_proto::{RecoveredGroup, RecoveryOutcome, RecoveryRequest};
 use std::io::IsTerminal;
@@ -116,7 +116,9 @@ fn details(outcome: &RecoveryOutcome) -> Vec<String> {
 fn describe(it: &RecoveredGroup) -> String {
     let name = match it.group {
         GroupId::ROOT => "the root group".to_owned(),
-        shard if it.prefix.starts_with('/') => format!("shard {shard} ({})", it.prefix),
+        shard if it.prefix.starts_with('/') => {
+            format!("shard {shard} ({})", NameRange::describe_prefix(&it.prefix))
+        }
         shard => format!("shard {shard} {}", it.prefix),
     };
     match it.survivor {

@@ -12,8 +12,9 @@ use dfs_client::{Client, admin};
 use dfs_core::config::units::human_size;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MERGED_ENTRIES_MAX;
-use dfs_core::types::{DfsPath, GroupId, Name, NodeId, RouteKey, ShardMap};
-use dfs_json::admin::{ListedShardJson, SplitJson, dir_of, names_of};
+use dfs_core::types::{DfsPath, GroupId, Name, NameRange, NodeId, RouteKey, ShardMap};
+use dfs_json::admin::{ListedShardJson, SplitJson};
+use dfs_json::name_range::{dir_of, names_of};
 use dfs_proto::GroupInfo;
 use std::time::Duration;
 
@@ -62,7 +63,7 @@ enum Verb {
         /// Directory that becomes the root of the new shard
         #[arg(value_name = "PATH")]
         path: String,
-        /// Split off only the names from NAME to the end of their range
+        /// Also split off the names from NAME to the end of their range; PATH may be a shard already
         #[arg(long, value_name = "NAME")]
         at: Option<String>,
     },
@@ -77,7 +78,7 @@ enum Verb {
         /// Root directory of the shard
         #[arg(value_name = "PATH")]
         path: String,
-        /// Merge the name range that has NAME; it must be empty, without trash or snapshots
+        /// Merge the name range that has NAME; it must be empty, without trash, locks or snapshots
         #[arg(long, value_name = "NAME")]
         at: Option<String>,
         #[command(flatten)]
@@ -141,7 +142,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             at: Some(at),
             confirm,
         } => {
-            let (path, at) = (DfsPath::parse(&path)?, Name::parse(&at)?);
+            let path = DfsPath::parse(&path)?;
+            let at = Name::parse(&at)?;
             if confirm.shows_action() {
                 let action = describe_range_merge(&client.admin().shards().await?, &path, &at)?;
                 if !confirm.allow(cx, &action).await? {
@@ -193,7 +195,10 @@ fn describe_merge(shards: &[GroupInfo], path: &DfsPath) -> Result<String> {
     };
     let below = format!("{path}/");
     let why = if let Some(child) = shards.iter().find(|it| it.prefix.starts_with(&below)) {
-        format!("the shard has a child shard at {}", child.prefix)
+        format!(
+            "the shard has a child shard at {}",
+            NameRange::describe_prefix(&child.prefix)
+        )
     } else if shard.entries > MERGED_ENTRIES_MAX {
         format!("the shard has more than {MERGED_ENTRIES_MAX} entries")
     } else {
@@ -219,7 +224,7 @@ fn describe_range_merge(shards: &[GroupInfo], dir: &DfsPath, at: &Name) -> Resul
             Err(Error::new(Code::NotEmpty, format!("the range at {at} is not empty")).at(dir))
         }
         Some(range) => Ok(format!(
-            "merge the empty shard {} ({dir} at {at}) into its parent",
+            "merge the empty shard {} ({dir} at {at}) into its parent, unless it has trash, locks or snapshots",
             range.group
         )),
     }
@@ -252,7 +257,7 @@ async fn describe_move(client: &Client, id: GroupId, to: &[NodeId]) -> Outcome<S
     let nodes: Vec<String> = to.iter().map(|node| format!("node {node}")).collect();
     Ok(format!(
         "copy shard {id} ({}) with its {} to {}, and drop {} elsewhere",
-        shard.prefix,
+        NameRange::describe_prefix(&shard.prefix),
         Count(shard.entries, "entry", "entries"),
         nodes.join(" and "),
         Count(to.len() as u64, "replica", "replicas"),

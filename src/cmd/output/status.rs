@@ -4,8 +4,8 @@
 use crate::output::table::Table;
 use crate::output::text::{Count, Escaped};
 use dfs_core::config::units::{human_duration, human_size};
-use dfs_core::types::{GroupId, NodeId};
-use dfs_json::admin::{NamesJson, dir_of, names_of};
+use dfs_core::types::{GroupId, NameRange, NodeId};
+use dfs_json::name_range::{NamesJson, dir_of, names_of};
 use dfs_proto::{
     CheckRole, ClusterStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, REMOVED_PREFIX,
     RingHealth, ToleratedFailures,
@@ -101,7 +101,9 @@ fn subject_name(status: &ClusterStatus, check: &HealthCheck) -> Option<String> {
     let is_subject = |it: &&GroupInfo| check.subject == format!("shard {}", it.group);
     match status.groups.iter().find(is_subject) {
         Some(it) if it.group == GroupId::ROOT => Some("root group".into()),
-        Some(it) if it.prefix.starts_with('/') => Some(safe(&it.prefix)),
+        Some(it) if it.prefix.starts_with('/') => {
+            Some(safe(&NameRange::describe_prefix(&it.prefix)))
+        }
         _ if check.subject.is_empty() => None,
         _ => Some(safe(&check.subject)),
     }

@@ -88,7 +88,7 @@ fn ancestor(path: Option<&str>, depth: u16) -> String {
 fn quota_message(excess: QuotaExcess, path: Option<&str>) -> String {
     let holder = match excess.holder {
         QuotaHolder::Dir { depth } => format!("the directory {}", ancestor(path, depth)),
-        QuotaHolder::User(uid) => format!("its owner, uid {uid}"),
+        QuotaHolder::User(uid) => format!("the user with uid {uid}"),
     };
     let QuotaExcess { limit, used, .. } = excess;
     let unit = excess.unit.as_str();
@@ -212,7 +212,9 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::OnlyOwnerLocksSticky => "permission denied (only its owner may lock a sticky directory)",
         R::DirDivided => "the directory is divided among several shards",
         R::RangeTooLarge => "the range has too many names for one split",
-        R::RangeInUse => "the range still has trash, locks or snapshots, or too many neighbours",
+        R::RangeInUse => {
+            "the range still has trash, locks or snapshots, or its parent has too many separate intervals"
+        }
         R::HasMovedLocks => "a file with advisory locks has recently been moved out of it",
         R::RangeLocked { holder, .. } => {
             return format!("some of the bytes are locked by uid {holder}");
@@ -399,7 +401,9 @@ fn hint(reason: Reason) -> Option<String> {
         R::OnlyOwnerLocksSticky => "lock a name in it instead",
         R::DirDivided => "lock a file in it instead",
         R::RangeTooLarge => "split at a later name first",
-        R::RangeInUse => "try again once they are gone; `dfs gc --now` empties the trash",
+        R::RangeInUse => {
+            "try again once the trash has expired; an unused range is merged automatically"
+        }
         R::HasMovedLocks => "try again after the TTL of those locks",
         R::LeaseLost => "lock it again, and read it again before you change it",
         R::NoSuchLease => "`dfs stat` shows whether it is locked",
@@ -422,7 +426,9 @@ fn hint(reason: Reason) -> Option<String> {
         R::OpIdReused => "use a new id for a new operation",
         R::SessionExpired => "check whether it took effect before you repeat it with a new id",
         R::AlreadyShardRoot => "name a directory in it",
-        R::HasChildShards => "merge those first",
+        R::HasChildShards => {
+            "merge those first; a directory stays divided while its name ranges have entries"
+        }
         R::HasUploads => "try again when the upload has finished",
         R::TooLargeToMerge { .. } => "leave it as it is: a shard costs little",
         R::HasEvictedSlots => "try again in two hours",

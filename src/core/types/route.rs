@@ -64,6 +64,17 @@ impl NameRange {
         format!("{}/[{start}{SEPARATOR}{end})", dir.trim_end_matches('/'))
     }
 
+    /// Returns a shard's prefix for a message. The end of a range is left out, because its last names
+    /// may have been split off.
+    pub fn describe_prefix(prefix: &str) -> String {
+        let Some((dir, names)) = NameRange::of_prefix(prefix) else {
+            return prefix.to_owned();
+        };
+        let dir = if dir.is_empty() { "/" } else { dir };
+        let start = names.start.as_ref().map_or("", Name::as_str);
+        format!("{dir} from {start}")
+    }
+
     /// Splits the prefix of a range into the directory, which is empty for `/`, and the range.
     /// Returns `None` for any other prefix.
     pub fn of_prefix(prefix: &str) -> Option<(&str, NameRange)> {

@@ -295,7 +295,7 @@ impl Context {
         if scope == bucket || !scope.is_at_or_below(bucket) {
             return stat_dir(self.fs(), bucket).await.map(Some);
         }
-        let Err(error) = self.fs().stat(scope, LEVEL).await else {
+        let Err(error) = self.fs().stat_without_ranges(scope).await else {
             return Ok(None);
         };
         match error.reason {

@@ -33,6 +33,4 @@ pub use settings::{
     PolicyApplyJson, PolicyJson, PolicySetting, PolicyValue, SettingJson, SettingOrigin,
     SettingValue, SettingsJson,
 };
-pub use shards::{
-    ExplainJson, FsckJson, ListedShardJson, NamesJson, RecoveryJson, SplitJson, dir_of, names_of,
-};
+pub use shards::{ExplainJson, FsckJson, ListedShardJson, RecoveryJson, SplitJson};

@@ -5,7 +5,7 @@
 //! the first failed attempt to reach it. So does a node since it has reported that its data disk hangs.
 
 use crate::cluster::reported::ReportedReplicas;
-use dfs_core::types::{GroupId, LogIndex, NodeId};
+use dfs_core::types::{GroupId, LogIndex, NameRange, NodeId};
 pub use dfs_proto::REMOVED_PREFIX;
 use dfs_proto::{Fault, FaultReport, GroupLocation, NodeHeartbeat};
 use dfs_store::reserve::LOW_SPACE_BYTES;
@@ -213,7 +213,7 @@ pub(crate) fn unknown_location(group: GroupId) -> GroupLocation {
 /// Names a group in a message. A prefix that is no path has its parentheses already.
 pub fn group_name(group: GroupId, prefix: &str) -> String {
     if prefix.starts_with('/') {
-        format!("group {group} ({prefix})")
+        format!("group {group} ({})", NameRange::describe_prefix(prefix))
     } else {
         format!("group {group} {prefix}")
     }

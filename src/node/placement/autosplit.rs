@@ -202,7 +202,8 @@ impl Placement {
             _ => {}
         }
         // The search can be slow, so it bypasses the queue of user reads.
-        let (searched, top) = (shard.clone(), root.clone());
+        let searched = shard.clone();
+        let top = root.clone();
         let search = move || split_point(&searched, &top, trigger, thresholds.entries);
         let point = self.env.run_blocking(search).await?;
         state.cooldown_until = now + COOLDOWN;

@@ -174,7 +174,13 @@ fn path_in_range(
         .get()
         .filter(|level| **level < FeatureLevel::V0_27)?;
     let keys: Vec<RouteKey<'_>> = match call {
-        ClientRequest::Stat { path, .. } => vec![path.into()],
+        // The client would skip the ranges, and report success.
+        ClientRequest::FsckPart { path, .. } if cluster.has_ranges_below(path) => {
+            return Some(path.clone());
+        }
+        ClientRequest::Stat { path, .. } | ClientRequest::FsckPart { path, .. } => {
+            vec![path.into()]
+        }
         ClientRequest::List { path, after, .. } => vec![RouteKey::page(path, after.as_ref())],
         ClientRequest::StatMany { paths, .. } => paths.iter().map(RouteKey::from).collect(),
         ClientRequest::Resolve { files, .. } => files.iter().map(|it| (&it.0).into()).collect(),

@@ -82,7 +82,7 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         ClientRequest::Account(AccountRequest::CreateKey(_)) => ensure_writable(scope),
         // It names the paths of all shards.
         ClientRequest::Retired | ClientRequest::ClusterStatus => ensure_no_prefix(scope),
-        ClientRequest::Admin(AdminRequest::Events(_)) => ensure_no_prefix(scope),
+        ClientRequest::Admin(AdminRequest::Events(_) | AdminRequest::ShardPage(_)) => ensure_no_prefix(scope),
         // A certificate would outlive the key.
         ClientRequest::Renew { .. } | ClientRequest::Admin(AdminRequest::CreateToken { .. }) => {
             Err(denied("an access key cannot obtain a certificate or a token"))

@@ -8,7 +8,7 @@ use crate::status::vitals::lag::Follower;
 use crate::status::vitals::rates::Counters;
 use dfs_core::config::units::human_duration;
 use dfs_core::error::Error;
-use dfs_core::types::{Extensions, GroupId, valid_until};
+use dfs_core::types::{Extensions, GroupId, NameRange, valid_until};
 use dfs_proto::{
     DiskStatus, HealthCheck, ReportedChecks, ReportedDisks, Severity, UnavailableChunks,
 };
@@ -64,6 +64,7 @@ impl Status {
         const REPORTED_MAX: usize = 8;
         let check = |(shard, error): (GroupId, &Error)| {
             let prefix = self.cluster.shard_prefix(shard).unwrap_or_default();
+            let prefix = NameRange::describe_prefix(&prefix);
             let what = format!(
                 "shard {shard} ({prefix}) is too large and cannot be split: {}",
                 error.message

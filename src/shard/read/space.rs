@@ -9,7 +9,7 @@ use crate::schema::keys;
 use crate::schema::records::{Entry, Released, decode};
 use crate::schema::snapshots::Retained;
 use crate::state::subtree::DirRow;
-use crate::state::{blobs, pages, versions};
+use crate::state::{blobs, junctions, pages, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{BlobId, Content, Extent, FileInfo, Inode, PageId};
@@ -41,6 +41,12 @@ pub fn walk_space(
         && let Some(dir) = cursor.dirs.pop()
     {
         walk.scan_table(dir, &mut cursor)?;
+    }
+    if cursor.dirs.is_empty() {
+        // No junction leads to a name range. They come last, so that a split hides no names.
+        for (shard, _) in junctions::child_ranges(view)? {
+            walk.page.child_shards.push((shard, cursor.is_trash));
+        }
     }
     walk.page.next = (!cursor.dirs.is_empty()).then_some(cursor);
     Ok(walk.page)

@@ -418,6 +418,15 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
         }),
         A::SplitShard(path("/bob")),
         A::MergeShard(path("/bob")),
+        A::SplitRange {
+            path: path("/bob"),
+            at: path("/m").name().unwrap(),
+        },
+        A::MergeRange {
+            path: path("/bob"),
+            at: path("/m").name().unwrap(),
+        },
+        A::ShardPage(shard),
         A::TransferShard { shard, to: node },
         A::MoveShard { shard, to, first },
         A::Recover(RecoveryRequest::Finish),

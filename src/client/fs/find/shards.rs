@@ -34,6 +34,7 @@ pub(super) struct ShardSearch {
     has_announced: bool,
 }
 
+#[expect(clippy::large_enum_variant, reason = "most slots are matches")]
 enum Slot {
     Ready(FindStep),
     /// Ends the search once everything before it is reported.

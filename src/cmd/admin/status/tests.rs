@@ -153,7 +153,7 @@ fn the_json_has_null_for_old_and_unknown_figures() {
     assert_eq!(json["nodes"][0]["used"], 6u64 << 30);
     assert_eq!(json["nodes"][1]["used"], Value::Null);
     let first = json!({
-        "shard": 1, "prefix": "/", "leader": 1, "replicas": [1], "term": 2, "applied": 100,
+        "shard": 1, "prefix": "/", "names": null, "leader": 1, "replicas": [1], "term": 2, "applied": 100,
         "entries": 40, "bytes": 2048, "deletions": 0, "ops_per_second": 731,
     });
     assert_eq!(json["shards"][0], first);

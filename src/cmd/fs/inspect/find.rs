@@ -29,8 +29,8 @@ dfs find /home --owner ann --type f --count";
 ///
 /// Prints the path of every entry that meets all conditions. If PATH is a directory, it is not
 /// listed itself. If PATH is a file, only that file is tested. Symbolic links are not followed.
-/// A directory that you may not read, or whose shard is unavailable, is reported and skipped, and
-/// the exit status is 10.
+/// A directory below PATH that you may not read, or whose shard is unavailable, is reported and
+/// skipped, and the exit status is 10.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

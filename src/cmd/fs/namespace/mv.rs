@@ -158,7 +158,7 @@ async fn redundancy_in(client: &Client, dir: &DfsPath) -> Result<Redundancy> {
 /// Returns whether the sources go into the destination, by the rules of coreutils.
 async fn goes_into(client: &Client, sources: &[DfsPath], typed: &str, op: &OpFlag) -> Result<bool> {
     let to = DfsPath::parse(typed)?;
-    let stat = async |path: &DfsPath| client.fs().stat(path, ReadLevel::Linearizable).await;
+    let stat = async |path: &DfsPath| client.fs().stat_without_ranges(path).await;
     let kind_of = async |path: &DfsPath| stat(path).await.map(|info| info.kind());
     let is_single = sources.len() == 1;
     let has_slash = typed.ends_with('/');

@@ -5,7 +5,7 @@ use crate::args::targets::{PathState, Plan};
 use crate::output::error::{Failure, Outcome};
 use dfs_client::{Client, OpIds, OpState};
 use dfs_core::error::{Code, Reason, Result};
-use dfs_core::types::{DfsPath, Kind, Name, ReadLevel};
+use dfs_core::types::{DfsPath, Kind, Name};
 use dfs_proto::EntryInfo;
 
 /// Returns whether `path` is a file, a directory or missing.
@@ -13,7 +13,7 @@ use dfs_proto::EntryInfo;
 /// # Errors
 /// The errors of the stat request, except `not_found`.
 pub async fn probe(client: &Client, path: &DfsPath) -> Result<PathState> {
-    match client.fs().stat(path, ReadLevel::Linearizable).await {
+    match client.fs().stat_without_ranges(path).await {
         Ok(EntryInfo::File(_)) => Ok(PathState::File),
         Ok(EntryInfo::Dir(_) | EntryInfo::Bare { .. }) => Ok(PathState::Dir),
         Err(e) if e.code == Code::NotFound => Ok(PathState::Missing),

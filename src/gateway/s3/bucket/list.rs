@@ -5,7 +5,7 @@ use dfs_client::{Code, EntryInfo, ListOptions};
 use s3s::path::check_bucket_name;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
-use crate::context::{Context, LEVEL};
+use crate::context::Context;
 use crate::error::by_code;
 use crate::etag;
 
@@ -82,7 +82,7 @@ async fn list(
                 _ if !is_wanted(name.as_str()) => None,
                 // A junction: its attributes are in the child shard.
                 EntryInfo::Bare { .. } => {
-                    unless_missing(cx.fs().stat(&directory.join(&name)?, LEVEL).await)?
+                    unless_missing(cx.fs().stat_without_ranges(&directory.join(&name)?).await)?
                 }
                 entry => Some(entry),
             };

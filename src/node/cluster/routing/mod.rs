@@ -99,9 +99,7 @@ impl Cluster {
                 self.routes_of(shards.filter(|shard| seen.insert(*shard)))
             }
             RouteQuery::Below { top, first } => {
-                let mut shards = self.prefixes.read().shards().below(top);
-                shards.extend(self.replicas.prefixes().shards().below(top));
-                self.routes_of(BTreeSet::from_iter(shards).split_off(first))
+                self.routes_of(self.shards_below(top).split_off(first))
             }
         }
     }
@@ -202,7 +200,8 @@ impl Cluster {
             let here = self.replicas.local_shard(shard);
             here.is_none_or(|it| it.machine.prefix().is_none() && !it.machine.has_state())
         };
-        let (local, located) = (self.replicas.prefixes(), self.prefixes.read());
+        let local = self.replicas.prefixes();
+        let located = self.prefixes.read();
         let mut found =
             Vec::from_iter(local.shards().on_the_way(key).filter(|it| !is_remote(it.1)));
         found.extend(
@@ -223,6 +222,18 @@ impl Cluster {
     /// Returns the names with which a shard was split off, if this node knows it as a range.
     pub(crate) fn shard_names(&self, shard: GroupId) -> Option<NameRange> {
         NameRange::of_prefix(&self.shard_prefix(shard)?).map(|(_, names)| names)
+    }
+
+    /// Returns whether this node knows a name range of a directory, or of one below it.
+    pub(crate) fn has_ranges_below(&self, top: &DfsPath) -> bool {
+        let mut shards = self.shards_below(top).into_iter();
+        shards.any(|shard| self.shard_names(shard).is_some())
+    }
+
+    fn shards_below(&self, top: &DfsPath) -> BTreeSet<GroupId> {
+        let mut shards = self.prefixes.read().shards().below(top);
+        shards.extend(self.replicas.prefixes().shards().below(top));
+        BTreeSet::from_iter(shards)
     }
 
     /// Returns a router for the paths of one request.

@@ -1,6 +1,6 @@
 //! Pure: the codes and messages of events. docs/guide/operate/events.md lists them.
 
-use dfs_core::types::{GroupId, NodeId};
+use dfs_core::types::{GroupId, NameRange, NodeId};
 use dfs_proto::{EventSeverity, Fact, FactKey, GroupInfo, HealthCheck, NodeStatus, Severity};
 
 /// One difference between the cluster and what was reported about it.
@@ -115,7 +115,9 @@ pub(super) fn leader_elected(group: &GroupInfo, leader: NodeId) -> StatusChange 
     let term = group.term;
     let name = match group.group {
         GroupId::ROOT => "the root group".into(),
-        _ if group.prefix.starts_with('/') => format!("{subject} ({})", group.prefix),
+        _ if group.prefix.starts_with('/') => {
+            format!("{subject} ({})", NameRange::describe_prefix(&group.prefix))
+        }
         _ => subject.clone(),
     };
     let message = format!("node {leader} was elected leader of {name} in term {term}");

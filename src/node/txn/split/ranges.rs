@@ -7,7 +7,7 @@ use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Obstacle;
 use crate::txn::step::{must_retry, unexpected_response};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FeatureLevel, GroupId, Name, NameRange, ReadLevel, RouteKey, Uid};
 use dfs_proto::{RangeChange, call};
 use dfs_shard::schema::command::Command;
@@ -45,6 +45,7 @@ impl Coordinator {
         split.await.map_err(|error| match error.code {
             Code::Exists => Error {
                 message: format!("a range starts at {at} already"),
+                hint: Some("`dfs shard ls` lists the ranges".into()),
                 ..error
             },
             _ => error,
@@ -98,9 +99,13 @@ impl Coordinator {
     }
 
     async fn state_of_range(&self, range: GroupId, query: Query) -> Result<RangeState> {
-        match self.send_query(range, query).await?.map_err(must_retry)? {
-            Response::RangeState(Some(state)) => Ok(*state),
-            _ => Err(unexpected_response()),
+        match self.send_query(range, query).await? {
+            Ok(Response::RangeState(Some(state))) => Ok(*state),
+            Err(why) if why.reason == Reason::WrongShard => {
+                Err(Error::not_found("the range has been removed or merged"))
+            }
+            Err(why) => Err(must_retry(why)),
+            Ok(_) => Err(unexpected_response()),
         }
     }
 
@@ -156,7 +161,9 @@ impl Coordinator {
         self.cluster.ensure_name_ranges_enabled(shard).await?;
         let _drained = self.drain(shard, None).await?;
         // Validate first, so that the root group allocates no ids in vain.
-        let (path, range, id) = (dir.clone(), names.clone(), shard.id);
+        let path = dir.clone();
+        let range = names.clone();
+        let id = shard.id;
         let validate = move |view: &GroupView| split_range::plan(view, &path, &range, id);
         shard.read(ReadLevel::Linearizable, validate).await?;
         let new = self

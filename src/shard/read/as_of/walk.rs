@@ -136,7 +136,8 @@ impl SnapshotReader<'_> {
         parent: Inode,
         read: &PendingRead,
     ) -> Result<Option<Rc<DirRecord>>> {
-        if !self.header.is_range_of(read.dir) || read.hint != Some(self.header.group) {
+        let was_sent_here = read.hint.is_some_and(|shard| shard == self.header.group);
+        if !self.header.is_range_of(read.dir) || !was_sent_here {
             return self.cached_dir(row, parent, read.dir);
         }
         // The directory's own shard has applied the mode and the policy before it sent the read on.

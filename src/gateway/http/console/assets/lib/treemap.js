@@ -45,7 +45,8 @@ export function layOut(shards, weightOf, width, height) {
     while (path && !branches.has(path)) path = path.slice(0, path.lastIndexOf("/"));
     const branch = { items: [{ shard, weight: weightOf(shard) }] };
     (branches.get(path || "/") ?? top).items.push(branch);
-    branches.set(shard.prefix, branch);
+    // The name ranges of a directory have the same prefix.
+    if (!branches.has(shard.prefix)) branches.set(shard.prefix, branch);
   }
   const weigh = (item) => (item.weight ??= item.items.reduce((sum, it) => sum + weigh(it), 0));
   weigh(top);

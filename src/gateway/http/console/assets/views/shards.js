@@ -29,12 +29,15 @@ const hue = (node) => ({ "--hue": (135 + node * 137.5) % 360 });
 
 const Swatch = ({ node }) => html`<i class="swatch led" style=${hue(node)} />`;
 
+/** Returns the names of a range as a half-open interval, to follow its directory. */
+const namesOf = ({ names }) => (names ? visible(` [${names.start}, ${names.end ?? "…"})`) : "");
+
 function Treemap({ shards, measure: { field, format }, nameOf, onChoose }) {
   const [ref, size] = useSize();
   const mean = shards.reduce((sum, it) => sum + it[field], 0) / shards.length || 1;
   const weightOf = (shard) => Math.max(shard[field], WEIGHT_MIN * mean);
   const tile = ({ shard, x, y, width, height }) => {
-    const [path, figure] = [visible(shard.prefix), format(shard[field])];
+    const [path, figure] = [visible(shard.prefix) + namesOf(shard), format(shard[field])];
     return html`<div key=${shard.shard} class=${shard.leader === null ? "leaderless" : "led"}
       style=${{
         ...hue(shard.leader),
@@ -62,6 +65,7 @@ function Row({ shard, nameOf }) {
     <td class="number">${shard.shard}</td>
     <td class="wide">
       <a href=${prefix[0] === "/" ? filesLink(prefix) : null}><${Name} of=${prefix} /></a>
+      ${namesOf(shard)}
     </td>
     <td>${
       leader === null
