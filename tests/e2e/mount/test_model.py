@@ -36,7 +36,8 @@ def test_short_run(runner):
     runner.run(400)
     runner.run_missing_operations()
     runner.compare_contents()
-    operations = [*WEIGHTS, "read_snapshot", "apply_policy"]
+    print(runner.succeeded)
+    operations = [*WEIGHTS, "read_snapshot", "apply_policy", "exceed_quota"]
     assert [operation for operation in operations if not runner.succeeded[operation]] == []
 
 

@@ -7,6 +7,7 @@ import base64
 import errno
 import json
 import os
+from urllib.parse import urlencode
 
 from botocore.exceptions import ClientError
 
@@ -34,6 +35,12 @@ class Interface:
         """Looks a version up as the administrator. Age 0 is the current one."""
         return versions(self.cluster, self.remote(path))[age]
 
+    def _found(self, entries, errors):
+        def path_of(item):
+            return tuple(item["path"].removeprefix(f"{self.remote(())}/").split("/"))
+
+        return {"entries": [*map(path_of, entries)], "errors": [(path_of(it), it["code"]) for it in errors]}
+
     def _put_op(self, op, path, data, **fields):
         return {"op": op, "path": self.remote(path), "base64": base64.b64encode(data).decode(), **fields}
 
@@ -44,12 +51,15 @@ class Cli(Interface):
         self.identity = identity
 
     def _run(self, *args, input=b""):
+        return self._result(args, input).stdout
+
+    def _result(self, args, input=b"", statuses=(0,)):
         args = [self.remote(arg) if isinstance(arg, tuple) else arg for arg in args]
         result = self.cluster.dfs("--identity", self.identity, "--json", *args, input=input, status=None)
-        if result.returncode:
+        if result.returncode not in statuses:
             error = json.loads(result.stderr.splitlines()[-1])["error"]
             raise Rejected(error["code"]) from RuntimeError(error)
-        return result.stdout
+        return result
 
     def read(self, path):
         return self._run("cat", path)
@@ -62,6 +72,13 @@ class Cli(Interface):
 
     def list(self, path):
         return [entry["name"] for entry in json.loads(self._run("ls", path))["entries"]]
+
+    def find(self, path, conditions):
+        flags = [f"--type={it[0]}" if key == "kind" else f"--{key}={it}" for key, it in conditions.items()]
+        result = self._result(["find", path, *flags], statuses=(0, 10))
+        errors = [json.loads(line)["error"] for line in result.stderr.splitlines()]
+        assert bool(errors) == bool(result.returncode), result
+        return self._found(json.loads(result.stdout)["entries"], errors)
 
     def create(self, path, data, mode):
         local = self.cluster.dir / f"upload-{self.user.name}"
@@ -152,6 +169,18 @@ class Http(Interface):
         listing = self._send("GET", f"dirs{self.remote(path)}").json()
         return [entry["name"] for entry in listing["entries"]]
 
+    def find(self, path, conditions):
+        """Reads small pages, so that they start at all kinds of positions."""
+        query = {**conditions, "limit": 3}
+        entries, errors = [], []
+        while True:
+            page = self._send("GET", f"find{self.remote(path)}?{urlencode(query)}").json()
+            entries += page["entries"]
+            errors += page["errors"]
+            if page["next"] is None:
+                return self._found(entries, errors)
+            query["from"] = page["next"]
+
     def create(self, path, data, mode):
         self._send("PUT", f"files{self.remote(path)}?mode={mode:o}", data, {"if-none-match": "*"})
 
@@ -205,7 +234,12 @@ class Http(Interface):
 
 
 class S3(Interface):
-    _CODES = {"AccessDenied": "denied", "NoSuchKey": "not_found", "PreconditionFailed": "exists"}
+    _CODES = {
+        "AccessDenied": "denied",
+        "NoSuchKey": "not_found",
+        "PreconditionFailed": "exists",
+        "QuotaExceeded": "quota_exceeded",
+    }
 
     def __init__(self, cluster, bucket, user, key, node):
         super().__init__(cluster, bucket, user)
@@ -264,6 +298,7 @@ class Fuse(Interface):
         errno.ENOENT: "not_found",
         errno.EEXIST: "exists",
         errno.ENOTEMPTY: "not_empty",
+        errno.EDQUOT: "quota_exceeded",
     }
 
     def __init__(self, cluster, bucket, user, mount):

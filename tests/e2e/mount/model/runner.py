@@ -13,7 +13,7 @@ import zlib
 from e2e.harness import background, keys_of, opened, until, versions
 
 from .interfaces import S3, Cli, Fuse, Http
-from .tree import ADMIN, READ, SNAPSHOTS, WRITE, Directory, File, Rejected, Tree, User
+from .tree import ADMIN, READ, SNAPSHOTS, WRITE, Directory, File, Rejected, Tree, User, usage_of
 from .workload import CHUNK_BYTES, DIRECTORY_NAMES, SHARED_CHUNKS, WEIGHTS, NoCandidate, Workload
 
 ANN, BOB, EVE = User("ann", "staff"), User("bob", "staff"), User("eve", "others")
@@ -26,6 +26,8 @@ SCENARIO_WEIGHTS = {
     "race_to_create": 2,
     "race_to_overwrite": 2,
     "change_shards": 6,
+    "change_ranges": 4,
+    "exceed_quota": 3,
     "change_policy": 3,
     "apply_policy": 2,
     "collect_garbage": 0.5,
@@ -43,6 +45,11 @@ STEPS_PER_COMPARISON = 50
 ATTEMPTS_MAX = 200
 OPEN_FILES_MAX = 12
 SHARDS_MAX = 6
+RANGES_MAX = 6
+# Where name ranges start. Those at "e" and "r" are often empty, so that they can be merged.
+BOUNDARIES = ["d2", "d3", "e", "f1", "f2", "f3", "r"]
+# Limits that no run reaches. Shards learn each other's usage late, so only these and 0 give certain results.
+HIGH_LIMITS = ["--bytes", "1TiB", "--entries", "1000000"]
 # The cluster's limit on the shards that an ordinary user's snapshots split off. The model has no shards.
 HOME_SHARDS_MAX = 16
 # More references to a chunk than a shard examines when it looks for a duplicate.
@@ -103,12 +110,18 @@ class Runner:
         for name in DIRECTORY_NAMES[:2]:
             self.check(self.admin, "mkdir", (name,), 0o777)
         cluster.dfs("shard", "split", f"{self.root}/{DIRECTORY_NAMES[0]}")
+        # Leaves one range, and names that have returned from another.
+        for verb, name in [("split", "f1"), ("split", "f3"), ("merge", "f1")]:
+            cluster.dfs("shard", verb, f"{self.root}/{DIRECTORY_NAMES[0]}", "--at", name)
+        cluster.dfs("quota", "set", self.root, *HIGH_LIMITS)
+        self.tree.root.has_quota = True
         cluster.dfs("policy", "set", f"{self.root}/{DIRECTORY_NAMES[1]}", *POLICIES[0].split())
         self._store_private_copies()
 
     def _add_user(self, user, node):
         cluster = self.cluster
         cluster.dfs("user", "add", user.name, "--group", user.group)
+        cluster.dfs("quota", "set", "--user", user.name, *HIGH_LIMITS)
         key = cluster.key("--user", user.name)
         identity = cluster.dir / f"{user.name}.dfs"
         token = cluster.dfs("token", "create", "-q", "--user", user.name).stdout.decode().strip()
@@ -192,7 +205,8 @@ class Runner:
             nonlocal actual
             actual = _outcome(interface.call, operation, *args)
             # Without --strict, the guide allows EEXIST for a second after a removal elsewhere.
-            may_lag = interface is self.mounts[0] and _agrees(actual, Rejected("exists"))
+            # A private directory that has moved elsewhere can cause EACCES at its old path as long.
+            may_lag = interface is self.mounts[0] and _agrees(actual, Rejected("exists", "denied"))
             return _agrees(actual, expected) or not may_lag
 
         until(is_final, "the mount's cached names expire", seconds=10)
@@ -286,14 +300,29 @@ class Runner:
         self._finish_shard_change()
         directory = self.admin.remote(self.workload.existing(Directory)[0])
         rng = random.Random(self.rng.random())  # The existing shards depend on timing.
-        shards = [shard for shard in self.cluster.json("shard", "ls") if shard["prefix"].startswith("/")]
+        shards = self._shards()
         shard = rng.choice(shards)
         commands = [["transfer", shard["group"], "--to", rng.choice(self.cluster.nodes).id]]
         if shard["prefix"] != "/":
             commands += [["merge", shard["prefix"]]]
-        if len(shards) < SHARDS_MAX:
+        if sum(not shard["names"] for shard in shards) < SHARDS_MAX:
             commands += 2 * [["split", directory]]
-        command = rng.choice(commands)
+        self._start_shard_change(rng.choice(commands))
+
+    def change_ranges(self):
+        """Like `change_shards`, for the split or merge of a name range."""
+        self._finish_shard_change()
+        directory = self.admin.remote(self.rng.choice([(), *self.workload.list()]))
+        rng = random.Random(self.rng.random())
+        ranges = [shard for shard in self._shards() if shard["names"]]
+        commands = [["merge", shard["prefix"], "--at", shard["names"]["start"]] for shard in ranges]
+        commands += (RANGES_MAX - len(ranges)) * [["split", directory, "--at", rng.choice(BOUNDARIES)]]
+        self._start_shard_change(rng.choice(commands))
+
+    def _shards(self):
+        return [shard for shard in self.cluster.json("shard", "ls") if shard["prefix"].startswith("/")]
+
+    def _start_shard_change(self, command):
         print("shard", *command)
         self.shard_change = background(self.cluster.dfs, "shard", *command, status=None)
 
@@ -303,7 +332,36 @@ class Runner:
             self.shard_change = None
             # It is `not_found` or `conflict` if the users have changed the directory meanwhile.
             assert result.returncode in (0, 3, 4), result
-            self.succeeded[result.args[2]] += result.returncode == 0
+            kind = "range" if "--at" in result.args else "shard"
+            self.succeeded[f"{result.args[2]}_{kind}"] += result.returncode == 0
+
+    def exceed_quota(self):
+        """Sets a limit of 0, which must reject growth in all shards below at once, but no rename there."""
+        operation, unit, *args = self.rng.choice(
+            [
+                ("mkdir", "--entries", 0o777),
+                ("create", "--entries", self.workload.content(), 0o666),
+                ("create_object", "--bytes", self.workload.content()),
+            ]
+        )
+        # A mount could keep the rejected content as a conflict copy.
+        interfaces = [
+            it for it in self._supporting(operation) if operation == "mkdir" or it not in self.mounts
+        ]
+        interface = self.rng.choice(interfaces)
+        parent, _ = self.workload.existing(Directory, self._allows([interface], 0o7))
+        top, path = parent[: self.rng.randint(0, len(parent))], (*parent, "extra")
+        print(f"{interface}: {operation} {_brief(path)} with {unit} 0 on {_brief(top)}")
+        self.cluster.dfs("quota", "set", self.admin.remote(top), unit, 0)
+        outcome = _outcome(interface.call, operation, path, *args)
+        assert _agrees(outcome, Rejected("quota_exceeded")), outcome
+        if files := [*self._files(top)]:
+            source = self.rng.choice(files)
+            self.check(self.admin, "rename", source, path)
+            self.check(self.admin, "rename", path, source)
+        self.cluster.dfs("quota", "set", self.admin.remote(top), *HIGH_LIMITS)
+        self.tree.lookup(ADMIN, top).has_quota = True
+        self.succeeded["exceed_quota"] += 1
 
     def change_policy(self):
         """Changes the redundancy and the compression of a directory, which no user may notice."""
@@ -355,8 +413,26 @@ class Runner:
         for path, file in self._files(top).items():
             assert _brief(self.admin.read(path)) == _brief(file.data), path
 
+    def _compare_quotas(self):
+        entries = dict(self.tree.root.walk())
+        expected = {
+            user.name: usage_of([entry for entry in entries.values() if entry.owner == user])
+            for user in (ANN, BOB, EVE)
+        }
+        for path, entry in entries.items():
+            if isinstance(entry, Directory) and entry.has_quota:
+                expected[self.admin.remote(path)] = usage_of([it for below, it in entry.walk() if below])
+
+        def has_converged():
+            quotas = self.cluster.json("quota", "ls")["quotas"]
+            actual = [(it["path"] or it["user"], (it["bytes"], it["entries"])) for it in quotas]
+            print("quota ls ->", actual)
+            return sorted(actual) == sorted(expected.items())
+
+        until(has_converged, f"the usage of the quotas is {expected}", interval=0.25)
+
     def compare_entries(self):
-        """Compares `find`, `du`, the bucket's keys and the snapshots' entries with the model."""
+        """Compares `find`, `du`, the quotas, the bucket's keys and the snapshots' entries with the model."""
         self._finish_shard_change()
         snapshots = [path for path, _ in self.tree.root.all_snapshots()]
         listed = self.cluster.json("snapshot", "ls", "-r", self.root)["snapshots"]
@@ -365,6 +441,7 @@ class Runner:
             self._compare_find_and_du(top)
         keys = [key for key in keys_of(self.cluster.s3(), self.bucket) if not key.endswith("/")]
         assert keys == sorted("/".join(path) for path in self._files())
+        self._compare_quotas()
 
     def compare_contents(self):
         """Reads every version of every file and every snapshot, and runs `dfs fsck`."""

@@ -5,6 +5,7 @@ tuple of names below the root. An operation either raises `Rejected` and changes
 """
 
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 
 READ, WRITE, SEARCH = 0o4, 0o2, 0o1
 STICKY = 0o1000
@@ -55,6 +56,7 @@ class Directory(Entry):
     entries: dict = field(default_factory=dict)
     trash: list = field(default_factory=list)  # (name, entry, user who removed it), oldest first.
     snapshots: dict = field(default_factory=dict)  # `Snapshot` by name, oldest first.
+    has_quota: bool = False
 
     def frozen(self):
         """Returns a copy without old versions, trash and snapshots."""
@@ -112,6 +114,21 @@ def _check_all(*checks):
     return results
 
 
+def _matches(name, entry, conditions):
+    is_file = isinstance(entry, File)
+    return (
+        fnmatchcase(name, conditions.get("name", "*"))
+        and conditions.get("owner") in (None, entry.owner.name)
+        and conditions.get("kind") in (None, "file" if is_file else "dir")
+        and ("size" not in conditions or (is_file and len(entry.data) > int(conditions["size"])))
+    )
+
+
+def usage_of(entries):
+    """Returns the bytes and the number of entries that count against a quota."""
+    return sum(len(entry.data) for entry in entries if isinstance(entry, File)), len(entries)
+
+
 class Tree:
     def __init__(self):
         self.root = Directory(ADMIN, 0o777)
@@ -164,6 +181,20 @@ class Tree:
 
     def list(self, user, path):
         return sorted(self.lookup(user, path, READ).entries)
+
+    def find(self, user, path, conditions):
+        """Returns the matches, and the directories that cannot be listed, both in the order of a walk."""
+        found = {"entries": [], "errors": []}
+        for name, entry in sorted(self.lookup(user, path, READ | SEARCH).entries.items()):
+            if _matches(name, entry, conditions):
+                found["entries"].append((*path, name))
+            if isinstance(entry, Directory):
+                try:
+                    for key, below in self.find(user, (*path, name), conditions).items():
+                        found[key] += below
+                except Rejected:
+                    found["errors"].append(((*path, name), "denied"))
+        return found
 
     # --- Content ---
 

@@ -23,6 +23,7 @@ WEIGHTS = {
     "read_range": 3,
     "read_previous": 3,
     "list": 4,
+    "find": 6,
     "create": 10,
     "create_object": 4,
     "create_batch": 2,
@@ -105,6 +106,16 @@ class Workload:
 
     def list(self):
         return [self._name(File)[:-1]]
+
+    def find(self):
+        _, file = self.existing(File)
+        conditions = [
+            ("name", self.choose(["f*", "d*", "?[12]", *FILE_NAMES])),
+            ("owner", file.owner.name),
+            ("kind", self.choose(["file", "dir"])),
+            ("size", f"+{len(file.data) - self.choose([0, 1])}"),
+        ]
+        return [self.choose([(), *self.list()]), dict(self.rng.sample(conditions, self.rng.randrange(3)))]
 
     def create(self):
         return [self._name(File), self.content(), self.choose(FILE_MODES)]
