@@ -26,6 +26,7 @@ _NAMES = [
     "growth",
     "buckets",
     "namespace",
+    "directory",
     "upload_memory",
     "overload",
     "costly_requests",

@@ -1,13 +1,14 @@
-"""Searching a large tree
+"""Find and quotas
 
 One node on loopback, with one shard of empty files in directories of 100. The matches are spread evenly
 over the tree. Each time is that of a whole process. A `--baseline` before 0.27 lists every directory.
+Creates of 1 KiB by 128 clients are measured on three nodes, in turns with and without quotas.
 """
 
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from bench import STEADY, batches, once, seconds_of
+from bench import STEADY, batches, load, once, seconds_of
 
 FILES_PER_DIRECTORY = 100
 MATCHES = 100
@@ -46,4 +47,21 @@ def find(bench):
         bench.record("`stat`, the cost of any command", 1000 * seconds_of(cluster.dfs, "stat", "/t"), "ms")
 
 
-PARTS = [find]
+def quotas(bench):
+    for row, subjects in [
+        ("without quotas", []),
+        ("below a directory's and a user's quota", ["/q", "--user=admin"]),
+    ]:
+        cluster = bench.cluster(env=STEADY)
+        if cluster.dfs("quota", "--help", status=None).returncode != 0 and subjects:
+            return
+        cluster.dfs("mkdir", "/q")
+        for subject in subjects:
+            cluster.dfs("quota", "set", subject, "--bytes=1TiB", "--entries=1000000000")
+        phases = load(cluster, "meta", "--dir=/q", bench.duration(2))
+        bench.record(f"creates {row}", phases["create"]["per_second"], "/s")
+        for node in cluster.nodes:
+            node.kill()
+
+
+PARTS = [find, quotas]
