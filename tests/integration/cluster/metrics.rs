@@ -45,7 +45,7 @@ fn metrics_count_what_clients_did_and_no_request_invents_a_label() {
     node.dfs_with(&["put", "-", "/f"], &bytes(1, 1 << 20)).ok();
     node.dfs(&["get", "/f", node.path("copy").to_str().unwrap()])
         .ok();
-    node.dfs(&["versions", "/missing"]).fails(3);
+    node.dfs(&["ls", "/missing"]).fails(3);
     assert!(send(&node, "http=", "GET /v1/files/f", &key).starts_with("HTTP/1.1 403"));
     assert!(send(&node, "http=", "GET /metrics", "").starts_with("HTTP/1.1 401"));
     send(&node, "http=", "INVENTED /healthz", "");
@@ -59,7 +59,7 @@ fn metrics_count_what_clients_did_and_no_request_invents_a_label() {
         "the requests are counted, and the health is known",
         || {
             text = send(&node, "http=", "GET /metrics", &key);
-            let missing = r#"dfs_call_failures_total{call="versions",code="not_found"}"#;
+            let missing = r#"dfs_call_failures_total{call="list",code="not_found"}"#;
             value(&text, missing) >= 1.0
                 && value(&text, "dfs_read_bytes_total") >= f64::from(1 << 20)
                 && value(

@@ -245,7 +245,7 @@ fn usage_in_other_shards_counts_across_a_change_of_root_leader() {
     });
     cluster.kill(cluster.leader(0));
     assert!(rejected(cluster, "put f600 /q/b/g").contains("directory /q"));
-    assert!(rejected(cluster, "put f600 /free/g --identity ann").contains("its owner"));
+    assert!(rejected(cluster, "put f600 /free/g --identity ann").contains("the user"));
     run(
         cluster,
         &["mv /q/a/f /q/b/f", "mv /q/b/f /q/a/f", "rm -r /q/a"],
