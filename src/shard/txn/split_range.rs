@@ -1,5 +1,5 @@
 //! Pure: splits a range of the names of the shard's root off into a shard of its own. As in the
-//! [`split`] of a directory, no tree record moves.
+//! [`split`](mod@split) of a directory, no tree record moves.
 //!
 //! 1. Only a counted range is split off, because `rmdir` and quotas rely on the totals. The command
 //!    counts the root's own rows in the range, and takes the totals of subdirectories from their records.
