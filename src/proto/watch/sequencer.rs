@@ -389,7 +389,12 @@ impl Sequencer {
                 && !is_source(head)
                 && (has_source || queued.any(|item| item.pair() == head.pair()))
         };
-        let first = renames().min_by_key(|&(shard, it)| (may_follow_source(shard, it), it.time));
+        // Half of an exchange has no right order, so it goes before a target that has one.
+        let first = renames().min_by_key(|&(shard, it)| {
+            let is_early = may_follow_source(shard, it);
+            let is_target = matches!(it.pairing, Some(Pairing::Target(_)));
+            (is_early, is_early && is_target, it.time)
+        });
         let Some((shard, pair)) = first.map(|(shard, head)| (shard, head.pair())) else {
             let end = heads().find_map(|(_, head)| match head.boundary {
                 Some(Boundary::Ended(why)) => Some(why),
@@ -449,5 +454,37 @@ impl Sequencer {
             time,
             txn,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exchange_breaks_a_cycle_before_a_target_overtakes_its_source() {
+        let half = |txn, pairing: fn(FileId) -> Pairing| Item {
+            revision: Revision(1),
+            time: Default::default(),
+            txn: Some(TxnId(txn)),
+            change: None,
+            pairing: Some(pairing(FileId(txn))),
+            leaves: Vec::new(),
+            joins: Vec::new(),
+            boundary: None,
+        };
+        let shards = [GroupId(1), GroupId(2)];
+        let queues = [
+            [half(1, Pairing::Target), half(2, Pairing::Exchange)],
+            [half(2, Pairing::Exchange), half(1, Pairing::Source)],
+        ];
+        let cluster = ClusterId([7; 16]);
+        let cursor = Cursor::new(cluster, shards.map(|it| (it, Revision(0))).into());
+        let mut sequencer = Sequencer::new(cluster, &cursor);
+        for (stream, queue) in sequencer.streams.values_mut().zip(queues) {
+            stream.queue = queue.into();
+        }
+        sequencer.unblock(&shards).unwrap();
+        assert_eq!(sequencer.unpaired, [(TxnId(2), FileId(2))].into());
     }
 }
