@@ -3,7 +3,8 @@
 Three nodes on loopback, and empty files with random names of 24 bytes. Creates are measured with two
 clients that each `put -r` 10,000 files at a time. To save time, the names between the measurements are
 created in their order. A page has 1,000 keys of S3. The memory is that of the largest node. The pause is
-the slowest write of one client while half of the first shard is split off.
+the slowest write of one client while half of the first shard is split off. At full scale, the three
+databases take about 25 GB, and share one disk and one page cache.
 """
 
 import os
