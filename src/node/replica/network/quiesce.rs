@@ -74,16 +74,25 @@ impl Replicas {
 
     async fn send_coalesced_heartbeat(self: Arc<Self>, to: NodeId) {
         let digest = self.activity.lock().led.get(&to).map(|set| set.digest);
+        let mut has_failed = false;
         if let Some(digest) = digest.filter(|_| self.sends_digests.load(Ordering::Relaxed)) {
             let request = call::CoalescedDigest { digest };
-            if self.peers.call(to, request, ELECTION_TIMEOUT_MIN).await == Ok(true) {
-                return;
+            match self.peers.call(to, request, ELECTION_TIMEOUT_MIN).await {
+                Ok(true) => return,
+                response => has_failed = response.is_err(),
             }
         }
         let groups = match self.activity.lock().led.get(&to) {
             Some(set) => Vec::from_iter(set.groups.iter().copied()),
             None => return,
         };
+        if has_failed {
+            // Waiting for the list to fail too would delay the replacement of a deaf leader.
+            for raft in groups.into_iter().filter_map(|group| self.raft(group)) {
+                raft.wake();
+            }
+            return;
+        }
         let lists = groups.chunks(RAFT_MESSAGES_MAX);
         join_all(lists.map(|list| self.send_group_list(to, list.to_vec()))).await;
     }
