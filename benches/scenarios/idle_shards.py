@@ -2,8 +2,8 @@
 
 Three nodes on loopback, each with a replica of every shard. A measurement starts once the leaders are
 balanced, and lasts two minutes, which include the work that a node does once a minute. They may or may
-not include a routine backfill scan, which wakes every shard and then dominates the figure. Such scans take at
-most a hundredth of the time.
+not include a routine backfill scan, which wakes every shard and then dominates the figure. A slow scan
+is repeated less often.
 """
 
 import time
