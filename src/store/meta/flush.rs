@@ -1,6 +1,7 @@
 //! The memtable flush: freezes the memtable of all groups at one instant and writes it to the KV
 //! engine in one synced transaction.
 
+use crate::meta::arena::Record;
 use crate::meta::memtable::{Memtable, SharedMemtable};
 use crate::meta::replicas::{self, ReplicaRecord};
 use crate::meta::store::MetaStore;
@@ -9,6 +10,11 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_env::{Env, KvOp};
 use std::sync::Arc;
+
+/// Records that [`packed`] reorders together. Their pages fit into the processor's cache.
+const PACKING_BLOCK_RECORDS: usize = 2_048;
+/// LMDB splits pages with larger records by size, and two passes do not fill those better.
+const PACKED_RECORD_BYTES_MAX: usize = 200;
 
 /// The size of one flush.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -122,12 +128,12 @@ impl MetaStore {
     }
 }
 
-/// Returns the engine operations that flush a frozen memtable, in key order.
+/// Returns the engine operations that flush a frozen memtable.
 pub(super) fn operations(
     memtable: &Memtable,
     replicas: &[ReplicaRecord],
 ) -> impl Iterator<Item = KvOp> {
-    let records = memtable.newest().map(|record| {
+    let records = packed(memtable.newest()).map(|record| {
         let key = Bytes::copy_from_slice(record.key);
         match record.value {
             Some(value) => KvOp::Put(key, Bytes::copy_from_slice(value)),
@@ -135,4 +141,58 @@ pub(super) fn operations(
         }
     });
     replicas.iter().flat_map(replicas::put).chain(records)
+}
+
+/// Reorders sorted records so that they fill the pages of a B-tree.
+///
+/// Most new keys come in ascending runs. LMDB splits a page in the middle unless the new key is its
+/// last, so such a run leaves its pages half empty. Here, four of each seven records go first, and
+/// the others then fill those pages to 7/8.
+fn packed<'a>(mut sorted: impl Iterator<Item = Record<'a>>) -> impl Iterator<Item = Record<'a>> {
+    let blocks = std::iter::from_fn(move || {
+        let mut first = Vec::new();
+        let mut second = Vec::new();
+        for (index, record) in sorted.by_ref().take(PACKING_BLOCK_RECORDS).enumerate() {
+            let is_small = |value: &[u8]| record.key.len() + value.len() <= PACKED_RECORD_BYTES_MAX;
+            if index % 7 % 2 == 1 && record.value.is_some_and(is_small) {
+                second.push(record);
+            } else {
+                first.push(record);
+            }
+        }
+        (!first.is_empty()).then(|| first.into_iter().chain(second))
+    });
+    blocks.flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_env::KvEngine;
+    use dfs_env::kv::LmdbEngine;
+
+    #[test]
+    fn ascending_keys_in_the_middle_of_the_tree_fill_their_pages() {
+        const RECORDS: u64 = 20_000;
+        const VALUE: [u8; 100] = [0; 100];
+        let dir = tempfile::tempdir().unwrap();
+        let engine = LmdbEngine::open(dir.path(), 64 << 20).unwrap();
+        engine
+            .commit(vec![KvOp::Put("z".into(), Bytes::new())])
+            .unwrap();
+        let mut memtable = Memtable::default();
+        for key in 0..RECORDS {
+            let record = Record {
+                sequence: 1,
+                key: &key.to_be_bytes(),
+                value: Some(&VALUE),
+            };
+            memtable.insert(record, &[].into());
+        }
+        assert_eq!(operations(&memtable, &[]).count() as u64, RECORDS);
+        engine.commit_iter(&mut operations(&memtable, &[])).unwrap();
+        // A record takes 118 bytes in a page.
+        let bytes = engine.used_bytes().unwrap() / RECORDS;
+        assert!(bytes < 160, "{bytes} bytes for each record");
+    }
 }
