@@ -1,9 +1,8 @@
 """Idle shards
 
-Three nodes on loopback, each with a replica of every shard. A measurement starts once the leaders are
-balanced, and lasts two minutes, which include the work that a node does once a minute. They may or may
-not include a routine backfill scan, which wakes every shard and then dominates the figure. A slow scan
-is repeated less often.
+Two clusters of three nodes on loopback, measured at the same time. Each node has a replica of every shard.
+The measurement starts once the leaders are balanced, and lasts ten minutes, which include one routine
+backfill scan. The shards have no chunks, so there is no garbage collection, which would wake them.
 """
 
 import time
@@ -22,24 +21,32 @@ def wait_until_balanced(cluster, quiet_seconds):
     until(has_stable_leaders, "the leaders stay where they are", seconds=3 * 3600)
 
 
+def cluster_with(bench, shards):
+    cluster = bench.cluster(env=STEADY | {"DFS_MERGE_ENTRIES": "0"})
+    for number in range(1, shards):
+        cluster.dfs("mkdir", f"/{number}")
+        cluster.dfs("shard", "split", f"/{number}")
+    return cluster
+
+
 @once
 def idle_shards(bench):
-    cluster = bench.cluster(env=STEADY | {"DFS_MERGE_ENTRIES": "0"})
-    processes = [node.process for node in cluster.nodes]
-    seconds = bench.scaled(120)
+    seconds = bench.scaled(600)
     few, many = bench.scaled(200), bench.scaled(2000)
-    percent = {}
-    for first, shards in [(1, few), (few, many)]:
-        for number in range(first, shards):
-            cluster.dfs("mkdir", f"/{number}")
-            cluster.dfs("shard", "split", f"/{number}")
+    clusters = {shards: cluster_with(bench, shards) for shards in [many, few]}
+    for cluster in clusters.values():
         cluster.wait_until_healthy(300)
         wait_until_balanced(cluster, bench.scaled(40))
-        before = processor_seconds(processes)
-        time.sleep(seconds)
-        percent[shards] = 100 * (processor_seconds(processes) - before) / seconds
+
+    def used(shards):
+        return processor_seconds([node.process for node in clusters[shards].nodes])
+
+    before = {shards: used(shards) for shards in clusters}
+    time.sleep(seconds)
+    percent = {shards: 100 * (used(shards) - before[shards]) / seconds for shards in clusters}
+    for shards in [few, many]:
         bench.record(f"three idle nodes with {shards:,} shards, share of one core", percent[shards], "%")
-        for node in cluster.nodes:
+        for node in clusters[shards].nodes:
             bench.record(f"memory of an idle node with {shards:,} shards", node.memory_mib(), "MiB")
     ratio = percent[many] / max(percent[few], 0.01)
     bench.record(f"processor time with {many:,} shards, relative to {few:,}", ratio)

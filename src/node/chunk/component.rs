@@ -116,7 +116,9 @@ impl Chunks {
         }
         drop(self.commit_lock.write().await);
         // A commit whose client gave up may be in the log without having been applied.
-        shard.proposer.barrier().await?;
+        if !shard.proposer.is_idle() {
+            shard.proposer.barrier().await?;
+        }
         if self.cluster.view().newest_epoch() != epoch || shard.raft.status().term != term {
             return Err(Error::new(Code::Busy, "the ring or the leader has changed"));
         }

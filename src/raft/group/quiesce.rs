@@ -7,7 +7,7 @@
 //!    `COALESCED_HEARTBEAT_INTERVAL`. A follower that receives it considers its leader
 //!    alive. A follower that misses two wakes up, and its election timer takes over.
 //! 3. Any request from a user or another replica wakes a replica. A woken leader sends a heartbeat
-//!    immediately, which wakes the others.
+//!    immediately, which wakes the others. A background read only repeats the request of step 1.
 //!
 //! Safety does not depend on any of this. Votes and leases rest on the Raft messages that a replica
 //! receives, and a quiesced group only receives fewer.
@@ -32,6 +32,11 @@ impl RaftGroup {
     /// Allows the replica to quiesce. Its node must then send coalesced heartbeats for it.
     pub fn allow_quiesce(&self) {
         self.quiescence.allowed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether this replica is a quiesced leader. It has then applied its entire log.
+    pub fn is_quiesced_leader(&self) -> bool {
+        *self.quiescence.state.lock() == State::QuiescedLeader
     }
 
     /// Replaces the observer. The previous one is not called after this has returned.
@@ -117,24 +122,46 @@ impl RaftGroup {
             self.wake();
             return true;
         }
-        let calls = others.iter().map(async |(replica, node)| {
-            let client = self.network.heartbeat_client(*replica, *node);
-            let response = client.call(Request::Quiesce(request), HEARTBEAT_INTERVAL);
-            if !matches!(response.await, Ok(Response::Quiesce(true))) {
-                self.wake();
-            }
-        });
         let woken = async {
             while self.quiescence.is_quiesced() {
                 self.quiescence.wait_active().await;
             }
         };
         tokio::select! {
-            biased;
-            () = woken => {}
-            _ = join_all(calls) => {}
-        }
+        biased;
+        () = woken => {}
+        _ = self.ask_to_quiesce(request, &others) => {} }
         true
+    }
+
+    /// Returns whether this is a quiesced leader, and all members confirm its term and the end of
+    /// its log. That replaces a ReadIndex round: a successor would be one of them.
+    pub(super) async fn confirm_quiesced(&self) -> bool {
+        if !self.is_quiesced_leader() {
+            return false;
+        }
+        match self.prepare_quiesce() {
+            Some((request, others)) => self.ask_to_quiesce(request, &others).await,
+            None => false,
+        }
+    }
+
+    /// Returns whether all other members agree. Wakes this replica as soon as one does not.
+    async fn ask_to_quiesce(
+        &self,
+        request: QuiesceRequest,
+        others: &[(ReplicaId, NodeId)],
+    ) -> bool {
+        let calls = others.iter().map(async |(replica, node)| {
+            let client = self.network.heartbeat_client(*replica, *node);
+            let response = client.call(Request::Quiesce(request), HEARTBEAT_INTERVAL);
+            let agrees = matches!(response.await, Ok(Response::Quiesce(true)));
+            if !agrees {
+                self.wake();
+            }
+            agrees
+        });
+        !join_all(calls).await.contains(&false)
     }
 
     /// Quiesces this follower if it has applied the leader's complete log. Returns whether it did.
@@ -173,8 +200,7 @@ impl RaftGroup {
     /// quiesced leader.
     #[cfg(test)]
     pub(crate) fn quiesced_followers(&self) -> Option<Vec<NodeId>> {
-        if !self.quiescence.is_quiesced() || *self.quiescence.state.lock() != State::QuiescedLeader
-        {
+        if !self.is_quiesced_leader() {
             return None;
         }
         let members = self.members();

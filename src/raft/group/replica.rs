@@ -88,6 +88,9 @@ impl RaftGroup {
     /// # Errors
     /// As `read_barrier`.
     pub async fn background_read_barrier(&self) -> Result<()> {
+        if !self.is_suspended() && Box::pin(self.confirm_quiesced()).await {
+            return Ok(());
+        }
         self.wake();
         let mut eligibility = self.eligibility.subscribe();
         tokio::select! {

@@ -75,6 +75,16 @@ async fn idle_group_sends_nothing_and_wakes_on_a_request() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn background_read_wakes_no_one_but_needs_the_followers() {
+    let (cluster, leader) = quiesced_group(1).await;
+    let group = cluster.group(leader);
+    group.background_read_barrier().await.unwrap();
+    assert!(group.is_quiesced_leader());
+    cluster.network.isolate(leader);
+    group.background_read_barrier().await.unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_quiesced_leader_is_replaced() {
     for seed in 1..=20 {
         let (mut cluster, leader) = quiesced_group(seed).await;

@@ -214,7 +214,7 @@ impl Group {
         self.read_erased(level, read).await.map(downcast)
     }
 
-    /// Runs a linearizable read for a scan of all shards. An idle group quiesces again at once.
+    /// Runs a linearizable read for a scan of all shards. A quiesced group stays so.
     pub async fn read_in_background<T: Send + 'static>(
         &self,
         read: impl FnOnce(&GroupView) -> Result<T> + Send + 'static,

@@ -185,6 +185,11 @@ impl Proposer {
         receive.await.unwrap_or_else(|_| Err(stopping()))
     }
 
+    /// Returns true only if nothing is queued, and this leader has applied its entire log.
+    pub fn is_idle(&self) -> bool {
+        self.queued_bytes.load(Ordering::SeqCst) == 0 && self.raft.is_quiesced_leader()
+    }
+
     /// Proposes a no-op and waits until it is applied. Every entry that was in the leader's log
     /// before the call is then applied too.
     pub async fn barrier(&self) -> Result<()> {
@@ -296,12 +301,15 @@ async fn batch_loop(
                 Err(_) => break,
             }
         }
-        let queued = queued_bytes.fetch_sub(batch.queued_bytes, Ordering::Relaxed);
-        assert!(
-            queued >= batch.queued_bytes,
-            "system invariant 8: the queue has lost count of its bytes"
-        );
+        let dequeue = || {
+            let queued = queued_bytes.fetch_sub(batch.queued_bytes, Ordering::SeqCst);
+            assert!(
+                queued >= batch.queued_bytes,
+                "system invariant 8: the queue has lost count of its bytes"
+            );
+        };
         if batch.waiters.is_empty() {
+            dequeue();
             continue;
         }
         let raft = raft.clone();
@@ -323,6 +331,8 @@ async fn batch_loop(
         // Poll once here, so that entries reach the log in queue order and timestamp order. Chunk
         // GC relies on this.
         let first_poll = futures::poll!(&mut proposing);
+        // Not before the proposal has woken the group, for `is_idle`.
+        dequeue();
         let waiting = async move {
             let reply = match first_poll {
                 Poll::Ready(reply) => reply,
