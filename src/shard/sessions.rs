@@ -38,6 +38,10 @@ use dfs_proto::{
 use dfs_store::KeyspaceRead;
 
 const MINUTE_MS: u64 = 60_000;
+/// A larger slot row has the results of dozens of operations.
+const SMALL_ROW_BYTES_MAX: usize = 256;
+/// Total size of the larger rows that a split copies: the results of about a million operations.
+const COPIED_ROW_BYTES_MAX: usize = if cfg!(test) { 32 << 10 } else { 16 << 20 };
 
 /// Applies a request unless it was applied before. Returns one result per operation.
 pub(crate) fn apply_request(
@@ -400,14 +404,51 @@ fn drop_oldest(
                 ));
             }
         };
-        record_eviction(batch, &key, row.last_used)?;
-        batch.delete(key);
-        batch.delete(age_key);
-        let header = batch.header_mut();
-        header.session_slots = header.session_slots.saturating_sub(1);
+        drop_row(batch, key, row.last_used)?;
         dropped += 1;
     }
     Ok((dropped, false))
+}
+
+/// Evicts the oldest large rows. A split copies all rows while writers wait, so their size needs a
+/// bound.
+pub(crate) fn trim_for_split(batch: &mut WriteBatch<'_>) -> Result<()> {
+    if !batch.header().has_name_ranges() {
+        return Ok(());
+    }
+    let table = keys::table(keys::SESSION_SLOTS);
+    let mut large = Vec::new();
+    batch.scan(&table, keys::after(&table).as_deref(), &mut |key, row| {
+        if row.len() > SMALL_ROW_BYTES_MAX {
+            let last_used = decode::<SessionSlotRow>(row)?.last_used;
+            large.push((last_used, Bytes::copy_from_slice(key), row.len()));
+        }
+        Ok(true)
+    })?;
+    large.sort_unstable();
+    let mut total = 0;
+    for (last_used, key, bytes) in large.into_iter().rev() {
+        total += bytes;
+        if total > COPIED_ROW_BYTES_MAX {
+            drop_row(batch, key, last_used)?;
+        }
+    }
+    Ok(())
+}
+
+/// Drops a slot's row, and maintains rules 2 and 3.
+fn drop_row(batch: &mut WriteBatch<'_>, key: Bytes, last_used: ShardTime) -> Result<()> {
+    record_eviction(batch, &key, last_used)?;
+    let minute = (last_used.0 / MINUTE_MS).to_be_bytes();
+    batch.delete(
+        [&[keys::SESSION_SLOTS_BY_AGE][..], &minute, &key[1..]]
+            .concat()
+            .into(),
+    );
+    batch.delete(key);
+    let header = batch.header_mut();
+    header.session_slots = header.session_slots.saturating_sub(1);
+    Ok(())
 }
 
 /// Maintains rule 3 for a slot without a row, given the time of its last use.

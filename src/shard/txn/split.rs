@@ -17,7 +17,6 @@
 
 use crate::ops::rename::resolve_source;
 use crate::quotas::boundary;
-use crate::read;
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::cross_shard::Reattachment;
 use crate::schema::history::JunctionChange;
@@ -37,6 +36,7 @@ use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, junctions, leases, transactions};
+use crate::{read, sessions};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Inode};
@@ -160,6 +160,7 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     entries::set(batch, stamp, &location, Some(&found), Some(&junction))?;
     make_root(batch, location, inode, shard)?;
     records.extend(quotas.into_records(batch, |batch, dir| Ok(!resolve::is_own(batch, dir)?))?);
+    sessions::trim_for_split(batch)?;
     let header = initial_header(batch, inode, &request.new);
     records.extend(initial_records(batch, &header)?);
     batch.split_off(SplitOff {

@@ -15,6 +15,7 @@ use crate::schema::ranges::{Anchor, Layout, key_bounds, reserved_name};
 use crate::schema::records::{ChildShard, DirRecord, Entry, LoggedChange, encode};
 use crate::schema::reject::{StepResult, WALK_MAX, reject, unreachable_dir};
 use crate::schema::steps::Split;
+use crate::sessions;
 use crate::state::caller::Caller;
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::intents::{ensure_attached, ensure_no_intent_below};
@@ -158,6 +159,7 @@ pub(crate) fn split(
         is_in_range(batch, names, dir, &reserved_name())
     })?);
 
+    sessions::trim_for_split(batch)?;
     let mut header = split::initial_header(batch, dir, &request.new);
     let anchor = Inode(header.ids.next);
     header.ids.next += 1;

@@ -71,6 +71,29 @@ fn both_shards_return_a_reply_cached_before_the_split() {
 }
 
 #[test]
+fn a_split_evicts_the_oldest_large_replies_and_repeats_no_request() {
+    let mut set = ShardSet::new();
+    let small = set.client.request(vec![mkdir("/a")]);
+    let made = set.send(FIRST, &small);
+    let mut large = Vec::new();
+    for session in 100..200 {
+        let mut request = set.client.request(vec![mkdir_all("/a"); 200]);
+        request.mutation.session.0[0] = session;
+        let reply = set.send(FIRST, &request);
+        large.push((request, reply));
+    }
+    let child = set.split("/a").unwrap();
+    for shard in [FIRST, child] {
+        assert_eq!(set.send(shard, &small), made);
+        assert_eq!(
+            set.send(shard, &large[0].0)[0],
+            Err(Reason::SessionExpired.into())
+        );
+        assert_eq!(set.send(shard, &large[99].0), large[99].1);
+    }
+}
+
+#[test]
 fn running_read_finds_the_new_shard_and_its_pin_there() {
     let mut set = ShardSet::with(&["/a"], &[]);
     let pin = MaintenanceTask::Pin {
