@@ -14,9 +14,9 @@ PAGE_KEYS = 1000
 LAYOUTS = {"one directory": "-", "directories of 100": "/"}
 
 
-def fetch_page(cluster, bucket, after):
+def fetch_page(cluster, bucket, after, node=0):
     response = cluster.raw(
-        "GET", f"/{bucket}?encoding-type=url&list-type=2&start-after={quote(after, safe='')}"
+        "GET", f"/{bucket}?encoding-type=url&list-type=2&start-after={quote(after, safe='')}", node=node
     )
     assert f"<KeyCount>{PAGE_KEYS}<".encode() in response.body, response.body[:500]
 

@@ -1,25 +1,32 @@
 """One huge directory
 
 Three nodes on loopback, and empty files with random names of 24 bytes. Creates are measured with two
-clients that each `put -r` 10,000 files at a time. To save time, the names between the measurements are
-created in their order. A page has 1,000 keys of S3. The memory is that of the largest node. The pause is
-the slowest write of one client while half of the first shard is split off. At full scale, the three
-databases take about 25 GB, and share one disk and one page cache.
+clients that each `put -r` 10,000 files at a time: first 300,000, which about fill a memtable, and for the
+sustained rate 900,000 more. To save time, the names between the measurements are created in their order.
+A page has 1,000 keys of S3, from any node. The memory is that of the largest node. The pause is the
+slowest write of one client during a split.
+
+At full scale, the three databases take about 15 GB of one disk. They are locked into the page cache,
+which some virtual machines would empty. Without it, every create waits for a read from the disk.
 """
 
+import ctypes
+import mmap
 import os
 import random
 import shutil
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
-from bench import BATCH_OPERATIONS, once, seconds_of
+from bench import BATCH_OPERATIONS, once, processor_seconds, seconds_of
 from e2e.harness import until
 
 from .buckets import fetch_page
 
 NAME_BITS = 96
-TREES = 30
+TREE_FILES = 10_000
+READ_BYTES = 128 << 10
 
 
 def fill(cluster, directory, count):
@@ -37,10 +44,10 @@ def fill(cluster, directory, count):
 
 
 def create_rate(bench, cluster, directory, files):
-    trees = [bench.memory / str(number) for number in range(TREES)]
+    trees = [bench.memory / str(number) for number in range(max(1, files // TREE_FILES))]
     for tree in trees:
         tree.mkdir()
-        for _ in range(files // TREES):
+        for _ in range(files // len(trees)):
             os.mknod(f"{tree}/{random.getrandbits(NAME_BITS):024x}")
     with ThreadPoolExecutor(2) as pool:
         seconds = seconds_of(list, pool.map(lambda it: cluster.dfs("-q", "put", "-r", it, directory), trees))
@@ -49,7 +56,30 @@ def create_rate(bench, cluster, directory, files):
     return files / seconds
 
 
-def pause_of_split(cluster, bucket):
+def wait_until_idle(cluster):
+    """Waits for the end of flushes and splits."""
+    processes = [node.process for node in cluster.nodes]
+
+    def is_idle():
+        before = processor_seconds(processes)
+        time.sleep(4)
+        return processor_seconds(processes) - before < 0.6
+
+    until(is_idle, "the nodes are idle", seconds=600)
+
+
+def lock_in_memory(bench, file):
+    """Keeps the present pages of a file cached until the scenario ends, if this user may do so."""
+    with file.open("r+b") as opened:
+        pages = bench.enter_context(mmap.mmap(opened.fileno(), 0))
+    # Without it, the kernel would read large folios, which a database's own writes do not create.
+    pages.madvise(mmap.MADV_RANDOM)
+    for offset in range(0, len(pages), READ_BYTES):
+        pages.madvise(mmap.MADV_WILLNEED, offset, READ_BYTES)
+    ctypes.CDLL(None).mlock(ctypes.byref(ctypes.c_char.from_buffer(pages)), ctypes.c_size_t(len(pages)))
+
+
+def pause_of_split(cluster, bucket, at):
     times = []
     done = threading.Event()
 
@@ -63,7 +93,7 @@ def pause_of_split(cluster, bucket):
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(write)
         try:
-            cluster.dfs("shard", "split", f"/s3/{bucket}", "--at=8")
+            cluster.dfs("shard", "split", f"/s3/{bucket}", f"--at={at}")
             written = len(times)
             until(lambda: len(times) > written + 100 or writer.done(), "writes go on")
         finally:
@@ -78,22 +108,26 @@ def flat_directory(bench):
     bucket = cluster.bucket()
     directory = f"/s3/{bucket}"
     cluster.dfs("shard", "split", directory)
-    measured = bench.scaled(300_000, least=TREES)
+    measured = bench.scaled(300_000)
     # The first size is just below the default of `split_entries`.
     small, large = bench.scaled(990_000), bench.scaled(20_000_000)
-    for before, names in [(0, small), (small, large)]:
+    for before, names, boundary in [(0, small, "8"), (small + 3 * measured, large, "fd0g")]:
         fill(cluster, directory, names - before - measured)
         cluster.wait_until_healthy(600)
+        for node in cluster.nodes:
+            lock_in_memory(bench, node.data / "meta/data.mdb")
+        wait_until_idle(cluster)
         row = f"{names:,} names"
         bench.record(row, create_rate(bench, cluster, directory, measured), "/s", "creates")
         bench.record(row, max(node.memory_mib() for node in cluster.nodes), "MiB", "memory")
         cluster.wait_until_healthy(600)
-        for _ in range(30 * bench.rounds):
+        wait_until_idle(cluster)
+        for turn in range(60 * bench.rounds):
             after = f"{random.randrange(0xC000):04x}"
-            bench.record(row, 1000 * seconds_of(fetch_page, cluster, bucket, after), "ms", "a page")
+            bench.record(row, 1000 * seconds_of(fetch_page, cluster, bucket, after, turn % 3), "ms", "a page")
         bench.record(row, len(cluster.json("shard", "ls")) - 1, "", "shards")
-        if names == small:
-            bench.record(row, 1000 * pause_of_split(cluster, bucket), "ms", "pause in a split")
+        bench.record(row, 1000 * pause_of_split(cluster, bucket, boundary), "ms", "pause in a split")
+        bench.record(row, create_rate(bench, cluster, directory, 3 * measured), "/s", "sustained creates")
 
 
 PARTS = [flat_directory]
