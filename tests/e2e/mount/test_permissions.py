@@ -85,3 +85,16 @@ def test_an_open_reaches_the_directory_that_has_replaced_a_private_one(cluster, 
     assert errno_of(os.stat, mount / "current/f") == "EACCES"
     cluster.dfs("mv", "--exchange", f"{remote}/current", f"{remote}/next")
     assert (mount / "current/f").read_bytes() == b"new"
+
+
+@pytest.mark.parametrize("call", ["touch", "mkdir"])
+def test_a_create_reaches_the_directory_that_has_replaced_a_private_one(cluster, remote, new_mount, call):
+    cluster.dfs("mkdir", "--mode", "700", f"{remote}/current")
+    cluster.dfs("mkdir", "--mode", "777", f"{remote}/next")
+    mount = new_mount(user="ann").path
+    create = getattr(mount / "current/new", call)
+    assert errno_of(create) == "EACCES"
+    cluster.dfs("mv", "--exchange", f"{remote}/current", f"{remote}/next")
+    create(exist_ok=False)
+    cluster.dfs("stat", f"{remote}/current/new")
+    assert errno_of(getattr(mount / "next/new", call)) == "EACCES"

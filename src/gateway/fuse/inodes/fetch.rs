@@ -168,7 +168,9 @@ impl Inodes {
             return Ok(Some(found));
         }
         self.refresh_rights();
-        let former = match Box::pin(self.fetch_entry(dir, name)).await {
+        let fetched = Box::pin(self.fetch_entry(dir, name)).await;
+        let is_denied = matches!(&fetched, Err(error) if error.code == Code::Denied);
+        let former = match fetched {
             Ok(Some(found)) => {
                 if !matches!(found.known.stat.kind, Kind::Dir | Kind::Symlink) {
                     self.prefetch_listing(dir);
@@ -178,25 +180,21 @@ impl Inodes {
             Ok(None) => self.locked(|state, now| state.table.former_path(dir, now)),
             Err(error) if error.is(Reason::StalePath) => Some(self.path(dir).map_err(|_| error)?),
             // The directory that has taken the path of `dir` may have other permissions.
-            Err(error) if error.code == Code::Denied => {
+            Err(error) if is_denied => {
                 let former = self.locked(|state, now| state.table.former_path(dir, now));
-                if let Some(path) = former.and_then(|former| former.join(name).ok()) {
-                    let info =
-                        Box::pin(self.client.fs().stat(&path, ReadLevel::Linearizable)).await;
-                    if info.is_ok() {
-                        self.locked(|state, now| state.table.take_displaced(dir, now));
-                        return Err(Reason::StalePath.at(&path));
-                    }
-                }
-                return Err(error);
+                Some(former.ok_or(error)?)
             }
             Err(error) => return Err(error),
         };
         if let Some(path) = former.and_then(|former| former.join(name).ok()) {
             let info = Box::pin(self.client.fs().stat(&path, ReadLevel::Linearizable)).await;
-            if !info.is_err_and(|error| is_stale(&error)) {
-                self.locked(|state, now| state.table.take_displaced(dir, now));
-                return Err(Reason::StalePath.at(&path));
+            match info {
+                Err(error) if is_stale(&error) => {}
+                Err(error) if is_denied => return Err(error),
+                _ => {
+                    self.locked(|state, now| state.table.take_displaced(dir, now));
+                    return Err(Reason::StalePath.at(&path));
+                }
             }
         }
         self.locked(|state, now| state.cache.told(dir, name, None, now));
@@ -392,14 +390,13 @@ async fn rights(client: &Client) -> Result<Rights> {
 }
 
 async fn mounted_dir(client: &Client, path: &DfsPath) -> Result<MountedDir> {
-    let level = ReadLevel::Linearizable;
-    let info = client.fs().stat(path, level).await?;
+    let info = client.fs().stat_without_ranges(path).await?;
     let stat = Stat::of(&info).ok_or_else(no_attrs)?;
     if stat.kind != Kind::Dir {
         return Err(Reason::NotDir { kind: stat.kind }.at(path));
     }
     let snapshots_of = match path.split_snapshot() {
-        Some(parts) => Some(client.fs().stat(&parts.dir, level).await?.id()),
+        Some(parts) => Some(client.fs().stat_without_ranges(&parts.dir).await?.id()),
         None => None,
     };
     Ok(MountedDir {

@@ -205,8 +205,7 @@ class Runner:
             nonlocal actual
             actual = _outcome(interface.call, operation, *args)
             # Without --strict, the guide allows EEXIST for a second after a removal elsewhere.
-            # A private directory that has moved elsewhere can cause EACCES at its old path as long.
-            may_lag = interface is self.mounts[0] and _agrees(actual, Rejected("exists", "denied"))
+            may_lag = interface is self.mounts[0] and _agrees(actual, Rejected("exists"))
             return _agrees(actual, expected) or not may_lag
 
         until(is_final, "the mount's cached names expire", seconds=10)
