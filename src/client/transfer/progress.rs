@@ -1,6 +1,6 @@
 //! Progress callbacks for transfers. The command line implements them with progress bars.
 
-use crate::transfer::report::{GetReport, PutReport};
+use crate::transfer::report::{GetReport, PutReport, TreeReport};
 use dfs_core::error::Error;
 
 /// Receives the progress of a transfer. The methods are called often, from the transfer's task, and
@@ -21,6 +21,8 @@ pub trait Progress: Send + Sync {
     fn got(&self, _report: &GetReport) {}
     /// Reports that one item of a tree failed; the transfer continues. The error names the path.
     fn failed(&self, _error: &Error) {}
+    /// Reports what the upload of a tree has stored, before it fails because of a quota.
+    fn stopped(&self, _report: &TreeReport) {}
     /// Reports an informational event, such as a resumed download. The CLI prints it to stderr with
     /// `-v`.
     fn note(&self, _text: &str) {}

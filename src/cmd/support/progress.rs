@@ -4,7 +4,7 @@
 use crate::output::error::{Failure, print_note, report};
 use crate::support::context::Context;
 use crate::support::transfer;
-use dfs_client::{GetReport, Progress, PutReport, SyncChange, SyncProgress};
+use dfs_client::{GetReport, Progress, PutReport, SyncChange, SyncProgress, TreeReport};
 use dfs_core::error::Error;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ pub struct Bar<'a> {
     show_each_file: bool,
     /// Print each change of a sync when it starts.
     show_changes: bool,
+    stopped: Mutex<Option<TreeReport>>,
     /// The first failed write to standard output, returned by `finish`.
     output_failure: Mutex<Option<Failure>>,
 }
@@ -45,6 +46,7 @@ impl<'a> Bar<'a> {
             files_done: AtomicU64::new(0),
             show_each_file,
             show_changes: false,
+            stopped: Mutex::new(None),
             output_failure: Mutex::new(None),
         }
     }
@@ -55,6 +57,11 @@ impl<'a> Bar<'a> {
             show_changes: cx.verbose() || dry_run && !cx.json() && !cx.quiet(),
             ..Bar::new(cx, false)
         }
+    }
+
+    /// Returns what was stored of a tree that a quota has stopped.
+    pub fn stopped_tree(&self) -> Option<TreeReport> {
+        self.stopped.lock().clone()
     }
 
     /// Clears the bar. Returns the first failed write to standard output, if any.
@@ -109,6 +116,10 @@ impl Progress for Bar<'_> {
 
     fn failed(&self, error: &Error) {
         self.bar.suspend(|| report(error, self.cx.json()));
+    }
+
+    fn stopped(&self, tree: &TreeReport) {
+        *self.stopped.lock() = Some(tree.clone());
     }
 
     fn note(&self, text: &str) {

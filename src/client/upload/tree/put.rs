@@ -100,7 +100,8 @@ impl Writer<'_> {
 }
 
 impl<'a> TreePut<'a> {
-    fn new(tree: TreeWriter<'a>) -> TreePut<'a> {
+    fn new(mut tree: TreeWriter<'a>) -> TreePut<'a> {
+        tree.defers_quota_error = true;
         let hard_links = Mutex::default();
         TreePut { tree, hard_links }
     }
@@ -124,6 +125,7 @@ impl<'a> TreePut<'a> {
     }
 
     async fn run<'s>(&'s self, batches: BoxStream<'s, Result<Vec<Item>>>) -> Result<TreeReport> {
+        let batches = self.until_over_quota(batches);
         let units = batches.and_then(|batch| self.plan(batch).boxed());
         let units = units
             .map_ok(|units| stream::iter(units).map(Ok))
@@ -141,7 +143,14 @@ impl<'a> TreePut<'a> {
             Unit::Small(items) => self.put_small(items).boxed(),
             Unit::Large(item) => self.put_large(*item).boxed(),
         };
-        units.try_for_each_concurrent(jobs, put).boxed()
+        self.until_over_quota(units)
+            .try_for_each_concurrent(jobs, put)
+            .boxed()
+    }
+
+    fn until_over_quota<'s, T: Send + 's>(&'s self, work: BoxStream<'s, T>) -> BoxStream<'s, T> {
+        work.take_while(|_| std::future::ready(!self.tree.is_over_quota()))
+            .boxed()
     }
 
     /// Creates the directories of a batch, and divides its files into units.
@@ -149,6 +158,9 @@ impl<'a> TreePut<'a> {
         let is_dir = |(entry, _): &Item| entry.stat.kind == Kind::Dir;
         let (dirs, files): (Vec<Item>, Vec<Item>) = batch.into_iter().partition(is_dir);
         self.make_dirs(dirs).await?;
+        if self.tree.is_over_quota() {
+            return Ok(Vec::new());
+        }
         let mut units = Vec::new();
         let mut small = Vec::new();
         for item in files {
@@ -228,6 +240,9 @@ impl<'a> TreePut<'a> {
         // Release the window first: the other files acquire their own shares.
         drop(memory);
         for item in others {
+            if self.tree.is_over_quota() {
+                break;
+            }
             self.put_large(item).await?;
         }
         Ok(())

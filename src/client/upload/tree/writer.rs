@@ -62,6 +62,10 @@ pub(crate) struct TreeWriter<'a> {
     root: Option<DfsPath>,
     /// An earlier run with the same id has started on this tree.
     pub(super) is_resuming: bool,
+    /// A full quota ends the tree only in `finish`, so that the writes in flight are counted. The
+    /// caller starts no others once `is_over_quota`.
+    pub(super) defers_quota_error: bool,
+    quota_error: Mutex<Option<Error>>,
     report: Mutex<TreeReport>,
     failed_dirs: Mutex<BTreeSet<DfsPath>>,
     /// The operations that finish the directories.
@@ -77,6 +81,8 @@ impl<'a> TreeWriter<'a> {
             writer,
             root: None,
             is_resuming: false,
+            defers_quota_error: false,
+            quota_error: Mutex::default(),
             report: Mutex::default(),
             failed_dirs: Mutex::default(),
             last_ops: Mutex::default(),
@@ -304,14 +310,30 @@ impl<'a> TreeWriter<'a> {
     /// Reports and counts the failure of one entry. A transient one ends the tree, because each
     /// further entry would wait for the same timeout. So does a full quota.
     pub(crate) fn fail(&self, error: Error) -> Result<()> {
-        if is_transient(&error) || error.exceeds_quota() {
+        if is_transient(&error) || error.exceeds_quota() && !self.defers_quota_error {
             return Err(error);
         }
-        self.writer.progress.failed(&error);
+        if error.exceeds_quota() {
+            self.quota_error.lock().get_or_insert_with(|| error.clone());
+        } else {
+            self.writer.progress.failed(&error);
+        }
         let mut report = self.report.lock();
         report.failed += 1;
         report.already_existing += u64::from(error.code == Code::Exists);
         Ok(())
+    }
+
+    pub(super) fn is_over_quota(&self) -> bool {
+        self.quota_error.lock().is_some()
+    }
+
+    fn ensure_within_quota(&self) -> Result<()> {
+        let Some(error) = self.quota_error.lock().clone() else {
+            return Ok(());
+        };
+        self.writer.progress.stopped(&self.report.lock());
+        Err(error)
     }
 
     fn count_not_kept(&self, not_kept: NotKept) {
@@ -320,6 +342,7 @@ impl<'a> TreeWriter<'a> {
 
     /// Sets the remaining attributes of the directories.
     pub(crate) async fn finish(&self) -> Result<TreeReport> {
+        self.ensure_within_quota()?;
         let ops = std::mem::take(&mut *self.last_ops.lock());
         // A later run may add the entries that have failed, and must then set the times again.
         let is_complete = self.report.lock().failed == 0;
@@ -338,6 +361,7 @@ impl<'a> TreeWriter<'a> {
                 self.fail(error)?
             }
         }
+        self.ensure_within_quota()?;
         Ok(self.report.lock().clone())
     }
 

@@ -204,7 +204,11 @@ async fn put_tree(
 ) -> Outcome {
     let bar = Bar::new(cx, true);
     let tree = client.files().put_tree(local, to, options, &bar).await;
+    let stopped = bar.stopped_tree();
     bar.finish()?;
+    if let Some(stored) = stopped {
+        show_tree(cx, to.as_str(), &stored)?;
+    }
     let tree = tree.map_err(|error| cx.with_resume_hint(hint(error)))?;
     show_tree(cx, to.as_str(), &tree)?;
     tree_outcome(&tree)
