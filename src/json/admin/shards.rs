@@ -3,7 +3,7 @@
 use crate::admin::chunks::LocatedChunkJson;
 use crate::status::name_range::{NamesJson, dir_of};
 use crate::view::json_view;
-use dfs_core::types::{DfsPath, GroupId};
+use dfs_core::types::{DfsPath, GroupId, NameRange};
 use dfs_proto::{ChunkLocation, FsckReport, GroupInfo, RecoveredGroup, RecoveryOutcome};
 use serde::Serialize;
 
@@ -73,11 +73,30 @@ json_view! {
 }
 
 json_view! {
-    /// A shard, with the node that it continues from and the last log entry there, or nulls.
+    /// A shard, with the node that it continues from and the last log entry there, or nulls. The
+    /// names of a range include those that were split off it.
     struct RecoveredShardJson(it: RecoveredGroup) {
         "shard": it.group,
-        "prefix": it.prefix,
+        "prefix": dir_of(&it.prefix),
+        "names": NameRange::of_prefix(&it.prefix).map(|(_, names)| NamesJson::from(names)),
         "node": it.survivor.map(|(node, _)| node),
         "last_entry": it.survivor.map(|(_, last)| last.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovered_range_has_a_path_and_names() {
+        let range = RecoveredGroup {
+            group: GroupId(3),
+            prefix: "/d/[g/../)".into(),
+            survivor: None,
+        };
+        let json = serde_json::to_value(RecoveredShardJson(&range)).unwrap();
+        assert_eq!(json["prefix"], "/d");
+        assert_eq!(json["names"]["start"], "g");
     }
 }

@@ -15,6 +15,15 @@ pub struct NamesJson {
     pub end: Option<String>,
 }
 
+impl From<NameRange> for NamesJson {
+    fn from(names: NameRange) -> Self {
+        NamesJson {
+            start: names.start.map(String::from),
+            end: names.end.map(String::from),
+        }
+    }
+}
+
 /// Returns a shard's prefix without the names of a range.
 pub fn dir_of(prefix: &str) -> &str {
     match NameRange::of_prefix(prefix) {
@@ -51,10 +60,7 @@ pub fn names_of(groups: &[GroupInfo]) -> Vec<Option<NamesJson>> {
                 own.end.clone_from(&child.start);
             }
         }
-        NamesJson {
-            start: own.start.map(String::from),
-            end: own.end.map(String::from),
-        }
+        NamesJson::from(own)
     };
     ranges
         .iter()
