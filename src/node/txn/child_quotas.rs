@@ -5,11 +5,11 @@
 
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
-use crate::txn::plan::{Denials, Obstacle};
+use crate::txn::plan::{Denials, Obstacle, first_denial};
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Inode, QuotaExcess, Replacement, Uid, Usage};
-use dfs_proto::{Op, Rejection};
+use dfs_proto::Op;
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::quotas::DirQuota;
@@ -40,10 +40,8 @@ impl Coordinator {
         };
         let reason = Reason::QuotaExceeded(excess);
         let root = DfsPath::parse(&link.prefix())?;
-        let denial = cause(&request.mutation.ops, known, &root, reason);
-        Err(Obstacle::Denied(
-            [denial.ok_or_else(|| reason.at(&root))?].into(),
-        ))
+        let denial = first_denial(&request.mutation.ops, known, &root, reason, attaches)?;
+        Err(Obstacle::Denied([denial].into()))
     }
 
     /// Returns a limit that these shards exceed together, and the new link of one that adds to it.
@@ -143,26 +141,16 @@ fn only_in(link: &Option<ParentLink>, other: &Option<ParentLink>) -> Vec<DirQuot
     own
 }
 
-/// Returns the first operation that gives a shard the path `root` and is not yet denied, with its
-/// rejection.
-fn cause(
-    ops: &[Op],
-    known: &Denials,
-    root: &DfsPath,
-    reason: Reason,
-) -> Option<(usize, Rejection)> {
-    let mut open = (ops.iter().enumerate()).filter(|(index, _)| !known.contains_key(index));
-    open.find_map(|(index, op)| {
-        let at_target = match op.plain() {
-            Op::Rename { to, .. } if root.is_at_or_below(to) => true,
-            Op::Undelete { path }
-            | Op::Rename {
-                from: path,
-                replace: Replacement::Exchange,
-                ..
-            } if root.is_at_or_below(path) => false,
-            _ => return None,
-        };
-        Some((index, Rejection { reason, at_target }))
-    })
+/// If an operation gives a shard the path `root`, returns whether that is at its target.
+fn attaches(op: &Op, root: &DfsPath) -> Option<bool> {
+    match op.plain() {
+        Op::Rename { to, .. } if root.is_at_or_below(to) => Some(true),
+        Op::Undelete { path }
+        | Op::Rename {
+            from: path,
+            replace: Replacement::Exchange,
+            ..
+        } if root.is_at_or_below(path) => Some(false),
+        _ => None,
+    }
 }

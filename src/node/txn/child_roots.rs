@@ -7,9 +7,9 @@
 use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
-use crate::txn::plan::{Denials, Obstacle};
+use crate::txn::plan::{Denials, Obstacle, first_denial};
 use crate::txn::step::{must_retry, unexpected_response};
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, DirOrigin, GroupId};
 use dfs_proto::{ObjectStep, Op, Rejection};
 use dfs_shard::schema::command::Request;
@@ -128,8 +128,7 @@ impl Coordinator {
                 continue;
             };
             let root = DfsPath::parse(&root.unwrap_or_default())?;
-            let denial = cause(ops, known, &root, reason).ok_or_else(|| reason.at(&root))?;
-            found.extend([denial]);
+            found.extend([first_denial(ops, known, &root, reason, detaches)?]);
         }
         if found.is_empty() {
             Ok(())
@@ -160,28 +159,17 @@ fn removed_at_or_below<'a>(
     Ok(tree)
 }
 
-/// Returns the first operation that renames, replaces or removes the shard at `root` and is not yet
-/// denied, with its rejection.
-fn cause(
-    ops: &[Op],
-    known: &Denials,
-    root: &DfsPath,
-    reason: Reason,
-) -> Option<(usize, Rejection)> {
-    let mut open = (ops.iter().enumerate()).filter(|(index, _)| !known.contains_key(index));
-    open.find_map(|(index, op)| {
-        let at_target = match op.plain() {
-            Op::Remove { path, .. } | Op::Rename { from: path, .. }
-                if root.is_at_or_below(path) =>
-            {
-                false
-            }
-            Op::Rename { to, .. } if root.is_at_or_below(to) => true,
-            _ if cleared_path(op).is_some_and(|path| root.is_at_or_below(path)) => false,
-            _ => return None,
-        };
-        Some((index, Rejection { reason, at_target }))
-    })
+/// If an operation renames, replaces or removes the shard at `root`, returns whether that is at its
+/// target.
+fn detaches(op: &Op, root: &DfsPath) -> Option<bool> {
+    match op.plain() {
+        Op::Remove { path, .. } | Op::Rename { from: path, .. } if root.is_at_or_below(path) => {
+            Some(false)
+        }
+        Op::Rename { to, .. } if root.is_at_or_below(to) => Some(true),
+        _ if cleared_path(op).is_some_and(|path| root.is_at_or_below(path)) => Some(false),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -17,6 +17,24 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The operations that the root of a child shard does not permit, by their index in the request.
 pub(super) type Denials = BTreeMap<usize, Rejection>;
 
+/// Blames the first operation that affects the shard at `root` and is not yet denied. `at_target`
+/// tells whether an operation affects it by its target, or with `None` not at all.
+///
+/// # Errors
+/// `reason`, if there is no such operation.
+pub(super) fn first_denial(
+    ops: &[Op],
+    known: &Denials,
+    root: &DfsPath,
+    reason: Reason,
+    at_target: fn(&Op, &DfsPath) -> Option<bool>,
+) -> Result<(usize, Rejection)> {
+    let mut open = (ops.iter().enumerate()).filter(|(index, _)| !known.contains_key(index));
+    let found = open.find_map(|(index, op)| Some((index, at_target(op, root)?)));
+    let (index, at_target) = found.ok_or_else(|| reason.at(root))?;
+    Ok((index, Rejection { reason, at_target }))
+}
+
 /// Why a request could not be prepared.
 #[derive(Debug)]
 pub(super) enum Obstacle {
