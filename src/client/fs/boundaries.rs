@@ -4,6 +4,7 @@
 use crate::client::Fs;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{lacks_permission, user_error};
+use crate::fs::snapshot_totals::add;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, Kind, Name, ReadLevel, RecursiveStats};
@@ -66,12 +67,7 @@ impl<'a> Fs<'a> {
                 let mut denied = Vec::new();
                 for root in self.child_shard_stats(path, level).await? {
                     match root {
-                        Ok(root) => {
-                            stats = RecursiveStats {
-                                bytes: stats.bytes.saturating_add(root.bytes),
-                                ..stats.zip(root, u64::wrapping_add)
-                            };
-                        }
+                        Ok(root) => add(&mut stats, root),
                         Err(error) => denied.push(error),
                     }
                     shards += 1;

@@ -20,17 +20,21 @@ impl Fs<'_> {
         let mut denied = Vec::new();
         let mut pending = vec![(top.clone(), stats.junctions)];
         while let Some((dir, junctions)) = pending.pop() {
-            for (path, subdir) in self.subdirs_with_junctions(&dir, junctions, level).await? {
+            for (path, mut subdir) in self.subdirs_with_junctions(&dir, junctions, level).await? {
                 if !subdir.is_readable() {
                     denied.push(Reason::NoReadPermission.at(&path));
                 }
                 if subdir.is_behind_junction() {
-                    *stats = RecursiveStats {
-                        bytes: stats.bytes.saturating_add(subdir.stats.bytes),
-                        ..stats.zip(subdir.stats, u64::wrapping_add)
-                    };
+                    add(stats, subdir.stats);
                     // A junction counts as an entry, but not as a directory.
                     stats.dirs += 1;
+                }
+                // A listing of `.snap` shows the root of each snapshot without its name ranges.
+                if subdir.without_ranges().is_some()
+                    && let EntryInfo::Dir(complete) = self.stat(&path, level).await?
+                {
+                    add(stats, complete.stats.zip(subdir.stats, u64::wrapping_sub));
+                    subdir = complete;
                 }
                 pending.push((path, subdir.stats.junctions));
             }
@@ -98,4 +102,12 @@ impl Fs<'_> {
         }
         Ok(found)
     }
+}
+
+/// Adds the totals of another shard.
+pub(super) fn add(stats: &mut RecursiveStats, more: RecursiveStats) {
+    *stats = RecursiveStats {
+        bytes: stats.bytes.saturating_add(more.bytes),
+        ..stats.zip(more, u64::wrapping_add)
+    };
 }

@@ -27,7 +27,7 @@ pub(crate) mod locks;
 mod lookup;
 pub(crate) mod maintenance;
 mod origin;
-mod read;
+pub(crate) mod read;
 mod renewal;
 mod search;
 mod snapshot_reads;

@@ -2,7 +2,7 @@
 //! checks the caller's permissions in the same state.
 
 mod quotas;
-pub(super) mod ranges;
+pub(crate) mod ranges;
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
@@ -10,10 +10,10 @@ use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::READ_NAMES_MAX;
-use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel, RouteKey};
+use dfs_core::types::{DfsPath, DirTag, ReadLevel, RouteKey};
 use dfs_proto::{ClientResponse, EntryInfo, FindRequest, ScanRequest};
 use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
-use dfs_shard::read::{ListQuery, Listing, UserView};
+use dfs_shard::read::{Listing, UserView};
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
 use ranges::PageRequest;
@@ -143,25 +143,21 @@ impl Meta {
     }
 
     /// Returns one page of a directory, unless it still has the `known` tag.
-    #[expect(clippy::too_many_arguments, reason = "the fields of the request")]
     pub(crate) async fn list(
         &self,
         caller: &Caller,
-        path: DfsPath,
-        after: Option<Name>,
-        limit: u32,
-        attrs: bool,
+        page: PageRequest,
         known: Option<DirTag>,
-        level: ReadLevel,
     ) -> Result<ClientResponse> {
-        if path.is_snapshot_path() {
+        let level = page.level;
+        if page.dir.is_snapshot_path() {
             let query = SnapshotQuery::List {
-                after,
-                limit,
-                attrs,
+                after: page.after,
+                limit: page.limit,
+                attrs: page.attrs,
             };
             return Ok(
-                match self.read_snapshot(caller, path, query, level).await? {
+                match self.read_snapshot(caller, page.dir, query, level).await? {
                     ClientResponse::List { dir, .. } if known == Some(dir) => {
                         ClientResponse::NotModified
                     }
@@ -169,24 +165,12 @@ impl Meta {
                 },
             );
         }
-        let shard = self.shard_to_read(RouteKey::page(&path, after.as_ref()), level)?;
-        shard.load.record(1, |_| Some(path.clone()));
-        let page = PageRequest {
-            dir: path.clone(),
-            after: after.clone(),
-            limit,
-            attrs,
-            level,
-        };
+        let shard = self.shard_to_read(RouteKey::page(&page.dir, page.after.as_ref()), level)?;
+        shard.load.record(1, |_| Some(page.dir.clone()));
         let user = caller.principal();
+        let own = page.clone();
         let read = move |view: &dyn KeyspaceRead| {
-            let query = ListQuery {
-                after: after.as_ref(),
-                limit: limit as usize,
-                attrs,
-                known,
-            };
-            UserView::new(view, &user).list(&path, &query)
+            UserView::new(view, &user).list(&own.dir, &own.query(known))
         };
         let listing = match shard.read_names(level, read).await {
             Err(error) if error.is(Reason::DirDivided) => {
@@ -219,8 +203,19 @@ impl Meta {
         )?;
         shard.load.record(1, |_| Some(start.clone()));
         let user = caller.principal();
-        let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).scan(&request);
-        let page = shard.read_names(level, read).await?;
+        let read = move |view: &dyn KeyspaceRead| {
+            let seen = UserView::new(view, &user);
+            Ok((
+                seen.scan(&request)?,
+                seen.scan_if_ranges_are_empty(&request)?,
+            ))
+        };
+        let (mut page, if_empty) = shard.read_names(level, read).await?;
+        if let Some(if_empty) = if_empty
+            && Box::pin(self.are_ranges_empty(shard.id, level)).await?
+        {
+            page = if_empty;
+        }
         Ok(ClientResponse::Scan(page))
     }
 
@@ -320,7 +315,8 @@ impl Meta {
     ) -> Result<ClientResponse> {
         if path.is_snapshot_path() {
             // A snapshot has no trash, but the errors are those of any listing.
-            self.list(caller, path, None, 1, false, None, level).await?;
+            self.list(caller, PageRequest::new(path, None, 1, false, level), None)
+                .await?;
             return Ok(ClientResponse::Deleted(Vec::new()));
         }
         self.trash(caller, &path, level)

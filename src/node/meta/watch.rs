@@ -9,10 +9,10 @@ use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
 use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
-use dfs_core::types::{DfsPath, DirTag, GroupId, Name, NodeId, ReadLevel, Revision, TxnId};
+use dfs_core::types::{DirTag, GroupId, NodeId, ReadLevel, Revision, TxnId};
 use dfs_proto::ClientResponse;
 use dfs_proto::watch::{ChangePage, Point, WatchQuery, WatchRequest, WatchResponse, WatchScope};
-use dfs_shard::read::{ListQuery, Listing, UserView};
+use dfs_shard::read::{Listing, UserView};
 use dfs_shard::watch;
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeSet;
@@ -165,14 +165,10 @@ impl Meta {
     pub(crate) async fn list_with_position(
         &self,
         caller: &Caller,
-        path: DfsPath,
-        after: Option<Name>,
-        limit: u32,
-        attrs: bool,
-        level: ReadLevel,
+        page: PageRequest,
     ) -> Result<ClientResponse> {
-        if path.is_snapshot_path() {
-            let listed = self.list(caller, path, after, limit, attrs, None, level);
+        if page.dir.is_snapshot_path() {
+            let listed = self.list(caller, page, None);
             let ClientResponse::List {
                 dir,
                 entries,
@@ -191,38 +187,28 @@ impl Meta {
                 validator: dir,
             });
         }
-        let shard = self.shard_to_read(&path, level)?;
-        shard.load.record(1, |_| Some(path.clone()));
+        let shard = self.shard_to_read(&page.dir, page.level)?;
+        shard.load.record(1, |_| Some(page.dir.clone()));
         let user = caller.principal();
-        let page = PageRequest {
-            dir: path.clone(),
-            after: after.clone(),
-            limit,
-            attrs,
-            level,
+        let scope = WatchScope {
+            path: page.dir.clone(),
+            recursive: true,
         };
-        let recursive = true;
-        let scope = WatchScope { path, recursive };
+        let own = page.clone();
         let read = move |view: &dyn KeyspaceRead| {
-            let query = ListQuery {
-                after: after.as_ref(),
-                limit: limit as usize,
-                attrs,
-                known: None,
-            };
             let seen = UserView::new(view, &user);
-            let listing = match seen.list(&scope.path, &query) {
+            let listing = match seen.list(&own.dir, &own.query(None)) {
                 Err(error) if error.is(Reason::DirDivided) => None,
                 listing => Some(listing?),
             };
-            let validator = seen.validator(&scope.path, attrs)?;
+            let validator = seen.validator(&own.dir, own.attrs)?;
             match watch::position(view, &user, &scope, Point::Now) {
                 // The directory can be listed, but not watched.
                 Err(error) if error.reason.is_some() => Ok((listing, validator, None)),
                 position => Ok((listing, validator, Some(position?))),
             }
         };
-        let (listing, mut validator, position) = shard.read_names(level, read).await?;
+        let (listing, mut validator, position) = shard.read_names(page.level, read).await?;
         let listing = if let Some(listing) = listing {
             listing
         } else {

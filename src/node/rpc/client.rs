@@ -3,6 +3,7 @@
 
 use crate::auth::join;
 use crate::caller::Caller;
+use crate::meta::read::ranges::PageRequest;
 use crate::node::Node;
 use crate::rpc::key_scope::ensure_in_scope;
 use crate::rpc::{exchange, peer};
@@ -104,9 +105,8 @@ impl Node {
                 known,
                 level,
             } => {
-                self.meta
-                    .list(caller, path, after, limit, attrs, known, level)
-                    .await
+                let page = PageRequest::new(path, after, limit, attrs, level);
+                self.meta.list(caller, page, known).await
             }
             ClientRequest::ListWithPosition {
                 path,
@@ -115,11 +115,8 @@ impl Node {
                 attrs,
                 level,
             } => {
-                Box::pin(
-                    self.meta
-                        .list_with_position(caller, path, after, limit, attrs, level),
-                )
-                .await
+                let page = PageRequest::new(path, after, limit, attrs, level);
+                Box::pin(self.meta.list_with_position(caller, page)).await
             }
             ClientRequest::Scan(request) => Box::pin(self.meta.scan(caller, *request)).await,
             ClientRequest::Find(request) => Box::pin(self.meta.find(caller, *request)).await,

@@ -10,6 +10,7 @@
 //! - `step`: sends a step or a query to a shard's leader; `recovery`: resolves in-doubt
 //!   transactions.
 //! - `split`, `merge`, `reconcile`, `destroy`: the life cycle of a shard.
+//! - `range_states`: reads all shards of a divided directory.
 //! - `snapshots`: creates directory snapshots, runs their schedules, and drops removed ones.
 //! - `drain`: keeps transactions from starving a snapshot or a split.
 
@@ -25,6 +26,7 @@ mod freeze;
 pub(crate) mod merge;
 mod participants;
 mod plan;
+pub(crate) mod range_states;
 pub(crate) mod reconcile;
 pub(crate) mod recovery;
 mod request;

@@ -12,6 +12,7 @@ use dfs_proto::{Mutation, Op, OpResult, is_rejected};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
 use dfs_shard::state::transactions::commits;
+use dfs_shard::txn::trial::cleared_path;
 use dfs_shard::txn::trial::{self, Trial, reattached_paths};
 use std::sync::Arc;
 
@@ -43,7 +44,16 @@ impl Coordinator {
             let mut not_empty = std::mem::take(&mut request.cross_shard).not_empty;
             match obstacle {
                 // The operations on these shards are now rejected, so this ends.
-                Obstacle::NotEmpty(found) => {
+                Obstacle::NotEmpty(mut found) => {
+                    // An operation on an object has counted its keys in all shards.
+                    if request
+                        .mutation
+                        .ops
+                        .iter()
+                        .all(|op| cleared_path(op).is_none())
+                    {
+                        Box::pin(self.count_all_ranges(&mut found)).await;
+                    }
                     not_empty.extend(found);
                     request.cross_shard.not_empty = not_empty;
                 }

@@ -78,7 +78,7 @@ pub struct TrashListing {
 }
 
 impl TrashListing {
-    /// Returns whether the shard has no further step. A further range of the directory can continue it.
+    /// Returns whether the shard has no further step.
     pub fn is_finished(&self) -> bool {
         self.next.is_none()
     }
@@ -225,8 +225,7 @@ impl UserView<'_> {
         let prefix = keys::rows_of(keys::DELETED, inode);
         let (from, mut by_age) = match earlier.next {
             Some((dir, from)) if dir == inode => (from, earlier.by_age),
-            Some(_) => (prefix.clone(), BTreeMap::new()),
-            None => (prefix.clone(), earlier.by_age),
+            _ => (prefix.clone(), BTreeMap::new()),
         };
         let mut rows = 0;
         let mut next = None;

@@ -34,7 +34,8 @@ pub enum RangeRead {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RangeAnswer {
     List(RangePage),
-    Trash(TrashListing),
+    /// The deletions, and the shard time of the read.
+    Trash(TrashListing, ShardTime),
     /// The lock, and the shard time of the read.
     LockBelow(Option<(DfsPath, LeaseInfo)>, ShardTime),
     Uploads(UploadsPage),
@@ -71,7 +72,7 @@ impl RangeRead {
                 RangeAnswer::List(seen.list_range(dir, start.as_ref(), &query)?)
             }
             RangeRead::Trash(earlier) => {
-                RangeAnswer::Trash(seen.deleted_step(dir, earlier.clone())?)
+                RangeAnswer::Trash(seen.deleted_step(dir, earlier.clone())?, now)
             }
             RangeRead::LockBelow(top) => {
                 RangeAnswer::LockBelow(leases::lock_below(view, user, top, now)?, now)
@@ -99,7 +100,7 @@ impl RangeAnswer {
             RangeAnswer::Uploads(page) => Some(&mut page.next),
             RangeAnswer::ShardRoots(page) => Some(&mut page.next),
             RangeAnswer::Quotas(_, next) => Some(next),
-            RangeAnswer::List(_) | RangeAnswer::Trash(_) | RangeAnswer::LockBelow(..) => None,
+            RangeAnswer::List(_) | RangeAnswer::Trash(..) | RangeAnswer::LockBelow(..) => None,
         }
     }
 }

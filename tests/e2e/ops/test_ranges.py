@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from e2e.harness import MIB, random_bytes, until
+from e2e.harness import MIB, Mount, random_bytes, until, why_no_fuse
 
 # Each script runs on a plain and on a divided directory @, whose ranges start at g, m and t. ^ is its
 # parent, and % a local directory. A command may start with its exit status, and with a user.
@@ -38,7 +38,7 @@ SCRIPTS = {
         snapshot create @ t; snapshot create ^ q; snapshot diff @ s t; snapshot diff @ old t
         snapshot diff ^ p q; ls @/.snap; ls @/u/.snap; du @/.snap/s; du ^/.snap/q; find ^/.snap/p
         ls -l ^/.snap/q; cat @/.snap/s/h; cp @/.snap/s/z @/b; snapshot clone @ s ^/clone
-        snapshot rollback -y @ old; tree ^; cat @/z; 4 rm -r @; tree ^/.snap/q
+        snapshot rollback -y @ old; tree ^; cat @/z; 4 rm -r @; tree ^/.snap/q; du @/.snap
     """,
     "users": """
         bob ls -l @; 5 bob put - @/y; chmod 711 @; 5 bob ls @; bob cat @/z; 5 bob du @
@@ -99,9 +99,8 @@ def test_verbs_give_the_same_results_as_on_a_plain_directory(new_cluster, tmp_pa
         if args[0] == "bob":
             args[:1] = bob
         result = cluster.dfs(*args, input=b"new", status=status)
-        output = VOLATILE.sub("", result.stdout.decode().replace(twin, "twin")).splitlines()
-        # The trash is ordered by the clocks of the shards, which differ.
-        return sorted(output) if "--list" in args else output
+        output = result.stderr if args[0] == "rmdir" else result.stdout
+        return VOLATILE.sub("", output.decode().replace(twin, "twin")).splitlines()
 
     for twin in ("plain", "split"):
         (tmp_path / twin).mkdir()
@@ -166,6 +165,15 @@ def test_df_counts_all_ranges(new_cluster):
         divide(cluster, top)
     cluster.dfs("rm", "-r", "/e")
     assert re.findall(rb"(?:live data|trash) +(\d+)B", cluster.dfs("df").stdout) == [b"6", b"6"]
+
+
+def test_rmdir_counts_all_ranges(new_cluster):
+    cluster = new_cluster(nodes=1)
+    fill(cluster, "/d")
+    divide(cluster, "/d")
+    assert b"below it: 8)" in cluster.dfs("rmdir", "/d", status=4).stderr
+    cluster.dfs("rm", "/d/a")
+    assert b"below it: 7)" in cluster.dfs("rmdir", "/d", status=4).stderr
 
 
 def test_a_quota_counts_all_ranges(new_cluster):
@@ -342,6 +350,10 @@ def test_a_range_is_rebuilt_on_a_new_node_and_fails_alone_without_quorum(new_clu
         assert not works(*command.split()), command
     for command in ("put - /y", "mv /y /d", "mv /d/y /d/b", "cp /d/u/x /d", "rm /d/b /d/x"):
         cluster.dfs(*command.split())
+    if not why_no_fuse():
+        with contextlib.closing(Mount(cluster, "/d")) as mount:
+            mount.start()
+            assert (mount.path / "z").read_text() == "x"
     for node in nodes[2:]:
         node.start()
     until(lambda: works("ls", "/d"), "the range has a leader")

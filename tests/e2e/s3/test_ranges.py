@@ -71,3 +71,18 @@ def test_only_an_emptied_bucket_can_be_deleted(cluster, s3, bucket, prefix):
     assert pages(s3, bucket, "list_objects_v2", 9, Delimiter="/") == [[]]
     s3.delete_bucket(Bucket=bucket)
     cluster.dfs("fsck")
+
+
+def test_a_directory_from_mkdir_is_a_key_while_all_its_ranges_are_empty(cluster, s3, bucket):
+    cluster.dfs("mkdir", f"/s3/{bucket}/d")
+    divide(cluster, f"{bucket}/d", "g", "t")
+    s3.put_object(Bucket=bucket, Key="d/z")
+    assert keys_of(s3, bucket) == ["d/z"]
+    s3.delete_object(Bucket=bucket, Key="d/z")
+    for prefix, delimiter in itertools.product(("", "d", "d/"), ("", "/")):
+        assert pages(s3, bucket, "list_objects_v2", 1, Prefix=prefix, Delimiter=delimiter) == [["d/"]]
+    s3.head_object(Bucket=bucket, Key="d/")
+    assert error_of(s3.delete_bucket, Bucket=bucket) == (409, "BucketNotEmpty")
+    s3.delete_object(Bucket=bucket, Key="d/")
+    assert keys_of(s3, bucket) == []
+    s3.delete_bucket(Bucket=bucket)

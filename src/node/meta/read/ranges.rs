@@ -8,34 +8,61 @@ use crate::meta::component::Meta;
 use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
 use crate::storage::GroupView;
+use crate::txn::range_states::{children_of, read_range_states};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::PAGE_BYTES_MAX;
+use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{DfsPath, DirTag, GroupId, Name, ReadLevel, RouteKey, SnapshotId};
 use dfs_proto::{DeletedInfo, EntryInfo, snapshot_of};
-use dfs_shard::read::{self, Listing, TrashListing};
+use dfs_shard::read::{self, ListQuery, Listing, TrashListing};
 use dfs_shard::schema::command::Principal;
 use dfs_shard::schema::steps::RangeState;
 use dfs_shard::state::intents::WithoutIntents;
 use dfs_shard::txn::query::{Query, Response, respond};
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
-use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
-/// Ranges that one read asks at a time.
-const CONCURRENT_RANGES_MAX: usize = 32;
 /// The first byte of an encoded [`RangeCursor`]. A shard's own cursor starts with a table instead.
 const RANGE_CURSOR: u8 = 0xff;
 
 /// The parameters of one page of a listing.
-pub(in crate::meta) struct PageRequest {
+#[derive(Clone)]
+pub(crate) struct PageRequest {
     pub dir: DfsPath,
     pub after: Option<Name>,
     pub limit: u32,
     pub attrs: bool,
     pub level: ReadLevel,
+}
+
+impl PageRequest {
+    pub fn new(
+        dir: DfsPath,
+        after: Option<Name>,
+        limit: u32,
+        attrs: bool,
+        level: ReadLevel,
+    ) -> Self {
+        PageRequest {
+            dir,
+            after,
+            limit,
+            attrs,
+            level,
+        }
+    }
+
+    /// Returns the query for a shard that has the entire directory.
+    pub fn query(&self, known: Option<DirTag>) -> ListQuery<'_> {
+        ListQuery {
+            after: self.after.as_ref(),
+            limit: self.limit as usize,
+            attrs: self.attrs,
+            known,
+        }
+    }
 }
 
 /// Where a paged read continues among the shards of a directory. A client may forge it, so each shard
@@ -62,7 +89,7 @@ impl RangeReader<'_> {
         let user = self.user.clone();
         let dir = self.dir.clone();
         if shard == self.local.id {
-            let now = self.local.proposer.time();
+            let now = self.local.proposer.time().max(self.local.applied_time());
             let run = move |view: &dyn KeyspaceRead| read.run(view, &user, &dir, now);
             return self.local.read_names(self.level, run).await;
         }
@@ -152,16 +179,13 @@ impl Meta {
         snapshot: Option<SnapshotId>,
         level: ReadLevel,
     ) -> Result<Vec<RangeState>> {
-        let mut all = Vec::new();
-        let mut pending = vec![top];
-        while !pending.is_empty() {
-            let reads = stream::iter(pending).map(|shard| self.range_state(shard, snapshot, level));
-            let states: Vec<_> = reads.buffered(CONCURRENT_RANGES_MAX).try_collect().await?;
-            let known = all.len();
-            all.extend(states.into_iter().flatten());
-            pending = children_of(&all[known..]);
-        }
-        Ok(all)
+        read_range_states(top, |shard| self.range_state(shard, snapshot, level)).await
+    }
+
+    /// Returns whether no shard of a divided directory has anything that S3 would list.
+    pub(super) async fn are_ranges_empty(&self, top: GroupId, level: ReadLevel) -> Result<bool> {
+        let states = self.range_states(top, None, level).await?;
+        Ok(states.iter().all(|it| it.root.has_only_ranges()))
     }
 
     /// Completes the attributes of a divided directory. Any other entry is returned unchanged.
@@ -245,18 +269,27 @@ impl Meta {
         let reader = self.range_reader(caller, &local, dir, level);
         let mut pending = vec![local.id];
         let mut listing = TrashListing::default();
+        let mut newest = Vec::new();
         while let Some(&shard) = pending.last() {
-            let RangeAnswer::Trash(found) = reader.read(shard, RangeRead::Trash(listing)).await?
-            else {
+            let asked_at = self.env.clock.now();
+            let read = RangeRead::Trash(std::mem::take(&mut listing));
+            let RangeAnswer::Trash(found, now) = reader.read(shard, read).await? else {
                 return Err(unexpected_answer());
             };
-            listing = found;
-            if listing.is_finished() {
-                pending.pop();
-                pending.extend(reader.children(shard).await?);
+            if !found.is_finished() {
+                listing = found;
+                continue;
             }
+            // Each shard has its own time, so the deletions are compared on this node's clock.
+            let offset = asked_at.as_millis() as i128 - i128::from(now.0);
+            let found = found.into_deletions().into_iter();
+            newest.extend(found.map(|it| (i128::from(it.at.0) + offset, it)));
+            newest.sort_by_key(|(at, _)| *at);
+            newest.drain(..newest.len().saturating_sub(PAGE_ENTRIES_MAX));
+            pending.pop();
+            pending.extend(reader.children(shard).await?);
         }
-        Ok(listing.into_deletions())
+        Ok(newest.into_iter().map(|(_, deleted)| deleted).collect())
     }
 
     /// Returns a page of something that the shards of a directory have below it, and its shard.
@@ -294,14 +327,6 @@ impl Meta {
         }
         Ok((shard, answer))
     }
-}
-
-fn children_of(states: &[RangeState]) -> Vec<GroupId> {
-    states
-        .iter()
-        .flat_map(|it| &it.children)
-        .map(|(shard, _)| *shard)
-        .collect()
 }
 
 /// Adds the entries of the next range to a page. Returns false unless all fit.

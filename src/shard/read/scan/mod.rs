@@ -35,16 +35,21 @@ const ITEM_BYTES: usize = 256;
 impl DirRecord {
     /// Returns whether the directory is a key itself. One that mkdir has made is a key while it is
     /// empty, apart from hidden directories, so that S3 clients can see and delete it.
-    pub fn is_key(&self) -> bool {
+    fn is_key(&self, are_ranges_empty: bool) -> bool {
         match self.origin {
             DirOrigin::Marker => true,
-            DirOrigin::Plain => self.is_empty(),
+            DirOrigin::Plain => self.is_empty() || are_ranges_empty && self.has_only_ranges(),
             DirOrigin::Implicit => false,
         }
     }
 
     fn is_empty(&self) -> bool {
         (self.stats.visible_entries(), self.stats.junctions) == (0, 0)
+    }
+
+    /// Returns whether this shard has nothing in the directory but hidden directories and name ranges.
+    pub fn has_only_ranges(&self) -> bool {
+        self.stats.visible_entries() == 0 && self.stats.junctions == self.division().ranges
     }
 }
 
@@ -62,6 +67,28 @@ impl UserView<'_> {
 
     /// Like [`scan`](Self::scan), with another bound on the number of records.
     pub(crate) fn scan_within(&self, request: &ScanRequest, records: usize) -> Result<ScanPage> {
+        self.scan_assuming(request, records, false)
+    }
+
+    /// Returns the page that replaces that of [`scan`](Self::scan) if all name ranges of the shard's
+    /// root are empty, which makes the root a key. `None`: the page does not depend on them.
+    pub fn scan_if_ranges_are_empty(&self, request: &ScanRequest) -> Result<Option<ScanPage>> {
+        if !request.from.ends_with(b"/") || request.start_dir().as_str() != prefix(self.view)? {
+            return Ok(None);
+        }
+        let root = dir_record(self.view, header(self.view)?.root)?;
+        if root.is_key(true) == root.is_key(false) {
+            return Ok(None);
+        }
+        self.scan_assuming(request, RECORDS_MAX, true).map(Some)
+    }
+
+    fn scan_assuming(
+        &self,
+        request: &ScanRequest,
+        records: usize,
+        are_ranges_empty: bool,
+    ) -> Result<ScanPage> {
         let top = request.top_dir();
         let start = request.start_dir();
         let root = DfsPath::parse(&format!("{}/", prefix(self.view)?))?;
@@ -92,6 +119,7 @@ impl UserView<'_> {
             user,
             request,
             has_intents: has_intents(self.view)?,
+            are_ranges_empty,
             key,
             end,
             position: request.from.clone(),
@@ -169,6 +197,7 @@ struct KeyWalk<'a> {
     user: &'a Principal,
     request: &'a ScanRequest,
     has_intents: bool,
+    are_ranges_empty: bool,
     /// The key of the entry that is being visited.
     key: String,
     /// All keys before it are done.
@@ -234,7 +263,10 @@ impl KeyWalk<'_> {
         if !is_readable {
             return Err(Reason::NoReadPermission.at(self.path()));
         }
-        if record.is_key() && !self.key.is_empty() && self.key.as_bytes() >= &self.position[..] {
+        if record.is_key(self.are_ranges_empty)
+            && !self.key.is_empty()
+            && self.key.as_bytes() >= &self.position[..]
+        {
             self.emit(ScanEntry::Marker(record.into_shown_attrs()));
         }
         if is_empty {
