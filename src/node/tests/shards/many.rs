@@ -1,10 +1,15 @@
-//! What keeps many shards cheap: quiescence, and one GC query for all of them.
+//! What keeps many shards cheap: quiescence, one GC query for all of them, and lists in pages.
 
+use crate::cluster::liveness::unknown_location;
 use crate::tests::support::ops::embedded;
 use crate::tests::support::user::{User, eventually};
-use crate::tests::{CHUNK_BYTES, run, sample};
-use dfs_core::types::{ChunkHash, GroupId};
-use dfs_shard::testing::mkdir;
+use crate::tests::{CHUNK_BYTES, TestProcess, run, sample};
+use dfs_core::types::{ChunkHash, FeatureLevel, GroupId, NodeId};
+use dfs_env::sim::SimDisk;
+use dfs_proto::{
+    GroupLocation, LocationDelta, NodeHeartbeat, ReplicaReport, RouteQuery, are_routes_cut,
+};
+use dfs_shard::testing::{mkdir, path};
 
 #[test]
 fn a_quiesced_shard_is_reported_again_once_it_changes() {
@@ -54,5 +59,105 @@ fn one_gc_query_passes_a_barrier_in_each_shard() {
         );
         assert_eq!(last(), before.map(|index| index + 1));
         user.stop();
+    });
+}
+
+/// Starts a node without workers, which has heard of 12,000 shards below `/d` and of two other nodes
+/// with this version.
+async fn start_in_large_cluster(version: &str) -> TestProcess {
+    let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+    let cluster = &process.node.cluster;
+    let mut view = cluster.view().cluster.clone();
+    view.version += 1;
+    for node in [2, 3] {
+        let mut other = view.nodes[0].clone();
+        other.node = NodeId(node);
+        other.version = version.into();
+        view.nodes.push(other);
+    }
+    cluster.install_view(view).await.unwrap();
+    let locate = |id| GroupLocation {
+        prefix: format!("/d/{id}"),
+        ..unknown_location(GroupId(id))
+    };
+    let delta = LocationDelta {
+        changed: (2..12_002).map(locate).collect(),
+        ..LocationDelta::default()
+    };
+    let now = process.node.env.clock.now();
+    let online = [1, 2, 3].map(NodeId).into();
+    let cursor = cluster.view().groups.cursor();
+    let changed = cluster
+        .views()
+        .apply_heartbeat_response(now, online, Vec::new(), cursor, delta);
+    cluster.update_prefixes(changed.into_iter());
+    process
+}
+
+#[test]
+fn a_new_client_gets_routes_in_pages_and_an_old_one_only_the_first() {
+    run(async {
+        let process = start_in_large_cluster("0.27.0").await;
+        let cluster = &process.node.cluster;
+        let below = |first| {
+            cluster.select_routes(&RouteQuery::Below {
+                top: path("/d"),
+                first: GroupId(first),
+            })
+        };
+        for (mut routes, shards, is_cut) in [
+            (cluster.routes(FeatureLevel::V0_27), 1..2, true),
+            (cluster.routes(FeatureLevel::OLDEST), 1..10_001, true),
+            (below(1), 2..10_002, true),
+            (below(10_002), 10_002..12_002, false),
+        ] {
+            assert_eq!(are_routes_cut(&routes), is_cut, "{shards:?}");
+            routes.retain(|it| it.shard != GroupId::ROOT);
+            assert!(routes.iter().map(|it| it.shard.0).eq(shards));
+        }
+        process.stop();
+    });
+}
+
+#[test]
+fn an_old_node_keeps_the_limit_of_shards_and_complete_hellos() {
+    for (version, is_new) in [("0.26.0", false), (env!("CARGO_PKG_VERSION"), true)] {
+        run(async {
+            let process = start_in_large_cluster(version).await;
+            let cluster = &process.node.cluster;
+            assert_eq!(are_routes_cut(&cluster.routes(FeatureLevel::V0_27)), is_new);
+            cluster.raise_shard_limit(&process.root()).await.unwrap();
+            let count = process.root().read(|view| dfs_root::shard_count(view));
+            assert_eq!(count.unwrap().is_some(), is_new);
+            process.stop();
+        });
+    }
+}
+
+#[test]
+fn large_heartbeats_are_listed_in_pages() {
+    run(async {
+        let process = start_in_large_cluster("0.27.0").await;
+        let cluster = &process.node.cluster;
+        let root = process.root();
+        // About 3 MB for each node.
+        let report = |id| ReplicaReport {
+            group: GroupId(id),
+            voters: vec![(Default::default(), NodeId(u64::MAX)); 280],
+            ..ReplicaReport::default()
+        };
+        for node in [1, 2, 3] {
+            let heartbeat = NodeHeartbeat {
+                replicas: (0..1_000).map(report).collect(),
+                ..NodeHeartbeat::default()
+            };
+            let now = process.node.env.clock.now();
+            assert!(cluster.liveness(&root).record(NodeId(node), heartbeat, now));
+        }
+        let (first, next) = cluster.heartbeat_page(&root, NodeId(0));
+        let (second, end) = cluster.heartbeat_page(&root, next.unwrap());
+        assert_eq!((first.len(), second.len(), end), (2, 1, None));
+        assert!([first, second].concat() == cluster.complete_heartbeats(&root));
+        process.stop();
     });
 }

@@ -10,6 +10,7 @@ mod leases;
 mod many;
 mod objects;
 mod posix;
+mod ranges;
 mod snapshot_reads;
 mod snapshots;
 mod split;
