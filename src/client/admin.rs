@@ -52,9 +52,21 @@ impl<'a> Admin<'a> {
             };
             let to = destination(&request);
             let changes = is_change(&request);
-            self.rpc
+            let result = self
+                .rpc
                 .call_management(to, &request, changes, timeout)
-                .await
+                .await;
+            let what = match request {
+                ClientRequest::Admin(AdminRequest::SplitRange { .. }) => "divide a directory",
+                ClientRequest::Admin(AdminRequest::MergeRange { .. }) => "merge a name range",
+                _ => return result,
+            };
+            match result {
+                Err(error) if error.is_unknown_request() => {
+                    Err(self.upgrade_needed(error, FeatureLevel::V0_27, what).await)
+                }
+                result => result,
+            }
         })
     }
 

@@ -31,3 +31,34 @@ impl Admin<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::TestCluster;
+    use dfs_core::error::Code;
+    use dfs_core::types::{DfsPath, Name};
+    use dfs_proto::call::admin::{MergeRange, SplitRange};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_of_ranges_asks_to_upgrade_an_old_node() {
+        let cluster = TestCluster::one();
+        cluster.state().node(1).is_old = true;
+        let client = cluster.client(None).await;
+        let path = DfsPath::root();
+        let at = Name::parse("m").unwrap();
+        let split = SplitRange {
+            path: path.clone(),
+            at: at.clone(),
+        };
+        let split = client.admin().call(split).await.unwrap_err();
+        let merge = client
+            .admin()
+            .call(MergeRange { path, at })
+            .await
+            .unwrap_err();
+        for error in [split, merge] {
+            assert_eq!(error.code, Code::Conflict, "{error}");
+            assert!(error.hint.unwrap().contains("upgrade all nodes to 0.27"));
+        }
+    }
+}

@@ -130,7 +130,7 @@ impl Rpc {
 
     async fn call_until_deadline(
         &self,
-        to: Destination<'_>,
+        mut to: Destination<'_>,
         request: &ClientRequest,
         mut retry: Retry,
         attempt_timeout: Duration,
@@ -138,10 +138,8 @@ impl Rpc {
         let mut request = Cow::Borrowed(request);
         let mut frame = self.encode_request(&request);
         let timeout = self.timeout();
-        // Errors of a request for any node name no shard, even after a redirect to the first
-        // shard's leader.
+        // Errors of a request for any node name no shard, even after a redirect to a leader.
         let is_of_shard = !matches!(to, Destination::Any);
-        let mut to = to;
         let mut maybe_executed = false;
         let mut last_error = None;
         let first_to = to;
@@ -152,8 +150,12 @@ impl Rpc {
             } else {
                 retry.attempt_timeout(attempt_timeout)
             };
-            if let Destination::Path(path) | Destination::Replica(path) = to {
+            let mut guess = None;
+            if let Destination::Path(path) | Destination::Replica(path) = to
+                && self.pool().has_partial_routes()
+            {
                 self.bypass_failed_shard(path).await;
+                guess = Some((path, self.shard_of(path)));
             }
             if let Some(moved) = self.retarget_read(to, &request) {
                 frame = self.encode_request(&moved);
@@ -180,6 +182,20 @@ impl Rpc {
             };
             if !is_transient(&cause) {
                 return Err(cause);
+            }
+            if let Some((path, shard)) = guess
+                && Box::pin(self.was_misrouted(path, shard, &cause)).await
+            {
+                // Start over: the owner has other replicas, and may have a quorum.
+                to = first_to;
+                tried.clear();
+                let cause = Error {
+                    reason: None,
+                    ..cause
+                };
+                let paused = retry.pause(&*self.env().rng, cause, Backoff::Immediate);
+                paused.await.map_err(user_error)?;
+                continue;
             }
             if cause.code != Code::Busy {
                 tried.extend(survivor);

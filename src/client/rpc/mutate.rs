@@ -6,13 +6,17 @@ use crate::conn::retry::{Backoff, Retry};
 use crate::error::{invalid_response, is_transient};
 use crate::options::in_flight::PendingChange;
 use crate::rpc::busy::BusyWait;
-use crate::rpc::call::with_previous_error;
+use crate::rpc::call::{Destination, with_previous_error};
 use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
 use crate::state::sessions::SlotLease;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Extensions, Extent, GroupId, OpSeq, SessionId, SessionSlot, ShardTime};
+use dfs_core::types::{
+    Extensions, Extent, GroupId, OpSeq, QuotaExcess, QuotaHolder, SessionId, SessionSlot,
+    ShardTime, Uid,
+};
+use dfs_proto::call::client as call;
 use dfs_proto::{
     AllowLowerTolerance, ClientRequest, ClientResponse, LockToken, LockTokens, Mutation, Op,
     OpResult, WriteTicket, is_rejected,
@@ -74,11 +78,50 @@ impl Rpc {
         change: &ChangeRequest,
     ) -> Result<ChangeResponse> {
         change.ensure_op_count()?;
-        let response = match change.ids.text() {
-            None => self.send_on_session_slot(shard, change).await?,
-            Some(text) => Box::pin(self.send_under_id(shard, change, text)).await?,
+        let is_routed_here = || self.route_ops(change, &[0])[0] == shard;
+        let is_guess = self.pool().has_partial_routes() && is_routed_here();
+        let mut sent = match change.ids.text() {
+            None => self.send_on_session_slot(shard, change).await,
+            Some(text) => Box::pin(self.send_under_id(shard, change, text)).await,
         };
-        Ok(response.unwrap_or_else(|| redirect_all(change)))
+        // A shard without a quorum cannot redirect the requests for its children.
+        if let Err(error) = &sent
+            && is_guess
+            && error.group_without_quorum() == Some(shard)
+            && !error.may_have_happened
+            && let Some(path) = change.path_of(&change.ops[0])
+        {
+            self.complete_routes_to(shard, vec![path.clone()]).await;
+            if !is_routed_here() {
+                sent = Ok(None);
+            }
+        }
+        let mut response = sent?.unwrap_or_else(|| redirect_all(change));
+        let errors = response
+            .results
+            .iter_mut()
+            .filter_map(|it| it.as_mut().err());
+        let over_quota = Vec::from_iter(errors.filter_map(|it| Some((user_over_quota(it)?, it))));
+        if !over_quota.is_empty() {
+            Box::pin(self.name_users(over_quota)).await;
+        }
+        Ok(response)
+    }
+
+    /// Replaces the uid in each error by the user's name, which a shard does not know. The uid stays
+    /// if the name cannot be read.
+    async fn name_users(&self, errors: Vec<(Uid, &mut Error)>) {
+        let mut users = vec![self.with_hello(|hello| hello.user.clone())];
+        if errors.iter().any(|(uid, _)| *uid != users[0].0)
+            && let Ok(all) = self.call(Destination::Any, call::Accounts).await
+        {
+            users = all.users;
+        }
+        for (uid, error) in errors {
+            if let Some((_, name)) = users.iter().find(|(id, _)| *id == uid) {
+                error.message = error.message.replace(&format!("with uid {uid}"), name);
+            }
+        }
     }
 
     /// `None`: the shard was removed and executed nothing.
@@ -315,6 +358,16 @@ impl Rpc {
             let paused = retry.pause(&*self.env().rng, cause, Backoff::Quick).await;
             paused.map_err(|error| self.user_error_for_shard(Some(shard), error))?;
         }
+    }
+}
+
+fn user_over_quota(error: &Error) -> Option<Uid> {
+    match error.reason? {
+        Reason::QuotaExceeded(QuotaExcess {
+            holder: QuotaHolder::User(uid),
+            ..
+        }) => Some(uid),
+        _ => None,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds the shard of a path in the cached routes.
 
 use crate::rpc::component::Rpc;
-use dfs_core::error::Result;
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId, RouteKey};
 use futures::future::BoxFuture;
 
@@ -75,6 +75,20 @@ impl Rpc {
                 self.complete_routes_for(shard, key).await;
             }
         }
+    }
+
+    /// Returns whether a read has failed only because its route was not fetched yet, so that it went
+    /// to `presumed`.
+    pub(super) async fn was_misrouted(
+        &self,
+        key: RouteKey<'_>,
+        presumed: GroupId,
+        cause: &Error,
+    ) -> bool {
+        if cause.code == Code::Redirect || cause.group_without_quorum() == Some(presumed) {
+            self.complete_routes_for(presumed, key).await;
+        }
+        self.shard_of(key) != presumed
     }
 
     /// Like [`Rpc::complete_routes_to`], for one key.

@@ -1,7 +1,7 @@
 //! Pure: the client's routing table. Maps paths to shards, and caches each shard's leader and time.
 
 use dfs_core::limits::SESSION_HORIZON_MS;
-use dfs_core::types::{DfsPath, GroupId, NameRange, NodeId, RouteKey, ShardMap, ShardTime};
+use dfs_core::types::{DfsPath, GroupId, Name, NameRange, NodeId, RouteKey, ShardMap, ShardTime};
 use dfs_proto::{RouteInfo, are_routes_cut};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,6 +167,18 @@ impl Routes {
     pub(crate) fn dir_of_range(&self, shard: GroupId) -> Option<&DfsPath> {
         let (root, prefix) = self.prefixes.get(&shard)?;
         NameRange::of_prefix(prefix).map(|_| root)
+    }
+
+    /// Returns the names at which the known ranges of a directory start or end.
+    pub(crate) fn boundaries_in(&self, dir: &DfsPath) -> BTreeSet<Name> {
+        let shards = self.shards.below(dir);
+        let routes = shards.iter().filter_map(|shard| self.prefixes.get(shard));
+        let own = routes.take_while(|(root, _)| root == dir);
+        let ranges = own.filter_map(|(_, prefix)| NameRange::of_prefix(prefix));
+        ranges
+            .flat_map(|(_, names)| [names.start, names.end])
+            .flatten()
+            .collect()
     }
 
     /// Returns the root path and id of each known shard, the longest paths first.

@@ -1,17 +1,17 @@
 //! The request handlers of the in-memory test cluster.
 
 use crate::state::opid::OpId;
-use crate::testing::{CLUSTER, SECOND, SecondShard, State, address};
+use crate::testing::{SECOND, SecondShard, State, address};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
-    ChunkHash, ChunkId, ChunkRange, ClusterIncarnation, DfsPath, Gid, GroupId, LogIndex, NodeId,
-    ReadLevel, ShardIndex, ShardTime, Uid, WallTime,
+    ChunkHash, ChunkId, ChunkRange, DfsPath, Gid, GroupId, LogIndex, NodeId, ReadLevel, ShardIndex,
+    ShardTime, Uid, WallTime,
 };
 use dfs_proto::{
     Accounts, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FsckCursor, FsckPart,
-    HelloResponse, Mutation, NodeAddress, Op, OpResult, Proof, Recollection, RequestId, RouteInfo,
-    Scope, StoredReply, is_rejected, was_redirected,
+    Mutation, NodeAddress, Op, OpResult, Proof, Recollection, RequestId, Scope, StoredReply,
+    is_rejected, was_redirected,
 };
 use dfs_shard::read::{self, ListQuery, Listing};
 use dfs_shard::schema::command::{ApplyOutput, MaintenanceTask, Request};
@@ -24,10 +24,24 @@ use dfs_shard::{WriteBatch, apply};
 impl State {
     /// Handles a request. A lagging node still serves stale reads and reports its log index.
     pub(super) fn handle(&mut self, node: NodeId, call: ClientRequest) -> Result<ClientResponse> {
-        if self.nodes[&node].is_old && matches!(call, ClientRequest::Staged { .. }) {
+        let is_new = matches!(
+            call,
+            ClientRequest::Staged { .. }
+                | ClientRequest::Admin(
+                    AdminRequest::SplitRange { .. } | AdminRequest::MergeRange { .. }
+                )
+        );
+        if self.nodes[&node].is_old && is_new {
             return Err(Error::usage("cannot decode the request (malformed bytes)"));
         }
         let since = call.since();
+        if let (Some(since), ClientRequest::Stat { path, .. }) = (since, &call)
+            && let Some(root) = self.second.as_ref().and_then(|it| it.root.as_ref())
+            && since.shard != SECOND
+            && path.is_at_or_below(root)
+        {
+            return Err(Reason::WrongShard.into());
+        }
         let response = self.dispatch(node, call);
         let Some(since) = since else {
             return response;
@@ -60,7 +74,10 @@ impl State {
             *self.counts.reads.entry(node).or_insert(0) += 1;
         }
         Ok(match call {
-            ClientRequest::Hello { .. } => ClientResponse::Hello(self.hello(node)),
+            ClientRequest::Hello { .. } => ClientResponse::Hello(self.select_routes(node, None)),
+            ClientRequest::Routes(query) => {
+                ClientResponse::Hello(self.select_routes(node, Some(query)))
+            }
             ClientRequest::Mutate {
                 shard,
                 mutation,
@@ -447,43 +464,6 @@ impl State {
             }
         }
         Ok(reply.results.clone())
-    }
-
-    fn hello(&self, node: NodeId) -> HelloResponse {
-        let time = if self.without_replica.contains(&node) {
-            ShardTime::UNKNOWN
-        } else {
-            ShardTime(self.shard_of(node).time)
-        };
-        let route = |prefix: &str, shard| RouteInfo {
-            prefix: prefix.into(),
-            names: None,
-            shard,
-            leader: self.nodes[&node].leader_hint,
-            time,
-            no_quorum: self.faults.lost_quorums.get(&node).cloned(),
-        };
-        let mut routes = vec![route("/", GroupId::FIRST)];
-        if let Some(second) = &self.second {
-            let below = second.root.iter();
-            routes.extend(below.map(|below| route(below.as_str(), SECOND)));
-        }
-        if let Some(third) = &self.third {
-            routes.push(route(third.as_str(), GroupId(3)));
-        }
-        HelloResponse {
-            cluster: CLUSTER,
-            node,
-            incarnation: ClusterIncarnation(0),
-            user: (self.shard.user.uid, "ann".into()),
-            group: (self.shard.user.gid, "staff".into()),
-            admin: self.shard.user.admin,
-            version: self.version.into(),
-            routes,
-            nodes: self.addresses(),
-            down: (self.faults.lost_quorums.get(&node))
-                .map_or(Vec::new(), |lost| lost.down.clone()),
-        }
     }
 }
 

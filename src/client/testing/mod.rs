@@ -4,6 +4,7 @@
 
 mod content;
 mod handlers;
+mod routes;
 mod transport;
 
 use crate::Input;
@@ -73,6 +74,8 @@ pub(crate) struct Faults {
     pub(crate) gets_until_death: BTreeMap<NodeId, u32>,
     /// The nodes that report a lost quorum in their routes.
     pub(crate) lost_quorums: BTreeMap<NodeId, dfs_proto::LostQuorum>,
+    /// Only the first shard has lost its quorum and its leader.
+    pub(crate) second_keeps_quorum: bool,
 }
 
 /// Counts of what the cluster has received.
@@ -139,6 +142,10 @@ pub(crate) struct State {
     pub(crate) second: Option<SecondShard>,
     /// The root of a third shard, which appears only in the routes.
     pub(crate) third: Option<DfsPath>,
+    /// The prefixes of further such shards.
+    pub(crate) more_routes: Vec<String>,
+    /// If set, clients have to ask for routes, and get this many at a time.
+    pub(crate) routes_per_page: Option<usize>,
     pub(crate) nodes: BTreeMap<NodeId, NodeState>,
     /// The node that can apply changes.
     pub(crate) leader: Option<NodeId>,
@@ -223,6 +230,8 @@ impl TestCluster {
             shard,
             second: None,
             third: None,
+            more_routes: Vec::new(),
+            routes_per_page: None,
             nodes: (1..=nodes).map(node).collect(),
             leader: Some(NodeId(1)),
             without_replica: BTreeSet::new(),

@@ -6,6 +6,7 @@ pub(crate) mod leaders;
 mod levels;
 mod locks;
 pub(crate) mod owners;
+mod partial_routes;
 mod quorum;
 mod streams;
 mod verification;

@@ -179,6 +179,24 @@ fn no_verb_gets_past_a_quota_and_each_works_once_it_is_raised() {
 }
 
 #[test]
+fn a_tree_that_exceeds_a_quota_reports_what_was_stored() {
+    let cluster = &start(1);
+    std::fs::create_dir(cluster.path("tree")).unwrap();
+    for (name, len) in [("a", 600), ("b", 600), ("c", 600), ("d", 1)] {
+        cluster.write(&format!("tree/{name}"), &bytes(1, len));
+    }
+    run(cluster, &["mkdir /q", "quota set /q --bytes 1000"]);
+    let put = dfs(cluster, "put -r tree /q/tree");
+    assert_eq!((put.status, put.stderr.lines().count()), (9, 1));
+    let summary = String::from_utf8_lossy(put.stdout.as_ref());
+    assert!(
+        summary.starts_with("/q/tree: 2 files, 1 directory, 601"),
+        "{summary}"
+    );
+    assert_eq!(dfs(cluster, "ls /q/tree").ok(), "a\nd\n");
+}
+
+#[test]
 fn a_shard_that_enters_a_full_quota_cannot_grow() {
     let cluster = &start(1);
     run(
@@ -245,7 +263,7 @@ fn usage_in_other_shards_counts_across_a_change_of_root_leader() {
     });
     cluster.kill(cluster.leader(0));
     assert!(rejected(cluster, "put f600 /q/b/g").contains("directory /q"));
-    assert!(rejected(cluster, "put f600 /free/g --identity ann").contains("the user"));
+    assert!(rejected(cluster, "put f600 /free/g --identity ann").contains("the user ann ("));
     run(
         cluster,
         &["mv /q/a/f /q/b/f", "mv /q/b/f /q/a/f", "rm -r /q/a"],
@@ -260,4 +278,6 @@ fn usage_in_other_shards_counts_across_a_change_of_root_leader() {
         !fits(cluster, "/q/g")
     });
     assert!(rejected(cluster, "undelete /q/a").contains("it would exceed"));
+    run(cluster, &["put f600 /q/h"]);
+    assert!(rejected(cluster, "chown ann /q/h").contains("the user ann ("));
 }

@@ -2,14 +2,14 @@
 //!
 //! A queue has the rest of the search in order: results, and the pages that are still to be read. A
 //! page that arrives is replaced by its results, the first page of each junction among them, and
-//! its own next page.
+//! its own next page. In a divided directory, the first page of each later name range follows.
 
 use crate::client::{Client, Fs};
 use crate::error::{invalid_response, lacks_permission};
 use crate::fs::find::step::FindStep;
 use crate::fs::walk::is_gone;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, FileId, Kind, ReadLevel};
+use dfs_core::types::{DfsPath, FileId, Kind, Name, NameRange, ReadLevel};
 use dfs_proto::call::client as call;
 use dfs_proto::{EntryInfo, FindItem, FindPage, FindPosition, FindRequest, Matcher};
 use futures::future::RemoteHandle;
@@ -48,12 +48,16 @@ struct Task {
     request: FindRequest,
     /// Set if the request's directory is a junction that is not tested yet.
     junction: Option<FileId>,
+    /// Set once the search of the directory is divided: the names of this task and its next pages.
+    names: Option<NameRange>,
 }
 
 /// What a task has found, up to its error.
 struct Outcome {
     task: Arc<Task>,
     page: FindPage,
+    /// The names at which the rest of the search is to be divided, in order.
+    boundaries: Vec<Name>,
     error: Option<Error>,
 }
 
@@ -115,7 +119,13 @@ impl ShardSearch {
     }
 
     /// Replaces the slot of a task by what follows from it.
-    fn insert(&mut self, Outcome { task, page, error }: Outcome) {
+    fn insert(&mut self, outcome: Outcome) {
+        let Outcome {
+            task,
+            page,
+            boundaries,
+            error,
+        } = outcome;
         let is_own = |slot: &Slot| matches!(slot, Slot::Running(it) if Arc::ptr_eq(it, &task));
         let at = self
             .queue
@@ -133,16 +143,11 @@ impl ShardSearch {
                 Slot::waiting(below, untested)
             }
         });
+        let rest = page
+            .next
+            .map_or(Vec::new(), |from| task.rest(from, boundaries));
         let last = match error {
-            None => page.next.map(|from| {
-                Slot::waiting(
-                    FindRequest {
-                        from,
-                        ..request.clone()
-                    },
-                    None,
-                )
-            }),
+            None => None,
             Some(error) if request.dir == self.top => Some(Slot::Fatal(error.into())),
             Some(error) if is_gone(&error) => None,
             Some(error) if lacks_permission(&error) || error.code == Code::Unavailable => {
@@ -153,7 +158,7 @@ impl ShardSearch {
         // The slot is usually near the front, so this moves few others.
         self.queue.rotate_left(at);
         self.queue.pop_front();
-        for slot in items.chain(last).rev() {
+        for slot in items.chain(rest).chain(last).rev() {
             self.queue.push_front(slot);
         }
         self.queue.rotate_right(at);
@@ -162,7 +167,11 @@ impl ShardSearch {
 
 impl Slot {
     fn waiting(request: FindRequest, junction: Option<FileId>) -> Slot {
-        Slot::Waiting(Arc::new(Task { request, junction }))
+        Slot::Waiting(Arc::new(Task {
+            request,
+            junction,
+            names: None,
+        }))
     }
 }
 
@@ -179,11 +188,73 @@ impl Task {
         if self.request.attrs {
             add_child_shards(fs, &mut page.items, self.request.level).await;
         }
+        let boundaries = match &page.next {
+            Some(next) if self.names.is_none() => self.boundaries_after(fs, next).await,
+            _ => Vec::new(),
+        };
         Outcome {
             task: self,
             page,
+            boundaries,
             error,
         }
+    }
+
+    /// Returns the boundaries of the directory's name ranges that follow a position. They need be
+    /// neither complete nor current.
+    async fn boundaries_after(&self, fs: Fs<'_>, position: &FindPosition) -> Vec<Name> {
+        let dir = &self.request.dir;
+        let known = || fs.rpc.pool().routes(|routes| routes.boundaries_in(dir));
+        if known().is_empty() || fs.rpc.complete_routes_below(dir).await.is_err() {
+            return Vec::new();
+        }
+        let is_later = |name: &Name| name.as_bytes() > position.first_name();
+        known().into_iter().filter(is_later).collect()
+    }
+
+    /// Returns the pages that continue this one: at `from`, and at each boundary.
+    fn rest(&self, mut from: FindPosition, boundaries: Vec<Name>) -> Vec<Slot> {
+        let slot = |from, names| {
+            let request = FindRequest {
+                from,
+                ..self.request.clone()
+            };
+            Slot::Waiting(Arc::new(Task {
+                request,
+                junction: None,
+                names,
+            }))
+        };
+        if boundaries.is_empty() {
+            return vec![slot(from, self.names.clone())];
+        }
+        let mut slots = Vec::new();
+        for end in boundaries.into_iter().map(Some).chain([None]) {
+            let start = from.0.first().cloned();
+            let next = FindPosition(Vec::from_iter(end.clone()));
+            slots.push(slot(from, Some(NameRange { start, end })));
+            from = next;
+        }
+        slots
+    }
+
+    /// Drops what belongs to the next task. A page has some of that if a range was merged.
+    fn clip(&self, mut page: FindPage) -> FindPage {
+        let Some(names) = &self.names else {
+            return page;
+        };
+        let dir = self.request.dir.as_str().trim_end_matches('/');
+        page.next.take_if(|next| !names.contains(next.first_name()));
+        page.items.retain(|item| match item {
+            FindItem::Match(path, _) | FindItem::Junction(path, _) => {
+                names.is_on_path(dir, path.as_str())
+            }
+            FindItem::Failed(error) => error
+                .path
+                .as_ref()
+                .is_none_or(|path| path == dir || names.is_on_path(dir, path)),
+        });
+        page
     }
 
     /// Tests the root of a child shard, whose attributes only that shard has.
@@ -233,7 +304,7 @@ impl Task {
             // The search would never end.
             return Err(invalid_response("a later position").at(dir));
         }
-        Ok(page)
+        Ok(self.clip(page))
     }
 }
 
@@ -284,5 +355,31 @@ mod tests {
             search.next(&mut 0).await.unwrap();
             assert_eq!(search.running.len(), running);
         }
+    }
+
+    /// The cluster has one shard, which answers as if all its ranges had just been merged.
+    #[tokio::test(start_paused = true)]
+    async fn name_ranges_are_read_at_the_same_time_and_each_entry_once() {
+        let cluster = TestCluster::one();
+        let all = ["a", "b", "c", "g", "g/z", "h", "m", "t", "z"].map(|it| format!("/d/{it}"));
+        for dir in &all {
+            cluster.state().shard.mkdir(dir);
+        }
+        cluster.state().more_routes = vec!["/d/[g/../)".into(), "/d/[m/../t)".into()];
+        let client = cluster.client(None).await;
+        let mut request = FindRequest::new(DfsPath::parse("/d").unwrap(), Filter::default());
+        request.limit = 2;
+        let matcher = Arc::new(request.filter.compile().unwrap());
+        let mut search = ShardSearch::new(&client, &request, &matcher);
+        let mut found = Vec::new();
+        let mut concurrent = 0;
+        while let Some(step) = search.next(&mut 0).await.unwrap() {
+            concurrent = search.running.len().max(concurrent);
+            if let FindStep::Match(path, _) = step {
+                found.push(path.to_string());
+            }
+        }
+        assert_eq!(found, all);
+        assert_eq!(concurrent, 4);
     }
 }
