@@ -23,6 +23,10 @@ const NEARLY_FULL_BYTES: u64 = 2 * LOW_SPACE_BYTES;
 const FREE_BYTES_MIN: u64 = 64 * MIB;
 const NEARLY_FULL_FREE_BYTES_MIN: u64 = MIB;
 
+/// While the memtable is this large, and for [`RELEASE_PAUSE`] afterwards, a disk with space keeps
+/// its free pages. Scattered keys make each flush free and reuse a page per record.
+const BUSY_MEMTABLE_BYTES: usize = 16 << 20;
+
 /// Counts and releases the free pages of the databases.
 #[derive(Default)]
 pub(crate) struct ReclaimWorker {
@@ -76,6 +80,9 @@ impl ReclaimWorker {
         let space = storage.last_space();
         let is_nearly_full = space.is_some_and(|it| it.available < NEARLY_FULL_BYTES + free);
         let began = env.clock.now();
+        if storage.meta_store().active_bytes() >= BUSY_MEMTABLE_BYTES {
+            self.next = began + RELEASE_PAUSE;
+        }
         let next = if is_nearly_full {
             self.next_if_full
         } else {
