@@ -3,8 +3,8 @@
 Three nodes on loopback, and empty files with random names of 24 bytes. Creates are measured with two
 clients that each `put -r` 10,000 files at a time: first 300,000, which about fill a memtable, and for the
 sustained rate 900,000 more. To save time, the names between the measurements are created in their order.
-A page has 1,000 keys of S3, from any node. The memory is that of the largest node. The pause is the
-slowest write of one client during a split.
+A page has 1,000 keys of S3, from any node. The memory is the peak of any node during the creates. The
+pause is the slowest write of one client during a split.
 
 At full scale, the three databases take about 15 GB of one disk. They are locked into the page cache,
 which some virtual machines would empty. Without it, every create waits for a read from the disk.
@@ -43,17 +43,24 @@ def fill(cluster, directory, count):
         list(pool.map(apply, range(parts)))
 
 
-def create_rate(bench, cluster, directory, files):
+def measure_creates(bench, cluster, directory, files):
+    """Returns the files per second, and the peak memory in MiB."""
     trees = [bench.memory / str(number) for number in range(max(1, files // TREE_FILES))]
     for tree in trees:
         tree.mkdir()
         for _ in range(files // len(trees)):
             os.mknod(f"{tree}/{random.getrandbits(NAME_BITS):024x}")
+    memory = []
+
+    def put(tree):
+        cluster.dfs("-q", "put", "-r", tree, directory)
+        memory.extend(node.memory_mib() for node in cluster.nodes)
+
     with ThreadPoolExecutor(2) as pool:
-        seconds = seconds_of(list, pool.map(lambda it: cluster.dfs("-q", "put", "-r", it, directory), trees))
+        seconds = seconds_of(list, pool.map(put, trees))
     for tree in trees:
         shutil.rmtree(tree)
-    return files / seconds
+    return files / seconds, max(memory)
 
 
 def wait_until_idle(cluster):
@@ -118,8 +125,8 @@ def flat_directory(bench):
             lock_in_memory(bench, node.data / "meta/data.mdb")
         wait_until_idle(cluster)
         row = f"{names:,} names"
-        bench.record(row, create_rate(bench, cluster, directory, measured), "/s", "creates")
-        bench.record(row, max(node.memory_mib() for node in cluster.nodes), "MiB", "memory")
+        rate, memory = measure_creates(bench, cluster, directory, measured)
+        bench.record(row, rate, "/s", "creates")
         cluster.wait_until_healthy(600)
         wait_until_idle(cluster)
         for turn in range(60 * bench.rounds):
@@ -127,7 +134,9 @@ def flat_directory(bench):
             bench.record(row, 1000 * seconds_of(fetch_page, cluster, bucket, after, turn % 3), "ms", "a page")
         bench.record(row, len(cluster.json("shard", "ls")) - 1, "", "shards")
         bench.record(row, 1000 * pause_of_split(cluster, bucket, boundary), "ms", "pause in a split")
-        bench.record(row, create_rate(bench, cluster, directory, 3 * measured), "/s", "sustained creates")
+        rate, later_memory = measure_creates(bench, cluster, directory, 3 * measured)
+        bench.record(row, rate, "/s", "sustained creates")
+        bench.record(row, max(memory, later_memory), "MiB", "memory")
 
 
 PARTS = [flat_directory]
