@@ -12,7 +12,9 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, FeatureLevel, GroupId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::space::SpaceRequest;
-use dfs_proto::{AdminRequest, ClientRequest, ClientResponse, FsckCursor, FsckPart, MoreGroups};
+use dfs_proto::{
+    AccountRequest, AdminRequest, ClientRequest, ClientResponse, FsckCursor, FsckPart, MoreGroups,
+};
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,8 +22,8 @@ use std::time::Duration;
 pub use dfs_proto::call::admin::*;
 // The arguments and results of those calls.
 pub use dfs_proto::{
-    ChunkLocation, ClusterStatus, FsckReport, GroupInfo, MemberInfo, NewUser, NodeChange,
-    NodeSelection, RecoveryRequest, TokenRole, UserChange, UserInfo,
+    ChunkLocation, ClusterStatus, FsckReport, GroupInfo, ImportedKey, MemberInfo, NewUser,
+    NodeChange, NodeSelection, RecoveryRequest, TokenRole, UserChange, UserInfo,
 };
 
 /// Attempt timeout for long-running requests: effectively unlimited while the node is alive.
@@ -56,14 +58,21 @@ impl<'a> Admin<'a> {
                 .rpc
                 .call_management(to, &request, changes, timeout)
                 .await;
-            let what = match request {
-                ClientRequest::Admin(AdminRequest::SplitRange { .. }) => "divide a directory",
-                ClientRequest::Admin(AdminRequest::MergeRange { .. }) => "merge a name range",
+            let (level, what) = match request {
+                ClientRequest::Admin(AdminRequest::SplitRange { .. }) => {
+                    (FeatureLevel::V0_27, "divide a directory")
+                }
+                ClientRequest::Admin(AdminRequest::MergeRange { .. }) => {
+                    (FeatureLevel::V0_27, "merge a name range")
+                }
+                ClientRequest::Account(AccountRequest::ImportKey(_)) => {
+                    (FeatureLevel::V0_28, "import an access key")
+                }
                 _ => return result,
             };
             match result {
                 Err(error) if error.is_unknown_request() => {
-                    Err(self.upgrade_needed(error, FeatureLevel::V0_27, what).await)
+                    Err(self.upgrade_needed(error, level, what).await)
                 }
                 result => result,
             }

@@ -182,8 +182,19 @@ impl Client {
     /// serves a request checks the key and its scope, and accepts this only from a client with a
     /// node's certificate. The new client has its own sessions and caches, and no lock tokens.
     pub fn with_access_key(&self, id: &str, caller: &CallerInfo) -> Client {
+        let key = caller.key.as_ref();
+        let reference = key.map(|key| dfs_proto::key_id::reference(id, key.created));
         Client {
-            rpc: self.rpc.for_key(id, caller),
+            rpc: self.rpc.for_key(reference.as_deref().unwrap_or(id), caller),
+            memory: Arc::new(self.memory.for_rate(caller.limits.bytes_per_second)),
+            embedded_bytes_max: self.embedded_bytes_max,
+        }
+    }
+
+    /// Like [`Client::with_access_key`], for requests that a bucket policy has allowed.
+    pub fn with_grant(&self, grant: &dfs_proto::BucketGrant, caller: &CallerInfo) -> Client {
+        Client {
+            rpc: self.rpc.for_key(&grant.text(), caller),
             memory: Arc::new(self.memory.for_rate(caller.limits.bytes_per_second)),
             embedded_bytes_max: self.embedded_bytes_max,
         }

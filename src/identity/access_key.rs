@@ -8,7 +8,7 @@
 //! bound to:       version u8 │ uid u32 big-endian │ id
 //! ```
 //! The lengths are those of AWS keys, which some S3 clients insist on. Nonces are random, which is
-//! safe for 2^32 secrets.
+//! safe for 2^32 secrets. An imported key keeps its own id and secret.
 
 use crate::kek::KeyEncryptionKey;
 use dfs_core::error::{Error, Result};
@@ -58,7 +58,23 @@ impl AccessKeyCipher {
         rng.fill(&mut nonce);
         rng.fill(&mut *random);
         let secret: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
-        let mut text = secret.into_bytes();
+        self.seal_with_nonce(nonce, user, id, secret.into_bytes())
+    }
+
+    /// Seals the secret of an imported key.
+    pub fn seal(&self, rng: &dyn Rng, user: Uid, id: &str, secret: &SecretKey) -> Vec<u8> {
+        let mut nonce = [0; NONCE_LEN];
+        rng.fill(&mut nonce);
+        self.seal_with_nonce(nonce, user, id, secret.expose().into())
+    }
+
+    fn seal_with_nonce(
+        &self,
+        nonce: [u8; NONCE_LEN],
+        user: Uid,
+        id: &str,
+        mut text: Vec<u8>,
+    ) -> Vec<u8> {
         let aad = associated_data(user, id);
         self.cipher()
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut text)
@@ -66,7 +82,7 @@ impl AccessKeyCipher {
         [&[VERSION][..], &nonce, &text].concat()
     }
 
-    /// Decrypts the output of [`Self::seal_new_secret`]. Safe on untrusted input.
+    /// Decrypts a sealed secret. Safe on untrusted input.
     ///
     /// # Errors
     /// `corrupt` if it was modified, or sealed by another cipher or for another user or id.

@@ -86,12 +86,17 @@ pub enum AccountRequest {
         id: String,
         secret: SecretKey,
     },
+    /// Only for administrators. From 0.28.
+    ImportKey(Box<ImportedKey>),
 }
 
 impl AccountRequest {
     /// Returns whether the request changes anything.
     pub fn is_change(&self) -> bool {
-        matches!(self, Self::CreateKey(_) | Self::RemoveKey(_))
+        matches!(
+            self,
+            Self::CreateKey(_) | Self::RemoveKey(_) | Self::ImportKey(_)
+        )
     }
 }
 
@@ -121,6 +126,15 @@ impl std::fmt::Debug for NewKey {
     }
 }
 
+/// An access key of another S3 store, to be registered with its id and secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportedKey {
+    pub id: String,
+    pub secret: SecretKey,
+    /// Its user and scope. The nonce has no effect.
+    pub new: NewKey,
+}
+
 /// The response to a successful [`AccountRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountResponse {
@@ -131,6 +145,7 @@ pub enum AccountResponse {
     Keys(Vec<KeyInfo>),
     KeyCreated(Box<KeyInfo>, SecretKey),
     KeyRemoved,
+    KeyImported(Box<KeyInfo>),
 }
 
 /// The user behind a certificate or an access key.
@@ -195,4 +210,27 @@ pub struct UserChange {
     pub requests_per_second: Option<u64>,
     /// See [`RateLimits`]; `None`: as before.
     pub bytes_per_second: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::codec;
+
+    #[test]
+    fn golden_bytes_of_an_imported_key() {
+        let request = AccountRequest::ImportKey(Box::new(ImportedKey {
+            id: "i".into(),
+            secret: SecretKey::new("s"),
+            new: NewKey {
+                nonce: [9; 16],
+                user: None,
+                prefix: DfsPath::root(),
+                read_only: true,
+                ttl_ms: Some(7),
+            },
+        }));
+        let expected = [&[6, 1, b'i', 1, b's'][..], &[9; 16], &[0, 1, b'/', 1, 1, 7]];
+        assert!(codec::encode(&request).ends_with(&expected.concat()));
+    }
 }

@@ -239,6 +239,7 @@ pub enum ClientRequest {
     /// Executes an encoded request for the holder of an access key, whose secret the sender has
     /// checked. Only a node may send it. The response is that of the inner request.
     ForKey {
+        /// See [`key_id::reference`](crate::key_id::reference).
         id: String,
         request: Bytes,
     },

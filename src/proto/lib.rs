@@ -15,7 +15,7 @@
 //! | `client`, `admin` | the requests of users and administrators, and their responses |
 //! | [`space`] | what uses the space of the cluster; unfinished uploads |
 //! | [`quota`] | quotas, and the exchange of their usage |
-//! | `accounts` | users, groups and access keys |
+//! | `accounts`, [`key_id`] | users, groups and access keys; the forms of a key's id |
 //! | `change::op`, `change::data`, `change::reply` | the changes of the namespace, and their results |
 //! | `change::lease`, `read::lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
 //! | `change::multipart` | the listings of multipart uploads and their parts |
@@ -40,20 +40,22 @@ pub mod call;
 mod change;
 mod client;
 mod cluster;
+mod grant;
+pub mod key_id;
 mod peer;
 mod read;
 mod recovery;
 pub mod watch;
 
 pub use accounts::{
-    AccessKey, AccessKeys, AccountRequest, AccountResponse, CallerInfo, GroupMembers, KeyInfo,
-    KeyScope, NewKey, RateLimits, UserChange,
+    AccessKey, AccessKeys, AccountRequest, AccountResponse, CallerInfo, GroupMembers, ImportedKey,
+    KeyInfo, KeyScope, NewKey, RateLimits, UserChange,
 };
 pub use admin::control::{
     ControlRequest, ControlResponse, DrainProgress, Impact, Moves, NodeChange, NodeSelection,
     Receiver, Risk, SettingsInfo,
 };
-pub use admin::doctor::{DirectoryFacts, MachineFacts, NodeFacts, Reach};
+pub use admin::doctor::{DirectoryFacts, EncryptionFacts, MachineFacts, NodeFacts, Reach};
 pub use admin::events::{
     ClusterEvent, EVENT_PAGE_MAX, EventPage, EventQuery, EventRecord, EventSeverity, Fact, FactKey,
 };
@@ -105,6 +107,7 @@ pub use cluster::view::{
     AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState,
     RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
 };
+pub use grant::BucketGrant;
 pub use peer::bulk::{
     BulkRequest, BulkResponse, GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences,
 };

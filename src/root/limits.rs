@@ -25,8 +25,8 @@ pub const SUPPLEMENTARY_GROUPS_MAX: usize = 32;
 /// Maximum number of access keys of one user: one for each program, and some to rotate them.
 pub const USER_ACCESS_KEYS_MAX: usize = 32;
 
-/// Maximum number of access keys of all users. With the longest prefixes they take 2 MB of the
-/// cluster view.
+/// Maximum number of access keys of all users. With the longest prefixes, ids and secrets they take
+/// 3 MB of the cluster view.
 pub const ACCESS_KEYS_MAX: usize = 5_000;
 
 /// Maximum length of an access key's path prefix, in bytes.

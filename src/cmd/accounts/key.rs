@@ -11,16 +11,22 @@ use dfs_core::config::units::parse_duration;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, SecretKey, WallTime};
 use dfs_json::{KeyJson, Time};
-use dfs_proto::{KeyInfo, NewKey};
+use dfs_proto::{ImportedKey, KeyInfo, NewKey};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// An imported secret with fewer bytes is probably a password, and not random.
+const STRONG_SECRET_BYTES_MIN: usize = 20;
 
 const CREATE_EXAMPLES: &str = "\
 # Create a key with all your rights
 dfs key create
 
 # Create a key with which bob can read /reports for 30 days
-dfs key create --user bob --prefix /reports --read-only --ttl 720h";
+dfs key create --user bob --prefix /reports --read-only --ttl 720h
+
+# Import a key of another S3 store, so that its application keeps its credentials
+dfs key create --user bob --access-key bob-backups --secret-file secret.txt";
 
 const LS_EXAMPLES: &str = "\
 # List your keys, or as an administrator those of all users
@@ -75,6 +81,9 @@ enum Verb {
 /// Create an access key, and show its secret this one time
 ///
 /// A key acts as its user, within the limits that are given here. A user has at most 32 keys.
+///
+/// With --access-key, an administrator imports a key of another S3 store. Its secret is not shown.
+/// The same command can be repeated; it exits with 4 if a different key has that id.
 #[derive(clap::Args)]
 #[command(after_help = CREATE_EXAMPLES)]
 struct Create {
@@ -90,6 +99,12 @@ struct Create {
     /// How long the key works (default: until it is removed)
     #[arg(long, value_name = "DUR", value_parser = parse_duration)]
     ttl: Option<Duration>,
+    /// Import the key with this id instead of generating one
+    #[arg(long, value_name = "ID", requires = "secret_file")]
+    access_key: Option<String>,
+    /// Read the secret of the imported key from this file; `-` is standard input
+    #[arg(long, value_name = "FILE", requires = "access_key")]
+    secret_file: Option<PathBuf>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -118,13 +133,18 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 async fn create(args: Create, cx: &Context) -> Outcome {
-    let request = admin::CreateKey(NewKey {
+    let new = NewKey {
         nonce: cx.env.rng.bytes16(),
         user: args.user,
         prefix: DfsPath::parse(&args.prefix)?,
         read_only: args.read_only,
         ttl_ms: (args.ttl).map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
-    });
+    };
+    if let Some((id, secret_file)) = args.access_key.zip(args.secret_file) {
+        let secret = SecretKey::new(read_secret(cx, &secret_file).await?);
+        return import(ImportedKey { id, secret, new }, cx).await;
+    }
+    let request = admin::CreateKey(new);
     let (key, secret) = cx.connect().await?.admin().call(request).await?;
     if cx.json() {
         return cx.out.json(&KeyJson::with_secret(&key, &secret));
@@ -133,6 +153,28 @@ async fn create(args: Create, cx: &Context) -> Outcome {
     let secret = secret.expose();
     (cx.out).line(format_args!("access key: {id}\nsecret key: {secret}"))?;
     cx.advise("save the secret key now; it is not shown again")
+}
+
+async fn import(key: ImportedKey, cx: &Context) -> Outcome {
+    let is_short = key.secret.expose().len() < STRONG_SECRET_BYTES_MIN;
+    let request = admin::ImportKey(Box::new(key));
+    let key = cx.connect().await?.admin().call(request).await?;
+    if cx.json() {
+        return cx.out.json(&KeyJson::new(&key, key.created));
+    }
+    let rights = if key.scope.admin {
+        ", with an administrator's rights"
+    } else {
+        ""
+    };
+    show_done(
+        cx,
+        &format!("imported access key {} for {}{rights}", key.id, key.user),
+    )?;
+    if is_short {
+        cx.advise("a short secret can be guessed; replace this key with a generated one soon")?;
+    }
+    Ok(())
 }
 
 async fn check(id: String, secret_file: &Path, cx: &Context) -> Outcome {

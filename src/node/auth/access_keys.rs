@@ -1,16 +1,20 @@
 //! Verifies and creates access keys. The keys arrive with the cluster view, so a node verifies a
 //! known key without the root group, and rejects a removed one as soon as it hears of the removal.
 
-use crate::auth::audit::request::key_id;
+use crate::auth::audit::event::Action;
 use crate::auth::component::Auth;
 use crate::caller::Caller;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{GroupId, SecretKey, WallTime};
+use dfs_core::types::{FeatureLevel, GroupId, SecretKey, WallTime};
 use dfs_identity::{AccessKeyCipher, access_key_id};
 use dfs_net::Peer;
-use dfs_proto::{AccessKey, KeyInfo, KeyScope, NewKey, call};
+use dfs_proto::{AccessKey, ImportedKey, KeyInfo, KeyScope, NewKey, call, key_id};
 use dfs_root::{RootCommand, RootOutput};
+use std::ops::RangeInclusive;
+
+/// The length of an imported secret. The minimum is MinIO's, and Garage's secrets have 64 bytes.
+const SECRET_BYTES: RangeInclusive<usize> = 8..=128;
 
 /// Returns the error for an unknown key or a wrong secret, which look the same.
 pub(crate) fn invalid_key() -> Error {
@@ -37,13 +41,13 @@ impl Auth {
     /// # Errors
     /// `denied` if the key is unknown, removed or expired; `unavailable` if this node has been cut
     /// off from the root group for too long.
-    pub(crate) async fn identify_key(&self, id: &str) -> Result<Caller> {
+    async fn identify_key(&self, id: &str) -> Result<Caller> {
         if !self.cluster.views().are_users_trusted(&self.env) {
             let why = "this node has not been able to check for removed keys within the last hour";
             return Err(Error::unavailable(why).hint("try another node"));
         }
         let mut found = self.key_index.find(&self.cluster.view().cluster, id);
-        if found.is_none() && key_id(id).is_some() {
+        if found.is_none() && key_id::is_valid(id) {
             // The key may have just been created through another node. The rare case is boxed to
             // keep the future of every request small.
             Box::pin(self.cluster.catch_up_with_root()).await?;
@@ -66,6 +70,36 @@ impl Auth {
         Ok(caller)
     }
 
+    /// Like [`Auth::identify_key`], for the [reference](key_id::reference) in a gateway's request.
+    /// The holder of a removed key must not continue as a later key with the same id.
+    pub(crate) async fn identify_key_reference(&self, reference: &str) -> Result<Caller> {
+        let id = key_id::of_reference(reference);
+        let is_meant = |caller: &Caller| {
+            let key = caller.key.as_ref();
+            key.is_some_and(|key| key_id::reference(id, key.created) == reference)
+        };
+        let caller = self.identify_key(id).await?;
+        if is_meant(&caller) {
+            return Ok(caller);
+        }
+        // This node may be the one that has the older key.
+        Box::pin(self.cluster.catch_up_with_root()).await?;
+        let caller = self.identify_key(id).await?;
+        Some(caller).filter(is_meant).ok_or_else(invalid_key)
+    }
+
+    /// Adds the key that a request has claimed to its audit record, if the text is known to be an
+    /// id. Any other may be a secret typed by mistake.
+    pub(crate) fn name_claimed_key(&self, mut action: Action) -> Action {
+        let Some(text) = action.claimed_key.take() else {
+            return action;
+        };
+        let view = self.cluster.view();
+        let is_id =
+            key_id::is_generated(&text) || self.key_index.find(&view.cluster, &text).is_some();
+        action.with(serde_json::json!({"key": is_id.then_some(text)}))
+    }
+
     /// Creates an access key. It has an administrator's rights only if both its creator and its
     /// user have them.
     ///
@@ -77,7 +111,64 @@ impl Auth {
         caller: &Caller,
         new: NewKey,
     ) -> Result<(KeyInfo, SecretKey)> {
-        let name = new.user.unwrap_or_else(|| caller.user.clone());
+        self.add_access_key(caller, access_key_id(&new.nonce), None, new)
+            .await
+    }
+
+    /// Registers a key of another S3 store. A repeat with the same values succeeds.
+    ///
+    /// # Errors
+    /// Those of [`Auth::create_access_key`]; `usage` for a malformed id or secret; `exists` if
+    /// another key has the id; `conflict` while a node is too old.
+    pub(crate) async fn import_access_key(
+        &self,
+        caller: &Caller,
+        key: ImportedKey,
+    ) -> Result<KeyInfo> {
+        const WHAT: &str = "import an access key";
+        caller.ensure_admin(WHAT)?;
+        ensure_importable(&key)?;
+        self.cluster.catch_up_with_root().await?;
+        self.cluster
+            .ensure_feature_level(FeatureLevel::V0_28, WHAT)?;
+        let ImportedKey { id, secret, new } = key;
+        let exists = |how: &str| {
+            Error::new(Code::Exists, format!("access key {id} exists {how}"))
+                .hint("remove it first with `dfs key rm`")
+        };
+        let user = new.user.as_ref().unwrap_or(&caller.user);
+        let known = self.key_index.find(&self.cluster.view().cluster, &id);
+        match known {
+            Some((owner, _)) if owner != *user => return Err(exists(&format!("for {owner}"))),
+            Some((_, key)) if key.scope.has_expired(self.env.clock.wall()) => {
+                return Err(exists("and has expired"));
+            }
+            _ => {}
+        }
+        let added = self.add_access_key(caller, id.clone(), Some(&secret), new.clone());
+        let (stored, stored_secret) = added.await?;
+        if stored_secret != secret {
+            return Err(exists("with another secret"));
+        }
+        if stored.scope != scope_of(&new, stored.scope.admin, stored.created) {
+            return Err(exists("with another prefix, access or lifetime"));
+        }
+        Ok(stored)
+    }
+
+    /// Adds a key with this secret, or with a random one. Returns the key that the root group has
+    /// stored, which is an earlier one if the user has one with this id.
+    async fn add_access_key(
+        &self,
+        caller: &Caller,
+        id: String,
+        secret: Option<&SecretKey>,
+        new: NewKey,
+    ) -> Result<(KeyInfo, SecretKey)> {
+        if new.prefix.exceeds_live_limits() {
+            return Err(Error::usage("the prefix of the access key is too long"));
+        }
+        let name = new.user.as_ref().unwrap_or(&caller.user).clone();
         if name != caller.user {
             caller.ensure_admin("create a key for another user")?;
         }
@@ -87,18 +178,16 @@ impl Auth {
         }
         self.cluster.catch_up_with_root().await?;
         let user = self.cluster.active_user(&name)?;
-        let id = access_key_id(&new.nonce);
         let created = self.env.clock.wall();
         let cipher = self.access_key_cipher().await?;
+        let sealed = match secret {
+            Some(secret) => cipher.seal(&*self.env.rng, user.uid, &id, secret),
+            None => cipher.seal_new_secret(&*self.env.rng, user.uid, &id),
+        };
         let key = Box::new(AccessKey {
-            sealed_secret: cipher.seal_new_secret(&*self.env.rng, user.uid, &id).into(),
+            sealed_secret: sealed.into(),
             id,
-            scope: KeyScope {
-                prefix: new.prefix,
-                read_only: new.read_only,
-                admin: caller.admin && user.admin,
-                expires: (new.ttl_ms).map(|ms| WallTime(created.0.saturating_add_unsigned(ms))),
-            },
+            scope: scope_of(&new, caller.admin && user.admin, created),
             created,
             parent: caller.key.as_ref().map(|key| key.id.clone()),
         });
@@ -146,4 +235,38 @@ impl Auth {
         let cipher = cipher.map(AccessKeyCipher::derive);
         cipher.ok_or_else(|| Error::unavailable("this node lacks the file `ca.seal`"))
     }
+}
+
+fn scope_of(new: &NewKey, admin: bool, created: WallTime) -> KeyScope {
+    KeyScope {
+        prefix: new.prefix.clone(),
+        read_only: new.read_only,
+        admin,
+        expires: (new.ttl_ms).map(|ms| WallTime(created.0.saturating_add_unsigned(ms))),
+    }
+}
+
+/// Checks the form of an id and a secret. The errors quote neither.
+fn ensure_importable(key: &ImportedKey) -> Result<()> {
+    const HINT: &str = "give the application a new key from `dfs key create`";
+    if !key_id::is_valid(&key.id) {
+        let (least, most) = key_id::BYTES.into_inner();
+        let why = format!(
+            "an access key has {least} to {most} ASCII characters, without spaces or any of `{}`",
+            key_id::SEPARATORS
+        );
+        return Err(Error::usage(why).hint(HINT));
+    }
+    if key_id::is_generated(&key.id) {
+        return Err(
+            Error::usage("an access key that dfs has generated cannot be imported").hint(HINT),
+        );
+    }
+    let secret = key.secret.expose();
+    if !SECRET_BYTES.contains(&secret.len()) || secret.contains(char::is_control) {
+        let (least, most) = SECRET_BYTES.into_inner();
+        let why = format!("a secret key is one line of {least} to {most} bytes");
+        return Err(Error::usage(why).hint("give a file that contains only the secret"));
+    }
+    Ok(())
 }

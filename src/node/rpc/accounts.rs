@@ -34,11 +34,12 @@ impl Node {
             }
             AccountRequest::CreateKey(new) => {
                 caller.admit_key_change(&self.env)?;
-                if new.prefix.exceeds_live_limits() {
-                    return Err(Error::usage("the prefix of the access key is too long"));
-                }
                 let (key, secret) = self.auth.create_access_key(caller, new).await?;
                 Ok(AccountResponse::KeyCreated(Box::new(key), secret))
+            }
+            AccountRequest::ImportKey(key) => {
+                let key = self.auth.import_access_key(caller, *key).await?;
+                Ok(AccountResponse::KeyImported(Box::new(key)))
             }
             AccountRequest::RemoveKey(id) => {
                 caller.admit_key_change(&self.env)?;

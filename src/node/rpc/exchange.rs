@@ -19,7 +19,7 @@ use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkRange, Compression, DfsPath, FeatureLevel, RouteKey};
 use dfs_net::{Account, Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::{BucketGrant, ClientRequest, ClientResponse};
 use dfs_store::chunks::Verification;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -276,7 +276,10 @@ impl Node {
         key: Option<String>,
     ) -> Result<Caller> {
         match key {
-            Some(id) => Box::pin(self.auth.identify_key(&id)).await,
+            Some(id) => match BucketGrant::parse(&id) {
+                Some(grant) => Box::pin(self.auth.identify_grant(grant)).await,
+                None => Box::pin(self.auth.identify_key_reference(&id)).await,
+            },
             None => self.cluster.identify(peer, account).await,
         }
     }
@@ -312,7 +315,7 @@ impl Node {
         for (action, error) in request.records(response) {
             let actor = caller.and_then(|caller| Actor::of_key(caller, remote));
             let actor = actor.unwrap_or_else(|| Actor::new(peer, Some(remote)));
-            let event = Event::new(actor, action, error.as_ref());
+            let event = Event::new(actor, self.auth.name_claimed_key(action), error.as_ref());
             self.auth.audit().record(&event);
         }
     }

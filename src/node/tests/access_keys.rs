@@ -12,7 +12,7 @@ use dfs_env::sim::SimDisk;
 use dfs_net::Peer;
 use dfs_proto::{
     AccountRequest, AccountResponse, AdminRequest, AttrChanges, ClientRequest, ClientResponse,
-    NewKey, NewUser, Op, TokenRole, UserChange,
+    ImportedKey, NewKey, NewUser, Op, TokenRole, UserChange, key_id,
 };
 use dfs_root::RootCommand;
 use std::time::Duration;
@@ -284,5 +284,34 @@ fn each_mutation_of_a_shared_request_stays_within_the_scope_of_its_key() {
             assert_eq!(code, expected, "{request:?}");
         }
         process.stop();
+    });
+}
+
+#[test]
+fn a_request_for_a_removed_key_does_not_act_as_a_later_key_with_its_id() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let node = &process.node;
+        let admin = Caller::first_admin();
+        let import = async |secret: &str| {
+            let key = ImportedKey {
+                id: "app".into(),
+                secret: SecretKey::new(secret),
+                new: new_key(0, "/"),
+            };
+            let key = node.auth.import_access_key(&admin, key).await.unwrap();
+            key_id::reference(&key.id, key.created)
+        };
+        let leaked = import("leaked secret").await;
+        node.auth.identify_key_reference(&leaked).await.unwrap();
+        let remove = ClientRequest::Account(AccountRequest::RemoveKey("app".into()));
+        node.handle_client_request(&admin, remove).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let replaced = import("another secret").await;
+        node.auth.identify_key_reference(&replaced).await.unwrap();
+        for reference in [leaked.as_str(), "app"] {
+            let caller = node.auth.identify_key_reference(reference).await;
+            assert_eq!(caller.unwrap_err().code, Code::Denied);
+        }
     });
 }

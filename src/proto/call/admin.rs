@@ -2,7 +2,8 @@
 //! result is a message for the operator.
 
 use crate::accounts::{
-    self, AccountRequest, AccountResponse, CallerInfo, GroupMembers, KeyInfo, NewKey, UserChange,
+    self, AccountRequest, AccountResponse, CallerInfo, GroupMembers, ImportedKey, KeyInfo, NewKey,
+    UserChange,
 };
 use crate::admin::control::{self, ControlRequest, ControlResponse, NodeChange, SettingsInfo};
 use crate::admin::doctor::NodeFacts;
@@ -97,6 +98,7 @@ calls! {
     Groups -> Vec<GroupMembers> { Groups(groups) => groups }
     Keys { user: Option<String> } -> Vec<KeyInfo> { Keys(keys) => keys }
     CreateKey(key: NewKey) -> (KeyInfo, SecretKey) { KeyCreated(key, secret) => (*key, secret) }
+    ImportKey(key: Box<ImportedKey>) -> KeyInfo { KeyImported(key) => *key }
     RemoveKey(id: String) -> () { KeyRemoved => () }
     CheckKey { id: String, secret: SecretKey } -> CallerInfo { Caller(caller) => *caller }
 }

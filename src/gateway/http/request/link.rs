@@ -23,7 +23,7 @@ pub(crate) struct Token {
 }
 
 impl SignedLink {
-    /// Returns the token. It needs no percent-encoding.
+    /// Returns the token, which is not percent-encoded yet.
     pub(crate) fn sign(&self, path: &DfsPath, secret: &str) -> String {
         format!("{}.{}", self.fields(), self.signature(path, secret))
     }
@@ -41,7 +41,9 @@ impl SignedLink {
 
 impl Token {
     pub(crate) fn parse(text: &str) -> Option<Token> {
-        let [access_key, etag, expires, signature] = Vec::from_iter(text.split('.'))[..] else {
+        // The id of an imported key may contain dots.
+        let [signature, expires, etag, access_key] = Vec::from_iter(text.rsplitn(4, '.'))[..]
+        else {
             return None;
         };
         Some(Token {

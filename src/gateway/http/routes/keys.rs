@@ -16,6 +16,7 @@ use dfs_gateway_server::Gateway;
 use dfs_json::values::parse_duration;
 use dfs_json::{CallerJson, KeyJson, KeysJson};
 use http::{HeaderMap, StatusCode, Uri};
+use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
@@ -30,7 +31,7 @@ const UNSUPPORTED_HEADERS: [&str; 2] = ["Idempotency-Key", "Lock-Token"];
     responses((status = 200, description = "The caller.", body = CallerJson)),
 )]
 pub(super) async fn whoami(
-    Caller(key): Caller,
+    Caller { key, .. }: Caller,
     State(gateway): State<Gateway>,
     _: Params<NoQuery>,
 ) -> Reply {
@@ -107,7 +108,7 @@ pub(super) async fn create_key(
     content: Content,
 ) -> Reply {
     headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
-    let body = JsonBody::<NewKeyJson>::read(content, &caller.0).await?;
+    let body = JsonBody::<NewKeyJson>::read(content, &caller.key).await?;
     let ttl = body.value.ttl.as_deref().map(parse_duration).transpose()?;
     let request = admin::CreateKey(NewKey {
         nonce: gateway.env().rng.bytes16(),
@@ -140,6 +141,7 @@ pub(super) async fn remove_key(
 ) -> Reply {
     headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
     let id = url.path().rsplit('/').next().unwrap_or_default();
+    let id = percent_decode_str(id).decode_utf8_lossy();
     let request = admin::Keys { user: None };
     let keys = caller.client().admin().call(request).await?;
     let Some(key) = keys.into_iter().find(|key| key.id == id) else {

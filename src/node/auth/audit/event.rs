@@ -45,9 +45,11 @@ impl Actor {
     /// Describes a caller whose access key the gateway at `remote` has verified; `None` if the
     /// caller has a certificate.
     pub(crate) fn of_key(caller: &Caller, remote: SocketAddr) -> Option<Actor> {
+        // The id is empty if a bucket policy has admitted an anonymous caller.
+        let id = Some(&caller.key.as_ref()?.id).filter(|id| !id.is_empty());
         Some(Actor {
-            key: Some(caller.key.as_ref()?.id.clone()),
-            user: Some(caller.user.clone()),
+            key: id.cloned(),
+            user: id.map(|_| caller.user.clone()),
             admin: caller.admin,
             remote: Some(remote),
         })
@@ -68,6 +70,9 @@ pub(crate) struct Action {
     /// An administrative act: it is recorded even if it is not denied.
     #[serde(skip)]
     pub is_act: bool,
+    /// What the client gave as a key's id. `Auth::name_claimed_key` decides whether it is logged.
+    #[serde(skip)]
+    pub claimed_key: Option<String>,
 }
 
 impl Action {
@@ -77,6 +82,7 @@ impl Action {
             path: None,
             args: Value::Null,
             is_act: false,
+            claimed_key: None,
         }
     }
 
@@ -89,6 +95,11 @@ impl Action {
 
     pub(crate) fn at(mut self, path: &DfsPath) -> Action {
         self.path = Some(path.clone());
+        self
+    }
+
+    pub(crate) fn claiming(mut self, key: &str) -> Action {
+        self.claimed_key = Some(key.chars().take(TEXT_BYTES_MAX).collect());
         self
     }
 

@@ -11,7 +11,8 @@ use dfs_identity::{JoinToken, access_key_id};
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
     AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FindItem, LeaseOp,
-    LockQuery, MultipartStep, ObjectStep, Op, RecoveryRequest, SnapshotStep, TokenRole,
+    LockQuery, MultipartStep, NewKey, ObjectStep, Op, RecoveryRequest, SnapshotStep, TokenRole,
+    key_id,
 };
 use serde_json::json;
 
@@ -148,13 +149,6 @@ pub(crate) fn token_id(id: u64) -> String {
     format!("{id:016x}")
 }
 
-/// Returns the text if it has the form of a key's id. Any other may be a secret typed by mistake.
-pub(crate) fn key_id(text: &str) -> Option<&str> {
-    let is_id_character = |c: char| c.is_ascii_digit() || c.is_ascii_uppercase();
-    let is_id = text.len() == access_key_id(&[0; 16]).len() && text.chars().all(is_id_character);
-    is_id.then_some(text)
-}
-
 fn describe_encoded(request: &[u8]) -> Vec<Action> {
     match codec::decode(request) {
         // A nested `ForShard` is invalid, and following it would recurse without a bound.
@@ -175,7 +169,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         }
         R::ForShard { request, .. } => return describe_encoded(request),
         // Only a rejected one gets here: otherwise the request inside is described.
-        R::ForKey { id, .. } => named("key use").with(json!({"key": key_id(id)})),
+        R::ForKey { id, .. } => named("key use").claiming(key_id::of_reference(id)),
         // Likewise.
         R::MutateMany(_) => named("request"),
         R::Admin(request) => administration(request),
@@ -248,7 +242,7 @@ fn change(op: &Op) -> Action {
         Op::Remove { .. } => named("remove"),
         Op::Object(op) => match op.step {
             ObjectStep::Reserve { .. } => named("upload"),
-            ObjectStep::Put(_) => named("write"),
+            ObjectStep::Put(_) | ObjectStep::Import(..) => named("write"),
             ObjectStep::PutDirMarker { .. } | ObjectStep::PutDirMarkerWith { .. } => named("mkdir"),
             ObjectStep::Delete { .. } | ObjectStep::DeleteDirMarker | ObjectStep::DeleteBucket => {
                 named("remove")
@@ -312,20 +306,22 @@ fn account(request: &AccountRequest) -> Action {
         AccountRequest::WhoAmI => Action::new("whoami"),
         AccountRequest::Groups => Action::new("group ls"),
         AccountRequest::Keys { user } => Action::new("key ls").with(json!({"user": user})),
-        AccountRequest::CreateKey(key) => {
-            let args = json!({
-                "key": access_key_id(&key.nonce),
-                "user": key.user,
-                "read_only": key.read_only,
-                "ttl_ms": key.ttl_ms,
-            });
-            Action::act("key create", args).at(&key.prefix)
-        }
-        AccountRequest::RemoveKey(id) => Action::act("key rm", json!({"key": key_id(id)})),
-        AccountRequest::CheckKey { id, .. } => {
-            Action::new("key check").with(json!({"key": key_id(id)}))
-        }
+        AccountRequest::CreateKey(new) => new_key("key create", &access_key_id(&new.nonce), new),
+        AccountRequest::ImportKey(key) => new_key("key import", &key.id, &key.new),
+        // The command line and the HTTP API send only an id that they have found in the list.
+        AccountRequest::RemoveKey(id) => Action::act("key rm", json!({"key": id})),
+        AccountRequest::CheckKey { id, .. } => Action::new("key check").claiming(id),
     }
+}
+
+fn new_key(name: &'static str, id: &str, new: &NewKey) -> Action {
+    let args = json!({
+        "key": key_id::is_valid(id).then_some(id),
+        "user": new.user,
+        "read_only": new.read_only,
+        "ttl_ms": new.ttl_ms,
+    });
+    Action::act(name, args).at(&new.prefix)
 }
 
 fn control(request: &dfs_proto::ControlRequest) -> Action {

@@ -19,8 +19,8 @@ export function SignIn() {
     event.preventDefault();
     const { key, secret } = Object.fromEntries(new FormData(form.current));
     const token = `${key.trim()}:${secret.trim()}`;
-    // No key has other characters, and a header could not carry them.
-    if (!/^[!-~]+$/.test(token)) return setState({ error: REJECTED });
+    // A header cannot carry other characters.
+    if (!/^[ -~]+$/.test(token)) return setState({ error: REJECTED });
     setState({ isBusy: true });
     signIn(token).catch((error) => setState({ error: error.status === 401 ? REJECTED : error }));
   }
