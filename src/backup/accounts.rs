@@ -53,7 +53,9 @@ pub(crate) async fn read_accounts(client: &Client) -> Result<BackupAccounts> {
         .first()
         .map(|(_, policy)| *policy)
         .unwrap_or_default();
-    for setting in Setting::ALL {
+    // The cluster into which a backup is restored has other disks.
+    let is_portable = |setting: &Setting| *setting != Setting::EncryptedDisks;
+    for setting in Setting::ALL.into_iter().filter(is_portable) {
         if let Some(value) = values.get(setting).or(setting.value_in(&policy)) {
             accounts
                 .settings

@@ -189,7 +189,14 @@ pub use upload::options::{Overwrite, PutOptions};
 pub use upload::write::put::Input;
 pub use watch::stream::{Watch, WatchOptions};
 
+// For `dfs-import`, which retries and paces its requests as this crate does.
+#[doc(hidden)]
+pub use conn::retry::{Backoff, Retry};
+#[doc(hidden)]
+pub use transfer::pacer::Pacer;
+
 // What the signatures above mention, so that a program needs no other crate of the workspace.
+pub use dfs_core::config::cluster::Setting;
 pub use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 pub use dfs_core::{limits, types};
 pub use dfs_env::Env;
@@ -206,6 +213,7 @@ pub use dfs_proto::{
     Held, HelloResponse, LockInfo, LockScope, LockToken, ModeChange, Op, OpOutput, OpResult,
     RangeMode, Rejection, Removal, StatTag, Target, Write, XattrChange,
 };
+pub use dfs_proto::{BucketGrant, key_id};
 pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope, NewKey};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
 pub use dfs_proto::{DirSnapshots, ScheduleInfo, SnapshotAttrs, SnapshotInfo, SnapshotStep};

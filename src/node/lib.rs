@@ -73,6 +73,6 @@ pub use boot::serve::{Server, serve};
 pub use cluster::topology::domains::Domains;
 pub use cluster::topology::tolerance::Tolerance;
 pub use dfs_store::reserve::LOW_SPACE_BYTES;
-pub use rpc::doctor::machine::measure_machine;
+pub use rpc::doctor::machine::{measure_encryption, measure_machine};
 pub use rpc::doctor::reach::Dialer;
 pub use status::monitor::EVENT_LOG_TARGET;

@@ -49,7 +49,7 @@ enum Verb {
     Set {
         /// Name of the setting, as shown by `dfs config show`
         key: String,
-        /// A number, a size such as 64MiB, or a duration such as 30s
+        /// A number, a size such as 64MiB, a duration such as 30s, or yes or no
         #[arg(allow_negative_numbers = true)]
         value: String,
         #[command(flatten)]

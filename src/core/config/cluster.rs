@@ -1,11 +1,12 @@
 //! Pure: the settings that `dfs config` changes for the whole cluster while it runs: their names,
 //! units, defaults and safe ranges.
 //!
-//! A value is a number of milliseconds, bytes or items. Those of files are fields of the policy of
-//! `/`. The others are in the root group's cluster record, and override each node's own.
+//! A value is a number of milliseconds, bytes or items, or 1 for yes and 0 for no. Those of files
+//! are fields of the policy of `/`. The others are in the root group's cluster record, and override
+//! each node's own. A node has no value of its own for a yes/no setting.
 
 use crate::config::units::{exact_duration, exact_size, parse_duration, parse_size};
-use crate::config::values::{count, millis};
+use crate::config::values::{count, millis, yes_or_no};
 use crate::config::{KEYS, ServerSettings};
 use crate::error::{Error, Result};
 use crate::limits as l;
@@ -68,6 +69,9 @@ settings! {
     KeepVersions: "keep_versions", Count, l::KEEP_VERSIONS_DEFAULT.into();
     KeepFor: "keep_for", Milliseconds, l::KEEP_FOR_MS_DEFAULT;
     UploadTtl: "upload_ttl", Milliseconds, l::UPLOAD_TTL_MS_DEFAULT;
+    EncryptedDisks: "encrypted_disks", Boolean, 0;
+    S3PublicWrites: "s3_public_writes", Boolean, 0;
+    S3SignatureV2: "s3_signature_v2", Boolean, 1;
 }
 
 /// What a setting's number counts.
@@ -77,6 +81,8 @@ pub enum Unit {
     Count,
     Bytes,
     Milliseconds,
+    /// 1 for yes, 0 for no.
+    Boolean,
 }
 
 impl Setting {
@@ -131,6 +137,9 @@ impl Setting {
             Setting::KeepVersions => (0..=l::VERSIONS_MAX.into(), LIMIT),
             Setting::Grace | Setting::KeepFor => (0..=u64::MAX, LIMIT),
             Setting::UploadTtl => (MINUTE..=u64::MAX, "uploads would expire while they run"),
+            Setting::EncryptedDisks | Setting::S3PublicWrites | Setting::S3SignatureV2 => {
+                (0..=1, LIMIT)
+            }
         }
     }
 
@@ -143,6 +152,7 @@ impl Setting {
             Unit::Count => count(text).map(u64::from),
             Unit::Bytes => parse_size(text),
             Unit::Milliseconds => parse_duration(text).map(millis),
+            Unit::Boolean => yes_or_no(text).map(u64::from),
         };
         let value = parsed.map_err(|error| error.at(self.name()))?;
         let (range, reason) = self.safe_range();
@@ -169,6 +179,7 @@ impl Setting {
             Unit::Count => value.to_string(),
             Unit::Bytes => exact_size(value),
             Unit::Milliseconds => exact_duration(Duration::from_millis(value)),
+            Unit::Boolean => if value == 0 { "no" } else { "yes" }.to_owned(),
         }
     }
 
@@ -229,6 +240,17 @@ impl Setting {
                 "old versions beyond this are dropped for good"
             }
             Setting::UploadTtl if to < from => "uploads that pause for that long are dropped",
+            Setting::EncryptedDisks if to > from => {
+                "S3 reports all objects as encrypted, but dfs encrypts nothing itself; `dfs doctor` \
+                 checks the disks"
+            }
+            Setting::EncryptedDisks if to < from => "S3 rejects uploads that need encryption",
+            Setting::S3PublicWrites if to > from => {
+                "the owner of a bucket can let requests without a signature write to it"
+            }
+            Setting::S3SignatureV2 if to < from => {
+                "URLs and forms that boto3 has signed with its default settings stop working"
+            }
             _ => return None,
         })
     }
@@ -305,9 +327,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_is_a_key_of_the_settings_file_and_its_default_reads_back() {
+    fn every_number_is_a_key_of_the_settings_file_and_every_default_reads_back() {
         for setting in Setting::ALL {
-            assert!(KEYS.iter().any(|(_, name, _)| *name == setting.name()));
+            let is_key = KEYS.iter().any(|(_, name, _)| *name == setting.name());
+            assert_eq!(is_key, setting.unit() != Unit::Boolean);
             let default = setting.default_value();
             assert_eq!(setting.parse(&setting.format(default)), Ok(default));
             let policy = setting.with_value(Policy::default(), Some(default));

@@ -2,10 +2,12 @@
 //!
 //! `path` has names and paths, and `dir` what only directories have. `subject` and `credentials`
 //! describe certificates, and `snapshot` snapshots. `redundancy` checks and parses redundancies.
-//! `route` maps paths and names to shards. The other types are in the folder `values`.
+//! `route` maps paths and names to shards, and `encryption` describes a local directory.
+//! The other types are in the folder `values`.
 
 mod credentials;
 mod dir;
+mod encryption;
 mod path;
 mod redundancy;
 mod route;
@@ -16,6 +18,7 @@ mod subject;
 pub use crate::values::*;
 pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_until};
 pub use dir::{DirOrigin, DirTag, RecursiveStats};
+pub use encryption::Encryption;
 pub use path::{DfsPath, Name, SnapshotPath};
 pub use route::{NameRange, NestingOrder, RouteKey, ShardMap};
 pub use secret_key::SecretKey;

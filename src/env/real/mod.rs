@@ -5,11 +5,13 @@
 //! of `spawn` and `disk`, and `file` holds the system calls on an open file. `limits` checks the
 //! limits of the process, and `usage` measures what it uses.
 //! `mounts` reads the tables of file systems, and `procfs` the fields of files in `/proc`.
+//! `encryption` finds out whether a directory is encrypted.
 
 mod clock;
 mod disk;
 #[cfg(test)]
 mod disk_tests;
+pub mod encryption;
 mod file;
 pub mod limits;
 pub(crate) mod lmdb;

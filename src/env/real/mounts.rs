@@ -34,3 +34,14 @@ pub fn innermost<'a>(mounts: &'a [Mount], dir: &Path) -> Option<&'a Mount> {
     let above = mounts.iter().filter(|(at, _)| dir.starts_with(at));
     above.max_by_key(|(at, _)| at.components().count())
 }
+
+/// Returns the device of the mount that holds `dir`, if its file system has this type.
+pub(super) fn source_of(dir: &Path, kind: &str) -> Option<PathBuf> {
+    let table = std::fs::read_to_string("/proc/self/mounts").ok()?;
+    let mounts = mount_points(&table);
+    let mount = innermost(&mounts, dir).filter(|mount| mount.1 == kind)?;
+    let line = table
+        .lines()
+        .rfind(|line| mount_points(line).contains(mount))?;
+    line.split_whitespace().next().map(PathBuf::from)
+}

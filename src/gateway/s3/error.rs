@@ -127,7 +127,7 @@ pub(crate) fn no_such_bucket(bucket: &DfsPath) -> S3Error {
     S3Error::with_message(S3ErrorCode::NoSuchBucket, text)
 }
 
-/// Returns the 501 for a feature, such as "server-side encryption".
+/// Returns the 501 for a feature, such as "storage classes".
 pub(crate) fn not_implemented(what: impl std::fmt::Display) -> S3Error {
     let text = format!("dfs does not implement {what}; nothing was changed");
     S3Error::with_message(S3ErrorCode::NotImplemented, printable(&text))

@@ -26,6 +26,9 @@ async fn run<I, T, F: Future<Output = S3Result<T>>>(
         ));
     };
     exchange.dispatched();
+    if let Some(name) = exchange.operation.get() {
+        guard::require_known_elements(name, &exchange.take_copy())?;
+    }
     Verified::restore(&mut request);
     operation(cx, request).await.map_err(|mut error| {
         error.set_request_id(exchange.id.as_str());
@@ -114,6 +117,24 @@ operations! {
     bucket::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput;
     bucket::put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput;
     bucket::delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput;
+    bucket::get_bucket_encryption(GetBucketEncryptionInput) -> GetBucketEncryptionOutput;
+    bucket::put_bucket_encryption(PutBucketEncryptionInput) -> PutBucketEncryptionOutput;
+    bucket::delete_bucket_encryption(DeleteBucketEncryptionInput) -> DeleteBucketEncryptionOutput;
+    bucket::get_bucket_policy(GetBucketPolicyInput) -> GetBucketPolicyOutput;
+    bucket::put_bucket_policy(PutBucketPolicyInput) -> PutBucketPolicyOutput;
+    bucket::delete_bucket_policy(DeleteBucketPolicyInput) -> DeleteBucketPolicyOutput;
+    bucket::get_public_access_block(GetPublicAccessBlockInput) -> GetPublicAccessBlockOutput;
+    bucket::put_public_access_block(PutPublicAccessBlockInput) -> PutPublicAccessBlockOutput;
+    bucket::delete_public_access_block(DeletePublicAccessBlockInput) -> DeletePublicAccessBlockOutput;
+    bucket::get_bucket_policy_status(GetBucketPolicyStatusInput) -> GetBucketPolicyStatusOutput;
+    bucket::get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput) -> GetBucketLifecycleConfigurationOutput;
+    bucket::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput;
+    bucket::get_bucket_replication(GetBucketReplicationInput) -> GetBucketReplicationOutput;
+    bucket::get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput;
+    bucket::get_bucket_ownership_controls(GetBucketOwnershipControlsInput) -> GetBucketOwnershipControlsOutput;
+    bucket::get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput;
+    bucket::put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput;
+    bucket::delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput;
     list::list_objects(ListObjectsInput) -> ListObjectsOutput;
     list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
     list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;

@@ -7,24 +7,29 @@
 //! | module | contents |
 //! |---|---|
 //! | `service` | [`handler`]: puts the guard, s3s and the handlers together |
+//! | [`imported`] | verifies the objects of another store, and converts their keys and headers |
 //! | `handlers` | leads from each S3 operation to its function |
-//! | `guard/` | rejects what is not implemented or not signed, and bounds what s3s buffers |
+//! | `guard/` | rejects what is not implemented or not signed, bounds what s3s buffers, and reads forms |
 //! | `bucket/`, `object/`, `list`, `multipart/` | the operations |
-//! | `acl` | the ACLs `private` and `public-read` |
+//! | `acl` | the ACLs `private`, `public-read` and `public-read-write` |
+//! | `access` | applies the bucket's policy and public access block |
 //! | `context` | the access key of a request, and the paths that its names refer to |
 //! | `body` | a request body that verifies its length and checksums |
 //! | `metadata`, `tags`, `public` | headers, tags and `public-read` as extended attributes |
+//! | `encryption` | `x-amz-server-side-encryption`, which needs encrypted disks |
 //! | `conditions` | `If-Match` and its relatives |
 //! | `key`, `etag`, `checksum`, `error` | conversions between the values of S3 and of dfs |
 
 #![warn(missing_docs)]
 
+mod access;
 mod acl;
 mod body;
 mod bucket;
 mod checksum;
 mod conditions;
 mod context;
+mod encryption;
 mod error;
 mod etag;
 mod guard;
@@ -38,4 +43,6 @@ mod public;
 mod service;
 mod tags;
 
+pub use guard::fuzz_request;
+pub use object::imported;
 pub use service::{S3Options, handler};

@@ -2,28 +2,31 @@
 
 use std::sync::Arc;
 
-use dfs_client::types::DfsPath;
+use dfs_client::Setting;
+use dfs_gateway_server::bucket::cors::{Cors, Decision};
 use dfs_gateway_server::{Gateway, Handler, Operation, Peer, RequestBody, RequestId};
-use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE, ORIGIN};
 use http::{HeaderValue, Request, StatusCode};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{HttpResponse, S3Error, S3ErrorCode};
+use s3s::{HttpRequest, HttpResponse, S3Error, S3ErrorCode, S3Result, s3_error};
 
+use crate::access;
 use crate::body::Payload;
 use crate::context::Shared;
-use crate::error::unencodable;
-use crate::guard::{self, Access, Domains, Exchange, SecondPass, XML_BYTES_MAX};
+use crate::encryption;
+use crate::error::{custom, unencodable};
+use crate::guard::{self, Access, Domains, Exchange, Form, SecondPass, XML_BYTES_MAX};
 use crate::handlers::Handlers;
 use crate::object;
 
 /// The settings of the S3 gateway.
 #[derive(Clone, Debug)]
 pub struct S3Options {
-    /// The directory that holds the buckets. It is created with the first bucket.
-    pub directory: DfsPath,
     /// The host `BUCKET.DOMAIN` names a bucket. Empty: the bucket is always in the path.
     pub domains: Vec<String>,
+    /// The CORS rules for buckets that have none, and for requests without a bucket.
+    pub cors: Cors,
 }
 
 /// Returns the handler of S3 requests.
@@ -36,8 +39,8 @@ pub fn handler(gateway: Gateway, options: S3Options) -> dfs_client::Result<Handl
         return Err(error.hint("give it without a scheme and port, such as `s3.example.com`"));
     }
     let shared = Arc::new(Shared {
+        directory: gateway.buckets().directory().clone(),
         gateway,
-        directory: options.directory,
     });
     let second_pass = SecondPass(s3s_builder(&shared, &options.domains).build());
     let mut builder = s3s_builder(&shared, &options.domains);
@@ -45,6 +48,8 @@ pub fn handler(gateway: Gateway, options: S3Options) -> dfs_client::Result<Handl
     let service = Arc::new(Service {
         s3s: builder.build(),
         shared,
+        domains: Domains::new(&options.domains),
+        cors: options.cors,
     });
     Ok(Handler::new(move |request| service.clone().serve(request)))
 }
@@ -72,6 +77,8 @@ fn is_host_name(name: &str) -> bool {
 struct Service {
     s3s: S3Service,
     shared: Arc<Shared>,
+    domains: Domains,
+    cors: Cors,
 }
 
 impl Service {
@@ -82,16 +89,24 @@ impl Service {
             Payload::of(request.headers()),
         ));
         let peer = request.extensions().get::<Peer>().map(|peer| peer.remote);
-        let signer = peer.zip(guard::claimed_key(request.headers(), request.uri()));
-        let mut response = match self.call(request, &exchange).await {
-            Ok(response) => response,
+        let mut response = match self.apply_cors(&request).await {
+            Ok(cors) => {
+                let outcome = if cors.is_preflight {
+                    preflight(&cors, &exchange)
+                } else {
+                    self.call(request, &exchange).await
+                };
+                let mut response = outcome.unwrap_or_else(|error| error_response(error, &exchange));
+                cors.add_to(response.headers_mut());
+                response
+            }
             Err(error) => error_response(error, &exchange),
         };
         if response.status() == StatusCode::FORBIDDEN
             && !exchange.is_authenticated()
-            && let Some((remote, key)) = signer
+            && let Some((remote, key)) = peer.zip(exchange.claimed_key.get())
         {
-            self.shared.gateway.node().audit_rejection(&key, remote);
+            self.shared.gateway.node().audit_rejection(key, remote);
         }
         // s3s sets this status only for GET.
         if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
@@ -103,9 +118,25 @@ impl Service {
         let id = HeaderValue::from_str(&exchange.id).expect("an id is hexadecimal");
         response.headers_mut().insert("x-amz-request-id", id);
         if let Some(name) = exchange.operation.get().cloned() {
+            encryption::report(&self.shared.gateway, &name, &mut response);
             response.extensions_mut().insert(Operation(name.into()));
         }
         response
+    }
+
+    /// Applies the CORS rules of the request's bucket, or else those of the node.
+    async fn apply_cors(&self, request: &Request<RequestBody>) -> S3Result<Decision> {
+        let buckets = self.shared.gateway.buckets();
+        if request.headers().contains_key(ORIGIN)
+            && let Some(path) = self.domains.path_of(request)
+            && let Some(Ok(bucket)) = path.get_bucket_name().map(|name| buckets.path(name))
+        {
+            let config = access::config(&self.shared, &bucket).await?;
+            if let Some(cors) = &config.cors {
+                return Ok(cors.decide(request.method(), request.headers()));
+            }
+        }
+        Ok(self.cors.decide(request.method(), request.headers()))
     }
 
     async fn call(
@@ -113,14 +144,81 @@ impl Service {
         request: Request<RequestBody>,
         exchange: &Arc<Exchange>,
     ) -> Result<HttpResponse, S3Error> {
-        let now_seconds = self.shared.gateway.env().clock.wall().0.div_euclid(1_000);
-        let request = guard::admit(request, exchange, now_seconds).await?;
+        if let Some(id) = guard::claimed_key(request.headers(), request.uri()) {
+            exchange.claimed_key.get_or_init(|| id);
+        }
+        if guard::is_version_2(request.headers(), request.uri()) {
+            self.require_version_2()?;
+        }
+        let request = guard::admit(request, exchange, self.now_seconds()).await?;
+        if guard::is_form(request.method(), request.headers()) {
+            // Boxed, because few requests get here.
+            return Box::pin(self.post_object(request, exchange)).await;
+        }
+        self.dispatch(request, exchange).await
+    }
+
+    /// Serves the upload of an HTML form as a PutObject.
+    async fn post_object(
+        &self,
+        request: HttpRequest,
+        exchange: &Arc<Exchange>,
+    ) -> S3Result<HttpResponse> {
+        exchange.operation.get_or_init(|| "PostObject".to_owned());
+        let path = self.domains.path_of(&request);
+        let form = Form::read(request, path.as_ref()).await;
+        let mut form = form.map_err(|error| exchange.take_failure().unwrap_or(error))?;
+        if form.is_version_2() {
+            self.require_version_2()?;
+        }
+        if let Some(id) = form.claimed_key()? {
+            exchange.claimed_key.get_or_init(|| id.to_owned());
+            let key = Access(self.shared.clone()).key(id).await?;
+            form.verify(key.secret(), exchange, self.now_seconds())?;
+        }
+        let (put, success) = form.into_put(exchange.clone())?;
+        let mut response = self.dispatch(put, exchange).await?;
+        if response.status().is_success() {
+            success.apply(&mut response);
+        }
+        Ok(response)
+    }
+
+    fn require_version_2(&self) -> S3Result<()> {
+        if self
+            .shared
+            .gateway
+            .node()
+            .is_enabled(Setting::S3SignatureV2)
+        {
+            return Ok(());
+        }
+        Err(s3_error!(
+            InvalidRequest,
+            "the setting s3_signature_v2 turns signature version 2 off; use AWS4-HMAC-SHA256"
+        ))
+    }
+
+    fn now_seconds(&self) -> i64 {
+        self.shared.gateway.env().clock.wall().0.div_euclid(1_000)
+    }
+
+    async fn dispatch(&self, request: HttpRequest, exchange: &Exchange) -> S3Result<HttpResponse> {
         let response = self.s3s.call(request).await.map_err(unencodable)?;
         let cause = exchange.cause_of(response.status());
         cause
             .or_else(|| explain(&response))
             .map_or(Ok(response), Err)
     }
+}
+
+fn preflight(cors: &Decision, exchange: &Exchange) -> S3Result<HttpResponse> {
+    exchange.operation.get_or_init(|| "Preflight".to_owned());
+    if cors.is_allowed() {
+        return Ok(HttpResponse::default());
+    }
+    let text = "no CORS rule allows this origin, method and headers; add one with PutBucketCors";
+    Err(custom("AccessForbidden", StatusCode::FORBIDDEN, text))
 }
 
 /// Returns an error with a message in place of one that s3s has sent without. aws-cli would print

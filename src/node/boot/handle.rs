@@ -2,15 +2,14 @@
 
 use crate::auth::access_keys::invalid_key;
 use crate::auth::audit::event::{Action, Actor, Event};
-use crate::auth::audit::request::key_id;
 use crate::node::Node;
-use dfs_core::error::Result;
-use dfs_core::types::{ClusterId, Credentials, NodeId, SecretKey};
+use dfs_core::config::cluster::Setting;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{ClusterId, Credentials, DfsPath, NodeId, SecretKey};
 use dfs_env::Env;
 use dfs_net::{Endpoint, LocalEndpoint};
 use dfs_proto::CallerInfo;
 use prometheus_client::registry::Registry;
-use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -76,9 +75,37 @@ impl NodeHandle {
             remote: Some(remote),
             ..Actor::default()
         };
-        let action = Action::new("key check").with(json!({"key": key_id(id)}));
+        let action = Action::new("key check").claiming(id);
+        let action = self.node.auth.name_claimed_key(action);
         let event = Event::new(actor, action, Some(&invalid_key()));
         self.node.auth.audit().record(&event);
+    }
+
+    /// Returns whether a yes/no setting of the cluster is `yes`.
+    pub fn is_enabled(&self, setting: Setting) -> bool {
+        self.node.cluster.setting(setting) != 0
+    }
+
+    /// Records a gateway's own decision in the audit log. Without a `caller`, the client is anonymous.
+    pub fn audit(
+        &self,
+        caller: Option<&CallerInfo>,
+        remote: SocketAddr,
+        action: &'static str,
+        path: &DfsPath,
+        error: Option<&Error>,
+    ) {
+        let actor = Actor {
+            user: caller.map(|it| it.user.clone()),
+            admin: caller.is_some_and(|it| it.admin),
+            remote: Some(remote),
+            key: caller.and_then(|it| Some(it.key.as_ref()?.id.clone())),
+        };
+        let action = Action::new(action).at(path);
+        self.node
+            .auth
+            .audit()
+            .record(&Event::new(actor, action, error));
     }
 
     /// Returns the node's metrics in Prometheus text format. Some are for administrators only.

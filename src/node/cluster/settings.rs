@@ -2,7 +2,7 @@
 //! from the cluster view whenever they need one; only the metadata store is told.
 
 use crate::cluster::component::Cluster;
-use dfs_core::config::cluster::{Setting, Values};
+use dfs_core::config::cluster::{Setting, Unit, Values};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::FeatureLevel;
 use dfs_env::ScanThrottle;
@@ -58,6 +58,9 @@ impl Cluster {
         let before = self.settings_info().await?;
         if setting == Setting::UserShards {
             self.ensure_feature_level(FeatureLevel::V0_22, "limit the shards of users")?;
+        }
+        if setting.unit() == Unit::Boolean {
+            self.ensure_feature_level(FeatureLevel::V0_28, &format!("change `{name}`"))?;
         }
         let mut new = before.cluster.clone();
         new.set(setting, value);

@@ -2,7 +2,7 @@
 //! evaluates them.
 
 use dfs_core::error::Error;
-use dfs_core::types::{Extensions, NodeId, WallTime};
+use dfs_core::types::{Encryption, Extension, Extensions, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// The measurements of one node.
@@ -47,6 +47,19 @@ pub struct DirectoryFacts {
     pub sync_us: Result<u64, Error>,
 }
 
+/// The encryption at rest of a node. An extension of [`NodeFacts`] from 0.28.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EncryptionFacts {
+    /// The setting `encrypted_disks`, as the node knows it.
+    pub is_declared: bool,
+    /// The data directory and the chunk directories, each with its path.
+    pub directories: Vec<(String, Encryption)>,
+}
+
+impl Extension for EncryptionFacts {
+    const TAG: u16 = 195;
+}
+
 /// The result of an attempt to connect to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reach {
@@ -73,6 +86,22 @@ pub enum Reach {
 mod tests {
     use super::*;
     use dfs_core::codec;
+
+    #[test]
+    fn golden_bytes_of_the_encryption_of_a_node() {
+        let all = [
+            Encryption::DmCrypt,
+            Encryption::Fscrypt,
+            Encryption::Absent("a".into()),
+            Encryption::Unknown("u".into()),
+        ];
+        let facts = EncryptionFacts {
+            is_declared: true,
+            directories: all.map(|it| (String::new(), it)).into(),
+        };
+        let expected = [1, 4, 0, 0, 0, 1, 0, 2, 1, b'a', 0, 3, 1, b'u'];
+        assert!(codec::encode(&facts).ends_with(&expected));
+    }
 
     #[test]
     fn golden_bytes_of_the_facts_of_a_node() {

@@ -37,7 +37,7 @@ def test_unknown_query_names_change_nothing(cluster, s3, bucket):
             assert cluster.raw(method, f"/{bucket}/k?{query}").error == NOT_IMPLEMENTED, query
     assert cluster.raw("DELETE", f"/{bucket}/k?renameObject").error == NOT_IMPLEMENTED
     assert cluster.raw("PUT", f"/{bucket}/k?renameObject").status == 400
-    for query in ["metadataConfiguration", "versioning", "policy", "acl"]:
+    for query in ["metadataConfiguration", "versioning", "website", "acl"]:
         assert cluster.raw("DELETE", f"/{empty}?{query}").error == NOT_IMPLEMENTED, query
     s3.head_bucket(Bucket=empty)
     assert cluster.raw("GET", f"/{bucket}/k?x-id=GetObject").body == b"kept"
@@ -48,7 +48,6 @@ def test_headers_of_missing_features_change_nothing(cluster, s3, bucket):
         "x-amz-acl": "public-read-write",
         "x-amz-grant-read": "id=1",
         "x-amz-server-side-encryption": "AES256",
-        "x-amz-server-side-encryption-customer-algorithm": "AES256",
         "x-amz-object-lock-legal-hold": "ON",
         "x-amz-storage-class": "GLACIER",
         "x-amz-write-offset-bytes": "1",
@@ -58,8 +57,6 @@ def test_headers_of_missing_features_change_nothing(cluster, s3, bucket):
         "if-match": '"a", "b"',
     }.items():
         assert cluster.raw("PUT", f"/{bucket}/k", b"x", {name: value}).error == NOT_IMPLEMENTED, name
-    form = {"content-type": "multipart/form-data; boundary=b"}
-    assert cluster.raw("POST", f"/{bucket}", b"--b--", form, signed=False).error == NOT_IMPLEMENTED
     assert keys_of(s3, bucket) == []
     s3.put_object(Bucket=bucket, Key="k", ACL="private", StorageClass="STANDARD")
 

@@ -21,6 +21,7 @@ pub enum Check {
     Limits,
     Memory,
     FileSystem,
+    Encryption,
     Space,
     Fsync,
     /// A node could be reached, but not measured.
@@ -95,6 +96,10 @@ impl Check {
             Check::Limits => ("limits", "the limits are high enough"),
             Check::Memory => ("memory", "there is enough memory"),
             Check::FileSystem => ("file_system", "the file systems are suitable"),
+            Check::Encryption => (
+                "encryption",
+                "no conflict with encrypted_disks; -v shows what is encrypted",
+            ),
             Check::Space => ("space", "there is enough free space"),
             Check::Fsync => ("fsync", "syncs are fast enough"),
             Check::Measurement => ("measurement", "complete"),

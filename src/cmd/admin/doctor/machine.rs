@@ -3,12 +3,12 @@
 use super::finding::{Check, Finding, HERE, Level};
 use dfs_core::config::units::{human_duration, human_size};
 use dfs_core::limits::GIB;
-use dfs_core::types::WallTime;
+use dfs_core::types::{Encryption, WallTime};
 use dfs_env::real::limits::{ADDRESS_SPACE_BYTES_MIN, FILE_BYTES_MIN, OPEN_FILES_MIN};
 use dfs_env::real::mounts::VOLATILE;
 use dfs_net::SOCKET_BUFFER_BYTES;
 use dfs_node::LOW_SPACE_BYTES;
-use dfs_proto::{DirectoryFacts, MachineFacts};
+use dfs_proto::{DirectoryFacts, EncryptionFacts, MachineFacts};
 use std::time::Duration;
 
 /// With fewer open files, the two gateways accept fewer than 4,096 connections each.
@@ -108,6 +108,26 @@ pub fn for_node(subject: &str, facts: &MachineFacts) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Says what encrypts each directory, and warns if that contradicts the setting `encrypted_disks`.
+pub fn encryption(subject: &str, facts: &EncryptionFacts) -> Vec<Finding> {
+    let hint = "S3 reports all objects as encrypted; unless the hardware or the hypervisor encrypts \
+                this disk, replace it with an encrypted one, or run `dfs config unset encrypted_disks`";
+    let evaluate = |(path, found): &(String, Encryption)| {
+        let message = match found {
+            Encryption::DmCrypt => format!("{path} is encrypted by dm-crypt"),
+            Encryption::Fscrypt => format!("{path} is encrypted by fscrypt"),
+            Encryption::Absent(device) => format!("{path} reaches {device} unencrypted"),
+            Encryption::Unknown(why) => format!("cannot tell whether {path} is encrypted ({why})"),
+        };
+        if facts.is_declared && matches!(found, Encryption::Absent(_)) {
+            let message = format!("{message}, but encrypted_disks is yes");
+            return Check::Encryption.finding(Level::Warning, subject, message, hint);
+        }
+        Check::Encryption.ok(subject, message)
+    };
+    facts.directories.iter().map(evaluate).collect()
 }
 
 fn limits(subject: &str, facts: &MachineFacts) -> Vec<Finding> {
@@ -268,6 +288,23 @@ mod tests {
             ),
         ] {
             assert_eq!(found, [expected]);
+        }
+    }
+
+    #[test]
+    fn only_a_plain_disk_that_is_declared_encrypted_gets_a_warning() {
+        for (is_declared, found, expected) in [
+            (true, Encryption::Absent("sda".into()), Level::Warning),
+            (false, Encryption::Absent("sda".into()), Level::Ok),
+            (true, Encryption::Unknown("why".into()), Level::Ok),
+            (true, Encryption::DmCrypt, Level::Ok),
+        ] {
+            let directories = vec![("/d".into(), found)];
+            let facts = EncryptionFacts {
+                is_declared,
+                directories,
+            };
+            assert_eq!(encryption("n", &facts)[0].result, expected);
         }
     }
 

@@ -14,6 +14,7 @@ use dfs_core::error::{Code, Result};
 use dfs_env::real::limits;
 use dfs_json::admin::DoctorJson;
 use dfs_net::Endpoint;
+use dfs_proto::EncryptionFacts;
 use finding::{Check, Finding, HERE, Level, count};
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
@@ -32,9 +33,9 @@ dfs doctor --data /var/lib/dfs";
 ///
 /// Connects to every node, and checks that UDP gets through, the path MTU, socket buffers, versions
 /// and your identity. For an administrator, each node also reports its connections to the others,
-/// its clock, limits, memory, file systems, free space and sync time. This needs no quorum. If no
-/// node responds, the command says why as far as it can, and checks whether this machine could run
-/// one.
+/// its clock, limits, memory, file systems, their encryption, free space and sync time. This needs
+/// no quorum. If no node responds, the command says why as far as it can, and checks whether this
+/// machine could run one.
 ///
 /// Each warning and problem comes with what to do. The exit status is 1 if there is a problem.
 #[derive(clap::Args)]
@@ -68,6 +69,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         if let Some(facts) = visit.facts() {
             findings.extend(machine::buffers(&visit.subject(), &facts.machine));
             findings.extend(machine::for_node(&visit.subject(), &facts.machine));
+            if let Some(facts) = facts.extensions.get::<EncryptionFacts>() {
+                findings.extend(machine::encryption(&visit.subject(), &facts));
+            }
         }
     }
     findings.extend(check_here(cx, &endpoint, args.data, &visits).await);
@@ -118,12 +122,20 @@ async fn check_here(
     // As a node would. The result is among the measurements.
     let _ = limits::raise_open_files();
     let directories = Vec::from_iter(data.as_deref().and_then(nearest_existing));
+    let mut of_nodes = visits
+        .iter()
+        .filter_map(|visit| visit.facts()?.extensions.get());
+    let encryption = EncryptionFacts {
+        is_declared: of_nodes.any(|facts: EncryptionFacts| facts.is_declared),
+        directories: dfs_node::measure_encryption(&cx.env, directories.clone()).await,
+    };
     let facts = dfs_node::measure_machine(&cx.env, endpoint, directories).await;
     let mut findings = if is_node {
         machine::for_node(HERE, &facts)
     } else {
         Vec::new()
     };
+    findings.extend(machine::encryption(HERE, &encryption));
     if !is_named {
         // The machine may be only a client.
         for finding in &mut findings {

@@ -1,12 +1,14 @@
 //! Runs the S3 gateway and the HTTP API inside `dfs serve`.
 
 use dfs_client::{CallerInfo, Client, ClientTls, ConnectOptions, MemoryPool};
+use dfs_core::config::cluster::Setting;
 use dfs_core::config::{Congestion, GatewayConfig, Memory, ServerConfig};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, SecretKey};
 use dfs_env::Env;
 use dfs_env::real::limits::spare_open_files;
 use dfs_gateway_s3::S3Options;
+use dfs_gateway_server::bucket::Cors;
 use dfs_gateway_server::{Gateway, Listener, LocalNode, Tls};
 use dfs_node::NodeHandle;
 use futures::future::{BoxFuture, OptionFuture, join_all};
@@ -98,25 +100,29 @@ impl Gateways {
             connected = Client::connect(env.clone(), options) => connected?,
             () = &mut stop => return Ok(()),
         };
+        let directory = match self.config.s3_directory {
+            Some(directory) => directory,
+            None => DfsPath::parse(S3_DIRECTORY_DEFAULT)?,
+        };
         let gateway = Gateway::new(
             env.clone(),
             Arc::new(Local(node.clone())),
             client.clone(),
             self.memory.gateway_request_bytes(),
+            directory,
         );
         let metrics = gateway.metrics().clone();
         node.add_metrics(move |registry| metrics.register(registry, &memory));
+        let cors = Cors::of_origins(&self.config.cors_origins);
         let mut servers = Vec::new();
         if let Some(listener) = self.http {
-            servers.push(("http", listener, dfs_gateway_http::handler(gateway.clone())));
+            let handler = dfs_gateway_http::handler(gateway.clone()).with_cors(cors.clone());
+            servers.push(("http", listener, handler));
         }
         if let Some(listener) = self.s3 {
             let options = S3Options {
-                directory: match self.config.s3_directory {
-                    Some(directory) => directory,
-                    None => DfsPath::parse(S3_DIRECTORY_DEFAULT)?,
-                },
                 domains: self.config.s3_domains,
+                cors,
             };
             servers.push((
                 "s3",
@@ -126,7 +132,6 @@ impl Gateways {
         }
         let mut serving = Vec::new();
         for (name, listener, handler) in servers {
-            let handler = handler.with_cors(&self.config.cors_origins)?;
             let meter = gateway.metrics().meter(name);
             serving.push(listener.serve(env, handler, meter, gateway.stopping()));
         }
@@ -170,6 +175,21 @@ impl LocalNode for Local {
 
     fn audit_rejection(&self, id: &str, remote: SocketAddr) {
         self.0.audit_rejection(id, remote);
+    }
+
+    fn is_enabled(&self, setting: Setting) -> bool {
+        self.0.is_enabled(setting)
+    }
+
+    fn audit(
+        &self,
+        caller: Option<&CallerInfo>,
+        remote: SocketAddr,
+        action: &'static str,
+        path: &DfsPath,
+        error: Option<&Error>,
+    ) {
+        self.0.audit(caller, remote, action, path, error);
     }
 
     fn metrics(&self, is_admin: bool) -> String {

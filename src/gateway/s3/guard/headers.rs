@@ -1,5 +1,5 @@
 //! Pure: the headers that ask for features which dfs does not have. To ignore one would break a
-//! promise, such as that an object is encrypted or locked.
+//! promise, such as that an object is locked.
 
 use s3s::S3Result;
 
@@ -37,12 +37,6 @@ fn missing_feature(name: &str, value: &[u8]) -> Option<&'static str> {
         }
         rest if rest.starts_with("grant-") => Some(ACLS),
         rest if rest.starts_with("object-lock-") => Some("object lock"),
-        rest if rest
-            .trim_start_matches("copy-source-")
-            .starts_with("server-side-encryption") =>
-        {
-            Some("server-side encryption")
-        }
         _ => None,
     }
 }

@@ -10,7 +10,7 @@ use crate::body::Payload;
 use crate::checksum::Algorithm;
 use crate::conditions;
 use crate::error::not_implemented;
-use crate::public::PUBLIC_READ;
+use crate::public::{PUBLIC_READ, PUBLIC_READ_WRITE};
 
 /// The most bytes of an XML body: enough for 10,000 parts with checksums, or 1,000 long keys.
 pub(crate) const XML_BYTES_MAX: usize = 4 << 20;
@@ -58,6 +58,18 @@ fn query_names(operation: &str) -> Option<&'static str> {
         "GetBucketVersioning" => "versioning",
         "GetBucketAcl" | "PutBucketAcl" => "acl",
         "GetBucketTagging" | "PutBucketTagging" | "DeleteBucketTagging" => "tagging",
+        "GetBucketEncryption" | "PutBucketEncryption" | "DeleteBucketEncryption" => "encryption",
+        "GetBucketPolicy" | "PutBucketPolicy" | "DeleteBucketPolicy" => "policy",
+        "GetBucketPolicyStatus" => "policyStatus",
+        "GetPublicAccessBlock" | "PutPublicAccessBlock" | "DeletePublicAccessBlock" => {
+            "publicAccessBlock"
+        }
+        "GetBucketLifecycleConfiguration" => "lifecycle",
+        "GetObjectLockConfiguration" => "object-lock",
+        "GetBucketReplication" => "replication",
+        "GetBucketWebsite" => "website",
+        "GetBucketOwnershipControls" => "ownershipControls",
+        "GetBucketCors" | "PutBucketCors" | "DeleteBucketCors" => "cors",
         "ListObjects" => "delimiter encoding-type marker max-keys prefix",
         "ListObjectsV2" => {
             "list-type continuation-token delimiter encoding-type fetch-owner max-keys prefix \
@@ -122,8 +134,10 @@ pub(super) fn check(
             | "CreateMultipartUpload"
             | "PutObjectAcl"
     );
+    let is_on_bucket = matches!(operation, "CreateBucket" | "PutBucketAcl");
     for (name, value) in headers {
-        if !(takes_acl && name == "x-amz-acl" && value == PUBLIC_READ) {
+        let is_public = value == PUBLIC_READ || (is_on_bucket && value == PUBLIC_READ_WRITE);
+        if !(takes_acl && name == "x-amz-acl" && is_public) {
             headers::check(name.as_str(), value.as_bytes())?;
         }
     }
@@ -224,7 +238,7 @@ mod tests {
         assert!(!passes("CopyObject", "/b/k?renameObject", &[]));
         assert!(!passes("DeleteObject", "/b/k?acl", &[]));
         assert!(!passes("DeleteBucket", "/b?metadataConfiguration", &[]));
-        assert!(!passes("DeleteBucketPolicy", "/b?policy", &[]));
+        assert!(!passes("DeleteBucketWebsite", "/b?website", &[]));
     }
 
     #[test]

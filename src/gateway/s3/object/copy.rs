@@ -1,16 +1,18 @@
 //! CopyObject. The copy refers to the chunks of its source, so no content moves and any size works.
 
-use dfs_client::types::{Precondition, S3Checksum, Xattrs};
+use dfs_client::types::{ETag, Precondition, S3Checksum, Xattrs};
 use dfs_client::{Object, ObjectAttrs, ObjectTarget};
-use futures::TryStreamExt;
+use dfs_gateway_server::policy::{Action, Fact};
+use futures::{StreamExt, TryStreamExt};
 use http::HeaderMap;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
+use crate::access::{self, Need};
 use crate::body::Checks;
 use crate::checksum::{Algorithm, Checksum, set_checksum};
 use crate::context::Context;
 use crate::key::Key;
-use crate::{conditions, etag, metadata, public, tags};
+use crate::{conditions, encryption, etag, metadata, public, tags};
 
 pub(crate) async fn copy_object(
     cx: Context,
@@ -19,7 +21,7 @@ pub(crate) async fn copy_object(
     let input = req.input;
     let headers = &req.headers;
     let key = cx.key(&input.bucket, &input.key)?;
-    let (from, version) = cx.source(headers).await?;
+    let (reader, from, version) = access::source(&cx, headers).await?;
     let precondition = conditions::for_write(headers)?;
     let algorithm = input.checksum_algorithm.as_ref();
     let algorithm = algorithm
@@ -30,7 +32,9 @@ pub(crate) async fn copy_object(
         tags: is_replace(input.tagging_directive.as_ref().map(|d| d.as_str()))?,
     };
     let is_in_place = from == key && version.is_none();
-    if is_in_place && !replaces.metadata && !replaces.tags && algorithm.is_none() {
+    // Tools encrypt an existing object by copying it to itself.
+    let has_options = algorithm.is_some() || headers.contains_key(encryption::HEADER);
+    if is_in_place && !replaces.metadata && !replaces.tags && !has_options {
         return Err(s3_error!(
             InvalidRequest,
             "a copy of an object to itself would change nothing; use the directive REPLACE"
@@ -41,16 +45,17 @@ pub(crate) async fn copy_object(
     }
     let is_public = public::is_requested(headers);
     if from.is_marker {
-        return copy_marker(&cx, &from, &key, precondition, replaces, headers).await;
+        return copy_marker(&cx, &reader, &from, &key, precondition, replaces, headers).await;
     }
     key.require_file()?;
 
-    let source = cx.open(&from, version).await?;
+    let source = reader.open(&from, version).await?;
     conditions::check_source(headers, source.file())?;
     let mut attrs = ObjectAttrs {
         xattrs: xattrs_of_copy(source.xattrs(), replaces, headers)?,
         checksum: source.file().attrs.extensions.get(),
     };
+    let cx = authorize_tags(cx, &key, &attrs.xattrs, replaces, headers).await?;
     let mut checksum = metadata::checksum_of(source.file(), source.xattrs());
     let is_new = algorithm.is_some() && algorithm != checksum.as_ref().map(|sum| sum.algorithm);
     // The ACL names the ETag, which is known before the commit only if it is an MD5.
@@ -74,7 +79,7 @@ pub(crate) async fn copy_object(
         },
     };
     let content = attrs.checksum;
-    let copied = cx.objects().copy(&source, &target, attrs).await;
+    let copied = store(&cx, &reader, &source, &target, attrs).await;
     let native = copied.map_err(|error| match key.error(error) {
         error if is_guarded && *error.code() == S3ErrorCode::PreconditionFailed => s3_error!(
             ConditionalRequestConflict,
@@ -85,6 +90,47 @@ pub(crate) async fn copy_object(
     let mut output = output(&cx, etag::of_parts(content, native), checksum.as_ref());
     output.copy_source_version_id = version.map(etag::version_id);
     Ok(output)
+}
+
+/// Authorizes the tags that a copy takes from its source, which the guard has not seen.
+async fn authorize_tags(
+    cx: Context,
+    key: &Key,
+    xattrs: &Xattrs,
+    replaces: Replaces,
+    headers: &HeaderMap,
+) -> S3Result<Context> {
+    let tags = tags::encoded(xattrs);
+    if replaces.tags || tags.is_empty() {
+        return Ok(cx);
+    }
+    let mut need = Need::on_object(Action::PutObjectTagging, key.relative_path(), None, headers);
+    need.facts.object_headers = Fact::Known(headers);
+    need.facts.request_tags = Fact::Known(&tags);
+    let tagger = access::authorize(&cx, &key.bucket, &[need]).await?;
+    // The owner's permissions need an Allow for both actions.
+    Ok(if cx.access_key.is_grant() { tagger } else { cx })
+}
+
+/// Writes the copy. If a policy makes its two sides act as different users, the content passes
+/// through the gateway, because only the user who has opened a chunk may refer to it.
+async fn store(
+    cx: &Context,
+    reader: &Context,
+    source: &Object,
+    target: &ObjectTarget,
+    attrs: ObjectAttrs,
+) -> dfs_client::Result<ETag> {
+    if reader.access_key.caller().uid == cx.access_key.caller().uid {
+        return cx.objects().copy(source, target, attrs).await;
+    }
+    let size = source.file().size;
+    let body = source
+        .read(0..size)?
+        .map(|piece| cx.peer.ensure_connected().and(piece));
+    cx.objects()
+        .put(target, body, Some(size), || Ok(attrs))
+        .await
 }
 
 /// What a copy takes from the request instead of from its source.
@@ -148,13 +194,14 @@ async fn rehash(
 /// Copies a key that ends in `/`, as tools do when they move a tree.
 async fn copy_marker(
     cx: &Context,
+    reader: &Context,
     from: &Key,
     to: &Key,
     precondition: Precondition,
     replaces: Replaces,
     headers: &HeaderMap,
 ) -> S3Result<dto::CopyObjectOutput> {
-    let source = cx.open_marker(from, None).await?;
+    let source = reader.open_marker(from, None).await?;
     if !to.is_marker {
         from.require_file()?;
     }

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_env::real::{limits, mounts};
+use dfs_core::types::Encryption;
+use dfs_env::real::{encryption, limits, mounts};
 use dfs_env::{DiskFile, Env, OpenMode, WRITE_ALIGN};
 use dfs_net::Endpoint;
 use dfs_proto::{DirectoryFacts, MachineFacts};
@@ -39,6 +40,22 @@ pub async fn measure_machine(
         memory_bytes: limits.memory_bytes,
         directories: join_all(directories).await,
     }
+}
+
+/// Finds out what encrypts each of these directories.
+pub async fn measure_encryption(
+    env: &Env,
+    mut directories: Vec<PathBuf>,
+) -> Vec<(String, Encryption)> {
+    directories.dedup();
+    let directories = directories.into_iter().map(|dir| async move {
+        let path = dir.display().to_string();
+        let found = env.run_blocking(move || encryption::of_directory(&dir));
+        let found = tokio::time::timeout(DIRECTORY_TIMEOUT, found).await;
+        let stuck = |_| Encryption::Unknown("the disk does not respond".into());
+        (path, found.unwrap_or_else(stuck))
+    });
+    join_all(directories).await
 }
 
 async fn measure_directory(env: &Env, dir: &Path) -> Result<DirectoryFacts> {

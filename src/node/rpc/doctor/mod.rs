@@ -5,11 +5,12 @@ pub(crate) mod machine;
 pub(crate) mod reach;
 
 use crate::node::Node;
+use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Extensions, GroupId, NodeId};
 use dfs_net::{ALPN_NODE, ClientTls};
-use dfs_proto::{NodeFacts, call};
-use futures::future::{join, join_all};
+use dfs_proto::{EncryptionFacts, NodeFacts, call};
+use futures::future::{join_all, join3};
 use futures::{StreamExt, stream};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -74,8 +75,14 @@ impl Node {
         });
         let mut directories = vec![self.local.data.clone()];
         directories.extend(self.storage.chunk_store().directories());
+        let encryption = machine::measure_encryption(&self.env, directories.clone());
         let machine = machine::measure_machine(&self.env, &dialer.endpoint, directories);
-        let (machine, links) = join(machine, join_all(links)).await;
+        let (machine, encryption, links) = join3(machine, encryption, join_all(links)).await;
+        let mut extensions = Extensions::default();
+        extensions.set(&EncryptionFacts {
+            is_declared: self.cluster.setting(Setting::EncryptedDisks) != 0,
+            directories: encryption,
+        });
         Ok(NodeFacts {
             version: env!("CARGO_PKG_VERSION").into(),
             started,
@@ -83,7 +90,7 @@ impl Node {
             machine,
             links,
             no_quorum: self.cluster.ensure_quorum(GroupId::ROOT).err(),
-            extensions: Extensions::default(),
+            extensions,
         })
     }
 }
