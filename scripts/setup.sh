@@ -123,6 +123,15 @@ need_prometheus() {
     hash prometheus promtool 2>/dev/null || install_once prometheus install_prometheus "$(</etc/os-release)"
 }
 
+# Debian keeps the programs of PostgreSQL's server outside the PATH.
+need_pgbackrest() {
+    need pgbackrest pgbackrest
+    command -v initdb >/dev/null && return
+    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || install_package postgresql pgBackRest
+    local found=(/usr/lib/postgresql/*/bin/initdb)
+    PATH=${found[-1]%/*}:$PATH
+}
+
 install_old_dfs() {
     mkdir -p "$prefix"/{bin,source}
     git archive "$1" | tar -x -C "$prefix/source"
