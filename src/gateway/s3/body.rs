@@ -97,11 +97,34 @@ pub(crate) fn verified(
     trailers: Option<TrailingHeaders>,
     also: Option<Algorithm>,
 ) -> S3Result<(Body, Verdict)> {
+    wrap(body, headers, Some(declared_size(headers)?), trailers, also)
+}
+
+/// Marks a request whose body is the file of a form. The form's boundary ends it, and not a length.
+#[derive(Clone)]
+pub(crate) struct FormFile;
+
+/// Like [`verified`], for a [`FormFile`].
+pub(crate) fn of_form(
+    body: Option<StreamingBlob>,
+    headers: &HeaderMap,
+) -> S3Result<(Body, Verdict)> {
+    wrap(body, headers, None, None, None)
+}
+
+fn wrap(
+    body: Option<StreamingBlob>,
+    headers: &HeaderMap,
+    size: Option<u64>,
+    trailers: Option<TrailingHeaders>,
+    also: Option<Algorithm>,
+) -> S3Result<(Body, Verdict)> {
     let verdict = Verdict::default();
     let body = Body {
         stream: body.unwrap_or_else(|| s3s::Body::empty().into()),
         payload: Payload::of(headers),
-        size: declared_size(headers)?,
+        size: size.unwrap_or(0),
+        may_be_longer: size.is_none(),
         received: 0,
         checks: Some(Box::new(Checks::new(headers, also)?)),
         trailers,
@@ -115,6 +138,8 @@ pub(crate) struct Body {
     stream: StreamingBlob,
     payload: Payload,
     size: u64,
+    /// No length is declared, and `size` is 0.
+    may_be_longer: bool,
     received: u64,
     /// `None`: the stream has ended.
     checks: Option<Box<Checks>>,
@@ -150,7 +175,7 @@ impl Stream for Body {
         let outcome = match ready!(this.stream.poll_next_unpin(cx)) {
             Some(Ok(bytes)) => {
                 this.received = this.received.saturating_add(bytes.len() as u64);
-                if this.received <= this.size {
+                if this.received <= this.size || this.may_be_longer {
                     checks.update(&bytes);
                     return Poll::Ready(Some(Ok(bytes)));
                 }

@@ -3,12 +3,22 @@
 
 use dfs_client::types::{DfsPath, Kind};
 use dfs_client::{Error, Reason, limits};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::{S3Error, S3Result, s3_error};
 
 use crate::error::{printable, to_s3};
 
 /// The length of the longest key in bytes, as in AWS.
 const KEY_BYTES_MAX: usize = 1_024;
+
+/// All but `/` and the unreserved characters of RFC 3986. A space becomes `%20`, which every
+/// decoder understands.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b'/');
 
 /// A valid key in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,8 +111,13 @@ impl Key {
     }
 }
 
+/// Returns a key as it is written in a URL.
+pub(crate) fn percent_encoded(key: &str) -> String {
+    utf8_percent_encode(key, ESCAPED).to_string()
+}
+
 /// Says why a part of a key between two slashes is not a valid name.
-fn fault_of(name: &str) -> Option<&'static str> {
+pub(crate) fn fault_of(name: &str) -> Option<&'static str> {
     Some(match name {
         "" => "it is empty, starts with `/` or contains `//`",
         "." | ".." => "`.` and `..` are not names",

@@ -18,6 +18,9 @@ pub(crate) const XATTR: &str = "user.s3.acl";
 /// The name of the canned ACL.
 pub(crate) const PUBLIC_READ: &str = "public-read";
 
+/// The name of the canned ACL of a bucket that also allows writes.
+pub(crate) const PUBLIC_READ_WRITE: &str = "public-read-write";
+
 /// Returns whether a request asks for the ACL.
 pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
     headers
@@ -42,6 +45,11 @@ impl Subject {
     /// The listing of this directory, and not of a later one with its name.
     pub(crate) fn bucket(id: FileId) -> Subject {
         Subject(format!("dfs {PUBLIC_READ} bucket {id}"))
+    }
+
+    /// The same bucket, together with writes to it.
+    pub(crate) fn writable(&self) -> Subject {
+        Subject(format!("{} and writes", self.0))
     }
 
     /// Returns the value of the attribute.
@@ -89,6 +97,14 @@ mod tests {
         assert!(!object("7").is_signed(&xattrs, "other"));
         assert!(!object("8").is_signed(&xattrs, "secret"));
         assert!(!Subject::bucket(FileId(7)).is_signed(&xattrs, "secret"));
+    }
+
+    #[test]
+    fn a_signature_for_reading_allows_no_write() {
+        let bucket = Subject::bucket(FileId(7));
+        let xattrs = stored(bucket.sign("ID", "secret"));
+        assert!(!bucket.writable().is_signed(&xattrs, "secret"));
+        assert_eq!(bucket.writable().0, bucket.0 + " and writes");
     }
 
     proptest! {

@@ -1,9 +1,10 @@
 //! Serves the requests of one connection.
 
 use crate::body::RequestBody;
-use crate::handler::{Handler, Peer, Reply};
+use crate::handler::{Handler, Reply};
 use crate::metrics::Meter;
 use crate::pace::ClientSocket;
+use crate::peer::Peer;
 use crate::request_id::{BodyInSpan, RequestId};
 use dfs_client::Env;
 use futures::FutureExt;

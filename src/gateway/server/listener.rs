@@ -1,8 +1,9 @@
 //! Accepts TCP connections up to a limit, and stops gracefully.
 
 use crate::connection::{Connection, contain_panic};
-use crate::handler::{Handler, Peer};
+use crate::handler::Handler;
 use crate::metrics::Meter;
+use crate::peer::Peer;
 use crate::tls::Tls;
 use dfs_client::{Env, Error, Result};
 use parking_lot::Mutex;

@@ -1,7 +1,9 @@
 """Fixtures for the tests of the web console."""
 
+import http.server
 import os
 import shutil
+import threading
 
 import pytest
 from playwright.sync_api import expect, sync_playwright
@@ -48,6 +50,20 @@ def open_console(browser):
         console.page.context.close()
     for console in consoles:
         console.check()
+
+
+@pytest.fixture
+def other_origin(tmp_path):
+    """The URL of a page on another port."""
+
+    class Handler(http.server.SimpleHTTPRequestHandler):
+        def __init__(self, *args):
+            super().__init__(*args, directory=tmp_path)
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}/"
+        server.shutdown()
 
 
 @pytest.fixture

@@ -3,9 +3,6 @@
 Any alert() and any violation of the policy fails a test: see `Console.check`.
 """
 
-import http.server
-import threading
-
 import pytest
 from playwright.sync_api import expect
 
@@ -79,20 +76,6 @@ def test_stored_html_and_svg_do_not_run(cluster, console, directory):
     link = cluster.api("POST", f"/v1/links{directory}/page.html").json()["url"]
     with console.page.expect_download():
         console.page.evaluate("(url) => (location = url)", link)
-
-
-@pytest.fixture
-def other_origin(tmp_path):
-    """The URL of a page on another port."""
-
-    class Handler(http.server.SimpleHTTPRequestHandler):
-        def __init__(self, *args):
-            super().__init__(*args, directory=tmp_path)
-
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}/"
-        server.shutdown()
 
 
 def test_another_origin_can_neither_act_nor_frame_the_console(cluster, console, directory, other_origin):

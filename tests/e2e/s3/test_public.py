@@ -22,10 +22,11 @@ def test_only_the_current_version_of_a_public_object_can_be_read(cluster, s3, bu
     assert permissions(s3.get_object_acl(**where)) == ["READ", "FULL_CONTROL"]
     others = [f"{target}?{query}" for query in ["versionId=null", "response-content-type=a", "acl"]]
     others += [f"/{bucket}/private", f"/{bucket}/missing", f"/{bucket}", "/missing/k", "/"]
-    responses = [unsigned(cluster, other) for other in others]
-    responses += [unsigned(cluster, target, method) for method in ["PUT", "DELETE"]]
-    assert {response.error for response in responses} == {DENIED}
-    assert len({response.xml().findtext("Message") for response in responses}) == 1
+    reads = [unsigned(cluster, other) for other in others]
+    writes = [unsigned(cluster, it, method) for it in [target, "/missing/k"] for method in ["PUT", "DELETE"]]
+    for responses in (reads, writes):
+        assert {response.error for response in responses} == {DENIED}
+        assert len({response.xml().findtext("Message") for response in responses}) == 1
 
     s3.put_object_acl(**where, ACL="private")
     assert unsigned(cluster, target).error == DENIED

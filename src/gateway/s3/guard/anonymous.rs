@@ -3,21 +3,22 @@
 
 use std::sync::Arc;
 
-use dfs_client::types::{DfsPath, Name};
-use dfs_client::{Code, EntryInfo, Error};
+use dfs_client::types::{DfsPath, FileId, Name};
+use dfs_client::{Code, EntryInfo};
 use dfs_gateway_server::Key as AccessKey;
 use http::Uri;
 use s3s::S3Result;
 use s3s::path::S3Path;
 
+use super::operations::is_rename;
 use super::query::Query;
+use crate::access::unreadable;
 use crate::context::{LEVEL, Shared, not_public};
-use crate::error::by_code;
 use crate::key::Key;
 use crate::public::Subject;
 use crate::{acl, etag};
 
-/// Returns the key that has published what the request reads. Any other request gets the same 403,
+/// Returns the key that has published what the request uses. Any other request gets the same 403,
 /// so that it does not learn what exists. Only a public bucket admits that a key is missing.
 pub(super) async fn publisher(
     shared: &Shared,
@@ -38,12 +39,23 @@ pub(super) async fn publisher(
             Ok(key) => of_object(shared, &key).await?,
             Err(_) => of_bucket(shared, &bucket).await?,
         },
+        ("PutObject" | "DeleteObject", _) if !is_rename(uri) => {
+            of_bucket_for(shared, &bucket, |id| Subject::bucket(id).writable()).await?
+        }
         _ => None,
     };
     found.ok_or_else(not_public)
 }
 
 async fn of_bucket(shared: &Shared, bucket: &DfsPath) -> S3Result<Option<Arc<AccessKey>>> {
+    of_bucket_for(shared, bucket, Subject::bucket).await
+}
+
+async fn of_bucket_for(
+    shared: &Shared,
+    bucket: &DfsPath,
+    subject: fn(FileId) -> Subject,
+) -> S3Result<Option<Arc<AccessKey>>> {
     let node = shared.gateway.node_client();
     let Some(EntryInfo::Dir(dir)) = found(node.fs().stat_without_ranges(bucket).await)? else {
         return Ok(None);
@@ -52,7 +64,7 @@ async fn of_bucket(shared: &Shared, bucket: &DfsPath) -> S3Result<Option<Arc<Acc
         return Ok(None);
     }
     let xattrs = found(node.fs().xattrs(bucket, LEVEL).await)?.unwrap_or_default();
-    acl::publisher(shared, &Subject::bucket(dir.attrs.id), &xattrs).await
+    acl::publisher(shared, &subject(dir.attrs.id), &xattrs).await
 }
 
 async fn of_object(shared: &Shared, key: &Key) -> S3Result<Option<Arc<AccessKey>>> {
@@ -76,10 +88,6 @@ fn found<T>(result: dfs_client::Result<T>) -> S3Result<Option<T>> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => Ok(None),
-        // Its message may name nodes and paths.
-        Err(error) => {
-            let bare = Error::new(error.code, "the request cannot be served now");
-            Err(by_code(&bare.hint("try again")))
-        }
+        Err(error) => Err(unreadable(error)),
     }
 }

@@ -22,6 +22,8 @@ pub(crate) struct Exchange {
     pub(crate) id: String,
     /// The name of the S3 operation, once s3s has determined it.
     pub(crate) operation: OnceLock<String>,
+    /// The id of the access key that the request claims to be signed with.
+    pub(crate) claimed_key: OnceLock<String>,
     payload: Payload,
     /// Why the body ended early. s3s would hide the cause.
     failure: Mutex<Option<S3Error>>,
@@ -48,7 +50,7 @@ impl Exchange {
         *self.failure.lock() = Some(error);
     }
 
-    pub(super) fn take_failure(&self) -> Option<S3Error> {
+    pub(crate) fn take_failure(&self) -> Option<S3Error> {
         self.failure.lock().take()
     }
 
@@ -56,7 +58,7 @@ impl Exchange {
         self.is_authenticated.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether s3s has accepted the request's signature.
+    /// Returns whether the request's signature is verified.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.is_authenticated.load(Ordering::Relaxed)
     }
@@ -92,7 +94,7 @@ impl Exchange {
         }
     }
 
-    /// Returns the body of CreateBucket.
+    /// Returns the copy of the body; empty if none was kept.
     pub(crate) fn take_copy(&self) -> Vec<u8> {
         self.copy.lock().take().unwrap_or_default()
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
-use dfs_gateway_server::RequestBody;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use http::{HeaderMap, Method, Request};
 use http_body::{Body, Frame, SizeHint};
@@ -19,7 +18,6 @@ use super::query::Query;
 use super::xml::XmlChecks;
 use super::{operations, rewrite, signature};
 use crate::body::Payload;
-use crate::error::not_implemented;
 
 /// The most bytes of a body without a length. s3s needs the length before it checks the signature,
 /// so such a body is read first, and should take no more memory than the connection's own buffer.
@@ -30,7 +28,7 @@ const PIECE_BYTES_MIN: usize = 16 << 10;
 
 /// Checks what needs no access key, and prepares the request for s3s.
 pub(crate) async fn admit(
-    request: Request<RequestBody>,
+    request: Request<impl Body<Data = Bytes, Error = io::Error> + Send + Sync + Unpin + 'static>,
     exchange: &Arc<Exchange>,
     now_seconds: i64,
 ) -> S3Result<s3s::HttpRequest> {
@@ -38,13 +36,7 @@ pub(crate) async fn admit(
     if head.method == Method::OPTIONS {
         return Err(s3_error!(
             InvalidRequest,
-            "OPTIONS is only for CORS, and needs an origin that the setting cors_origins allows"
-        ));
-    }
-    if head.method == Method::POST && is_form(&head.headers) {
-        // s3s would hold the whole file in memory.
-        return Err(not_implemented(
-            "uploads from HTML forms (use a presigned PUT)",
+            "OPTIONS is only for CORS, and needs Origin and Access-Control-Request-Method"
         ));
     }
     let query = Query::of(&head.uri);
@@ -75,7 +67,10 @@ pub(crate) async fn admit(
             exchange: exchange.clone(),
         })
     };
-    if payload == Payload::Plain && head.headers.contains_key(TRANSFER_ENCODING) {
+    if payload == Payload::Plain
+        && head.headers.contains_key(TRANSFER_ENCODING)
+        && !is_form(&head.method, &head.headers)
+    {
         // The operation is not known yet.
         exchange.keep_copy();
         let whole = body.store_all_limited(UNSIZED_BYTES_MAX).await;
@@ -93,19 +88,21 @@ pub(crate) async fn admit(
     Ok(Request::from_parts(head, body))
 }
 
-fn is_form(headers: &HeaderMap) -> bool {
-    headers.get_all(CONTENT_TYPE).iter().any(|value| {
-        let lower = value.as_bytes().to_ascii_lowercase();
-        lower.trim_ascii_start().starts_with(b"multipart/")
-    })
+/// Returns whether s3s might take a request for a form, and hold its whole file in memory.
+pub(crate) fn is_form(method: &Method, headers: &HeaderMap) -> bool {
+    method == Method::POST
+        && headers.get_all(CONTENT_TYPE).iter().any(|value| {
+            let lower = value.as_bytes().to_ascii_lowercase();
+            lower.trim_ascii_start().starts_with(b"multipart/")
+        })
 }
 
 /// The wait for the memory of a signed chunk. s3s needs a body that is `Sync`.
 type Reserving = Pin<Box<dyn Future<Output = S3Result<()>> + Send + Sync>>;
 
 /// Passes a body on, and tells the exchange why it failed.
-struct Received {
-    body: RequestBody,
+struct Received<B> {
+    body: B,
     chunks: Option<Chunks>,
     checks: Option<Box<XmlChecks>>,
     /// Small pieces that wait for more.
@@ -116,7 +113,7 @@ struct Received {
     exchange: Arc<Exchange>,
 }
 
-impl Received {
+impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Received<B> {
     /// Waits for the next piece; `None` is the end of a sound body.
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<Option<Bytes>>> {
         while self.ready.is_empty() {
@@ -172,7 +169,7 @@ impl Received {
     }
 }
 
-impl Body for Received {
+impl<B: Body<Data = Bytes, Error = io::Error> + Unpin> Body for Received<B> {
     type Data = Bytes;
     type Error = io::Error;
 

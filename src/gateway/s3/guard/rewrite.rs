@@ -39,7 +39,7 @@ pub(crate) struct Verified {
     pub(super) signer: Option<String>,
     pub(super) uri: Uri,
     pub(super) headers: HeaderMap,
-    trailers: Option<TrailingHeaders>,
+    pub(super) trailers: Option<TrailingHeaders>,
 }
 
 impl Verified {

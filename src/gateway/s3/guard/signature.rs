@@ -16,6 +16,9 @@ const PRESIGNED_SECONDS_MAX: u32 = 7 * 24 * 3_600;
 /// How far the date of a signed request may be from this node's clock, as in AWS.
 const SKEW_SECONDS_MAX: u64 = 15 * 60;
 
+/// The settings of a bucket whose names version 2 does not sign. The holder of a URL could add one.
+const UNSIGNED_IN_V2: [&str; 3] = ["encryption", "policyStatus", "publicAccessBlock"];
+
 /// The CRC32 of no bytes. The SDK for JavaScript adds it to a presigned URL, because it has no body
 /// at that time.
 pub(super) const EMPTY_CRC32: &str = "AAAAAA==";
@@ -27,6 +30,16 @@ pub(super) fn covers_query(headers: &HeaderMap, query: &Query<'_>) -> bool {
     query.has("X-Amz-Signature") || header.is_some_and(|it| it.as_bytes().starts_with(b"AWS4-"))
 }
 
+/// Returns whether a request has a signature of version 2 in its headers or its query.
+pub(crate) fn is_version_2(headers: &HeaderMap, uri: &Uri) -> bool {
+    has_version_2(headers, &Query::of(uri))
+}
+
+fn has_version_2(headers: &HeaderMap, query: &Query<'_>) -> bool {
+    let header = headers.get(AUTHORIZATION);
+    query.has("Signature") || header.is_some_and(|it| it.as_bytes().starts_with(b"AWS "))
+}
+
 /// Checks a request against the rules of the way in which it is signed, if it is.
 pub(super) fn check(headers: &HeaderMap, query: &Query<'_>, now_seconds: i64) -> S3Result<()> {
     let is_url_v2 = query.has("Signature");
@@ -36,6 +49,14 @@ pub(super) fn check(headers: &HeaderMap, query: &Query<'_>, now_seconds: i64) ->
         return Err(s3_error!(
             InvalidArgument,
             "the request has several signatures; sign either the URL or the headers"
+        ));
+    }
+    if has_version_2(headers, query)
+        && let Some(name) = UNSIGNED_IN_V2.iter().find(|name| query.has(name))
+    {
+        return Err(s3_error!(
+            InvalidRequest,
+            "signature version 2 does not cover `?{name}`; use AWS4-HMAC-SHA256"
         ));
     }
     for (name, value) in headers {
@@ -177,6 +198,12 @@ mod tests {
         let at = |date| outcome("/", &[("authorization", "AWS a:s"), ("date", date)]);
         assert_eq!(at("Thu, 01 Jan 1970 00:15:00 +0000"), "ok");
         assert_eq!(at("Thu, 01 Jan 1970 00:15:01 GMT"), "RequestTimeTooSkewed");
+    }
+
+    #[test]
+    fn version_2_reaches_only_the_settings_that_it_signs() {
+        assert_eq!(outcome("/b?Signature=s&cors", &[]), "ok");
+        assert_eq!(outcome("/b?Signature=s&encryption", &[]), "InvalidRequest");
     }
 
     #[test]

@@ -15,6 +15,17 @@ const CDATA: &str = "CDATA sections (escape the text instead)";
 /// for an empty element.
 const ELEMENTS_MAX: usize = 100_000;
 
+/// The query names whose bodies are checked.
+const CHECKED: [&str; 7] = [
+    "acl",
+    "cors",
+    "delete",
+    "encryption",
+    "policy",
+    "publicAccessBlock",
+    "tagging",
+];
+
 /// s3s parses XML without comparing it with its digests, and drops some of its text.
 pub(super) struct XmlChecks {
     digests: Checks,
@@ -31,7 +42,7 @@ impl XmlChecks {
         query: &Query<'_>,
         headers: &HeaderMap,
     ) -> Option<S3Result<XmlChecks>> {
-        let digests = if query.has("delete") || query.has("tagging") || query.has("acl") {
+        let digests = if CHECKED.iter().any(|name| query.has(name)) {
             Checks::new(headers, None)
         } else if method == Method::POST && query.has("uploadId") {
             // The other checksums of CompleteMultipartUpload are those of the object.
@@ -74,6 +85,47 @@ impl XmlChecks {
     }
 }
 
+/// Returns the root of an operation's document, and the children that it may have.
+pub(super) fn outline(operation: &str) -> Option<(&'static str, &'static str)> {
+    Some(match operation {
+        "PutBucketCors" => ("CORSConfiguration", "CORSRule"),
+        "PutBucketEncryption" => ("ServerSideEncryptionConfiguration", "Rule"),
+        "PutPublicAccessBlock" => (
+            "PublicAccessBlockConfiguration",
+            "BlockPublicAcls BlockPublicPolicy IgnorePublicAcls RestrictPublicBuckets",
+        ),
+        _ => return None,
+    })
+}
+
+/// Fails with 400 if the root of a bucket's document has an unknown child, which s3s would skip.
+pub(crate) fn require_known_elements(operation: &str, xml: &[u8]) -> S3Result<()> {
+    let Some((root, children)) = outline(operation) else {
+        return Ok(());
+    };
+    let parsed = Deserializer::new(xml).named_element(root, |root| {
+        root.for_each_element(|element, name| {
+            if !children.split(' ').any(|child| child.as_bytes() == name) {
+                return Err(DeError::UnexpectedTagName);
+            }
+            match name {
+                b"CORSRule" => element.content::<dto::CORSRule>().map(drop),
+                b"Rule" => element.content::<dto::ServerSideEncryptionRule>().map(drop),
+                _ => element.content::<bool>().map(drop),
+            }
+        })
+    });
+    parsed.map_err(|_| s3_error!(MalformedXML, "{root} may contain only: {children}"))
+}
+
+/// Fails with 501 if a whole document has a CDATA section.
+pub(super) fn reject_cdata(xml: &[u8]) -> S3Result<()> {
+    if xml.windows(CDATA_START.len()).any(|it| it == CDATA_START) {
+        return Err(not_implemented(CDATA));
+    }
+    Ok(())
+}
+
 /// Returns the tags in a body of CreateBucket that s3s has accepted. s3s skips them, as it does every
 /// element that it does not know. Fails with 501 at any other such element.
 pub(crate) fn bucket_tags(xml: &[u8]) -> S3Result<dto::TagSet> {
@@ -81,9 +133,7 @@ pub(crate) fn bucket_tags(xml: &[u8]) -> S3Result<dto::TagSet> {
     if xml.is_empty() {
         return Ok(tags);
     }
-    if xml.windows(CDATA_START.len()).any(|it| it == CDATA_START) {
-        return Err(not_implemented(CDATA));
-    }
+    reject_cdata(xml)?;
     let parsed = Deserializer::new(xml).named_element("CreateBucketConfiguration", |root| {
         root.for_each_element(|element, name| match name {
             b"LocationConstraint" => element.content::<String>().map(drop),

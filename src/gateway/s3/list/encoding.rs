@@ -1,18 +1,11 @@
 //! Pure: encodes the keys of a listing. XML cannot hold most control characters, so a client may
 //! ask for percent-encoding. s3s leaves that to the handler.
 
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use s3s::dto::EncodingType;
 use s3s::{S3Result, s3_error};
 
-/// All but `/` and the unreserved characters of RFC 3986. A space becomes `%20`, which every
-/// decoder understands.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~')
-    .remove(b'/');
+use crate::key::percent_encoded;
 
 /// What XML or a decoder would change.
 const UNSAFE: &AsciiSet = &CONTROLS.remove(b'\t').remove(b'\n').add(b'%').add(b'+');
@@ -41,7 +34,7 @@ impl Encoding {
     pub fn apply(self, text: String) -> String {
         match self {
             Encoding::Plain => text,
-            Encoding::Url => utf8_percent_encode(&text, ESCAPED).to_string(),
+            Encoding::Url => percent_encoded(&text),
         }
     }
 

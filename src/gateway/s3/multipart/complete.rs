@@ -2,7 +2,7 @@
 //! object's ETag and checksum. The shard then checks, as it commits, that those are still the parts.
 
 use crate::checksum::{Algorithm, Checksum, set_checksum};
-use crate::context::{Context, LEVEL};
+use crate::context::{Context, LEVEL, url_of};
 use crate::multipart::layout::{self, StoredPart};
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::Target;
@@ -56,7 +56,7 @@ pub(crate) async fn complete_multipart_upload(
         Err(error) => completed_earlier(&cx, &target, content, error).await?,
     };
     let mut output = CompleteMultipartUploadOutput {
-        location: url_of(&cx, headers, req.uri.path()),
+        location: url_of(&cx.peer, headers, req.uri.path()),
         bucket: Some(input.bucket),
         key: Some(input.key),
         e_tag: Some(etag::of_checksum(content)),
@@ -66,15 +66,6 @@ pub(crate) async fn complete_multipart_upload(
     };
     set_checksum!(output, done.checksum.as_ref());
     Ok(output)
-}
-
-/// Returns the URL of a path as the client has addressed it, also through a proxy that ends TLS.
-fn url_of(cx: &Context, headers: &HeaderMap, path: &str) -> Option<String> {
-    let host = headers.get("host")?.to_str().ok()?;
-    let forwarded = headers.get("x-forwarded-proto");
-    let is_tls = cx.peer.is_tls || forwarded.is_some_and(|scheme| scheme == "https");
-    let scheme = if is_tls { "https" } else { "http" };
-    Some(format!("{scheme}://{host}{path}"))
 }
 
 /// Writes the object. The inner error is the cluster's.

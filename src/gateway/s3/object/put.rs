@@ -16,10 +16,15 @@ pub(crate) async fn put_object(
     let key = cx.key(&req.input.bucket, &req.input.key)?;
     let precondition = conditions::for_write(&req.headers)?;
     let mut xattrs = metadata::from_request(&req.headers)?;
-    let (body, verdict) = body::verified(req.input.body, &req.headers, req.trailing_headers, None)?;
-    let size = body.size();
+    let is_form = req.extensions.get::<body::FormFile>().is_some();
+    let (body, verdict) = if is_form {
+        body::of_form(req.input.body, &req.headers)?
+    } else {
+        body::verified(req.input.body, &req.headers, req.trailing_headers, None)?
+    };
+    let size = (!is_form).then(|| body.size());
     let is_public = public::is_requested(&req.headers);
-    if size > 0 {
+    if size != Some(0) {
         key.require_file()?;
     }
     let stored = if key.is_marker {
@@ -45,7 +50,7 @@ pub(crate) async fn put_object(
             let checksum = Some(content);
             Ok(ObjectAttrs { xattrs, checksum })
         };
-        let put = cx.objects().put(&target, body, Some(size), finish);
+        let put = cx.objects().put(&target, body, size, finish);
         put.await.map(drop)
     };
     let to_s3 = |error| verdict.failure().unwrap_or_else(|| key.error(error));
