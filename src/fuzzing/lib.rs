@@ -6,7 +6,7 @@
 //! input. A target that promises more asserts it.
 //!
 //! The targets are in `wire` and `chunk` (network messages), `state` and `root` (replicated commands
-//! and records), `watch`, `find`, `backup`, `disk` (files of a node) and `text` (identities, certificates, access keys,
+//! and records), `watch`, `find`, `policy`, `backup`, `s3_request`, `disk` (files of a node) and `text` (identities, certificates, access keys,
 //! settings and names). `samples`, `scan`, `sharing` and `keyspace` support them.
 
 mod backup;
@@ -15,8 +15,10 @@ mod disk;
 mod find;
 mod keyspace;
 mod multipart;
+mod policy;
 mod posix;
 mod root;
+mod s3_request;
 mod samples;
 mod scan;
 mod sharing;
@@ -114,6 +116,18 @@ pub const TARGETS: &[Target] = &[
         2_000,
     ),
     target("backup", backup::backup, backup::backup_files, 2_000),
+    target(
+        "bucket_policy",
+        policy::bucket_policy,
+        policy::bucket_policies,
+        2_000,
+    ),
+    target(
+        "s3_request",
+        s3_request::s3_request,
+        s3_request::s3_requests,
+        4_000,
+    ),
     target("config", text::config, text::configs, 2_000),
     target("names", text::names, text::name_samples, 2_000),
 ];

@@ -10,7 +10,7 @@
 //! | `status`, `error` | the state of the cluster; a failure |
 //! | [`name_range`] | the part of a directory that a shard has |
 //! | `key` | access keys, their users and their download links |
-//! | `transfer`, `xattr` | downloads, trees and syncs; extended attributes |
+//! | `transfer`, `xattr` | downloads, trees and syncs; extended attributes and bucket documents |
 //! | [`admin`], `ready` | the administrative verbs; the ready lines of servers |
 //! | `view` | defines the JSON form of a wire type |
 //! | `cluster_event` | the cluster's event log |
@@ -59,6 +59,6 @@ pub use space::quota::{OwnerUsageJson, QuotasJson};
 pub use space::{DfJson, DuJson, RedundancySpaceJson};
 pub use status::{StatusJson, name_range};
 pub use timestamp::{Time, time};
-pub use transfer::{GetJson, SyncChangeJson, SyncJson, TreeJson};
+pub use transfer::{GetJson, ImportJson, SyncChangeJson, SyncJson, TreeJson};
 pub use values::text;
-pub use xattr::{XattrJson, XattrsJson};
+pub use xattr::{BucketDocumentJson, BucketsJson, XattrJson, XattrsJson};

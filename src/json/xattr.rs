@@ -1,8 +1,9 @@
-//! Pure: the JSON forms of extended attributes.
+//! Pure: the JSON forms of extended attributes, and of the bucket documents that they hold.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dfs_core::types::DfsPath;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 /// The extended attributes of an entry.
 #[derive(Serialize)]
@@ -28,4 +29,22 @@ impl<'a> XattrJson<'a> {
             value_base64: BASE64_STANDARD.encode(value),
         }
     }
+}
+
+/// Where the buckets are.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Buckets)]
+pub struct BucketsJson {
+    pub directory: String,
+}
+
+/// A document that configures a bucket.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = BucketDocument)]
+pub struct BucketDocumentJson {
+    /// The JSON that `aws s3api` takes for it, as a string. Null: the bucket has none.
+    #[serde(deserialize_with = "Option::deserialize")]
+    #[schema(required = true)]
+    pub text: Option<String>,
 }

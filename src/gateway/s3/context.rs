@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dfs_client::types::{self, DfsPath, Kind, Name, Precondition, ReadLevel, Uid};
+use dfs_client::types::{self, DfsPath, Kind, Precondition, ReadLevel, Uid};
 use dfs_client::{
     AttrChanges, DirInfo, EntryInfo, Fs, Object, Objects, Op, OpIds, Reason, XattrChange,
 };
@@ -15,7 +15,7 @@ use s3s::{S3Error, S3ErrorCode, S3Result, dto, s3_error};
 use crate::error::{by_code, no_such_bucket, not_implemented, printable, to_s3};
 use crate::key::Key;
 use crate::public::{self, Subject};
-use crate::{etag, metadata};
+use crate::{etag, metadata, tags};
 
 /// S3 promises that a read sees every write that was acknowledged before it.
 pub(crate) const LEVEL: ReadLevel = ReadLevel::Linearizable;
@@ -35,6 +35,15 @@ pub(crate) fn not_public() -> S3Error {
     )
 }
 
+/// Returns the URL of a path as the client has addressed it, also through a proxy that ends TLS.
+pub(crate) fn url_of(peer: &Peer, headers: &HeaderMap, path: &str) -> Option<String> {
+    let host = headers.get("host")?.to_str().ok()?;
+    let forwarded = headers.get("x-forwarded-proto");
+    let is_tls = peer.is_tls || forwarded.is_some_and(|scheme| scheme == "https");
+    let scheme = if is_tls { "https" } else { "http" };
+    Some(format!("{scheme}://{host}{path}"))
+}
+
 /// A key that ends in `/`.
 pub(crate) struct Marker {
     /// Those of its directory.
@@ -45,7 +54,12 @@ pub(crate) struct Marker {
 /// An admitted request.
 #[derive(Clone)]
 pub(crate) struct Context {
+    /// Acts for the request: `own_key`, or what the bucket's policy has granted.
     pub(crate) access_key: Arc<AccessKey>,
+    /// Has signed the request or the public ACL; `None`: the policy has admitted an anonymous caller.
+    pub(crate) own_key: Option<Arc<AccessKey>>,
+    /// The object whose tags the policy has tested, and those tags.
+    pub(crate) checked_tags: Option<(DfsPath, Bytes)>,
     /// The request has no signature, and reads what `access_key` has published.
     pub(crate) is_anonymous: bool,
     pub(crate) peer: Peer,
@@ -65,12 +79,8 @@ impl Context {
 
     /// Returns the directory of a bucket.
     pub(crate) fn bucket(&self, name: &str) -> S3Result<DfsPath> {
-        let path = Name::parse(name).and_then(|name| self.shared.directory.join(&name));
-        let path = path.map_err(|error| s3_error!(InvalidBucketName, "{error}"))?;
-        if path.is_snapshot_path() {
-            return Err(s3_error!(InvalidBucketName, "S3 does not show snapshots"));
-        }
-        Ok(path)
+        let path = self.shared.gateway.buckets().path(name);
+        path.map_err(|error| s3_error!(InvalidBucketName, "{error}"))
     }
 
     /// Validates a key.
@@ -101,25 +111,6 @@ impl Context {
     ) -> S3Result<T> {
         let done = self.peer.while_connected(work).await;
         done.map_err(|error| by_code(&error))?
-    }
-
-    /// Returns the key and the version that `x-amz-copy-source` names. Unlike s3s, it takes `+` for
-    /// a space, which is how s5cmd writes one; see `findings/s5cmd-copy-source.sh`.
-    pub(crate) async fn source(&self, headers: &HeaderMap) -> S3Result<(Key, Option<types::ETag>)> {
-        let header = headers.get("x-amz-copy-source");
-        let text = header.and_then(|value| str::from_utf8(value.as_bytes()).ok());
-        let source = dto::CopySource::parse(&text.unwrap_or_default().replace('+', "%20"))
-            .map_err(|error| s3_error!(InvalidArgument, "x-amz-copy-source: {error}"))?;
-        let dto::CopySource::Bucket {
-            bucket,
-            key,
-            version_id,
-        } = &source
-        else {
-            return Err(not_implemented("access points"));
-        };
-        let version = etag::parse_version_id(version_id.as_deref())?;
-        Ok((self.existing_key(bucket, key).await?, version))
     }
 
     /// Returns this node's time.
@@ -161,6 +152,7 @@ impl Context {
             return Err(key.not_found());
         }
         self.require_published(|| etag::of(object.file()), object.xattrs())?;
+        self.require_checked_tags(key, object.xattrs())?;
         match version {
             // An earlier file of this name had a version with the same number.
             Some(wanted) if wanted != object.file().etag() => Err(s3_error!(
@@ -185,6 +177,17 @@ impl Context {
         Ok(())
     }
 
+    /// Fails with 503 if an object no longer has the tags that the policy has tested.
+    fn require_checked_tags(&self, key: &Key, xattrs: &types::Xattrs) -> S3Result<()> {
+        match &self.checked_tags {
+            Some((path, checked)) if *path == key.path && *checked != tags::encoded(xattrs) => {
+                let error = dfs_client::Error::unavailable("the object has just changed");
+                Err(by_code(&error.hint("try again")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Reads a key that ends in `/`. It has no versions, so any `version` is `NoSuchKey`.
     pub(crate) async fn open_marker(
         &self,
@@ -199,6 +202,7 @@ impl Context {
         };
         let xattrs = xattrs.map_err(|error| key.read_error(error))?;
         self.require_published(etag::of_marker, &xattrs)?;
+        self.require_checked_tags(key, &xattrs)?;
         Ok(Marker { attrs, xattrs })
     }
 
@@ -328,6 +332,25 @@ impl Context {
             )),
         }
     }
+}
+
+/// Returns the bucket, key and version that `x-amz-copy-source` names. Unlike s3s, it takes `+` for
+/// a space, which is how s5cmd writes one; see `findings/s5cmd-copy-source.sh`.
+pub(crate) fn copy_source(headers: &HeaderMap) -> S3Result<(String, String, Option<types::ETag>)> {
+    let header = headers.get("x-amz-copy-source");
+    let text = header.and_then(|value| str::from_utf8(value.as_bytes()).ok());
+    let source = dto::CopySource::parse(&text.unwrap_or_default().replace('+', "%20"))
+        .map_err(|error| s3_error!(InvalidArgument, "x-amz-copy-source: {error}"))?;
+    let dto::CopySource::Bucket {
+        bucket,
+        key,
+        version_id,
+    } = &source
+    else {
+        return Err(not_implemented("access points"));
+    };
+    let version = etag::parse_version_id(version_id.as_deref())?;
+    Ok((bucket.to_string(), key.to_string(), version))
 }
 
 async fn stat_dir(fs: Fs<'_>, bucket: &DfsPath) -> S3Result<DirInfo> {

@@ -1,24 +1,15 @@
-//! Pure: the tags of an object or bucket. They are one extended attribute, in the form of the header
+//! Pure: the tags of an object. They are one extended attribute, in the form of the header
 //! `x-amz-tagging`: `a=1&b=2`.
-
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dfs_client::types::Xattrs;
+use dfs_gateway_server::bucket::tags::validate;
 use s3s::{S3Result, dto, s3_error};
 
-/// The name of the extended attribute.
-pub(crate) const XATTR: &str = "user.s3.tags";
+pub(crate) use dfs_gateway_server::bucket::tags::{BUCKET_TAGS_MAX, XATTR};
 
 /// The most tags of an object, as in AWS.
 pub(crate) const OBJECT_TAGS_MAX: usize = 10;
-
-/// The most tags of a bucket, as in AWS.
-pub(crate) const BUCKET_TAGS_MAX: usize = 50;
-
-/// The most characters of a tag's key and of its value, as in AWS.
-const KEY_CHARS_MAX: usize = 128;
-const VALUE_CHARS_MAX: usize = 256;
 
 /// Validates the header `x-amz-tagging`, and returns the value of the attribute.
 pub(crate) fn from_header(header: &[u8]) -> S3Result<Bytes> {
@@ -33,8 +24,16 @@ pub(crate) fn from_set(set: dto::TagSet, max: usize) -> S3Result<Bytes> {
 
 /// Returns the tags among extended attributes.
 pub(crate) fn of(xattrs: &Xattrs) -> dto::TagSet {
-    let stored = xattrs.0.get(XATTR).map_or(&[][..], |value| &value[..]);
-    let pairs = form_urlencoded::parse(stored).into_owned();
+    to_set(form_urlencoded::parse(&encoded(xattrs)).into_owned())
+}
+
+/// Returns the value of the attribute, which is empty if there are no tags.
+pub(crate) fn encoded(xattrs: &Xattrs) -> Bytes {
+    xattrs.0.get(XATTR).cloned().unwrap_or_default()
+}
+
+/// Converts keys and values.
+pub(crate) fn to_set(pairs: impl Iterator<Item = (String, String)>) -> dto::TagSet {
     let tag = |(key, value)| dto::Tag {
         key: Some(key),
         value: Some(value),
@@ -43,23 +42,7 @@ pub(crate) fn of(xattrs: &Xattrs) -> dto::TagSet {
 }
 
 fn encode(pairs: impl Iterator<Item = (String, String)>, max: usize) -> S3Result<Bytes> {
-    let mut tags = BTreeMap::new();
-    for (key, value) in pairs {
-        let why = if !(1..=KEY_CHARS_MAX).contains(&key.chars().count()) {
-            format!("the key of a tag has 1 to {KEY_CHARS_MAX} characters")
-        } else if value.chars().count() > VALUE_CHARS_MAX {
-            format!("the value of a tag has at most {VALUE_CHARS_MAX} characters")
-        } else if key.chars().chain(value.chars()).any(char::is_control) {
-            "a tag cannot contain control characters".to_owned()
-        } else if tags.insert(key, value).is_some() {
-            "two tags have the same key".to_owned()
-        } else if tags.len() > max {
-            format!("there are more than {max} tags")
-        } else {
-            continue;
-        };
-        return Err(s3_error!(InvalidTag, "the tags are not valid ({why})"));
-    }
+    let tags = validate(pairs, max).map_err(|error| s3_error!(InvalidTag, "{error}"))?;
     let mut text = form_urlencoded::Serializer::new(String::new());
     Ok(text.extend_pairs(tags).finish().into())
 }

@@ -1,40 +1,21 @@
 //! What a gateway needs from its node: access keys, and a client that acts for each.
 
+use crate::bucket::Buckets;
+use crate::key::Key;
+use crate::local_node::LocalNode;
 use crate::metrics::Metrics;
-use crate::request_memory::{self, RequestMemory};
-use dfs_client::types::SecretKey;
-use dfs_client::{CallerInfo, Client, Code, Env, Error, KeyInfo, KeyScope, Reason, Result};
-use dfs_client::{MemoryPermit, MemoryShare};
-use futures::future::BoxFuture;
+use crate::request_memory::RequestMemory;
+use dfs_client::types::{DfsPath, Gid, SecretKey, Uid, WallTime};
+use dfs_client::{
+    BucketGrant, CallerInfo, Client, Code, Env, Error, KeyInfo, Reason, Result, key_id,
+};
 use quick_cache::sync::Cache;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 /// The number of keys whose clients are kept. Each takes a few KiB. An evicted key only starts new
 /// sessions.
 const CACHED_KEYS_MAX: usize = 4_096;
-
-/// The node in whose process a gateway runs. `cmd` implements it.
-pub trait LocalNode: Send + Sync + 'static {
-    /// Returns the secret of an access key, and the caller that the key stands for.
-    ///
-    /// # Errors
-    /// `denied` if the key is unknown, removed or expired; `unavailable` if the node cannot tell.
-    fn open_key<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(SecretKey, CallerInfo)>>;
-
-    /// Records in the audit log that a client failed to authenticate with this key.
-    fn audit_rejection(&self, id: &str, remote: SocketAddr);
-
-    /// Returns the node's metrics in Prometheus text format. Some are for administrators only.
-    fn metrics(&self, is_admin: bool) -> String;
-
-    /// Checks that the node can serve requests.
-    ///
-    /// # Errors
-    /// `unavailable`, with the cause.
-    fn ensure_ready(&self) -> Result<()>;
-}
 
 /// A gateway's access to the cluster. Cloning is cheap.
 #[derive(Clone)]
@@ -45,26 +26,28 @@ struct Shared {
     node: Arc<dyn LocalNode>,
     client: Client,
     keys: Cache<String, Arc<Key>>,
+    /// By the text of the grant.
+    grants: Cache<String, Arc<Key>>,
+    buckets: Buckets,
     request_memory: RequestMemory,
     metrics: Metrics,
     stopping: CancellationToken,
 }
 
-/// A valid access key.
-pub struct Key {
-    client: Client,
-    secret: SecretKey,
-    info: KeyInfo,
-    caller: CallerInfo,
-    request_memory: MemoryShare,
-}
-
 impl Gateway {
     /// Creates a gateway. `client` must have connected with the certificate of `node`. Its memory
     /// pool gets a share of `request_bytes` for [`Key::reserve`].
-    pub fn new(env: Env, node: Arc<dyn LocalNode>, client: Client, request_bytes: u64) -> Gateway {
+    pub fn new(
+        env: Env,
+        node: Arc<dyn LocalNode>,
+        client: Client,
+        request_bytes: u64,
+        bucket_directory: DfsPath,
+    ) -> Gateway {
         let share = client.memory().add_share("request", request_bytes);
         Gateway(Arc::new(Shared {
+            buckets: Buckets::new(env.clone(), node.clone(), client.clone(), bucket_directory),
+            grants: Cache::new(CACHED_KEYS_MAX),
             env,
             node,
             client,
@@ -83,6 +66,11 @@ impl Gateway {
     /// Returns the instruments of the gateways.
     pub fn metrics(&self) -> &Metrics {
         &self.0.metrics
+    }
+
+    /// Returns the buckets and their documents.
+    pub fn buckets(&self) -> &Buckets {
+        &self.0.buckets
     }
 
     /// Returns the local node.
@@ -122,9 +110,58 @@ impl Gateway {
             secret,
             info,
             caller,
+            is_grant: false,
         });
         self.0.keys.insert(id.to_owned(), key.clone());
         Ok(key)
+    }
+
+    /// Returns what acts for a key, or for an anonymous caller, in an action that a bucket's
+    /// policy has allowed. It keeps the key's id and secret. `None`: the key is limited to another path.
+    pub fn grant(&self, key: Option<&Key>, bucket: &DfsPath, owner: Uid) -> Option<Arc<Key>> {
+        let grant = BucketGrant {
+            owner,
+            key: key.map(|key| key_id::reference(key.id(), key.info.created)),
+            bucket: bucket.clone(),
+        };
+        let text = grant.text();
+        let limits = key.map(|key| key.caller.limits).unwrap_or_default();
+        if let Some(cached) = self
+            .0
+            .grants
+            .get(&text)
+            .filter(|it| it.caller.limits == limits)
+        {
+            return Some(cached);
+        }
+        let info = KeyInfo {
+            id: key.map_or("", Key::id).to_owned(),
+            user: owner.0.to_string(),
+            scope: grant.scope(key.map(Key::scope))?,
+            created: WallTime(0),
+        };
+        // The node that serves a request looks up the owner's groups.
+        let caller = CallerInfo {
+            user: info.user.clone(),
+            uid: owner,
+            group: String::new(),
+            gid: Gid(u32::MAX),
+            groups: Vec::new(),
+            admin: false,
+            limits,
+            key: Some(info.clone()),
+        };
+        let payer = key.map_or(owner, |key| key.caller.uid);
+        let granted = Arc::new(Key {
+            client: self.0.client.with_grant(&grant, &caller),
+            request_memory: self.0.request_memory.of_user(payer.0),
+            secret: SecretKey::new(key.map_or("", Key::secret)),
+            info,
+            caller,
+            is_grant: true,
+        });
+        self.0.grants.insert(text, granted.clone());
+        Some(granted)
     }
 
     /// Finds an access key and compares its secret, in constant time.
@@ -137,47 +174,6 @@ impl Gateway {
             Err(error) if error.code != Code::Denied => Err(error),
             _ => Err(invalid_key()),
         }
-    }
-}
-
-impl Key {
-    /// Returns the client that acts for this key.
-    pub fn client(&self) -> &Client {
-        &self.client
-    }
-
-    /// Returns the secret, which must never be logged.
-    pub fn secret(&self) -> &str {
-        self.secret.expose()
-    }
-
-    /// Returns the public id.
-    pub fn id(&self) -> &str {
-        &self.info.id
-    }
-
-    /// Returns the key without its secret.
-    pub fn info(&self) -> &KeyInfo {
-        &self.info
-    }
-
-    /// Returns what the key may do. The node that serves a request enforces it.
-    pub fn scope(&self) -> &KeyScope {
-        &self.info.scope
-    }
-
-    /// Returns the key's user.
-    pub fn caller(&self) -> &CallerInfo {
-        &self.caller
-    }
-
-    /// Reserves memory for bytes of a request that are held as a whole. Call it only after the
-    /// request has proved knowledge of the secret, and while it holds no other permit.
-    ///
-    /// # Errors
-    /// `unavailable` if the share, or the user's part of it, stays exhausted for 10 s.
-    pub async fn reserve(&self, bytes: u64) -> Result<MemoryPermit> {
-        request_memory::reserve(&self.request_memory, bytes).await
     }
 }
 

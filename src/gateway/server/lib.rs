@@ -8,6 +8,7 @@
 //! | `connection` | serves one connection, and runs each handler to its end |
 //! | `tls` | [`Tls`]: the certificate, which is reloaded when its files change |
 //! | `handler` | [`Handler`], and CORS |
+//! | `peer` | [`Peer`]: the other end of a connection |
 //! | `request_id` | [`RequestId`]: connects a response with its lines in the log |
 //! | `body` | [`RequestBody`] |
 //! | `entity_tag` | [`EntityTag`]: parses conditional headers |
@@ -15,17 +16,25 @@
 //! | `request_memory` | each user's memory for bodies that are held as a whole |
 //! | `metrics` | [`Metrics`]: counts connections, requests and bytes |
 //! | `gateway` | [`Gateway`]: finds an access key, and the client that acts for it |
+//! | `bucket/` | the documents that configure a bucket |
+//! | `policy/` | parses and evaluates bucket policies |
+//! | `key`, `local_node` | [`Key`] and [`LocalNode`] |
 
 #![warn(missing_docs)]
 
 mod body;
+pub mod bucket;
 mod connection;
 mod entity_tag;
 mod gateway;
 mod handler;
+mod key;
 mod listener;
+mod local_node;
 mod metrics;
 mod pace;
+mod peer;
+pub mod policy;
 mod request_id;
 mod request_memory;
 #[cfg(test)]
@@ -34,10 +43,13 @@ mod tls;
 
 pub use body::RequestBody;
 pub use entity_tag::EntityTag;
-pub use gateway::{Gateway, Key, LocalNode, error_for_caller};
-pub use handler::{Handler, Peer};
+pub use gateway::{Gateway, error_for_caller};
+pub use handler::Handler;
+pub use key::Key;
 pub use listener::Listener;
+pub use local_node::LocalNode;
 pub use metrics::{Meter, Metrics, Operation};
+pub use peer::Peer;
 pub use request_id::RequestId;
 pub use tls::Tls;
 pub use tokio_util::sync::CancellationToken;

@@ -7,6 +7,7 @@
 //! - `join_address`: checks the addresses that a joiner gets.
 //! - `renew`: renews the certificates of users.
 //! - `access_keys`, `key_index`: verify and create access keys.
+//! - `grants`: the caller of a request that a bucket policy has allowed.
 //! - `admin_file`: keeps the first administrator's identity file current.
 //! - `audit`: the log of denials and administrative acts.
 //! - `local_login`: makes an administrator's identity from the data directory.
@@ -18,6 +19,7 @@ pub(crate) mod ca;
 pub(crate) mod component;
 pub(crate) mod dial_back;
 pub(crate) mod enroll;
+mod grants;
 pub(crate) mod identity;
 pub(crate) mod join;
 pub(crate) mod join_address;

@@ -78,6 +78,26 @@ impl Cluster {
         .await
     }
 
+    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for imported objects.
+    pub(crate) async fn ensure_imports_enabled(&self, shard: &Group) -> Result<()> {
+        let what = "import objects";
+        self.ensure_enabled(shard, Header::has_imports, FeatureLevel::V0_28, what)
+            .await
+    }
+
+    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for the documents of
+    /// buckets. The gateway of an older node would ignore them.
+    pub(crate) async fn ensure_bucket_documents_enabled(&self, shard: &Group) -> Result<()> {
+        let what = "configure a bucket";
+        self.ensure_enabled(
+            shard,
+            Header::has_bucket_documents,
+            FeatureLevel::V0_28,
+            what,
+        )
+        .await
+    }
+
     async fn ensure_enabled(
         &self,
         shard: &Group,

@@ -13,10 +13,12 @@ use crate::replica::group::Group;
 use crate::replica::group::clock::Leadership;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Ack, ChunkId, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId};
+use dfs_core::types::{
+    Ack, ChunkId, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId, Xattrs,
+};
 use dfs_proto::{
-    Body, ClientResponse, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof, is_deferred,
-    redirect_deferred,
+    Body, ClientResponse, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof, XattrChange,
+    is_deferred, redirect_deferred,
 };
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
 use dfs_shard::schema::cross_shard::{ChildTrash, CrossShard};
@@ -71,6 +73,9 @@ impl Meta {
             let what = "copy an S3 ETag";
             Box::pin(self.cluster.ensure_snapshots_enabled(&shard, what)).await?;
         }
+        if mutation.ops.iter().any(is_import) {
+            Box::pin(self.cluster.ensure_imports_enabled(&shard)).await?;
+        }
         if mutation.ops.iter().any(changes_storage) {
             Box::pin(self.admit_storage_changes(caller, &shard, &mutation)).await?;
         }
@@ -80,6 +85,9 @@ impl Meta {
             .any(|op| matches!(op, Op::SetQuota { .. }))
         {
             Box::pin(self.cluster.ensure_quotas_enabled(&shard)).await?;
+        }
+        if mutation.ops.iter().any(sets_bucket_document) {
+            Box::pin(self.cluster.ensure_bucket_documents_enabled(&shard)).await?;
         }
         mutation.session = user_scoped_session(caller, mutation.session);
         // Only the leader may set this field.
@@ -356,6 +364,18 @@ impl Meta {
 /// Returns whether an operation has the body that came with state machine version 7.
 fn sets_s3_etag(op: &Op) -> bool {
     matches!(op.plain(), Op::Write(write) if matches!(write.body, Body::Object { .. }))
+}
+
+fn is_import(op: &Op) -> bool {
+    matches!(op.plain(), Op::Object(op) if matches!(op.step, ObjectStep::Import(..)))
+}
+
+fn sets_bucket_document(op: &Op) -> bool {
+    let Op::SetAttrs { attrs, .. } = op.plain() else {
+        return false;
+    };
+    let change = attrs.xattrs.as_deref();
+    matches!(change, Some(XattrChange::Set { name, .. }) if Xattrs::is_bucket_document(name))
 }
 
 /// Rejects the metadata of a key `d/` before state machine version 6. The shard may have a

@@ -15,6 +15,10 @@ const REDUNDANCIES_VERSION: u32 = 8;
 const QUOTAS_VERSION: u32 = 9;
 /// The first version that divides directories by name range.
 const NAME_RANGES_VERSION: u32 = 9;
+/// The first version that protects the documents of buckets.
+const BUCKET_DOCUMENTS_VERSION: u32 = 10;
+/// The first version that has `ObjectStep::Import`.
+const IMPORTS_VERSION: u32 = 10;
 
 impl Header {
     /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
@@ -42,6 +46,16 @@ impl Header {
     /// Returns whether the shard can divide a directory by name range, as it can from dfs 0.27 on.
     pub fn has_name_ranges(&self) -> bool {
         self.state_machine >= NAME_RANGES_VERSION
+    }
+
+    /// Returns whether the shard accepts imported objects, as it does from dfs 0.28 on.
+    pub fn has_imports(&self) -> bool {
+        self.state_machine >= IMPORTS_VERSION
+    }
+
+    /// Returns whether the shard protects the documents of buckets, as it does from dfs 0.28 on.
+    pub fn has_bucket_documents(&self) -> bool {
+        self.state_machine >= BUCKET_DOCUMENTS_VERSION
     }
 
     /// Checks that this build has the rules of the shard's version. A replica that applied an entry

@@ -151,6 +151,10 @@ pub(crate) fn apply(
         if batch.header().has_isolation() && !caller.user.owns(&before) {
             keep_owner_xattrs(kind, &old, change, &mut new)?;
         }
+        // A rollback or a sync replaces all attributes, also with an administrator's rights.
+        if batch.header().has_bucket_documents() && matches!(**change, XattrChange::Replace(_)) {
+            keep_xattrs(&old, &mut new, Xattrs::is_bucket_document);
+        }
         if new != old {
             validate_xattrs(caller.user, &old, &new)?;
             attrs.xattrs = blobs::put_xattrs(batch, &new)?;
@@ -253,11 +257,16 @@ fn keep_owner_xattrs(
     {
         return reject(Reason::NotOwner);
     }
-    new.0.retain(|name, _| !needs_owner(name));
-    for (name, value) in old.0.iter().filter(|(name, _)| needs_owner(name)) {
+    keep_xattrs(old, new, needs_owner);
+    Ok(())
+}
+
+/// Undoes the changes to some of the extended attributes.
+fn keep_xattrs(old: &Xattrs, new: &mut Xattrs, is_kept: impl Fn(&str) -> bool) {
+    new.0.retain(|name, _| !is_kept(name));
+    for (name, value) in old.0.iter().filter(|(name, _)| is_kept(name)) {
         new.0.insert(name.clone(), value.clone());
     }
-    Ok(())
 }
 
 fn changed_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xattrs> {

@@ -12,7 +12,9 @@ def test_only_the_probes_and_the_document_need_no_key(cluster):
     for template, methods in paths.items():
         for method in methods:
             response = cluster.api(
-                method.upper(), template.format(path="x", access_key="x"), headers=anonymous
+                method.upper(),
+                template.format(path="x", access_key="x", bucket="x", document="x"),
+                headers=anonymous,
             )
             assert response.status == (200 if template in ("/healthz", "/readyz") else 401), template
 

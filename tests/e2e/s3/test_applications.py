@@ -32,7 +32,7 @@ def test_a_read_ignores_unknown_query_names_but_no_subresource(cluster, s3, buck
     for query in ["v=4.7.0", "1699999", "tag=a&tag=b"]:
         assert is_public(cluster, f"/{bucket}/k?{query}"), query
     assert cluster.raw("GET", f"/{bucket}/?list-type=2&metadata=true").xml().findtext("Contents/Key") == "k"
-    for rest in ["?metadataConfiguration", "?policy", "/k?annotation", "/k?response-set-cookie=a"]:
+    for rest in ["?metadataConfiguration", "?logging", "/k?annotation", "/k?response-set-cookie=a"]:
         assert cluster.raw("GET", f"/{bucket}{rest}").error == NOT_IMPLEMENTED, rest
     assert cluster.raw("GET", f"/{bucket}?prefix=a&prefix=b").status == 400
     assert cluster.raw("DELETE", f"/{bucket}/k?v=1").error == NOT_IMPLEMENTED

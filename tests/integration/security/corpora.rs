@@ -217,6 +217,6 @@ macro_rules! targets {
 targets! {
     client_request client_response shard_request raft_message commands records shard_state
     root_command log_segment pack chunk_file raft_snapshot identity certificate
-    certificate_request encrypted_ca config names peer_message chunk_range access_key watch find
-    backup
+    certificate_request encrypted_ca config names peer_message chunk_range access_key bucket_policy watch find
+    backup s3_request
 }

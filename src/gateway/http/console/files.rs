@@ -44,6 +44,7 @@ pub(super) const ALL: &[(&str, &str)] = embedded![
     "vendor/preact.js",
     "vendor/uplot.css",
     "vendor/uplot.js",
+    "views/buckets.js",
     "views/events.js",
     "views/keys.js",
     "views/nodes.js",
@@ -72,8 +73,8 @@ mod tests {
     }
 
     #[test]
-    fn all_files_together_take_at_most_210_kib() {
+    fn all_files_together_take_at_most_220_kib() {
         let bytes: usize = ALL.iter().map(|(_, content)| content.len()).sum();
-        assert!(bytes <= 210 * 1024, "{bytes} bytes");
+        assert!(bytes <= 220 * 1024, "{bytes} bytes");
     }
 }

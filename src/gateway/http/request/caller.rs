@@ -2,6 +2,7 @@
 
 use crate::problem::{Problem, Reply};
 use crate::request::headers;
+use crate::request::policy::Policies;
 use axum::extract::FromRequestParts;
 use dfs_client::types::DfsPath;
 use dfs_client::{Client, Code, Error, LockToken, OpIds, Result};
@@ -17,12 +18,26 @@ const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 /// The access key of a request. It comes only from `Authorization`, which a browser never adds on
 /// its own, so no link, form or frame of another page can act for a user.
-pub(crate) struct Caller(pub(crate) Arc<Key>);
+pub(crate) struct Caller {
+    pub(crate) key: Arc<Key>,
+    /// Every route that reads or changes a path must ask them first.
+    pub(crate) policies: Policies,
+}
 
 impl Caller {
+    pub(crate) fn new(
+        gateway: &Gateway,
+        key: Arc<Key>,
+        peer: &Peer,
+        headers: &HeaderMap,
+    ) -> Caller {
+        let policies = Policies::new(gateway, &key, peer.clone(), headers);
+        Caller { key, policies }
+    }
+
     /// Returns the client that acts for the key.
     pub(crate) fn client(&self) -> &Client {
-        self.0.client()
+        self.key.client()
     }
 
     /// Returns the client for a change of these paths, with the request's lock tokens. A change
@@ -37,7 +52,7 @@ impl Caller {
         paths: impl IntoIterator<Item = &'a DfsPath>,
     ) -> Result<Client> {
         let paths = Vec::from_iter(paths.into_iter().cloned());
-        let prefix = &self.0.scope().prefix;
+        let prefix = &self.key.scope().prefix;
         if !paths.iter().all(|path| path.is_at_or_below(prefix)) {
             change.ids = OpIds::Automatic;
         }
@@ -59,12 +74,14 @@ impl FromRequestParts<Gateway> for Caller {
                 .hint("send `Authorization: Bearer ACCESS_KEY:SECRET_KEY`, from `dfs key create`");
             return Err(Problem::new(StatusCode::UNAUTHORIZED, error));
         };
+        let peer = parts
+            .extensions
+            .get::<Peer>()
+            .expect("the listener adds it to every request");
         match gateway.authenticate(id, secret).await {
-            Ok(key) => Ok(Caller(key)),
+            Ok(key) => Ok(Caller::new(gateway, key, peer, &parts.headers)),
             Err(error) if error.code == Code::Denied => {
-                if let Some(peer) = parts.extensions.get::<Peer>() {
-                    gateway.node().audit_rejection(id, peer.remote);
-                }
+                gateway.node().audit_rejection(id, peer.remote);
                 Err(Problem::new(StatusCode::UNAUTHORIZED, error))
             }
             Err(error) => Err(error.into()),

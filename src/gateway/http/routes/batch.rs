@@ -4,10 +4,12 @@ use crate::problem::{Problem, Reply};
 use crate::request::body::{Content, JsonBody};
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::NoConditions;
+use crate::request::policy::{self, Need, Reach};
 use crate::request::url::{NoQuery, Params};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
-use dfs_client::{AccountNames, BatchOp, NoProgress, PutOptions};
+use dfs_client::{AccountNames, BatchOp, NoProgress, Op, PutOptions, Removal};
+use dfs_gateway_server::policy::Action;
 use dfs_json::batch::{LocalFiles, Operation};
 use dfs_json::{Applied, ChangedJson};
 use serde::Deserialize;
@@ -41,7 +43,7 @@ pub(super) async fn run_batch(
     mut change: ChangeHeaders,
     content: Content,
 ) -> Reply {
-    let body = JsonBody::<Batch>::read(content, &caller.0).await?;
+    let body = JsonBody::<Batch>::read(content, &caller.key).await?;
     let operations = body.value.operations;
     let needs_names = (operations.iter()).any(|op| matches!(op, Operation::Chown { .. }));
     let names = if needs_names {
@@ -50,6 +52,8 @@ pub(super) async fn run_batch(
         caller.client().fs().account_names()
     };
     let ops = validate(operations, &names)?;
+    let needs = ops.iter().flat_map(needs_of).collect();
+    caller.policies.check_each(needs).await?;
     let paths = (ops.iter()).flat_map(|op| op.path().into_iter().chain(op.from()));
     let client = caller.changing(&mut change, paths)?;
     let options = PutOptions {
@@ -71,6 +75,30 @@ pub(super) async fn run_batch(
     let mut text = Vec::with_capacity(bytes);
     serde_json::to_writer(&mut text, &Applied { results }).expect("all keys are strings");
     Ok(([(CONTENT_TYPE, "application/json")], text).into_response())
+}
+
+/// Returns the actions of S3 that an operation amounts to.
+fn needs_of(op: &BatchOp) -> Vec<Need<'_>> {
+    let Some(path) = op.path() else {
+        return Vec::new();
+    };
+    let as_either = |action| vec![(action, Reach::File, path), (action, Reach::Dir, path)];
+    let write = (Action::PutObject, Reach::File, path);
+    let read = |from| (Action::GetObjectVersion, Reach::File, from);
+    match op {
+        BatchOp::Put { .. } | BatchOp::Append { .. } => {
+            op.from().map(read).into_iter().chain([write]).collect()
+        }
+        BatchOp::Restore { .. } => vec![read(path), write],
+        BatchOp::Plain(Op::Rename { from, to, replace }) => policy::of_rename(from, to, *replace),
+        BatchOp::Plain(Op::Remove { what, purge, .. }) => match what {
+            Removal::Tree => vec![(policy::removing(*purge), Reach::Tree, path)],
+            _ => as_either(policy::removing(*purge)),
+        },
+        BatchOp::Plain(Op::Check { .. }) => vec![(Action::GetObject, Reach::File, path)],
+        BatchOp::Plain(Op::Mkdir { .. } | Op::SetAttrs { .. }) => as_either(Action::PutObject),
+        BatchOp::Plain(_) => vec![(Action::PutObject, Reach::Tree, path)],
+    }
 }
 
 fn validate(operations: Vec<Operation>, names: &AccountNames) -> Reply<Vec<BatchOp>> {

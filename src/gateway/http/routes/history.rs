@@ -4,10 +4,12 @@ use crate::problem::{Problem, Reply};
 use crate::request::body::NoBody;
 use crate::request::caller::{Caller, ChangeHeaders};
 use crate::request::conditions::{NoConditions, quoted};
+use crate::request::policy::Reach;
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
 use axum::Json;
 use axum::response::IntoResponse;
 use dfs_client::{Error, Reason};
+use dfs_gateway_server::policy::Action;
 use dfs_json::values::parse_version;
 use dfs_json::{ChangedJson, PutJson, TrashJson, VersionsJson};
 use http::StatusCode;
@@ -26,6 +28,10 @@ pub(super) async fn list_versions(
     TreePath(path): TreePath,
     Params(query): Params<ReadQuery>,
 ) -> Reply {
+    caller
+        .policies
+        .check(Action::GetObjectVersion, Reach::File, &path)
+        .await?;
     let client = caller.client();
     let level = read_level(query.read.as_deref())?;
     let versions = client.fs().versions(&path, level).await?;
@@ -66,6 +72,14 @@ pub(super) async fn restore(
     mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
+    caller
+        .policies
+        .check(Action::GetObjectVersion, Reach::File, &path)
+        .await?;
+    caller
+        .policies
+        .check(Action::PutObject, Reach::File, &path)
+        .await?;
     let version = parse_version(&query.version)?;
     let client = caller.changing(&mut change, [&path])?;
     let file = client.files().restore(&path, version, &change.ids).await?;
@@ -83,6 +97,10 @@ pub(super) async fn list_trash(
     TreePath(path): TreePath,
     Params(query): Params<ReadQuery>,
 ) -> Reply {
+    caller
+        .policies
+        .check(Action::ListBucketVersions, Reach::Entries, &path)
+        .await?;
     let level = read_level(query.read.as_deref())?;
     let deleted = caller.client().fs().deleted(&path, level).await?;
     Ok(Json(TrashJson::new(&path, &deleted)).into_response())
@@ -104,6 +122,10 @@ pub(super) async fn undelete(
     mut change: ChangeHeaders,
     _: NoBody,
 ) -> Reply {
+    caller
+        .policies
+        .check(Action::PutObject, Reach::Tree, &path)
+        .await?;
     let client = caller.changing(&mut change, [&path])?;
     let back = client.fs().undelete(&path, &change.ids).await;
     let back = back.map_err(undelete_problem)?;

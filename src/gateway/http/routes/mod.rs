@@ -5,6 +5,7 @@
 //! - `links`: download links; `keys`: the caller, and access keys
 //! - `history`: versions and the trash
 //! - `snapshots`: snapshots and their schedules
+//! - `buckets`: S3 buckets and their documents
 //! - `events`: the cluster's event log
 //! - `batch`, `locks`, `watch`: as the verbs of the command line
 //! - `space`: capacity and its use; `quotas`: the limits on that
@@ -13,6 +14,7 @@
 //! `Caller` is the first extractor of a handler, so nothing else is parsed for an unknown client.
 
 mod batch;
+mod buckets;
 mod dirs;
 mod entries;
 mod events;
@@ -62,6 +64,10 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
         routes!(locks::renew_lock),
         routes!(locks::unlock),
         routes!(watch::watch),
+        routes!(buckets::find_buckets),
+        routes!(buckets::create_bucket),
+        routes!(buckets::get_bucket_document),
+        routes!(buckets::put_bucket_document),
         routes!(keys::whoami),
         routes!(keys::list_keys),
         routes!(keys::create_key),

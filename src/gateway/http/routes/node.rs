@@ -59,7 +59,7 @@ pub(super) async fn readyz(State(gateway): State<Gateway>) -> Reply<&'static str
             content_type = "text/plain"),
     ),
 )]
-pub(super) async fn metrics(Caller(key): Caller, State(gateway): State<Gateway>) -> Reply {
+pub(super) async fn metrics(Caller { key, .. }: Caller, State(gateway): State<Gateway>) -> Reply {
     let is_admin = key.caller().admin && key.scope().prefix.is_root();
     let text = gateway.node().metrics(is_admin);
     Ok(([(CONTENT_TYPE, PROMETHEUS_TEXT)], text).into_response())

@@ -1,14 +1,15 @@
 //! CreateBucket, HeadBucket and DeleteBucket.
 
-use dfs_client::types::{DfsPath, Xattrs};
-use dfs_client::{Code, Error, Reason};
+use dfs_client::types::DfsPath;
+use dfs_client::{Code, Error};
 use http::StatusCode;
 use s3s::{S3Request, S3Result, dto, s3_error};
 
 use super::settings::{set_tags, xattrs_for_location};
+use crate::acl::Acl;
 use crate::context::Context;
 use crate::error::{by_code, not_implemented, to_s3};
-use crate::{acl, public, tags};
+use crate::{access, acl, tags};
 
 /// Creates a bucket. As in AWS's first region, it is no error if the caller owns it already. There
 /// are no regions, so its location is only a label.
@@ -19,31 +20,39 @@ pub(crate) async fn create_bucket(
 ) -> S3Result<dto::CreateBucketOutput> {
     let name = req.input.bucket;
     let bucket = cx.bucket(&name)?;
+    let requested = req.input.acl.and_then(|name| Acl::named(name.as_str()));
+    if requested == Some(Acl::PublicReadWrite) {
+        acl::require_public_writes(&cx.shared)?;
+    }
     let configuration = req.input.create_bucket_configuration;
     if (configuration.as_ref()).is_some_and(|it| it.bucket.is_some() || it.location.is_some()) {
         return Err(not_implemented("directory buckets"));
     }
     let location = configuration.and_then(|configuration| configuration.location_constraint);
-    let mut xattrs = xattrs_for_location(location)?;
-    if !tag_set.is_empty() {
-        let value = tags::from_set(tag_set.clone(), tags::BUCKET_TAGS_MAX)?;
-        xattrs.0.insert(tags::XATTR.to_owned(), value);
-    }
-    match create(&cx, &bucket, xattrs).await {
+    let xattrs = xattrs_for_location(location)?;
+    // Bad tags must not leave a bucket behind.
+    tags::from_set(tag_set.clone(), tags::BUCKET_TAGS_MAX)?;
+    match cx
+        .shared
+        .gateway
+        .buckets()
+        .create(&cx.access_key, &bucket, xattrs)
+        .await
+    {
         Ok(()) => {}
         // rclone creates the bucket before an upload, also with a key that is limited to a part.
         Err(error) if matches!(error.code, Code::Exists | Code::Denied) => {
             require_own(&cx, &bucket, &error).await?;
-            if !tag_set.is_empty() {
-                set_tags(&cx, &name, tag_set).await?;
-            }
         }
         Err(error) => return Err(by_code(&error)),
     }
+    if !tag_set.is_empty() {
+        set_tags(&cx, &name, tag_set).await?;
+    }
     // The signature names the directory, which must exist first. `private` does not undo it here,
     // because rclone sends that before every upload.
-    if public::is_requested(&req.headers) {
-        acl::set_on_bucket(&cx, &bucket, true).await?;
+    if let Some(public) = requested.filter(|acl| *acl != Acl::Private) {
+        acl::set_on_bucket(&cx, &bucket, public).await?;
     }
     let location = Some(format!("/{name}"));
     Ok(dto::CreateBucketOutput { location })
@@ -63,19 +72,6 @@ async fn require_own(cx: &Context, bucket: &DfsPath, rejection: &Error) -> S3Res
     }
 }
 
-async fn create(cx: &Context, bucket: &DfsPath, xattrs: Xattrs) -> dfs_client::Result<()> {
-    match cx.objects().create_bucket(bucket, xattrs.clone()).await {
-        Err(error) if matches!(error.reason, Some(Reason::NoSuchAncestor { .. })) => {
-            let node = cx.shared.gateway.node_client();
-            node.objects()
-                .create_bucket_dir(&cx.shared.directory)
-                .await?;
-            cx.objects().create_bucket(bucket, xattrs).await
-        }
-        result => result,
-    }
-}
-
 pub(crate) async fn head_bucket(
     cx: Context,
     req: S3Request<dto::HeadBucketInput>,
@@ -89,7 +85,12 @@ pub(crate) async fn delete_bucket(
     req: S3Request<dto::DeleteBucketInput>,
 ) -> S3Result<dto::DeleteBucketOutput> {
     let bucket = cx.bucket(&req.input.bucket)?;
+    let has_documents = access::config(&cx.shared, &bucket).await?.owner.is_some();
     let deleted = cx.objects().delete_bucket(&bucket).await;
     deleted.map_err(|error| to_s3(error, &bucket))?;
+    // They must not apply to the next bucket of this name.
+    if has_documents {
+        cx.shared.gateway.buckets().wait_for_leases().await;
+    }
     Ok(dto::DeleteBucketOutput::default())
 }

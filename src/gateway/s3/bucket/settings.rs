@@ -1,10 +1,12 @@
 //! The settings of a bucket that clients ask for. Only its ACL and tags can be changed.
 
-use dfs_client::types::{Precondition, Xattrs};
+use dfs_client::types::Xattrs;
+use dfs_gateway_server::bucket::{Document, tags as bucket_tags};
 use s3s::{S3Request, S3Result, dto, s3_error};
 
+use super::documents;
 use crate::context::{Context, LEVEL};
-use crate::error::to_s3;
+use crate::error::{by_code, to_s3};
 use crate::public::Subject;
 use crate::{acl, tags};
 
@@ -90,8 +92,8 @@ pub(crate) async fn put_bucket_acl(
     let canned = input.acl.as_ref().map(dto::BucketCannedACL::as_str);
     let policy = input.access_control_policy.as_ref();
     let bucket = cx.bucket(&input.bucket)?;
-    let is_public = acl::is_public(canned, policy, cx.bucket_owner(&bucket).await?)?;
-    acl::set_on_bucket(&cx, &bucket, is_public).await?;
+    let requested = acl::requested(canned, policy, cx.bucket_owner(&bucket).await?)?;
+    acl::set_on_bucket(&cx, &bucket, requested).await?;
     Ok(dto::PutBucketAclOutput::default())
 }
 
@@ -99,15 +101,10 @@ pub(crate) async fn get_bucket_tagging(
     cx: Context,
     req: S3Request<dto::GetBucketTaggingInput>,
 ) -> S3Result<dto::GetBucketTaggingOutput> {
-    let bucket = cx.bucket(&req.input.bucket)?;
-    cx.bucket_dir(&bucket).await?;
-    let xattrs = cx.fs().xattrs(&bucket, LEVEL).await;
-    let tag_set = tags::of(&xattrs.map_err(|error| to_s3(error, &bucket))?);
-    if tag_set.is_empty() {
-        Err(s3_error!(NoSuchTagSet, "{bucket}: the bucket has no tags"))
-    } else {
-        Ok(dto::GetBucketTaggingOutput { tag_set })
-    }
+    let text = documents::read(&cx, &req.input.bucket, Document::Tags).await?;
+    let pairs = bucket_tags::parse(&text).map_err(|error| by_code(&error))?;
+    let tag_set = tags::to_set(pairs.into_iter());
+    Ok(dto::GetBucketTaggingOutput { tag_set })
 }
 
 pub(crate) async fn put_bucket_tagging(
@@ -128,8 +125,11 @@ pub(crate) async fn delete_bucket_tagging(
 
 pub(super) async fn set_tags(cx: &Context, name: &str, set: dto::TagSet) -> S3Result<()> {
     let value = tags::from_set(set, tags::BUCKET_TAGS_MAX)?;
-    let bucket = cx.bucket(name)?;
-    let same = Precondition::Is(cx.bucket_dir(&bucket).await?.attrs.id);
-    let stored = cx.set_xattr(&bucket, same, tags::XATTR, value).await;
-    stored.map_err(|error| to_s3(error, &bucket))
+    documents::write(
+        cx,
+        name,
+        Document::Tags,
+        Some(&bucket_tags::document(&value)),
+    )
+    .await
 }

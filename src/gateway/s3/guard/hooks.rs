@@ -13,9 +13,12 @@ use s3s::auth::{S3Auth, SecretKey};
 use s3s::host::{S3Host, VirtualHost};
 use s3s::{S3Result, s3_error};
 
+use super::authorize::authorize;
 use super::exchange::Exchange;
 use super::rewrite::Verified;
-use super::{anonymous, operations};
+use super::{operations, xml};
+use crate::access;
+use crate::acl;
 use crate::context::{Context, Shared};
 use crate::error::by_code;
 
@@ -25,7 +28,7 @@ use crate::error::by_code;
 pub(crate) struct Access(pub(crate) Arc<Shared>);
 
 impl Access {
-    async fn key(&self, id: &str) -> S3Result<Arc<AccessKey>> {
+    pub(crate) async fn key(&self, id: &str) -> S3Result<Arc<AccessKey>> {
         let key = self.0.gateway.key(id).await;
         key.map_err(|error| match error.code {
             Code::Denied | Code::NotFound | Code::Usage => s3_error!(
@@ -61,31 +64,36 @@ impl S3Access for Access {
         };
         let operation = request.s3_op().name();
         exchange.operation.get_or_init(|| operation.to_owned());
-        let access_key = match signer {
+        let signer = match signer {
             Some(id) => {
                 exchange.authenticated();
-                self.key(id).await?
+                Some(self.key(id).await?)
             }
-            None => anonymous::publisher(&self.0, operation, request.s3_path(), uri).await?,
+            None if request.method().is_safe() => None,
+            None => acl::require_public_writes(&self.0).map(|()| None)?,
         };
-        operations::check(operation, request.method(), uri, headers)?;
-        let cx = Context {
-            access_key,
-            is_anonymous: signer.is_none(),
+        let cx = authorize(
+            &self.0,
+            signer,
             peer,
-            shared: self.0.clone(),
-        };
+            operation,
+            request.s3_path(),
+            uri,
+            headers,
+        )
+        .await?;
+        operations::check(operation, request.method(), uri, headers)?;
         if let Some(expected) = headers.get("x-amz-expected-bucket-owner")
             && let Some(bucket) = request.s3_path().get_bucket_name()
         {
             require_owner(&cx, &cx.bucket(bucket)?, expected).await?;
         }
         if let Some(expected) = headers.get("x-amz-source-expected-bucket-owner") {
-            let (source, _) = cx.source(headers).await?;
-            require_owner(&cx, &source.bucket, expected).await?;
+            let (reader, source, _) = access::source(&cx, headers).await?;
+            require_owner(&reader, &source.bucket, expected).await?;
         }
         exchange.admitted(&cx.access_key);
-        if operation == "CreateBucket" {
+        if operation == "CreateBucket" || xml::outline(operation).is_some() {
             exchange.keep_copy();
         }
         if !request.method().is_safe() && !matches!(operation, "PutObject" | "UploadPart") {
@@ -116,6 +124,14 @@ pub(crate) struct Domains(Vec<String>);
 impl Domains {
     pub(crate) fn new(domains: &[String]) -> Domains {
         Domains(domains.iter().map(|name| name.to_lowercase()).collect())
+    }
+
+    /// Returns the bucket and the key of a request that s3s has not seen yet, if they are valid.
+    pub(crate) fn path_of<B>(&self, request: &http::Request<B>) -> Option<s3s::path::S3Path> {
+        let host = request.headers().get("host");
+        let bucket = host.and_then(|host| self.bucket_in(host.to_str().ok()?));
+        let path = percent_encoding::percent_decode_str(request.uri().path());
+        s3s::path::parse_virtual_hosted_style(bucket.as_deref(), &path.decode_utf8().ok()?).ok()
     }
 
     fn bucket_in(&self, host: &str) -> Option<String> {

@@ -7,13 +7,19 @@
 //! - `xml`: the checks of an XML body that s3s lacks.
 //! - `query`, `signature`: the query string, and what a signature must cover.
 //! - `rewrite`: query names that stand for headers, and dates that s3s cannot parse.
+//! - `form`: turns the upload of an HTML form into a PutObject.
 //! - `operations`, `headers`: what is implemented.
 //! - `anonymous`: the access key for a request without a signature.
+//! - `authorize`: the actions of each operation, for the bucket policy.
 //! - `hooks`: the calls that s3s makes for the secret, the bucket in the host name, and access.
+//! - `fuzz`: the fuzz target for all of these.
 
 mod anonymous;
+mod authorize;
 mod chunks;
 mod exchange;
+mod form;
+mod fuzz;
 mod headers;
 mod hooks;
 mod operations;
@@ -24,9 +30,11 @@ mod signature;
 mod xml;
 
 pub(crate) use exchange::Exchange;
+pub(crate) use form::Form;
+pub use fuzz::fuzz_request;
 pub(crate) use hooks::{Access, Domains};
 pub(crate) use operations::{XML_BYTES_MAX, is_rename};
-pub(crate) use received::admit;
+pub(crate) use received::{admit, is_form};
 pub(crate) use rewrite::{SecondPass, Verified};
-pub(crate) use signature::claimed_key;
-pub(crate) use xml::bucket_tags;
+pub(crate) use signature::{claimed_key, is_version_2};
+pub(crate) use xml::{bucket_tags, require_known_elements};

@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::error::not_implemented;
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::{Target, id_text};
-use crate::{conditions, etag, metadata, public};
+use crate::{access, conditions, etag, metadata, public};
 use dfs_client::PartDigests;
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::S3Checksum;
@@ -100,8 +100,8 @@ pub(crate) async fn upload_part_copy(
     let input = req.input;
     let number = part_number(input.part_number)?;
     let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
-    let (from, version) = cx.source(&req.headers).await?;
-    let source = cx.open(&from, version).await?;
+    let (reader, from, version) = access::source(&cx, &req.headers).await?;
+    let source = reader.open(&from, version).await?;
     conditions::check_source(&req.headers, source.file())?;
     let range = source_range(input.copy_source_range.as_deref(), source.file().size)?;
 

@@ -2,10 +2,12 @@
 //! `/`, is deleted already: that succeeds, whatever the conditions.
 
 use dfs_client::types::{self, Precondition};
+use dfs_gateway_server::policy::Action;
 use futures::future::join_all;
 use http::StatusCode;
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
+use crate::access::{self, Need};
 use crate::context::Context;
 use crate::key::Key;
 use crate::{conditions, etag};
@@ -70,7 +72,7 @@ pub(crate) async fn delete_objects(
     cx: Context,
     req: S3Request<dto::DeleteObjectsInput>,
 ) -> S3Result<dto::DeleteObjectsOutput> {
-    let bucket = req.input.bucket;
+    let bucket = &req.input.bucket;
     let dto::Delete { objects, quiet } = req.input.delete;
     if !(1..=KEYS_MAX).contains(&objects.len()) {
         return Err(s3_error!(
@@ -78,8 +80,19 @@ pub(crate) async fn delete_objects(
             "name 1 to {KEYS_MAX} keys in one request"
         ));
     }
+    let path = cx.bucket(bucket)?;
+    let mut contexts = Vec::new();
+    for object in &objects {
+        // `delete` rejects a malformed version.
+        let version = etag::parse_version_id(object.version_id.as_deref()).unwrap_or_default();
+        let need = Need::on_object(Action::DeleteObject, &object.key, version, &req.headers);
+        match access::authorize(&cx, &path, &[need]).await {
+            Err(error) if concerns_all_keys(&error) => return Err(error),
+            authorized => contexts.push(authorized),
+        }
+    }
     // The client library combines these into few requests.
-    let deletions = objects.iter().map(|object| {
+    let deletions = objects.iter().zip(contexts).map(|(object, cx)| async move {
         let etag = object.e_tag.as_ref().map(dto::ETag::value);
         let expected = Expected {
             etag: etag.map_or(Precondition::Any, conditions::matching),
@@ -87,12 +100,13 @@ pub(crate) async fn delete_objects(
             modified: object.last_modified_time.clone(),
         };
         delete(
-            &cx,
-            &bucket,
+            &cx?,
+            bucket,
             &object.key,
             object.version_id.as_deref(),
             expected,
         )
+        .await
     });
     let results = join_all(deletions.collect::<Vec<_>>()).await;
     let mut deleted = Vec::new();
@@ -153,7 +167,7 @@ async fn delete(
             Err(error) => return Err(error),
         };
         let file = object.file();
-        expected.check(file.size, &etag::time(file.committed()))?;
+        expected.check(file.size, &etag::modified(file))?;
         if !holds(precondition, &etag::of(file)) {
             return Err(unexpected());
         }

@@ -2,10 +2,12 @@
 
 use dfs_client::types::{Precondition, Replacement};
 use dfs_client::{Op, OpIds, OpState, Reason};
+use dfs_gateway_server::policy::{Action, Fact};
 use http::HeaderMap;
 use percent_encoding::percent_decode;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
+use crate::access::{self, Need};
 use crate::conditions::{self, RENAME_SOURCE};
 use crate::context::Context;
 use crate::key::Key;
@@ -31,6 +33,7 @@ pub(crate) async fn rename_object(
     let to = cx.key(bucket, &req.input.key)?;
     from.require_file()?;
     to.require_file()?;
+    let cx = authorize(&cx, &from, &to, headers).await?;
     let target = conditions::for_write(headers)?;
     RENAME_SOURCE.require_dates(headers)?;
     let ids = op_ids(&cx, headers)?;
@@ -76,6 +79,19 @@ pub(crate) async fn rename_object(
         }
         Err(error) => Err(to.error(error)),
     }
+}
+
+/// A rename needs what a copy and a deletion need.
+async fn authorize(cx: &Context, from: &Key, to: &Key, headers: &HeaderMap) -> S3Result<Context> {
+    let of_source = |action| Need::on_object(action, from.relative_path(), None, headers);
+    let mut put = Need::on_object(Action::PutObject, to.relative_path(), None, headers);
+    put.facts.request_tags = Fact::Unknown;
+    let needs = [
+        of_source(Action::GetObject),
+        of_source(Action::DeleteObject),
+        put,
+    ];
+    access::authorize(cx, &to.bucket, &needs).await
 }
 
 /// Makes `x-amz-client-token` the operation id. Each access key has its own tokens, so that none gets

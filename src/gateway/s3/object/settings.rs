@@ -3,8 +3,11 @@
 use bytes::Bytes;
 use dfs_client::Reason;
 use dfs_client::types::{Precondition, Uid, Xattrs};
+use dfs_gateway_server::policy::{Action, Fact};
 use s3s::{S3Request, S3Result, dto};
 
+use crate::access::{self, Need};
+use crate::acl::Acl;
 use crate::context::Context;
 use crate::error::not_implemented;
 use crate::key::Key;
@@ -30,7 +33,17 @@ pub(crate) async fn put_object_tagging(
 ) -> S3Result<dto::PutObjectTaggingOutput> {
     let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let version_id = req.input.version_id;
-    set_tags(&cx, &key, version_id.as_deref(), req.input.tagging.tag_set).await?;
+    let value = tags::from_set(req.input.tagging.tag_set, tags::OBJECT_TAGS_MAX)?;
+    let version = etag::parse_version_id(version_id.as_deref())?;
+    let mut need = Need::on_object(
+        Action::PutObjectTagging,
+        &req.input.key,
+        version,
+        &req.headers,
+    );
+    need.facts.request_tags = Fact::Known(&value);
+    let cx = access::authorize(&cx, &key.bucket, &[need]).await?;
+    set_tags(&cx, &key, version_id.as_deref(), value).await?;
     Ok(dto::PutObjectTaggingOutput { version_id })
 }
 
@@ -40,7 +53,7 @@ pub(crate) async fn delete_object_tagging(
 ) -> S3Result<dto::DeleteObjectTaggingOutput> {
     let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let version_id = req.input.version_id;
-    set_tags(&cx, &key, version_id.as_deref(), Vec::new()).await?;
+    set_tags(&cx, &key, version_id.as_deref(), Bytes::new()).await?;
     Ok(dto::DeleteObjectTaggingOutput { version_id })
 }
 
@@ -66,7 +79,12 @@ pub(crate) async fn put_object_acl(
     let key = cx.existing_key(&input.bucket, &input.key).await?;
     let canned = input.acl.as_ref().map(dto::ObjectCannedACL::as_str);
     let found = look_up(&cx, &key, input.version_id.as_deref()).await?;
-    let value = if acl::is_public(canned, input.access_control_policy.as_ref(), found.owner)? {
+    let requested = acl::requested(canned, input.access_control_policy.as_ref(), found.owner)?;
+    if requested == Acl::PublicReadWrite {
+        return Err(not_implemented("public-read-write on an object"));
+    }
+    let value = if requested == Acl::PublicRead {
+        access::require_public_acls(&cx, &key.bucket).await?;
         cx.sign(&found.subject)
     } else {
         Bytes::new()
@@ -113,13 +131,7 @@ async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<
     })
 }
 
-async fn set_tags(
-    cx: &Context,
-    key: &Key,
-    version_id: Option<&str>,
-    set: dto::TagSet,
-) -> S3Result<()> {
-    let value = tags::from_set(set, tags::OBJECT_TAGS_MAX)?;
+async fn set_tags(cx: &Context, key: &Key, version_id: Option<&str>, value: Bytes) -> S3Result<()> {
     let version = etag::parse_version_id(version_id)?;
     let precondition = if key.is_marker {
         look_up(cx, key, version_id).await?.same

@@ -5,6 +5,7 @@ import { resume, session } from "./lib/session.js";
 import { route } from "./lib/route.js";
 import { html, render, useStore } from "./lib/ui.js";
 import { Shell } from "./parts/shell.js";
+import { Buckets } from "./views/buckets.js";
 import { Events } from "./views/events.js";
 import { Keys } from "./views/keys.js";
 import { Nodes } from "./views/nodes.js";
@@ -15,7 +16,7 @@ import { Shards } from "./views/shards.js";
 import { SignIn } from "./views/sign-in.js";
 
 const CLUSTER_VIEWS = { Overview, Nodes, Shards, Repair, Events };
-const OWN_VIEWS = { Files, Quotas, Keys };
+const OWN_VIEWS = { Files, Buckets, Quotas, Keys };
 
 function App() {
   const { me, isResuming } = useStore(session);

@@ -3,7 +3,7 @@
 import { download, get, request, snapshotOf, url } from "../lib/api.js";
 import { bytes, count, date } from "../lib/format.js";
 import { html, useEffect, useLoad, useRef, useState } from "../lib/ui.js";
-import { report } from "../parts/dialog.js";
+import { Dialog, Field, report } from "../parts/dialog.js";
 import { Badge, Button, Facts, IconButton, Loaded, Name } from "../parts/widgets.js";
 import { sizeOf } from "./list.js";
 import { Preview } from "./preview.js";
@@ -39,9 +39,26 @@ function Versions({ file, mayWrite, shown, onShow }) {
     <//>`;
 }
 
+function Share({ path, version, onClose }) {
+  const [link, setLink] = useState(null);
+  const create = ({ ttl }) => request("POST", url("links", path, { version, ttl })).then(setLink);
+  return html`<${Dialog} title="Share this file" action="Create link" staysOpen onSubmit=${create} onClose=${onClose}>
+    <label class="field">Expires<select name="ttl">
+      <option value="1h">In 1 hour</option><option value="24h">In 1 day</option><option value="7d">In 7 days</option>
+    </select></label>
+    ${
+      link &&
+      html`<${Field} label="Link" readonly value=${new URL(`.${link.url}`, location).href}
+      onFocus=${(event) => event.target.select()} note="Works until ${date(link.expires)}." />`
+    }
+    <small>Anyone with the link can download this version. Removing the key of this session ends it.</small>
+  <//>`;
+}
+
 export function Details({ entry, mayWrite, mayRestore, onAction, onClose }) {
   const ref = useRef();
   const [old, setOld] = useState(null);
+  const [isSharing, setSharing] = useState(false);
   useEffect(() => ref.current.focus(), []);
   const [isFile, shown] = [entry.kind === "file", old ?? entry];
   const hasVersions = isFile && !snapshotOf(entry.path);
@@ -55,7 +72,7 @@ export function Details({ entry, mayWrite, mayRestore, onAction, onClose }) {
   const action = (name, icon, label) =>
     html`<${Button} icon=${icon} onClick=${() => onAction(name, entry)}>${label}<//>`;
   return html`<aside class="card details" aria-label="Details" tabindex="-1" ref=${ref}
-    onKeyDown=${(event) => event.key === "Escape" && onClose()}>
+    onKeyDown=${(event) => event.key === "Escape" && !isSharing && onClose()}>
     <header>
       <h2><${Name} of=${entry.name} /></h2>
       <${IconButton} icon="close" label="Close the details" onClick=${onClose} />
@@ -66,6 +83,7 @@ export function Details({ entry, mayWrite, mayRestore, onAction, onClose }) {
         html`<${Button} kind="primary" icon="download"
         onClick=${() => report(download(entry.path))}>Download<//>`
       }
+      ${isFile && html`<${Button} onClick=${() => setSharing(true)}>Share<//>`}
       ${mayWrite && [action("rename", "rename", "Rename"), action("remove", "trash", "Delete")]}
       ${isFile && mayRestore && action("restore", "repair", "Restore")}
     </div>
@@ -73,5 +91,6 @@ export function Details({ entry, mayWrite, mayRestore, onAction, onClose }) {
     ${isFile && html`<${Preview} key=${shown.etag} file=${shown} />`}
     <${Facts} facts=${facts} />
     ${hasVersions && html`<${Versions} file=${entry} mayWrite=${mayWrite} shown=${shown} onShow=${setOld} />`}
+    ${isSharing && html`<${Share} path=${entry.path} version=${old?.version} onClose=${() => setSharing(false)} />`}
   </aside>`;
 }

@@ -1,0 +1,62 @@
+//! The parser and the evaluator of bucket policies.
+
+use dfs_core::types::Uid;
+use dfs_gateway_server::policy::{Action, Fact, Facts, Policy, Request, Resource, User, Verdict};
+
+/// Takes a key on the first line, and a policy after it. What is denied for a key must be denied
+/// for the tree around it.
+pub(crate) fn bucket_policy(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let (key, document) = text.split_once('\n').unwrap_or_default();
+    let Ok(policy) = Policy::parse(document, "b") else {
+        return;
+    };
+    // With longer inputs, one of the evaluations may run out of steps.
+    let is_short = key.len() * document.len() < 20_000;
+    let prefix = &key[..key.floor_char_boundary(key.len() / 2)];
+    for user in [
+        None,
+        Some(User {
+            name: "ann",
+            uid: Uid(7),
+        }),
+    ] {
+        let verdict = |action, resource| {
+            policy.evaluate(&Request {
+                user,
+                action,
+                resource,
+                address: [10, 0, 0, 1].into(),
+                is_tls: false,
+                now_seconds: 0,
+                facts: Facts {
+                    prefix: Some(key),
+                    max_keys: Some(key),
+                    request_tags: Fact::Known(key.as_bytes()),
+                    ..Facts::default()
+                },
+            })
+        };
+        assert_ne!(
+            verdict(Action::PutBucketPolicy, Resource::Bucket),
+            Verdict::Allow
+        );
+        let of_tree = verdict(Action::GetObjectVersion, Resource::Below(prefix));
+        if verdict(Action::GetObject, Resource::Object(key)) == Verdict::Deny && is_short {
+            assert_eq!(of_tree, Verdict::Deny);
+        }
+    }
+}
+
+pub(crate) fn bucket_policies() -> Vec<Vec<u8>> {
+    let statements = [
+        r#""Effect":"Allow","Principal":{"AWS":["*"]},"Action":"s3:*","Resource":"*""#,
+        r#""Effect":"Deny","Principal":"*","Action":"*","Resource":"arn:aws:s3:::b/${aws:username}/?*=1""#,
+        r#""Effect":"Deny","NotPrincipal":{"AWS":"bob"},"NotAction":"s3:Put*","NotResource":"arn:aws:s3:::b/x*",
+        "Condition":{"IpAddress":{"aws:SourceIp":["10.0.0.0/8","::1"]},"Bool":{"aws:SecureTransport":false},
+        "DateLessThan":{"aws:CurrentTime":"2030-01-01T00:00:00Z"},"NumericNotEqualsIfExists":{"s3:max-keys":5},
+        "ForAnyValue:StringLike":{"s3:RequestObjectTagKeys":"a*"},"Null":{"s3:x-amz-acl":true}}"#,
+    ];
+    let input = |it| format!("ann/é=1\n{{\"Statement\":[{{{it}}}]}}").into_bytes();
+    statements.map(input).into()
+}

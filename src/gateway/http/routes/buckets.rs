@@ -1,0 +1,158 @@
+//! `/v1/buckets`: creates S3 buckets, and edits their documents with the same checks as S3.
+
+use crate::problem::Reply;
+use crate::request::body::{Content, JsonBody, NoBody};
+use crate::request::caller::Caller;
+use crate::request::conditions::NoConditions;
+use crate::request::headers;
+use crate::request::url::{NoQuery, Params, TreePath};
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::{Extension, Json};
+use dfs_client::types::{DfsPath, Xattrs};
+use dfs_client::{Error, Result};
+use dfs_gateway_server::bucket::Document;
+use dfs_gateway_server::{Gateway, Peer};
+use dfs_json::{BucketDocumentJson, BucketsJson};
+use http::{HeaderMap, StatusCode};
+use std::net::IpAddr;
+
+const DOCUMENTS: [Document; 4] = [
+    Document::Policy,
+    Document::PublicAccessBlock,
+    Document::Cors,
+    Document::Tags,
+];
+const UNSUPPORTED_HEADERS: [&str; 2] = ["Idempotency-Key", "Lock-Token"];
+
+/// Find the buckets
+///
+/// They are the subdirectories of `directory`, which exists once the first was created.
+#[utoipa::path(
+    get, path = "/v1/buckets", tag = "buckets",
+    responses((status = 200, description = "Where the buckets are.", body = BucketsJson)),
+)]
+pub(super) async fn find_buckets(
+    _: Caller,
+    State(gateway): State<Gateway>,
+    _: Params<NoQuery>,
+) -> Reply {
+    let directory = gateway.buckets().directory().as_str().to_owned();
+    Ok(Json(BucketsJson { directory }).into_response())
+}
+
+/// Create a bucket
+///
+/// Only its owner can use it.
+#[utoipa::path(
+    put, path = "/v1/buckets/{bucket}", tag = "buckets",
+    params(("bucket" = String, Path, description = "The name of the bucket.")),
+    responses((status = 204, description = "The bucket was created.")),
+)]
+pub(super) async fn create_bucket(
+    caller: Caller,
+    State(gateway): State<Gateway>,
+    TreePath(names): TreePath,
+    request_headers: HeaderMap,
+    _: (Params<NoQuery>, NoConditions, NoBody),
+) -> Reply {
+    headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
+    let name = &names.as_str()[1..];
+    if !is_bucket_name(name) {
+        let why = "a bucket name has 3 to 63 lowercase letters, digits, hyphens and dots, like a host name";
+        return Err(Error::usage(why).hint("choose another").into());
+    }
+    let buckets = gateway.buckets();
+    buckets
+        .create(&caller.key, &buckets.path(name)?, Xattrs::default())
+        .await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Read a document of a bucket
+///
+/// Only the owner and administrators may read the policy.
+#[utoipa::path(
+    get, path = "/v1/buckets/{bucket}/{document}", tag = "buckets",
+    params(
+        ("bucket" = String, Path, description = "The name of the bucket."),
+        ("document" = String, Path, description = "`policy`, `public-access-block`, `cors` or `tags`."),
+    ),
+    responses((status = 200, description = "The document.", body = BucketDocumentJson)),
+)]
+pub(super) async fn get_bucket_document(
+    caller: Caller,
+    State(gateway): State<Gateway>,
+    TreePath(names): TreePath,
+    _: Params<NoQuery>,
+) -> Reply {
+    let (bucket, document) = locate(&gateway, &names)?;
+    caller
+        .policies
+        .check_bucket(document.read_action(), &bucket)
+        .await?;
+    let text = gateway
+        .buckets()
+        .read(&caller.key, &bucket, document)
+        .await?;
+    Ok(Json(BucketDocumentJson { text }).into_response())
+}
+
+/// Set or remove a document of a bucket
+///
+/// The user must own the bucket or be an administrator. The response comes once all gateways obey
+/// the change, which takes a second.
+#[utoipa::path(
+    put, path = "/v1/buckets/{bucket}/{document}", tag = "buckets",
+    params(
+        ("bucket" = String, Path, description = "The name of the bucket."),
+        ("document" = String, Path, description = "`policy`, `public-access-block`, `cors` or `tags`."),
+    ),
+    request_body = BucketDocumentJson,
+    responses((status = 204, description = "The change is in force.")),
+)]
+pub(super) async fn put_bucket_document(
+    caller: Caller,
+    State(gateway): State<Gateway>,
+    Extension(peer): Extension<Peer>,
+    TreePath(names): TreePath,
+    request_headers: HeaderMap,
+    _: (Params<NoQuery>, NoConditions),
+    content: Content,
+) -> Reply {
+    headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
+    let (bucket, document) = locate(&gateway, &names)?;
+    let body = JsonBody::<BucketDocumentJson>::read(content, &caller.key).await?;
+    let text = body.value.text.as_deref();
+    caller
+        .policies
+        .check_bucket(document.write_action(text.is_none()), &bucket)
+        .await?;
+    gateway
+        .buckets()
+        .write(&caller.key, &peer, &bucket, document, text)
+        .await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Parses `/BUCKET/DOCUMENT`.
+fn locate(gateway: &Gateway, names: &DfsPath) -> Result<(DfsPath, Document)> {
+    let (bucket, name) = names.as_str()[1..].split_once('/').unwrap_or_default();
+    let Some(document) = DOCUMENTS.into_iter().find(|it| it.name() == name) else {
+        let hint = format!("use one of {}", DOCUMENTS.map(Document::name).join(", "));
+        return Err(Error::usage("a bucket has no such document").hint(hint));
+    };
+    Ok((gateway.buckets().path(bucket)?, document))
+}
+
+/// Returns whether S3 can address a bucket with this name.
+fn is_bucket_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        let is_valid = |c| matches!(c, 'a'..='z' | '0'..='9' | '-');
+        !label.is_empty() && label.chars().all(is_valid) && label.trim_matches('-') == label
+    };
+    (3..=63).contains(&name.len())
+        && name.split('.').all(is_label)
+        && !name.starts_with("xn--")
+        && name.parse::<IpAddr>().is_err()
+}

@@ -1,0 +1,238 @@
+//! Applies a bucket's policy and its public access block. Only this module makes a [`Context`]. The
+//! guard calls it for the target of every request, and an operation for each further key.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dfs_client::types::{DfsPath, ETag};
+use dfs_client::{Code, Error};
+use dfs_gateway_server::bucket::BucketConfig;
+use dfs_gateway_server::policy::{Action, Fact, Facts, Resource, Verdict};
+use dfs_gateway_server::{Key as AccessKey, Peer, error_for_caller};
+use http::HeaderMap;
+use s3s::{S3Error, S3Result, s3_error};
+
+use crate::context::{Context, LEVEL, Shared, not_public};
+use crate::error::by_code;
+use crate::key::Key;
+use crate::tags;
+
+/// Who has sent a request.
+pub(crate) struct Requester<'a> {
+    pub(crate) shared: &'a Arc<Shared>,
+    pub(crate) peer: &'a Peer,
+    /// `None`: the request has no signature, and only a policy can admit it.
+    pub(crate) key: Option<Arc<AccessKey>>,
+    /// The request has no signature, and `key` has signed a public ACL.
+    pub(crate) is_by_acl: bool,
+}
+
+/// One action that a request needs.
+#[derive(Clone, Copy)]
+pub(crate) struct Need<'a> {
+    pub(crate) action: Action,
+    /// `None`: the bucket itself.
+    pub(crate) key: Option<&'a str>,
+    pub(crate) version: Option<ETag>,
+    pub(crate) facts: Facts<'a>,
+}
+
+impl<'a> Need<'a> {
+    pub(crate) fn on_object(
+        action: Action,
+        key: &'a str,
+        version: Option<ETag>,
+        headers: &'a HeaderMap,
+    ) -> Need<'a> {
+        let facts = Facts {
+            headers: Fact::Known(headers),
+            ..Facts::default()
+        };
+        Need {
+            action,
+            key: Some(key),
+            version,
+            facts,
+        }
+    }
+}
+
+impl Requester<'_> {
+    /// Returns a context with the requester's own permissions. An anonymous one has none.
+    pub(crate) fn own_context(&self) -> Option<Context> {
+        Some(self.context(self.key.clone()?))
+    }
+
+    /// Returns the context for actions in one bucket. It has the owner's permissions if the policy
+    /// allows them all, and otherwise the requester's own. Fails with 403 if the policy denies one.
+    pub(crate) async fn authorize(
+        &self,
+        bucket: &DfsPath,
+        config: &BucketConfig,
+        needs: &[Need<'_>],
+    ) -> S3Result<Option<Context>> {
+        if self.is_by_acl && config.block.ignore_public_acls {
+            return Err(not_public());
+        }
+        let (Some(policy), Some(owner)) = (&config.policy, config.owner) else {
+            return Ok(self.own_context());
+        };
+        let mut is_allowed = true;
+        let mut checked_tags = None;
+        for need in needs {
+            let mut need = *need;
+            if need.version.is_some() {
+                need.action = need.action.on_version();
+            }
+            let tags = match need.key.filter(|_| policy.tests_existing_tags(need.action)) {
+                Some(key) => Box::pin(self.tags_of(bucket, key, need.version)).await?,
+                None => None,
+            };
+            if let Some((_, tags)) = &tags {
+                need.facts.existing_tags = Fact::Known(tags);
+            }
+            is_allowed &= self.is_allowed(bucket, config, &need)?;
+            checked_tags = checked_tags.or(tags);
+        }
+        let grant = || {
+            self.shared
+                .gateway
+                .grant(self.key.as_deref(), bucket, owner)
+        };
+        let key = is_allowed
+            .then(grant)
+            .flatten()
+            .or_else(|| self.key.clone());
+        Ok(key.map(|key| Context {
+            checked_tags,
+            ..self.context(key)
+        }))
+    }
+
+    /// Returns whether an Allow applies. Fails if a Deny does.
+    fn is_allowed(
+        &self,
+        bucket: &DfsPath,
+        config: &BucketConfig,
+        need: &Need<'_>,
+    ) -> S3Result<bool> {
+        let buckets = self.shared.gateway.buckets();
+        let resource = need.key.map_or(Resource::Bucket, Resource::Object);
+        let verdict_for =
+            |key| buckets.verdict(config, key, self.peer, need.action, resource, need.facts);
+        let verdict = verdict_for(self.key.as_deref());
+        let is_denied =
+            verdict == Verdict::Deny || self.is_by_acl && verdict_for(None) == Verdict::Deny;
+        if !is_denied {
+            return Ok(verdict == Verdict::Allow);
+        }
+        let signer = self.key.as_deref().filter(|_| !self.is_by_acl);
+        let key = need
+            .key
+            .and_then(|key| Key::parse(bucket.clone(), key).ok());
+        let path = key.as_ref().map_or(bucket, |key| &key.path);
+        let error = buckets.deny(signer, self.peer, need.action, path);
+        Err(signer.map_or_else(not_public, |_| by_code(&error)))
+    }
+
+    /// Returns the path and the tags of an object. A missing one has no tags.
+    async fn tags_of(
+        &self,
+        bucket: &DfsPath,
+        key: &str,
+        version: Option<ETag>,
+    ) -> S3Result<Option<(DfsPath, Bytes)>> {
+        let Ok(Key { path, .. }) = Key::parse(bucket.clone(), key) else {
+            return Ok(None);
+        };
+        let node = self.shared.gateway.node_client();
+        let found = match version {
+            None => node.fs().xattrs(&path, LEVEL).await,
+            Some(etag) => {
+                let opened = node.objects().open(&path, Some(etag.version), LEVEL).await;
+                opened.map(|object| object.xattrs().clone())
+            }
+        };
+        match found {
+            Err(error) if !matches!(error.code, Code::NotFound | Code::Conflict) => {
+                Err(unreadable(error))
+            }
+            found => Ok(Some((path, tags::encoded(&found.unwrap_or_default())))),
+        }
+    }
+
+    fn context(&self, access_key: Arc<AccessKey>) -> Context {
+        Context {
+            access_key,
+            own_key: self.key.clone(),
+            is_anonymous: self.is_by_acl,
+            checked_tags: None,
+            peer: self.peer.clone(),
+            shared: self.shared.clone(),
+        }
+    }
+}
+
+/// Returns the documents that a request must obey.
+pub(crate) async fn config(shared: &Shared, bucket: &DfsPath) -> S3Result<Arc<BucketConfig>> {
+    shared
+        .gateway
+        .buckets()
+        .config(bucket)
+        .await
+        .map_err(unreadable)
+}
+
+/// Authorizes further actions of an admitted request. What `cx` was granted does not carry over.
+pub(crate) async fn authorize(
+    cx: &Context,
+    bucket: &DfsPath,
+    needs: &[Need<'_>],
+) -> S3Result<Context> {
+    let requester = Requester {
+        shared: &cx.shared,
+        peer: &cx.peer,
+        key: cx.own_key.clone(),
+        is_by_acl: cx.is_anonymous,
+    };
+    let config = config(&cx.shared, bucket).await?;
+    requester
+        .authorize(bucket, &config, needs)
+        .await?
+        .ok_or_else(not_public)
+}
+
+/// Returns the context that reads the source of a copy, with its key and version.
+pub(crate) async fn source(
+    cx: &Context,
+    headers: &HeaderMap,
+) -> S3Result<(Context, Key, Option<ETag>)> {
+    let (bucket, key, version) = crate::context::copy_source(headers)?;
+    let need = Need::on_object(Action::GetObject, &key, version, headers);
+    let reader = authorize(cx, &cx.bucket(&bucket)?, &[need]).await?;
+    let key = reader.existing_key(&bucket, &key).await?;
+    Ok((reader, key, version))
+}
+
+/// Fails with 403 unless the request may set a public ACL, which its key must sign.
+pub(crate) async fn require_public_acls(cx: &Context, bucket: &DfsPath) -> S3Result<()> {
+    if cx.own_key.is_none() {
+        return Err(not_public());
+    }
+    if config(&cx.shared, bucket).await?.block.block_public_acls {
+        return Err(s3_error!(
+            AccessDenied,
+            "{bucket}: the public access block forbids public ACLs; turn off BlockPublicAcls first"
+        ));
+    }
+    Ok(())
+}
+
+/// Drops the message of the node's own client, which may name nodes and paths.
+pub(crate) fn unreadable(error: Error) -> S3Error {
+    let bare = Error::new(
+        error_for_caller(error).code,
+        "the bucket cannot be read now",
+    );
+    by_code(&bare.hint("try again, or see `dfs status`"))
+}

@@ -1,0 +1,94 @@
+//! Reads and writes the documents of a bucket with the errors of S3, and answers 404 for the
+//! settings that no bucket has.
+
+use dfs_client::Code;
+use dfs_client::types::DfsPath;
+use dfs_gateway_server::bucket::Document;
+use http::StatusCode;
+use s3s::{S3Error, S3Request, S3Result, dto};
+
+use crate::context::Context;
+use crate::error::{custom, to_s3};
+
+/// Returns the text of a document, or its 404.
+pub(crate) async fn read(cx: &Context, name: &str, document: Document) -> S3Result<String> {
+    let bucket = cx.bucket(name)?;
+    let text = cx
+        .shared
+        .gateway
+        .buckets()
+        .read(&cx.access_key, &bucket, document)
+        .await;
+    let (code, what) = match document {
+        Document::Policy => ("NoSuchBucketPolicy", "policy"),
+        Document::PublicAccessBlock => (
+            "NoSuchPublicAccessBlockConfiguration",
+            "public access block",
+        ),
+        Document::Cors => ("NoSuchCORSConfiguration", "CORS rules"),
+        Document::Tags => ("NoSuchTagSet", "tags"),
+        Document::Encryption => (
+            "ServerSideEncryptionConfigurationNotFoundError",
+            "default encryption",
+        ),
+    };
+    text.map_err(|error| to_s3(error, &bucket))?
+        .ok_or_else(|| absent(&bucket, code, what))
+}
+
+/// Sets or removes a document, and returns once all gateways obey the change.
+pub(crate) async fn write(
+    cx: &Context,
+    name: &str,
+    document: Document,
+    text: Option<&str>,
+) -> S3Result<()> {
+    let bucket = cx.bucket(name)?;
+    let written =
+        cx.shared
+            .gateway
+            .buckets()
+            .write(&cx.access_key, &cx.peer, &bucket, document, text);
+    let code = match document {
+        Document::Policy => "MalformedPolicy",
+        _ => "InvalidRequest",
+    };
+    written
+        .await
+        .map_err(|error| match (error.code, error.reason) {
+            (Code::Usage, None) => custom(code, StatusCode::BAD_REQUEST, error.to_string()),
+            _ => to_s3(error, &bucket),
+        })
+}
+
+fn absent(bucket: &DfsPath, code: &'static str, what: &str) -> S3Error {
+    custom(
+        code,
+        StatusCode::NOT_FOUND,
+        format!("{bucket}: the bucket has no {what}"),
+    )
+}
+
+/// Tools such as OpenTofu read every setting of a bucket, and take only 404 for "not set".
+macro_rules! never_set {
+    ($($name:ident($input:ident): $code:literal, $what:literal;)*) => {$(
+        pub(crate) async fn $name<T>(cx: Context, req: S3Request<dto::$input>) -> S3Result<T> {
+            let bucket = cx.bucket(&req.input.bucket)?;
+            cx.require_bucket(&bucket).await?;
+            Err(absent(&bucket, $code, $what))
+        }
+    )*};
+}
+
+never_set! {
+    get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput):
+        "NoSuchLifecycleConfiguration", "lifecycle rules";
+    get_object_lock_configuration(GetObjectLockConfigurationInput):
+        "ObjectLockConfigurationNotFoundError", "Object Lock";
+    get_bucket_replication(GetBucketReplicationInput):
+        "ReplicationConfigurationNotFoundError", "replication rules";
+    get_bucket_website(GetBucketWebsiteInput):
+        "NoSuchWebsiteConfiguration", "website";
+    get_bucket_ownership_controls(GetBucketOwnershipControlsInput):
+        "OwnershipControlsNotFoundError", "ownership controls";
+}

@@ -1,0 +1,18 @@
+//! The documents that configure a bucket, for both gateways. docs/design/interfaces/bucket-policies.md
+//! explains the design.
+//!
+//! - `store`: [`Buckets`] reads, caches and changes them
+//! - `config`: [`BucketConfig`], the parsed documents that requests obey
+//! - `document`: [`Document`], and its form as an extended attribute
+//! - `cors`, `tags`: the documents of these names
+
+mod config;
+pub mod cors;
+mod document;
+mod store;
+pub mod tags;
+
+pub use config::{BucketConfig, PublicAccessBlock};
+pub use cors::Cors;
+pub use document::Document;
+pub use store::Buckets;

@@ -1,0 +1,40 @@
+//! What a gateway asks of its node directly.
+
+use dfs_client::types::{DfsPath, SecretKey};
+use dfs_client::{CallerInfo, Error, Result, Setting};
+use futures::future::BoxFuture;
+use std::net::SocketAddr;
+
+/// The node in whose process a gateway runs. `cmd` implements it.
+pub trait LocalNode: Send + Sync + 'static {
+    /// Returns the secret of an access key, and the caller that the key stands for.
+    ///
+    /// # Errors
+    /// `denied` if the key is unknown, removed or expired; `unavailable` if the node cannot tell.
+    fn open_key<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(SecretKey, CallerInfo)>>;
+
+    /// Records in the audit log that a client failed to authenticate with this key.
+    fn audit_rejection(&self, id: &str, remote: SocketAddr);
+
+    /// Returns whether a yes/no setting of the cluster is `yes`.
+    fn is_enabled(&self, setting: Setting) -> bool;
+
+    /// Records a gateway's own decision in the audit log. Without a `caller`, the client is anonymous.
+    fn audit(
+        &self,
+        caller: Option<&CallerInfo>,
+        remote: SocketAddr,
+        action: &'static str,
+        path: &DfsPath,
+        error: Option<&Error>,
+    );
+
+    /// Returns the node's metrics in Prometheus text format. Some are for administrators only.
+    fn metrics(&self, is_admin: bool) -> String;
+
+    /// Checks that the node can serve requests.
+    ///
+    /// # Errors
+    /// `unavailable`, with the cause.
+    fn ensure_ready(&self) -> Result<()>;
+}

@@ -1,0 +1,313 @@
+"""Bucket policies, the public access block, and the attributes that hold them.
+
+Each change of a document takes a second, so the quick tests share two buckets.
+"""
+
+import json
+import subprocess
+from urllib.parse import quote
+
+import pytest
+
+from e2e.harness import MIB, error_of, keys_of, provide, random_bytes, until
+from e2e.http.test_coordination import watch
+
+DENIED = (403, "AccessDenied")
+OWNER, BOB = "policy-owner", "policy-bob"
+XATTR = "trusted.dfs.bucket.policy"
+
+
+def rule(effect, user, actions, resource, **condition):
+    """Returns a statement. `resource` is what follows the bucket's name."""
+    return {
+        "Effect": effect,
+        "Principal": {"AWS": user},
+        "Action": [f"s3:{action}" for action in actions.split()],
+        "Resource": f"arn:aws:s3:::BUCKET{resource}",
+        "Condition": condition,
+    }
+
+
+def put_policy(s3, bucket, *statements):
+    text = json.dumps({"Version": "2012-10-17", "Statement": statements}).replace("BUCKET", bucket)
+    s3.put_bucket_policy(Bucket=bucket, Policy=text)
+    return text
+
+
+def unsigned(cluster, target, method="GET"):
+    return cluster.raw(method, target, signed=False, node=1)
+
+
+def new_bucket(cluster, key, *names):
+    bucket = cluster.bucket(key)
+    for name in names:
+        cluster.s3(0, key).put_object(Bucket=bucket, Key=name, Body=name.encode())
+    return bucket
+
+
+@pytest.fixture(scope="module")
+def owner(cluster):
+    return cluster.key(user=OWNER)
+
+
+@pytest.fixture(scope="module")
+def bob(cluster):
+    return cluster.key(user=BOB)
+
+
+@pytest.fixture(scope="module")
+def private(cluster, owner):
+    """A bucket whose mode admits only its owner, and whose policy allows some more."""
+    bucket = new_bucket(cluster, owner, "public/k", "secret")
+    put_policy(
+        cluster.s3(0, owner),
+        bucket,
+        rule("Allow", "*", "GetObject", "/public/*"),
+        rule("Allow", "*", "ListBucket", "", StringLike={"s3:prefix": "public/*"}),
+        rule("Allow", "*", "GetObject", "/*", StringEquals={"s3:ExistingObjectTag/open": "yes"}),
+        rule("Allow", BOB, "*", "/${aws:username}/*"),
+        rule("Allow", BOB, "Put* Delete*", ""),
+        rule("Allow", BOB, "PutObject", "/in/*", StringEquals={"s3:x-amz-acl": "private"}),
+        rule("Deny", BOB, "PutObjectTagging", "/*", Null={"s3:RequestObjectTag/open": "false"}),
+    )
+    return bucket
+
+
+@pytest.fixture(scope="module")
+def shared(cluster, owner):
+    """A bucket whose mode admits all users, and whose policy denies Bob `d/closed/`."""
+    bucket = new_bucket(cluster, owner, "d/closed/k", "open")
+    cluster.dfs("chmod", "-R", "777", f"/s3/{bucket}")
+    cluster.dfs("snapshot", "create", f"/s3/{bucket}", "s")
+    put_policy(
+        cluster.s3(0, owner),
+        bucket,
+        rule("Deny", BOB, "GetObject PutObject DeleteObject", "/d/closed/*"),
+        rule("Deny", BOB, "ListBucket", ""),
+    )
+    return bucket
+
+
+def test_anonymous_access_reaches_only_what_is_allowed(cluster, s3, private):
+    assert unsigned(cluster, f"/{private}/public/k").body == b"public/k"
+    assert b"public/k" in unsigned(cluster, f"/{private}?prefix=public/").body
+    assert s3.get_bucket_policy_status(Bucket=private)["PolicyStatus"]["IsPublic"]
+    for rest in ["", "?policy", "/secret", "/public/k?acl", "/public/k?response-content-type=a"]:
+        assert unsigned(cluster, f"/{private}{rest}").error == DENIED, rest
+    assert unsigned(cluster, f"/{private}?prefix=s&prefix=public/").status == 400
+    cluster.dfs("ln", "-s", "../secret", f"/s3/{private}/public/link")
+    cluster.dfs("ln", "-s", "..", f"/s3/{private}/public/up")
+    for rest in ["link", "up/secret", "../secret", ".snap/s/secret"]:
+        assert unsigned(cluster, f"/{private}/public/{rest}").status == 404, rest
+        assert b"<Key>" not in unsigned(cluster, f"/{private}?prefix=public/{rest}").body, rest
+    for value, status in [("yes", 200), ("no", 403)]:
+        s3.put_object(Bucket=private, Key="tagged", Tagging=f"open={value}")
+        assert unsigned(cluster, f"/{private}/tagged").status == status
+
+
+def test_every_key_of_a_request_is_checked(cluster, owner, bob, private):
+    s3, own, body = cluster.s3(1, bob), cluster.bucket(bob), random_bytes(MIB)
+    home = {"Bucket": private, "Key": f"{BOB}/k"}
+    s3.put_object(Bucket=own, Key="k", Body=body)
+    s3.copy_object(**home, CopySource=f"{own}/k")
+    s3.copy_object(Bucket=own, Key="back", CopySource=home)
+    assert s3.get_object(Bucket=own, Key="back")["Body"].read() == body
+    assert cluster.json("stat", f"/s3/{private}/{BOB}/k")["owner"] == OWNER
+    tags = {"TagSet": [{"Key": "open", "Value": "yes"}]}
+    assert error_of(s3.put_object_tagging, **home, Tagging=tags) == DENIED
+    assert error_of(s3.put_object, **home, Tagging="open=yes") == DENIED
+    s3.put_object_tagging(Bucket=own, Key="k", Tagging=tags)
+    assert error_of(s3.copy_object, **home, CopySource=f"{own}/k") == DENIED
+
+    upload = {"Bucket": private, "Key": "in/k"}
+    assert error_of(s3.create_multipart_upload, **upload) == DENIED
+    upload["UploadId"] = s3.create_multipart_upload(**upload, ACL="private")["UploadId"]
+    for source in [f"{private}/secret", f"{new_bucket(cluster, owner, 'k')}/k"]:
+        assert error_of(s3.copy_object, **home, CopySource=source) == DENIED
+        assert error_of(s3.upload_part_copy, **upload, PartNumber=1, CopySource=source) == DENIED
+    etag = s3.upload_part_copy(**upload, PartNumber=1, CopySource=home)["CopyPartResult"]["ETag"]
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+
+    for source, status in [("secret", 403), ("public/k", 403), (home["Key"], 200)]:
+        target, headers = f"/{private}/{BOB}/moved?renameObject", {"x-amz-rename-source": source}
+        assert cluster.raw("PUT", target, headers=headers, key=bob).status == status
+    keys = [{"Key": f"{BOB}/moved"}, {"Key": "secret"}]
+    result = s3.delete_objects(Bucket=private, Delete={"Objects": keys})
+    assert result["Deleted"] == keys[:1]
+    assert [(it["Key"], it["Code"]) for it in result["Errors"]] == [("secret", "AccessDenied")]
+    assert error_of(s3.delete_bucket_policy, Bucket=private) == DENIED
+
+
+def test_an_allow_keeps_the_scope_of_the_key_and_its_name_in_the_audit_log(cluster, private):
+    for scope in [["--prefix", "/elsewhere"], ["--prefix", f"/s3/{private}/in"], ["--read-only"]]:
+        key = cluster.key(*scope, user=BOB)
+        assert cluster.raw("PUT", f"/{private}/{BOB}/scoped", key=key).error == DENIED
+
+    def users():
+        logs = [it for node in cluster.nodes for it in node.data.glob("audit/access.log")]
+        lines = [line for log in logs for line in log.read_text().splitlines()]
+        return {json.loads(line)["user"] for line in lines if key.access_key in line}
+
+    assert until(users, "the denial is audited") == {BOB}
+
+
+def test_a_deny_overrides_the_mode_in_both_gateways(cluster, s3, bob, shared):
+    top, key = f"/s3/{shared}", "d/closed/k"
+    version = s3.list_object_versions(Bucket=shared)["Versions"][0]["VersionId"]
+    for rest in ["", "?versions", f"/{key}", f"/{key}?versionId={version}"]:
+        assert cluster.raw("GET", f"/{shared}{rest}", key=bob).error == DENIED, rest
+    assert cluster.raw("GET", f"/{shared}/open", key=bob).status == 200
+    assert cluster.api("GET", f"/v1/files{top}/.snap/s/open", key=bob).status == 200
+    operations = [
+        {"op": "cp", "from": f"{top}/{key}", "to": f"{top}/copy"},
+        {"op": "exchange", "from": f"{top}/open", "to": f"{top}/d"},
+        {"op": "rm", "path": f"{top}/d", "recursive": True},
+    ]
+    for method, target, body in [
+        *[(method, f"files{top}/{key}", b"") for method in ["GET", "PUT", "DELETE"]],
+        *[("GET", f"{route}{top}/{key}", b"") for route in ["entries", "versions"]],
+        *[("POST", f"{route}{top}/{key}", b"") for route in ["links", "locks", "undelete"]],
+        *[("GET", f"{route}{top}/d", b"") for route in ["dirs", "find", "trash", "watch"]],
+        *[("POST", "batch", {"operations": [operation]}) for operation in operations],
+        ("GET", f"files{top}/.snap/s/{key}", b""),
+        ("GET", f"files/.snap/s{top}/{key}", b""),
+        ("DELETE", f"dirs{top}/d?recursive=true", b""),
+        ("POST", "rename", {"from": f"{top}/d", "to": f"{top}/e"}),
+        ("POST", "rename", {"from": "/s3", "to": "/moved"}),
+    ]:
+        response = cluster.api(method, f"/v1/{target}", body, key=bob)
+        assert response.status == 403 and b"bucket policy" in response.body, (method, target, body)
+
+
+def test_a_search_or_watch_from_above_leaves_out_a_denied_bucket(cluster, s3, bob, shared):
+    after = f"/s3/{shared}-next"
+    with watch(cluster, "/s3?recursive=true", key=bob) as events:
+        s3.put_object(Bucket=shared, Key="hidden")
+        assert cluster.api("PUT", f"/v1/buckets/{shared}-next", key=bob).status == 204
+        assert next(events)[2]["path"] == after
+    page = cluster.api("GET", f"/v1/find/s3?from={shared}", key=bob).json()
+    assert [it["path"] for it in page["entries"] + page["errors"]] == [f"/s3/{shared}"] * 2
+    page = cluster.api("GET", f"/v1/find/s3?from={quote(page['next'])}", key=bob).json()
+    assert page["entries"][0]["path"] == after
+
+
+def test_only_the_owner_sets_a_document_and_only_a_valid_one(cluster, s3, bob, shared):
+    before = s3.get_bucket_policy(Bucket=shared)["Policy"]
+    part = cluster.key("--prefix", f"/s3/{shared}/d", user=OWNER)
+    for key in [bob, part, cluster.key("--read-only", user=OWNER)]:
+        for name in ["policy", "tagging", "publicAccessBlock"]:
+            assert cluster.raw("DELETE", f"/{shared}?{name}", key=key).error == DENIED
+        assert cluster.api("PUT", f"/v1/buckets/{shared}/policy", {"text": None}, key=key).status == 403
+    assert cluster.raw("GET", f"/{shared}?policy", key=bob).error == DENIED
+    removal = cluster.dfs(*cluster.login(BOB), "xattr", "rm", f"/s3/{shared}", XATTR, status=None)
+    assert b"only an administrator" in removal.stderr
+    for text in ["{", before.replace(shared, "another"), before + " " * 21_000]:
+        assert error_of(s3.put_bucket_policy, Bucket=shared, Policy=text) == (400, "MalformedPolicy")
+        assert cluster.api("PUT", f"/v1/buckets/{shared}/policy", {"text": text}).status == 400
+    assert cluster.api("PUT", f"/v1/buckets/{shared}/policy", {}).status == 400
+    assert cluster.api("GET", f"/v1/buckets/{shared}/policy").json() == {"text": before}
+
+
+def test_a_change_is_in_force_on_all_gateways_and_cannot_lock_out_the_owner(cluster, owner):
+    s3, bucket = cluster.s3(0, owner), new_bucket(cluster, owner, "k")
+
+    def statuses():
+        return {cluster.raw("GET", f"/{bucket}/k", key=owner, node=node).status for node in range(3)}
+
+    link = cluster.api("POST", f"/v1/links/s3/{bucket}/k", key=owner).json()["url"]
+    assert statuses() == {200}
+    text = put_policy(s3, bucket, rule("Deny", "*", "*", "*"))
+    assert statuses() == {403}
+    assert cluster.api("GET", link).status == 403
+    assert s3.get_bucket_policy(Bucket=bucket)["Policy"] == text
+    s3.delete_bucket_policy(Bucket=bucket)
+    assert statuses() == {200}
+
+
+def test_an_absent_setting_is_404(cluster, bucket):
+    for name, code in {
+        "policy": "NoSuchBucketPolicy",
+        "publicAccessBlock": "NoSuchPublicAccessBlockConfiguration",
+        "lifecycle": "NoSuchLifecycleConfiguration",
+        "object-lock": "ObjectLockConfigurationNotFoundError",
+        "replication": "ReplicationConfigurationNotFoundError",
+        "website": "NoSuchWebsiteConfiguration",
+        "ownershipControls": "OwnershipControlsNotFoundError",
+    }.items():
+        assert cluster.raw("GET", f"/{bucket}?{name}").error == (404, code)
+        assert cluster.raw("GET", f"/missing?{name}").error == (404, "NoSuchBucket")
+
+
+def test_tags_of_older_versions_show_until_the_first_change(cluster, s3, bucket):
+    cluster.dfs("xattr", "set", f"/s3/{bucket}", "user.s3.tags", "a=1")
+    assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == [{"Key": "a", "Value": "1"}]
+    s3.delete_bucket_tagging(Bucket=bucket)
+    assert error_of(s3.get_bucket_tagging, Bucket=bucket) == (404, "NoSuchTagSet")
+
+
+def test_the_public_access_block_covers_acls_and_policies(cluster, s3, bucket):
+    where, public = {"Bucket": bucket, "Key": "acl"}, rule("Allow", "*", "GetObject", "/policy")
+    s3.put_object(**where, ACL="public-read")
+    s3.put_object(Bucket=bucket, Key="policy")
+    acl = {name: s3.get_object_acl(**where)[name] for name in ["Owner", "Grants"]}
+    text = put_policy(s3, bucket, public)
+    assert {unsigned(cluster, f"/{bucket}/{key}").status for key in ["acl", "policy"]} == {200}
+    names = ["BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"]
+    s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=dict.fromkeys(names, True))
+    assert {unsigned(cluster, f"/{bucket}/{key}").status for key in ["acl", "policy"]} == {403}
+    assert error_of(s3.put_bucket_policy, Bucket=bucket, Policy=text) == DENIED
+    assert error_of(s3.put_object, **where, ACL="public-read") == DENIED
+    assert error_of(s3.put_object_acl, **where, AccessControlPolicy=acl) == DENIED
+    assert error_of(s3.put_bucket_acl, Bucket=bucket, AccessControlPolicy=acl) == DENIED
+
+
+@pytest.mark.slow
+def test_no_copy_carries_a_policy_and_no_rollback_or_sync_changes_one(cluster, s3, bucket, tmp_path):
+    top = f"/s3/{bucket}"
+    s3.put_object(Bucket=bucket, Key="k")
+    put_policy(s3, bucket, rule("Allow", "*", "GetObject", "*"))
+    cluster.dfs("snapshot", "create", top, "s")
+    cluster.dfs("cp", "-r", "-a", top, f"{top}-copy")
+    cluster.dfs("snapshot", "clone", top, "s", f"{top}-clone")
+    cluster.dfs("sync", "-a", f"dfs:{top}", tmp_path / "local")
+    cluster.dfs("sync", "-a", tmp_path / "local", f"dfs:{top}-sync")
+    for copy in [f"{bucket}-{name}" for name in ["copy", "clone", "sync"]]:
+        assert keys_of(s3, copy) == ["k"]
+        assert cluster.dfs("xattr", "rm", f"/s3/{copy}", XATTR, status=None).returncode != 0
+    text = put_policy(s3, bucket, rule("Allow", "*", "ListBucket", ""))
+    for command in [["snapshot", "rollback", top, "s"], ["sync", "-a", tmp_path / "local", f"dfs:{top}"]]:
+        cluster.dfs("xattr", "set", top, "user.later", "1")
+        cluster.dfs(*command)
+        assert cluster.dfs("xattr", "ls", top).stdout == b""
+        assert s3.get_bucket_policy(Bucket=bucket)["Policy"] == text
+
+
+@pytest.mark.slow
+def test_a_new_bucket_does_not_inherit_the_policy_of_its_name(cluster, s3, bucket):
+    put_policy(s3, bucket, rule("Allow", "*", "ListBucket", ""))
+    assert unsigned(cluster, f"/{bucket}").status == 200
+    s3.delete_bucket(Bucket=bucket)
+    s3.create_bucket(Bucket=bucket)
+    assert unsigned(cluster, f"/{bucket}").error == DENIED
+
+
+@pytest.mark.slow
+def test_mc_anonymous(cluster, s3, bucket, tmp_path):
+    provide("need_conda", "minio-client=2025.08.13.08.35.41")
+    key, prefix = cluster.admin_key, f"dfs/{bucket}/public"
+
+    def mc(*args):
+        return subprocess.check_output(["mc", "--config-dir", tmp_path, *args], text=True, timeout=60)
+
+    def statuses():
+        return [unsigned(cluster, f"/{bucket}/{name}").status for name in ["public/k", "secret"]]
+
+    mc("alias", "set", "dfs", cluster.nodes[0].s3_url, key.access_key, key.secret_key)
+    for name in ["public/k", "secret"]:
+        s3.put_object(Bucket=bucket, Key=name)
+    for level, status in [("upload", 403), ("public", 200), ("private", 403), ("download", 200)]:
+        mc("anonymous", "set", level, prefix)
+        assert f"is `{level}`" in mc("anonymous", "get", prefix)
+        assert statuses() == [status, 403]
+    links = mc("anonymous", "--recursive", "links", f"dfs/{bucket}").split()
+    assert links == [f"{cluster.nodes[0].s3_url}/{bucket}/public/k"]
