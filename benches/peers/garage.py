@@ -3,6 +3,7 @@
 import re
 import secrets
 
+from e2e.harness import stores
 from network import HOSTS, address
 
 from .system import Rclone, System
@@ -26,7 +27,7 @@ api_bind_addr = "{address}:3900"
 
 class Garage(System):
     title = "Garage"
-    conda_package = "garage=2.2.0"
+    conda_package = stores.GARAGE
 
     def start(self):
         secret = secrets.token_hex(32)

@@ -2,7 +2,7 @@
 
 import shutil
 
-from e2e.harness import provide, tls
+from e2e.harness import provide, stores, tls
 from network import HOSTS, address
 
 from .system import ACCESS_KEY, SECRET_KEY, Rclone, System
@@ -10,7 +10,7 @@ from .system import ACCESS_KEY, SECRET_KEY, Rclone, System
 
 class Minio(System):
     title = "MinIO"
-    conda_package = "minio-server=2025.01.20.14.49.07"
+    conda_package = stores.MINIO
     scheme = "http"
 
     def start(self):

@@ -25,6 +25,7 @@ _NAMES = [
     "snapshots",
     "growth",
     "buckets",
+    "migration",
     "namespace",
     "directory",
     "upload_memory",

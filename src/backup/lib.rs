@@ -21,3 +21,4 @@ mod storage;
 pub use accounts::{restore_accounts, restore_user_quotas};
 pub use create::{CreateOptions, CreateReport, create_backup};
 pub use restore::RestoreSource;
+pub use storage::S3Bucket;

@@ -126,6 +126,18 @@ json_view! {
     }
 }
 
+/// The summary of a sync from S3.
+#[derive(Serialize)]
+pub struct ImportJson<'a> {
+    /// What every sync counts.
+    #[serde(flatten)]
+    pub sync: SyncJson<'a>,
+    /// Copied objects of which only the length could be verified.
+    pub unverified: u64,
+    /// Failed keys that a tree cannot hold.
+    pub invalid_keys: u64,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -13,7 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["client", "node"],
     &["json", "gateway-server", "backup"],
     &["gateway-s3", "gateway-http", "gateway-fuse"],
-    &["loadgen", "scale", "sim", "fuzzing"],
+    &["import", "loadgen", "scale", "sim", "fuzzing"],
     &["cmd"],
 ];
 

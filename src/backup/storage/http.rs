@@ -1,7 +1,10 @@
-//! The HTTP client that `object_store` sends its requests through.
+//! The HTTP client for all requests to S3.
 
 use crate::storage::connector::{Connector, STALL_TIMEOUT};
 use async_trait::async_trait;
+use bytes::Bytes;
+use http::Response;
+use http_body::Body as _;
 use http_body_util::BodyExt;
 use hyper_util::client::legacy::{self, Client};
 use hyper_util::rt::TokioExecutor;
@@ -15,6 +18,8 @@ use tokio::time::timeout;
 
 /// No response is larger than a pack.
 const RESPONSE_BYTES_MAX: usize = 65 << 20;
+/// More than 8 KiB of metadata can have. The default is 100.
+const HEADERS_MAX: usize = 700;
 /// A request may take as long as its body needs at this rate. TCP detects a stalled one earlier.
 const UPLOAD_BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 
@@ -24,7 +29,36 @@ pub struct HttpTransport(Client<Connector, HttpRequestBody>);
 
 impl HttpTransport {
     pub fn new(connector: Connector) -> HttpTransport {
-        HttpTransport(Client::builder(TokioExecutor::new()).build(connector))
+        let mut builder = Client::builder(TokioExecutor::new());
+        HttpTransport(builder.http1_max_headers(HEADERS_MAX).build(connector))
+    }
+
+    /// Reads the entire response, so that its size is bounded and a broken one is retried.
+    pub async fn fetch(
+        &self,
+        request: HttpRequest,
+        bytes_max: usize,
+    ) -> Result<Response<Bytes>, HttpError> {
+        let upload_seconds = request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN;
+        let limit = STALL_TIMEOUT + Duration::from_secs(upload_seconds);
+        let response = timeout(limit, self.send(request))
+            .await
+            .map_err(timed_out)?;
+        let (head, mut body) = response.map_err(request_failed)?.into_parts();
+        let declared = body.size_hint().lower().min(bytes_max as u64);
+        let mut bytes = Vec::with_capacity(declared as usize);
+        while let Some(frame) = timeout(STALL_TIMEOUT, body.frame())
+            .await
+            .map_err(timed_out)?
+        {
+            let frame = frame.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
+            bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+            if bytes.len() > bytes_max {
+                let cause = io::Error::other("the response is too large");
+                return Err(HttpError::new(HttpErrorKind::Decode, cause));
+            }
+        }
+        Ok(Response::from_parts(head, bytes.into()))
     }
 
     fn send(&self, request: HttpRequest) -> legacy::ResponseFuture {
@@ -40,27 +74,9 @@ impl HttpConnector for HttpTransport {
 
 #[async_trait]
 impl HttpService for HttpTransport {
-    /// Reads the entire response, so that its size is bounded and a broken one is retried.
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let upload_seconds = request.body().content_length() as u64 / UPLOAD_BYTES_PER_SECOND_MIN;
-        let limit = STALL_TIMEOUT + Duration::from_secs(upload_seconds);
-        let response = timeout(limit, self.send(request))
-            .await
-            .map_err(timed_out)?;
-        let (head, mut body) = response.map_err(request_failed)?.into_parts();
-        let mut bytes: Vec<u8> = Vec::new();
-        while let Some(frame) = timeout(STALL_TIMEOUT, body.frame())
-            .await
-            .map_err(timed_out)?
-        {
-            let frame = frame.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
-            bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
-            if bytes.len() > RESPONSE_BYTES_MAX {
-                let cause = io::Error::other("the response is too large");
-                return Err(HttpError::new(HttpErrorKind::Decode, cause));
-            }
-        }
-        Ok(HttpResponse::from_parts(head, bytes.into()))
+        let response = self.fetch(request, RESPONSE_BYTES_MAX).await?;
+        Ok(response.map(Into::into))
     }
 }
 

@@ -10,6 +10,7 @@ use dfs_env::Env;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{ListResult, ObjectStore, ObjectStoreExt, RetryConfig, RetryError};
+use std::fmt::Display;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ const RETRIES_MAX: usize = 20;
 const FIRST_RETRIES_MAX: usize = 3;
 /// No retry starts later than this after the first attempt.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
+
+type Cause = dyn std::error::Error + 'static;
 
 /// The objects below one prefix.
 pub struct S3Storage {
@@ -35,18 +38,8 @@ impl S3Storage {
     /// # Errors
     /// `usage` for an invalid location or variable.
     pub fn new(env: Env, location: &str) -> Result<S3Storage> {
-        let invalid =
-            |cause: String| Error::usage(format!("invalid S3 location or settings ({cause})"));
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-        if bucket.is_empty() || !bucket.bytes().all(is_name) {
-            return Err(invalid("bad bucket name".into()).hint("write s3://BUCKET/PREFIX"));
-        }
-        let builder = AmazonS3Builder::from_env()
-            .with_bucket_name(bucket)
-            .with_disable_bulk_delete(true)
-            .with_http_connector(HttpTransport::new(Connector::new(env)?));
-        ensure_usable(&builder)?;
+        let builder = configure(bucket, HttpTransport::new(Connector::new(env)?))?;
         let client = |max_retries| {
             let retry = RetryConfig {
                 max_retries,
@@ -54,11 +47,11 @@ impl S3Storage {
                 ..RetryConfig::default()
             };
             let built = builder.clone().with_retry(retry).build();
-            built.map_err(|error| invalid(error.to_string()))
+            built.map_err(invalid)
         };
         Ok(S3Storage {
             bucket: bucket.to_owned(),
-            prefix: Path::parse(prefix).map_err(|error| invalid(error.to_string()))?,
+            prefix: Path::parse(prefix).map_err(invalid)?,
             client: client(RETRIES_MAX)?,
             first_client: client(FIRST_RETRIES_MAX)?,
         })
@@ -77,20 +70,10 @@ impl S3Storage {
     }
 
     fn error(&self, verb: &str, key: &Path, error: &object_store::Error) -> Error {
-        let (status, body) = response(error).unwrap_or_default();
-        let s3_code = element(body, "Code");
-        let (code, hint) = classify(status, s3_code);
-        let cause = if status == 0 {
-            causes(error)
-                .last()
-                .map(|cause| cause.to_string())
-                .unwrap_or_default()
-        } else {
-            format!("HTTP {status} {s3_code}: {}", element(body, "Message"))
+        let error = match response(error) {
+            Some((status, body)) => rejected(verb, status, body),
+            None => unanswered(verb, error),
         };
-        let cause = cause.trim_end_matches([' ', ':', '.']);
-        let mut error = Error::new(code, format!("cannot {verb} ({cause:.300})"));
-        error.hint = hint.map(str::to_owned);
         error.at(format!("s3://{}/{key}", self.bucket))
     }
 }
@@ -142,6 +125,44 @@ impl Storage for S3Storage {
     async fn sync(&self, _: &str) -> Result<()> {
         Ok(())
     }
+}
+
+/// Returns the settings for a bucket, from the `AWS_` environment variables.
+pub(super) fn configure(bucket: &str, transport: HttpTransport) -> Result<AmazonS3Builder> {
+    let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+    if bucket.is_empty() || !bucket.bytes().all(is_name) {
+        return Err(invalid("bad bucket name").hint("write s3://BUCKET/PREFIX"));
+    }
+    let builder = AmazonS3Builder::from_env()
+        .with_bucket_name(bucket)
+        .with_disable_bulk_delete(true)
+        .with_http_connector(transport);
+    ensure_usable(&builder)?;
+    Ok(builder)
+}
+
+pub(super) fn invalid(cause: impl Display) -> Error {
+    Error::usage(format!("invalid S3 location or settings ({cause})"))
+}
+
+/// Returns the error for a response that is no success. `verb` is what has failed.
+pub(super) fn rejected(verb: &str, status: u16, body: &str) -> Error {
+    let s3_code = element(body, "Code");
+    let cause = format!("HTTP {status} {s3_code}: {}", element(body, "Message"));
+    failure(verb, &cause, classify(status, s3_code))
+}
+
+/// Returns the error for a request that got no response.
+pub(super) fn unanswered(verb: &str, error: &Cause) -> Error {
+    let cause = causes(error).last().unwrap_or(error);
+    failure(verb, &cause.to_string(), classify(0, ""))
+}
+
+fn failure(verb: &str, cause: &str, (code, hint): (Code, Option<&str>)) -> Error {
+    let cause = cause.trim_end_matches([' ', ':', '.']);
+    let mut error = Error::new(code, format!("cannot {verb} ({cause:.300})"));
+    error.hint = hint.map(str::to_owned);
+    error
 }
 
 /// Rejects settings that would otherwise fail late and with an obscure cause.
@@ -199,8 +220,7 @@ fn name_in(folder: &Path, key: &Path) -> Option<String> {
     key.filename().filter(|_| key != folder).map(str::to_owned)
 }
 
-fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
-    let first: &(dyn std::error::Error + 'static) = error;
+fn causes(first: &Cause) -> impl Iterator<Item = &Cause> {
     std::iter::successors(Some(first), |&error| error.source())
 }
 
@@ -214,7 +234,7 @@ fn response(error: &object_store::Error) -> Option<(u16, &str)> {
 }
 
 /// Returns the text of an element of an S3 error document, or nothing.
-fn element<'a>(xml: &'a str, name: &str) -> &'a str {
+pub(super) fn element<'a>(xml: &'a str, name: &str) -> &'a str {
     let after = xml.split_once(&format!("<{name}>")).unwrap_or_default().1;
     after.split_once('<').unwrap_or_default().0
 }

@@ -24,7 +24,7 @@ const IMMEDIATE_RETRIES_MAX: u32 = 2;
 
 /// How soon to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Backoff {
+pub enum Backoff {
     /// Without a pause: a better node is known.
     Immediate,
     /// After a short pause: another node is expected to take over soon.
@@ -35,7 +35,7 @@ pub(crate) enum Backoff {
 
 /// The deadline and backoff state of one operation.
 #[derive(Debug)]
-pub(crate) struct Retry {
+pub struct Retry {
     deadline: Instant,
     /// When to log the warning; `None`: disabled, or already logged.
     warn_at: Option<Instant>,
@@ -51,7 +51,8 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
-    pub(crate) fn within(timeout: Duration) -> Self {
+    /// Starts an operation that may take this long.
+    pub fn within(timeout: Duration) -> Self {
         Retry {
             deadline: deadline_in(timeout),
             warn_at: None,
@@ -105,12 +106,7 @@ impl Retry {
     ///
     /// An attempt that hit the user's rate limit does not count against the deadline, and neither
     /// does the pause after it: a limited client is slow, but does not fail.
-    pub(crate) async fn pause(
-        &mut self,
-        rng: &dyn Rng,
-        cause: Error,
-        backoff: Backoff,
-    ) -> Result<()> {
+    pub async fn pause(&mut self, rng: &dyn Rng, cause: Error, backoff: Backoff) -> Result<()> {
         if cause.is(Reason::RateLimited) {
             tracing::debug!("{}; waiting", cause.message);
             tokio::time::sleep(jittered(self.pause, rng.u64())).await;

@@ -11,10 +11,14 @@ use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::pipeline::uploader::Uploader;
 use crate::upload::source::UploadSource;
 use bytes::Bytes;
-use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, DfsPath, ETag, Precondition, S3Checksum, UploadId, Xattrs};
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{
+    ChunkHash, DfsPath, ETag, FeatureLevel, ImportedFrom, Precondition, S3Checksum, UploadId,
+    Xattrs,
+};
 use dfs_proto::{Data, ObjectOp, ObjectStep, Op, OpOutput, PutObject};
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
 
 /// Returns the operation that commits content with this hash, or rejects the content.
@@ -65,6 +69,43 @@ impl<'a> Objects<'a> {
         let options = StoreOptions::default();
         let done = self.put_body(&target.path, body, options, &reserve, Box::new(put));
         Ok(done.await?.etag)
+    }
+
+    /// Like [`put`](Self::put), for the copy of an object of another store. The version records
+    /// `source`, and gets its time.
+    pub fn import(
+        self,
+        target: &'a ObjectTarget,
+        source: ImportedFrom,
+        body: BoxStream<'a, Result<Bytes>>,
+        size: u64,
+        finish: Box<dyn FnOnce() -> Result<ObjectAttrs> + Send + 'a>,
+    ) -> BoxFuture<'a, Result<ETag>> {
+        Box::pin(async move {
+            let reserve = |upload| target.reserve(upload);
+            let import = |data, hash| {
+                let object = target.object(data, hash, finish()?);
+                Ok(target.op(ObjectStep::Import(object, source)))
+            };
+            let body = UploadSource::body(body, Some(size), false);
+            let options = StoreOptions::default();
+            let done = self.put_body(&target.path, body, options, &reserve, Box::new(import));
+            Ok(done.await?.etag)
+        })
+    }
+
+    /// Checks that all nodes supported [`import`](Self::import) when this client connected.
+    ///
+    /// # Errors
+    /// `conflict`, naming a node that must be upgraded.
+    pub async fn ensure_imports_supported(self) -> Result<()> {
+        let needed = FeatureLevel::V0_28;
+        if self.rpc.with_hello(|hello| hello.feature_level()) >= needed {
+            return Ok(());
+        }
+        let error = Reason::UnknownRequest.into();
+        let admin = self.client.admin();
+        Err(admin.upgrade_needed(error, needed, "import objects").await)
     }
 
     /// Writes the content of an open version as an object, and returns the new version. Chunks are
@@ -147,13 +188,17 @@ impl ObjectTarget {
     }
 
     fn put(&self, data: Data, hash: Option<ChunkHash>, attrs: ObjectAttrs) -> Op {
-        self.op(ObjectStep::Put(PutObject {
+        self.op(ObjectStep::Put(self.object(data, hash, attrs)))
+    }
+
+    fn object(&self, data: Data, hash: Option<ChunkHash>, attrs: ObjectAttrs) -> PutObject {
+        PutObject {
             precondition: self.precondition,
             data,
             hash,
             xattrs: attrs.xattrs,
             checksum: attrs.checksum,
-        }))
+        }
     }
 
     fn op(&self, step: ObjectStep) -> Op {

@@ -61,7 +61,7 @@ pub(super) struct Tally<'a> {
 
 impl SyncReport {
     /// Counts a change that was made.
-    pub(crate) fn count(&mut self, change: SyncChange, not_kept: NotKept) {
+    pub fn count(&mut self, change: SyncChange, not_kept: NotKept) {
         self.not_kept += not_kept;
         match change {
             SyncChange::Copy => self.copied += 1,
@@ -69,6 +69,16 @@ impl SyncReport {
             SyncChange::Update => self.updated += 1,
             SyncChange::Delete => self.deleted += 1,
         }
+    }
+
+    /// Counts an entry as a conflict or as failed, and returns the error to report.
+    pub fn count_failure(&mut self, error: Error) -> Error {
+        let error = reword(error);
+        match error.code {
+            Code::Conflict => self.conflicts += 1,
+            _ => self.failed += 1,
+        }
+        error
     }
 
     /// Counts the files that an upload or a download has written.
@@ -93,11 +103,7 @@ impl Progress for Tally<'_> {
     }
 
     fn failed(&self, error: &Error) {
-        let error = reword(error.clone());
-        match error.code {
-            Code::Conflict => self.report.lock().conflicts += 1,
-            _ => self.report.lock().failed += 1,
-        }
+        let error = self.report.lock().count_failure(error.clone());
         match &self.sole_failure {
             Some(failure) => *failure.lock() = Some(error),
             None => self.progress.failed(&error),

@@ -28,7 +28,7 @@ const BURSTS_PER_SECOND: u64 = 4;
 const CONCURRENT_CHUNKS_MAX: usize = 64;
 
 /// The network limits of one transfer. Its memory comes from the client's pool.
-pub(crate) struct Pacer {
+pub struct Pacer {
     window_bytes: u64,
     bytes_per_second: Option<u64>,
     /// Enforces that rate. All streams share it, in the order in which they ask.
@@ -39,7 +39,7 @@ pub(crate) struct Pacer {
 
 impl Pacer {
     /// Creates a pacer for at most `window_bytes` in flight. `None`: the bandwidth is unlimited.
-    pub(crate) fn new(window_bytes: u64, bytes_per_second: Option<u64>) -> Pacer {
+    pub fn new(window_bytes: u64, bytes_per_second: Option<u64>) -> Pacer {
         let bytes_per_second = bytes_per_second.map(|rate| rate.max(1));
         let bucket = bytes_per_second.map(|rate| TokenBucket::per_second(rate).with_burst(BURST));
         Pacer {
@@ -51,7 +51,7 @@ impl Pacer {
     }
 
     /// Waits until the bandwidth limit allows `bytes` more. A stream calls this for each piece.
-    pub(crate) async fn throttle(&self, bytes: u64) {
+    pub async fn throttle(&self, bytes: u64) {
         if let Some(bucket) = &self.bucket {
             let now = Instant::now();
             let delay = bucket.lock().take(bytes, now);
@@ -70,7 +70,7 @@ impl Pacer {
     }
 
     /// Returns how many bytes a download may request at once; `None`: the bandwidth is unlimited.
-    pub(crate) fn burst_bytes(&self) -> Option<u64> {
+    pub fn burst_bytes(&self) -> Option<u64> {
         let rate = self.bytes_per_second?;
         Some(rate.div_ceil(BURSTS_PER_SECOND))
     }

@@ -8,7 +8,8 @@ use dfs_client::{GetReport, NotKept, PutReport, SyncChange, SyncReport, TreeRepo
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
 use dfs_core::types::Kind;
-use dfs_json::{GetJson, PutJson, SyncChangeJson, SyncJson, TreeJson};
+use dfs_import::ImportReport;
+use dfs_json::{GetJson, ImportJson, PutJson, SyncChangeJson, SyncJson, TreeJson};
 
 /// Prints a written file: always with `--json`, otherwise only if `text` is set.
 pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
@@ -119,6 +120,25 @@ pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -
     let failed = failed(sync.failed);
     cx.out.line(format_args!(
         "{target}: {copied} copied, {unchanged} unchanged{others}{sent}{lost}{failed}"
+    ))
+}
+
+/// Prints the summary of a sync from S3.
+pub fn show_import(cx: &Context, target: &str, import: &ImportReport, dry_run: bool) -> Outcome {
+    if cx.json() {
+        return cx.out.json(&ImportJson {
+            sync: SyncJson(&import.sync),
+            unverified: import.unverified,
+            invalid_keys: import.invalid_keys,
+        });
+    }
+    show_sync(cx, target, &import.sync, dry_run)?;
+    if cx.quiet() || import.unverified == 0 {
+        return Ok(());
+    }
+    let objects = Count(import.unverified, "object", "objects");
+    cx.out.line(format_args!(
+        "only the length of {objects} was verified (the source has no usable ETag or checksum)"
     ))
 }
 

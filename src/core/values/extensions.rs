@@ -110,6 +110,19 @@ impl Extension for ErasedVersions {
     const TAG: u16 = 4;
 }
 
+/// The object of another S3 store that a file version is a copy of. It is the writer's claim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportedFrom {
+    /// Its `Last-Modified`, which S3 shows for the copy too.
+    pub modified: Timestamp,
+    /// The XXH3-64 of its ETag without quotes. That ETag can be any text.
+    pub etag_hash: u64,
+}
+
+impl Extension for ImportedFrom {
+    const TAG: u16 = 6;
+}
+
 /// The access time, if a client has set one. Reads never change it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessTime(pub Timestamp);

@@ -30,8 +30,8 @@ mod xattrs;
 pub use attrs::{Attrs, Kind, MODE_BITS, SET_ID_BITS};
 pub use etag::{ETag, Precondition, Replacement};
 pub use extensions::{
-    AccessTime, ChangedRanges, ErasedVersions, Extension, Extensions, Generation, MultipartUpload,
-    S3Checksum,
+    AccessTime, ChangedRanges, ErasedVersions, Extension, Extensions, Generation, ImportedFrom,
+    MultipartUpload, S3Checksum,
 };
 pub use extent::{ChunkId, ChunkRange, Extent, PageRef};
 pub use feature_level::FeatureLevel;

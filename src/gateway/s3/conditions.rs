@@ -116,7 +116,7 @@ impl Names {
 
     /// Like [`Names::check`], for a file version.
     pub(crate) fn check_file(&self, headers: &HeaderMap, file: &FileInfo) -> Result<(), Unmet> {
-        self.check(headers, &etag::of(file), &etag::time(file.committed()))
+        self.check(headers, &etag::of(file), &etag::modified(file))
     }
 }
 

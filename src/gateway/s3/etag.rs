@@ -8,7 +8,7 @@
 //!
 //! The suffix keeps clients from taking an ETag for an MD5.
 
-use dfs_client::types::{self, FileInfo, Precondition, S3Checksum};
+use dfs_client::types::{self, FileInfo, ImportedFrom, Precondition, S3Checksum};
 use hex_simd::AsciiCase;
 use s3s::{S3Result, dto, s3_error};
 use time::OffsetDateTime;
@@ -80,6 +80,14 @@ pub(crate) fn parse_version_id(text: Option<&str>) -> S3Result<Option<types::ETa
             )
         }),
     }
+}
+
+/// Returns `Last-Modified`: the time of the commit, or for an imported object that of its source.
+pub(crate) fn modified(file: &FileInfo) -> dto::Timestamp {
+    let committed = file.committed();
+    let source = file.attrs.extensions.get::<ImportedFrom>();
+    // With a time in the future, `If-Modified-Since` would miss the next versions.
+    time(source.map_or(committed, |source| source.modified.min(committed)))
 }
 
 /// Returns a time in whole seconds, so that a listing and `Last-Modified` agree. A time that HTTP

@@ -23,7 +23,7 @@ pub(super) fn needs_space(op: &Op) -> bool {
             ObjectStep::Reserve { .. }
             | ObjectStep::PutDirMarker { .. }
             | ObjectStep::PutDirMarkerWith { .. } => true,
-            ObjectStep::Put(put) => put.data.staged.is_none(),
+            ObjectStep::Put(put) | ObjectStep::Import(put, _) => put.data.staged.is_none(),
             ObjectStep::Delete { .. } | ObjectStep::DeleteDirMarker | ObjectStep::DeleteBucket => {
                 false
             }

@@ -2,7 +2,9 @@
 //! variants, never reorder. `docs/design/interfaces/s3.md` has the rules.
 
 use crate::change::data::Data;
-use dfs_core::types::{ChunkHash, DfsPath, ETag, Precondition, S3Checksum, UploadId, Xattrs};
+use dfs_core::types::{
+    ChunkHash, DfsPath, ETag, ImportedFrom, Precondition, S3Checksum, UploadId, Xattrs,
+};
 use serde::{Deserialize, Serialize};
 
 /// A change of the key at `path`. A rename is an [`Op::Rename`](crate::Op::Rename) with
@@ -47,6 +49,9 @@ pub enum ObjectStep {
         /// Replaces the directory's attributes `user.mime_type` and `user.s3.*`.
         xattrs: Xattrs,
     },
+    /// Like `Put`. The version records its source, and gets that object's time as its mtime. Needs
+    /// state machine version 10.
+    Import(PutObject, ImportedFrom),
 }
 
 /// A version of an object.

@@ -236,7 +236,9 @@ impl Op {
             Op::Stage { extents, .. } => extents.iter().collect(),
             Op::Posix { op, .. } => op.extents(),
             Op::Object(op) => match &op.step {
-                ObjectStep::Put(put) => put.data.extents.iter().collect(),
+                ObjectStep::Put(put) | ObjectStep::Import(put, _) => {
+                    put.data.extents.iter().collect()
+                }
                 ObjectStep::Reserve { .. }
                 | ObjectStep::Delete { .. }
                 | ObjectStep::PutDirMarker { .. }

@@ -13,8 +13,8 @@ use crate::state::{attrs, changelog, entries, precondition, versions};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
-    Attrs, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation, Inode, Kind,
-    Precondition, SET_ID_BITS, Special, Xattrs,
+    Attrs, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation, ImportedFrom,
+    Inode, Kind, Precondition, SET_ID_BITS, Special, Xattrs,
 };
 use dfs_proto::{AttrChanges, Body, Data, Edit, Effect, OpOutput, Target, Write, XattrChange};
 use std::borrow::Cow;
@@ -127,7 +127,9 @@ pub(crate) fn write_object(
     if matches!(precondition, Precondition::Any | Precondition::Is(_)) {
         return reject(Reason::PreconditionRequired);
     }
+    let source = object.fields.get::<ImportedFrom>();
     let attrs = AttrChanges {
+        mtime: source.map(|source| source.modified),
         xattrs: Some(Box::new(XattrChange::Replace(object.xattrs.clone()))),
         ..AttrChanges::default()
     };

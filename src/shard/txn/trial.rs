@@ -178,9 +178,10 @@ pub fn cleared_path(op: &Op) -> Option<&DfsPath> {
             ..
         } => Some(to),
         Op::Object(op) => match op.step {
-            ObjectStep::Reserve { .. } | ObjectStep::Put(_) | ObjectStep::DeleteBucket => {
-                Some(&op.path)
-            }
+            ObjectStep::Reserve { .. }
+            | ObjectStep::Put(_)
+            | ObjectStep::Import(..)
+            | ObjectStep::DeleteBucket => Some(&op.path),
             ObjectStep::Delete { .. }
             | ObjectStep::PutDirMarker { .. }
             | ObjectStep::PutDirMarkerWith { .. }

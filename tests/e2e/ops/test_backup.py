@@ -6,17 +6,15 @@ import os
 import re
 import shutil
 import signal
-import socket
 import stat
 import subprocess
 import textwrap
 
 import pytest
 
-from e2e.harness import MIB, REPOSITORY, Cluster, Shell, provide, random_bytes, run, running, until
+from e2e.harness import MIB, REPOSITORY, Cluster, Shell, random_bytes, run, stores, until
 
 GUIDE = REPOSITORY / "docs/guide/operate/backup.md"
-MINIO = "minio-server=2025.01.20.14.49.07"
 
 
 def write_tree(root, files):
@@ -153,20 +151,8 @@ def test_the_drill_with_another_dfs_as_the_repository(cluster, s3, new_cluster, 
 @pytest.mark.root
 @pytest.mark.slow
 def test_the_drill_with_minio_and_a_real_tree(new_cluster, tmp_path):
-    provide("need_conda", MINIO)
     run("cp", "-a", "/usr/include", tmp_path / "tree")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        address = f"127.0.0.1:{free.getsockname()[1]}"
-    user = "drill"
-    password = "drill-password"
-    server_env = {"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password, "HOME": str(tmp_path)}
-    server_env |= {"MINIO_CI_CD": "1", "MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
-    server = ["minio", "server", "--address", address, tmp_path / "minio"]
-    s3_env = {"AWS_ACCESS_KEY_ID": user, "AWS_SECRET_ACCESS_KEY": password}
-    s3_env |= {"AWS_REGION": "us-east-1", "AWS_ENDPOINT_URL": f"http://{address}"}
-    put = ["curl", "-fs", "-XPUT", "--aws-sigv4", "aws:amz:us-east-1:s3", "--user", f"{user}:{password}"]
-    with running(*server, log=tmp_path / "minio.log", env=server_env):
-        until(lambda: run(*put, f"{address}/backups", status=None).returncode == 0, "MinIO has a bucket")
+    with stores.minio(tmp_path, "backups") as s3_env:
         run_drill(new_cluster, 3, tmp_path, s3_env)
 
 

@@ -1,4 +1,4 @@
-//! `dfs sync`: makes a remote tree like a local one, or the reverse.
+//! `dfs sync`: makes a remote tree like a local one, or the reverse, or imports a bucket.
 
 use crate::args::lock_token::LockFlag;
 use crate::args::operands::prefixed_remote;
@@ -6,9 +6,10 @@ use crate::args::transfer::RateFlag;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::progress::Bar;
-use crate::support::transfer::{show_sync, sync_outcome};
+use crate::support::transfer::{show_import, show_sync, sync_outcome};
 use dfs_client::{Direction, Excludes, SyncOptions};
 use dfs_core::error::Error;
+use dfs_import::{Source, import_objects};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -24,7 +25,10 @@ dfs sync --delete --dry-run site dfs:/www/site
 dfs sync -a --checksum dfs:/backup/home /home
 
 # Mirror a project without its build output, at no more than 10 MiB per second
-dfs sync --delete --exclude target/ --bwlimit 10MiB . dfs:/src/app";
+dfs sync --delete --exclude target/ --bwlimit 10MiB . dfs:/src/app
+
+# Import a bucket from the S3 server at $AWS_ENDPOINT_URL
+dfs sync s3://photos dfs:/s3/photos";
 
 /// Make a directory or file like another, copying only what differs
 ///
@@ -38,6 +42,10 @@ dfs sync --delete --exclude target/ --bwlimit 10MiB . dfs:/src/app";
 /// An entry that someone else changes during the sync is reported as a conflict and left alone. The
 /// exit status is then 10, as after any failure of a single entry. To complete an interrupted sync,
 /// run it again.
+///
+/// With `s3://BUCKET[/PREFIX]` as SRC, objects are verified and imported with their times, ETags,
+/// headers and tags; -a also compares the headers and tags of unchanged ones. Keys that a tree cannot
+/// hold are reported. Set AWS_ENDPOINT_URL, AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -63,7 +71,7 @@ pub struct Args {
     rate: RateFlag,
     #[command(flatten)]
     lock: LockFlag,
-    /// The source: a local path or dfs:/PATH
+    /// The source: a local path, dfs:/PATH or s3://BUCKET/PREFIX
     #[arg(value_name = "SRC")]
     source: OsString,
     /// The destination: dfs:/PATH or a local path
@@ -72,6 +80,26 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let options = SyncOptions {
+        archive: args.archive,
+        delete: args.delete,
+        dry_run: args.dry_run,
+        checksum: args.checksum,
+        into_dir: args.target.as_bytes().ends_with(b"/"),
+        excludes: Excludes::parse(&args.exclude)?,
+        window_bytes: cx.window_bytes(),
+        bytes_per_second: args.rate.bwlimit,
+        jobs: args.jobs.map_or(SyncOptions::default().jobs, usize::from),
+    };
+    if let Some(location) = args.source.as_bytes().strip_prefix(b"s3://") {
+        return import(location, &args, &options, cx).await;
+    }
+    if args.target.as_bytes().starts_with(b"s3://") {
+        let error = Error::usage("only SRC can be in S3");
+        return Err(error
+            .hint("to export, use an S3 client such as rclone")
+            .into());
+    }
     let (direction, local, remote) = match (
         prefixed_remote(&args.source)?,
         prefixed_remote(&args.target)?,
@@ -87,17 +115,6 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         let error = Error::usage("the local path is empty");
         return Err(error.hint("use . for the current directory").into());
     }
-    let options = SyncOptions {
-        archive: args.archive,
-        delete: args.delete,
-        dry_run: args.dry_run,
-        checksum: args.checksum,
-        into_dir: args.target.as_bytes().ends_with(b"/"),
-        excludes: Excludes::parse(&args.exclude)?,
-        window_bytes: cx.window_bytes(),
-        bytes_per_second: args.rate.bwlimit,
-        jobs: args.jobs.map_or(SyncOptions::default().jobs, usize::from),
-    };
     let client = match direction {
         Direction::Push => cx.connect_to_change(&args.lock, [&remote]).await?,
         Direction::Pull => cx.connect().await?,
@@ -112,4 +129,20 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let report = report?;
     show_sync(cx, &args.target.to_string_lossy(), &report, args.dry_run)?;
     sync_outcome(&report)
+}
+
+async fn import(location: &[u8], args: &Args, options: &SyncOptions, cx: &Context) -> Outcome {
+    let Some(target) = prefixed_remote(&args.target)? else {
+        let error = Error::usage("a source in S3 needs a remote DST");
+        return Err(error.hint("write it as dfs:/PATH").into());
+    };
+    let location = str::from_utf8(location).map_err(|_| Error::usage("SRC is not UTF-8"))?;
+    let source = Source::new(cx.env.clone(), location, cx.timeout())?;
+    let client = cx.connect_to_change(&args.lock, [&target]).await?;
+    let bar = Bar::for_changes(cx, args.dry_run);
+    let report = import_objects(&client, source, &target, options, &bar).await;
+    bar.finish()?;
+    let report = report?;
+    show_import(cx, &args.target.to_string_lossy(), &report, args.dry_run)?;
+    sync_outcome(&report.sync)
 }

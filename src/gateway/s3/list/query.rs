@@ -94,7 +94,7 @@ impl Summary {
         match entry {
             ScanEntry::Object { file, .. } => Some(Summary {
                 etag: etag::of(file),
-                modified: etag::time(file.committed()),
+                modified: etag::modified(file),
                 // At most `FILE_BYTES_MAX`.
                 size: file.size as i64,
                 owner: file.attrs.uid,

@@ -39,7 +39,7 @@ pub(crate) fn parts_of(file: &FileInfo, xattrs: &Xattrs) -> Option<Vec<StoredPar
 
 /// Records the parts of the content with this ETag. Their checksums must have one algorithm, or all
 /// be absent.
-pub(super) fn record(xattrs: &mut Xattrs, content: S3Checksum, parts: &[StoredPart]) {
+pub(crate) fn record(xattrs: &mut Xattrs, content: S3Checksum, parts: &[StoredPart]) {
     let mut runs = Vec::new();
     for run in parts.chunk_by(|one, next| one.size == next.size) {
         put_varint(&mut runs, 2 * run[0].size + u64::from(run.len() > 1));

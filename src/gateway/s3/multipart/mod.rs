@@ -16,7 +16,7 @@ mod target;
 mod upload;
 
 pub(crate) use complete::complete_multipart_upload;
-pub(crate) use layout::{StoredPart, parts_of};
+pub(crate) use layout::{StoredPart, parts_of, record as record_parts};
 pub(crate) use list::{list_multipart_uploads, list_parts};
 pub(crate) use upload::{
     abort_multipart_upload, create_multipart_upload, upload_part, upload_part_copy,

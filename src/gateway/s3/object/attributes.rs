@@ -49,7 +49,7 @@ pub(crate) async fn get_object_attributes(
         let file = object.file();
         let xattrs = object.xattrs();
         conditions::TARGET.check_file(&req.headers, file)?;
-        output.last_modified = Some(etag::time(file.committed()));
+        output.last_modified = Some(etag::modified(file));
         if wanted.contains(&Attribute::CHECKSUM) {
             output.checksum = metadata::checksum_of(file, xattrs).map(|checksum| {
                 let mut fields = dto::Checksum::default();

@@ -192,7 +192,7 @@ async fn find(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
     Ok(Answer {
         bytes: 0..file.size,
         etag: etag::of(file),
-        modified: etag::time(file.committed()),
+        modified: etag::modified(file),
         headers: metadata::to_headers(object.xattrs(), has_md5),
         object: Some(object),
     })

@@ -8,6 +8,7 @@ mod attributes;
 mod copy;
 mod delete;
 mod get;
+pub mod imported;
 mod put;
 mod rename;
 mod settings;

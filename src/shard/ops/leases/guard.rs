@@ -125,7 +125,7 @@ fn check(
             check_attrs(batch, caller, path)
         }
         Op::Object(op) => match op.step {
-            ObjectStep::Reserve { .. } | ObjectStep::Put(_) => {
+            ObjectStep::Reserve { .. } | ObjectStep::Put(_) | ObjectStep::Import(..) => {
                 check_object(batch, caller, &op.path)
             }
             ObjectStep::Delete { .. } => check_path(batch, caller, &op.path).map(drop),

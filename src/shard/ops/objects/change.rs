@@ -14,7 +14,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, checksum, entries, junctions, precondition, trash, versions};
 use dfs_core::error::Reason;
 use dfs_core::types::{
-    DfsPath, ETag, Extensions, FileInfo, Kind, Precondition, SET_ID_BITS, Xattrs,
+    DfsPath, ETag, Extensions, FileInfo, ImportedFrom, Kind, Precondition, SET_ID_BITS, Xattrs,
 };
 use dfs_proto::{Effect, ObjectOp, ObjectStep, OpOutput, PutObject};
 
@@ -33,7 +33,8 @@ pub(crate) fn apply(
             uploads::find_writable(batch, caller, &location, *precondition, Kind::File)?;
             uploads::reserve_at(batch, caller, &location, *upload)
         }
-        ObjectStep::Put(object) => put(batch, caller, op, object),
+        ObjectStep::Put(object) => put(batch, caller, op, object, None),
+        ObjectStep::Import(object, source) => put(batch, caller, op, object, Some(source)),
         ObjectStep::Delete {
             precondition,
             version,
@@ -55,11 +56,15 @@ fn put(
     caller: &Caller<'_>,
     op: &ObjectOp,
     object: &PutObject,
+    source: Option<&ImportedFrom>,
 ) -> StepResult<OpOutput> {
     let location = paths::target(batch, caller, &op.path, op.bucket_depth)?;
     let mut fields = Extensions::default();
     if let Some(checksum) = &object.checksum {
         fields.set(checksum);
+    }
+    if let Some(source) = source {
+        fields.set(source);
     }
     let new = NewObject {
         precondition: object.precondition,

@@ -3,7 +3,9 @@
 use super::values::{ETAG, S3_CHECKSUM, extents, xattrs};
 use super::{golden, golden_by_version};
 use crate::testing::path;
-use dfs_core::types::{ChunkHash, ErasedVersions, Extensions, Precondition, UploadId};
+use dfs_core::types::{
+    ChunkHash, ErasedVersions, Extensions, ImportedFrom, Precondition, Timestamp, UploadId,
+};
 use dfs_proto::{Data, ObjectOp, ObjectStep, Op, PutObject};
 
 pub fn op() -> Op {
@@ -13,6 +15,10 @@ pub fn op() -> Op {
 #[test]
 fn object_encoding_is_stable() {
     let precondition = Precondition::Supersede;
+    let source = ImportedFrom {
+        modified: Timestamp::new(1, 3).unwrap(),
+        etag_hash: 4,
+    };
     let steps = vec![
         ObjectStep::Reserve {
             upload: UploadId([1; 16]),
@@ -39,8 +45,24 @@ fn object_encoding_is_stable() {
             precondition,
             xattrs: xattrs(),
         },
+        ObjectStep::Import(
+            PutObject {
+                precondition,
+                data: Data {
+                    staged: None,
+                    extents: Vec::new(),
+                },
+                hash: None,
+                xattrs: xattrs(),
+                checksum: None,
+            },
+            source,
+        ),
     ];
-    golden_by_version("object-steps", [6, 6, 6, 6, 6, 7], steps);
+    golden_by_version("object-steps", [6, 6, 6, 6, 6, 7, 7, 7, 7, 8], steps);
+    let mut extensions = Extensions::default();
+    extensions.set(&source);
+    golden("imported-from", &extensions);
     let mut extensions = Extensions::default();
     extensions.set(&ErasedVersions(vec![(2, 3), (5, 8)]));
     golden("erased-versions", &extensions);
