@@ -41,7 +41,7 @@ const MINUTE_MS: u64 = 60_000;
 /// A larger slot row has the results of dozens of operations.
 const SMALL_ROW_BYTES_MAX: usize = 256;
 /// Total size of the larger rows that a split copies: the results of about a million operations.
-const COPIED_ROW_BYTES_MAX: usize = if cfg!(test) { 32 << 10 } else { 16 << 20 };
+const COPIED_ROW_BYTES_MAX: usize = 16 << 20;
 
 /// Applies a request unless it was applied before. Returns one result per operation.
 pub(crate) fn apply_request(
@@ -269,7 +269,7 @@ pub fn has_final_reply(view: &dyn KeyspaceRead, request: &Request) -> Result<boo
 }
 
 /// Replaces the row `last` of a slot, and maintains rule 2.
-fn store(
+pub(crate) fn store(
     batch: &mut WriteBatch<'_>,
     session: SessionId,
     slot: SessionSlot,
@@ -413,7 +413,7 @@ fn drop_oldest(
 /// Evicts the oldest large rows. A split copies all rows while writers wait, so their size needs a
 /// bound.
 pub(crate) fn trim_for_split(batch: &mut WriteBatch<'_>) -> Result<()> {
-    if !batch.header().has_name_ranges() {
+    if !batch.header().trims_replies() {
         return Ok(());
     }
     let table = keys::table(keys::SESSION_SLOTS);

@@ -19,6 +19,8 @@ const NAME_RANGES_VERSION: u32 = 9;
 const BUCKET_DOCUMENTS_VERSION: u32 = 10;
 /// The first version that has `ObjectStep::Import`.
 const IMPORTS_VERSION: u32 = 10;
+/// The first version that bounds the cached replies which a split copies.
+const TRIMMED_REPLIES_VERSION: u32 = 10;
 
 impl Header {
     /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
@@ -46,6 +48,11 @@ impl Header {
     /// Returns whether the shard can divide a directory by name range, as it can from dfs 0.27 on.
     pub fn has_name_ranges(&self) -> bool {
         self.state_machine >= NAME_RANGES_VERSION
+    }
+
+    /// Returns whether a split evicts large cached replies, as it does from dfs 0.28 on.
+    pub(crate) fn trims_replies(&self) -> bool {
+        self.state_machine >= TRIMMED_REPLIES_VERSION
     }
 
     /// Returns whether the shard accepts imported objects, as it does from dfs 0.28 on.

@@ -1,16 +1,19 @@
 //! Tests that split shards divide the tree between them, whether or not they share a keyspace.
 
-use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
+use crate::schema::records::SessionSlotRow;
 use crate::state::subtree::next_keys;
 use crate::testing::{ann, mkdir, mkdir_all, path, put, remove, rename, undelete};
 use crate::tests::content_support::stage;
 use crate::tests::shards::comparison::any_op;
 use crate::tests::shards::shard_set::{FIRST, ShardSet};
+use crate::{read, sessions};
 use dfs_core::error::{Code, Reason};
 use dfs_core::types::Precondition::{Absent, Supersede};
-use dfs_core::types::{FileVersion, Inode, PinId, Replacement};
+use dfs_core::types::{
+    FileId, FileVersion, Inode, OpSeq, PinId, Replacement, SessionId, SessionSlot,
+};
 use dfs_proto::Removal;
 use dfs_store::meta::TREE_TABLES;
 use proptest::prelude::*;
@@ -70,13 +73,35 @@ fn both_shards_return_a_reply_cached_before_the_split() {
     );
 }
 
+/// Caches more than 16 MiB of replies.
+fn add_large_replies(set: &mut ShardSet) {
+    let mut output = set.op_in(FIRST, mkdir_all("/a")).unwrap();
+    output.etag.id = FileId(u64::MAX);
+    output.etag.version = FileVersion(u64::MAX);
+    let row = SessionSlotRow {
+        seq: OpSeq(1),
+        digest: 0,
+        last_used: set.now(),
+        results: vec![Ok(output); 10_000],
+        user: ann().uid,
+    };
+    set.edit(FIRST, |batch| {
+        for session in 100..185 {
+            sessions::store(batch, SessionId([session; 16]), SessionSlot(0), None, &row).unwrap();
+        }
+    });
+}
+
 #[test]
 fn a_split_evicts_the_oldest_large_replies_and_repeats_no_request() {
     let mut set = ShardSet::new();
     let small = set.client.request(vec![mkdir("/a")]);
     let made = set.send(FIRST, &small);
     let mut large = Vec::new();
-    for session in 100..200 {
+    for session in [1, 2] {
+        if session == 2 {
+            add_large_replies(&mut set);
+        }
         let mut request = set.client.request(vec![mkdir_all("/a"); 200]);
         request.mutation.session.0[0] = session;
         let reply = set.send(FIRST, &request);
@@ -89,7 +114,7 @@ fn a_split_evicts_the_oldest_large_replies_and_repeats_no_request() {
             set.send(shard, &large[0].0)[0],
             Err(Reason::SessionExpired.into())
         );
-        assert_eq!(set.send(shard, &large[99].0), large[99].1);
+        assert_eq!(set.send(shard, &large[1].0), large[1].1);
     }
 }
 
