@@ -95,6 +95,11 @@ async fn open_target(client: &Client, target: &DfsPath, dry_run: bool) -> Result
         let bucket_dir = DfsPath::parse(BUCKET_DIR)?;
         if target.is_at_or_below(&bucket_dir) {
             client.objects().create_bucket_dir(&bucket_dir).await?;
+            // As a mere parent of the target, a new bucket would be readable by all users.
+            if let Some(bucket) = target.ancestor(bucket_dir.depth() + 1) {
+                fs.mkdir(&bucket, TARGET_MODE, true, &OpIds::Automatic)
+                    .await?;
+            }
         }
         fs.mkdir(target, TARGET_MODE, true, &OpIds::Automatic)
             .await?;

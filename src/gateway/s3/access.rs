@@ -214,6 +214,32 @@ pub(crate) async fn source(
     Ok((reader, key, version))
 }
 
+/// Returns whether the policy is more generous with an action at one key than at another.
+pub(crate) async fn gains(
+    cx: &Context,
+    action: Action,
+    from: &Key,
+    to: &Key,
+    headers: &HeaderMap,
+) -> S3Result<bool> {
+    let config = config(&cx.shared, &to.bucket).await?;
+    let verdict_at = |key: &Key, existing_tags| {
+        let facts = Facts {
+            headers: Fact::Known(headers),
+            existing_tags,
+            ..Facts::default()
+        };
+        let resource = Resource::Object(key.relative_path());
+        let signer = cx.own_key.as_deref();
+        let buckets = cx.shared.gateway.buckets();
+        buckets.verdict(&config, signer, &cx.peer, action, resource, facts)
+    };
+    // Assume the tags with which the caller gains most.
+    let before = verdict_at(from, Fact::Unknown);
+    let after = verdict_at(to, Fact::CheckedElsewhere);
+    Ok(before != after && (before == Verdict::Deny || after == Verdict::Allow))
+}
+
 /// Fails with 403 unless the request may set a public ACL, which its key must sign.
 pub(crate) async fn require_public_acls(cx: &Context, bucket: &DfsPath) -> S3Result<()> {
     if cx.own_key.is_none() {

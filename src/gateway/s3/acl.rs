@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dfs_client::types::{DfsPath, Precondition, Uid, Xattrs};
 use dfs_client::{Code, Setting};
 use dfs_gateway_server::Key as AccessKey;
+use http::{HeaderMap, HeaderValue};
 use s3s::{S3Result, dto, s3_error};
 
 use crate::access;
@@ -35,6 +36,18 @@ impl Acl {
             PUBLIC_READ_WRITE => Some(Acl::PublicReadWrite),
             _ => None,
         }
+    }
+
+    /// Returns a request's headers with this as its canned ACL, which is what a policy tests. The
+    /// guard has not seen an ACL in the body.
+    pub(crate) fn added_to(self, mut headers: HeaderMap) -> HeaderMap {
+        let name = match self {
+            Acl::Private => "private",
+            Acl::PublicRead => PUBLIC_READ,
+            Acl::PublicReadWrite => PUBLIC_READ_WRITE,
+        };
+        headers.insert("x-amz-acl", HeaderValue::from_static(name));
+        headers
     }
 }
 

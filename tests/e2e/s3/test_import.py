@@ -102,6 +102,15 @@ def test_a_copy_looks_like_its_source_and_follows_its_changes(cluster, s3, bucke
     assert describe(s3, copy) == describe(s3, bucket)
 
 
+def test_a_bucket_above_the_target_is_created_private_or_left_alone(cluster, bucket, tmp_path):
+    env, top = Shell(cluster, tmp_path).env, f"/s3/{bucket}-above"
+    sync(cluster, env, f"s3://{bucket}", f"dfs:{top}/a")
+    assert b"drwx------" in cluster.dfs("stat", top).stdout
+    cluster.dfs("chmod", "750", top)
+    sync(cluster, env, f"s3://{bucket}", f"dfs:{top}/b")
+    assert b"drwxr-x---" in cluster.dfs("stat", top).stdout
+
+
 # --- The guide ---
 
 

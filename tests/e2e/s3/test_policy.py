@@ -45,6 +45,14 @@ def new_bucket(cluster, key, *names):
     return bucket
 
 
+def start_upload(s3, bucket, key, **options):
+    """Uploads one part, and returns the arguments that complete the upload."""
+    upload = {"Bucket": bucket, "Key": key}
+    upload["UploadId"] = s3.create_multipart_upload(**upload, **options)["UploadId"]
+    etag = s3.upload_part(**upload, PartNumber=1, Body=b"part")["ETag"]
+    return upload | {"MultipartUpload": {"Parts": [{"PartNumber": 1, "ETag": etag}]}}
+
+
 @pytest.fixture(scope="module")
 def owner(cluster):
     return cluster.key(user=OWNER)
@@ -67,6 +75,7 @@ def private(cluster, owner):
         rule("Allow", "*", "GetObject", "/*", StringEquals={"s3:ExistingObjectTag/open": "yes"}),
         rule("Allow", BOB, "*", "/${aws:username}/*"),
         rule("Allow", BOB, "Put* Delete*", ""),
+        rule("Allow", BOB, "GetObject PutObject DeleteObject", "/current-*"),
         rule("Allow", BOB, "PutObject", "/in/*", StringEquals={"s3:x-amz-acl": "private"}),
         rule("Deny", BOB, "PutObjectTagging", "/*", Null={"s3:RequestObjectTag/open": "false"}),
     )
@@ -84,6 +93,10 @@ def shared(cluster, owner):
         bucket,
         rule("Deny", BOB, "GetObject PutObject DeleteObject", "/d/closed/*"),
         rule("Deny", BOB, "ListBucket", ""),
+        rule("Deny", BOB, "GetObjectVersion", "/unread-*"),
+        rule("Deny", BOB, "DeleteObjectVersion", "/kept-*"),
+        rule("Deny", "*", "PutObjectAcl PutBucketAcl", "*", StringLike={"s3:x-amz-acl": "public-*"}),
+        rule("Allow", BOB, "PutObject", "/parts", StringEquals={"s3:x-amz-acl": "private"}),
     )
     return bucket
 
@@ -179,6 +192,33 @@ def test_a_deny_overrides_the_mode_in_both_gateways(cluster, s3, bob, shared):
         assert response.status == 403 and b"bucket policy" in response.body, (method, target, body)
 
 
+def test_a_rename_gains_no_access_to_old_versions(cluster, bob, private, shared):
+    for bucket, name in [(shared, "unread"), (shared, "kept"), (private, "current")]:
+        cluster.s3(0, bob).put_object(Bucket=bucket, Key=f"{name}-a")
+        move = {"from": f"/s3/{bucket}/{name}-a", "to": f"/s3/{bucket}/moved"}
+        assert cluster.api("POST", "/v1/rename", move, key=bob).status == 403
+        headers = {"x-amz-rename-source": f"{name}-a"}
+        for key, status in [(f"{BOB}/gained", 403), (f"{name}-b", 200)]:
+            response = cluster.raw("PUT", f"/{bucket}/{key}?renameObject", headers=headers, key=bob)
+            assert response.status == status, (name, key)
+
+
+def test_a_condition_on_the_acl_covers_one_in_the_body(cluster, owner, shared):
+    s3 = cluster.s3(0, owner)
+    acl = {name: s3.get_bucket_acl(Bucket=shared)[name] for name in ["Owner", "Grants"]}
+    s3.put_object_acl(Bucket=shared, Key="open", AccessControlPolicy=acl)
+    everyone = {"Type": "Group", "URI": "http://acs.amazonaws.com/groups/global/AllUsers"}
+    acl["Grants"].append({"Grantee": everyone, "Permission": "READ"})
+    assert error_of(s3.put_object_acl, Bucket=shared, Key="open", AccessControlPolicy=acl) == DENIED
+    assert error_of(s3.put_bucket_acl, Bucket=shared, AccessControlPolicy=acl) == DENIED
+
+
+def test_an_allow_does_not_take_away_an_upload_that_the_mode_has_admitted(cluster, bob, shared):
+    s3 = cluster.s3(0, bob)
+    s3.complete_multipart_upload(**start_upload(s3, shared, "parts"))
+    assert cluster.json("stat", f"/s3/{shared}/parts")["owner"] == BOB
+
+
 def test_a_search_or_watch_from_above_leaves_out_a_denied_bucket(cluster, s3, bob, shared):
     after = f"/s3/{shared}-next"
     with watch(cluster, "/s3?recursive=true", key=bob) as events:
@@ -252,10 +292,12 @@ def test_the_public_access_block_covers_acls_and_policies(cluster, s3, bucket):
     acl = {name: s3.get_object_acl(**where)[name] for name in ["Owner", "Grants"]}
     text = put_policy(s3, bucket, public)
     assert {unsigned(cluster, f"/{bucket}/{key}").status for key in ["acl", "policy"]} == {200}
+    upload = start_upload(s3, bucket, "parts", ACL="public-read")
     names = ["BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"]
     s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=dict.fromkeys(names, True))
     assert {unsigned(cluster, f"/{bucket}/{key}").status for key in ["acl", "policy"]} == {403}
     assert error_of(s3.put_bucket_policy, Bucket=bucket, Policy=text) == DENIED
+    assert error_of(s3.complete_multipart_upload, **upload) == DENIED
     assert error_of(s3.put_object, **where, ACL="public-read") == DENIED
     assert error_of(s3.put_object_acl, **where, AccessControlPolicy=acl) == DENIED
     assert error_of(s3.put_bucket_acl, Bucket=bucket, AccessControlPolicy=acl) == DENIED

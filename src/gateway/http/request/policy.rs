@@ -30,7 +30,7 @@ pub(crate) enum Reach {
 /// An action of S3 that a request amounts to.
 pub(crate) type Need<'a> = (Action, Reach, &'a DfsPath);
 
-/// Returns what a rename needs. It could move content to where the caller may read it.
+/// Returns what a rename needs. It could move versions to where the caller may read or purge them.
 pub(crate) fn of_rename<'a>(
     from: &'a DfsPath,
     to: &'a DfsPath,
@@ -39,7 +39,7 @@ pub(crate) fn of_rename<'a>(
     let of_move = |from, to| {
         [
             (Action::GetObjectVersion, Reach::Tree, from),
-            (Action::DeleteObject, Reach::Tree, from),
+            (Action::DeleteObjectVersion, Reach::Tree, from),
             (Action::PutObject, Reach::Tree, to),
         ]
     };

@@ -2,9 +2,11 @@
 
 use dfs_client::types::Xattrs;
 use dfs_gateway_server::bucket::{Document, tags as bucket_tags};
+use dfs_gateway_server::policy::{Action, Fact, Facts};
 use s3s::{S3Request, S3Result, dto, s3_error};
 
 use super::documents;
+use crate::access::{self, Need};
 use crate::context::{Context, LEVEL};
 use crate::error::{by_code, to_s3};
 use crate::public::Subject;
@@ -93,6 +95,18 @@ pub(crate) async fn put_bucket_acl(
     let policy = input.access_control_policy.as_ref();
     let bucket = cx.bucket(&input.bucket)?;
     let requested = acl::requested(canned, policy, cx.bucket_owner(&bucket).await?)?;
+    let headers = requested.added_to(req.headers);
+    let need = Need {
+        action: Action::PutBucketAcl,
+        key: None,
+        version: None,
+        facts: Facts {
+            headers: Fact::Known(&headers),
+            object_headers: Fact::Known(&headers),
+            ..Facts::default()
+        },
+    };
+    let cx = access::authorize(&cx, &bucket, &[need]).await?;
     acl::set_on_bucket(&cx, &bucket, requested).await?;
     Ok(dto::PutBucketAclOutput::default())
 }

@@ -7,7 +7,7 @@ use crate::multipart::layout::{self, StoredPart};
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::Target;
 use crate::multipart::upload::part_number;
-use crate::{conditions, etag, metadata, public};
+use crate::{access, conditions, etag, metadata, public};
 use dfs_client::limits::{MIB, PARTS_MAX};
 use dfs_client::types::{self, MultipartUpload, S3Checksum, Xattrs};
 use dfs_client::{Code, Completion, Error, PartInfo, Reason};
@@ -39,7 +39,7 @@ pub(crate) async fn complete_multipart_upload(
 ) -> S3Result<CompleteMultipartUploadOutput> {
     let input = req.input;
     let headers = &req.headers;
-    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
     let listed = input.multipart_upload.as_ref();
     let named = named_parts(
         listed
@@ -85,6 +85,7 @@ async fn commit(
         Err(error) => return Ok(Err(error)),
     };
     if xattrs.0.contains_key(public::XATTR) {
+        access::require_public_acls(cx, &target.key.bucket).await?;
         cx.publish(&mut xattrs, content);
     }
     let parts = select(named, &stored)?;

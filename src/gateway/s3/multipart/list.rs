@@ -27,7 +27,7 @@ pub(crate) async fn list_parts(
     let input = req.input;
     let limit = bounded("max-parts", input.max_parts, ITEMS_MAX)?.unwrap_or(ITEMS_MAX);
     let after = bounded("part-number-marker", input.part_number_marker, u16::MAX)?.unwrap_or(0);
-    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
     let page = match cx.objects().list_parts(&target.upload, after, limit).await {
         Ok(page) => page,
         Err(error) => return Err(target.error(&cx, error).await),

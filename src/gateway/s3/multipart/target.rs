@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::key::Key;
 use crate::multipart::scheme::Scheme;
 use dfs_client::types::UploadId;
-use dfs_client::{Error, MultipartRef, Reason};
+use dfs_client::{Code, Error, MultipartRef, Reason};
 use hex_simd::AsciiCase;
 use s3s::{S3Error, S3Result};
 
@@ -18,8 +18,31 @@ pub(super) struct Target {
 }
 
 impl Target {
+    /// Returns the upload, and the context that may use it. One that the caller has created without
+    /// a policy's Allow is the caller's own, so the permissions of the bucket's owner do not reach it.
+    pub async fn open(
+        mut cx: Context,
+        bucket: &str,
+        key: &str,
+        id: &str,
+    ) -> S3Result<(Context, Target)> {
+        let target = Target::new(&cx, bucket, key, id).await?;
+        if cx.access_key.is_grant()
+            && let Some(own_key) = cx.own_key.clone()
+        {
+            match Box::pin(cx.objects().list_parts(&target.upload, 0, 0)).await {
+                Err(error) if error.code == Code::Denied => cx.access_key = own_key,
+                Err(error) if error.code == Code::Unavailable => {
+                    return Err(target.key.error(error));
+                }
+                _ => {}
+            }
+        }
+        Ok((cx, target))
+    }
+
     /// Parses the names in a request. A malformed id is `NoSuchUpload`, like any unknown one.
-    pub async fn new(cx: &Context, bucket: &str, key: &str, id: &str) -> S3Result<Target> {
+    async fn new(cx: &Context, bucket: &str, key: &str, id: &str) -> S3Result<Target> {
         let key = cx.key(bucket, key)?;
         let bytes = hex_simd::decode_to_vec(id).ok();
         let id = bytes.and_then(|bytes| <[u8; 16]>::try_from(bytes).ok());

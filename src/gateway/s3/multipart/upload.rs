@@ -68,7 +68,7 @@ pub(crate) async fn upload_part(
 ) -> S3Result<UploadPartOutput> {
     let input = req.input;
     let number = part_number(input.part_number)?;
-    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
     let algorithm = target.scheme().map(|scheme| scheme.algorithm);
     let (body, verdict) =
         body::verified(input.body, &req.headers, req.trailing_headers, algorithm)?;
@@ -99,7 +99,7 @@ pub(crate) async fn upload_part_copy(
 ) -> S3Result<UploadPartCopyOutput> {
     let input = req.input;
     let number = part_number(input.part_number)?;
-    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
     let (reader, from, version) = access::source(&cx, &req.headers).await?;
     let source = reader.open(&from, version).await?;
     conditions::check_source(&req.headers, source.file())?;
@@ -152,7 +152,7 @@ pub(crate) async fn abort_multipart_upload(
     if input.if_match_initiated_time.is_some() {
         return Err(not_implemented("x-amz-if-match-initiated-time"));
     }
-    let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
+    let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
     match cx.objects().abort_multipart(&target.upload).await {
         Ok(()) => Ok(AbortMultipartUploadOutput::default()),
         Err(error) => Err(target.error(&cx, error).await),

@@ -81,16 +81,22 @@ pub(crate) async fn rename_object(
     }
 }
 
-/// A rename needs what a copy and a deletion need.
+/// A rename needs what a copy and a deletion need. The old versions move too, so it also needs the
+/// actions on them that the caller would gain.
 async fn authorize(cx: &Context, from: &Key, to: &Key, headers: &HeaderMap) -> S3Result<Context> {
     let of_source = |action| Need::on_object(action, from.relative_path(), None, headers);
     let mut put = Need::on_object(Action::PutObject, to.relative_path(), None, headers);
     put.facts.request_tags = Fact::Unknown;
-    let needs = [
+    let mut needs = vec![
         of_source(Action::GetObject),
         of_source(Action::DeleteObject),
         put,
     ];
+    for action in [Action::GetObjectVersion, Action::DeleteObjectVersion] {
+        if access::gains(cx, action, from, to, headers).await? {
+            needs.push(of_source(action));
+        }
+    }
     access::authorize(cx, &to.bucket, &needs).await
 }
 

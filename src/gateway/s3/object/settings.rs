@@ -83,6 +83,11 @@ pub(crate) async fn put_object_acl(
     if requested == Acl::PublicReadWrite {
         return Err(not_implemented("public-read-write on an object"));
     }
+    let headers = requested.added_to(req.headers);
+    let version = etag::parse_version_id(input.version_id.as_deref())?;
+    let mut need = Need::on_object(Action::PutObjectAcl, &input.key, version, &headers);
+    need.facts.object_headers = Fact::Known(&headers);
+    let cx = access::authorize(&cx, &key.bucket, &[need]).await?;
     let value = if requested == Acl::PublicRead {
         access::require_public_acls(&cx, &key.bucket).await?;
         cx.sign(&found.subject)
