@@ -25,7 +25,7 @@ dfs key create
 # Create a key with which bob can read /reports for 30 days
 dfs key create --user bob --prefix /reports --read-only --ttl 720h
 
-# Import a key of another S3 store, so that its application keeps its credentials
+# Import a key of another S3 store, so that its application can keep it
 dfs key create --user bob --access-key bob-backups --secret-file secret.txt";
 
 const LS_EXAMPLES: &str = "\

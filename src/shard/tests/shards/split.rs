@@ -95,7 +95,8 @@ fn add_large_replies(set: &mut ShardSet) {
 #[test]
 fn a_split_evicts_the_oldest_large_replies_and_repeats_no_request() {
     let mut set = ShardSet::new();
-    let small = set.client.request(vec![mkdir("/a")]);
+    let mut small = set.client.request(vec![mkdir("/a")]);
+    small.mutation.session.0[0] = 0;
     let made = set.send(FIRST, &small);
     let mut large = Vec::new();
     for session in [1, 2] {
