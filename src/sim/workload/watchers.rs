@@ -211,7 +211,7 @@ impl Watcher {
             let listings = listings.await?;
             level = dirs.into_iter().zip(listings).collect();
         }
-        Ok((without_salvaged_copies(tree), cursor))
+        Ok((without_copies(tree), cursor))
     }
 
     fn apply(&self, event: WatchEvent) {
@@ -256,11 +256,16 @@ impl Watcher {
     }
 }
 
-/// A recovery may salvage an entry that also exists elsewhere, but a mirror has one node for each id.
-fn without_salvaged_copies(mut tree: Tree) -> Tree {
-    let is_salvaged = |at: &&DfsPath| at.as_str().contains(LOST_AND_FOUND);
-    let is_copy = |at: &&DfsPath| tree.values().filter(|it| it.0 == tree[*at].0).count() > 1;
-    let copies = Vec::from_iter(tree.keys().filter(is_salvaged).filter(is_copy).cloned());
+/// After a recovery an entry may exist twice: salvaged, or at both ends of a rename that its source
+/// has forgotten. A mirror has one node for each id, and keeps the first copy that was not salvaged.
+fn without_copies(mut tree: Tree) -> Tree {
+    let is_salvaged = |at: &DfsPath| at.as_str().contains(LOST_AND_FOUND);
+    let is_copy = |at: &&DfsPath| {
+        let id = tree[*at].0;
+        let mut others = tree.iter().filter(|(other, it)| it.0 == id && other != at);
+        others.any(|(other, _)| is_salvaged(at) || !is_salvaged(other) && other < *at)
+    };
+    let copies = Vec::from_iter(tree.keys().filter(is_copy).cloned());
     tree.retain(|at, _| !copies.iter().any(|copy| at.is_at_or_below(copy)));
     tree
 }
