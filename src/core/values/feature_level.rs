@@ -28,7 +28,7 @@ impl FeatureLevel {
     /// Quotas, name ranges and `Find`, with state machine version 9.
     pub const V0_27: Self = Self::new(0, 27);
     /// Bucket policies, imported access keys and the declaration of encrypted disks.
-    pub const V0_28: Self = Self::new(0, 27);
+    pub const V0_28: Self = Self::new(0, 28);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }
