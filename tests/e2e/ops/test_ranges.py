@@ -346,6 +346,14 @@ def test_a_range_is_rebuilt_on_a_new_node_and_fails_alone_without_quorum(new_clu
     for node in nodes[2:]:
         node.kill()
     until(lambda: works("cat", "/d/a", "/d/z"), "the other shards have leaders")
+
+    def reports_no_quorum():
+        """Before the nodes know it, a listing only times out."""
+        result = cluster.dfs("--timeout=2s", "ls", "/d", status=None)
+        assert result.returncode == 6, result.stdout
+        return b"no quorum" in result.stderr
+
+    until(reports_no_quorum, "the listing fails because of the range")
     for command in ("cat /d/h", "ls /d", "du /d", "find /d"):
         assert not works(*command.split()), command
     for command in ("put - /y", "mv /y /d", "mv /d/y /d/b", "cp /d/u/x /d", "rm /d/b /d/x"):
