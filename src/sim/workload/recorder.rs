@@ -150,6 +150,11 @@ impl Recorder {
         result
     }
 
+    /// Returns the simulated time.
+    pub fn now(&self) -> Duration {
+        self.network.now()
+    }
+
     /// Returns whether the injected faults explain an error.
     pub fn is_excused(&self, error: &Error) -> bool {
         match error.code {

@@ -10,6 +10,7 @@ use dfs_client::{
 };
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Kind};
+use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_shard::txn::recovery::LOST_AND_FOUND;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -49,6 +50,8 @@ pub struct Watcher {
 struct State {
     /// The mirror, and the cursor after its last event. `None`: a listing is needed.
     mirror: Option<(Mirror, Cursor)>,
+    /// When the cursor was last replaced.
+    advanced_at: Duration,
     /// The cluster has been recovered since the listing, which excuses `history_gone`.
     is_recovered: bool,
     /// A violation has been reported, after which the mirror means nothing.
@@ -113,6 +116,7 @@ impl Watcher {
                 let mut state = self.state.lock();
                 state.mirror = Some((Mirror::new(&self.top, &tree), cursor.clone()));
                 state.is_recovered = false;
+                state.advanced_at = self.recorder.now();
                 self.recorder.checked("listings to watch from");
                 cursor
             }
@@ -228,16 +232,25 @@ impl Watcher {
     }
 
     fn advance(&self, to: Cursor) {
+        self.state.lock().advanced_at = self.recorder.now();
         if let Some((_, cursor)) = &mut self.state.lock().mirror {
             *cursor = to;
         }
     }
 
     /// Reports an error unless the faults or a recovery explain it. No run is long enough for a
-    /// changelog to be trimmed.
+    /// changelog to be trimmed, but after `gc --now` an idle cursor can outlive a merged shard.
     fn excuse(&self, error: &Error) {
+        let idle = self
+            .recorder
+            .now()
+            .saturating_sub(self.state.lock().advanced_at);
+        let may_have_expired = idle >= Duration::from_millis(EXPORT_RETENTION_MS);
         if error.code == Code::HistoryGone && self.state.lock().is_recovered {
             self.recorder.checked("watches ended by a recovery");
+            self.state.lock().mirror = None;
+        } else if error.code == Code::HistoryGone && may_have_expired {
+            self.recorder.checked("expired cursors");
             self.state.lock().mirror = None;
         } else if !self.recorder.is_excused(error) {
             self.fail(format!("{:?} {error}", error.code));
