@@ -391,7 +391,8 @@ impl Cluster {
         until(HEALTHY_WITHIN, "chunks have moved", || {
             let ran = self.dfs(&["--json", "status"]);
             let status: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap_or_default();
-            ran.status == 0 && !status["reasons"].to_string().contains("moving")
+            let reasons = status["reasons"].to_string();
+            ran.status == 0 && !reasons.contains("moving") && !reasons.contains("not in the ring")
         });
     }
 
