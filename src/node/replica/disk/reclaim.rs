@@ -24,7 +24,7 @@ const FREE_BYTES_MIN: u64 = 64 * MIB;
 const NEARLY_FULL_FREE_BYTES_MIN: u64 = MIB;
 
 /// While the memtable is this large, and for [`RELEASE_PAUSE`] afterwards, a disk with space keeps
-/// its free pages. Scattered keys make each flush free and reuse a page per record.
+/// its free pages. Random keys make each flush free and reuse a page per record.
 const BUSY_MEMTABLE_BYTES: usize = 16 << 20;
 
 /// Counts and releases the free pages of the databases.

@@ -101,7 +101,9 @@ fn a_split_evicts_the_oldest_large_replies_and_repeats_no_request() {
     let mut large = Vec::new();
     for session in [1, 2] {
         if session == 2 {
+            set.client.time += 1;
             add_large_replies(&mut set);
+            set.client.time += 1;
         }
         let mut request = set.client.request(vec![mkdir_all("/a"); 200]);
         request.mutation.session.0[0] = session;
