@@ -6,7 +6,7 @@ sustained rate 900,000 more. To save time, the names between the measurements ar
 A page has 1,000 keys of S3, from any node. The memory is the peak of any node during the creates. The
 pause is the slowest write of one client during a split.
 
-At full scale, the three databases take about 15 GB of one disk. They are locked into the page cache,
+At full scale, the three databases share one disk. They are locked into the page cache,
 which some virtual machines would empty. Without it, every create waits for a read from the disk.
 """
 

@@ -1,7 +1,7 @@
 """Idle shards
 
 Two clusters of three nodes on loopback, measured at the same time. Each node has a replica of every shard.
-The measurement starts once the leaders are balanced, and lasts ten minutes, which include one routine
+The measurement starts once the leaders are balanced, and lasts ten minutes, the usual interval of the
 backfill scan. The shards have no chunks, so there is no garbage collection, which would wake them.
 """
 
