@@ -245,6 +245,11 @@ pub const KEEP_VERSIONS_DEFAULT: u32 = 10;
 pub const KEEP_FOR_MS_DEFAULT: u64 = 30 * 24 * 3_600_000;
 /// Superseded versions of a file, however young: the default, and the most that a policy may set.
 pub const VERSIONS_MAX: u32 = 1_000;
+/// Versions and delete markers of one name in a versioned tree, at which a write is rejected. It
+/// bounds the operations that read all of them.
+pub const HISTORY_VERSIONS_MAX: u32 = 10_000;
+/// The longest retention: 100 years with their leap days, as in S3.
+pub const RETENTION_MS_MAX: u64 = 36_525 * 24 * 3_600_000;
 /// Deleted files and directories can be restored for this long, and their chunks are kept as long.
 pub const GRACE_MS_DEFAULT: u64 = 24 * 3_600_000;
 /// An upload that was not committed expires after this.

@@ -10,6 +10,7 @@ use crate::change::lease::LockScope;
 use crate::change::lookup::{Recollection, RequestId, Scope};
 use crate::change::multipart::{MultipartQuery, MultipartResponse};
 use crate::change::op::{Mutation, UploadRef};
+use crate::change::policy::compatible_policies;
 use crate::change::reply::{OpResult, Origin};
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::read::find::{FindPage, FindRequest};
@@ -33,7 +34,7 @@ use dfs_core::limits::{
 use dfs_core::types::{
     Ack, ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FileId, FileInfo,
     FileVersion, GroupId, Inode, Name, NodeId, PinId, Policy, ReadLevel, ShardIndex, ShardTime,
-    WallTime, Xattrs,
+    VersionId, WallTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -301,6 +302,20 @@ pub enum ClientRequest {
     Find(Box<FindRequest>),
     /// Returns a `Hello` with these routes. Since version 0.27.
     Routes(RouteQuery),
+    /// Like `Scan`, with an item for each version and delete marker. If `next` of the response is the
+    /// key of its last item, that key has older versions. Since version 0.29, like the next.
+    ScanVersions {
+        request: Box<ScanRequest>,
+        /// Of the key at the request's position, list only the versions with a lower number.
+        before: Option<FileVersion>,
+    },
+    /// Returns one version or delete marker; `None`: the latest. The response is a `Stat`, from the
+    /// shard that has the name.
+    StatVersion {
+        path: DfsPath,
+        version: Option<VersionId>,
+        level: ReadLevel,
+    },
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
@@ -371,7 +386,7 @@ pub enum ClientResponse {
     ReadTicket(ReadTicket),
     Xattrs(Xattrs),
     /// The directories from `/` down to the path that set any field, each with its own policy.
-    Policy(Vec<(DfsPath, Policy)>),
+    Policy(#[serde(serialize_with = "compatible_policies")] Vec<(DfsPath, Policy)>),
     Accounts(Accounts),
     /// Newest first; the first is the current version.
     Versions(Vec<FileInfo>),

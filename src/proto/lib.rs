@@ -96,6 +96,7 @@ pub use change::snapshot::{
     DirSnapshots, ScheduleInfo, ShardRootsPage, SnapshotAttrs, SnapshotInfo, SnapshotOp,
     SnapshotStep,
 };
+pub use change::version::{ExpiryState, NewLock, NewRetention, VersionStep};
 pub use client::{ClientRequest, ClientResponse};
 pub use cluster::heartbeat::{
     ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,

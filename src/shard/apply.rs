@@ -172,6 +172,7 @@ fn run_maintenance(
     match task {
         Task::Purge { rows, records, now } => purge::purge(batch, rows, *records, *now),
         Task::DropUploads(rows) => expire::drop_uploads(batch, rows),
+        Task::ClearRetentions(rows) => expire::clear_retentions(batch, rows, wall),
         Task::DropVersions(files) => expire::drop_versions(batch, files),
         Task::DropReleased { rows, records } => released::drop_released(batch, rows, *records),
         Task::DropHistory { rows, records } => history::drop_history(batch, rows, *records),

@@ -14,6 +14,7 @@
 //! | [`schema`] | keys, records, commands and rejections |
 //! | `view` | a shard's own part of a directory that is divided by name range |
 //! | [`state`] | the write batch, path resolution, checksums, intents and junctions |
+//! | `versioning` | delete markers, retentions and legal holds |
 //! | `bootstrap` | the first records of the first shard |
 //! | [`quotas`] | enforces quotas, and reports their usage |
 //! | [`read`] | read-only queries |
@@ -68,7 +69,7 @@
 //! Shard time is a millisecond counter in the replicated state. A command carries the last value
 //! plus the time that its leader's monotonic clock has counted since, and the state machine keeps
 //! the maximum. All expiry uses shard time. Wall clock time is only written to the times of entries
-//! and change rows.
+//! and change rows, and can prolong a retention.
 //!
 //! # Rejections and errors
 //! A rejection (name taken, version mismatch) is a result that is cached and returned. It is a
@@ -93,6 +94,7 @@ pub mod testing;
 mod tests;
 pub mod transfer;
 pub mod txn;
+mod versioning;
 mod view;
 pub mod watch;
 

@@ -7,12 +7,13 @@
 
 use crate::error::code::Code;
 use crate::error::reason::{Invalid, Reason};
+use crate::error::versioning::VersioningReason;
 use crate::values::{FeatureLevel, GroupId};
 use serde::{Serialize, Serializer};
 use std::cell::Cell;
 
 /// The last variants of `Reason` and `Invalid` that each level can decode.
-const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 6] = [
+const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 7] = [
     (FeatureLevel::OLDEST, Reason::StalePath, Invalid::Part),
     (
         FeatureLevel::V0_22,
@@ -31,6 +32,11 @@ const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 6] = [
         Invalid::Snapshot,
     ),
     (FeatureLevel::V0_27, Reason::RangeInUse, Invalid::Snapshot),
+    (
+        FeatureLevel::V0_29,
+        Reason::Versioning(VersioningReason::LegalHold),
+        Invalid::Snapshot,
+    ),
 ];
 
 thread_local! {
@@ -135,6 +141,9 @@ fn substitute(reason: Reason) -> Reason {
         // A mount answers `ENOTEMPTY` and `EACCES`.
         _ if reason == Reason::HasSnapshots => Reason::NotEmpty { entries: 0 },
         _ if reason == Reason::SnapshotReadOnly => Reason::NoWritePermission,
+        _ if reason == VersioningReason::HasVersions.into() => Reason::NotEmpty { entries: 0 },
+        // A mount answers `EXDEV`.
+        _ if reason == VersioningReason::MustCopy.into() => Reason::DepthUnknown,
         Code::Usage => Reason::Invalid(Invalid::Payload),
         Code::NotFound => Reason::NoSuchEntry,
         Code::Exists => Reason::NameTaken,

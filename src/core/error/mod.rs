@@ -4,24 +4,29 @@
 //! to [`Error`] at its boundary. An [`Error`] is cheap to build and serialisable, and says what
 //! failed, on which path, why, and what to do.
 //!
+//! - `classify`: the code of each reason.
 //! - `code`: the kinds of failure that scripts distinguish, with their exit statuses.
 //! - [`compat`]: hides new reasons from builds that cannot decode them.
 //! - `reason`: the exact causes. Shards store these, without any text.
 //! - `report`: [`Error`] itself.
 //! - `unsupported`: the errors for versions that are too old or too new.
+//! - `versioning`: the reasons of versioning and Object Lock.
 //! - `watch`: the reasons for which a watch ends.
 //! - `wording`: the message and hint for each reason.
 
+mod classify;
 mod code;
 pub mod compat;
 mod reason;
 mod report;
 mod unsupported;
+mod versioning;
 mod watch;
 mod wording;
 
 pub use code::Code;
 pub use reason::{Invalid, Reason};
 pub use report::{Error, Result};
+pub use versioning::VersioningReason;
 pub use watch::WatchEnd;
 pub use wording::nodes_are_down;

@@ -1,7 +1,7 @@
 //! The exact causes of failures. Shards store them in cached replies, so they hold numbers but no
 //! text, and their variants are only ever appended. `wording` has their messages.
 
-use crate::error::code::Code;
+use crate::error::versioning::VersioningReason;
 use crate::error::watch::WatchEnd;
 use crate::values::{ETag, FileVersion, GroupId, Kind, OpSeq, QuotaExcess, Uid};
 use serde::{Deserialize, Serialize};
@@ -323,6 +323,9 @@ pub enum Reason {
     RangeTooLarge,
     /// An empty name range has trash, locks or snapshots, or its parent has too many segments.
     RangeInUse,
+
+    // --- since 0.29 ---
+    Versioning(VersioningReason),
 }
 
 /// How a request is malformed.
@@ -357,130 +360,6 @@ pub enum Invalid {
 }
 
 impl Reason {
-    /// Returns the kind of failure, which decides the exit status and whether to retry.
-    pub fn code(self) -> Code {
-        use Reason as R;
-        match self {
-            R::NoSuchEntry
-            | R::NoSuchAncestor { .. }
-            | R::DirRemoved
-            | R::NothingToUndelete
-            | R::ExpectedFileGone
-            | R::NoSuchVersion { .. }
-            | R::NoSuchUpload
-            | R::NoSuchXattr
-            | R::NotShardRoot => Code::NotFound,
-            R::AncestorNotDir { .. }
-            | R::NotDir { .. }
-            | R::IsDir
-            | R::NotRegularFile { .. }
-            | R::VersionMismatch { .. }
-            | R::Replaced { .. }
-            | R::DirReplaced
-            | R::VersionExpired
-            | R::OpenFileLost
-            | R::UploadIncomplete
-            | R::NotExecuted
-            | R::HasChildShards
-            | R::HasUploads
-            | R::HasMovedLocks
-            | R::DirDivided
-            | R::RangeTooLarge
-            | R::RangeInUse
-            | R::TooLargeToMerge { .. }
-            | R::HasEvictedSlots
-            | R::DependsAcrossShards
-            | R::StaleSequence { .. } => Code::Conflict,
-            R::FileExists { .. } | R::NameTaken | R::DirExists | R::AlreadyShardRoot => {
-                Code::Exists
-            }
-            R::NotEmpty { .. } => Code::NotEmpty,
-            R::IsRoot
-            | R::ReservedName
-            | R::PathTooLong
-            | R::BelowItself
-            | R::PreconditionRequired
-            | R::UnalignedEdit
-            | R::FileTooLarge
-            | R::XattrsTooLarge { .. }
-            | R::Invalid(_)
-            | R::TooManyDirs
-            | R::TooDeep
-            | R::DepthUnknown
-            | R::TooManyShards { .. }
-            | R::TooManyExtents
-            | R::OverBudget
-            | R::OpIdReused => Code::Usage,
-            R::Locked { .. }
-            | R::LockedBelow
-            | R::TokenBelow
-            | R::RangeLocked { .. }
-            | R::LeaseLost => Code::Locked,
-            R::NoSuchLease => Code::NotFound,
-            R::InvalidTtl => Code::Usage,
-            R::TooManyLeases { .. } | R::TooManyUserShards { .. } => Code::NoSpace,
-            R::OnlyAdminForcesUnlock => Code::Denied,
-            R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => Code::Failed,
-            R::StalePath => Code::Conflict,
-            R::NoSuchMultipartUpload => Code::NotFound,
-            R::InvalidPart { .. } | R::UnknownRequest => Code::Usage,
-            R::Watch(why) => why.code(),
-            R::HashMismatch => Code::Corrupt,
-            R::BadProof
-            | R::TicketExpired
-            | R::OnlyAdminGivesAway
-            | R::OnlyAdminCreatesDevices
-            | R::OnlyAdminSetsPrivilegedXattrs
-            | R::OnlyOwnerSetsPolicy
-            | R::OnlyAdminSetsRedundancy
-            | R::OnlyOwnerRewrites
-            | R::OnlyOwnerSetsSetId
-            | R::NoSearchPermission { .. }
-            | R::NoReadPermission
-            | R::ReadRevoked
-            | R::NoWritePermission
-            | R::NoParentWritePermission
-            | R::StickyDir
-            | R::OnlyOwnerLocksSticky
-            | R::NotOwner
-            | R::NotOwnerOfTree
-            | R::NotOwnerOrRemover
-            | R::NoUserXattrs
-            | R::OnlyOwnerPurges
-            | R::OtherUsersUpload
-            | R::OtherUsersSession
-            | R::OtherCluster
-            | R::NodeLost
-            | R::NodeRemoved => Code::Denied,
-            R::SessionExpired | R::ShardUnreachable { .. } | R::OtherProtocol => Code::Unavailable,
-            R::NoQuorum { .. } | R::OwnersDown => Code::Unavailable,
-            R::WrongShard => Code::Redirect,
-            R::NameLocked
-            | R::ShardFrozen
-            | R::PreparationOutdated
-            | R::ConfirmationExpired
-            | R::OutOfIds
-            | R::Unreconciled
-            | R::TxnInDoubt
-            | R::RateLimited
-            | R::Deferred
-            | R::TooManyPins => Code::Busy,
-            R::NoSuchSnapshot | R::NoSuchSchedule => Code::NotFound,
-            R::SnapshotExists => Code::Exists,
-            R::SnapshotReadOnly | R::OnlyOwnerSnapshots | R::AdminsSnapshot => Code::Denied,
-            R::HasSnapshots => Code::NotEmpty,
-            R::SnapshotCorrupt => Code::Corrupt,
-            R::SnapshotPending => Code::Busy,
-            R::TooManySnapshots { .. }
-            | R::TooManyHomeShards { .. }
-            | R::TooManySchedules { .. } => Code::NoSpace,
-            R::MirrorBase => Code::Conflict,
-            R::InvalidSchedule => Code::Usage,
-            R::QuotaExceeded(_) => Code::NoSpace,
-            R::OnlyAdminSetsQuota => Code::Denied,
-        }
-    }
-
     /// Returns whether the request may have been executed earlier.
     pub fn may_have_happened(self) -> bool {
         matches!(self, Reason::StaleSequence { .. } | Reason::SessionExpired)
@@ -494,5 +373,11 @@ impl Reason {
             | Reason::Replaced { current } => Some(current),
             _ => None,
         }
+    }
+}
+
+impl From<VersioningReason> for Reason {
+    fn from(reason: VersioningReason) -> Reason {
+        Reason::Versioning(reason)
     }
 }

@@ -103,9 +103,16 @@ impl Error {
     pub fn code_name(&self) -> &'static str {
         if self.exceeds_quota() {
             "quota_exceeded"
+        } else if self.is_retained() {
+            "retained"
         } else {
             self.code.name()
         }
+    }
+
+    /// Returns whether a retention or a legal hold forbids the change.
+    pub fn is_retained(&self) -> bool {
+        matches!(self.reason, Some(Reason::Versioning(why)) if why.is_retained())
     }
 
     /// Returns the current version of the file that a conflict is about.

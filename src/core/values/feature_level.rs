@@ -29,6 +29,8 @@ impl FeatureLevel {
     pub const V0_27: Self = Self::new(0, 27);
     /// Bucket policies, imported access keys and the declaration of encrypted disks.
     pub const V0_28: Self = Self::new(0, 28);
+    /// Versioning, Object Lock and lifecycle rules, with state machine version 11.
+    pub const V0_29: Self = Self::new(0, 29);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }

@@ -8,6 +8,7 @@
 //! | `file`, `extent`, `etag` | a file version, its content, and the conditions that name it |
 //! | `redundancy`, `fragment` | replica counts, erasure codes, and what a node stores of a chunk |
 //! | `policy` | the settings that a directory passes down |
+//! | `versioning` | version ids, retentions and legal holds |
 //! | `quota` | the limits of a directory or a user, and the usage that counts against them |
 //! | `levels` | durability of writes and freshness of reads |
 //! | `feature_level` | what a node, a client or a cluster understands |
@@ -25,6 +26,7 @@ mod policy;
 mod quota;
 mod redundancy;
 mod time;
+mod versioning;
 mod xattrs;
 
 pub use attrs::{Attrs, Kind, MODE_BITS, SET_ID_BITS};
@@ -48,4 +50,7 @@ pub use policy::{Chunking, Compression, OverwriteRule, Policy, Settings};
 pub use quota::{Quota, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, QuotaUnit, Usage};
 pub use redundancy::Redundancy;
 pub use time::Timestamp;
+pub use versioning::{
+    DefaultRetention, LegalHold, Retention, RetentionMode, VersionHistory, VersionId, Versioning,
+};
 pub use xattrs::Xattrs;

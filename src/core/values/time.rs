@@ -40,6 +40,11 @@ impl Timestamp {
         self.nanos
     }
 
+    /// Returns the time `ms` later, rounded down to a millisecond and saturating.
+    pub fn plus_ms(self, ms: u64) -> Timestamp {
+        WallTime(self.wall_time().0.saturating_add_unsigned(ms)).into()
+    }
+
     /// Returns the time in milliseconds, rounded down and saturating.
     pub fn wall_time(self) -> WallTime {
         let millis = i64::from(self.nanos / NANOS_PER_MILLI);

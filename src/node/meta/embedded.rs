@@ -172,7 +172,10 @@ impl Cutter<'_> {
             Op::Write(write) => self.cut_write(write),
             Op::Posix { op, .. } => self.cut_op(op),
             Op::Object(op) => {
-                let (ObjectStep::Put(put) | ObjectStep::Import(put, _)) = &mut op.step else {
+                let (ObjectStep::Put(put)
+                | ObjectStep::Import(put, _)
+                | ObjectStep::PutLocked(put, _)) = &mut op.step
+                else {
                     return Ok(());
                 };
                 let Some(settings) = self.settings_of(&Target::Path(op.path.clone()))? else {

@@ -16,7 +16,7 @@ use crate::storage::has_rows;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{GIB, PURGE_BATCH_DEFAULT, SESSION_HORIZON_MS, SESSION_ROWS_MAX};
-use dfs_core::types::{GroupId, Inode, Name, ShardTime};
+use dfs_core::types::{GroupId, Inode, Name, ShardTime, Timestamp};
 use dfs_env::ScanThrottle;
 use dfs_shard::STATE_MACHINE_VERSION;
 use dfs_shard::read::{self, VersionsWalk};
@@ -50,6 +50,8 @@ const TIME_PERSIST_INTERVAL_MS: u64 = 3_600_000;
 /// The same while a lease is held, which a change of leader prolongs by the time that is not stored.
 /// Checked every `EXPIRY_INTERVAL`.
 const LEASE_TIME_LAG_MS_MAX: u64 = 10_000;
+/// The same while a version is retained. An idle shard checks it every `IDLE_EXPIRY_INTERVAL`.
+const RETENTION_TIME_LAG_MS_MAX: u64 = 600_000;
 /// Rows handled by one maintenance log entry.
 const ROWS_PER_ENTRY: u32 = 1_000;
 /// Timeout of a request for ids, during which other maintenance waits, and the time until the next
@@ -150,7 +152,7 @@ impl SweepSchedule {
 
 /// The leader's maintenance state for one shard.
 struct ShardMaintenance {
-    sweeps: [SweepSchedule; 8],
+    sweeps: [SweepSchedule; 9],
     next_expiry_at: Duration,
     /// Applied index at the start of the last check of all tables; 0 if that has left work.
     expiry_applied: u64,
@@ -182,6 +184,7 @@ impl Default for ShardMaintenance {
             Expiring::Dirs,
             Expiring::Retained,
             Expiring::History,
+            Expiring::Retentions(Timestamp::default()),
         ];
         ShardMaintenance {
             sweeps: tables.map(SweepSchedule::new),
@@ -262,7 +265,9 @@ impl ShardMaintenance {
                 Expiring::Leases => LEASE_TIME_LAG_MS_MAX,
                 _ => TIME_PERSIST_INTERVAL_MS,
             });
+            let has_retentions = read_stale(shard, |view| read::has_retentions(view)).await?;
             if lag_max
+                .chain(has_retentions.then_some(RETENTION_TIME_LAG_MS_MAX))
                 .min()
                 .is_some_and(|max| time.since(header.time) > max)
             {
@@ -285,8 +290,14 @@ impl ShardMaintenance {
         let prunes_eagerly = meta.coordinator.limits.prunes_eagerly;
         let removals = header.snapshot_summary().removals;
         for sweep in &mut self.sweeps {
-            // The tables of snapshots may be very large, and time makes none of their rows due.
-            let is_periodic = !matches!(sweep.rows, Expiring::History | Expiring::Retained);
+            // These tables may be very large, and none of their rows is urgent.
+            let is_periodic = !matches!(
+                sweep.rows,
+                Expiring::History | Expiring::Retained | Expiring::Retentions(_)
+            );
+            if let Expiring::Retentions(wall) = &mut sweep.rows {
+                *wall = meta.env.clock.wall().into();
+            }
             sweep.is_outdated |= is_periodic && now >= self.next_expiry_at
                 || match sweep.rows {
                     Expiring::Deletions { .. } => header.next_deletion != self.last_deletion,
@@ -295,6 +306,9 @@ impl ShardMaintenance {
                     Expiring::Leases => header.fence != self.last_fence,
                     Expiring::Dirs => prunes_eagerly && applied != self.last_applied,
                     Expiring::Uploads | Expiring::Pins => false,
+                    Expiring::Retentions(_) => {
+                        now >= self.next_version_scan_at && self.version_scan.is_none()
+                    }
                     Expiring::History | Expiring::Retained => removals != self.last_removals,
                 };
         }

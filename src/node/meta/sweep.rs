@@ -7,7 +7,7 @@ use crate::storage::GroupView;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::PURGE_BATCH_DEFAULT;
-use dfs_core::types::{ReadLevel, ShardTime};
+use dfs_core::types::{ReadLevel, ShardTime, Timestamp};
 use dfs_env::ScanThrottle;
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
@@ -34,6 +34,8 @@ pub(crate) enum Expiring {
     History,
     /// Pages and blobs that only removed snapshots needed.
     Retained,
+    /// Files whose retentions had all ended at this time, but that still count as locked.
+    Retentions(Timestamp),
 }
 
 impl Expiring {
@@ -45,6 +47,7 @@ impl Expiring {
             Expiring::Uploads => MaintenanceTask::DropUploads(rows),
             Expiring::Dirs => MaintenanceTask::PruneDirs(rows),
             Expiring::Pins => MaintenanceTask::DropPins(rows),
+            Expiring::Retentions(_) => MaintenanceTask::ClearRetentions(rows),
             Expiring::Leases => MaintenanceTask::DropLeases(rows),
             Expiring::Released => MaintenanceTask::DropReleased { rows, records },
             Expiring::History => MaintenanceTask::DropHistory { rows, records },
@@ -58,6 +61,7 @@ impl Expiring {
             Expiring::Deletions { now } => read::deletions_due(view, from, time, now, limit),
             Expiring::Uploads => read::uploads_due(view, from, time, limit),
             Expiring::Dirs => read::dirs_due(view, from, limit),
+            Expiring::Retentions(wall) => read::retentions_due(view, from, wall, time, limit),
             Expiring::Pins => read::pins_due(view, from, time, limit),
             Expiring::Leases => read::leases_due(view, from, time, limit),
             Expiring::Released => read::released_due(view, from, time, limit),

@@ -23,17 +23,22 @@ pub(super) fn needs_space(op: &Op) -> bool {
             ObjectStep::Reserve { .. }
             | ObjectStep::PutDirMarker { .. }
             | ObjectStep::PutDirMarkerWith { .. } => true,
-            ObjectStep::Put(put) | ObjectStep::Import(put, _) => put.data.staged.is_none(),
-            ObjectStep::Delete { .. } | ObjectStep::DeleteDirMarker | ObjectStep::DeleteBucket => {
-                false
+            ObjectStep::Put(put) | ObjectStep::Import(put, _) | ObjectStep::PutLocked(put, _) => {
+                put.data.staged.is_none()
             }
+            ObjectStep::Delete { .. }
+            | ObjectStep::Version(..)
+            | ObjectStep::DeleteDirMarker
+            | ObjectStep::DeleteBucket => false,
         };
     }
     if let Op::Multipart(op) = op {
         return match &op.step {
             MultipartStep::Create { .. } | MultipartStep::ReservePart { .. } => true,
             MultipartStep::PutPart { data, .. } => data.staged.is_none(),
-            MultipartStep::Complete(_) | MultipartStep::Abort => false,
+            MultipartStep::Complete(_)
+            | MultipartStep::CompleteLocked(..)
+            | MultipartStep::Abort => false,
         };
     }
     matches!(op, Op::Mkdir { .. } | Op::Reserve { .. } | Op::Stage { .. })

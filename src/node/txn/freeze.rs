@@ -70,6 +70,9 @@ impl Coordinator {
                     Err(error) if error.is(Reason::HasSnapshots) => {
                         not_empty.insert(top, CrossShard::HAS_SNAPSHOTS);
                     }
+                    Err(error) if error.is_retained() => {
+                        not_empty.insert(top, CrossShard::HAS_RETAINED);
+                    }
                     Err(error) => failed = Some(error),
                 }
             }

@@ -41,7 +41,9 @@ impl Coordinator {
         let freeze = |step: fn(_) -> _| self.freeze(group, user, reattachment.clone(), step);
         let frozen = match freeze(TxnStep::Freeze).await {
             // Only then is it certain that all replicas know the other step.
-            Err(error) if error.is(Reason::LockedBelow) => freeze(TxnStep::FreezeForMerge).await,
+            Err(error) if error.is(Reason::LockedBelow) || error.is_retained() => {
+                freeze(TxnStep::FreezeForMerge).await
+            }
             frozen => frozen,
         };
         let (frozen, _) = frozen.map_err(|error| as_merge_error(error).at(&path))?;

@@ -7,7 +7,7 @@ use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::{Denials, Obstacle, Plan, combine};
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Uid};
+use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Timestamp, Uid};
 use dfs_proto::{Mutation, Op, OpResult, is_rejected};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
@@ -101,11 +101,12 @@ impl Coordinator {
         if !(may_reattach || mutation.atomic) || !self.has_child_shards() {
             return Ok(None);
         }
+        let wall = self.env.clock.wall().into();
         let mut plan = self.plan(shard.id, mutation).without(denials);
         if !mutation.atomic && !plan.renames.is_empty() {
             let tried = request.clone();
             let now = shard.proposer.time();
-            let read = move |view: &GroupView| trial::forbidden_ops(view, &tried, now);
+            let read = move |view: &GroupView| trial::forbidden_ops(view, &tried, now, wall);
             let forbidden = shard.read(ReadLevel::Stale, read).await?;
             plan.renames.retain(|it| !forbidden.contains(&it.index));
         }
@@ -118,7 +119,7 @@ impl Coordinator {
         let mut responses = responses.await?;
         responses.deny(denials);
         request.cross_shard.roles = responses.roles();
-        let (trial, is_committed) = try_locally(shard, request).await?;
+        let (trial, is_committed) = try_locally(shard, request, wall).await?;
         let reported = responses
             .reattachments()
             .chain(trial.reattachments.iter().cloned());
@@ -194,12 +195,13 @@ fn cause_of_abort(trial: &Trial) -> Option<(usize, &OpResult)> {
 
 /// Tries the annotated request on the coordinator's state. Also returns whether an earlier attempt
 /// has committed it, which a participant may not know yet.
-async fn try_locally(shard: &Group, request: &Request) -> Result<(Trial, bool)> {
+async fn try_locally(shard: &Group, request: &Request, wall: Timestamp) -> Result<(Trial, bool)> {
+    let now = shard.proposer.time();
     let request = request.clone();
     let read = move |view: &GroupView| {
         let id = Some((&request.mutation).into());
         let is_committed = commits(view)?.values().any(|commit| commit.request == id);
-        Ok((trial::of_request(view, &request)?, is_committed))
+        Ok((trial::of_request(view, &request, now, wall)?, is_committed))
     };
     shard.read(ReadLevel::Stale, read).await
 }

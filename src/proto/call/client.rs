@@ -68,6 +68,10 @@ calls! {
             (Page { dir, entries, more, time }, validator, position),
     }
     Scan(request: Box<ScanRequest>) -> ScanPage { Scan(page) => page }
+    ScanVersions { request: Box<ScanRequest>, before: Option<types::FileVersion> }
+        -> ScanPage { Scan(page) => page }
+    StatVersion { path: DfsPath, version: Option<types::VersionId>, level: ReadLevel }
+        -> FileInfo { Stat(EntryInfo::File(file)) => file }
     Find(request: Box<FindRequest>) -> FindPage { Find(page) => page }
     Xattrs { path: DfsPath, level: ReadLevel } -> types::Xattrs { Xattrs(xattrs) => xattrs }
     Policy { path: DfsPath, level: ReadLevel }

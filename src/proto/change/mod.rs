@@ -9,3 +9,4 @@ pub(crate) mod op;
 pub(crate) mod policy;
 pub(crate) mod reply;
 pub(crate) mod snapshot;
+pub(crate) mod version;

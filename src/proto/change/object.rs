@@ -2,8 +2,9 @@
 //! variants, never reorder. `docs/design/interfaces/s3.md` has the rules.
 
 use crate::change::data::Data;
+use crate::change::version::{NewLock, VersionStep};
 use dfs_core::types::{
-    ChunkHash, DfsPath, ETag, ImportedFrom, Precondition, S3Checksum, UploadId, Xattrs,
+    ChunkHash, DfsPath, ETag, ImportedFrom, Precondition, S3Checksum, UploadId, VersionId, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +30,8 @@ pub enum ObjectStep {
     /// Creates an object or its next version. It replaces a hidden directory.
     Put(PutObject),
     /// Removes an object. Succeeds, with [`Effect::Unchanged`](crate::Effect::Unchanged), if the
-    /// name is free or is not a regular file.
+    /// name is free or is not a regular file. In a versioned tree it adds a delete marker, also to a
+    /// free name unless there is a precondition.
     Delete {
         /// Checked only if there is an object; with `version`, against that version.
         precondition: Precondition,
@@ -52,6 +54,11 @@ pub enum ObjectStep {
     /// Like `Put`. The version records its source, and gets that object's time as its mtime. Needs
     /// state machine version 10.
     Import(PutObject, ImportedFrom),
+    /// Like `Put`, in a tree with Object Lock. This and the next need state machine version 11.
+    PutLocked(PutObject, NewLock),
+    /// Changes one version of a file of any kind, also behind a delete marker; `None`: the latest.
+    /// Outside a bucket, `bucket_depth` is 0.
+    Version(Option<VersionId>, VersionStep),
 }
 
 /// A version of an object.

@@ -12,6 +12,7 @@ use crate::change::lease::LeaseOp;
 use crate::change::multipart::PartDigests;
 use crate::change::object::{ObjectOp, ObjectStep};
 use crate::change::snapshot::SnapshotOp;
+use crate::change::version::NewLock;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
 use dfs_core::types::{
@@ -236,11 +237,12 @@ impl Op {
             Op::Stage { extents, .. } => extents.iter().collect(),
             Op::Posix { op, .. } => op.extents(),
             Op::Object(op) => match &op.step {
-                ObjectStep::Put(put) | ObjectStep::Import(put, _) => {
-                    put.data.extents.iter().collect()
-                }
+                ObjectStep::Put(put)
+                | ObjectStep::Import(put, _)
+                | ObjectStep::PutLocked(put, _) => put.data.extents.iter().collect(),
                 ObjectStep::Reserve { .. }
                 | ObjectStep::Delete { .. }
+                | ObjectStep::Version(..)
                 | ObjectStep::PutDirMarker { .. }
                 | ObjectStep::PutDirMarkerWith { .. }
                 | ObjectStep::DeleteDirMarker
@@ -251,6 +253,7 @@ impl Op {
                 MultipartStep::Create { .. }
                 | MultipartStep::ReservePart { .. }
                 | MultipartStep::Complete(_)
+                | MultipartStep::CompleteLocked(..)
                 | MultipartStep::Abort => Vec::new(),
             },
             Op::Mkdir { .. }
@@ -436,6 +439,8 @@ pub enum MultipartStep {
     Complete(Completion),
     /// Drops the upload with its parts. An administrator may abort the upload of any user.
     Abort,
+    /// Like `Complete`, in a tree with Object Lock. Needs state machine version 11.
+    CompleteLocked(Completion, NewLock),
 }
 
 /// The object that a multipart upload becomes.

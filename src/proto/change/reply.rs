@@ -57,7 +57,8 @@ pub enum Effect {
         chunk_bytes: u64,
     },
     Removed {
-        /// How long the entry can be undeleted, in milliseconds.
+        /// How long the entry can be undeleted, in milliseconds. [`Effect::KEPT_FOREVER`]: it has a
+        /// delete marker.
         trash_ms: u64,
     },
     /// The caller holds a lease; see [`LeaseOp::token`].
@@ -83,9 +84,25 @@ pub enum Effect {
         redundancy: Redundancy,
         compression: Compression,
     },
+    /// `Written`, for an object in a versioned tree. Since version 0.29, like the next.
+    WrittenVersion {
+        size: u64,
+        chunks: u64,
+        /// The version has the id `null`.
+        is_null: bool,
+    },
+    /// An operation on an object has added a delete marker, or erased a version or a marker. The
+    /// output has its content ETag.
+    RemovedVersion {
+        is_marker: bool,
+        is_null: bool,
+    },
 }
 
 impl Effect {
+    /// The time in the trash that is reported for a file behind a delete marker.
+    pub const KEPT_FOREVER: u64 = u64::MAX;
+
     /// Converts `ReservedWith` to `Reserved`. Returns any other effect as it is.
     pub fn without_storage(self) -> Effect {
         match self {
@@ -105,12 +122,25 @@ impl Effect {
 }
 
 fn compatible_effect<S: Serializer>(effect: &Effect, to: S) -> Result<S::Ok, S::Error> {
-    if matches!(effect, Effect::ReservedWith { .. })
-        && compat::is_receiver_before(FeatureLevel::V0_25)
-    {
-        return effect.without_storage().serialize(to);
-    }
-    effect.serialize(to)
+    let shown = match *effect {
+        Effect::ReservedWith { .. } if compat::is_receiver_before(FeatureLevel::V0_25) => {
+            effect.without_storage()
+        }
+        Effect::WrittenVersion { size, chunks, .. }
+            if compat::is_receiver_before(FeatureLevel::V0_29) =>
+        {
+            Effect::Written {
+                size,
+                chunks,
+                new_version: true,
+            }
+        }
+        Effect::RemovedVersion { .. } if compat::is_receiver_before(FeatureLevel::V0_29) => {
+            Effect::Removed { trash_ms: 0 }
+        }
+        effect => effect,
+    };
+    shown.serialize(to)
 }
 
 /// The attributes that a change can affect. The ctime of a new entry is also its time of creation,

@@ -17,8 +17,11 @@ impl ClientRequest {
             | ClientRequest::Xattrs { level, .. }
             | ClientRequest::Policy { level, .. }
             | ClientRequest::Versions { level, .. }
+            | ClientRequest::StatVersion { level, .. }
             | ClientRequest::Deleted { level, .. } => *level = new,
-            ClientRequest::Scan(request) => request.level = new,
+            ClientRequest::Scan(request) | ClientRequest::ScanVersions { request, .. } => {
+                request.level = new
+            }
             ClientRequest::Find(request) => request.level = new,
             _ => {}
         }
@@ -44,8 +47,11 @@ impl ClientRequest {
             | ClientRequest::Xattrs { level, .. }
             | ClientRequest::Policy { level, .. }
             | ClientRequest::Versions { level, .. }
+            | ClientRequest::StatVersion { level, .. }
             | ClientRequest::Deleted { level, .. } => Some(*level),
-            ClientRequest::Scan(request) => Some(request.level),
+            ClientRequest::Scan(request) | ClientRequest::ScanVersions { request, .. } => {
+                Some(request.level)
+            }
             ClientRequest::Find(request) => Some(request.level),
             _ => None,
         }

@@ -224,7 +224,8 @@ pub struct DeletedInfo {
     pub name: Name,
     pub kind: Kind,
     pub at: ShardTime,
-    /// Milliseconds of shard time until the entry is purged.
+    /// Milliseconds of shard time until the entry is purged. For the kind `DeleteMarker` it is
+    /// [`Effect::KEPT_FOREVER`](crate::Effect::KEPT_FOREVER).
     pub left_ms: u64,
 }
 

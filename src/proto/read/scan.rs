@@ -143,6 +143,9 @@ pub enum ScanEntry {
     Marker(Attrs),
     /// One or more keys that start with this one.
     CommonPrefix,
+    /// A version of a regular file, or a delete marker. `ScanVersions` returns these instead of
+    /// `Object`, newest first; only the latest if the user may not read that.
+    Version { file: FileInfo, is_latest: bool },
 }
 
 #[cfg(test)]

@@ -12,7 +12,9 @@ use crate::state::{pages, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::INDEX_PAGES_MAX;
-use dfs_core::types::{BlobId, Content, FileInfo, Inode, Name, PageId, PageRef, Pages, Xattrs};
+use dfs_core::types::{
+    BlobId, Content, FileInfo, Inode, Name, PageId, PageRef, Pages, VersionHistory, Xattrs,
+};
 use std::collections::HashSet;
 use std::fmt::Display;
 
@@ -34,7 +36,10 @@ impl Check<'_> {
             let Some(old) = row.and_then(|row| self.decoded::<OldVersion>(&what, &row)) else {
                 continue;
             };
-            if (old.file.attrs.id, old.file.version) != (file.attrs.id, number) {
+            // A file that is created after a delete marker has a new id.
+            let is_foreign = old.file.attrs.id != file.attrs.id
+                && !file.attrs.extensions.contains::<VersionHistory>();
+            if is_foreign || old.file.version != number {
                 self.problem(format!("{what} stores the ETag {}", old.file.etag()));
             }
             self.version(inode, &old.file, Some(next.as_ref().unwrap_or(file)))?;

@@ -6,7 +6,8 @@
 
 use crate::check::Check;
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, Reach};
+use crate::schema::records::{Deleted, DirRecord, Entry, Reach, decode};
+use crate::schema::versioning::{is_deletion_key, is_marker_key};
 use crate::state::dir_delta::{DirDelta, attrs_hash, newest_of};
 use crate::state::subtree::{DIR_ROWS, DirRow};
 use bytes::Bytes;
@@ -50,6 +51,7 @@ impl Dir {
             stored: DirDelta {
                 stats: record.stats,
                 bytes_high: record.subtree_fields().bytes_high,
+                versions: record.version_stats(),
                 checksum: record.checksum,
                 newest: record.newest,
             },
@@ -129,12 +131,15 @@ impl Check<'_> {
     }
 
     fn row(&mut self, dir: &mut Dir, key: &[u8], value: &[u8]) -> Result<()> {
-        self.deletions += u64::from(key[0] == keys::DELETED);
+        self.deletions += u64::from(is_deletion_key(key));
         let decoded = keys::name_of(key).and_then(|name| Ok((name, DirRow::decode(key, value)?)));
         let added = match decoded {
             Ok((name, DirRow::Entry(entry))) => self.entry(dir, &name, &entry, dir.live)?,
             Ok((name, DirRow::Deleted(row))) => {
-                DirDelta::checksum(self.entry(dir, &name, &row.entry, false)?.checksum)
+                if row.is_marker() || is_marker_key(key) {
+                    self.marker(dir.inode, &name, key, &row)?;
+                }
+                DirDelta::of_deletion(&row, self.entry(dir, &name, &row.entry, false)?.checksum)
             }
             Ok((name, DirRow::Upload(upload))) => {
                 self.upload(dir.inode, &name, key, &upload)?;
@@ -153,6 +158,18 @@ impl Check<'_> {
             }
         };
         dir.computed = dir.computed.plus(added);
+        Ok(())
+    }
+
+    /// Checks that a marker row has its key, and that no file has its name.
+    fn marker(&mut self, dir: Inode, name: &Name, key: &[u8], row: &Deleted) -> Result<()> {
+        let entry = self.view.get(&keys::entry(dir, name))?;
+        let has_file = entry.is_some_and(|raw| matches!(decode(&raw), Ok(Entry::File { .. })));
+        if has_file || row.is_marker() != is_marker_key(key) {
+            self.problem(format!(
+                "the delete marker of {name} in directory {dir} is misplaced"
+            ));
+        }
         Ok(())
     }
 
@@ -236,6 +253,12 @@ impl Check<'_> {
             self.problem(format!(
                 "directory {inode} stores {:?}, but its entries add up to {:?}",
                 stored.stats, computed.stats
+            ));
+        }
+        if computed.versions != stored.versions {
+            self.problem(format!(
+                "directory {inode} stores {:?}, but its rows add up to {:?}",
+                stored.versions, computed.versions
             ));
         }
         if computed.checksum != stored.checksum {

@@ -1,4 +1,5 @@
-//! Pure: drops expired uploads and leases, and old versions that are past retention.
+//! Pure: drops expired uploads and leases, and old versions that are past retention. Notes that the
+//! locks of a file have ended.
 
 use crate::gc::task::{Budget, changeable_row};
 use crate::ops::multipart;
@@ -7,14 +8,17 @@ use crate::schema::command::MaintenanceProgress;
 use crate::schema::keys;
 use crate::schema::leases::LeaseRow;
 use crate::schema::multipart::MultipartKeys;
-use crate::schema::records::{Entry, Upload, decode, encode};
+use crate::schema::records::{Deleted, Entry, Upload, decode, encode};
+use crate::schema::versioning::is_marker_key;
 use crate::state::dir_delta::DirDelta;
 use crate::state::resolve;
+use crate::state::subtree::DirRow;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{checksum, leases, versions};
+use crate::versioning::object_lock;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Inode, Name};
+use dfs_core::types::{Inode, Name, Timestamp};
 
 /// Uploads or versions that one task drops. Each changes a few records. The parts of a multipart
 /// upload count too, but are dropped all at once.
@@ -113,4 +117,52 @@ fn apply_retention(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name, limit: u
         checksum::propagate(batch, dir, DirDelta::checksum(hash))?;
     }
     Ok(dropped)
+}
+
+/// Applies `MaintenanceTask::ClearRetentions`.
+pub(crate) fn clear_retentions(
+    batch: &mut WriteBatch<'_>,
+    rows: &[Bytes],
+    wall: Timestamp,
+) -> Result<MaintenanceProgress> {
+    let mut budget = Budget::new(TASK_DROPS_MAX);
+    for key in rows {
+        if budget.is_empty(batch) {
+            return Ok(budget.progress(true));
+        }
+        let table = if is_marker_key(key) {
+            keys::DELETED
+        } else {
+            keys::ENTRIES
+        };
+        let Some(raw) = changeable_row(batch, table, key)? else {
+            continue;
+        };
+        let row = DirRow::decode(key, &raw)?;
+        let entry = row.clone().into_live_entry();
+        let Some(mut chain) = entry.as_ref().and_then(object_lock::chain_with_locks) else {
+            continue;
+        };
+        if object_lock::find_lock(batch, &chain, wall, batch.header().time)?.is_some() {
+            continue;
+        }
+        chain.edit_history(|history| history.may_be_locked = false);
+        let entry = chain.into_entry();
+        let value = match row {
+            DirRow::Deleted(row) => encode(&Deleted { entry, ..row }),
+            _ => encode(&entry),
+        };
+        let mut delta = DirDelta::checksum(checksum::replace(
+            batch,
+            key.clone(),
+            Some(&raw),
+            Some(value),
+        )?);
+        delta.versions.locked = 1_u64.wrapping_neg();
+        let dir = keys::inode_of(key)?;
+        let stats_until = resolve::removed_ancestor(batch, dir)?;
+        checksum::propagate_until(batch, dir, delta, stats_until)?;
+        budget.take(1);
+    }
+    Ok(budget.progress(false))
 }

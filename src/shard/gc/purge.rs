@@ -20,7 +20,8 @@ use crate::state::snapshots::retained;
 use crate::state::subtree::{DIR_ROWS, DirRow};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{checksum, entries, leases, versions};
+use crate::state::{checksum, entries, leases, resolve, versions};
+use crate::versioning::markers;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, ShardTime};
@@ -47,7 +48,8 @@ pub(crate) fn purge(
     Ok(budget.progress(false))
 }
 
-/// Returns a deletion if it is due. With `now`, makes it due first, unless it is hidden.
+/// Returns a deletion if it is due. With `now`, makes it due first, unless it is hidden or a
+/// marker row.
 fn take_due(batch: &mut WriteBatch<'_>, key: &Bytes, now: bool) -> Result<Option<StoredDeletion>> {
     let Some(mut raw) = changeable_row(batch, keys::DELETED, key)? else {
         return Ok(None);
@@ -55,7 +57,7 @@ fn take_due(batch: &mut WriteBatch<'_>, key: &Bytes, now: bool) -> Result<Option
     let mut row: Deleted = decode(&raw)?;
     let time = batch.header().time;
     if row.due > time {
-        if !now || row.is_hidden() {
+        if !now || row.is_hidden() || row.is_marker() {
             return Ok(None);
         }
         row.due = time;
@@ -235,6 +237,10 @@ fn drop_old_versions(
 fn drop_leaf(batch: &mut WriteBatch<'_>, link: &ParentRow, removed: ShardTime) -> Result<u64> {
     leases::purge(batch, link.entry(), link.stats_until())?;
     match link {
+        ParentRow::Deleted(marker) if marker.row.is_marker() => {
+            let stats_until = resolve::removed_ancestor(batch, keys::inode_of(&marker.key)?)?;
+            markers::take(batch, marker, stats_until)?;
+        }
         ParentRow::Deleted(deletion) => trash::take(batch, deletion)?,
         ParentRow::Entry {
             key,

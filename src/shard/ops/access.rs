@@ -18,9 +18,11 @@ use crate::state::precondition;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::{Reason, Result};
+use crate::versioning::chain::VersionChain;
+use crate::versioning::tree;
+use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::limits::DEPTH_MAX;
-use dfs_core::types::{Attrs, DfsPath, ETag, FileInfo, Inode, Precondition, RecursiveStats};
+use dfs_core::types::{Attrs, DfsPath, ETag, FileInfo, Inode, Kind, Precondition, RecursiveStats};
 use dfs_proto::{Effect, EntryRef, OpOutput};
 
 /// Deletions of one name by other users that an undelete skips. Each costs a seek.
@@ -117,6 +119,7 @@ pub(crate) fn require(caller: &Caller<'_>, attrs: &Attrs, wanted: u16) -> StepRe
 /// Rejects unless the caller may add a name at a location, or remove one.
 pub(crate) fn write_parent(caller: &Caller<'_>, location: &EntryLocation) -> StepResult<()> {
     search(caller, location)?;
+    tree::ensure_writable(caller, location)?;
     let may_write = caller.user.may(location.parent_permissions(), WRITE);
     ensure(caller, may_write, Reason::NoParentWritePermission)
 }
@@ -209,8 +212,30 @@ pub(crate) fn purge(
     location: &EntryLocation,
     entry: &Entry,
 ) -> StepResult<()> {
+    if location.versioned_tree().is_some()
+        && let Some(chain) = VersionChain::of(entry.clone())
+    {
+        // Whoever creates a removed name again owns the entry, but not the earlier versions.
+        return chain
+            .numbers()
+            .try_for_each(|number| erase(caller, location, &chain.read(batch, number)?));
+    }
     let may = owns_either(batch, caller, location.parent_permissions(), entry)?;
     ensure(caller, may, Reason::OnlyOwnerPurges)
+}
+
+/// Rejects unless the caller may erase one version in a versioned tree.
+pub(crate) fn erase(
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    file: &FileInfo,
+) -> StepResult<()> {
+    let user = caller.user;
+    let may = tree::is_owner(caller, location)
+        || user.owns(location.parent_permissions())
+        || user.owns(&file.attrs)
+        || file.kind() == Kind::DeleteMarker && file.author == user.uid;
+    ensure(caller, may, VersioningReason::OnlyOwnerErases.into())
 }
 
 /// Returns the newest deletion of a name that the caller has removed or owns. Skips those of other
@@ -336,7 +361,8 @@ pub(crate) fn reattachment(
 fn owns_tree(user: &Principal, dir: &DirRecord) -> bool {
     let own_sum = RecursiveStats::owner_hash(user.uid).wrapping_mul(dir.stats.dirs);
     let owns_all = user.owns(&dir.attrs) && dir.stats.owner_sum == own_sum;
-    user.admin || dir.shown_stats().entries == 0 || owns_all
+    let is_empty = dir.shown_stats().entries == 0 && dir.version_stats().markers == 0;
+    user.admin || is_empty || owns_all
 }
 
 /// Returns whether the caller owns an entry or its directory; true for a junction (rule 3).

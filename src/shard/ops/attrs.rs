@@ -9,6 +9,7 @@ use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, junctions, versions};
+use crate::versioning::tree;
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Policy, Precondition, QuotaChange};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
@@ -22,6 +23,9 @@ pub(crate) fn set_attrs(
     changes: &AttrChanges,
 ) -> StepResult<OpOutput> {
     let (location, found) = find_subject(batch, caller, path, precondition)?;
+    location
+        .iter()
+        .try_for_each(|location| tree::ensure_writable(caller, location))?;
     let is_changed = match (&found.entry, &location) {
         (Entry::File { file, .. }, Some(location)) => {
             attrs::authorize(caller, &file.attrs, file.kind(), changes)?;
@@ -61,7 +65,15 @@ pub(crate) fn set_policy(
     if !caller.user.owns(&record.attrs) {
         return reject(Reason::OnlyOwnerSetsPolicy);
     }
-    let policy = if reset { *set } else { set.or(&record.policy) };
+    let mut policy = if reset { *set } else { set.or(&record.policy) };
+    policy.versioning = record.policy.versioning;
+    if let Some(wanted) = set.versioning {
+        let above = match &location {
+            Some(location) => location.settings().versioning,
+            None => resolve::inherited_policy(batch.parent_link()?.as_ref()).versioning,
+        };
+        policy.versioning = tree::next_setting(above, policy.versioning, wanted)?;
+    }
     // A redundancy restricts which nodes may stop or leave, so it concerns the whole cluster.
     if policy.redundancy != record.policy.redundancy && !caller.user.admin {
         return reject(Reason::OnlyAdminSetsRedundancy);

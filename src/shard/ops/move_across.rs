@@ -22,6 +22,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::reattachment_log::ReattachmentLog;
 use crate::state::{changelog, entries, junctions, transactions, trash};
 use crate::transfer::staging;
+use crate::versioning::renames::RenameCheck;
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{Kind, Name, Replacement, TxnId};
 use dfs_proto::{Effect, Op, OpOutput, OpResult, Rejection};
@@ -178,16 +179,12 @@ fn apply_half(
     validate_paths(from, to, *replace)?;
     let incoming = half.incoming.map(|incoming| receive(batch, incoming));
     let incoming = incoming.transpose()?;
-    let (location, present) = if half.is_target {
-        let kind = incoming.as_ref().map_or(Kind::File, Entry::kind);
-        validate_target(batch, caller, kind, to, *replace)?
-    } else {
-        let (location, found) = find_source(batch, caller, from)?;
-        check_source(caller, &found.entry, *replace)?;
-        authorize_source(batch, caller, &location, &found.entry, true)?;
-        junctions::before_change(batch, &found.entry)?;
-        (location, Some(found))
+    let rename = RenameCheck {
+        from,
+        to,
+        replace: *replace,
     };
+    let (location, present) = validate_end(batch, caller, rename, half, incoming.as_ref())?;
     let is_exchange = *replace == Replacement::Exchange;
     let outgoing = half
         .outgoing
@@ -242,6 +239,31 @@ fn apply_half(
         }
     }
     Ok(output)
+}
+
+/// Checks this shard's end of a rename. Returns its location and the entry that is there.
+fn validate_end(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    rename: RenameCheck<'_>,
+    half: &Move,
+    incoming: Option<&Entry>,
+) -> StepResult<(EntryLocation, Option<StoredEntry>)> {
+    if half.is_target {
+        let kind = incoming.map_or(Kind::File, Entry::kind);
+        let (location, present) = validate_target(batch, caller, kind, rename.to, rename.replace)?;
+        let occupant = present.as_ref().map(|found| &found.entry);
+        rename
+            .check_target(batch, caller, &location, kind, occupant)
+            .map_err(OpError::at_target)?;
+        return Ok((location, present));
+    }
+    let (location, found) = find_source(batch, caller, rename.from)?;
+    check_source(caller, &found.entry, rename.replace)?;
+    authorize_source(batch, caller, &location, &found.entry, true)?;
+    junctions::before_change(batch, &found.entry)?;
+    rename.check_source(batch, caller, &location, &found.entry)?;
+    Ok((location, Some(found)))
 }
 
 /// Returns the entry that arrives, which counts in no directory yet.

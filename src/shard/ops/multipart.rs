@@ -23,7 +23,9 @@ use dfs_core::types::{
     ETag, Extension, Extensions, Inode, Kind, MultipartUpload, Precondition, S3Checksum, ShardTime,
     UploadId, Xattrs,
 };
-use dfs_proto::{Completion, Data, Effect, MultipartOp, MultipartStep, OpOutput, PartDigests};
+use dfs_proto::{
+    Completion, Data, Effect, MultipartOp, MultipartStep, NewLock, OpOutput, PartDigests,
+};
 
 /// Dropping the row of a part costs about as much as rewriting this many extents.
 const EXTENTS_PER_PART: usize = 16;
@@ -66,7 +68,18 @@ pub(crate) fn apply(
         }
         MultipartStep::Complete(completion) => {
             let found = find(batch, caller, op)?;
-            return complete(batch, caller, found, op.upload, completion);
+            return complete(
+                batch,
+                caller,
+                found,
+                op.upload,
+                completion,
+                NewLock::default(),
+            );
+        }
+        MultipartStep::CompleteLocked(completion, lock) => {
+            let found = find(batch, caller, op)?;
+            return complete(batch, caller, found, op.upload, completion, *lock);
         }
         MultipartStep::Abort => {
             let found = find(batch, caller, op)?;
@@ -175,6 +188,7 @@ fn complete(
     found: UsableUpload,
     id: UploadId,
     completion: &Completion,
+    lock: NewLock,
 ) -> StepResult<OpOutput> {
     let named = &completion.parts;
     if !(1..=PARTS_MAX).contains(&named.len()) || !named.is_sorted_by(|one, next| one.0 < next.0) {
@@ -191,6 +205,7 @@ fn complete(
         xattrs: &completion.xattrs,
         fields,
         hash: None,
+        lock,
     };
     let output = write::write_object(
         batch,

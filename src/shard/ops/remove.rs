@@ -1,15 +1,19 @@
 //! Pure: removes and undeletes entries. A removal turns the entry into a deletion row, whatever is
-//! below it. The records are purged once that row is due.
+//! below it. The records are purged once that row is due. A file in a versioned tree gets a delete
+//! marker instead.
 
 use crate::ops::access;
 use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::records::{Entry, LoggedChange};
-use crate::schema::reject::{StepResult, reject};
+use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{EntryLocation, StoredEntry};
+use crate::state::trash::StoredDeletion;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, junctions, resolve, trash};
-use dfs_core::error::Reason;
+use crate::versioning::chain::VersionChain;
+use crate::versioning::{markers, object_lock, supersede, tree};
+use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{DfsPath, Kind, Precondition};
 use dfs_proto::{Effect, OpOutput, Removal};
 
@@ -29,10 +33,24 @@ pub(crate) fn remove(
         if purge {
             access::purge(batch, caller, &location, &found.entry)?;
         }
+    } else if purge
+        && precondition == Precondition::Any
+        && what != Removal::EmptyDir
+        && let Some(marker) = markers::find_at(batch, &location)?
+    {
+        return purge_marker(batch, caller, &location, marker);
     }
+    let keeps_versions = !purge && location.versioned_tree().is_some();
     let found = access::existing(caller, precondition, found)?;
     match (found.entry.kind(), what) {
         (Kind::Dir, Removal::File) => return reject(Reason::IsDir),
+        // The client must remove each file, so that it gets a marker.
+        (Kind::Dir, Removal::Tree) if keeps_versions => match before_rmdir(batch, &found.entry) {
+            Err(OpError::Rejected(why)) if matches!(why.reason, Reason::NotEmpty { .. }) => {
+                return reject(VersioningReason::HasVersions);
+            }
+            checked => checked?,
+        },
         (Kind::Dir, Removal::Tree) => {
             access::remove_tree(batch, caller, &found.entry)?;
             junctions::ensure_no_snapshots(batch, &found.entry)?;
@@ -40,6 +58,16 @@ pub(crate) fn remove(
         }
         (Kind::Dir, _) => before_rmdir(batch, &found.entry)?,
         (kind, Removal::EmptyDir) => return reject(Reason::NotDir { kind }),
+        _ if keeps_versions => {
+            // Unlike a delete through S3, this erases nothing while versioning is suspended.
+            supersede::add_marker(batch, caller, &location, false)?;
+            let trash_ms = Effect::KEPT_FOREVER;
+            return Ok(access::output(
+                caller,
+                &found.entry,
+                Effect::Removed { trash_ms },
+            ));
+        }
         _ => {}
     }
     let trash_ms = if purge {
@@ -50,7 +78,24 @@ pub(crate) fn remove(
     discard(batch, caller, &location, found, trash_ms)
 }
 
-/// Moves an entry that may be removed to the trash.
+/// Erases all versions of a name that was removed before.
+fn purge_marker(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    marker: StoredDeletion,
+) -> StepResult<OpOutput> {
+    let entry = &marker.row.entry;
+    access::unlink(batch, caller, location, entry)?;
+    access::purge(batch, caller, location, entry)?;
+    object_lock::ensure_none_in(batch, caller.wall, entry)?;
+    let output = access::output(caller, entry, Effect::Removed { trash_ms: 0 });
+    markers::take(batch, &marker, None)?;
+    trash::discard(batch, location, marker.row.entry, caller.user.uid, 0)?;
+    Ok(output)
+}
+
+/// Moves an entry that the caller may remove to the trash. Rejects one with a locked version.
 pub(crate) fn discard(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -58,6 +103,7 @@ pub(crate) fn discard(
     found: StoredEntry,
     trash_ms: u64,
 ) -> StepResult<OpOutput> {
+    object_lock::ensure_none_in(batch, caller.wall, &found.entry)?;
     let id = found.entry.id();
     let stamp = changelog::record(batch, caller, id, location, LoggedChange::Removed);
     entries::set(batch, stamp, location, Some(&found), None)?;
@@ -75,9 +121,13 @@ pub(crate) fn before_rmdir(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepRes
             junctions::ensure_no_snapshots(batch, entry)?;
             junctions::require_empty(batch, shard)
         }
-        Entry::Dir { inode, .. } => match batch.dir(inode)?.stats.entries {
-            0 => Ok(()),
-            entries => reject(Reason::NotEmpty { entries }),
+        Entry::Dir { inode, .. } => match (
+            batch.dir(inode)?.stats.entries,
+            tree::stats(batch, inode)?.markers,
+        ) {
+            (0, 0) => Ok(()),
+            (0, _) => reject(VersioningReason::HasVersions),
+            (entries, _) => reject(Reason::NotEmpty { entries }),
         },
     }
 }
@@ -93,8 +143,14 @@ pub(crate) fn undelete(
     let taken = taken.as_ref().map(|found| &found.entry);
     access::precondition(caller, Precondition::Absent, taken)?;
     access::write_parent(caller, &location)?;
+    if let Some(output) = erase_markers(batch, caller, &location)? {
+        return Ok(output);
+    }
     let found = access::deletion_to_restore(batch, caller, &location)?;
     let entry = &found.row.entry;
+    if entry.file().is_some() && markers::find_at(batch, &location)?.is_some() {
+        return reject(VersioningReason::NameHasVersions);
+    }
     junctions::before_change(batch, entry)?;
     let created = LoggedChange::Created(entry.kind());
     let moved = Moved {
@@ -107,4 +163,40 @@ pub(crate) fn undelete(
     let entry = &entries::with_new_ctime(batch, stamp, entry)?;
     entries::set(batch, stamp, &location, None, Some(entry))?;
     Ok(access::output(caller, entry, Effect::Changed))
+}
+
+/// Erases the delete markers of a free name, down to its newest version. Returns `None` if it has no
+/// version.
+fn erase_markers(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+) -> StepResult<Option<OpOutput>> {
+    if location.versioned_tree().is_none() {
+        return Ok(None);
+    }
+    let Some((row, mut chain)) = VersionChain::find(batch, location)? else {
+        return Ok(None);
+    };
+    let mut markers = Vec::new();
+    for number in chain.numbers() {
+        let file = chain.read(batch, number)?;
+        if file.kind() != Kind::DeleteMarker {
+            break;
+        }
+        markers.push(file);
+    }
+    if markers.len() > chain.old_versions as usize {
+        return Ok(None);
+    }
+    for marker in &markers {
+        access::erase(caller, location, marker).or(reject(Reason::NotOwnerOrRemover))?;
+        chain.charge(batch)?;
+        chain.erase(batch, marker)?;
+    }
+    chain.latest.attrs.ctime = caller.wall;
+    chain.latest.attr_changes += 1;
+    let output = access::output(caller, &chain.clone().into_entry(), Effect::Changed);
+    row.replace(batch, caller, location, chain)?;
+    Ok(Some(output))
 }

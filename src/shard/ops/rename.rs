@@ -12,6 +12,7 @@ use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{entries, junctions, trash};
+use crate::versioning::renames::RenameCheck;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, OverwriteRule, Precondition, Replacement};
 use dfs_proto::{Effect, OpOutput};
@@ -39,7 +40,9 @@ pub(crate) fn rename(
     junctions::before_change(batch, &moved.entry)?;
     // As in Linux, the errors of looking up the target come before the denials.
     let changes_parent = from.parent() != to.parent();
-    let may_leave = authorize_source(batch, caller, &source, &moved.entry, changes_parent);
+    let versioning = RenameCheck { from, to, replace };
+    let may_leave = authorize_source(batch, caller, &source, &moved.entry, changes_parent)
+        .and_then(|()| versioning.check_source(batch, caller, &source, &moved.entry));
     let (target, existing) = match find_target(batch, caller, to, replace) {
         // The leader did not know that another shard has the target, and must prepare that first.
         Err(OpError::Rejected(rejection)) if rejection.reason == Reason::WrongShard => {
@@ -58,6 +61,7 @@ pub(crate) fn rename(
         replace,
         changes_parent,
     )
+    .and_then(|()| versioning.check_target(batch, caller, &target, moved.entry.kind(), occupant))
     .map_err(OpError::at_target)?;
     path_limits::ensure_entry_fits(batch, &moved.entry, from, to)?;
     if let (Replacement::Exchange, Some(other)) = (replace, &existing) {

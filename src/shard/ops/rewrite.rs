@@ -12,9 +12,11 @@ use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, versions};
-use dfs_core::error::{Invalid, Reason};
+use crate::versioning::object_lock;
+use dfs_core::error::{Invalid, Reason, VersioningReason};
 use dfs_core::types::{
     Compression, Content, FileInfo, Kind, Pages, Precondition, RewriteInfo, SET_ID_BITS,
+    VersionHistory,
 };
 use dfs_proto::{AttrChanges, Data, OpOutput, Target, Write};
 
@@ -46,6 +48,7 @@ pub(crate) fn rewrite(
     if caller.checked {
         authorize(batch, caller, &location, &found.entry, current)?;
     }
+    object_lock::ensure_unlocked(batch, caller.wall, current)?;
     let content = store_content(batch, caller, &location, current, data)?;
     let mut file = next_version(caller, current, content, compression);
     file.incarnation = batch.header().incarnation;
@@ -84,6 +87,10 @@ fn authorize(
     let user = caller.user;
     if !user.admin && (!user.owns(&file.attrs) || file.attrs.mode & SET_ID_BITS != 0) {
         return reject(Reason::OnlyOwnerRewrites);
+    }
+    // Only an administrator's rewrite keeps the version id.
+    if !user.admin && location.versioned_tree().is_some() {
+        return reject(VersioningReason::OnlyAdminRewrites);
     }
     access::unlink(batch, caller, location, entry)?;
     match ranges::holders(batch, entry)?.first() {
@@ -131,6 +138,14 @@ fn next_version(
         content,
         ..current.clone()
     };
+    if let Some(history) = current.attrs.extensions.get::<VersionHistory>()
+        && history.null == Some(current.version)
+    {
+        let null = Some(file.version);
+        file.attrs
+            .extensions
+            .set(&VersionHistory { null, ..history });
+    }
     let earlier = current.rewrite();
     file.attrs.extensions.set(&current.generation());
     file.attrs.extensions.set(&RewriteInfo {

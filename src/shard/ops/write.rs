@@ -2,28 +2,27 @@
 
 use crate::ops::attrs::change_file;
 use crate::ops::{access, uploads};
-use crate::schema::records::{Entry, LoggedChange, OldVersion};
+use crate::schema::records::LoggedChange;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::draft::{self, ContentWriter, Draft, Packing};
 use crate::state::permission::{READ, STICKY};
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, changelog, entries, precondition, versions};
-use dfs_core::error::{Invalid, Reason, Result};
+use crate::state::{attrs, changelog, entries, leases, precondition, versions};
+use crate::versioning::chain::VersionChain;
+use crate::versioning::supersede::NewVersion;
+use crate::versioning::{markers, object_lock, supersede, tree};
+use dfs_core::error::{Invalid, Reason};
 use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
     Attrs, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation, ImportedFrom,
     Inode, Kind, Precondition, SET_ID_BITS, Special, Xattrs,
 };
-use dfs_proto::{AttrChanges, Body, Data, Edit, Effect, OpOutput, Target, Write, XattrChange};
+use dfs_proto::{
+    AttrChanges, Body, Data, Edit, Effect, NewLock, OpOutput, Target, Write, XattrChange,
+};
 use std::borrow::Cow;
-
-/// Old versions that one write drops at most. It adds one, so a file catches up with a lowered
-/// limit even before maintenance drops the rest.
-const WRITE_DROPS_MAX: u32 = 4;
-/// The age from which its author can no longer discard a version. A mount keeps one an hour anyway.
-const DISCARD_AGE_MS_MAX: i64 = 3_600_000;
 
 /// The content that a write asks for, before it is stored.
 enum NewContent {
@@ -42,6 +41,7 @@ struct Writer<'a> {
     attrs: &'a AttrChanges,
     /// The fields that describe the content of an object; `None` for any other write.
     object: Option<Extensions>,
+    lock: NewLock,
     location: EntryLocation,
     found: Option<StoredEntry>,
     /// The kind of the new version.
@@ -82,6 +82,7 @@ pub(crate) fn write(
         precondition: write.precondition,
         attrs: &write.attrs,
         object,
+        lock: NewLock::default(),
         found: uploads::find_writable(batch, caller, &location, write.precondition, kind)?,
         kind,
         keeps_generation,
@@ -95,6 +96,8 @@ pub(crate) fn write(
     if write.skip_if_equal
         && let (Some(found), Some(current)) = (&writer.found, writer.current())
         && writer.may_compare(current)
+// The content must end up retained.
+&& (tree::default_retention(&writer.location).is_none() || current.retention().is_some_and(|it| it.until > caller.wall))
         && has_checksum(current, &write.body)
         && is_equal(batch, current, &new)?
     {
@@ -113,6 +116,7 @@ pub(crate) struct NewObject<'a> {
     /// The fields that describe its content, such as its S3 ETag.
     pub fields: Extensions,
     pub hash: Option<ChunkHash>,
+    pub lock: NewLock,
 }
 
 /// Creates an object or its next version. `content` is called once the precondition holds.
@@ -138,6 +142,7 @@ pub(crate) fn write_object(
         precondition,
         attrs: &attrs,
         object: Some(object.fields),
+        lock: object.lock,
         found: uploads::find_writable(batch, caller, &location, precondition, Kind::File)?,
         kind: Kind::File,
         keeps_generation: false,
@@ -146,7 +151,18 @@ pub(crate) fn write_object(
     let mut records = ContentWriter::default();
     let draft = content(batch, &mut records, &writer.location)?;
     let new = whole_content(batch, draft, object.hash)?;
-    writer.commit(batch, records, new)
+    let mut output = writer.commit(batch, records, new)?;
+    if let Effect::Written { size, chunks, .. } = output.effect
+        && writer.location.versioned_tree().is_some()
+    {
+        let is_null = tree::is_suspended(&writer.location);
+        output.effect = Effect::WrittenVersion {
+            size,
+            chunks,
+            is_null,
+        };
+    }
+    Ok(output)
 }
 
 /// Returns the content of `data`, and consumes its upload.
@@ -286,32 +302,52 @@ impl Writer<'_> {
         records: ContentWriter,
         new: NewContent,
     ) -> StepResult<OpOutput> {
-        let inode = match &self.found {
-            Some(found) => found.entry.inode(),
-            None => batch.next_inode()?,
+        let location = &self.location;
+        let previous = self.take_previous(batch)?;
+        let id = match self.current() {
+            Some(current) => current.attrs.id,
+            None => FileId(batch.next_inode()?.0),
         };
-        let mut file = self.next_version(batch, inode, records, new)?;
-        let old_versions = self.archive(batch, &mut file)?;
-        let change = match self.found {
-            Some(_) => LoggedChange::Wrote(file.version),
-            None => LoggedChange::Created(file.kind()),
-        };
-        let stamp = changelog::record(batch, self.caller, file.attrs.id, &self.location, change);
+        let next =
+            |chain: &VersionChain| versions::number_after(chain.latest.version, &chain.latest);
+        let number = previous.as_ref().map_or(FileVersion(1), next);
+        let mut file = self.next_version(batch, id, number, records, new)?;
+        object_lock::lock_new_version(batch, self.caller, location, &mut file, self.lock)?;
         let output = output(&file, true);
-        let entry = Entry::File {
-            inode,
-            old_versions,
+        let new = NewVersion {
+            inode: previous.as_ref().map_or(Inode(id.0), |chain| chain.inode),
             file,
+            is_blind: self.precondition.supersedes(),
+            is_null: tree::is_suspended(location),
         };
-        let found = self.found.as_ref();
-        entries::set(batch, stamp, &self.location, found, Some(&entry))?;
+        let entry = supersede::push(batch, self.caller, location, previous, new)?.into_entry();
+        let change = match self.found {
+            Some(_) => LoggedChange::Wrote(number),
+            None => LoggedChange::Created(entry.kind()),
+        };
+        let stamp = changelog::record(batch, self.caller, id, location, change);
+        entries::set(batch, stamp, location, self.found.as_ref(), Some(&entry))?;
         Ok(output)
+    }
+
+    /// Returns the versions that the write continues. Removes their marker row, if they have one.
+    fn take_previous(&self, batch: &mut WriteBatch<'_>) -> StepResult<Option<VersionChain>> {
+        if let Some(found) = &self.found {
+            return Ok(VersionChain::of(found.entry.clone()));
+        }
+        let Some(marker) = markers::find_at(batch, &self.location)? else {
+            return Ok(None);
+        };
+        markers::take(batch, &marker, None)?;
+        leases::purge(batch, &marker.row.entry, self.location.parent)?;
+        Ok(VersionChain::of(marker.row.entry))
     }
 
     fn next_version(
         &self,
         batch: &mut WriteBatch<'_>,
-        inode: Inode,
+        id: FileId,
+        version: FileVersion,
         records: ContentWriter,
         new: NewContent,
     ) -> StepResult<FileInfo> {
@@ -335,7 +371,7 @@ impl Writer<'_> {
                 (size, None, Content::Special(special))
             }
         };
-        let mut attrs = self.base_attrs(inode);
+        let mut attrs = self.base_attrs(id);
         attrs::apply_to_version(batch, self.caller, &mut attrs, self.kind, &self.changes())?;
         if let Some(fields) = &self.object {
             attrs.extensions.extend(fields);
@@ -345,10 +381,10 @@ impl Writer<'_> {
             Some(file) => attrs.extensions.set(&file.generation()),
             None => drop(attrs.extensions.take::<Generation>()),
         }
-        let next = |file: &FileInfo| versions::number_after(file.version, file);
+
         Ok(FileInfo {
             attrs,
-            version: current.map_or(FileVersion(1), next),
+            version,
             incarnation: batch.header().incarnation,
             attr_changes: 0,
             author: self.caller.user.uid,
@@ -360,7 +396,7 @@ impl Writer<'_> {
     }
 
     /// Returns the attributes of the new version before the write's own changes.
-    fn base_attrs(&self, inode: Inode) -> Attrs {
+    fn base_attrs(&self, id: FileId) -> Attrs {
         let kind = self.kind;
         let parent = self.location.parent_permissions().mode;
         let default_mode = match kind {
@@ -370,7 +406,6 @@ impl Writer<'_> {
             _ => 0o644,
         };
         let Some(current) = self.current().filter(|_| !self.takes_over()) else {
-            let id = self.current().map_or(FileId(inode.0), |old| old.attrs.id);
             let mut attrs = attrs::new(self.caller, id, default_mode);
             attrs::inherit_group(&self.location, &mut attrs);
             return attrs;
@@ -386,57 +421,6 @@ impl Writer<'_> {
             default_mode
         };
         attrs
-    }
-
-    /// Turns the current version into an old one and applies retention. Returns the number of old
-    /// versions.
-    fn archive(&self, batch: &mut WriteBatch<'_>, new: &mut FileInfo) -> StepResult<u32> {
-        let Some(Entry::File {
-            inode,
-            old_versions,
-            file,
-        }) = self.found.as_ref().map(|found| &found.entry)
-        else {
-            return Ok(0);
-        };
-        let mut old = OldVersion {
-            file: file.clone(),
-            superseded: batch.header().time,
-            unseen: self.precondition.supersedes(),
-        };
-        versions::pass_on_gaps(*old_versions, &mut old.file, new);
-        versions::put_old(batch, *inode, &old);
-        let mut count = old_versions + 1;
-        let settings = self.location.settings();
-        if let Some(discarded) = self.discarded(batch, *inode, new)? {
-            *new = versions::erase(batch, *inode, count, &*new, &discarded)?;
-            count -= 1;
-        }
-        let dropped =
-            versions::drop_expired(batch, *inode, count, &*new, &settings, WRITE_DROPS_MAX)?;
-        Ok(count - dropped)
-    }
-
-    /// Returns the old version that the write asks to drop, if it may.
-    fn discarded(
-        &self,
-        batch: &WriteBatch<'_>,
-        inode: Inode,
-        new: &FileInfo,
-    ) -> Result<Option<FileInfo>> {
-        let Some(etag) = self.caller.posix.and_then(|options| options.discards) else {
-            return Ok(None);
-        };
-        let may_go = |OldVersion { file, unseen, .. }: &OldVersion| {
-            let now = self.caller.wall.wall_time();
-            let then = file.committed().wall_time();
-            let is_recent = now.0.saturating_sub(then.0) < DISCARD_AGE_MS_MAX;
-            let is_own = file.etag() == etag && file.author == self.caller.user.uid;
-            let lives_on = file.content == Content::Empty || file.generation() == new.generation();
-            is_own && is_recent && lives_on && !unseen
-        };
-        let old = versions::find(batch, inode, etag.version)?;
-        Ok(old.filter(may_go).map(|old| old.file))
     }
 }
 

@@ -4,7 +4,7 @@
 //! for pages look up without asking who owns them: by then the file may have been renamed, removed or
 //! split off, and its pages released.
 
-use crate::read::paths::{LookupResult, UserView, dir_path, file_info, may_read};
+use crate::read::paths::{LookupResult, UserView, dir_path, file_info, may_read, version_info};
 use crate::read::records::{header, owns_name, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{OldVersion, Page, PageIndex, Upload, decode};
@@ -12,10 +12,11 @@ use crate::schema::steps::Principal;
 use crate::state::attrs::is_hidden_xattr;
 use crate::state::permission::READ;
 use crate::state::{blobs, draft, pages, released, versions};
-use dfs_core::error::{Reason, Result};
+use crate::versioning::chain::VersionChain;
+use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::types::{
     BlobId, Content, DfsPath, Extent, FileInfo, FileVersion, GroupId, PageId, PageRef, Revision,
-    ShardTime, Xattrs,
+    ShardTime, VersionHistory, VersionId, Xattrs,
 };
 use dfs_proto::{OpenFile, Origin, SeenAt, UploadRef, VersionRef};
 use dfs_store::KeyspaceRead;
@@ -59,22 +60,32 @@ impl ResolvedContent {
 }
 
 impl UserView<'_> {
-    /// Opens a file version (`None`: the current one) for reading.
+    /// Opens a file version (`None`: the current one) for reading. A numbered one may be behind a
+    /// delete marker.
     ///
     /// # Errors
     /// As [`lookup`](Self::lookup); `IsDir`; `NoSuchVersion` for a version that is not kept;
     /// `NoReadPermission` unless the user may read both the current version and that one.
     pub fn resolve(&self, path: &DfsPath, version: Option<FileVersion>) -> Result<ResolvedContent> {
         let view = self.view;
-        let (inode, mut file, user) = self.readable_file(path)?;
+        let user = self.user;
+        let VersionChain {
+            inode,
+            latest: mut file,
+            ..
+        } = self.readable_chain(path, version.is_some())?;
         let current = file.version;
         if let Some(version) = version.filter(|version| *version != current) {
             let missing = || Reason::NoSuchVersion { current }.at(path);
+            let history = file.attrs.extensions.get::<VersionHistory>();
             file = versions::find(view, inode, version)?
                 .ok_or_else(missing)?
                 .file;
             if !may_read(user, &file) {
                 return Err(Reason::NoReadPermission.at(path));
+            }
+            if let Some(history) = history {
+                file.attrs.extensions.set(&history);
             }
         }
         let mut extents = Vec::new();
@@ -96,7 +107,10 @@ impl UserView<'_> {
                     pages: *paged,
                 });
             }
-            Content::Empty | Content::Special(_) | Content::DeleteMarker => {}
+            Content::Empty | Content::Special(_) => {}
+            Content::DeleteMarker => {
+                return Err(Reason::from(VersioningReason::IsDeleteMarker).at(path));
+            }
         }
         let open = match stored.filter(|_| !user.admin) {
             Some(content) => Some(OpenFile {
@@ -139,13 +153,30 @@ impl UserView<'_> {
             .ok_or(denied)
     }
 
-    /// Returns the kept versions of a file, newest (current) first.
+    /// Returns one version or delete marker of a name; `None`: the latest. Errors as
+    /// [`resolve`](Self::resolve).
+    pub fn stat_version(&self, path: &DfsPath, id: Option<VersionId>) -> Result<FileInfo> {
+        let chain = self.readable_chain(path, true)?;
+        let current = chain.latest.version;
+        match chain.select(self.view, id)? {
+            Some(file) if may_read(self.user, &file) => Ok(version_info(self.user, &chain, file)),
+            Some(_) => Err(Reason::NoReadPermission.at(path)),
+            None => Err(Reason::NoSuchVersion { current }.at(path)),
+        }
+    }
+
+    /// Returns the kept versions and delete markers of a name, newest first.
     ///
     /// # Errors
     /// As [`lookup`](Self::lookup); `IsDir`; `NoReadPermission`.
     pub fn versions(&self, path: &DfsPath) -> Result<Vec<FileInfo>> {
         let view = self.view;
-        let (inode, current, user) = self.readable_file(path)?;
+        let user = self.user;
+        let VersionChain {
+            inode,
+            latest: current,
+            ..
+        } = self.readable_chain(path, true)?;
         let prefix = keys::rows_of(keys::VERSIONS, inode);
         let mut all = Vec::new();
         view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, row| {

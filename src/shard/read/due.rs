@@ -11,12 +11,15 @@ use crate::schema::keys;
 use crate::schema::leases::LeaseRow;
 use crate::schema::records::{Deleted, DirRecord, Entry, Pin, Released, Upload, decode};
 use crate::schema::reject::{WALK_MAX, unreachable_dir};
+use crate::schema::versioning::is_marker_key;
 use crate::state::snapshots::{self, retained};
+use crate::state::subtree::DirRow;
 use crate::state::{leases, released, trash, versions};
+use crate::versioning::object_lock;
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::RELEASE_DELAY_MIN_MS;
-use dfs_core::types::{Inode, Name, Settings, ShardTime};
+use dfs_core::types::{Inode, Name, Settings, ShardTime, Timestamp};
 use dfs_store::KeyspaceRead;
 
 /// The due times of rows whose fate does not depend on time.
@@ -100,7 +103,8 @@ impl Scan {
     }
 }
 
-/// Returns the deletions that are due for purging. With `now`, all that are not hidden are.
+/// Returns the deletions that are due for purging. With `now`, all that are not hidden are. A marker
+/// row never is.
 pub fn deletions_due(
     view: &dyn KeyspaceRead,
     from: Option<Bytes>,
@@ -108,14 +112,53 @@ pub fn deletions_due(
     now: bool,
     scan_limit: usize,
 ) -> Result<Due> {
-    Scan::new(time, scan_limit).dir_rows(view, keys::DELETED, from, |_, row| {
+    let mut due = Scan::new(time, scan_limit).dir_rows(view, keys::DELETED, from, |key, row| {
+        if is_marker_key(key) {
+            return Ok(NEVER);
+        }
         let row: Deleted = decode(row)?;
         Ok(if now && !row.is_hidden() {
             time
         } else {
             row.due
         })
-    })
+    })?;
+    due.next_due.take_if(|next| *next == NEVER);
+    Ok(due)
+}
+
+/// Returns whether a version in the shard may be locked.
+pub fn has_retentions(view: &dyn KeyspaceRead) -> Result<bool> {
+    Ok(dir_record(view, header(view)?.root)?.version_stats().locked > 0)
+}
+
+/// Returns the entries, and then the marker rows, that count as locked although their locks have
+/// ended.
+pub fn retentions_due(
+    view: &dyn KeyspaceRead,
+    from: Option<Bytes>,
+    wall: Timestamp,
+    time: ShardTime,
+    scan_limit: usize,
+) -> Result<Due> {
+    if !has_retentions(view)? {
+        return Ok(Due::default());
+    }
+    let table = from.as_ref().map_or(keys::ENTRIES, |key| key[0]);
+    let mut due = Scan::new(NOW, scan_limit).dir_rows(view, table, from, |key, row| {
+        let entry = DirRow::decode(key, row)?.into_live_entry();
+        Ok(
+            match entry.as_ref().and_then(object_lock::chain_with_locks) {
+                Some(chain) if object_lock::find_lock(view, &chain, wall, time)?.is_none() => NOW,
+                _ => NEVER,
+            },
+        )
+    })?;
+    due.next_due = None;
+    if table == keys::ENTRIES {
+        due.next.get_or_insert_with(|| keys::table(keys::DELETED));
+    }
+    Ok(due)
 }
 
 /// Returns the uploads that have expired.

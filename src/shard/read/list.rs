@@ -16,7 +16,7 @@ use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{
     ChunkHash, DfsPath, DirTag, DirVersion, FileId, GroupId, Inode, Name, NameRange, ShardTime,
 };
-use dfs_proto::{DeletedInfo, EntryInfo};
+use dfs_proto::{DeletedInfo, Effect, EntryInfo};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -236,14 +236,26 @@ impl UserView<'_> {
             }
             rows += 1;
             let row: Deleted = decode(raw)?;
-            if row.due > time && !row.is_hidden() {
+            let is_lone_marker = row.is_marker()
+                && matches!(
+                    row.entry,
+                    Entry::File {
+                        old_versions: 0,
+                        ..
+                    }
+                );
+            if row.due > time && !row.is_hidden() && !is_lone_marker {
                 let inverted = key.last_chunk().copied().map(u64::from_be_bytes);
                 let inverted = inverted.ok_or_else(|| corrupt_record("a key is too short"))?;
                 let info = DeletedInfo {
                     name: keys::name_of(key)?,
                     kind: row.entry.kind(),
                     at: row.at,
-                    left_ms: row.due.since(time),
+                    left_ms: if row.is_marker() {
+                        Effect::KEPT_FOREVER
+                    } else {
+                        row.due.since(time)
+                    },
                 };
                 by_age.insert((row.at, !inverted, info.name.clone()), info);
                 if by_age.len() > PAGE_ENTRIES_MAX {

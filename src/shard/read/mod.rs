@@ -53,8 +53,8 @@ pub use content::{
     ResolvedContent, has_live_pins, page_at, page_extents, page_index, splits_after, upload,
 };
 pub use due::{
-    Due, VersionsWalk, deletions_due, dirs_due, history_due, is_own, leases_due, pins_due,
-    released_due, retained_due, uploads_due,
+    Due, VersionsWalk, deletions_due, dirs_due, has_retentions, history_due, is_own, leases_due,
+    pins_due, released_due, retained_due, retentions_due, uploads_due,
 };
 pub use list::{ListQuery, Listing, RangePage, TrashListing, page_limit};
 pub use locate::{Probe, Probed, Search, probe};
@@ -67,6 +67,7 @@ pub use records::{
 };
 pub(crate) use records::{dir_record, owns_name};
 pub use references::{ReferencePage, are_referenced, known_chunks, references, staged_chunks};
+pub use scan::ScanMode;
 pub use space::{walk_retained, walk_space};
 pub use split_point::{nearest_half, range_by_load, range_by_size, split_point};
 pub use trace::{Trace, Traced, may_find_dir, trace};

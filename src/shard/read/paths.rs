@@ -10,11 +10,13 @@ use crate::state::intents::has_path;
 use crate::state::permission::{Permissions, READ, SEARCH};
 use crate::state::resolve::{self, strip_shard_prefix};
 use crate::state::write_batch::{WriteBatch, has_intents};
+use crate::versioning::chain::VersionChain;
+use crate::versioning::markers;
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    ChunkHash, ClusterIncarnation, DfsPath, FileId, FileInfo, FileVersion, Generation, Gid,
-    GroupId, Inode, Kind, Uid,
+    ChunkHash, ClusterIncarnation, DfsPath, ErasedVersions, FileId, FileInfo, FileVersion,
+    Generation, Gid, GroupId, Inode, Kind, Uid,
 };
 use dfs_proto::{DirInfo, EntryInfo, SubtreeTag};
 use dfs_store::KeyspaceRead;
@@ -173,19 +175,61 @@ impl<'a> UserView<'a> {
         Err(reason.at(path))
     }
 
-    /// Returns a file whose current version the user may read, and the principal for further
-    /// checks. Errors as [`lookup`](Self::lookup), `conflict` for a directory.
-    pub(super) fn readable_file(&self, path: &DfsPath) -> Result<(Inode, FileInfo, &'a Principal)> {
-        let user = self.user;
-        let reason = match self.lookup(path)? {
-            LookupResult::File { inode, file, .. } if may_read(user, &file) => {
-                return Ok((inode, file, user));
+    /// Returns the versions of a file or, `with_markers`, also those behind the name's delete marker.
+    /// Errors as [`lookup`](Self::lookup), `conflict` for a directory.
+    pub(super) fn chain(&self, path: &DfsPath, with_markers: bool) -> Result<VersionChain> {
+        let error = match self.lookup(path) {
+            Ok(LookupResult::File {
+                inode,
+                old_versions,
+                file,
+                ..
+            }) => {
+                return Ok(VersionChain {
+                    inode,
+                    old_versions,
+                    latest: file,
+                });
             }
-            LookupResult::File { .. } => Reason::NoReadPermission,
-            LookupResult::Dir { .. } | LookupResult::Junction { .. } => Reason::IsDir,
+            Ok(LookupResult::Dir { .. } | LookupResult::Junction { .. }) => Reason::IsDir.at(path),
+            Err(error) if error.is(Reason::NoSuchEntry) => error,
+            Err(error) => return Err(error),
         };
-        Err(reason.at(path))
+        if with_markers
+            && let Some((parent, name)) = path.parent().zip(path.name())
+            && let Ok(LookupResult::Dir { inode, .. }) = self.lookup(&parent)
+            && let Some(marker) = markers::find(self.view, inode, &name)?
+        {
+            return VersionChain::of(marker.row.entry).ok_or(error);
+        }
+        Err(error)
     }
+
+    /// Like [`chain`](Self::chain), if the user may read the latest version, which guards all others.
+    pub(super) fn readable_chain(
+        &self,
+        path: &DfsPath,
+        with_markers: bool,
+    ) -> Result<VersionChain> {
+        let chain = self.chain(path, with_markers)?;
+        if may_read(self.user, &chain.latest) {
+            Ok(chain)
+        } else {
+            Err(Reason::NoReadPermission.at(path))
+        }
+    }
+}
+
+/// Like [`file_info`], for one version of a chain whose latest the user may read. It keeps its
+/// number, which follows from those of the others, and gets what its version id needs.
+pub(super) fn version_info(user: &Principal, chain: &VersionChain, file: FileInfo) -> FileInfo {
+    let mut file = FileInfo {
+        version: file.version,
+        ..file_info(user, file)
+    };
+    file.attrs.extensions.take::<ErasedVersions>();
+    file.attrs.extensions.set(&chain.latest.history());
+    file
 }
 
 /// Reads the owner and mode of a directory. Each component of every path costs this, so the rest of

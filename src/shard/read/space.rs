@@ -175,6 +175,7 @@ impl SpaceWalkStep<'_> {
             DirRow::Entry(entry) => (entry, is_trash),
             // It is a copy of what another shard has.
             DirRow::Deleted(row) if row.is_hidden() => return Ok(held),
+            DirRow::Deleted(row) if row.is_marker() => (row.entry, is_trash),
             DirRow::Deleted(row) => (row.entry, true),
             DirRow::Upload(upload) => {
                 let holder = trash_or(is_trash, Holder::Upload);

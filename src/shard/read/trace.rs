@@ -12,9 +12,8 @@
 
 use crate::read::as_of::{ReadProgress, SnapshotQuery, start_reads};
 use crate::read::content::seen_at;
-use crate::read::paths::{LookupResult, UserView, dir_path};
+use crate::read::paths::{UserView, dir_path, may_read};
 use crate::read::records::{dir_record, header, parent_link};
-use crate::read::unchecked::lookup;
 use crate::schema::keys;
 use crate::schema::records::{ChangeRow, Header, LoggedChange, ParentLink, Upload, decode};
 use crate::schema::reject::corrupt_record;
@@ -24,7 +23,9 @@ use crate::state::permission::{READ, SEARCH};
 use crate::state::resolve::strip_shard_prefix;
 use crate::state::versions;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, FileId, GroupId, Inode, Revision, Timestamp, TxnId, WallTime};
+use dfs_core::types::{
+    DfsPath, FileId, FileInfo, GroupId, Inode, Revision, Timestamp, TxnId, WallTime,
+};
 use dfs_proto::{OpenFile, Origin, SeenAt};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -198,13 +199,10 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
     if trace.file.path.is_snapshot_path() {
         return reopen_in_snapshot(view, user, trace.file);
     }
-    match lookup(view, &trace.file.path) {
-        Ok(LookupResult::File { inode, file, .. }) if file.attrs.id == trace.file.id => {
-            // A version that is no longer kept has only the mode of the file.
-            let version = trace.file.content.version;
-            let old = versions::find(view, inode, version)?;
-            let is_readable = old.is_none_or(|old| user.may(&old.file.attrs, READ));
-            revoke_if_denied(UserView::new(view, user).readable_file(&trace.file.path))?;
+    match find_open_version(view, &trace.file) {
+        Ok(Some(file)) => {
+            let is_readable = may_read(user, &file);
+            revoke_if_denied(UserView::new(view, user).readable_chain(&trace.file.path, true))?;
             trace.file.seen = Some(now);
             return if is_readable {
                 Ok(Traced::Allowed(trace.file))
@@ -226,6 +224,15 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
             Ok(Traced::Allowed(trace.file))
         }
     }
+}
+
+/// Returns the open version if its file is still at its path, or behind a delete marker there. Of a
+/// version that is no longer kept, returns the latest instead.
+fn find_open_version(view: &dyn KeyspaceRead, open: &OpenFile) -> Result<Option<FileInfo>> {
+    let chain = UserView::unchecked(view).chain(&open.path, true)?;
+    let old = versions::find(view, chain.inode, open.content.version)?;
+    let file = old.map_or(chain.latest, |old| old.file);
+    Ok((file.attrs.id == open.id).then_some(file))
 }
 
 /// Ignores that a path leads nowhere, but not that the user may not follow it.

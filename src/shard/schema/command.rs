@@ -128,6 +128,9 @@ pub enum MaintenanceTask {
     ReleaseRetained { rows: Vec<Bytes>, records: u32 },
     /// Updates the quota table. Since state machine version 9.
     Quotas(QuotaTask),
+    /// Clears `VersionHistory::may_be_locked` in the entries and marker rows with these keys, if all
+    /// their locks have ended. Since state machine version 11.
+    ClearRetentions(Vec<Bytes>),
 }
 
 /// The output of applying one command.

@@ -23,7 +23,7 @@ pub struct CrossShard {
     pub reattachments: u64,
     /// Child shards that an operation needs empty, but that were found to have this many entries.
     /// [`CrossShard::HAS_LOCKS`] instead of a number marks one that must keep its path, and
-    /// [`CrossShard::HAS_SNAPSHOTS`] one that must not be removed.
+    /// [`CrossShard::HAS_SNAPSHOTS`] one that must not be removed. 0: it has only delete markers.
     pub not_empty: BTreeMap<GroupId, u64>,
 }
 
@@ -32,6 +32,8 @@ impl CrossShard {
     pub const HAS_LOCKS: u64 = u64::MAX;
     /// In `not_empty`: the root of the shard, or of one below it, has snapshots or schedules.
     pub const HAS_SNAPSHOTS: u64 = u64::MAX - 1;
+    /// In `not_empty`: the shard, or one below it, has a locked version and must keep its path.
+    pub const HAS_RETAINED: u64 = u64::MAX - 2;
 
     /// Returns the role of the operation at `index`, unless this shard executes it alone.
     pub fn role(&self, index: usize) -> Option<&Role> {

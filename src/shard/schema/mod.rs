@@ -12,6 +12,7 @@
 //! - [`snapshots`]: what each shard of a directory snapshot stores.
 //! - [`snapshot_home`]: what only its home shard stores, and the tasks on snapshots.
 //! - [`quotas`]: the quota table, and the tasks that update it.
+//! - [`versioning`]: the rows of delete markers, and the totals over them.
 //! - `version`: the supported state machine versions.
 //! - `reject`: rejections, and errors for corrupt records.
 
@@ -31,3 +32,4 @@ pub mod snapshots;
 pub mod steps;
 pub mod txn_record;
 mod version;
+pub mod versioning;

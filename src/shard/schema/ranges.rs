@@ -6,6 +6,7 @@ use crate::schema::records::{
     ChildShard, DirRecord, Header, Inherited, ParentLink, PathStep, SubtreeFields, decode,
 };
 use crate::schema::reject::corrupt_record;
+use crate::schema::versioning::VersionStats;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::SNAPSHOTS_NAME;
@@ -234,6 +235,7 @@ impl DirRecord {
     /// Returns the attributes that users are shown.
     pub(crate) fn into_shown_attrs(mut self) -> Attrs {
         self.attrs.extensions.take::<SubtreeFields>();
+        self.attrs.extensions.take::<VersionStats>();
         self.attrs.extensions.take::<Division>();
         self.attrs
     }

@@ -45,8 +45,8 @@ impl From<Reason> for OpError {
 pub(crate) type StepResult<T> = Result<T, OpError>;
 
 /// Rejects the operation.
-pub(crate) fn reject<T>(reason: Reason) -> StepResult<T> {
-    Err(reason.into())
+pub(crate) fn reject<T>(reason: impl Into<Reason>) -> StepResult<T> {
+    Err(OpError::from(reason.into()))
 }
 
 /// Returns whether a rejection rolls back its entire request, even one that is not atomic.

@@ -21,6 +21,8 @@ const BUCKET_DOCUMENTS_VERSION: u32 = 10;
 const IMPORTS_VERSION: u32 = 10;
 /// The first version that bounds the cached replies which a split copies.
 const TRIMMED_REPLIES_VERSION: u32 = 10;
+/// The first version that accepts the operations of versioning and Object Lock.
+const VERSIONING_VERSION: u32 = 11;
 
 impl Header {
     /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
@@ -63,6 +65,12 @@ impl Header {
     /// Returns whether the shard protects the documents of buckets, as it does from dfs 0.28 on.
     pub fn has_bucket_documents(&self) -> bool {
         self.state_machine >= BUCKET_DOCUMENTS_VERSION
+    }
+
+    /// Returns whether the leader may propose the operations of versioning and Object Lock, as it may
+    /// from dfs 0.29 on. A shard obeys the versioning that it inherits at any version.
+    pub fn has_versioning(&self) -> bool {
+        self.state_machine >= VERSIONING_VERSION
     }
 
     /// Checks that this build has the rules of the shard's version. A replica that applied an entry

@@ -2,7 +2,8 @@
 //! checksum and propagates deltas up the tree.
 
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, Newest, SubtreeFields};
+use crate::schema::records::{Deleted, DirRecord, Entry, Newest, SubtreeFields};
+use crate::schema::versioning::VersionStats;
 use dfs_core::codec;
 use dfs_core::types::{DirOrigin, Inode, Kind, RecursiveStats, Usage};
 use dfs_store::record::record_hash;
@@ -14,6 +15,7 @@ pub(crate) struct DirDelta {
     pub stats: RecursiveStats,
     /// Extends `stats.bytes` to 128 bits. Three sparse files can exceed 64.
     pub bytes_high: i64,
+    pub versions: VersionStats,
     pub checksum: u64,
     /// The bounds are raised to this. The default raises nothing.
     pub newest: Newest,
@@ -41,6 +43,7 @@ impl DirDelta {
         DirDelta {
             stats: record.stats.zip(own, u64::wrapping_add),
             bytes_high: record.subtree_fields().bytes_high,
+            versions: record.version_stats(),
             checksum: record.checksum,
             newest: record.newest,
         }
@@ -50,6 +53,7 @@ impl DirDelta {
     pub fn of_leaf(entry: &Entry) -> DirDelta {
         let mut delta = DirDelta::default();
         delta.stats.entries = 1;
+        delta.versions = VersionStats::of(entry);
         match entry.file() {
             Some(file) => {
                 delta.newest.mtime = file.attrs.mtime.max(delta.newest.mtime);
@@ -59,6 +63,15 @@ impl DirDelta {
                 }
             }
             None => delta.stats.junctions = 1,
+        }
+        delta
+    }
+
+    /// Returns what a row of the trash adds to its directory, given the checksum of what it holds.
+    pub fn of_deletion(row: &Deleted, checksum: u64) -> DirDelta {
+        let mut delta = DirDelta::checksum(checksum);
+        if row.is_marker() {
+            delta.versions = VersionStats::of(&row.entry);
         }
         delta
     }
@@ -76,6 +89,7 @@ impl DirDelta {
         DirDelta {
             stats: RecursiveStats::default().zip(self.stats, u64::wrapping_sub),
             bytes_high: (!self.bytes_high).wrapping_add((self.stats.bytes == 0).into()),
+            versions: VersionStats::default().zip(self.versions, u64::wrapping_sub),
             checksum: self.checksum.wrapping_neg(),
             newest: Newest::default(),
         }
@@ -94,6 +108,7 @@ impl DirDelta {
         DirDelta {
             stats: self.stats.zip(other.stats, u64::wrapping_add),
             bytes_high: other.bytes_high.wrapping_add(self.carry(other.stats)),
+            versions: self.versions.zip(other.versions, u64::wrapping_add),
             checksum: self.checksum.wrapping_add(other.checksum),
             newest: newest_of(self.newest, other.newest),
         }
@@ -110,6 +125,10 @@ impl DirDelta {
         let carry = self.carry(record.stats);
         if keeps_carry && carry != 0 {
             record.edit_subtree_fields(|it| it.bytes_high = it.bytes_high.wrapping_add(carry));
+        }
+        if self.versions != VersionStats::default() {
+            let sum = record.version_stats().zip(self.versions, u64::wrapping_add);
+            record.attrs.extensions.set_or_remove(&sum);
         }
         record.stats = record.stats.zip(self.stats, u64::wrapping_add);
         record.checksum = record.checksum.wrapping_add(self.checksum);
@@ -132,6 +151,7 @@ pub(crate) fn attrs_hash(inode: Inode, record: &mut DirRecord) -> u64 {
     let reach = std::mem::take(&mut record.reach);
     let checksum = std::mem::take(&mut record.checksum);
     let fields = record.attrs.extensions.take::<SubtreeFields>();
+    let versions = record.attrs.extensions.take::<VersionStats>();
     let key = keys::dir(inode);
     let hash = codec::with_encoded(record, |bytes| record_hash(&key, bytes));
     record.stats = stats;
@@ -140,6 +160,9 @@ pub(crate) fn attrs_hash(inode: Inode, record: &mut DirRecord) -> u64 {
     record.checksum = checksum;
     if let Some(fields) = fields {
         record.attrs.extensions.set(&fields);
+    }
+    if let Some(versions) = versions {
+        record.attrs.extensions.set(&versions);
     }
     hash
 }

@@ -3,6 +3,7 @@
 
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, Newest, Reach, SubtreeFields, encode};
+use crate::schema::versioning::VersionStats;
 use crate::state::caller::Caller;
 use crate::state::changelog::Stamp;
 use crate::state::dir_delta::{DirDelta, newest_of};
@@ -105,6 +106,7 @@ pub(crate) fn create_dir(
     record.newest = newest(stamp, record.attrs.mtime);
     record.reach = Reach::default();
     record.attrs.extensions.take::<SubtreeFields>();
+    record.attrs.extensions.take::<VersionStats>();
     record.stats = RecursiveStats::default();
     record.checksum = 0;
     let hash = batch.set_dir(inode, Some(record))?;

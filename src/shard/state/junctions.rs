@@ -16,7 +16,7 @@ use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreac
 use crate::state::intents::ensure_no_intent_below;
 use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::limits::SESSION_HORIZON_MS;
 use dfs_core::types::{GroupId, Inode, Name, NameRange};
 use dfs_store::KeyspaceRead;
@@ -48,19 +48,30 @@ pub(crate) fn before_dir_change(batch: &mut WriteBatch<'_>, dir: Inode) -> StepR
 /// Announces that a junction is removed as an empty directory. The child verifies that when it
 /// is frozen; if it has refused, the operation is rejected here.
 pub(crate) fn require_empty(batch: &mut WriteBatch<'_>, shard: GroupId) -> StepResult<()> {
-    if let Some(&entries) = batch.reattachment_log.not_empty.get(&shard) {
-        return reject(Reason::NotEmpty { entries });
+    match batch.reattachment_log.not_empty.get(&shard) {
+        None => {}
+        Some(&(0 | CrossShard::HAS_RETAINED)) => return reject(VersioningReason::HasVersions),
+        Some(&entries) => return reject(Reason::NotEmpty { entries }),
     }
     batch.reattachment_log.assumed_empty.insert(shard);
     Ok(())
 }
 
 /// Rejects the removal of an entry if a shard at or below it has refused its freeze because of its
-/// snapshots. Reads nothing unless some shard has.
+/// snapshots.
 pub(crate) fn ensure_no_snapshots(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepResult<()> {
+    if has_refused(batch, entry, CrossShard::HAS_SNAPSHOTS)? {
+        return reject(Reason::HasSnapshots);
+    }
+    Ok(())
+}
+
+/// Returns whether a shard at or below an entry has refused its freeze with this mark of
+/// [`CrossShard::not_empty`]. Reads nothing unless some shard has.
+pub(crate) fn has_refused(batch: &mut WriteBatch<'_>, entry: &Entry, mark: u64) -> Result<bool> {
     let mut refused = batch.reattachment_log.not_empty.clone();
-    refused.retain(|_, marker| *marker == CrossShard::HAS_SNAPSHOTS);
-    let has_snapshots = match *entry {
+    refused.retain(|_, found| *found == mark);
+    Ok(match *entry {
         Entry::Junction { shard, .. } => refused.contains_key(&shard),
         Entry::Dir { inode, .. } if !refused.is_empty() => {
             let children = children_under(batch, inode)?;
@@ -69,11 +80,7 @@ pub(crate) fn ensure_no_snapshots(batch: &mut WriteBatch<'_>, entry: &Entry) -> 
                 .any(|child| refused.contains_key(&child.shard))
         }
         Entry::Dir { .. } | Entry::File { .. } => false,
-    };
-    if has_snapshots {
-        return reject(Reason::HasSnapshots);
-    }
-    Ok(())
+    })
 }
 
 fn note_link(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<()> {

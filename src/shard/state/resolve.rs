@@ -10,7 +10,7 @@ use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreac
 use crate::state::intents::ensure_no_intent;
 use crate::state::permission::Permissions;
 use crate::state::write_batch::meter::DIR_COST;
-use crate::state::write_batch::{ResolvedDir, WriteBatch};
+use crate::state::write_batch::{ResolvedDir, VersionedTree, WriteBatch};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{DEPTH_MAX, PATH_BYTES_MAX, SNAPSHOTS_NAME};
@@ -51,6 +51,11 @@ impl EntryLocation {
         self.dir.policy.settings()
     }
 
+    /// Returns the versioned tree that the name is in.
+    pub fn versioned_tree(&self) -> Option<VersionedTree> {
+        self.dir.versioned
+    }
+
     /// Returns the owner and mode of the directory that holds the name.
     pub fn parent_permissions(&self) -> Permissions {
         self.dir.permissions
@@ -78,6 +83,12 @@ impl EntryLocation {
         dir.inode = inode;
         dir.depth += 1;
         dir.policy = record.policy.or(&dir.policy);
+        dir.versioned = VersionedTree::of(
+            dir.versioned,
+            record.policy.versioning,
+            record.attrs.uid,
+            dir.depth,
+        );
         dir.permissions = Permissions::from(&record.attrs);
         if dir.permissions.is_restricted() {
             dir.restricted.push((dir.depth, dir.permissions));
@@ -229,8 +240,16 @@ pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
     let permissions = Permissions::from(&record.attrs);
     let dirs = above.iter().map(|step| Permissions::from(&step.within));
     let dirs = dirs.chain([permissions]).enumerate();
+    let inherited = above
+        .iter()
+        .map(|step| step.within)
+        .chain([record.inherited()]);
+    let versioned = inherited.enumerate().fold(None, |tree, (depth, dir)| {
+        VersionedTree::of(tree, dir.policy.versioning, dir.uid, depth)
+    });
     Ok(Arc::new(ResolvedDir {
         inode,
+        versioned,
         quotas: quotas::of_root(link.as_ref(), inode, record.quota),
         path: String::new(),
         policy: record.policy.or(&inherited_policy(link.as_ref())),

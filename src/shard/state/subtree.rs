@@ -71,6 +71,15 @@ impl DirRow {
             _ => Err(corrupt_record("a record is not a row of a directory")),
         }
     }
+
+    /// Returns the entry if the row is an entry or a marker row.
+    pub(crate) fn into_live_entry(self) -> Option<Entry> {
+        match self {
+            DirRow::Entry(entry) => Some(entry),
+            DirRow::Deleted(row) if row.is_marker() => Some(row.entry),
+            DirRow::Deleted(_) | DirRow::Upload(_) => None,
+        }
+    }
 }
 
 /// Number of a directory's rows that are read ahead.

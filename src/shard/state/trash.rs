@@ -118,7 +118,7 @@ pub(crate) fn newest(
     let mut found = None;
     batch.scan(&from, keys::after(&prefix).as_deref(), &mut |key, raw| {
         let row: Deleted = decode(raw)?;
-        if row.due > now && !row.is_hidden() {
+        if row.due > now && !row.is_hidden() && !row.is_marker() {
             let key = Bytes::copy_from_slice(key);
             let raw = Bytes::copy_from_slice(raw);
             found = Some(StoredDeletion { key, raw, row });

@@ -20,7 +20,7 @@ use crate::state::{checksum, pages};
 use dfs_core::error::Result;
 use dfs_core::types::{
     Attrs, BlobId, Content, ErasedVersions, FileInfo, FileVersion, Inode, PageId, PageRef, Pages,
-    Settings, ShardTime,
+    Settings, ShardTime, VersionHistory,
 };
 use dfs_store::KeyspaceRead;
 use std::collections::HashSet;
@@ -162,6 +162,10 @@ pub(crate) fn erase(
     }
     kept.push(next_write);
     set_gaps(&mut left, &kept);
+    if let Some(mut history) = current.attrs.extensions.get::<VersionHistory>() {
+        history.null.take_if(|null| *null == erased.version);
+        left.attrs.extensions.set(&history);
+    }
     Ok(left)
 }
 
@@ -176,6 +180,13 @@ fn extend_visibility(
     let mut row = old(batch, inode, version)?;
     row.superseded = row.superseded.max(until);
     checksum::set_content(batch, keys::version(inode, version), Some(encode(&row)))
+}
+
+/// Changes the attributes of an old version.
+pub(crate) fn replace_old(batch: &mut WriteBatch<'_>, inode: Inode, file: FileInfo) -> Result<()> {
+    let key = keys::version(inode, file.version);
+    let before = old(batch, inode, file.version)?;
+    checksum::set_content(batch, key, Some(encode(&OldVersion { file, ..before })))
 }
 
 /// Reads an old version, if it is kept.
@@ -204,14 +215,15 @@ pub(crate) fn put_old(batch: &mut WriteBatch<'_>, inode: Inode, old: &OldVersion
     batch.replace_content(key, None, Some(encode(old)));
 }
 
-/// Returns whether the oldest of a file's `old_versions` is past retention at `time`.
+/// Returns whether the oldest of a file's `old_versions` is past retention at `time`. In a versioned
+/// tree it never is.
 pub(crate) fn is_expired(
     oldest: &OldVersion,
     old_versions: u32,
     settings: &Settings,
     time: ShardTime,
 ) -> bool {
-    if oldest.unseen && old_versions == 1 {
+    if settings.versioning.is_some() || oldest.unseen && old_versions == 1 {
         return false;
     }
     let is_young = time < oldest.superseded.plus_ms(settings.keep_for_ms);

@@ -58,12 +58,13 @@ pub(crate) fn piece(
     limits: TreeLimits,
 ) -> StepResult<(Piece, Option<Cursor>)> {
     if let Entry::Dir { inode, .. } = entry {
-        let stats = read::dir_record(view, *inode)?.stats;
+        let record = read::dir_record(view, *inode)?;
+        let stats = record.stats;
         if stats.junctions > 0 {
             return reject(Reason::HasChildShards);
         } else if stats.uploads > 0 {
             return reject(Reason::HasUploads);
-        } else if stats.entries >= limits.names {
+        } else if stats.entries + record.version_stats().markers >= limits.names {
             return reject(Reason::TooLargeToMerge { max: limits.names });
         }
     }

@@ -10,6 +10,7 @@ use crate::schema::payload::{ExportedDir, ExportedRanges, ExportedVersion, Recor
 use crate::schema::records::{Deleted, Entry, OldVersion, Page, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Stage, TxnOutput};
+use crate::schema::versioning::{MARKER_SEQUENCE, NEVER};
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::ensure_attached;
 use crate::state::leases::{self, ranges};
@@ -18,7 +19,9 @@ use crate::state::{blobs, checksum, entries, pages, resolve, versions};
 use crate::transfer::staging::{self, LoosePages};
 use bytes::Bytes;
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::{BlobId, Content, FileInfo, Inode, Name, PageId, Pages, ShardTime};
+use dfs_core::types::{
+    BlobId, Content, FileInfo, Inode, Kind, Name, PageId, Pages, Retention, ShardTime,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MALFORMED: Reason = Reason::Invalid(Invalid::Payload);
@@ -158,6 +161,13 @@ impl Importer<'_> {
             self.blob(batch, *id, value.clone())?;
         }
         let mut file = version.file.clone();
+        if let Some(retention) = file.retention() {
+            let elapses = self.local_time(batch, retention.elapses);
+            file.attrs.extensions.set(&Retention {
+                elapses,
+                ..retention
+            });
+        }
         if let Some(id) = &mut file.attrs.xattrs {
             id.0 = self.lookup(id.0)?;
         }
@@ -227,7 +237,9 @@ impl Importer<'_> {
         hidden_ancestor(batch, dir)?;
         let key = match link.deletion {
             None => keys::entry(dir, &name),
-            Some(deletion) if deletion.sequence > NUMBER_MAX => return reject(MALFORMED),
+            Some(deletion) if (NUMBER_MAX + 1..MARKER_SEQUENCE).contains(&deletion.sequence) => {
+                return reject(MALFORMED);
+            }
             Some(deletion) => keys::deleted(dir, &name, deletion.sequence),
         };
         Ok(Slot { dir, name, key })
@@ -244,10 +256,26 @@ impl Importer<'_> {
         if batch.get(&slot.key)?.is_some() {
             return reject(Reason::PreparationOutdated);
         }
+        let is_marker = link
+            .deletion
+            .is_some_and(|it| it.sequence == MARKER_SEQUENCE);
+        if is_marker != (entry.kind() == Kind::DeleteMarker) {
+            return reject(MALFORMED);
+        }
         entries::note_reach(batch, slot.dir, &slot.name, &entry)?;
         let mut delta = entries::subtree(batch, &entry)?;
         let value = match link.deletion {
             None => encode(&entry),
+            Some(deletion) if is_marker => {
+                let row = Deleted {
+                    entry,
+                    at: self.local_time(batch, deletion.at),
+                    due: NEVER,
+                    user: Some(deletion.user),
+                };
+                delta = DirDelta::of_deletion(&row, 0);
+                encode(&row)
+            }
             Some(deletion) => {
                 let header = batch.header_mut();
                 header.deletions = header.deletions.wrapping_add(1);

@@ -33,9 +33,9 @@ fn dispatch(batch: &mut WriteBatch<'_>, step: &TxnStep, wall: Timestamp) -> Step
         TxnStep::PrepareWithTokens(request, tokens) => {
             return prepare::prepare(batch, request, tokens, wall);
         }
-        TxnStep::Freeze(request) => return freeze::freeze(batch, request, false),
-        TxnStep::FreezeForMerge(request) => return freeze::freeze(batch, request, true),
-        TxnStep::FreezeRangeForMerge(request) => return merge_range::freeze(batch, request),
+        TxnStep::Freeze(request) => return freeze::freeze(batch, request, false, wall),
+        TxnStep::FreezeForMerge(request) => return freeze::freeze(batch, request, true, wall),
+        TxnStep::FreezeRangeForMerge(request) => return merge_range::freeze(batch, request, wall),
         TxnStep::Snapshot(task) => return snapshot::apply(batch, task, wall),
         TxnStep::Resolve(txn) => return Ok(TxnOutput::Resolved(resolve(batch, *txn)?)),
         TxnStep::Discard(staged) => staging::discard(batch, *staged)?,

@@ -11,7 +11,7 @@
 //!    own children, which are frozen next, can be computed from them.
 //! 3. A shard with prepared operations is not frozen, so it cannot end up attached below itself. A
 //!    shard is not removed while a participant may still ask it for a decision.
-//! 4. A shard in which a lock is held keeps its path.
+//! 4. A shard in which a lock is held, or that has a locked version, keeps its path.
 //! 5. A shard whose root has snapshots or schedules is neither removed nor merged.
 //!
 //! # Removed shards
@@ -37,6 +37,7 @@ use crate::state::snapshots::home;
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
 use crate::txn::range_rows;
+use crate::versioning::{object_lock, tree};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DirOrigin, GroupId, Timestamp, TxnId};
 
@@ -45,6 +46,7 @@ pub(super) fn freeze(
     batch: &mut WriteBatch<'_>,
     request: &Freeze,
     is_merge: bool,
+    wall: Timestamp,
 ) -> StepResult<TxnOutput> {
     let reattachment = &request.reattachment;
     let link = match attach_state(batch)? {
@@ -57,12 +59,16 @@ pub(super) fn freeze(
     }
     let root = batch.header().root;
     let paths = [&link, &reattachment.to].map(|link| link.as_ref().map(ParentLink::prefix));
-    if link.is_some() && paths[0] != paths[1] && !is_merge {
+    let loses_path = link.is_some() && paths[0] != paths[1] && !is_merge;
+    if loses_path {
         locks::ensure_none_below(batch, root)?;
     }
     let entries = batch.dir(root)?.shown_stats().entries;
-    if reattachment.require_empty && entries > 0 {
+    if reattachment.require_empty && (entries > 0 || tree::stats(batch, root)?.markers > 0) {
         return reject(Reason::NotEmpty { entries });
+    }
+    if loses_path {
+        object_lock::ensure_none_below(batch, wall, root)?;
     }
     if reattachment.to.is_none() && batch.header().has_snapshots() && home::is_protected(batch)? {
         return reject(Reason::HasSnapshots);

@@ -25,7 +25,7 @@ use crate::state::{junctions, resolve, transactions};
 use crate::txn::{freeze, range_rows};
 use crate::view::NAMED_TABLES;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{GroupId, NameRange};
+use dfs_core::types::{GroupId, NameRange, Timestamp};
 use dfs_proto::{Effect, OpOutput};
 use dfs_store::KeyspaceRead;
 
@@ -102,10 +102,14 @@ fn has_trash(batch: &WriteBatch<'_>) -> Result<bool> {
 }
 
 /// Applies `TxnStep::FreezeRangeForMerge`.
-pub(super) fn freeze(batch: &mut WriteBatch<'_>, request: &Freeze) -> StepResult<TxnOutput> {
+pub(super) fn freeze(
+    batch: &mut WriteBatch<'_>,
+    request: &Freeze,
+    wall: Timestamp,
+) -> StepResult<TxnOutput> {
     ensure_unused(batch)?;
     range_rows::begin_merge(batch)?;
-    freeze::freeze(batch, request, true)
+    freeze::freeze(batch, request, true, wall)
 }
 
 /// Applies `Command::MergeRange`.

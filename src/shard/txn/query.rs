@@ -87,7 +87,8 @@ pub enum Query {
         reattachment: Box<Reattachment>,
         is_purge: bool,
     },
-    /// The origin and the totals of the shard's root, also while it is frozen.
+    /// The origin and the totals of the shard's root, also while it is frozen. Delete markers count
+    /// as entries.
     Root,
     /// One step of the search for an entry that a mount knows by its id.
     Locate { user: Principal, probe: Probe },
@@ -271,7 +272,14 @@ pub fn respond(
         }
         Query::Root => {
             let root = batch.dir(batch.header().root)?;
-            Ok(Response::Root(root.origin, root.stats))
+            let entries = root.stats.entries + root.version_stats().markers;
+            Ok(Response::Root(
+                root.origin,
+                RecursiveStats {
+                    entries,
+                    ..root.stats
+                },
+            ))
         }
         Query::Usage => Ok(Response::Usage(survey::shard_totals(batch)?)),
         Query::QuotaUsage(dir) => Ok(Response::QuotaUsage(survey::total_of(batch, dir)?)),

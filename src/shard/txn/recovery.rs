@@ -34,7 +34,7 @@ use crate::txn::{freeze, prepare, range_rows};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    ClusterIncarnation, FileId, GroupId, Inode, Kind, Name, Policy, Timestamp, TxnId,
+    ClusterIncarnation, FileId, GroupId, Inode, Kind, Name, Policy, Timestamp, TxnId, Versioning,
 };
 use dfs_store::RecordChange;
 use std::sync::Arc;
@@ -161,6 +161,12 @@ fn relink(
     }
     if to.as_ref().is_some_and(|to| to.range_step().is_none()) {
         range_rows::become_directory(batch)?;
+        // In `lost+found`, its old versions would otherwise expire, even the locked ones.
+        let versioning = batch.uncharged(resolve::root_dir)?.policy.versioning;
+        let above = resolve::inherited_policy(to.as_ref()).versioning;
+        if Versioning::inherited(versioning, above) != above {
+            range_rows::edit_root(batch, |root| root.policy.versioning = versioning)?;
+        }
     }
     let frozen = Frozen {
         coordinator: batch.header().group,

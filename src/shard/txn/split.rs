@@ -28,6 +28,7 @@ use crate::schema::records::{
 };
 use crate::schema::reject::{StepResult, corrupt_record, reject};
 use crate::schema::steps::{NewShard, Principal, Split};
+use crate::schema::versioning::is_deletion_key;
 use crate::state::caller::Caller;
 use crate::state::changelog::{Stamp, junction_log};
 use crate::state::dir_delta::DirDelta;
@@ -347,7 +348,7 @@ pub fn inherited_counters(view: &dyn KeyspaceRead) -> Result<(u64, u64)> {
     let mut deletions = 0u64;
     let mut records = SubtreeIter::new(header.root);
     while let Some((key, value)) = records.next(view)? {
-        deletions += u64::from(key[0] == keys::DELETED);
+        deletions += u64::from(is_deletion_key(&key));
         if subtree::is_content(&key) {
             content_checksum = content_checksum.wrapping_add(record_hash(&key, &value));
         }

@@ -220,7 +220,8 @@ fn count(batch: &WriteBatch<'_>, names: &NameRange) -> StepResult<DirDelta> {
                 match DirRow::decode(key, value)? {
                     DirRow::Entry(entry) => totals = totals.plus(subtree(&entry)?),
                     DirRow::Deleted(row) => {
-                        totals = totals.plus(DirDelta::checksum(subtree(&row.entry)?.checksum));
+                        totals =
+                            totals.plus(DirDelta::of_deletion(&row, subtree(&row.entry)?.checksum));
                     }
                     DirRow::Upload(_) => totals.stats.uploads += 1,
                 }

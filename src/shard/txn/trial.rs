@@ -13,7 +13,7 @@ use crate::state::caller::Caller;
 use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::reattachment_log::ReattachmentLog;
-use dfs_core::error::{Code, Reason, Result};
+use dfs_core::error::{Code, Reason, Result, VersioningReason};
 use dfs_core::types::{DfsPath, GroupId, Replacement, ShardTime, Timestamp};
 use dfs_proto::{LockToken, MultipartStep, ObjectStep, Op, OpResult, Rejection, is_rejected};
 use dfs_store::KeyspaceRead;
@@ -82,14 +82,20 @@ pub(super) fn run(
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.
-pub fn of_request(view: &dyn KeyspaceRead, request: &Request) -> Result<Trial> {
+pub fn of_request(
+    view: &dyn KeyspaceRead,
+    request: &Request,
+    now: ShardTime,
+    wall: Timestamp,
+) -> Result<Trial> {
     if !may_reattach(view, request)? {
         return Ok(Trial::default());
     }
     let mut batch = WriteBatch::new(view)?;
     batch.start_trial_budget();
+    batch.advance_time(now);
     let tokens = tokens_of(&request.mutation).unwrap_or_default();
-    let caller = caller_of(request, &tokens);
+    let caller = caller_of(request, &tokens, wall);
     let count = request.mutation.ops.len();
     let atomic = request.mutation.atomic;
     let not_empty = &request.cross_shard.not_empty;
@@ -110,12 +116,13 @@ pub fn forbidden_ops(
     view: &dyn KeyspaceRead,
     request: &Request,
     now: ShardTime,
+    wall: Timestamp,
 ) -> Result<BTreeSet<usize>> {
     let mut batch = WriteBatch::new(view)?;
     batch.start_trial_budget();
     batch.advance_time(now);
     let tokens = tokens_of(&request.mutation).unwrap_or_default();
-    let caller = caller_of(request, &tokens);
+    let caller = caller_of(request, &tokens, wall);
     let mut forbidden = BTreeSet::new();
     move_across::begin(&mut batch, request);
     batch.attempt_all(|batch| {
@@ -129,6 +136,7 @@ pub fn forbidden_ops(
             let is_forbidden = |why: Rejection| match why.reason.code() {
                 Code::Locked | Code::Denied => true,
                 Code::Busy | Code::Redirect => false,
+                _ if why.reason == VersioningReason::MustCopy.into() => true,
                 _ => op.is_for_objects() || why.reason == Reason::StalePath,
             };
             if result.is_err_and(is_forbidden) {
@@ -140,8 +148,8 @@ pub fn forbidden_ops(
     Ok(forbidden)
 }
 
-fn caller_of<'a>(request: &'a Request, tokens: &'a [LockToken]) -> Caller<'a> {
-    let caller = Caller::new(&request.user, Timestamp::default()).checked();
+fn caller_of<'a>(request: &'a Request, tokens: &'a [LockToken], wall: Timestamp) -> Caller<'a> {
+    let caller = Caller::new(&request.user, wall).checked();
     Caller { tokens, ..caller }
 }
 
@@ -181,14 +189,18 @@ pub fn cleared_path(op: &Op) -> Option<&DfsPath> {
             ObjectStep::Reserve { .. }
             | ObjectStep::Put(_)
             | ObjectStep::Import(..)
+            | ObjectStep::PutLocked(..)
             | ObjectStep::DeleteBucket => Some(&op.path),
             ObjectStep::Delete { .. }
+            | ObjectStep::Version(..)
             | ObjectStep::PutDirMarker { .. }
             | ObjectStep::PutDirMarkerWith { .. }
             | ObjectStep::DeleteDirMarker => None,
         },
         Op::Multipart(op) => match op.step {
-            MultipartStep::Create { .. } | MultipartStep::Complete(_) => Some(&op.path),
+            MultipartStep::Create { .. }
+            | MultipartStep::Complete(_)
+            | MultipartStep::CompleteLocked(..) => Some(&op.path),
             _ => None,
         },
         _ => None,

@@ -236,13 +236,15 @@ fn change(op: &Op) -> Action {
         Op::Write(_) => named("write"),
         Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) => named("upload"),
         Op::Multipart(op) => match op.step {
-            MultipartStep::Complete(_) => named("write"),
+            MultipartStep::Complete(_) | MultipartStep::CompleteLocked(..) => named("write"),
             _ => named("upload"),
         },
         Op::Remove { .. } => named("remove"),
         Op::Object(op) => match op.step {
             ObjectStep::Reserve { .. } => named("upload"),
-            ObjectStep::Put(_) | ObjectStep::Import(..) => named("write"),
+            ObjectStep::Put(_) | ObjectStep::Import(..) | ObjectStep::PutLocked(..) => {
+                named("write")
+            }
             ObjectStep::PutDirMarker { .. } | ObjectStep::PutDirMarkerWith { .. } => named("mkdir"),
             ObjectStep::Delete { .. } | ObjectStep::DeleteDirMarker | ObjectStep::DeleteBucket => {
                 named("remove")

@@ -7,6 +7,7 @@
 //!    fails even after the lease has ended.
 
 use crate::ops::leases::subject::{Subject, entry_at};
+use crate::ops::objects;
 use crate::schema::cross_shard::{CrossShard, Move};
 use crate::schema::leases::Lease;
 use crate::schema::records::Entry;
@@ -125,10 +126,16 @@ fn check(
             check_attrs(batch, caller, path)
         }
         Op::Object(op) => match op.step {
-            ObjectStep::Reserve { .. } | ObjectStep::Put(_) | ObjectStep::Import(..) => {
+            ObjectStep::Reserve { .. }
+            | ObjectStep::Put(_)
+            | ObjectStep::Import(..)
+            | ObjectStep::PutLocked(..) => check_object(batch, caller, &op.path),
+            ObjectStep::Delete { .. } if objects::is_versioned(batch, &op.path)? => {
                 check_object(batch, caller, &op.path)
             }
-            ObjectStep::Delete { .. } => check_path(batch, caller, &op.path).map(drop),
+            ObjectStep::Delete { .. } | ObjectStep::Version(..) => {
+                check_path(batch, caller, &op.path).map(drop)
+            }
             ObjectStep::PutDirMarker { .. } | ObjectStep::PutDirMarkerWith { .. } => {
                 match check_attrs(batch, caller, &op.path) {
                     Err(OpError::Rejected(why)) if why.reason.code() == Code::NotFound => {
@@ -141,9 +148,9 @@ fn check(
             ObjectStep::DeleteBucket => check_tree(batch, caller, &op.path),
         },
         Op::Multipart(op) => match op.step {
-            MultipartStep::Create { .. } | MultipartStep::Complete(_) => {
-                check_object(batch, caller, &op.path)
-            }
+            MultipartStep::Create { .. }
+            | MultipartStep::Complete(_)
+            | MultipartStep::CompleteLocked(..) => check_object(batch, caller, &op.path),
             _ => Ok(()),
         },
         Op::Posix { op, .. } => check(batch, caller, op, half),

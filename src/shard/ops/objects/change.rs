@@ -1,22 +1,24 @@
 //! Pure: applies `Op::Object`: puts and deletes objects, and deletes buckets.
 
-use crate::ops::objects::{markers, paths};
+use crate::ops::objects::versions::Selected;
+use crate::ops::objects::{markers, paths, versions};
 use crate::ops::write::{self, NewObject};
 use crate::ops::{access, remove, uploads};
-use crate::schema::keys;
-use crate::schema::records::{Entry, LoggedChange, encode};
+use crate::schema::cross_shard::CrossShard;
+use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::dir_delta::DirDelta;
-use crate::state::permission::READ;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::versions::find as find_version;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, checksum, entries, junctions, precondition, trash, versions};
-use dfs_core::error::Reason;
+use crate::state::{junctions, precondition, trash};
+use crate::versioning::chain::{ChainRow, VersionChain};
+use crate::versioning::tree;
+use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::{
-    DfsPath, ETag, Extensions, FileInfo, ImportedFrom, Kind, Precondition, SET_ID_BITS, Xattrs,
+    DfsPath, ETag, Extensions, FileInfo, ImportedFrom, Kind, Precondition, VersionId, Xattrs,
 };
-use dfs_proto::{Effect, ObjectOp, ObjectStep, OpOutput, PutObject};
+use dfs_proto::{Effect, NewLock, ObjectOp, ObjectStep, OpOutput, PutObject, VersionStep};
 
 /// Applies `Op::Object`.
 pub(crate) fn apply(
@@ -33,8 +35,12 @@ pub(crate) fn apply(
             uploads::find_writable(batch, caller, &location, *precondition, Kind::File)?;
             uploads::reserve_at(batch, caller, &location, *upload)
         }
-        ObjectStep::Put(object) => put(batch, caller, op, object, None),
-        ObjectStep::Import(object, source) => put(batch, caller, op, object, Some(source)),
+        ObjectStep::Put(object) => put(batch, caller, op, object, None, NewLock::default()),
+        ObjectStep::PutLocked(object, lock) => put(batch, caller, op, object, None, *lock),
+        ObjectStep::Version(id, step) => versions::apply(batch, caller, op, *id, step),
+        ObjectStep::Import(object, source) => {
+            put(batch, caller, op, object, Some(source), NewLock::default())
+        }
         ObjectStep::Delete {
             precondition,
             version,
@@ -57,6 +63,7 @@ fn put(
     op: &ObjectOp,
     object: &PutObject,
     source: Option<&ImportedFrom>,
+    lock: NewLock,
 ) -> StepResult<OpOutput> {
     let location = paths::target(batch, caller, &op.path, op.bucket_depth)?;
     let mut fields = Extensions::default();
@@ -71,6 +78,7 @@ fn put(
         xattrs: &object.xattrs,
         fields,
         hash: object.hash,
+        lock,
     };
     write::write_object(batch, caller, location, new, |batch, records, location| {
         write::draft_of(batch, caller, location, records, &object.data)
@@ -90,9 +98,26 @@ fn delete(
     if wanted != Precondition::Absent {
         precondition::validate_for_existing(wanted)?;
     }
-    let Some(location) = paths::locate_existing(batch, caller, &op.path, op.bucket_depth)? else {
-        return Ok(OpOutput::UNCHANGED);
+    let location = match paths::locate_existing(batch, caller, &op.path, op.bucket_depth)? {
+        Some(location) => location,
+        // A key that never existed gets a marker too.
+        None if (wanted, version) == (Precondition::Any, None)
+            && paths::is_versioned(batch, &op.path)? =>
+        {
+            paths::locate_creating(batch, caller, &op.path, op.bucket_depth)?
+        }
+        None => return Ok(OpOutput::UNCHANGED),
     };
+    if location.versioned_tree().is_some() {
+        let step = VersionStep::Erase {
+            precondition: wanted,
+            bypass_governance: false,
+        };
+        return match version {
+            Some(etag) => versions::apply(batch, caller, op, Some(VersionId::ETag(etag)), &step),
+            None => versions::delete(batch, caller, &location, wanted),
+        };
+    }
     let found = resolve::find(batch, location.parent, &location.name)?;
     let Some(found) = found.filter(|found| found.entry.kind() == Kind::File) else {
         return Ok(OpOutput::UNCHANGED);
@@ -119,7 +144,8 @@ fn delete(
     remove::discard(batch, caller, &location, found, trash_ms)
 }
 
-/// Erases one of several versions of a file. That bypasses the trash, as a purge does.
+/// Erases one of several versions of a file outside a versioned tree. That bypasses the trash, as a
+/// purge does.
 fn erase_version(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -130,58 +156,23 @@ fn erase_version(
 ) -> StepResult<OpOutput> {
     access::purge(batch, caller, location, &found.entry)?;
     access::ensure_etag_visible(caller, &found.entry)?;
-    let Entry::File {
-        inode,
-        old_versions,
-        file: ref current,
-    } = found.entry
-    else {
-        return reject(Reason::IsDir);
-    };
-    let is_current = etag.version == current.version;
-    let erased = if is_current {
-        Some(current.clone())
+    let chain = VersionChain::of(found.entry.clone()).ok_or(Reason::IsDir)?;
+    let erased = if etag.version == chain.latest.version {
+        Some(chain.latest.clone())
     } else {
-        versions::find(batch, inode, etag.version)?.map(|old| old.file)
+        find_version(batch, chain.inode, etag.version)?.map(|old| old.file)
     };
-    let Some(erased) = erased.filter(|file| file.etag() == etag) else {
+    let Some(file) = erased.filter(|file| file.etag() == etag) else {
         return Ok(OpOutput::UNCHANGED);
     };
-    let entry_of = |file| Entry::File {
-        inode,
-        old_versions: old_versions - 1,
+    let row = ChainRow::Entry(found.clone());
+    Selected {
+        location,
+        row,
+        chain,
         file,
-    };
-    access::precondition(caller, wanted, Some(&entry_of(erased.clone())))?;
-    let mut left = versions::erase(batch, inode, old_versions, current, &erased)?;
-    if is_current {
-        // Only a regular file may become current again. A symlink has mode 0777, which would let
-        // all users read the older versions.
-        if left.kind() != Kind::File {
-            return reject(Reason::NotRegularFile { kind: left.kind() });
-        }
-        // A former owner must not get the file back. The present one gets the content, as by a
-        // restore, so the caller must be able to read it.
-        let owner = (current.attrs.uid, current.attrs.gid);
-        if owner != (left.attrs.uid, left.attrs.gid) {
-            access::require(caller, &current.attrs, READ)?;
-            access::require(caller, &left.attrs, READ)?;
-            (left.attrs.uid, left.attrs.gid) = owner;
-        }
-        // To read an old version, both modes must permit it.
-        left.attrs.mode &= current.attrs.mode & !SET_ID_BITS;
-        left.attrs.ctime = caller.wall;
-        left.attr_changes += 1;
-        let change = LoggedChange::Wrote(left.version);
-        let stamp = changelog::record(batch, caller, left.attrs.id, location, change);
-        entries::set(batch, stamp, location, Some(found), Some(&entry_of(left)))?;
-    } else {
-        // No listing shows old versions, so there is no change row, as when they expire.
-        let key = keys::entry(location.parent, &location.name);
-        let row = entry_of(left);
-        let hash = checksum::replace(batch, key, Some(&found.raw), Some(encode(&row)))?;
-        checksum::propagate(batch, location.parent, DirDelta::checksum(hash))?;
     }
+    .erase(batch, caller, wanted, false)?;
     let effect = Effect::Removed { trash_ms: 0 };
     Ok(OpOutput { etag, effect })
 }
@@ -198,10 +189,15 @@ fn delete_bucket(
     access::unlink(batch, caller, &location, &found.entry)?;
     let own = match &found.entry {
         Entry::File { file, .. } => return reject(Reason::NotDir { kind: file.kind() }),
-        Entry::Dir { inode, .. } => batch.dir(*inode)?.stats.visible_entries(),
+        Entry::Dir { inode, .. } => {
+            batch.dir(*inode)?.stats.visible_entries() + tree::stats(batch, *inode)?.markers
+        }
         Entry::Junction { .. } => 0,
     };
     junctions::ensure_no_snapshots(batch, &found.entry)?;
+    if junctions::has_refused(batch, &found.entry, CrossShard::HAS_RETAINED)? {
+        return reject(VersioningReason::HasVersions);
+    }
     let entries = own.saturating_add(paths::known_entries_in_shards(batch, &found.entry)?);
     if entries > 0 {
         return reject(Reason::NotEmpty { entries });

@@ -3,13 +3,15 @@
 //! - `change`: puts and deletes objects, and deletes buckets.
 //! - `paths`: resolves keys, creates implicit directories and replaces hidden ones.
 //! - `markers`: the keys that end in `/`.
+//! - `versions`: erases, expires and locks single versions.
 //! - `prune`: drops the implicit directories that hold nothing.
 
 mod change;
 mod markers;
 mod paths;
 mod prune;
+mod versions;
 
 pub(crate) use change::apply;
-pub(crate) use paths::{clear_hidden, target};
+pub(crate) use paths::{clear_hidden, is_versioned, target};
 pub(crate) use prune::prune_dirs;

@@ -69,6 +69,23 @@ pub(super) fn locate_existing(
     }
 }
 
+/// Returns whether a path is in a versioned tree, even if its ancestors are missing. Does not charge
+/// the budget; the caller has been charged for the same walk.
+pub(crate) fn is_versioned(batch: &mut WriteBatch<'_>, path: &DfsPath) -> StepResult<bool> {
+    batch.uncharged(|batch| {
+        let mut is_versioned = false;
+        let walked = resolve::walk_to_parent(batch, path, |_, missing, _| {
+            is_versioned = missing.versioned_tree().is_some();
+            reject(Reason::NoSuchEntry)
+        });
+        match walked {
+            Ok(dir) => Ok(dir.versioned.is_some()),
+            Err(OpError::Rejected(_)) => Ok(is_versioned),
+            Err(corrupt) => Err(corrupt),
+        }
+    })
+}
+
 /// Rejects a path that has no component after those of its bucket.
 pub(super) fn ensure_below_bucket(path: &DfsPath, bucket_depth: u16) -> StepResult<()> {
     if path.depth() > usize::from(bucket_depth) {
@@ -102,7 +119,7 @@ pub(crate) fn clear_hidden(
     };
     if let Entry::Dir { inode, .. } = found.entry {
         let dir = batch.dir(inode)?;
-        if !dir.stats.is_replaceable(dir.origin) {
+        if !dir.stats.is_replaceable(dir.origin) || dir.version_stats().markers > 0 {
             return reject(Reason::IsDir);
         }
     }
@@ -132,5 +149,6 @@ pub(super) fn known_entries_in_shards(
     };
     let found = &batch.reattachment_log.not_empty;
     let entries = shards.iter().filter_map(|shard| found.get(shard).copied());
-    Ok(entries.max().unwrap_or(0))
+    // A shard that has refused its freeze for another operation may have only delete markers.
+    Ok(entries.max().map_or(0, |entries| entries.max(1)))
 }

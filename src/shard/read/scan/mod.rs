@@ -5,10 +5,12 @@
 //! skips what it cannot read, because clients delete their copies of the keys that a listing omits.
 //!
 //! - `entries`: the entries of one directory, in the order of their keys.
+//! - `names`: those entries, merged with the delete markers.
 
 mod entries;
+mod names;
 
-use crate::read::paths::{LookupResult, UserView, file_info, may_read};
+use crate::read::paths::{LookupResult, UserView, file_info, may_read, version_info};
 use crate::read::records::{dir_record, header, partial_layout, prefix};
 use crate::schema::keys;
 use crate::schema::ranges::Layout;
@@ -16,14 +18,15 @@ use crate::schema::records::{DirRecord, Entry};
 use crate::schema::steps::Principal;
 use crate::state::permission::{READ, SEARCH};
 use crate::state::write_batch::has_intents;
+use crate::versioning::chain::VersionChain;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind};
+use dfs_core::types::{DfsPath, DirOrigin, FileInfo, FileVersion, Inode, Kind};
 use dfs_proto::{
     ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
 use dfs_store::KeyspaceRead;
-use entries::OrderedEntries;
+use names::{Named, OrderedNames};
 
 /// Records after which a scan stops, however few keys it has found: about the cost of the largest
 /// page of a directory with attributes.
@@ -31,6 +34,15 @@ const RECORDS_MAX: usize = 2 * PAGE_ENTRIES_MAX;
 
 /// Upper estimate of the bytes of an item without its key.
 const ITEM_BYTES: usize = 256;
+
+/// What a scan returns for an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScanMode {
+    /// Its current version.
+    Keys,
+    /// All versions and delete markers. Of the key at the start, only those `before` a number.
+    Versions { before: Option<FileVersion> },
+}
 
 impl DirRecord {
     /// Returns whether the directory is a key itself. One that mkdir has made is a key while it is
@@ -65,14 +77,23 @@ impl UserView<'_> {
         self.scan_within(request, RECORDS_MAX)
     }
 
+    /// Like [`scan`](Self::scan), in either mode.
+    pub fn scan_as(&self, request: &ScanRequest, mode: ScanMode) -> Result<ScanPage> {
+        self.scan_assuming(request, mode, RECORDS_MAX, false)
+    }
+
     /// Like [`scan`](Self::scan), with another bound on the number of records.
     pub(crate) fn scan_within(&self, request: &ScanRequest, records: usize) -> Result<ScanPage> {
-        self.scan_assuming(request, records, false)
+        self.scan_assuming(request, ScanMode::Keys, records, false)
     }
 
     /// Returns the page that replaces that of [`scan`](Self::scan) if all name ranges of the shard's
     /// root are empty, which makes the root a key. `None`: the page does not depend on them.
-    pub fn scan_if_ranges_are_empty(&self, request: &ScanRequest) -> Result<Option<ScanPage>> {
+    pub fn scan_if_ranges_are_empty(
+        &self,
+        request: &ScanRequest,
+        mode: ScanMode,
+    ) -> Result<Option<ScanPage>> {
         if !request.from.ends_with(b"/") || request.start_dir().as_str() != prefix(self.view)? {
             return Ok(None);
         }
@@ -80,12 +101,14 @@ impl UserView<'_> {
         if root.is_key(true) == root.is_key(false) {
             return Ok(None);
         }
-        self.scan_assuming(request, RECORDS_MAX, true).map(Some)
+        self.scan_assuming(request, mode, RECORDS_MAX, true)
+            .map(Some)
     }
 
     fn scan_assuming(
         &self,
         request: &ScanRequest,
+        mode: ScanMode,
         records: usize,
         are_ranges_empty: bool,
     ) -> Result<ScanPage> {
@@ -118,6 +141,7 @@ impl UserView<'_> {
             view: self.view,
             user,
             request,
+            mode,
             has_intents: has_intents(self.view)?,
             are_ranges_empty,
             key,
@@ -184,6 +208,11 @@ fn next_foreign_key(layout: &Layout, position: &[u8]) -> Option<Vec<u8>> {
     candidates.into_iter().filter(is_foreign).min()
 }
 
+/// Returns whether a listing of versions shows this one. Links and special files are not objects.
+fn is_listed(file: &FileInfo) -> bool {
+    matches!(file.kind(), Kind::File | Kind::DeleteMarker)
+}
+
 fn is_absent(error: &Error) -> bool {
     matches!(
         error.reason,
@@ -196,6 +225,7 @@ struct KeyWalk<'a> {
     view: &'a dyn KeyspaceRead,
     user: &'a Principal,
     request: &'a ScanRequest,
+    mode: ScanMode,
     has_intents: bool,
     are_ranges_empty: bool,
     /// The key of the entry that is being visited.
@@ -214,7 +244,7 @@ struct KeyWalk<'a> {
 
 /// A directory on the path to the current key.
 struct OpenDir {
-    entries: OrderedEntries,
+    names: OrderedNames,
     /// The length of its own key.
     key_len: usize,
     /// The first of its keys that has an intent.
@@ -253,9 +283,10 @@ impl KeyWalk<'_> {
     fn visit_dir(&mut self, inode: Inode, record: DirRecord) -> Result<Option<OpenDir>> {
         let is_readable = self.user.may(&record.attrs, READ | SEARCH);
         let is_covered = self.request.common_prefix(&self.key).is_some();
+        let has_markers = self.mode != ScanMode::Keys && record.version_stats().markers > 0;
         // The totals do not include a transaction that has committed in another shard.
-        let has_files = record.stats.files > 0 && !self.has_intents;
-        let is_empty = record.is_empty() && !self.has_intents;
+        let has_files = (record.stats.files > 0 || has_markers) && !self.has_intents;
+        let is_empty = record.is_empty() && !has_markers && !self.has_intents;
         if is_covered && (has_files || !is_readable) {
             self.emit(ScanEntry::CommonPrefix);
             return Ok(None);
@@ -273,19 +304,21 @@ impl KeyWalk<'_> {
             return Ok(None);
         }
         Ok(Some(OpenDir {
-            entries: OrderedEntries::new(inode),
+            names: OrderedNames::new(inode, has_markers),
             key_len: self.key.len(),
             locked: self.first_locked_key(inode)?,
         }))
     }
 
     /// Returns the next entry of the directory with the current key, and appends its name to that.
-    fn next_entry(&mut self, dir: &mut OpenDir) -> Result<Option<Entry>> {
+    fn next_entry(&mut self, dir: &mut OpenDir) -> Result<Option<Named>> {
         if self.is_done(&self.key) {
             return Ok(None);
         }
         let rest = self.position.strip_prefix(self.key.as_bytes());
-        let next = (dir.entries).next(self.view, rest.unwrap_or(&[]), &mut self.records_left)?;
+        let next = dir
+            .names
+            .next(self.view, rest.unwrap_or(&[]), &mut self.records_left)?;
         if let Some((name, _)) = &next {
             self.key.push_str(name);
         }
@@ -303,13 +336,13 @@ impl KeyWalk<'_> {
     }
 
     /// Returns the entry if it is a directory whose entries must be read.
-    fn visit(&mut self, entry: Entry) -> Result<Option<OpenDir>> {
+    fn visit(&mut self, entry: Named) -> Result<Option<OpenDir>> {
         if self.is_done(&self.key) {
             return Ok(None);
         }
         // Each response must advance the position, whatever it costs to reach it.
         let is_progress = self.key.as_bytes() > &self.request.from[..];
-        let is_junction = matches!(entry, Entry::Junction { .. });
+        let is_junction = matches!(entry, Some(Entry::Junction { .. }));
         if !self.key.starts_with(&self.request.prefix)
             || is_progress && (is_junction || self.records_left == 0)
         {
@@ -317,7 +350,22 @@ impl KeyWalk<'_> {
             self.is_stopped = true;
             return Ok(None);
         }
+        let Some(entry) = entry else {
+            return Ok(None);
+        };
         match entry {
+            Entry::File {
+                inode,
+                old_versions,
+                file,
+            } if self.mode != ScanMode::Keys && is_listed(&file) => {
+                self.visit_versions(&VersionChain {
+                    inode,
+                    old_versions,
+                    latest: file,
+                })?;
+                Ok(None)
+            }
             Entry::File {
                 file, old_versions, ..
             } if file.kind() == Kind::File => {
@@ -336,6 +384,42 @@ impl KeyWalk<'_> {
             }
             Entry::Junction { .. } => Err(Reason::WrongShard.at(self.path())),
         }
+    }
+
+    /// Adds the versions of the current key. If the page ends among them, the key is not done.
+    fn visit_versions(&mut self, chain: &VersionChain) -> Result<()> {
+        let before = match self.mode {
+            ScanMode::Versions { before } if self.key.as_bytes() == self.request.from => before,
+            _ => None,
+        };
+        if !may_read(self.user, &chain.latest) || self.request.common_prefix(&self.key).is_some() {
+            if before.is_none() {
+                let file = file_info(self.user, chain.latest.clone());
+                self.emit(ScanEntry::Version {
+                    file,
+                    is_latest: true,
+                });
+            }
+            return Ok(());
+        }
+        for number in chain
+            .numbers()
+            .filter(|number| before.is_none_or(|end| *number < end))
+        {
+            if self.is_stopped {
+                self.position = self.key.clone().into();
+                break;
+            }
+            self.records_left = self.records_left.saturating_sub(1);
+            let file = chain.read(self.view, number)?;
+            if is_listed(&file) {
+                self.emit(ScanEntry::Version {
+                    file: version_info(self.user, chain, file),
+                    is_latest: number == chain.latest.version,
+                });
+            }
+        }
+        Ok(())
     }
 
     /// Adds the current key to the page, or else the common prefix that replaces it.

@@ -4,7 +4,7 @@ use crate::schema::quotas::DirQuota;
 use crate::schema::records::{DirRecord, Newest, Reach};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::permission::Permissions;
-use dfs_core::types::{DirVersion, Inode, Policy, ShardTime, Timestamp};
+use dfs_core::types::{DirVersion, Inode, Policy, ShardTime, Timestamp, Uid, Versioning};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -50,6 +50,43 @@ pub(crate) struct ResolvedDir {
     pub restricted: Vec<(usize, Permissions)>,
     /// The quotas of the directories from `/` down to this one.
     pub quotas: Vec<DirQuota>,
+    /// The versioned tree that it is in, or is the top of.
+    pub versioned: Option<VersionedTree>,
+}
+
+/// A directory whose versioning applies below it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VersionedTree {
+    pub state: Versioning,
+    /// Number of components of its absolute path.
+    pub depth: usize,
+    /// Its owner; with Object Lock, that of the highest directory that has it.
+    pub owner: Uid,
+}
+
+impl VersionedTree {
+    /// Returns the tree of the directory at `depth`, given that of its parent.
+    pub fn of(
+        above: Option<Self>,
+        own: Option<Versioning>,
+        owner: Uid,
+        depth: usize,
+    ) -> Option<Self> {
+        let state = Versioning::inherited(own, above.map(|tree| tree.state))?;
+        Some(match above {
+            Some(tree) if tree.state == state => tree,
+            Some(tree) if tree.state.has_object_lock() => VersionedTree {
+                state,
+                depth,
+                ..tree
+            },
+            _ => VersionedTree {
+                state,
+                depth,
+                owner,
+            },
+        })
+    }
 }
 
 /// A directory record as of the staged changes.

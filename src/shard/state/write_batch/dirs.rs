@@ -4,6 +4,7 @@ use crate::schema::keys;
 use crate::schema::quotas::index_key;
 use crate::schema::records::{DirRecord, Newest, Reach, decode};
 use crate::schema::reject::{WALK_MAX, corrupt_record, unreachable_dir};
+use crate::schema::versioning::VersionStats;
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::write_batch::cached::{AncestorChain, CachedDir, DirUndo, WalkUndo};
 use crate::state::write_batch::meter::ITEM_COST;
@@ -231,6 +232,7 @@ impl WriteBatch<'_> {
             if walk.stats_until == Some(at) {
                 delta.stats = RecursiveStats::default();
                 delta.bytes_high = 0;
+                delta.versions = VersionStats::default();
             }
             at = record.parent;
         }

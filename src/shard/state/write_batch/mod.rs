@@ -27,7 +27,7 @@ pub(crate) mod usage;
 pub(crate) mod usage_log;
 pub(crate) mod work_limits;
 
-pub(crate) use cached::ResolvedDir;
+pub(crate) use cached::{ResolvedDir, VersionedTree};
 
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;

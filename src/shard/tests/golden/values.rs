@@ -31,6 +31,7 @@ pub const PAGE: PageRef = PageRef {
     chunks: 5,
 };
 pub const POLICY: Policy = Policy {
+    versioning: None,
     keep_versions: Some(1),
     keep_for_ms: Some(2),
     versions_max: Some(3),

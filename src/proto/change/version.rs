@@ -1,0 +1,83 @@
+//! The changes of single versions, and their locks. Shards store them in their logs: append variants,
+//! never reorder. `docs/design/metadata/versioning.md` has the rules.
+
+use bytes::Bytes;
+use dfs_core::types::{FileVersion, Precondition, RetentionMode, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// What [`ObjectStep::Version`](crate::ObjectStep::Version) does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VersionStep {
+    /// Erases a version or a delete marker. If it is the latest, its predecessor takes its place.
+    /// The effect is `Unchanged` if there is no such version.
+    Erase {
+        /// Checked against that version.
+        precondition: Precondition,
+        bypass_governance: bool,
+    },
+    /// Applies a lifecycle rule. The effect is `Unchanged` unless the version is still in the state
+    /// that the rule has matched.
+    Expire {
+        state: ExpiryState,
+        /// Its `FileInfo::attr_changes`, which a change of its tags raises.
+        attr_changes: u64,
+    },
+    /// Sets, extends or, with `None`, removes the retention. Shortening an active one, or changing
+    /// its mode, needs the bypass.
+    SetRetention {
+        retention: Option<NewRetention>,
+        bypass_governance: bool,
+    },
+    SetLegalHold(bool),
+    /// Sets or, with `None`, removes one extended attribute, such as that of an object's tags.
+    SetXattr {
+        name: String,
+        value: Option<Bytes>,
+    },
+}
+
+/// The place among the versions of its name in which a lifecycle rule has found a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExpiryState {
+    /// It is the current version, and is removed as by `ObjectStep::Delete`.
+    Current,
+    /// It is an old version or marker, and is erased.
+    Noncurrent {
+        /// A newer version that must still be kept. It proves that this one was not current since.
+        newer: FileVersion,
+        /// The number of newer noncurrent versions that must exist.
+        newer_noncurrent_min: u32,
+    },
+    /// It is a delete marker without other versions, and is erased.
+    LoneMarker,
+}
+
+/// A retention that a client requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewRetention {
+    pub mode: RetentionMode,
+    pub until: Timestamp,
+    /// The time until that date by the client's clock, so that the leader's clock cannot shorten it.
+    /// At most `RETENTION_MS_MAX`.
+    pub duration_ms: u64,
+}
+
+impl NewRetention {
+    /// Returns a retention from `now` until a date. A date in the past gives the duration 0.
+    pub fn new(mode: RetentionMode, until: Timestamp, now: Timestamp) -> NewRetention {
+        let duration_ms = until.wall_time().0.saturating_sub(now.wall_time().0);
+        NewRetention {
+            mode,
+            until,
+            duration_ms: duration_ms.max(0).unsigned_abs(),
+        }
+    }
+}
+
+/// The lock with which a version is written. The default asks for nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewLock {
+    /// `None`: the tree's default retention.
+    pub retention: Option<NewRetention>,
+    pub legal_hold: bool,
+}

@@ -1,0 +1,385 @@
+//! Pure: applies `ObjectStep::Version`, and deletes the objects of versioned trees.
+
+use crate::ops::objects::paths;
+use crate::ops::{access, remove};
+use crate::schema::reject::{StepResult, reject};
+use crate::state::caller::Caller;
+use crate::state::permission::{READ, WRITE};
+use crate::state::resolve::EntryLocation;
+use crate::state::snapshots::retained;
+use crate::state::write_batch::WriteBatch;
+use crate::state::{attrs, blobs, leases, resolve, versions};
+use crate::versioning::chain::{ChainRow, VersionChain};
+use crate::versioning::{markers, object_lock, supersede, tree};
+use bytes::Bytes;
+use dfs_core::error::{Reason, VersioningReason};
+use dfs_core::types::{FileInfo, Kind, Precondition, SET_ID_BITS, VersionId};
+use dfs_proto::{AttrChanges, Effect, ExpiryState, ObjectOp, OpOutput, VersionStep, XattrChange};
+
+/// One version or delete marker, with the other versions of its name.
+pub(super) struct Selected<'a> {
+    pub location: &'a EntryLocation,
+    pub row: ChainRow,
+    pub chain: VersionChain,
+    pub file: FileInfo,
+}
+
+/// Applies `ObjectStep::Version`.
+pub(super) fn apply(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &ObjectOp,
+    id: Option<VersionId>,
+    step: &VersionStep,
+) -> StepResult<OpOutput> {
+    let missing = |reason| match step {
+        VersionStep::Erase { .. } | VersionStep::Expire { .. } => Ok(OpOutput::UNCHANGED),
+        _ => reject::<OpOutput>(reason),
+    };
+    let Some(location) = &paths::locate_existing(batch, caller, &op.path, op.bucket_depth)? else {
+        return missing(Reason::NoSuchEntry);
+    };
+    let Some((row, chain)) = VersionChain::find(batch, location)? else {
+        return missing(Reason::NoSuchEntry);
+    };
+    // Naming a version tests a guess of its ETag.
+    if id.is_some() && !tree::is_owner(caller, location) {
+        access::ensure_etag_visible(caller, row.entry())?;
+    }
+    chain.charge(batch)?;
+    let Some(file) = chain.select(batch, id)? else {
+        return missing(Reason::NoSuchVersion {
+            current: chain.latest.version,
+        });
+    };
+    let selected = Selected {
+        location,
+        row,
+        chain,
+        file,
+    };
+    match *step {
+        VersionStep::Erase {
+            precondition,
+            bypass_governance,
+        } => {
+            selected.authorize_erasure(batch, caller)?;
+            selected.erase(batch, caller, precondition, bypass_governance)
+        }
+        VersionStep::Expire {
+            state,
+            attr_changes,
+        } => selected.expire(batch, caller, state, attr_changes),
+        VersionStep::SetRetention {
+            retention,
+            bypass_governance,
+        } => {
+            let mut file = selected.lockable(caller)?;
+            object_lock::set_retention(
+                batch,
+                caller,
+                location,
+                &mut file,
+                retention,
+                bypass_governance,
+            )?;
+            selected.store(batch, caller, file)
+        }
+        VersionStep::SetLegalHold(is_held) => {
+            let mut file = selected.lockable(caller)?;
+            object_lock::set_legal_hold(caller, location, &mut file, is_held)?;
+            selected.store(batch, caller, file)
+        }
+        VersionStep::SetXattr {
+            ref name,
+            ref value,
+        } => selected.set_xattr(batch, caller, name, value.clone()),
+    }
+}
+
+/// Adds a delete marker to a key, unless its name belongs to something that is no object.
+pub(super) fn delete(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    wanted: Precondition,
+) -> StepResult<OpOutput> {
+    match resolve::find(batch, location.parent, &location.name)? {
+        Some(found) if found.entry.kind() == Kind::File => {
+            access::unlink(batch, caller, location, &found.entry)?;
+            access::precondition(caller, wanted, Some(&found.entry))?;
+        }
+        None if wanted == Precondition::Any => match markers::find_at(batch, location)? {
+            Some(marker) => access::unlink(batch, caller, location, &marker.row.entry)?,
+            None => access::write_parent(caller, location)?,
+        },
+        Some(_) | None => return Ok(OpOutput::UNCHANGED),
+    }
+    let is_null = tree::is_suspended(location);
+    Ok(OpOutput {
+        etag: supersede::add_marker(batch, caller, location, is_null)?,
+        effect: Effect::RemovedVersion {
+            is_marker: true,
+            is_null,
+        },
+    })
+}
+
+impl Selected<'_> {
+    fn is_latest(&self) -> bool {
+        self.file.version == self.chain.latest.version
+    }
+
+    fn authorize_erasure(&self, batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
+        access::unlink(batch, caller, self.location, self.row.entry())?;
+        match self.location.versioned_tree() {
+            Some(_) => access::erase(caller, self.location, &self.file),
+            None => access::purge(batch, caller, self.location, self.row.entry()),
+        }
+    }
+
+    /// Erases the version, for a caller who has the permission. Rejects it if it is locked.
+    pub fn erase(
+        self,
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        wanted: Precondition,
+        bypass_governance: bool,
+    ) -> StepResult<OpOutput> {
+        let is_latest = self.is_latest();
+        let Selected {
+            location,
+            row,
+            mut chain,
+            file,
+        } = self;
+        let alone = VersionChain {
+            latest: file.clone(),
+            ..chain
+        };
+        access::precondition(caller, wanted, Some(&alone.into_entry()))?;
+        object_lock::ensure_erasable(batch, caller, location, &file, bypass_governance)?;
+        let effect = Effect::RemovedVersion {
+            is_marker: file.kind() == Kind::DeleteMarker,
+            is_null: chain.latest.history().null == Some(file.version),
+        };
+        let output = OpOutput {
+            etag: file.content_etag(),
+            effect,
+        };
+        if chain.old_versions == 0 {
+            row.remove(batch, caller, location)?;
+            leases::purge(batch, row.entry(), location.parent)?;
+            versions::drop_current(batch, chain.inode, &file, batch.header().time)?;
+            return Ok(output);
+        }
+        let is_versioned = location.versioned_tree().is_some();
+        if is_versioned {
+            // Otherwise the predecessor of the version `null` would get that id.
+            chain.edit_history(|_| {});
+        }
+        chain.erase(batch, &file)?;
+        if is_latest {
+            reinstate(caller, &mut chain.latest, &file, is_versioned)?;
+        }
+        row.replace(batch, caller, location, chain)?;
+        Ok(output)
+    }
+
+    fn expire(
+        self,
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        state: ExpiryState,
+        attr_changes: u64,
+    ) -> StepResult<OpOutput> {
+        if self.file.attr_changes != attr_changes || !self.is_in(state) {
+            return Ok(OpOutput::UNCHANGED);
+        }
+        let location = self.location;
+        match self.row {
+            ChainRow::Entry(found) if state == ExpiryState::Current => {
+                if location.versioned_tree().is_some() {
+                    return delete(batch, caller, location, Precondition::Any);
+                }
+                access::unlink(batch, caller, location, &found.entry)?;
+                remove::discard(batch, caller, location, found, location.settings().trash_ms)
+            }
+            _ => {
+                self.authorize_erasure(batch, caller)?;
+                self.erase(batch, caller, Precondition::Any, false)
+            }
+        }
+    }
+
+    fn is_in(&self, state: ExpiryState) -> bool {
+        let successors = || {
+            self.chain
+                .numbers()
+                .take_while(|number| *number > self.file.version)
+        };
+        match state {
+            ExpiryState::Current => self.is_latest() && self.file.kind() == Kind::File,
+            ExpiryState::LoneMarker => {
+                self.chain.old_versions == 0 && self.file.kind() == Kind::DeleteMarker
+            }
+            ExpiryState::Noncurrent {
+                newer,
+                newer_noncurrent_min,
+            } => {
+                successors().any(|number| number == newer)
+                    && successors().count() > newer_noncurrent_min as usize
+            }
+        }
+    }
+
+    /// Returns the version, unless it is a delete marker.
+    fn with_content(&self) -> StepResult<FileInfo> {
+        match self.file.kind() {
+            Kind::DeleteMarker => reject(VersioningReason::IsDeleteMarker),
+            _ => Ok(self.file.clone()),
+        }
+    }
+
+    /// Returns the version if the caller may lock it: the tree's owner may, and its own while that
+    /// user may write in its directory.
+    fn lockable(&self, caller: &Caller<'_>) -> StepResult<FileInfo> {
+        object_lock::ensure_enabled(self.location)?;
+        if !tree::is_owner(caller, self.location) {
+            access::write_parent(caller, self.location)?;
+            if !caller.user.owns(&self.file.attrs) {
+                return reject(Reason::NotOwner);
+            }
+        }
+        self.with_content()
+    }
+
+    fn set_xattr(
+        self,
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        name: &str,
+        value: Option<Bytes>,
+    ) -> StepResult<OpOutput> {
+        let mut file = self.with_content()?;
+        let is_absent = value.is_none()
+            && !blobs::xattrs(batch, file.attrs.xattrs)?
+                .0
+                .contains_key(name);
+        let name = name.to_owned();
+        let change = match value {
+            Some(value) => XattrChange::Set { name, value },
+            None => XattrChange::Remove(name),
+        };
+        let changes = AttrChanges {
+            xattrs: Some(Box::new(change)),
+            ..AttrChanges::default()
+        };
+        let kind = file.kind();
+        // As for a read, both modes must permit it.
+        access::require(caller, &self.chain.latest.attrs, WRITE)?;
+        attrs::authorize(caller, &file.attrs, kind, &changes)?;
+        if !is_absent && attrs::apply(batch, caller, &mut file.attrs, kind, &changes)? {
+            self.give_up_xattrs(batch)?;
+        }
+        self.store(batch, caller, file)
+    }
+
+    /// Ends the version's share in its extended attributes. Only consecutive versions may share
+    /// them, so if it was in the middle of such a run, the older ones get a copy.
+    fn give_up_xattrs(&self, batch: &mut WriteBatch<'_>) -> StepResult<()> {
+        let Some(blob) = self.file.attrs.xattrs else {
+            return Ok(());
+        };
+        let own = self.file.version;
+        let older = || {
+            self.chain
+                .numbers()
+                .skip_while(move |number| *number >= own)
+        };
+        let next = self
+            .chain
+            .numbers()
+            .take_while(|number| *number > own)
+            .last();
+        let mut sharers = 0;
+        for number in next.into_iter().chain(older().next()) {
+            sharers += usize::from(self.chain.read(batch, number)?.attrs.xattrs == Some(blob));
+        }
+        if sharers == 0 {
+            retained::give_up_xattrs(batch, blob)?;
+        } else if sharers == 2 {
+            let copy = blobs::add(batch, blobs::get(batch, blob)?)?;
+            for number in older() {
+                let mut file = self.chain.read(batch, number)?;
+                if file.attrs.xattrs.replace(copy) != Some(blob) {
+                    break;
+                }
+                versions::replace_old(batch, self.chain.inode, file)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the version with one that may have other attributes.
+    fn store(
+        mut self,
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        mut file: FileInfo,
+    ) -> StepResult<OpOutput> {
+        let etag = file.content_etag();
+        if file == self.file {
+            return Ok(OpOutput {
+                etag,
+                effect: Effect::Unchanged,
+            });
+        }
+        file.attrs.ctime = caller.wall;
+        file.attr_changes += 1;
+        let is_locked = object_lock::ensure_unlocked(batch, caller.wall, &file).is_err();
+        self.chain.replace(batch, file)?;
+        if is_locked {
+            self.chain
+                .edit_history(|history| history.may_be_locked = true);
+        }
+        self.row.replace(batch, caller, self.location, self.chain)?;
+        Ok(OpOutput {
+            etag,
+            effect: Effect::Changed,
+        })
+    }
+}
+
+/// Adjusts a version that becomes the latest again because its successor is `erased`.
+fn reinstate(
+    caller: &Caller<'_>,
+    file: &mut FileInfo,
+    erased: &FileInfo,
+    is_versioned: bool,
+) -> StepResult<()> {
+    let owner = (erased.attrs.uid, erased.attrs.gid);
+    // In a versioned tree each version keeps its owner, who decides whether it is erased.
+    if !is_versioned {
+        // Only a regular file may become current again. A symlink has mode 0777, which would let
+        // all users read the older versions.
+        if file.kind() != Kind::File {
+            return reject(Reason::NotRegularFile { kind: file.kind() });
+        }
+        // A former owner must not get the file back. The present one gets the content, as by a
+        // restore, so the caller must be able to read it.
+        if owner != (file.attrs.uid, file.attrs.gid) {
+            access::require(caller, &erased.attrs, READ)?;
+            access::require(caller, &file.attrs, READ)?;
+            (file.attrs.uid, file.attrs.gid) = owner;
+        }
+    }
+    if file.kind() == Kind::File && (file.attrs.id, file.attrs.uid) == (erased.attrs.id, owner.0) {
+        // To read an old version, both modes must permit it.
+        file.attrs.mode &= erased.attrs.mode;
+    }
+    file.attrs.mode &= !SET_ID_BITS;
+    file.attrs.ctime = caller.wall;
+    file.attr_changes += 1;
+    Ok(())
+}

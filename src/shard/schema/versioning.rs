@@ -1,0 +1,79 @@
+//! Pure: how delete markers are stored, and how directories count them and their locked files.
+//!
+//! A name whose latest version is a delete marker has no entry, but a *marker row*: a row of the
+//! trash that is never due. So lookups and listings never meet a marker.
+
+use crate::schema::keys;
+use crate::schema::records::{Deleted, DirRecord, Entry};
+use bytes::Bytes;
+use dfs_core::types::{Extension, Inode, Kind, Name, ShardTime};
+use serde::{Deserialize, Serialize};
+
+/// The sequence number in the key of a marker row, which no deletion reaches.
+pub(crate) const MARKER_SEQUENCE: u64 = u64::MAX;
+/// The due time of a marker row.
+pub(crate) const NEVER: ShardTime = ShardTime(u64::MAX);
+
+/// Returns the key of a name's marker row. It precedes the deletions of that name.
+pub(crate) fn marker_key(dir: Inode, name: &Name) -> Bytes {
+    keys::deleted(dir, name, MARKER_SEQUENCE)
+}
+
+/// Returns whether a key is that of a marker row.
+pub(crate) fn is_marker_key(key: &[u8]) -> bool {
+    key.starts_with(&[keys::DELETED]) && key.ends_with(&(!MARKER_SEQUENCE).to_be_bytes())
+}
+
+/// Returns whether a key is that of a row which counts in `Header::deletions`.
+pub(crate) fn is_deletion_key(key: &[u8]) -> bool {
+    key.starts_with(&[keys::DELETED]) && !is_marker_key(key)
+}
+
+impl Deleted {
+    /// Returns whether this is a marker row.
+    pub fn is_marker(&self) -> bool {
+        self.due == NEVER && self.entry.kind() == Kind::DeleteMarker
+    }
+}
+
+/// The extension field of a directory that continues its recursive stats. It does not count in the
+/// record's own hash, and clients never get it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionStats {
+    /// Marker rows.
+    pub markers: u64,
+    /// Entries and marker rows that have `VersionHistory::may_be_locked`.
+    pub locked: u64,
+}
+
+impl Extension for VersionStats {
+    const TAG: u16 = 201;
+}
+
+impl VersionStats {
+    /// Returns what an entry or the entry of a marker row adds itself.
+    pub(crate) fn of(entry: &Entry) -> VersionStats {
+        VersionStats {
+            markers: (entry.kind() == Kind::DeleteMarker).into(),
+            locked: entry
+                .file()
+                .is_some_and(|file| file.history().may_be_locked)
+                .into(),
+        }
+    }
+
+    /// Combines two totals field by field.
+    pub(crate) fn zip(self, other: VersionStats, with: impl Fn(u64, u64) -> u64) -> VersionStats {
+        VersionStats {
+            markers: with(self.markers, other.markers),
+            locked: with(self.locked, other.locked),
+        }
+    }
+}
+
+impl DirRecord {
+    /// Returns the totals below the directory in its own shard, without removed subtrees.
+    pub fn version_stats(&self) -> VersionStats {
+        self.attrs.extensions.get().unwrap_or_default()
+    }
+}

@@ -1,0 +1,244 @@
+//! Pure: all versions of one name, whether it has an entry or a marker row.
+
+use crate::schema::keys;
+use crate::schema::records::{Entry, LoggedChange, encode};
+use crate::schema::reject::{StepResult, reject};
+use crate::schema::versioning::VersionStats;
+use crate::state::caller::Caller;
+use crate::state::dir_delta::DirDelta;
+use crate::state::resolve::{EntryLocation, StoredEntry};
+use crate::state::trash::StoredDeletion;
+use crate::state::write_batch::WriteBatch;
+use crate::state::{changelog, checksum, entries, leases, resolve, versions};
+use crate::versioning::markers;
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{FileInfo, FileVersion, Inode, Kind, VersionHistory, VersionId};
+use dfs_store::KeyspaceRead;
+
+/// Version numbers that cost one unit of the work budget. They are computed, not read.
+const NUMBERS_PER_UNIT: u32 = 8;
+
+/// The versions and delete markers of one name. They share an inode and one sequence of numbers, but
+/// a file that is created after a marker has a new id.
+#[derive(Clone, Debug)]
+pub(crate) struct VersionChain {
+    pub inode: Inode,
+    pub old_versions: u32,
+    pub latest: FileInfo,
+}
+
+/// The row in which a chain is stored.
+#[derive(Clone, Debug)]
+pub(crate) enum ChainRow {
+    Entry(StoredEntry),
+    Marker(StoredDeletion),
+}
+
+impl VersionChain {
+    /// Returns the versions of an entry; `None` for a directory.
+    pub fn of(entry: Entry) -> Option<VersionChain> {
+        match entry {
+            Entry::File {
+                inode,
+                old_versions,
+                file,
+            } => Some(VersionChain {
+                inode,
+                old_versions,
+                latest: file,
+            }),
+            Entry::Dir { .. } | Entry::Junction { .. } => None,
+        }
+    }
+
+    /// Returns the versions of a name, with their row.
+    pub fn find(
+        batch: &WriteBatch<'_>,
+        location: &EntryLocation,
+    ) -> Result<Option<(ChainRow, VersionChain)>> {
+        let row = match resolve::find(batch, location.parent, &location.name)? {
+            Some(found) if found.entry.file().is_some() => Some(ChainRow::Entry(found)),
+            _ => markers::find_at(batch, location)?.map(ChainRow::Marker),
+        };
+        let chain = row
+            .as_ref()
+            .and_then(|row| VersionChain::of(row.entry().clone()));
+        Ok(row.zip(chain))
+    }
+
+    /// Returns the entry that stores the chain.
+    pub fn into_entry(self) -> Entry {
+        Entry::File {
+            inode: self.inode,
+            old_versions: self.old_versions,
+            file: self.latest,
+        }
+    }
+
+    /// Returns the numbers of all versions, newest first.
+    pub fn numbers(&self) -> impl Iterator<Item = FileVersion> + use<> {
+        versions::numbers(self.old_versions, &self.latest)
+            .chain([self.latest.version])
+            .rev()
+    }
+
+    /// Charges the budget for a few passes over the numbers, as selecting or erasing a version makes.
+    pub fn charge(&self, batch: &WriteBatch<'_>) -> Result<()> {
+        batch.charge(u64::from(self.old_versions / NUMBERS_PER_UNIT))
+    }
+
+    /// Reads a version that is kept.
+    pub fn read(&self, view: &dyn KeyspaceRead, number: FileVersion) -> Result<FileInfo> {
+        if number == self.latest.version {
+            return Ok(self.latest.clone());
+        }
+        Ok(versions::old(view, self.inode, number)?.file)
+    }
+
+    /// Reads the version with an id, if it is kept; `None`: the latest.
+    pub fn select(
+        &self,
+        view: &dyn KeyspaceRead,
+        id: Option<VersionId>,
+    ) -> Result<Option<FileInfo>> {
+        let wanted = match (id, self.latest.history().null) {
+            (None, _) => self.latest.version,
+            (Some(VersionId::Null), None) => return Ok(None),
+            (Some(VersionId::Null), Some(number)) | (Some(VersionId::Number(number)), _) => number,
+            (Some(VersionId::ETag(etag)), _) => etag.version,
+        };
+        // A rewrite has the next number that is kept.
+        let number = self.numbers().take_while(|number| *number >= wanted).last();
+        let file = number.map(|number| self.read(view, number)).transpose()?;
+        Ok(file.filter(|file| match id {
+            Some(VersionId::ETag(etag)) => file.etag() == etag || file.content_etag() == etag,
+            _ => file.version == wanted,
+        }))
+    }
+
+    /// Changes what the latest version says about all of them.
+    pub fn edit_history(&mut self, edit: impl FnOnce(&mut VersionHistory)) {
+        let mut history = self.latest.history();
+        edit(&mut history);
+        self.latest.attrs.extensions.set(&history);
+    }
+
+    /// Erases one of several versions. The caller has checked that it is not locked.
+    pub fn erase(&mut self, batch: &mut WriteBatch<'_>, file: &FileInfo) -> Result<()> {
+        self.latest = versions::erase(batch, self.inode, self.old_versions, &self.latest, file)?;
+        self.old_versions -= 1;
+        Ok(())
+    }
+
+    /// Replaces a version with one that has other attributes.
+    pub fn replace(&mut self, batch: &mut WriteBatch<'_>, file: FileInfo) -> Result<()> {
+        if file.version != self.latest.version {
+            return versions::replace_old(batch, self.inode, file);
+        }
+        self.latest = file;
+        Ok(())
+    }
+}
+
+impl ChainRow {
+    pub fn entry(&self) -> &Entry {
+        match self {
+            ChainRow::Entry(found) => &found.entry,
+            ChainRow::Marker(found) => &found.row.entry,
+        }
+    }
+
+    /// Removes the row, and with an entry its name. The caller stores or drops the versions.
+    pub fn remove(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        location: &EntryLocation,
+    ) -> Result<()> {
+        match self {
+            ChainRow::Marker(found) => markers::take(batch, found, None),
+            ChainRow::Entry(found) => {
+                let stamp = changelog::record(
+                    batch,
+                    caller,
+                    found.entry.id(),
+                    location,
+                    LoggedChange::Removed,
+                );
+                entries::set(batch, stamp, location, Some(found), None)
+            }
+        }
+    }
+
+    /// Stores a changed chain in the kind of row that it needs now, and logs what watchers see of
+    /// that. Rejects a file that would return to a name which a directory has.
+    pub fn replace(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        location: &EntryLocation,
+        chain: VersionChain,
+    ) -> StepResult<()> {
+        let kind = chain.latest.kind();
+        let id = chain.latest.attrs.id;
+        let is_same_file = id == self.entry().id();
+        if let ChainRow::Entry(found) = self
+            && is_same_file
+            && kind != Kind::DeleteMarker
+        {
+            return Ok(update_entry(batch, caller, location, found, chain)?);
+        }
+        self.remove(batch, caller, location)?;
+        if !is_same_file {
+            leases::purge(batch, self.entry(), location.parent)?;
+        }
+        if kind == Kind::DeleteMarker {
+            return Ok(markers::insert(batch, location, chain.into_entry())?);
+        }
+        if resolve::find(batch, location.parent, &location.name)?.is_some() {
+            return reject(Reason::DirExists);
+        }
+        let stamp = changelog::record(batch, caller, id, location, LoggedChange::Created(kind));
+        Ok(entries::set(
+            batch,
+            stamp,
+            location,
+            None,
+            Some(&chain.into_entry()),
+        )?)
+    }
+}
+
+fn update_entry(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    found: &StoredEntry,
+    chain: VersionChain,
+) -> Result<()> {
+    let latest = &chain.latest;
+    let change = match found.entry.file() {
+        Some(old) if old.version != latest.version => LoggedChange::Wrote(latest.version),
+        Some(old) if old.attr_changes != latest.attr_changes => LoggedChange::Attributes,
+        _ => {
+            // No listing shows old versions, so there is no change row, as when they expire.
+            let entry = chain.into_entry();
+            let key = keys::entry(location.parent, &location.name);
+            let hash = checksum::replace(batch, key, Some(&found.raw), Some(encode(&entry)))?;
+            let delta = DirDelta {
+                versions: VersionStats::of(&entry)
+                    .zip(VersionStats::of(&found.entry), u64::wrapping_sub),
+                ..DirDelta::checksum(hash)
+            };
+            return checksum::propagate(batch, location.parent, delta);
+        }
+    };
+    let stamp = changelog::record(batch, caller, latest.attrs.id, location, change);
+    entries::set(
+        batch,
+        stamp,
+        location,
+        Some(found),
+        Some(&chain.into_entry()),
+    )
+}

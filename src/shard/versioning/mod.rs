@@ -1,0 +1,25 @@
+//! The rules of versioned trees and Object Lock, which the operations call.
+//! `docs/design/metadata/versioning.md` gives the reasons.
+//!
+//! 1. A name has a file's entry or a [marker row](crate::schema::versioning), never both. A directory
+//!    may have the name of a marker row.
+//! 2. Versions neither enter nor leave a versioned tree by a rename, and go to the trash only with
+//!    the entire tree or by a purge.
+//! 3. A locked version is not erased, and keeps its path. So it is never in the trash, and
+//!    maintenance need not look for it.
+//! 4. Outside versioned trees, no function here charges the work budget. Replicas of older builds
+//!    apply the same operations.
+//!
+//! - `chain`: reads and changes the versions of one name, in either kind of row.
+//! - `markers`: stores marker rows.
+//! - `supersede`: adds a version or a delete marker.
+//! - `object_lock`: sets and checks retentions and legal holds.
+//! - `renames`: what may be renamed.
+//! - `tree`: the setting, the owner and the totals of a tree.
+
+pub(crate) mod chain;
+pub(crate) mod markers;
+pub(crate) mod object_lock;
+pub(crate) mod renames;
+pub(crate) mod supersede;
+pub(crate) mod tree;

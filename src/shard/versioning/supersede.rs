@@ -1,0 +1,181 @@
+//! Pure: adds a version or a delete marker to a name, and drops the versions that this replaces.
+
+use crate::schema::records::OldVersion;
+use crate::schema::reject::{StepResult, reject};
+use crate::state::caller::Caller;
+use crate::state::resolve::EntryLocation;
+use crate::state::write_batch::WriteBatch;
+use crate::state::{attrs, versions};
+use crate::versioning::chain::VersionChain;
+use crate::versioning::{markers, object_lock};
+use dfs_core::error::{Result, VersioningReason};
+use dfs_core::limits::HISTORY_VERSIONS_MAX;
+use dfs_core::types::{
+    Attrs, Content, ETag, FileId, FileInfo, FileVersion, Inode, Kind, VersionHistory,
+};
+
+/// Old versions that one write drops at most. It adds one, so a file catches up with a lowered
+/// limit even before maintenance drops the rest.
+const WRITE_DROPS_MAX: u32 = 4;
+/// The age from which its author can no longer discard a version. A mount keeps one an hour anyway.
+const DISCARD_AGE_MS_MAX: i64 = 3_600_000;
+
+/// A version that is about to become the latest of its name.
+pub(crate) struct NewVersion {
+    pub inode: Inode,
+    pub file: FileInfo,
+    /// See [`OldVersion::unseen`], which its predecessor gets.
+    pub is_blind: bool,
+    /// It gets the id `null`, and erases the version that has it.
+    pub is_null: bool,
+}
+
+/// Turns the latest of the `previous` versions into an old one, and returns the chain to store.
+pub(crate) fn push(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    previous: Option<VersionChain>,
+    new: NewVersion,
+) -> StepResult<VersionChain> {
+    let NewVersion {
+        inode, mut file, ..
+    } = new;
+    let settings = location.settings();
+    let history = previous
+        .as_ref()
+        .map(|chain| chain.latest.history())
+        .unwrap_or_default();
+    if settings.versioning.is_some() {
+        let history = VersionHistory {
+            null: new.is_null.then_some(file.version).or(history.null),
+            may_be_locked: history.may_be_locked
+                || file.retention().is_some()
+                || file.has_legal_hold(),
+        };
+        file.attrs.extensions.set(&history);
+    }
+    let mut chain = VersionChain {
+        inode,
+        old_versions: 0,
+        latest: file,
+    };
+    let Some(previous) = previous else {
+        return Ok(chain);
+    };
+    let is_removal =
+        chain.latest.kind() == Kind::DeleteMarker && previous.latest.kind() != Kind::DeleteMarker;
+    let mut old = OldVersion {
+        file: previous.latest,
+        superseded: batch.header().time,
+        unseen: new.is_blind,
+    };
+    old.file.attrs.extensions.take::<VersionHistory>();
+    versions::pass_on_gaps(previous.old_versions, &mut old.file, &mut chain.latest);
+    versions::put_old(batch, inode, &old);
+    chain.old_versions = previous.old_versions + 1;
+
+    if let Some(null) = history.null.filter(|_| new.is_null) {
+        let replaced = chain.read(batch, null)?;
+        object_lock::ensure_unlocked(batch, caller.wall, &replaced)?;
+        chain.erase(batch, &replaced)?;
+    }
+    if let Some(discarded) = discarded(batch, caller, &chain)? {
+        chain.erase(batch, &discarded)?;
+    }
+    let count = chain.old_versions;
+    if settings.versioning.is_none() {
+        chain.old_versions -= versions::drop_expired(
+            batch,
+            inode,
+            count,
+            &chain.latest,
+            &settings,
+            WRITE_DROPS_MAX,
+        )?;
+    } else if count >= HISTORY_VERSIONS_MAX && !is_removal {
+        return reject(VersioningReason::TooManyVersions);
+    }
+    Ok(chain)
+}
+
+/// Returns the old version that a mount's write asks to drop, if it may.
+fn discarded(
+    batch: &WriteBatch<'_>,
+    caller: &Caller<'_>,
+    chain: &VersionChain,
+) -> Result<Option<FileInfo>> {
+    let new = &chain.latest;
+    let etag = caller.posix.and_then(|options| options.discards);
+    let Some(etag) = etag.filter(|_| new.kind() != Kind::DeleteMarker) else {
+        return Ok(None);
+    };
+    let may_go = |OldVersion { file, unseen, .. }: &OldVersion| {
+        let now = caller.wall.wall_time();
+        let then = file.committed().wall_time();
+        let is_recent = now.0.saturating_sub(then.0) < DISCARD_AGE_MS_MAX;
+        let is_own = file.etag() == etag && file.author == caller.user.uid;
+        let lives_on = file.content == Content::Empty || file.generation() == new.generation();
+        let is_unlocked = object_lock::ensure_unlocked(batch, caller.wall, file).is_ok();
+        is_own && is_recent && lives_on && !unseen && is_unlocked
+    };
+    let old = versions::find(batch, chain.inode, etag.version)?;
+    Ok(old.filter(may_go).map(|old| old.file))
+}
+
+/// Adds a delete marker to a name in a versioned tree, and returns the marker's ETag. The marker has
+/// the owner and mode of its predecessor, which go on guarding the old versions.
+pub(crate) fn add_marker(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    is_null: bool,
+) -> StepResult<ETag> {
+    let (row, previous) = VersionChain::find(batch, location)?.unzip();
+    let (inode, version, attrs) = match &previous {
+        Some(VersionChain { inode, latest, .. }) => {
+            let attrs = Attrs {
+                uid: latest.attrs.uid,
+                gid: latest.attrs.gid,
+                ..attrs::new(caller, latest.attrs.id, latest.attrs.mode)
+            };
+            (
+                *inode,
+                versions::number_after(latest.version, latest),
+                attrs,
+            )
+        }
+        None => {
+            let inode = batch.next_inode()?;
+            (
+                inode,
+                FileVersion(1),
+                attrs::new(caller, FileId(inode.0), 0o644),
+            )
+        }
+    };
+    let file = FileInfo {
+        attrs,
+        version,
+        incarnation: batch.header().incarnation,
+        attr_changes: 0,
+        author: caller.user.uid,
+        rewritten: None,
+        size: 0,
+        content_hash: None,
+        content: Content::DeleteMarker,
+    };
+    let etag = file.etag();
+    let new = NewVersion {
+        inode,
+        file,
+        is_blind: true,
+        is_null,
+    };
+    let chain = push(batch, caller, location, previous, new)?;
+    if let Some(row) = row {
+        row.remove(batch, caller, location)?;
+    }
+    markers::insert(batch, location, chain.into_entry())?;
+    Ok(etag)
+}
