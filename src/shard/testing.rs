@@ -66,6 +66,8 @@ pub struct TestShard {
     pub keyspace: MemKeyspace,
     /// The shard time of the next command, in milliseconds.
     pub time: u64,
+    /// Milliseconds by which the leader's wall clock is ahead.
+    pub clock_error_ms: i64,
     /// The sequence number of the last request.
     pub seq: u64,
     /// The user of the next request. Each user has one session.
@@ -93,6 +95,7 @@ impl TestShard {
         TestShard {
             keyspace,
             time: 1,
+            clock_error_ms: 0,
             seq: 0,
             user: ann(),
             tokens: Vec::new(),
@@ -128,7 +131,7 @@ impl TestShard {
 
     /// Returns the wall clock time of the next command.
     pub fn wall(&self) -> Timestamp {
-        WallTime(1_000 + self.time as i64).into()
+        WallTime(1_000 + self.time as i64 + self.clock_error_ms).into()
     }
 
     /// Builds a proposal at the shard's current time.

@@ -96,8 +96,7 @@ pub(crate) fn write(
     if write.skip_if_equal
         && let (Some(found), Some(current)) = (&writer.found, writer.current())
         && writer.may_compare(current)
-// The content must end up retained.
-&& (tree::default_retention(&writer.location).is_none() || current.retention().is_some_and(|it| it.until > caller.wall))
+        && !tree::lacks_retention(caller, &writer.location, current)
         && has_checksum(current, &write.body)
         && is_equal(batch, current, &new)?
     {

@@ -22,3 +22,4 @@ mod readers;
 mod sessions;
 mod shards;
 mod uploads;
+mod versioning;

@@ -178,7 +178,7 @@ fn open(shard: &TestShard) -> OpenFile {
     resolved.unwrap().open.unwrap()
 }
 
-fn renew(shard: &TestShard, file: &OpenFile) -> Result<OpenFile, Reason> {
+pub(super) fn renew(shard: &TestShard, file: &OpenFile) -> Result<OpenFile, Reason> {
     let mut trace = Trace::new(file.clone());
     for _ in 0..4 {
         match read::trace(&shard.keyspace, &bob(), trace).map_err(|it| it.reason.unwrap())? {

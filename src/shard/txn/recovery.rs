@@ -31,6 +31,7 @@ use crate::state::{changelog, checksum, entries, junctions, leases};
 use crate::transfer::staging::{self, STAGING_TTL_MS};
 use crate::txn::survey::{is_export, own_link};
 use crate::txn::{freeze, prepare, range_rows};
+use crate::versioning::tree;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
@@ -288,7 +289,18 @@ fn salvage_imports(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, txn: TxnId) 
 }
 
 fn place_moved(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, entry: &Entry) -> StepResult<()> {
-    place(batch, caller, &format!("inode-{}", entry.id()), entry).map(drop)
+    let location = place(batch, caller, &format!("inode-{}", entry.id()), entry)?;
+    // Outside a versioned tree, a write would not see the marker row of its name.
+    if let Entry::Dir { inode, id } = *entry
+        && location.versioned_tree().is_none()
+        && tree::stats(batch, inode)?.markers > 0
+    {
+        let mut record = batch.dir(inode)?.clone();
+        record.policy.versioning.get_or_insert(Versioning::Enabled);
+        let stamp = changelog::record(batch, caller, id, &location, LoggedChange::Attributes);
+        entries::update_dir(batch, stamp, inode, record)?;
+    }
+    Ok(())
 }
 
 /// Gives an entry that counts in no directory a free name in `lost+found`.

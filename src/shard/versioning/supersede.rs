@@ -75,8 +75,10 @@ pub(crate) fn push(
     versions::put_old(batch, inode, &old);
     chain.old_versions = previous.old_versions + 1;
 
-    if let Some(null) = history.null.filter(|_| new.is_null) {
-        let replaced = chain.read(batch, null)?;
+    // That version may have expired while the file was in `lost+found`.
+    if let Some(null) = history.null.filter(|_| new.is_null)
+        && let Some(OldVersion { file: replaced, .. }) = versions::find(batch, inode, null)?
+    {
         object_lock::ensure_unlocked(batch, caller.wall, &replaced)?;
         chain.erase(batch, &replaced)?;
     }

@@ -6,7 +6,7 @@ use crate::state::caller::Caller;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Result, VersioningReason};
-use dfs_core::types::{DefaultRetention, Inode, Versioning};
+use dfs_core::types::{DefaultRetention, FileInfo, Inode, Versioning};
 
 /// Returns the markers and locked names below a directory, without charging the budget.
 pub(crate) fn stats(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<VersionStats> {
@@ -33,9 +33,21 @@ pub(crate) fn default_retention(location: &EntryLocation) -> Option<DefaultReten
     location.versioned_tree()?.state.default_retention()
 }
 
+/// Returns whether a version is not retained although a new one would be.
+pub(crate) fn lacks_retention(
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    file: &FileInfo,
+) -> bool {
+    default_retention(location).is_some()
+        && file.retention().is_none_or(|it| it.until <= caller.wall)
+}
+
 /// Rejects a mount's change below a default retention, where each `fsync` would lock a version.
 pub(crate) fn ensure_writable(caller: &Caller<'_>, location: &EntryLocation) -> StepResult<()> {
-    if caller.posix.is_some() && default_retention(location).is_some() {
+    if caller.posix.is_some_and(|options| options.is_from_mount())
+        && default_retention(location).is_some()
+    {
         return reject(VersioningReason::ReadOnlyMount);
     }
     Ok(())

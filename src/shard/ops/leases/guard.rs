@@ -130,12 +130,15 @@ fn check(
             | ObjectStep::Put(_)
             | ObjectStep::Import(..)
             | ObjectStep::PutLocked(..) => check_object(batch, caller, &op.path),
-            ObjectStep::Delete { .. } if objects::is_versioned(batch, &op.path)? => {
-                check_object(batch, caller, &op.path)
-            }
-            ObjectStep::Delete { .. } | ObjectStep::Version(..) => {
-                check_path(batch, caller, &op.path).map(drop)
-            }
+            // The charged walk comes first, because it would cost less after the other. A marker
+            // may need new ancestors.
+            ObjectStep::Delete { .. } => match check_path(batch, caller, &op.path) {
+                Err(OpError::Rejected(_)) if objects::is_versioned(batch, &op.path)? => {
+                    check_object(batch, caller, &op.path)
+                }
+                checked => checked.map(drop),
+            },
+            ObjectStep::Version(..) => check_path(batch, caller, &op.path).map(drop),
             ObjectStep::PutDirMarker { .. } | ObjectStep::PutDirMarkerWith { .. } => {
                 match check_attrs(batch, caller, &op.path) {
                     Err(OpError::Rejected(why)) if why.reason.code() == Code::NotFound => {

@@ -192,8 +192,9 @@ fn maintenance_task_encoding_is_stable() {
             records: 6,
         },
         Task::Quotas(crate::schema::quotas::QuotaTask::CountOwners),
+        Task::ClearRetentions(rows()),
     ];
-    golden_by_version("tasks", [13, 14, 15, 15, 15, 15, 17, 17], tasks);
+    golden_by_version("tasks", [13, 14, 15, 15, 15, 15, 17, 17, 18, 18], tasks);
 }
 
 #[test]

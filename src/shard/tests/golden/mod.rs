@@ -20,6 +20,7 @@ mod snapshot_home;
 mod snapshot_messages;
 mod snapshot_ops;
 mod values;
+mod versioning;
 
 use dfs_core::codec::{self, golden};
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! The operations and rows of multipart uploads.
 
 use super::values::{extents, name, time, xattrs};
-use super::{golden, golden_variants};
+use super::{golden, golden_by_version};
 use crate::schema::multipart::{MultipartKeys, PartDetails, UploadDetails};
 use crate::testing::path;
 use dfs_core::types::{Extensions, Inode, Precondition, UploadId};
@@ -16,6 +16,12 @@ fn digests() -> PartDigests {
 
 #[test]
 fn multipart_operation_encoding_is_stable() {
+    let completion = Completion {
+        parts: vec![(1, [6; 16])],
+        md5: [7; 16],
+        precondition: Precondition::Supersede,
+        xattrs: xattrs(),
+    };
     let steps = vec![
         MultipartStep::Create {
             bucket_depth: 2,
@@ -32,15 +38,11 @@ fn multipart_operation_encoding_is_stable() {
             },
             digests: digests(),
         },
-        MultipartStep::Complete(Completion {
-            parts: vec![(1, [6; 16])],
-            md5: [7; 16],
-            precondition: Precondition::Supersede,
-            xattrs: xattrs(),
-        }),
+        MultipartStep::Complete(completion.clone()),
         MultipartStep::Abort,
+        MultipartStep::CompleteLocked(completion, super::versioning::lock()),
     ];
-    golden_variants("multipart-steps", steps);
+    golden_by_version("multipart-steps", [5; 10], steps);
     let op = MultipartOp {
         path: path("/a"),
         upload: UploadId([1; 16]),

@@ -5,8 +5,9 @@ use super::{golden, golden_by_version};
 use crate::testing::path;
 use dfs_core::types::{
     ChunkHash, ErasedVersions, Extensions, ImportedFrom, Precondition, Timestamp, UploadId,
+    VersionId,
 };
-use dfs_proto::{Data, ObjectOp, ObjectStep, Op, PutObject};
+use dfs_proto::{Data, ObjectOp, ObjectStep, Op, PutObject, VersionStep};
 
 pub fn op() -> Op {
     ObjectOp::new(&path("/a"), &path("/a/b"), ObjectStep::DeleteDirMarker).into()
@@ -18,6 +19,16 @@ fn object_encoding_is_stable() {
     let source = ImportedFrom {
         modified: Timestamp::new(1, 3).unwrap(),
         etag_hash: 4,
+    };
+    let empty = PutObject {
+        precondition,
+        data: Data {
+            staged: None,
+            extents: Vec::new(),
+        },
+        hash: None,
+        xattrs: xattrs(),
+        checksum: None,
     };
     let steps = vec![
         ObjectStep::Reserve {
@@ -45,19 +56,9 @@ fn object_encoding_is_stable() {
             precondition,
             xattrs: xattrs(),
         },
-        ObjectStep::Import(
-            PutObject {
-                precondition,
-                data: Data {
-                    staged: None,
-                    extents: Vec::new(),
-                },
-                hash: None,
-                xattrs: xattrs(),
-                checksum: None,
-            },
-            source,
-        ),
+        ObjectStep::Import(empty.clone(), source),
+        ObjectStep::PutLocked(empty, super::versioning::lock()),
+        ObjectStep::Version(Some(VersionId::Null), VersionStep::SetLegalHold(true)),
     ];
     golden_by_version("object-steps", [6, 6, 6, 6, 6, 7, 7, 7, 7, 8], steps);
     let mut extensions = Extensions::default();

@@ -217,8 +217,10 @@ fn result_encoding_is_stable() {
             redundancy: Redundancy { data: 4, parity: 2 },
             compression: Compression::Zstd,
         },
+        super::versioning::WRITTEN,
+        super::versioning::REMOVED,
     ];
-    golden_by_version("effects", [5, 6, 6, 8, 8, 8, 9], effects);
+    golden_by_version("effects", [5, 6, 6, 8, 8, 8, 9, 10, 10, 10], effects);
     let results: Vec<OpResult> = vec![
         Ok(OpOutput {
             etag: ETAG,
@@ -275,19 +277,20 @@ fn reason_encoding_is_stable() {
     let seventh = [unstored.clone(), snapshot_ops::reasons()].concat();
     let eighth = vec![Reason::OnlyAdminSetsRedundancy, Reason::OnlyOwnerRewrites];
     let eighth = [seventh.clone(), eighth].concat();
+    let ninth = [
+        &eighth[..],
+        &super::quotas::reasons(),
+        &super::ranges::REASONS,
+    ]
+    .concat();
     let counts = [
-        &first, &second, &third, &fourth, &fourth, &sixth, &unstored, &seventh, &eighth,
+        &first, &second, &third, &fourth, &fourth, &sixth, &unstored, &seventh, &eighth, &ninth,
     ]
     .map(Vec::len);
     golden_by_version(
         "reasons",
         counts,
-        [
-            eighth,
-            super::quotas::reasons(),
-            super::ranges::REASONS.into(),
-        ]
-        .concat(),
+        [ninth, vec![super::versioning::REASON]].concat(),
     );
 }
 

@@ -331,7 +331,7 @@ fn replay(history: &[(Command, ApplyOutput)], size: usize) -> TestShard {
 }
 
 /// Runs a few histories by default; set `PROPTEST_CASES` for more.
-fn config() -> ProptestConfig {
+pub(super) fn config() -> ProptestConfig {
     let mut config = ProptestConfig::with_failure_persistence(WithSource("regressions"));
     if std::env::var_os("PROPTEST_CASES").is_none() {
         config.cases = 64;

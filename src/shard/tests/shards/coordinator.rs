@@ -13,13 +13,15 @@ use crate::transfer::export::Cursor;
 use crate::transfer::renumber::Renumbering;
 use crate::txn::query::{Exported, Query, Response, respond};
 use crate::txn::{merge, split, trial};
-use dfs_core::error::{Code, Reason};
+use dfs_core::error::{Code, Reason, VersioningReason};
 use dfs_core::limits::MOVED_BYTES_MAX;
 use dfs_core::types::{
     DfsPath, GroupId, NodeId, Precondition, Replacement, ReplicaId, RouteKey, UploadId,
 };
 use dfs_proto::{Effect, EntryRef, LockTokens, Op, OpOutput, OpResult, Rejection, UploadRef};
 use std::collections::{BTreeMap, BTreeSet};
+
+const RETAINED_BELOW: Reason = Reason::Versioning(VersioningReason::RetainedBelow);
 
 pub type Outcome<T> = Result<T, Rejection>;
 
@@ -133,7 +135,9 @@ impl ShardSet {
     fn try_prepare(&mut self, pending: &mut Pending) -> Outcome<()> {
         let view = self.state(pending.coordinator);
         let mutation = &pending.request.mutation;
-        let mut forbidden = trial::forbidden_ops(&view, &pending.request, self.now()).unwrap();
+        let now = self.now();
+        let wall = self.client.wall();
+        let mut forbidden = trial::forbidden_ops(&view, &pending.request, now, wall).unwrap();
         forbidden.retain(|_| !mutation.atomic);
         let mut parts = self.transfer(&mutation.ops, &forbidden)?;
         let own = parts.remove(&pending.coordinator).into_iter().flatten();
@@ -143,7 +147,8 @@ impl ShardSet {
         for (shard, part) in parts {
             reattachments.extend(self.prepare_part(pending, shard, part)?);
         }
-        let trial = trial::of_request(&self.state(pending.coordinator), &pending.request).unwrap();
+        let view = self.state(pending.coordinator);
+        let trial = trial::of_request(&view, &pending.request, now, wall).unwrap();
         let ops = &pending.request.mutation.ops;
         let prepared = &mut pending.request.cross_shard;
         prepared.reattachments = Reattachment::digest(&trial.reattachments);
@@ -181,6 +186,7 @@ impl ShardSet {
                 Err(Reason::NotEmpty { entries }) => Some(entries),
                 Err(Reason::HasSnapshots) => Some(CrossShard::HAS_SNAPSHOTS),
                 Err(Reason::LockedBelow) => Some(CrossShard::HAS_LOCKS),
+                Err(RETAINED_BELOW) => Some(CrossShard::HAS_RETAINED),
                 _ => None,
             };
             prepared.not_empty.extend(found.map(|it| (shard, it)));
@@ -440,7 +446,9 @@ impl ShardSet {
         let mut is_frozen = self
             .freeze(parent, reattachment.clone(), &mut frozen)
             .map(drop);
-        if is_frozen == Err(Reason::LockedBelow.into()) && frozen.is_empty() {
+        let keeps_path =
+            |why: Rejection| matches!(why.reason, Reason::LockedBelow | RETAINED_BELOW);
+        if is_frozen.is_err_and(keeps_path) && frozen.is_empty() {
             let shard = reattachment.shard;
             let user = self.client.user.uid;
             let step = TxnStep::FreezeForMerge(Box::new(Freeze {

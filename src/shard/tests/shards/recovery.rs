@@ -40,12 +40,12 @@ fn run_new(shard: &mut TestShard, op: dfs_proto::Op) -> dfs_proto::OpResult {
 }
 
 impl ShardSet {
-    fn recover(&mut self, shard: GroupId, step: RecoveryStep) {
+    pub fn recover(&mut self, shard: GroupId, step: RecoveryStep) {
         self.step(shard, TxnStep::Recover(Box::new(step))).unwrap();
         self.check();
     }
 
-    fn survey(&self, shard: GroupId) -> ShardSurvey {
+    pub fn survey(&self, shard: GroupId) -> ShardSurvey {
         survey(&self.state(shard), &BTreeSet::new()).unwrap()
     }
 }

@@ -323,7 +323,18 @@ impl ShardSet {
             let leases = read::leases_due(&view, None, time, all).unwrap().found;
             let history = read::history_due(&view, None, all).unwrap().found;
             let retained = read::retained_due(&view, None, all).unwrap().found;
+            let mut ended = Vec::new();
+            let mut from = None;
+            loop {
+                let due = read::retentions_due(&view, from, self.client.wall(), time, 3).unwrap();
+                ended.extend(due.found);
+                from = due.next;
+                if from.is_none() {
+                    break;
+                }
+            }
             for task in [
+                MaintenanceTask::ClearRetentions(ended),
                 MaintenanceTask::Purge {
                     rows,
                     records: 3,

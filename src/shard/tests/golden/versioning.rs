@@ -1,0 +1,199 @@
+//! The fields, operations and messages of versioning and Object Lock, and what older clients get.
+
+use super::values::{ETAG, POLICY, file, name, time};
+use super::{golden, golden_variants};
+use crate::schema::cross_shard::CrossShard;
+use crate::schema::versioning::{NEVER, VersionStats, marker_key};
+use crate::testing::path;
+use dfs_core::codec;
+use dfs_core::error::{Reason, VersioningReason, compat};
+use dfs_core::types::RetentionMode::{Compliance, Governance};
+use dfs_core::types::{
+    DefaultRetention, Extensions, FeatureLevel, FileVersion, Inode, LegalHold, Policy,
+    Precondition, ReadLevel, Retention, ShardTime, VersionHistory, VersionId, Versioning,
+};
+use dfs_proto::{
+    ClientRequest, ClientResponse, Effect, ExpiryState, NewLock, NewRetention, OpOutput, Rejection,
+    ScanEntry, ScanRequest, VersionStep,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub const REASON: Reason = Reason::Versioning(VersioningReason::LegalHold);
+pub const WRITTEN: Effect = Effect::WrittenVersion {
+    size: 2,
+    chunks: 3,
+    is_null: true,
+};
+pub const REMOVED: Effect = Effect::RemovedVersion {
+    is_marker: true,
+    is_null: false,
+};
+const LOCKED: Versioning = Versioning::Locked(Some(DefaultRetention {
+    mode: Governance,
+    duration_ms: 2,
+    in_years: true,
+}));
+const LOCKED_POLICY: Policy = Policy {
+    versioning: Some(LOCKED),
+    ..POLICY
+};
+
+pub fn lock() -> NewLock {
+    let retention = NewRetention {
+        mode: Governance,
+        until: time(2),
+        duration_ms: 3,
+    };
+    NewLock {
+        retention: Some(retention),
+        legal_hold: true,
+    }
+}
+
+fn reasons() -> Vec<VersioningReason> {
+    use VersioningReason as V;
+    vec![
+        V::Retained {
+            version: FileVersion(2),
+            mode: Compliance,
+            until: time(3),
+        },
+        V::NotElapsed { remaining_ms: 4 },
+        V::LegalHold,
+        V::RetainedBelow,
+        V::ReadOnlyMount,
+        V::OnlyTreeOwner,
+        V::OnlyOwnerErases,
+        V::OnlyAdminRewrites,
+        V::NoObjectLock,
+        V::ObjectLockIsPermanent,
+        V::SetByAncestor,
+        V::InvalidRetention,
+        V::MustCopy,
+        V::HasVersions,
+        V::NameHasVersions,
+        V::TooManyVersions,
+        V::IsDeleteMarker,
+    ]
+}
+
+#[test]
+fn versioning_record_encoding_is_stable() {
+    golden_variants(
+        "versioning-states",
+        vec![Versioning::Suspended, Versioning::Enabled, LOCKED],
+    );
+    golden("versioning-policy", &LOCKED_POLICY);
+    let mut fields = Extensions::default();
+    fields.set(&VersionHistory {
+        null: Some(FileVersion(2)),
+        may_be_locked: true,
+    });
+    fields.set(&Retention {
+        mode: Compliance,
+        until: time(3),
+        elapses: ShardTime(4),
+    });
+    fields.set(&LegalHold);
+    fields.set(&VersionStats {
+        markers: 5,
+        locked: 6,
+    });
+    let key = marker_key(Inode(1), &name("n"));
+    golden(
+        "versioning-rows",
+        &(key, NEVER, fields, CrossShard::HAS_RETAINED),
+    );
+}
+
+#[test]
+fn versioning_operation_encoding_is_stable() {
+    let ids = vec![
+        VersionId::Null,
+        VersionId::ETag(ETAG),
+        VersionId::Number(FileVersion(3)),
+    ];
+    golden_variants("version-ids", ids);
+    let state = ExpiryState::Noncurrent {
+        newer: FileVersion(2),
+        newer_noncurrent_min: 3,
+    };
+    golden_variants(
+        "expiry-states",
+        vec![ExpiryState::Current, state, ExpiryState::LoneMarker],
+    );
+    let steps = vec![
+        VersionStep::Erase {
+            precondition: Precondition::Matches(ETAG),
+            bypass_governance: true,
+        },
+        VersionStep::Expire {
+            state,
+            attr_changes: 4,
+        },
+        VersionStep::SetRetention {
+            retention: lock().retention,
+            bypass_governance: false,
+        },
+        VersionStep::SetLegalHold(true),
+        VersionStep::SetXattr {
+            name: "user.a".into(),
+            value: Some("b".into()),
+        },
+    ];
+    golden_variants("version-steps", steps);
+    golden_variants("versioning-reasons", reasons());
+}
+
+#[test]
+fn versioning_message_encoding_is_stable() {
+    let scan = ClientRequest::ScanVersions {
+        request: Box::new(ScanRequest::new(&path("/b"), "d", "/", "d1")),
+        before: Some(FileVersion(2)),
+    };
+    let stat = ClientRequest::StatVersion {
+        path: path("/b/f"),
+        version: Some(VersionId::ETag(ETAG)),
+        level: ReadLevel::Stale,
+    };
+    let entry = ScanEntry::Version {
+        file: file(),
+        is_latest: true,
+    };
+    golden("versioning-messages", &(scan, stat, entry));
+}
+
+/// Returns what a client of 0.28 gets. Asserts that one of 0.29 gets the value itself.
+fn for_old_client<T: Serialize + DeserializeOwned>(value: &T) -> T {
+    let sent_to = |level| compat::encode_for(|| level, || codec::encode(value));
+    assert_eq!(sent_to(FeatureLevel::V0_29), codec::encode(value));
+    codec::decode(&sent_to(FeatureLevel::V0_28)).unwrap()
+}
+
+#[test]
+fn old_clients_get_reasons_that_they_know() {
+    let shown = |why| for_old_client(&Rejection::from(Reason::Versioning(why))).reason;
+    for why in reasons() {
+        assert!(!matches!(shown(why), Reason::Versioning(_)), "{why:?}");
+        if why == VersioningReason::MustCopy {
+            assert_eq!(shown(why), Reason::DepthUnknown);
+        } else {
+            assert_eq!(shown(why).code(), Reason::from(why).code());
+        }
+    }
+}
+
+#[test]
+fn old_clients_get_effects_and_policies_without_versioning() {
+    let shown = |effect| for_old_client(&OpOutput { etag: ETAG, effect }).effect;
+    let written = Effect::Written {
+        size: 2,
+        chunks: 3,
+        new_version: true,
+    };
+    assert_eq!(shown(WRITTEN), written);
+    assert_eq!(shown(REMOVED), Effect::Removed { trash_ms: 0 });
+    let response = |policy| ClientResponse::Policy(vec![(path("/b"), policy)]);
+    assert_eq!(for_old_client(&response(LOCKED_POLICY)), response(POLICY));
+}

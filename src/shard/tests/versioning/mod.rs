@@ -1,0 +1,14 @@
+//! Tests versioned trees and Object Lock. The tree is `/b`. Ann owns it, and all may write in it.
+//!
+//! - `markers`, `locks`: one case for each rule of versioning, and of Object Lock.
+//! - `bounds`: names with very many versions, and trees with very many locks.
+//! - `steps`, `model`, `comparison`: random histories, against a map from keys to lists of versions.
+//! - `support`: builders and queries.
+
+mod bounds;
+mod comparison;
+mod locks;
+mod markers;
+mod model;
+mod steps;
+mod support;
