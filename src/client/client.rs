@@ -135,6 +135,14 @@ impl Client {
         }
     }
 
+    /// Returns the API for versioning and Object Lock.
+    pub fn versioning(&self) -> Versions<'_> {
+        Versions {
+            client: self,
+            rpc: &self.rpc,
+        }
+    }
+
     /// Returns the API for operation ids: the outcome of an earlier change.
     pub fn ops(&self) -> Ops<'_> {
         Ops { rpc: &self.rpc }
@@ -251,6 +259,14 @@ pub struct Locks<'a> {
 /// Returned by [`Client::snapshots`].
 #[derive(Clone, Copy)]
 pub struct Snapshots<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) rpc: &'a Rpc,
+}
+
+/// The API for versioning and Object Lock.
+/// Returned by [`Client::versioning`].
+#[derive(Clone, Copy)]
+pub struct Versions<'a> {
     pub(crate) client: &'a Client,
     pub(crate) rpc: &'a Rpc,
 }

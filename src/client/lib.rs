@@ -27,6 +27,7 @@
 //! | [`objects()`](Objects) | buckets and keys | [`Objects::put`], [`Objects::open`], [`Objects::scan`] |
 //! | [`locks()`](Locks) | locks with leases | [`Locks::acquire`], [`Locks::ranges`] |
 //! | [`snapshots()`](Snapshots) | snapshots | [`Snapshots::create`], [`Snapshots::list`], [`Snapshots::set_schedule`] |
+//! | [`versioning()`](Versions) | versioning and Object Lock | [`Versions::set`], [`Versions::erase`], [`Versions::set_retention`] |
 //! | [`ops()`](Ops) | earlier changes | [`Ops::status`] |
 //! | [`admin()`](Admin) | the cluster | [`Admin::status`]; [`Admin::call`] with a call of [`admin`] |
 //!
@@ -151,13 +152,13 @@ mod version;
 mod watch;
 
 pub use admin::rewrite::{RewriteOptions, RewriteReport};
-pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots};
+pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots, Versions};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
 pub use download::GetOptions;
 pub use download::cache::{CacheStats, ChunkCache};
 pub use download::export::{ExportExtent, ExportFile, Exporter};
-pub use error::lacks_permission;
+pub use error::{lacks_permission, needs_walk};
 pub use fs::accounts::AccountNames;
 pub use fs::find::{FindStep, Search};
 pub use fs::list::Pages;
@@ -167,10 +168,10 @@ pub use handle::{DirtyBuffers, FileHandle, FileSlice, HandleOptions};
 pub use handle::{Follow, Refreshed};
 pub use local::remove_part_files;
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
-pub use object::{KeyPage, MultipartRef, ScanOptions};
+pub use object::{KeyPage, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use options::in_flight::{InFlightChanges, PendingChange};
-pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds};
+pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds, ScanOptions};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
 pub use snapshot::diff::{ApplyOptions, MirrorOptions, MirrorReport, RollbackReport};
@@ -186,7 +187,10 @@ pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
 pub use upload::batch::{BatchContent, BatchError, BatchOp};
 pub use upload::options::{Overwrite, PutOptions};
+#[doc(hidden)]
+pub use upload::rename::{CopyRename, MovedFile};
 pub use upload::write::put::Input;
+pub use version::history::RetentionEnd;
 pub use watch::stream::{Watch, WatchOptions};
 
 // For `dfs-import`, which retries and paces its requests as this crate does.
@@ -197,12 +201,12 @@ pub use transfer::pacer::Pacer;
 
 // What the signatures above mention, so that a program needs no other crate of the workspace.
 pub use dfs_core::config::cluster::Setting;
-pub use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
+pub use dfs_core::error::{Code, Error, Reason, Result, VersioningReason, WatchEnd};
 pub use dfs_core::{limits, types};
-pub use dfs_env::Env;
 pub use dfs_env::real::env as real_env;
 #[doc(hidden)]
 pub use dfs_env::real::procfs;
+pub use dfs_env::{Env, ScanThrottle};
 pub use dfs_identity::{Identity, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::quota::{QuotaInfo, QuotaSubject};
@@ -218,7 +222,9 @@ pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope, NewKey};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
 pub use dfs_proto::{DirSnapshots, ScheduleInfo, SnapshotAttrs, SnapshotInfo, SnapshotStep};
 pub use dfs_proto::{EVENT_PAGE_MAX, EventPage, EventQuery};
+pub use dfs_proto::{ExpiryState, NewLock, NewRetention, VersionStep};
 pub use dfs_proto::{Filter, FindPosition, FindRequest, SizeTest};
+pub use dfs_proto::{LifecycleInfo, ScanPage};
 pub use dfs_proto::{Located, PosixAttrs, PosixOptions};
 pub use dfs_proto::{ScanEntry, ScanItem, ScanRequest};
 pub use dfs_proto::{SubtreeTag, snapshot_of};

@@ -1,7 +1,7 @@
 //! The user behind a client request, and how errors are presented to that user.
 
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{Gid, Uid};
+use dfs_core::types::{FeatureLevel, Gid, Uid};
 use dfs_net::Account;
 use dfs_proto::{AccessKey, RateLimits};
 use dfs_shard::schema::command::Principal;
@@ -35,6 +35,8 @@ pub(crate) struct Caller {
     /// The access key that limits this caller; `None`: the caller has a certificate.
     pub key: Option<Arc<AccessKey>>,
     pub cancellation: Cancellation,
+    /// The version of the client; `None`: its hello has not arrived yet.
+    pub level: Option<FeatureLevel>,
 }
 
 /// Tells a change that its client no longer waits for it. Clones share their state. The default is
@@ -81,6 +83,7 @@ impl Caller {
             limits: RateLimits::default(),
             key: None,
             cancellation: Cancellation::default(),
+            level: None,
         }
     }
 

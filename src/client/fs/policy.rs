@@ -71,7 +71,8 @@ impl Fs<'_> {
 
     async fn send_policy(self, change: ChangeRequest) -> Result<ChangeReport> {
         let is_valid = matches!(&change.ops[..], [Op::SetPolicy { set, .. }] if set.is_valid());
-        let mut results = self.send_and_report(change).await?;
+        let sent = self.send_and_report(change).await;
+        let mut results = self.client.versioning().name_old_node(sent).await?;
         match results.pop().expect("there is one result per operation") {
             // Only a leader before 0.25 calls a valid policy invalid.
             Err(error) if is_valid && error.is(Reason::Invalid(Invalid::Policy)) => {

@@ -115,11 +115,12 @@ impl<'a> Fs<'a> {
         Ok(page)
     }
 
-    /// Returns the versions of a file, newest first, including the current one. Fails like
+    /// Returns the versions and delete markers of a name, from the latest back. Fails like
     /// [`Fs::stat`], and with `conflict` for a directory.
     pub async fn versions(self, path: &DfsPath, level: ReadLevel) -> Result<Vec<FileInfo>> {
         let request = |path, level| call::Versions { path, level };
-        self.read_path(path, level, request).await
+        self.read_at(path, self.rpc.versions_key(path), level, request)
+            .await
     }
 
     /// Returns the deleted entries of a directory that can still be restored. Fails like

@@ -9,7 +9,7 @@ use crate::state::batcher::Batcher;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, READ_NAMES_MAX};
-use dfs_core::types::{DfsPath, FileVersion, GroupId, ReadLevel};
+use dfs_core::types::{DfsPath, FileVersion, GroupId, ReadLevel, RouteKey};
 use dfs_proto::call::client as call;
 use dfs_proto::{EntryInfo, Op, OpOutput, Resolved};
 use futures::future::BoxFuture;
@@ -106,7 +106,8 @@ impl Rpc {
             };
             let op = change.ops[0].clone();
             let sent = batcher.call(self.env(), shard, bytes, op, send).await;
-            if !is_redirect(&sent) {
+            // An old node rejects the whole request, also if only another caller's operation is new.
+            if !is_redirect(&sent) && !sent.as_ref().is_err_and(Error::is_unknown_request) {
                 return sent.map_err(at_path);
             }
         }
@@ -140,6 +141,10 @@ impl Rpc {
         })
     }
 
+    fn open_key<'p>(&self, path: &'p DfsPath, version: Option<FileVersion>) -> RouteKey<'p> {
+        version.map_or(path.into(), |_| self.versions_key(path))
+    }
+
     /// Resolves a version of a file.
     pub(crate) async fn resolve_shared(&self, file: Wanted, level: ReadLevel) -> Result<Resolved> {
         let (path, version) = file.clone();
@@ -150,7 +155,7 @@ impl Rpc {
                     let rpc = rpc.clone();
                     async move { rpc.resolve_all(&files, level).await }
                 };
-                let shard = self.shard_of(&path);
+                let shard = self.shard_of(self.open_key(&path, version));
                 let bytes = path.as_str().len();
                 self.state
                     .opens
@@ -179,7 +184,9 @@ impl Rpc {
     ) -> Result<Resolved> {
         let path = at.clone();
         let request = call::ResolveAsOwner { path, version };
-        let results = self.call(Destination::Path(at.into()), request).await?;
+        let results = self
+            .call(Destination::Path(self.open_key(at, version)), request)
+            .await?;
         exactly(1, results)?.remove(0).map_err(user_error)
     }
 
@@ -205,14 +212,16 @@ impl Rpc {
         files: &[Wanted],
         level: ReadLevel,
     ) -> Result<Vec<Result<Resolved>>> {
-        let Some((first, _)) = files.first() else {
+        let Some((first, version)) = files.first() else {
             return Ok(Vec::new());
         };
-        let shard = self.shard_of(first);
+        let key = self.open_key(first, *version);
+        let shard = self.shard_of(key);
         let others = files[1..].iter().take(BATCH_ITEMS_MAX - 1);
-        let others = others.take_while(|(path, _)| self.shard_of(path) == shard);
+        let others = others
+            .take_while(|(path, version)| self.shard_of(self.open_key(path, *version)) == shard);
         let files = &files[..=others.count()];
-        let (to, level) = self.read_destination(first, level);
+        let (to, level) = self.read_destination(key, level);
         let request = call::Resolve {
             files: files.to_vec(),
             level,

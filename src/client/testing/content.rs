@@ -163,7 +163,9 @@ impl State {
                 Body::Special(_) => Vec::new(),
             },
             Op::Object(op) => match &mut op.step {
-                dfs_proto::ObjectStep::Put(put) => vec![&mut put.data.extents],
+                dfs_proto::ObjectStep::Put(put) | dfs_proto::ObjectStep::PutLocked(put, _) => {
+                    vec![&mut put.data.extents]
+                }
                 _ => Vec::new(),
             },
             _ => Vec::new(),

@@ -9,9 +9,9 @@ use dfs_core::types::{
     ShardTime, Uid, WallTime,
 };
 use dfs_proto::{
-    Accounts, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FsckCursor, FsckPart,
-    Mutation, NodeAddress, Op, OpResult, Proof, Recollection, RequestId, Scope, StoredReply,
-    is_rejected, was_redirected,
+    Accounts, AdminRequest, AdminResponse, ClientRequest, ClientResponse, EntryInfo, FsckCursor,
+    FsckPart, Mutation, NodeAddress, Op, OpResult, Proof, Recollection, RequestId, ScanRequest,
+    Scope, StoredReply, is_rejected, was_redirected,
 };
 use dfs_shard::read::{self, ListQuery, Listing};
 use dfs_shard::schema::command::{ApplyOutput, MaintenanceTask, Request};
@@ -180,15 +180,13 @@ impl State {
                 let resolved = files.iter().map(|file| self.resolve(node, file));
                 ClientResponse::Resolved(resolved.collect())
             }
-            ClientRequest::Scan(mut request) => {
-                let second = self.second.as_ref().filter(|second| second.no_quorum);
-                let root = second.and_then(|second| second.root.as_ref());
-                if root.is_some_and(|root| request.start_dir().is_at_or_below(root)) {
-                    return Err(Error::unavailable("the shard has no quorum"));
-                }
-                // A node may stop early.
-                request.limit = 1;
-                ClientResponse::Scan(read::UserView::unchecked(keyspace).scan(&request)?)
+            ClientRequest::Scan(request) => self.scan(node, *request, read::ScanMode::Keys)?,
+            ClientRequest::ScanVersions { request, before } => {
+                self.scan(node, *request, read::ScanMode::Versions { before })?
+            }
+            ClientRequest::StatVersion { path, version, .. } => {
+                let file = read::UserView::unchecked(keyspace).stat_version(&path, version)?;
+                ClientResponse::Stat(EntryInfo::File(file))
             }
             ClientRequest::Find(request) => {
                 ClientResponse::Find(read::UserView::unchecked(keyspace).find(&request)?)
@@ -204,6 +202,23 @@ impl State {
             }
             other => self.read_other(other)?,
         })
+    }
+
+    fn scan(
+        &self,
+        node: NodeId,
+        mut request: ScanRequest,
+        mode: read::ScanMode,
+    ) -> Result<ClientResponse> {
+        let second = self.second.as_ref().filter(|second| second.no_quorum);
+        let root = second.and_then(|second| second.root.as_ref());
+        if root.is_some_and(|root| request.start_dir().is_at_or_below(root)) {
+            return Err(Error::unavailable("the shard has no quorum"));
+        }
+        // A node may stop early.
+        request.limit = 1;
+        let view = read::UserView::unchecked(&self.shard_of(node).keyspace);
+        view.scan_as(&request, mode).map(ClientResponse::Scan)
     }
 
     fn read_other(&self, call: ClientRequest) -> Result<ClientResponse> {

@@ -15,7 +15,7 @@ use crate::upload::write::writer::Writer;
 use crate::version::OpenVersion;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::CONCAT_SOURCES_MAX;
-use dfs_core::types::{Content, DfsPath, FileVersion, Precondition, ReadLevel};
+use dfs_core::types::{Content, DfsPath, FileVersion, Precondition, ReadLevel, VersionHistory};
 use dfs_proto::EntryInfo;
 use futures::future::BoxFuture;
 use std::collections::VecDeque;
@@ -59,7 +59,8 @@ impl<'a> Files<'a> {
     }
 
     /// Makes the content of an old version the content of a new one. The file keeps its current
-    /// attributes. Restoring the current version changes nothing.
+    /// attributes. Restoring the current version changes nothing. A name with a delete marker gets a
+    /// new file.
     ///
     /// # Errors
     /// `not_found` if there is no such version; `conflict` if another version is committed
@@ -201,13 +202,38 @@ impl Writer<'_> {
         precondition: Precondition,
         old: &OpenVersion,
     ) -> Result<PendingWrite> {
-        // Another file may have had the name between the two reads, and be gone by the commit.
+        // Another file may have had the name between the two reads, and be gone by the commit. In a
+        // versioned tree, all files that have had the name share one history.
         let current = old.file.etag();
-        if !matches!(precondition, Precondition::Matches(etag) if etag.id == current.id) {
+        let is_same_file =
+            matches!(precondition, Precondition::Matches(etag) if etag.id == current.id);
+        if !is_same_file && !old.file.attrs.extensions.contains::<VersionHistory>() {
             return Err(Reason::Replaced { current }.at(&target.path));
+        }
+        if precondition == Precondition::Absent {
+            target.attrs = Box::pin(self.attrs_after_marker(old)).await?;
         }
         target.skip_if_equal = precondition == Precondition::Matches(old.file.etag());
         self.prepare_content(target, precondition, old).await
+    }
+
+    /// Returns the attributes with which `old` comes back to a removed name. The delete marker has the
+    /// file's last owner and mode, which may be stricter than those of `old`.
+    async fn attrs_after_marker(&self, old: &OpenVersion) -> Result<CopiedAttrs> {
+        let versioning = self.client.versioning();
+        let mut last = versioning
+            .stat(&old.path, None, ReadLevel::Linearizable)
+            .await?
+            .attrs;
+        last.mode &= old.file.attrs.mode;
+        let xattrs = without_public_grant(old.xattrs.clone());
+        let mut attrs = self.fidelity.of_remote(&last, old.file.kind(), xattrs);
+        if self.client.rpc.with_hello(|hello| hello.admin) {
+            attrs.changes.uid = Some(last.uid);
+            attrs.changes.gid = Some(last.gid);
+            attrs.not_kept.owners = 0;
+        }
+        Ok(attrs)
     }
 
     /// Returns the write of the content of `source`, with the attributes of `target`.

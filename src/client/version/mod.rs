@@ -6,7 +6,9 @@
 //! - `open`: opens versions, and lists their extents with proofs that have not expired
 //! - `ticket`: the requests that need the read ticket, and its renewal
 //! - `pin`: keeps the pages of a dropped version for as long as it is open
+//! - `history`: the versioning of a tree; erases and locks single versions
 
+pub(crate) mod history;
 mod open;
 mod pin;
 mod ticket;

@@ -132,6 +132,7 @@ impl Cluster {
             limits: user.limits(),
             key: None,
             cancellation: Cancellation::default(),
+            level: None,
         })
     }
 

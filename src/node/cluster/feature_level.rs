@@ -98,6 +98,14 @@ impl Cluster {
         .await
     }
 
+    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for versioning and Object
+    /// Lock.
+    pub(crate) async fn ensure_versioning_enabled(&self, shard: &Group) -> Result<()> {
+        let what = "use versioning";
+        self.ensure_enabled(shard, Header::has_versioning, FeatureLevel::V0_29, what)
+            .await
+    }
+
     async fn ensure_enabled(
         &self,
         shard: &Group,

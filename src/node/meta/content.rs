@@ -93,7 +93,9 @@ impl Meta {
             });
             return Ok(contents.collect());
         }
-        let shard = self.shard_to_read(&files[0].0, level)?;
+        let (first, version) = &files[0];
+        let key = version.map_or(first.into(), |_| self.versions_key(caller, first));
+        let shard = self.shard_to_read(key, level)?;
         (shard.load).record_entries(files.len(), |at| Some(&files[at].0));
         let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| {

@@ -1,8 +1,10 @@
 //! Handlers for client requests that read the namespace. Each reads through a [`UserView`], which
 //! checks the caller's permissions in the same state.
 
+mod lifecycle;
 mod quotas;
 pub(crate) mod ranges;
+mod versions;
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
@@ -13,7 +15,7 @@ use dfs_core::limits::READ_NAMES_MAX;
 use dfs_core::types::{DfsPath, DirTag, ReadLevel, RouteKey};
 use dfs_proto::{ClientResponse, EntryInfo, FindRequest, ScanRequest};
 use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
-use dfs_shard::read::{Listing, UserView};
+use dfs_shard::read::{Listing, ScanMode, UserView};
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
 use ranges::PageRequest;
@@ -189,11 +191,12 @@ impl Meta {
         })
     }
 
-    /// Returns the next keys of a bucket.
+    /// Returns the next keys or versions of a bucket.
     pub(crate) async fn scan(
         &self,
         caller: &Caller,
         request: ScanRequest,
+        mode: ScanMode,
     ) -> Result<ClientResponse> {
         let start = request.start_dir();
         let level = request.level;
@@ -206,8 +209,8 @@ impl Meta {
         let read = move |view: &dyn KeyspaceRead| {
             let seen = UserView::new(view, &user);
             Ok((
-                seen.scan(&request)?,
-                seen.scan_if_ranges_are_empty(&request)?,
+                seen.scan_as(&request, mode)?,
+                seen.scan_if_ranges_are_empty(&request, mode)?,
             ))
         };
         let (mut page, if_empty) = shard.read_names(level, read).await?;
@@ -286,24 +289,6 @@ impl Meta {
         }
         let found = self.read_at(caller, path, level, |view, path| view.policies(path));
         found.await.map(ClientResponse::Policy)
-    }
-
-    /// Returns the retained versions of a file.
-    pub(crate) async fn versions(
-        &self,
-        caller: &Caller,
-        path: DfsPath,
-        level: ReadLevel,
-    ) -> Result<ClientResponse> {
-        if path.is_snapshot_path() {
-            let query = SnapshotQuery::Resolve {
-                version: None,
-                as_owner: false,
-            };
-            return self.read_snapshot(caller, path, query, level).await;
-        }
-        let found = self.read_at(caller, path, level, |view, path| view.versions(path));
-        found.await.map(ClientResponse::Versions)
     }
 
     /// Returns the deletions at a path that can still be restored.

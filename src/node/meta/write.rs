@@ -1,6 +1,8 @@
 //! Handler for client requests that change the namespace. Runs on the leader of the shard that owns
 //! the path.
 
+mod versioning;
+
 use crate::caller::{Caller, Cancellation, cancelled};
 use crate::chunk::confirm::referenced_chunks;
 use crate::meta::component::Meta;
@@ -14,17 +16,18 @@ use crate::replica::group::clock::Leadership;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
-    Ack, ChunkId, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId, Xattrs,
+    Ack, ChunkId, Epoch, FeatureLevel, GroupId, ReadLevel, SessionId, ShardTime, UploadId, Xattrs,
 };
 use dfs_proto::{
-    Body, ClientResponse, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof, XattrChange,
-    is_deferred, redirect_deferred,
+    Body, ClientResponse, LifecycleInfo, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof,
+    XattrChange, is_deferred, redirect_deferred,
 };
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
 use dfs_shard::schema::cross_shard::{ChildTrash, CrossShard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use versioning::needs_versioning;
 
 /// A mutation that must wait for another shard is retried after about this delay, then twice this
 /// delay, and so on. After the last retry the client is told to try again.
@@ -76,6 +79,9 @@ impl Meta {
         if mutation.ops.iter().any(is_import) {
             Box::pin(self.cluster.ensure_imports_enabled(&shard)).await?;
         }
+        if mutation.ops.iter().any(needs_versioning) {
+            Box::pin(self.admit_versioning(caller, &shard, &mutation.ops)).await?;
+        }
         if mutation.ops.iter().any(changes_storage) {
             Box::pin(self.admit_storage_changes(caller, &shard, &mutation)).await?;
         }
@@ -86,8 +92,13 @@ impl Meta {
         {
             Box::pin(self.cluster.ensure_quotas_enabled(&shard)).await?;
         }
-        if mutation.ops.iter().any(sets_bucket_document) {
+        let xattr_names = || mutation.ops.iter().filter_map(xattr_set_by);
+        if xattr_names().any(Xattrs::is_bucket_document) {
             Box::pin(self.cluster.ensure_bucket_documents_enabled(&shard)).await?;
+        }
+        if xattr_names().any(|name| name == LifecycleInfo::XATTR) {
+            self.cluster
+                .ensure_feature_level(FeatureLevel::V0_29, "set lifecycle rules")?;
         }
         mutation.session = user_scoped_session(caller, mutation.session);
         // Only the leader may set this field.
@@ -370,12 +381,15 @@ fn is_import(op: &Op) -> bool {
     matches!(op.plain(), Op::Object(op) if matches!(op.step, ObjectStep::Import(..)))
 }
 
-fn sets_bucket_document(op: &Op) -> bool {
+/// Returns the name of the extended attribute that an operation sets.
+fn xattr_set_by(op: &Op) -> Option<&str> {
     let Op::SetAttrs { attrs, .. } = op.plain() else {
-        return false;
+        return None;
     };
-    let change = attrs.xattrs.as_deref();
-    matches!(change, Some(XattrChange::Set { name, .. }) if Xattrs::is_bucket_document(name))
+    match attrs.xattrs.as_deref()? {
+        XattrChange::Set { name, .. } => Some(name),
+        _ => None,
+    }
 }
 
 /// Rejects the metadata of a key `d/` before state machine version 6. The shard may have a

@@ -11,6 +11,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel};
 use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service};
 use dfs_proto::{ClientRequest, ClientResponse, StatTag};
+use dfs_shard::read::ScanMode;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -118,7 +119,21 @@ impl Node {
                 let page = PageRequest::new(path, after, limit, attrs, level);
                 Box::pin(self.meta.list_with_position(caller, page)).await
             }
-            ClientRequest::Scan(request) => Box::pin(self.meta.scan(caller, *request)).await,
+            ClientRequest::Scan(request) => {
+                Box::pin(self.meta.scan(caller, *request, ScanMode::Keys)).await
+            }
+            ClientRequest::ScanVersions { request, before } => {
+                Box::pin(
+                    self.meta
+                        .scan(caller, *request, ScanMode::Versions { before }),
+                )
+                .await
+            }
+            ClientRequest::StatVersion {
+                path,
+                version,
+                level,
+            } => Box::pin(self.meta.stat_version(caller, path, version, level)).await,
             ClientRequest::Find(request) => Box::pin(self.meta.find(caller, *request)).await,
             ClientRequest::Watch(request) => Box::pin(self.meta.watch(caller, request)).await,
             ClientRequest::Resolve { files, level } => {
@@ -153,6 +168,9 @@ impl Node {
             ClientRequest::OpStatus { requests, scope } => {
                 Box::pin(self.meta.op_status(caller, requests, scope)).await
             }
+            ClientRequest::Lifecycle { bucket } => {
+                Box::pin(self.meta.lifecycle(caller, bucket)).await
+            }
             ClientRequest::Xattrs { path, level } => self.meta.xattrs(caller, path, level).await,
             ClientRequest::Policy { path, level } => self.meta.policy(caller, path, level).await,
             ClientRequest::Snapshots { path } => {
@@ -160,7 +178,7 @@ impl Node {
             }
             ClientRequest::Accounts => Ok(ClientResponse::Accounts(self.cluster.accounts())),
             ClientRequest::Versions { path, level } => {
-                self.meta.versions(caller, path, level).await
+                Box::pin(self.meta.versions(caller, path, level)).await
             }
             call @ (ClientRequest::UploadTicket(_)
             | ClientRequest::Known(_)

@@ -66,6 +66,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
             return reject(stream, error, &incoming.version).await;
         }
     };
+    caller.level = incoming.version.get().copied();
     if matches!(call, ClientRequest::Mutate { .. }) {
         caller.cancellation = Cancellation::armed();
     }

@@ -20,13 +20,17 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         | ClientRequest::StatUnless { path, .. }
         | ClientRequest::List { path, .. }
         | ClientRequest::ListWithPosition { path, .. }
+        | ClientRequest::Lifecycle { bucket: path }
         | ClientRequest::Xattrs { path, .. }
         | ClientRequest::Policy { path, .. }
         | ClientRequest::Snapshots { path }
         | ClientRequest::ShardRoots { path, .. }
         | ClientRequest::Versions { path, .. }
+        | ClientRequest::StatVersion { path, .. }
         | ClientRequest::Deleted { path, .. } => ensure_in_prefix(scope, path),
-        ClientRequest::Scan(request) => ensure_in_prefix(scope, &request.top_dir()),
+        ClientRequest::Scan(request) | ClientRequest::ScanVersions { request, .. } => {
+            ensure_in_prefix(scope, &request.top_dir())
+        }
         ClientRequest::Find(request) => ensure_in_prefix(scope, &request.dir),
         ClientRequest::Watch(request) => ensure_in_prefix(scope, &request.scope.path),
         ClientRequest::Multipart(query) => ensure_in_prefix(scope, query.path()),

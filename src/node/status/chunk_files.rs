@@ -37,6 +37,9 @@ impl Visibility {
     fn of(deleted: &Deleted) -> Visibility {
         if deleted.is_hidden() {
             Visibility::Hidden
+        } else if deleted.is_marker() {
+            // The marker is the latest version, so those with content count as old ones.
+            Visibility::Live
         } else {
             Visibility::InTrash
         }

@@ -50,8 +50,14 @@ impl Call {
         use ClientRequest as R;
         match request {
             R::Mutate { .. } => Call::Mutate,
-            R::Stat { .. } | R::StatUnless { .. } | R::StatMany { .. } => Call::Stat,
-            R::List { .. } | R::ListWithPosition { .. } | R::Scan(_) | R::Find(_) => Call::List,
+            R::Stat { .. } | R::StatUnless { .. } | R::StatMany { .. } | R::StatVersion { .. } => {
+                Call::Stat
+            }
+            R::List { .. }
+            | R::ListWithPosition { .. }
+            | R::Scan(_)
+            | R::ScanVersions { .. }
+            | R::Find(_) => Call::List,
             R::Resolve { .. } | R::ResolveAsOwner { .. } => Call::Resolve,
             R::PutChunk { .. } | R::PutChunkWith { .. } => Call::PutChunk,
             R::GetChunk { .. } | R::GetChunkUnverified { .. } => Call::GetChunk,

@@ -174,11 +174,16 @@ pub(super) fn line(time: WallTime, fields: &impl Serialize) -> String {
         #[serde(flatten)]
         fields: &'a T,
     }
-    let time = jiff::Timestamp::from_millisecond(time.0).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-    let time = format!("{time:.3}");
+    let time = time_text(time);
     let line = serde_json::to_string(&Line { time, fields });
     let line = line.expect("the fields are an object with text keys");
     format!("{}\n", escape_document(&line))
+}
+
+/// Formats a time as RFC 3339 with milliseconds.
+pub(super) fn time_text(time: WallTime) -> String {
+    let time = jiff::Timestamp::from_millisecond(time.0).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
+    format!("{time:.3}")
 }
 
 fn shorten(value: &mut Value) {

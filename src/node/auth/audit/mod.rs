@@ -6,6 +6,7 @@
 //!
 //! - `event`: one line of the log.
 //! - `request`: decides what to record about a client request.
+//! - `versioning`: the part of that about versioning and Object Lock.
 //! - `queue`: the lines that wait to be written, and the rate limit.
 //! - `file`: one rotated file.
 //! - `log`: the log itself, and the worker that writes it.
@@ -17,3 +18,4 @@ mod queue;
 pub(crate) mod request;
 #[cfg(test)]
 mod tests;
+mod versioning;

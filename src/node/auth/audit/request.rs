@@ -3,16 +3,17 @@
 //! The matches have no wildcard arms, so that each new request has to be classified.
 
 use crate::auth::audit::event::Action;
+use crate::auth::audit::versioning;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason};
-use dfs_core::types::{DfsPath, QuotaChange};
+use dfs_core::types::{DfsPath, Policy, QuotaChange, VersionId};
 use dfs_identity::{JoinToken, access_key_id};
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
     AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FindItem, LeaseOp,
     LockQuery, MultipartStep, NewKey, ObjectStep, Op, RecoveryRequest, SnapshotStep, TokenRole,
-    key_id,
+    VersionStep, key_id,
 };
 use serde_json::json;
 
@@ -133,7 +134,14 @@ fn may_be_act(request: &ClientRequest) -> bool {
 fn is_act(op: &Op) -> bool {
     match op {
         // The policy of `/` holds settings of the cluster.
-        Op::SetPolicy { path, .. } => path.is_root(),
+        Op::SetPolicy { path, set, .. } => path.is_root() || set.versioning.is_some(),
+        Op::Remove { purge, .. } => *purge,
+        Op::Posix { op, .. } => is_act(op),
+        Op::Object(op) => match &op.step {
+            ObjectStep::Delete { version, .. } => version.is_some(),
+            ObjectStep::Version(_, step) => !matches!(step, VersionStep::SetXattr { .. }),
+            _ => false,
+        },
         Op::SetQuota { .. } => true,
         Op::Snapshot(op) => !matches!(op.step, SnapshotStep::Renew { .. }),
         _ => is_forced_unlock(op),
@@ -196,7 +204,9 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Multipart(query) => named("upload").at(query.path()),
         R::Xattrs { path, .. } => named("xattr get").at(path),
         R::Policy { path, .. } => named("policy get").at(path),
-        R::Versions { path, .. } => named("versions").at(path),
+        R::Versions { path, .. } | R::StatVersion { path, .. } => named("versions").at(path),
+        R::ScanVersions { request, .. } => named("versions").at(&request.top_dir()),
+        R::Lifecycle { bucket } => named("lifecycle run").at(bucket),
         R::Deleted { path, .. } => named("undelete list").at(path),
         R::Snapshots { path } | R::ShardRoots { path, .. } => named("snapshot ls").at(path),
         R::FsckPart { path, .. } => named("fsck").at(path),
@@ -239,6 +249,7 @@ fn change(op: &Op) -> Action {
             MultipartStep::Complete(_) | MultipartStep::CompleteLocked(..) => named("write"),
             _ => named("upload"),
         },
+        Op::Remove { purge: true, .. } => Action::act("remove", json!({"purge": true})),
         Op::Remove { .. } => named("remove"),
         Op::Object(op) => match op.step {
             ObjectStep::Reserve { .. } => named("upload"),
@@ -246,15 +257,18 @@ fn change(op: &Op) -> Action {
                 named("write")
             }
             ObjectStep::PutDirMarker { .. } | ObjectStep::PutDirMarkerWith { .. } => named("mkdir"),
+            ObjectStep::Version(id, ref step) => versioning::of_step(id, step),
+            ObjectStep::Delete {
+                version: Some(etag),
+                ..
+            } => versioning::of_erasure(Some(VersionId::ETag(etag)), false),
             ObjectStep::Delete { .. } | ObjectStep::DeleteDirMarker | ObjectStep::DeleteBucket => {
                 named("remove")
             }
         },
         Op::Rename { to, .. } => named("rename").with(json!({"to": to})),
         Op::SetAttrs { .. } => named("attributes set"),
-        Op::SetPolicy { set, reset, .. } if is_act(op) => {
-            Action::act("policy set", json!({"policy": set, "reset": reset}))
-        }
+        Op::SetPolicy { set, reset, .. } if is_act(op) => policy_change(set, *reset),
         Op::SetPolicy { .. } => named("policy set"),
         Op::SetQuota { change, .. } => quota_change(json!({}), change),
         Op::Undelete { .. } => named("undelete"),
@@ -266,6 +280,20 @@ fn change(op: &Op) -> Action {
     match op.path() {
         Some(path) => action.at(path),
         None => action,
+    }
+}
+
+fn policy_change(set: &Policy, reset: bool) -> Action {
+    // The encoding of a policy packs its last fields into one.
+    let mut policy = json!(set);
+    if let Some(fields) = policy.as_object_mut() {
+        fields.remove("tail");
+    }
+    policy["compression"] = json!(set.compression);
+    let args = json!({"policy": policy, "reset": reset});
+    match set.versioning {
+        Some(state) => versioning::of_setting(state, args),
+        None => Action::act("policy set", args),
     }
 }
 

@@ -1,0 +1,57 @@
+//! Pure: what the audit log records about versioning and Object Lock.
+
+use crate::auth::audit::event::{Action, time_text};
+use dfs_core::types::{VersionId, Versioning};
+use dfs_proto::VersionStep;
+use serde_json::{Value, json};
+
+/// Describes a change of a policy that sets the versioning. `args` has the rest of it.
+pub(super) fn of_setting(state: Versioning, mut args: Value) -> Action {
+    let Versioning::Locked(default) = state else {
+        args["suspended"] = json!(state == Versioning::Suspended);
+        return Action::act("versioning set", args);
+    };
+    args["retain_for_ms"] = json!(default.map(|it| it.duration_ms));
+    args["retention_mode"] = json!(default.map(|it| it.mode.name()));
+    Action::act("object-lock set", args)
+}
+
+/// Describes a change of one version.
+pub(super) fn of_step(id: Option<VersionId>, step: &VersionStep) -> Action {
+    let mut args = json!({"version": id_text(id)});
+    let name = match *step {
+        VersionStep::Erase {
+            bypass_governance, ..
+        } => return of_erasure(id, bypass_governance),
+        VersionStep::SetXattr { .. } => return Action::new("attributes set").with(args),
+        // Any client can send this step, so it must not be a way to erase without a record.
+        VersionStep::Expire { .. } => "version expire",
+        VersionStep::SetLegalHold(true) => "retention hold",
+        VersionStep::SetLegalHold(false) => "retention release",
+        VersionStep::SetRetention {
+            retention,
+            bypass_governance,
+        } => {
+            args["mode"] = json!(retention.map(|it| it.mode.name()));
+            args["until"] = json!(retention.map(|it| time_text(it.until.wall_time())));
+            args["bypass_governance"] = json!(bypass_governance);
+            "retention set"
+        }
+    };
+    Action::act(name, args)
+}
+
+/// Describes a delete by version id.
+pub(super) fn of_erasure(id: Option<VersionId>, bypass_governance: bool) -> Action {
+    let args = json!({"version": id_text(id), "bypass_governance": bypass_governance});
+    Action::act("version erase", args)
+}
+
+fn id_text(id: Option<VersionId>) -> String {
+    match id {
+        None => "latest".to_owned(),
+        Some(VersionId::Null) => "null".to_owned(),
+        Some(VersionId::ETag(etag)) => etag.to_string(),
+        Some(VersionId::Number(number)) => number.to_string(),
+    }
+}

@@ -1,0 +1,71 @@
+//! The leader's checks before it proposes an operation of versioning or Object Lock.
+
+use crate::caller::Caller;
+use crate::meta::component::Meta;
+use crate::replica::group::Group;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::Versioning;
+use dfs_proto::{MultipartStep, ObjectStep, Op};
+
+/// The group whose members may configure Object Lock in their own directories.
+const OBJECT_LOCK_GROUP: &str = "object-lock";
+
+/// Returns whether a replica before state machine version 11 could not decode an operation.
+pub(super) fn needs_versioning(op: &Op) -> bool {
+    match op.plain() {
+        Op::SetPolicy { set, .. } => set.versioning.is_some(),
+        Op::Object(op) => matches!(op.step, ObjectStep::PutLocked(..) | ObjectStep::Version(..)),
+        Op::Multipart(op) => matches!(op.step, MultipartStep::CompleteLocked(..)),
+        _ => false,
+    }
+}
+
+impl Meta {
+    /// Checks a request of which an operation [`needs_versioning`].
+    ///
+    /// # Errors
+    /// `conflict` if a node is too old; `denied` if the caller may not configure Object Lock.
+    pub(super) async fn admit_versioning(
+        &self,
+        caller: &Caller,
+        shard: &Group,
+        ops: &[Op],
+    ) -> Result<()> {
+        self.cluster.ensure_versioning_enabled(shard).await?;
+        let locked = ops.iter().find_map(|op| match op.plain() {
+            Op::SetPolicy { path, set, .. } => set
+                .versioning
+                .is_some_and(Versioning::has_object_lock)
+                .then_some(path),
+            _ => None,
+        });
+        match locked {
+            Some(dir) => self.ensure_may_lock(caller).map_err(|error| error.at(dir)),
+            None => Ok(()),
+        }
+    }
+
+    /// Locked versions take space that not even an administrator can free.
+    fn ensure_may_lock(&self, caller: &Caller) -> Result<()> {
+        let view = self.cluster.view();
+        let mut groups = view.cluster.accounts.groups.iter();
+        let gid = groups
+            .find(|group| group.name == OBJECT_LOCK_GROUP)
+            .map(|group| group.gid);
+        if caller.admin || gid.is_some_and(|gid| caller.gid == gid || caller.groups.contains(&gid))
+        {
+            return Ok(());
+        }
+        let why = format!(
+            "only administrators and the group {OBJECT_LOCK_GROUP} may configure Object Lock"
+        );
+        let mut commands = format!(
+            "`dfs user set {} --add-group {OBJECT_LOCK_GROUP}`",
+            caller.user
+        );
+        if gid.is_none() {
+            commands = format!("`dfs group add {OBJECT_LOCK_GROUP}` and {commands}");
+        }
+        Err(Error::new(Code::Denied, why).hint(format!("ask an administrator to run {commands}")))
+    }
+}
