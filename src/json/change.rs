@@ -40,20 +40,28 @@ pub struct OutputJson {
     /// How long a removed entry can be undeleted, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     trash_ms: Option<u64>,
+    /// The removed file has a delete marker, and stays until its versions are erased. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    delete_marker: bool,
 }
 
 impl From<&OpOutput> for OutputJson {
     fn from(&OpOutput { etag, effect }: &OpOutput) -> OutputJson {
         let is_file = etag.version.0 > 0;
+        let delete_marker = effect
+            == Effect::Removed {
+                trash_ms: Effect::KEPT_FOREVER,
+            };
         OutputJson {
             inode: etag.id,
             version: is_file.then_some(etag.version),
             etag: is_file.then(|| etag.to_string()),
             changed: effect != Effect::Unchanged,
             trash_ms: match effect {
-                Effect::Removed { trash_ms } => Some(trash_ms),
+                Effect::Removed { trash_ms } if !delete_marker => Some(trash_ms),
                 _ => None,
             },
+            delete_marker,
         }
     }
 }

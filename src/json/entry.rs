@@ -1,5 +1,7 @@
 //! The JSON form of a file or directory.
 
+pub(crate) mod versioning;
+
 use crate::lock::ShownLock;
 use crate::timestamp::time;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -12,6 +14,7 @@ use dfs_proto::{EntryInfo, StatTag};
 use serde::{Serialize, Serializer};
 use std::borrow::Cow;
 use utoipa::ToSchema;
+use versioning::RetentionJson;
 
 /// A file or directory.
 #[derive(Serialize, ToSchema)]
@@ -71,6 +74,11 @@ pub struct StatJson<'a> {
     validator: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     lock: Option<ShownLock>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retention: Option<RetentionJson>,
+    /// Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    legal_hold: bool,
 }
 
 impl<'a> StatJson<'a> {
@@ -85,6 +93,11 @@ impl<'a> StatJson<'a> {
             entry: EntryJson::new(path, info, names),
             validator: StatTag::of(info).to_string(),
             lock,
+            retention: match info {
+                EntryInfo::File(file) => RetentionJson::of(file),
+                _ => None,
+            },
+            legal_hold: matches!(info, EntryInfo::File(file) if file.has_legal_hold()),
         }
     }
 }
@@ -135,7 +148,8 @@ pub struct FileJson<'a> {
 
 impl<'a> FileJson<'a> {
     pub fn new(file: &'a FileInfo, names: &'a AccountNames) -> Self {
-        let target = link_target(file);
+        // A very long list of versions lacks the oldest targets.
+        let target = link_target(file).filter(|target| !target.is_empty());
         let binary = target.filter(|target| std::str::from_utf8(target).is_err());
         FileJson {
             size: file.size,

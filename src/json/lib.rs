@@ -4,7 +4,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `entry`, `listing` | files and directories; listings of entries, matches, versions and the trash |
+//! | `entry`, `listing` | files and directories, with their versioning and retentions; listings of entries, matches, versions and the trash |
 //! | `change`, `event` | the result of a change; an event of a watch |
 //! | `lock`, [`lock_token`] | locks, and the text of their tokens |
 //! | `status`, `error` | the state of the cluster; a failure |
@@ -46,6 +46,7 @@ mod xattr;
 pub use change::{Applied, ChangedJson, OpResultJson, OpStatusJson, OutputJson, PutJson};
 pub use cluster_event::{ClusterEventJson, ClusterEventsJson};
 pub use diff::{DiffFrame, MirrorJson, RollbackJson, SnapshotChangeJson};
+pub use entry::versioning::{RetentionChange, VersionLockJson, VersioningChange, VersioningJson};
 pub use entry::{EntryJson, StatJson, base_name, device, learn_names, link_target};
 pub use error::{ErrorDocument, ErrorJson, ProblemJson};
 pub use event::{EventJson, Revision, RevisionJson};
@@ -61,4 +62,4 @@ pub use status::{StatusJson, name_range};
 pub use timestamp::{Time, time};
 pub use transfer::{GetJson, ImportJson, SyncChangeJson, SyncJson, TreeJson};
 pub use values::text;
-pub use xattr::{BucketDocumentJson, BucketsJson, XattrJson, XattrsJson};
+pub use xattr::{BucketDocumentJson, BucketsJson, LifecycleRunJson, XattrJson, XattrsJson};

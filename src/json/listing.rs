@@ -1,5 +1,6 @@
 //! Pure: the JSON forms of a directory's entries, of a search, of a file's versions and of the trash.
 
+use crate::entry::versioning::RetentionJson;
 use crate::entry::{EntryJson, FileJson};
 use crate::error::ErrorJson;
 use crate::event::{Revision, RevisionSchema};
@@ -57,6 +58,7 @@ pub struct VersionsJson<'a> {
 struct VersionJson<'a> {
     /// `current` or `archived`.
     state: &'static str,
+    /// That of an entry, or `delete_marker`.
     #[schema(value_type = String)]
     kind: Kind,
     #[serde(flatten)]
@@ -64,6 +66,8 @@ struct VersionJson<'a> {
     #[serde(serialize_with = "time")]
     #[schema(value_type = String, format = DateTime)]
     committed: WallTime,
+    retention: Option<RetentionJson>,
+    legal_hold: bool,
 }
 
 impl<'a> VersionsJson<'a> {
@@ -75,6 +79,8 @@ impl<'a> VersionsJson<'a> {
             kind: file.kind(),
             file: FileJson::new(file, names),
             committed: file.committed().wall_time(),
+            retention: RetentionJson::of(file),
+            legal_hold: file.has_legal_hold(),
         });
         VersionsJson {
             path,
@@ -108,8 +114,9 @@ struct DeletedJson<'a> {
     name: &'a str,
     #[schema(value_type = String)]
     kind: Kind,
-    /// Milliseconds until the entry can no longer be restored.
-    left_ms: u64,
+    /// Milliseconds until the entry can no longer be restored. Null for the kind `delete_marker`, which
+    /// does not expire.
+    left_ms: Option<u64>,
 }
 
 impl<'a> TrashJson<'a> {
@@ -117,7 +124,7 @@ impl<'a> TrashJson<'a> {
         let entries = deleted.iter().map(|entry| DeletedJson {
             name: entry.name.as_str(),
             kind: entry.kind,
-            left_ms: entry.left_ms,
+            left_ms: (entry.kind != Kind::DeleteMarker).then_some(entry.left_ms),
         });
         TrashJson {
             path,

@@ -127,7 +127,9 @@ async fn change(
     if setting.is_policy() {
         // Only a whole policy can be replaced by one that lacks a field.
         let reset = value.is_none();
-        let set = setting.with_value(if reset { policy } else { Policy::default() }, value);
+        let mut set = setting.with_value(if reset { policy } else { Policy::default() }, value);
+        // A reset keeps it, and repeating it could undo a concurrent change.
+        set.versioning = None;
         let root = DfsPath::root();
         let ids = OpIds::from_flag(None);
         // At most this repeats the redundancy that `/` has.

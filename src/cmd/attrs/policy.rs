@@ -14,6 +14,7 @@ use dfs_core::config::units::{exact_size, parse_duration, parse_size};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, INLINE_BYTES_MAX, VERSIONS_MAX};
 use dfs_core::types::{Compression, DfsPath, Policy, ReadLevel, Redundancy};
+use dfs_json::VersioningChange;
 use dfs_json::admin::PolicyJson;
 use std::ops::RangeInclusive;
 
@@ -27,6 +28,12 @@ dfs policy set /docs --keep-versions 50 --keep-for 90d
 # Store new files in 1.5 times their size on six nodes, and compress them
 dfs policy set /archive --ec 4+2 --compress
 
+# Keep every version, also of removed files
+dfs policy set /projects --versioning enabled
+
+# Let no user erase a version in its first 30 days
+dfs policy set /records --object-lock --retain-for 30d --retention-mode compliance
+
 # Inherit everything from the parent directory again
 dfs policy set /docs --reset";
 
@@ -34,7 +41,7 @@ const GET_EXAMPLES: &str = "\
 # Show the settings of a directory, and where each comes from
 dfs policy get /docs";
 
-/// Manage the redundancy, compression and retention of directories
+/// Manage the redundancy, compression and versioning of directories
 ///
 /// Each setting comes from the nearest directory on the path that sets it. The policy of / holds
 /// the defaults of the cluster. Only the owner of a directory or an administrator may change its
@@ -52,12 +59,12 @@ enum PolicyVerb {
     /// An old version is kept while it is among the newest --keep-versions or younger than
     /// --keep-for, but only while it is among the newest --max-versions. Sizes, redundancy and
     /// compression apply to new content only; `dfs policy apply` converts stored files.
-    /// On a terminal, a change that keeps less than before asks first.
+    /// On a terminal, --object-lock and a change that keeps less than before ask first.
     #[command(after_help = SET_EXAMPLES)]
     Set {
         #[command(flatten)]
-        fields: Fields,
-        /// Inherit every setting that this command does not give
+        fields: Box<Fields>,
+        /// Inherit every setting that this command does not give, except versioning and Object Lock
         #[arg(long)]
         reset: bool,
         /// Accept a redundancy that survives fewer failures than the cluster
@@ -118,6 +125,31 @@ struct Fields {
     /// Keep the chunks of an interrupted upload for this long
     #[arg(long, value_name = "DUR", value_parser = parse_upload_ttl)]
     upload_ttl: Option<u64>,
+    /// Keep all versions, also of removed files, until they are erased. It can be suspended, but not
+    /// turned off
+    #[arg(long, value_name = "STATE", value_parser = ["enabled", "suspended"])]
+    versioning: Option<String>,
+    /// Enable versioning, retentions and legal holds permanently. Only for administrators and the
+    /// group object-lock
+    #[arg(long)]
+    object_lock: bool,
+    /// Retain each new version for this long; 0s removes this default
+    #[arg(long, value_name = "DUR", requires = "object_lock")]
+    retain_for: Option<String>,
+    /// Mode of that retention (default: as before, or governance)
+    #[arg(long, value_name = "MODE", requires = "retain_for", value_parser = ["governance", "compliance"])]
+    retention_mode: Option<String>,
+}
+
+impl Fields {
+    fn versioning_change(&self) -> VersioningChange {
+        VersioningChange {
+            versioning: self.versioning.clone(),
+            object_lock: self.object_lock,
+            retain_for: self.retain_for.clone(),
+            retention_mode: self.retention_mode.clone(),
+        }
+    }
 }
 
 impl From<Fields> for Policy {
@@ -149,16 +181,21 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             path,
         } => {
             let path = DfsPath::parse(&path)?;
-            let set = Policy::from(fields);
+            let versioning = fields.versioning_change();
+            let mut set = Policy::from(*fields);
+            set.versioning = versioning.apply_to(None)?;
             if set == Policy::default() && !reset {
                 let error = Error::usage("no setting was given");
                 return Err(error.hint("`dfs policy set --help` lists them").into());
             }
             let client = cx.connect_to_change(&op.lock, [&path]).await?;
+            if versioning.object_lock {
+                set.versioning = versioning.apply_to(client.versioning().state(&path).await?)?;
+            }
             if confirm.shows_action() {
                 let policies = client.fs().policies(&path, ReadLevel::Linearizable).await?;
-                let (action, keeps_less) = describe_change(&policies, &path, set, reset);
-                if (confirm.dry_run || keeps_less) && !confirm.allow(cx, &action).await? {
+                let (action, is_drastic) = describe_change(&policies, &path, set, reset);
+                if (confirm.dry_run || is_drastic) && !confirm.allow(cx, &action).await? {
                     return Ok(());
                 }
             }

@@ -12,7 +12,10 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         ],
     ),
     ("Attributes", &["chmod", "chown", "xattr", "policy"]),
-    ("Versions", &["versions", "restore", "undelete"]),
+    (
+        "Versions",
+        &["versions", "restore", "undelete", "retention"],
+    ),
     ("Data protection", &["snapshot", "backup", "mirror"]),
     ("Sharing", &["lock", "unlock", "watch"]),
     (
@@ -22,7 +25,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "scrub", "repair", "recover",
         ],
     ),
-    ("Space", &["df", "quota", "upload", "gc"]),
+    ("Space", &["df", "quota", "upload", "lifecycle", "gc"]),
     (
         "Users",
         &["login", "whoami", "token", "user", "group", "key"],
@@ -57,7 +60,11 @@ pub const EXIT_STATUSES: &[(u8, &[&str], &str)] = &[
         "A precondition failed: the ETag or kind differs, the name exists, the directory is not \
          empty, or a watch cannot continue from its revision.",
     ),
-    (5, &["denied"], "Not authenticated, or not allowed."),
+    (
+        5,
+        &["denied", "retained"],
+        "Not authenticated, not allowed, or forbidden by a retention or a legal hold.",
+    ),
     (
         6,
         &["unavailable"],

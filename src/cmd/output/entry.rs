@@ -107,5 +107,18 @@ impl<'a> Entry<'a> {
     }
 }
 
+/// Describes the retention and the legal hold of a version, if it has either.
+pub fn lock_text(file: &FileInfo) -> Option<String> {
+    let mut parts = Vec::new();
+    if let Some(retention) = file.retention() {
+        let until = Time::human(retention.until.wall_time());
+        parts.push(format!("{} until {until}", retention.mode.name()));
+    }
+    if file.has_legal_hold() {
+        parts.push("legal hold".to_owned());
+    }
+    (!parts.is_empty()).then(|| parts.join(", "))
+}
+
 #[cfg(test)]
 pub(crate) mod tests;

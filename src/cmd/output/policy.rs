@@ -3,10 +3,13 @@
 use crate::output::table::Table;
 use crate::output::text::Escaped;
 use dfs_core::config::units::{exact_duration, exact_size};
-use dfs_core::types::{Compression, DfsPath, Policy};
-use dfs_json::admin::PolicySetting;
-use dfs_json::admin::PolicyValue::{Bytes, Count, Milliseconds, Text};
+use dfs_core::types::{Compression, DfsPath, Policy, Versioning};
+use dfs_json::VersioningJson;
+use dfs_json::admin::PolicyValue::{Bytes, Choice, Count, Flag, Milliseconds, Text};
+use dfs_json::admin::{PolicySetting, PolicyValue};
 use std::time::Duration;
+
+const RETAIN_FOR: &str = "retain-for";
 
 /// Returns the settings that result from the policies on a path, which start at `/`.
 pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'_>> {
@@ -51,11 +54,36 @@ pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'
         setting("compression", Text(compression.into()), |p| {
             p.compression.is_some()
         }),
+        versioning_setting(policies, "versioning", |it| Choice(Some(it.versioning))),
+        versioning_setting(policies, "object-lock", |it| Flag(it.object_lock)),
+        versioning_setting(policies, RETAIN_FOR, |it| Milliseconds(it.retain_for_ms)),
+        versioning_setting(policies, "retention-mode", |it| Choice(it.retention_mode)),
     ]
 }
 
+/// Returns one part of the versioning. It comes from the highest directory from which on it has that
+/// value, because only a stricter setting overrides that of an ancestor.
+fn versioning_setting<'a>(
+    policies: &'a [(DfsPath, Policy)],
+    flag: &'static str,
+    part: fn(VersioningJson) -> PolicyValue,
+) -> PolicySetting<'a> {
+    let value_in = |state| part(VersioningJson::new(state));
+    let mut state = None;
+    let mut from = None;
+    for (dir, own) in policies {
+        let below = Versioning::inherited(own.versioning, state);
+        if value_in(below) != value_in(state) {
+            from = Some(dir);
+        }
+        state = below;
+    }
+    let value = value_in(state);
+    PolicySetting { flag, value, from }
+}
+
 /// Describes what `policy set` changes at a directory, given the policies on its path. Also returns
-/// whether less is kept afterwards.
+/// whether that cannot be undone: less is kept afterwards, or versions can be locked.
 pub fn describe_change(
     policies: &[(DfsPath, Policy)],
     path: &DfsPath,
@@ -63,8 +91,17 @@ pub fn describe_change(
     reset: bool,
 ) -> (String, bool) {
     let mut changed = policies.to_vec();
-    changed.retain(|(dir, _)| !(reset && dir == path));
-    changed.push((path.clone(), set));
+    let own = changed
+        .pop_if(|(dir, _)| dir == path)
+        .map(|(_, own)| own)
+        .unwrap_or_default();
+    let locks = set.versioning.is_some_and(Versioning::has_object_lock);
+    let permanent = own
+        .versioning
+        .filter(|state| state.has_object_lock() && !locks);
+    let mut new = if reset { set } else { set.or(&own) };
+    new.versioning = permanent.or(set.versioning).or(own.versioning);
+    changed.push((path.clone(), new));
     let before = effective_settings(policies);
     let after = effective_settings(&changed);
     let mut changes = Vec::new();
@@ -81,16 +118,21 @@ pub fn describe_change(
             value_text(new)
         ));
         // Counts and durations say how much is kept; the others affect only new content.
-        keeps_less |= new.value < old.value && matches!(old.value, Count(_) | Milliseconds(_));
+        keeps_less |= new.value < old.value
+            && matches!(old.value, Count(_) | Milliseconds(_))
+            && old.flag != RETAIN_FOR;
     }
-    let action = match (changes.join(", "), keeps_less) {
+    let mut action = match (changes.join(", "), keeps_less) {
         (none, _) if none.is_empty() => format!("change no setting in effect at {path}"),
         (changes, false) => format!("change {changes} at {path}"),
         (changes, true) => {
             format!("change {changes} at {path}; what is no longer kept is dropped for good")
         }
     };
-    (action, keeps_less)
+    if locks {
+        action += "; Object Lock can never be turned off";
+    }
+    (action, keeps_less || locks)
 }
 
 /// Returns the value as `policy set` accepts it.
@@ -100,6 +142,9 @@ fn value_text(setting: &PolicySetting<'_>) -> String {
         Bytes(bytes) => exact_size(*bytes),
         Milliseconds(ms) => exact_duration(Duration::from_millis(*ms)),
         Text(text) => text.clone(),
+        Flag(true) => "on".to_owned(),
+        Flag(false) => "off".to_owned(),
+        Choice(name) => name.unwrap_or("none").to_owned(),
     }
 }
 
@@ -139,6 +184,9 @@ mod tests {
         assert_eq!(shown["trash_for_ms"], json!({"value": 60_000, "from": "/"}));
         assert_eq!(shown["max_versions"], json!({"value": 1_000, "from": null}));
         let text = render_policy(&settings).to_string();
-        assert!(text.contains("\nchunk-size     16MiB  default\n"), "{text}");
+        assert!(
+            text.contains("\nchunk-size      16MiB  default\n"),
+            "{text}"
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
-use dfs_client::{BatchError, Code, Error, Reason, WatchEnd};
+use dfs_client::{BatchError, Code, Error, Reason, VersioningReason, WatchEnd};
 use dfs_json::{ErrorJson, ProblemJson};
 use http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
@@ -143,12 +143,25 @@ fn hint_of(error: &Error) -> Option<&'static str> {
         (Some(R::TooManySnapshots { .. }), _) => "remove some: DELETE /v1/snapshots/PATH?name=NAME",
         (Some(R::TooManySchedules { .. }), _) => "remove one: DELETE /v1/schedules/PATH?every=DUR",
         (Some(R::MirrorBase), _) => "if the mirror has ended, remove it with `force=true`",
+        (Some(R::Versioning(why)), _) => return versioning_hint(why),
         (Some(R::OnlyOwnerPurges), _) => "remove it without `purge`",
         (Some(R::Locked { .. }), _) => "wait for the lock, or send its token as Lock-Token",
         (Some(R::NoSuchLease), _) => "GET /v1/entries/PATH shows whether it is locked",
         (Some(R::OpIdReused), _) => "use a new Idempotency-Key for each new request",
         (Some(R::Watch(WatchEnd::TooMany)), _) => "watch a common ancestor recursively instead",
         (_, Code::HistoryGone) => "list the directory again, and watch from its `revision`",
+        _ => return None,
+    })
+}
+
+fn versioning_hint(reason: VersioningReason) -> Option<&'static str> {
+    use VersioningReason as V;
+    Some(match reason {
+        V::LegalHold => "DELETE /v1/legal-hold/PATH?version=N releases it",
+        V::NoObjectLock => "enable it with PUT /v1/versioning/DIRECTORY",
+        V::HasVersions | V::NameHasVersions => "a removal with `purge=true` erases them for good",
+        V::TooManyVersions => "erase some: DELETE /v1/versions/PATH?version=N",
+        V::IsDeleteMarker => "GET /v1/versions/PATH shows the versions with content",
         _ => return None,
     })
 }

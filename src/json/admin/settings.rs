@@ -60,6 +60,9 @@ pub enum PolicyValue {
     Bytes(u64),
     Milliseconds(u64),
     Text(String),
+    Flag(bool),
+    /// One of a few names; null if none applies.
+    Choice(Option<&'static str>),
 }
 
 json_view! {

@@ -14,7 +14,8 @@ dfs restore /docs/report.pdf --version 2";
 
 /// Restore an old version of a file as its newest version
 ///
-/// The new version shares its data with the old one, and keeps the file's current attributes.
+/// The new version shares its data with the old one, and keeps the file's current attributes. In a
+/// versioned tree, PATH may be a removed file.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

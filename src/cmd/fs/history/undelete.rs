@@ -27,7 +27,8 @@ dfs undelete -r /docs";
 /// Restore a removed file or directory
 ///
 /// A removed entry can be restored while it is in the trash: for 24 hours, unless `dfs policy`
-/// says otherwise. It keeps its inode number, versions and attributes.
+/// says otherwise. It keeps its inode number, versions and attributes. In a versioned tree a removed
+/// file has a delete marker instead, which does not expire; this erases the marker.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -100,9 +101,15 @@ fn list(cx: &Context, path: &DfsPath, deleted: &[DeletedInfo]) -> Outcome {
     }
     for entry in deleted {
         let slash = if entry.kind == Kind::Dir { "/" } else { "" };
-        let left = human_duration(Duration::from_millis(entry.left_ms));
+        let left = match entry.kind {
+            Kind::DeleteMarker => "delete marker".to_owned(),
+            _ => format!(
+                "{:>8} left",
+                human_duration(Duration::from_millis(entry.left_ms))
+            ),
+        };
         let name = Escaped::new(entry.name.as_str(), cx.out.terminal);
-        cx.out.line(format_args!("{left:>8} left  {name}{slash}"))?;
+        cx.out.line(format_args!("{left}  {name}{slash}"))?;
     }
     if trash.more && !cx.quiet() {
         print_note(format_args!(

@@ -1,9 +1,10 @@
 //! `dfs versions`: lists the current and archived versions of a file.
 
 use crate::args::globals::ReadFlag;
+use crate::output::entry::lock_text;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, Kind};
 use dfs_json::{Time, VersionsJson, version_state};
 
 const EXAMPLES: &str = "\
@@ -16,7 +17,8 @@ dfs cat --version 2 /docs/report.pdf | cmp - report.pdf";
 /// List the versions of a file, newest first
 ///
 /// Shows the number, state, size, commit time, author and ETag of each version. `dfs policy` sets
-/// how many are kept.
+/// how many are kept. In a versioned tree it also shows delete markers, retentions and legal holds,
+/// and PATH may be a removed file.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -43,12 +45,16 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     for (index, file) in versions.iter().enumerate() {
         let version = file.version.0;
         let state = version_state(index);
-        let size = file.size;
+        let size = match file.kind() {
+            Kind::DeleteMarker => "delete-marker".to_owned(),
+            _ => file.size.to_string(),
+        };
+        let locks = lock_text(file).map_or(String::new(), |text| format!("  {text}"));
         let committed = Time::human(file.committed().wall_time());
         let author = names.user(file.author);
         let etag = file.etag();
         cx.out.line(format_args!(
-            "{version:>6} {state:<8} {size:>14} {committed} {author:<8} {etag}"
+            "{version:>6} {state:<8} {size:>14} {committed} {author:<8} {etag}{locks}"
         ))?;
     }
     Ok(())

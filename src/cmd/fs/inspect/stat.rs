@@ -2,7 +2,7 @@
 
 use crate::args::etag::{ensure_one_path, parse_stat_tag};
 use crate::args::globals::ReadFlag;
-use crate::output::entry::Entry;
+use crate::output::entry::{Entry, lock_text};
 use crate::output::error::{Failure, Outcome, print_note, replace_hint};
 use crate::output::text::{Escaped, ModeString};
 use crate::support::context::Context;
@@ -136,6 +136,9 @@ fn write_entry(
             write_version(out, file)?;
             writeln!(out, "  author: {}", entry.names.user(file.author))?;
             write_attrs(out, entry, &file.attrs)?;
+            if let Some(locks) = lock_text(file) {
+                writeln!(out, "retained: {locks}")?;
+            }
             match file.hash() {
                 Some(hash) => writeln!(out, "    hash: {hash}"),
                 None => Ok(()),

@@ -8,12 +8,12 @@ use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::operands::changes::Sender;
 use crate::support::operands::expand::{expand_all, expand_targets};
-use crate::support::operands::items::parse_paths;
+use crate::support::operands::items::{parse_paths, show_changed};
 use dfs_client::Client;
 use dfs_core::config::units::human_size;
 use dfs_core::error::{Code, Error, Reason};
-use dfs_core::types::{DfsPath, Precondition, ReadLevel};
-use dfs_json::values::removal;
+use dfs_core::types::{DfsPath, FileVersion, Precondition, ReadLevel, VersionId};
+use dfs_json::values::{parse_version, removal};
 use dfs_proto::{EntryInfo, Op};
 
 const EXAMPLES: &str = "\
@@ -27,7 +27,10 @@ dfs rm -r /backups/photos
 dfs rm --if-match 3-1042 /app/config.toml
 
 # Erase a file with all its versions
-dfs rm --purge /app/secret.key";
+dfs rm --purge /app/secret.key
+
+# Erase one version or delete marker
+dfs rm --version 2 /docs/report.pdf";
 
 /// Remove files and directories
 ///
@@ -49,6 +52,13 @@ pub struct Args {
     /// undeleted. To erase what is in the trash already, undelete it first
     #[arg(long)]
     purge: bool,
+    /// Erase only this version or delete marker, for good. PATH is one name, and never a pattern
+    #[arg(long, value_name = "N", value_parser = parse_version, conflicts_with_all = ["recursive", "purge"])]
+    version: Option<FileVersion>,
+    /// Erase the version despite a retention in governance mode, as the owner of the tree or an
+    /// administrator
+    #[arg(long, requires = "version", conflicts_with_all = ["recursive", "purge"])]
+    bypass_governance: bool,
     #[command(flatten)]
     confirm: ConfirmFlags,
     #[command(flatten)]
@@ -64,6 +74,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
     let etag = args.if_match.etag;
     let client = cx.connect_to_change(&args.op.lock, &paths).await?;
+    if let Some(version) = args.version {
+        return erase_version(&args, cx, &client, &paths, version).await;
+    }
     let is_drastic = args.recursive && args.purge && !args.force;
     if args.confirm.dry_run || (is_drastic && args.confirm.shows_action()) {
         let matches = expand_all(cx, &client, &paths, ReadLevel::Linearizable).await?;
@@ -85,6 +98,43 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     sender.send_all(changes).await
 }
 
+async fn erase_version(
+    args: &Args,
+    cx: &Context,
+    client: &Client,
+    paths: &[DfsPath],
+    version: FileVersion,
+) -> Outcome {
+    let [path] = paths else {
+        return Err(Error::usage("--version takes one path").into());
+    };
+    let versioning = client.versioning();
+    if args.confirm.dry_run {
+        let id = Some(VersionId::Number(version));
+        let kind = versioning
+            .stat(path, id, ReadLevel::Linearizable)
+            .await?
+            .kind();
+        let action = format!(
+            "erase version {version} of {path} ({}) for good",
+            kind.noun()
+        );
+        return args.confirm.allow(cx, &action).await.map(drop);
+    }
+    let precondition = args
+        .if_match
+        .etag
+        .map_or(Precondition::Any, Precondition::Matches);
+    let ids = args.op.single();
+    match versioning
+        .erase(path, version, precondition, args.bypass_governance, &ids)
+        .await
+    {
+        Err(error) if args.force && error.code == Code::NotFound => Ok(()),
+        erased => show_changed(cx, path, None, &erased?),
+    }
+}
+
 /// Says what the command would remove. It does not check permissions or conditions.
 async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<String> {
     let mut found = Vec::new();
@@ -97,6 +147,8 @@ async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<St
         .await?;
     for (path, info) in paths.iter().zip(infos) {
         match info {
+            // A purge also erases the versions behind a delete marker.
+            Err(_) if args.purge && has_marker(client, path).await => {}
             Err(error) if args.force && error.code == Code::NotFound => continue,
             Err(error) => return Err(error.at(path).into()),
             Ok(EntryInfo::File(file)) => bytes = file.size.saturating_add(bytes),
@@ -130,6 +182,13 @@ async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<St
     } else {
         format!("remove {what} ({size})")
     })
+}
+
+async fn has_marker(client: &Client, free: &DfsPath) -> bool {
+    let latest = client
+        .versioning()
+        .stat(free, None, ReadLevel::Linearizable);
+    latest.await.is_ok()
 }
 
 fn hint(mut error: Error) -> Error {

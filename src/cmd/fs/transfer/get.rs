@@ -108,7 +108,11 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     let plan = targets::local(Target { typed, found }, &local, &sources)?;
     if plan.make_dir {
         // A mistyped source must not leave a directory behind.
-        look_up(&client, &paths[0], &options).await?;
+        match options.version {
+            // The name may be a removed one.
+            Some(_) => drop(client.fs().versions(&paths[0], options.level).await?),
+            None => drop(look_up(&client, &paths[0], &options).await?),
+        }
         let made = std::fs::create_dir_all(&local);
         made.map_err(|e| Error::io("make the directory", &local, &e))?;
     }

@@ -25,12 +25,17 @@ pub(crate) enum Reach {
     Entries,
     /// A listing of the path without a delimiter.
     Descendants,
+    /// The bucket that the path is in.
+    Bucket,
+    /// That bucket, or every bucket below the path.
+    Buckets,
 }
 
 /// An action of S3 that a request amounts to.
 pub(crate) type Need<'a> = (Action, Reach, &'a DfsPath);
 
-/// Returns what a rename needs. It could move versions to where the caller may read or purge them.
+/// Returns what a rename needs. It could move versions to where the caller may list, read or purge them,
+/// and tags to where the caller may not set them.
 pub(crate) fn of_rename<'a>(
     from: &'a DfsPath,
     to: &'a DfsPath,
@@ -40,7 +45,9 @@ pub(crate) fn of_rename<'a>(
         [
             (Action::GetObjectVersion, Reach::Tree, from),
             (Action::DeleteObjectVersion, Reach::Tree, from),
+            (Action::ListBucketVersions, Reach::Tree, from),
             (Action::PutObject, Reach::Tree, to),
+            (Action::PutObjectTagging, Reach::Tree, to),
         ]
     };
     match replace {
@@ -99,10 +106,10 @@ impl Policies {
         }
         match self.bucket_of(path)? {
             Some((bucket, key)) => self.check_in(&bucket, &key, (action, reach, path)).await,
-            None if reach == Reach::Tree
+            None if matches!(reach, Reach::Tree | Reach::Buckets)
                 && self.gateway.buckets().directory().is_at_or_below(path) =>
             {
-                Box::pin(self.check_all_buckets(action)).await
+                Box::pin(self.check_all_buckets(action, reach)).await
             }
             None => Ok(()),
         }
@@ -114,6 +121,35 @@ impl Policies {
         needs.dedup();
         for (action, reach, path) in needs {
             self.check(action, reach, path).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks a change of a version's lock. Conditions see the `headers` that S3 has for that lock.
+    pub(crate) async fn check_lock(
+        &self,
+        action: Action,
+        path: &DfsPath,
+        headers: Vec<(&'static str, String)>,
+    ) -> Result<()> {
+        let is_in_scope = path.is_at_or_below(&self.key.scope().prefix);
+        let Some((bucket, key)) = self.bucket_of(path)?.filter(|_| is_in_scope) else {
+            return Ok(());
+        };
+        let mut known = HeaderMap::new();
+        for (name, value) in headers {
+            known.insert(name, value.parse().expect("modes and dates are ASCII"));
+        }
+        let facts = Facts {
+            object_headers: Fact::Known(&known),
+            existing_tags: Fact::Unknown,
+            ..Facts::default()
+        };
+        if self
+            .denies(&bucket, action, Resource::Object(&key), facts)
+            .await?
+        {
+            return Err(self.deny(action, path));
         }
         Ok(())
     }
@@ -177,8 +213,12 @@ impl Policies {
         &self,
         bucket: &DfsPath,
         key: &str,
-        (mut action, reach, path): Need<'_>,
+        (mut action, mut reach, path): Need<'_>,
     ) -> Result<()> {
+        let moves_names = (action, reach) == (Action::ListBucketVersions, Reach::Tree);
+        if moves_names {
+            reach = Reach::Descendants;
+        }
         if path.is_snapshot_path() {
             action = action.on_version();
         }
@@ -191,12 +231,22 @@ impl Policies {
             format!("{key}/")
         };
         let mut facts = Facts::default();
+        if matches!(
+            action,
+            Action::PutObjectRetention
+                | Action::PutObjectLegalHold
+                | Action::BypassGovernanceRetention
+        ) {
+            facts.object_headers = Fact::Unknown;
+        }
         let resources: &[Resource<'_>] = match reach {
             Reach::File | Reach::Dir if key.is_empty() => &[],
             Reach::File => &[Resource::Object(key)],
             Reach::Dir => &[Resource::Object(&prefix)],
             Reach::Tree => &[Resource::Object(key), Resource::Below(&prefix)],
-            Reach::Entries | Reach::Descendants => &[Resource::Bucket],
+            Reach::Entries | Reach::Descendants | Reach::Bucket | Reach::Buckets => {
+                &[Resource::Bucket]
+            }
         };
         if matches!(reach, Reach::Entries | Reach::Descendants) {
             facts.prefix = Some(&prefix);
@@ -204,15 +254,30 @@ impl Policies {
         } else {
             facts.existing_tags = Fact::Unknown;
         }
-        for resource in resources {
-            if self.denies(bucket, action, *resource, facts).await? {
-                return Err(self.deny(action, path));
+        let mut actions = vec![action];
+        // The tags come from the source of a rename or a copy.
+        if action == Action::PutObjectTagging {
+            facts.request_tags = Fact::Unknown;
+            actions.push(Action::PutObject);
+        }
+        for action in actions {
+            for resource in resources {
+                if self.denies(bucket, action, *resource, facts).await?
+                    && !(moves_names && self.is_file(path).await)
+                {
+                    return Err(self.deny(action, path));
+                }
             }
         }
         Ok(())
     }
 
-    async fn check_all_buckets(&self, action: Action) -> Result<()> {
+    async fn is_file(&self, path: &DfsPath) -> bool {
+        let found = self.key.client().fs().stat_without_ranges(path).await;
+        matches!(found, Ok(EntryInfo::File(_)))
+    }
+
+    async fn check_all_buckets(&self, action: Action, reach: Reach) -> Result<()> {
         let directory = self.gateway.buckets().directory();
         let options = ListOptions {
             limit: Some(BUCKETS_MAX),
@@ -240,12 +305,8 @@ impl Policies {
         for (name, entry) in listing.entries {
             let is_plain = matches!(&entry, EntryInfo::Dir(dir) if dir.attrs.xattrs.is_none());
             if entry.kind() == Kind::Dir && !is_plain {
-                self.check_in(
-                    &directory.join(&name)?,
-                    "",
-                    (action, Reach::Tree, directory),
-                )
-                .await?;
+                self.check_in(&directory.join(&name)?, "", (action, reach, directory))
+                    .await?;
             }
         }
         Ok(())

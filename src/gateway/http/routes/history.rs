@@ -7,8 +7,10 @@ use crate::request::conditions::{NoConditions, quoted};
 use crate::request::policy::Reach;
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
 use axum::Json;
+use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::{Error, Reason};
+use dfs_gateway_server::Gateway;
 use dfs_gateway_server::policy::Action;
 use dfs_json::values::parse_version;
 use dfs_json::{ChangedJson, PutJson, TrashJson, VersionsJson};
@@ -18,6 +20,8 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 /// List the versions of a file
+///
+/// In a versioned tree the list has delete markers too, and the name may be a removed one.
 #[utoipa::path(
     get, path = "/v1/versions/{path}", tag = "history",
     params(ReadQuery),
@@ -80,6 +84,10 @@ pub(super) async fn restore(
         .policies
         .check(Action::PutObject, Reach::File, &path)
         .await?;
+    caller
+        .policies
+        .check(Action::PutObjectTagging, Reach::File, &path)
+        .await?;
     let version = parse_version(&query.version)?;
     let client = caller.changing(&mut change, [&path])?;
     let file = client.files().restore(&path, version, &change.ids).await?;
@@ -108,7 +116,8 @@ pub(super) async fn list_trash(
 
 /// Bring back a removed file or directory
 ///
-/// It keeps its inode number, versions and attributes. The name must be free.
+/// It keeps its inode number, versions and attributes. The name must be free. In a versioned tree
+/// this erases the delete markers.
 #[utoipa::path(
     post, path = "/v1/undelete/{path}", tag = "history",
     params(ChangeHeaders),
@@ -116,6 +125,7 @@ pub(super) async fn list_trash(
 )]
 pub(super) async fn undelete(
     caller: Caller,
+    State(gateway): State<Gateway>,
     TreePath(path): TreePath,
     _: Params<NoQuery>,
     _: NoConditions,
@@ -126,6 +136,18 @@ pub(super) async fn undelete(
         .policies
         .check(Action::PutObject, Reach::Tree, &path)
         .await?;
+    // The directory may be outside the key's prefix.
+    if let Some(dir) = path.parent()
+        && !matches!(
+            gateway.node_client().versioning().state(&dir).await,
+            Ok(None)
+        )
+    {
+        caller
+            .policies
+            .check(Action::DeleteObjectVersion, Reach::File, &path)
+            .await?;
+    }
     let client = caller.changing(&mut change, [&path])?;
     let back = client.fs().undelete(&path, &change.ids).await;
     let back = back.map_err(undelete_problem)?;

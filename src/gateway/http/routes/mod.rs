@@ -3,7 +3,7 @@
 //! - `files`: content; `dirs`: listings and directories; `entries`: attributes and renames
 //! - `find`: searches
 //! - `links`: download links; `keys`: the caller, and access keys
-//! - `history`: versions and the trash
+//! - `history`: versions and the trash; `versioning`: versioned trees, erasures and Object Lock
 //! - `snapshots`: snapshots and their schedules
 //! - `buckets`: S3 buckets and their documents
 //! - `events`: the cluster's event log
@@ -28,6 +28,7 @@ mod node;
 mod quotas;
 mod snapshots;
 mod space;
+mod versioning;
 mod watch;
 
 use dfs_gateway_server::Gateway;
@@ -53,6 +54,14 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
         routes!(history::restore),
         routes!(history::list_trash),
         routes!(history::undelete),
+        routes!(versioning::get_versioning),
+        routes!(versioning::set_versioning),
+        routes!(versioning::erase_version),
+        routes!(versioning::get_retention),
+        routes!(versioning::set_retention),
+        routes!(versioning::remove_retention),
+        routes!(versioning::set_legal_hold),
+        routes!(versioning::release_legal_hold),
         routes!(snapshots::list_snapshots),
         routes!(snapshots::create_snapshot),
         routes!(snapshots::remove_snapshot),
