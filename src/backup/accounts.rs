@@ -53,8 +53,9 @@ pub(crate) async fn read_accounts(client: &Client) -> Result<BackupAccounts> {
         .first()
         .map(|(_, policy)| *policy)
         .unwrap_or_default();
-    // The cluster into which a backup is restored has other disks.
-    let is_portable = |setting: &Setting| *setting != Setting::EncryptedDisks;
+    // The cluster into which a backup is restored has other disks, and its objects must not expire early.
+    let is_portable =
+        |setting: &Setting| !matches!(setting, Setting::EncryptedDisks | Setting::LifecycleDay);
     for setting in Setting::ALL.into_iter().filter(is_portable) {
         if let Some(value) = values.get(setting).or(setting.value_in(&policy)) {
             accounts

@@ -6,7 +6,7 @@
 //! input. A target that promises more asserts it.
 //!
 //! The targets are in `wire` and `chunk` (network messages), `state` and `root` (replicated commands
-//! and records), `watch`, `find`, `policy`, `backup`, `s3_request`, `disk` (files of a node) and `text` (identities, certificates, access keys,
+//! and records), `watch`, `find`, `versioning`, `policy`, `backup`, `s3_request`, `disk` (files of a node) and `text` (identities, certificates, access keys,
 //! settings and names). `samples`, `scan`, `sharing` and `keyspace` support them.
 
 mod backup;
@@ -27,6 +27,7 @@ mod space;
 mod state;
 mod status;
 mod text;
+mod versioning;
 mod watch;
 mod wire;
 
@@ -115,11 +116,23 @@ pub const TARGETS: &[Target] = &[
         find::finds,
         2_000,
     ),
+    target(
+        "versioning",
+        versioning::versioning,
+        versioning::inputs,
+        600,
+    ),
     target("backup", backup::backup, backup::backup_files, 2_000),
     target(
         "bucket_policy",
         policy::bucket_policy,
         policy::bucket_policies,
+        2_000,
+    ),
+    target(
+        "lifecycle_rules",
+        policy::lifecycle_rules,
+        policy::lifecycle_documents,
         2_000,
     ),
     target(

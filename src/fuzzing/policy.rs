@@ -1,6 +1,7 @@
-//! The parser and the evaluator of bucket policies.
+//! The parsers and the evaluators of bucket policies and lifecycle rules.
 
-use dfs_core::types::Uid;
+use dfs_core::types::{Uid, WallTime};
+use dfs_gateway_server::bucket::lifecycle::{Configuration, Lifecycle, Stage, Subject};
 use dfs_gateway_server::policy::{Action, Fact, Facts, Policy, Request, Resource, User, Verdict};
 
 /// Takes a key on the first line, and a policy after it. What is denied for a key must be denied
@@ -59,4 +60,48 @@ pub(crate) fn bucket_policies() -> Vec<Vec<u8>> {
     ];
     let input = |it| format!("ann/é=1\n{{\"Statement\":[{{{it}}}]}}").into_bytes();
     statements.map(input).into()
+}
+
+/// Takes a key on the first line, and lifecycle rules after it. Valid rules read back unchanged, and
+/// a run lists each key that they expire exactly once.
+pub(crate) fn lifecycle_rules(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let (key, document) = text.split_once('\n').unwrap_or_default();
+    let Ok(parsed) = Configuration::parse(document) else {
+        return;
+    };
+    assert_eq!(Configuration::parse(&parsed.to_json()), Ok(parsed));
+    let rules = Lifecycle::parse(document).expect("the document is valid");
+    for stage in [Stage::Current, Stage::Noncurrent(3), Stage::LoneMarker] {
+        let subject = Subject {
+            key,
+            stage,
+            since: WallTime(i64::MAX),
+            size: key.len() as u64,
+            tags: Some(key.as_bytes()),
+        };
+        if rules.due(&subject, 1_000).is_some() {
+            assert_eq!(
+                rules
+                    .prefixes()
+                    .into_iter()
+                    .filter(|it| key.starts_with(it))
+                    .count(),
+                1
+            );
+        }
+    }
+}
+
+pub(crate) fn lifecycle_documents() -> Vec<Vec<u8>> {
+    let rules = [
+        r#""ID":"rule-1","Prefix":"a=","Expiration":{"Date":"2030-01-01T00:00:00Z"}"#,
+        r#""Expiration":{"ExpiredObjectDeleteMarker":true},"AbortIncompleteMultipartUpload":{"DaysAfterInitiation":7}"#,
+        r#""Filter":{"And":{"Tags":[{"Key":"a","Value":"é"}],"ObjectSizeGreaterThan":1,"ObjectSizeLessThan":9}},
+        "NoncurrentVersionExpiration":{"NoncurrentDays":2147483647,"NewerNoncurrentVersions":3}"#,
+    ];
+    let first = r#"{"Status":"Enabled","Filter":{"Prefix":"a"},"Expiration":{"Days":1}}"#;
+    let input =
+        |it| format!("a=é\n{{\"Rules\":[{first},{{\"Status\":\"Enabled\",{it}}}]}}").into_bytes();
+    rules.map(input).into()
 }

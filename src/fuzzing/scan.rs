@@ -1,11 +1,26 @@
 //! Well-formed messages of a scan, as seeds of the wire targets.
 
-use crate::samples::{file, path};
-use dfs_proto::{ClientRequest, ClientResponse, ScanEntry, ScanItem, ScanPage, ScanRequest};
+use crate::samples::{etag, file, path};
+use dfs_core::types::{FileVersion, ReadLevel, VersionId, WallTime};
+use dfs_proto::{
+    ClientRequest, ClientResponse, LifecycleInfo, ScanEntry, ScanItem, ScanPage, ScanRequest,
+};
 
 pub(crate) fn requests() -> Vec<ClientRequest> {
     let request = ScanRequest::new(&path("/b"), "d/", "/", "d/f");
-    vec![ClientRequest::Scan(Box::new(request))]
+    vec![
+        ClientRequest::Scan(Box::new(request.clone())),
+        ClientRequest::ScanVersions {
+            request: Box::new(request),
+            before: Some(FileVersion(2)),
+        },
+        ClientRequest::StatVersion {
+            path: path("/b/f"),
+            version: Some(VersionId::ETag(etag(1))),
+            level: ReadLevel::Linearizable,
+        },
+        ClientRequest::Lifecycle { bucket: path("/b") },
+    ]
 }
 
 pub(crate) fn responses() -> Vec<ClientResponse> {
@@ -17,13 +32,29 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
         ("d/", ScanEntry::Marker(file().attrs)),
         ("d/e/", ScanEntry::CommonPrefix),
         ("d/f", object),
+        (
+            "d/g",
+            ScanEntry::Version {
+                file: file(),
+                is_latest: true,
+            },
+        ),
     ];
     let items = entries.map(|(key, entry)| ScanItem {
         key: key.into(),
         entry,
     });
-    vec![ClientResponse::Scan(ScanPage {
-        items: items.into(),
-        next: Some(b"d0".into()),
-    })]
+    vec![
+        ClientResponse::Scan(ScanPage {
+            items: items.into(),
+            next: Some(b"d0".into()),
+        }),
+        ClientResponse::Lifecycle(LifecycleInfo {
+            bucket: file().attrs.id,
+            owner: file().attrs.uid,
+            document: Some("1 0 b/{}".into()),
+            now: WallTime(5),
+            day_ms: 1_000,
+        }),
+    ]
 }

@@ -48,3 +48,18 @@ pub struct BucketDocumentJson {
     #[schema(required = true)]
     pub text: Option<String>,
 }
+
+/// What a run of lifecycle rules has done, or a dry run would do.
+#[derive(Serialize)]
+pub struct LifecycleRunJson {
+    /// As it was given.
+    pub bucket: String,
+    pub dry_run: bool,
+    pub expired: u64,
+    pub erased_versions: u64,
+    pub erased_markers: u64,
+    pub aborted_uploads: u64,
+    /// Versions that are due, but locked.
+    pub retained: u64,
+    pub failed: u64,
+}

@@ -18,6 +18,7 @@ use crate::read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
     NodeAddress, Resolved,
 };
+use crate::read::lifecycle::LifecycleInfo;
 use crate::read::lock_query::{LockInfo, LockQuery, LockResponse};
 use crate::read::routes::RouteQuery;
 use crate::read::scan::{ScanPage, ScanRequest};
@@ -316,6 +317,10 @@ pub enum ClientRequest {
         version: Option<VersionId>,
         level: ReadLevel,
     },
+    /// Returns the lifecycle rules of a bucket to its owner or an administrator, with majority time.
+    Lifecycle {
+        bucket: DfsPath,
+    },
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
@@ -471,4 +476,5 @@ pub enum ClientResponse {
     /// The encoded response to each request of a `MutateMany`, in order.
     MutatedMany(#[serde(deserialize_with = "codec::at_most::<_, _, MUTATE_MANY_MAX>")] Vec<Bytes>),
     Find(FindPage),
+    Lifecycle(LifecycleInfo),
 }

@@ -23,6 +23,7 @@
 //! | `read::info`, `read::ticket` | the data in those responses, and the tickets for chunk access |
 //! | `read::in_snapshot` | which snapshot a response comes from |
 //! | `read::routes` | the queries for some of the routes |
+//! | `read::lifecycle` | the rules of a bucket, and the time by which they run |
 //! | `read::scan` | the keys of a bucket in S3's order |
 //! | `read::find`, `read::filter`, [`glob`] | searches, their conditions, and name patterns |
 //! | `read::validator`, `read::subtree` | the tags with which a client validates cached attributes and entire subtrees |
@@ -126,6 +127,7 @@ pub use read::info::{
     GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Page, Resolved,
     RingHealth, RouteInfo,
 };
+pub use read::lifecycle::LifecycleInfo;
 pub use read::lock_query::{LockInfo, LockQuery, LockResponse};
 pub use read::routes::{ROUTE_PATHS_MAX, RouteQuery, are_routes_cut};
 pub use read::scan::{

@@ -3,8 +3,10 @@
 //! - `put`: writes and copies objects; `read`: opens and streams them
 //! - `keys`: deletes and renames objects; directory markers and buckets
 //! - `scan`: lists keys in the order of S3; `multipart`: uploads in parts
+//! - `lifecycle`: reads the lifecycle rules of a bucket
 
 mod keys;
+mod lifecycle;
 mod multipart;
 mod put;
 mod read;
@@ -13,4 +15,4 @@ mod scan;
 pub use multipart::MultipartRef;
 pub use put::{ObjectAttrs, ObjectTarget};
 pub use read::{Object, ObjectStream};
-pub use scan::{KeyPage, ScanOptions};
+pub use scan::KeyPage;

@@ -7,10 +7,11 @@ use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::source::UploadSource;
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, ETag, ReadLevel, RouteKey, UploadId, Xattrs};
+use dfs_core::types::{DfsPath, ReadLevel, RouteKey, UploadId, WallTime, Xattrs};
 use dfs_proto::call::client as call;
 use dfs_proto::{
-    Completion, MultipartInfo, MultipartOp, MultipartStep, Op, PartDigests, PartsPage,
+    Completion, MultipartInfo, MultipartOp, MultipartStep, NewLock, Op, OpOutput, PartDigests,
+    PartsPage,
 };
 use futures::{Stream, StreamExt};
 
@@ -27,6 +28,12 @@ pub struct MultipartRef {
 }
 
 impl MultipartRef {
+    /// Returns when the upload was created, by the clock of the client that chose its id.
+    pub fn created(&self) -> WallTime {
+        let bytes = self.id.0[..ID_TIME_BYTES].iter();
+        WallTime(bytes.fold(0, |ms, byte| (ms << 8) | i64::from(*byte)))
+    }
+
     fn op(&self, step: MultipartStep) -> Op {
         Op::Multipart(Box::new(MultipartOp {
             path: self.path.clone(),
@@ -106,10 +113,15 @@ impl Objects<'_> {
         self,
         upload: &MultipartRef,
         completion: Completion,
-    ) -> Result<ETag> {
-        let complete = upload.op(MultipartStep::Complete(completion));
+        lock: NewLock,
+    ) -> Result<OpOutput> {
+        let complete = upload.op(if lock == NewLock::default() {
+            MultipartStep::Complete(completion)
+        } else {
+            MultipartStep::CompleteLocked(completion, lock)
+        });
         // This may use up the work limit of a request, and so must not share one.
-        Ok(self.rpc.send_one(complete).await?.etag)
+        self.rpc.send_one(complete).await
     }
 
     /// Drops an upload with its parts.

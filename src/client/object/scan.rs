@@ -1,28 +1,13 @@
 //! Lists the keys of a bucket in S3's order, across shards.
 
 use crate::client::Objects;
-use crate::error::invalid_response;
-use dfs_core::error::Result;
-use dfs_core::types::{Attrs, DfsPath, ReadLevel, RouteKey};
+use crate::error::{invalid_response, lacks_permission};
+use crate::options::ScanOptions;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{Attrs, DfsPath, FileVersion, Kind, ReadLevel, RouteKey};
 use dfs_proto::call::client as call;
 use dfs_proto::{ScanEntry, ScanItem, ScanPage, ScanRequest};
 use futures::future::BoxFuture;
-
-/// The parameters of [`Objects::scan`].
-#[derive(Clone, Debug, Default)]
-pub struct ScanOptions {
-    /// Only keys that start with this text. It may end inside a name.
-    pub prefix: String,
-    /// Only keys and common prefixes that sort after this text; empty: all.
-    pub after: String,
-    /// Keys that contain this text after the prefix are replaced by their common prefix, up to and
-    /// including its first occurrence. Empty: none are.
-    pub delimiter: String,
-    /// Maximum number of keys and common prefixes.
-    pub limit: usize,
-    /// The consistency level of each request.
-    pub level: ReadLevel,
-}
 
 /// The result of [`Objects::scan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +16,14 @@ pub struct KeyPage {
     pub items: Vec<ScanItem>,
     /// More items follow. The page then has as many as the limit allows.
     pub is_truncated: bool,
+}
+
+/// What a scan returns for an object.
+#[derive(Clone, Copy)]
+enum Mode {
+    Keys,
+    /// Of the key at the position, only those before a number.
+    Versions(Option<FileVersion>),
 }
 
 impl<'a> Objects<'a> {
@@ -48,19 +41,58 @@ impl<'a> Objects<'a> {
         bucket: &'a DfsPath,
         options: &'a ScanOptions,
     ) -> BoxFuture<'a, Result<KeyPage>> {
+        self.scan_as(bucket, options, Mode::Keys)
+    }
+
+    /// Like [`scan`](Self::scan), with a [`ScanEntry::Version`] for each version and delete marker
+    /// of a key, newest first. With `before`, the page starts with those of the key `options.after`
+    /// that have a lower number; that version need not exist.
+    pub fn scan_versions(
+        self,
+        bucket: &'a DfsPath,
+        options: &'a ScanOptions,
+        before: Option<FileVersion>,
+    ) -> BoxFuture<'a, Result<KeyPage>> {
+        let after = &options.after;
+        let all = ScanRequest::new(bucket, &options.prefix, &options.delimiter, "");
+        let is_object = after.starts_with(&options.prefix)
+            && !after.ends_with('/')
+            && all.common_prefix(after).is_none();
+        self.scan_as(
+            bucket,
+            options,
+            Mode::Versions(before.filter(|_| is_object)),
+        )
+    }
+
+    fn scan_as(
+        self,
+        bucket: &'a DfsPath,
+        options: &'a ScanOptions,
+        mut mode: Mode,
+    ) -> BoxFuture<'a, Result<KeyPage>> {
         Box::pin(async move {
             let ScanOptions { limit, level, .. } = *options;
             let mut request =
                 ScanRequest::new(bucket, &options.prefix, &options.delimiter, &options.after);
+            if let Mode::Versions(Some(_)) = mode {
+                request.from = options.after.clone().into();
+            }
             let mut items = Vec::new();
             // One more item than the limit shows that the page is truncated.
             while items.len() <= limit {
                 let wanted = (limit - items.len()).saturating_add(1);
                 request.limit = u32::try_from(wanted).unwrap_or(u32::MAX);
-                let page = self.scan_shard(request.clone(), level).await?;
+                let page = self.scan_shard(request.clone(), mode, level).await?;
+                let unfinished = unfinished_key(&page);
+                if let Mode::Versions(before) = &mut mode {
+                    *before = unfinished;
+                }
                 items.extend(page.items);
                 match page.next {
-                    Some(next) if next > request.from => request.from = next,
+                    Some(next) if next > request.from || unfinished.is_some() => {
+                        request.from = next
+                    }
                     Some(_) => return Err(invalid_response("a later position").at(bucket)),
                     None => break,
                 }
@@ -81,7 +113,9 @@ impl<'a> Objects<'a> {
             limit: 1,
             ..ScanRequest::new(bucket, key, "/", "")
         };
-        let page = self.scan_shard(request, ReadLevel::Linearizable).await?;
+        let page = self
+            .scan_shard(request, Mode::Keys, ReadLevel::Linearizable)
+            .await?;
         let item = page.items.into_iter().find(|item| item.key == key);
         Ok(match item.map(|item| item.entry) {
             Some(ScanEntry::Marker(attrs)) => Some(attrs),
@@ -89,16 +123,118 @@ impl<'a> Objects<'a> {
         })
     }
 
-    async fn scan_shard(self, request: ScanRequest, level: ReadLevel) -> Result<ScanPage> {
+    /// Sends one request of a scan, for a caller that keeps the position itself. With `versions` it
+    /// lists like [`scan_versions`](Self::scan_versions), and also returns the next `before`.
+    pub async fn scan_step(
+        self,
+        request: ScanRequest,
+        versions: bool,
+        before: Option<FileVersion>,
+    ) -> Result<(ScanPage, Option<FileVersion>)> {
+        let mode = if versions {
+            Mode::Versions(before)
+        } else {
+            Mode::Keys
+        };
+        let page = self
+            .scan_shard(request, mode, ReadLevel::Linearizable)
+            .await?;
+        let before = unfinished_key(&page);
+        Ok((page, before))
+    }
+
+    async fn scan_shard(
+        self,
+        request: ScanRequest,
+        mode: Mode,
+        level: ReadLevel,
+    ) -> Result<ScanPage> {
         let bucket = request.bucket.clone();
         let start = request.start_dir();
         let name = request.start_name_in(&start).to_vec();
         let (to, level) = self
             .rpc
             .read_destination(RouteKey::position(&start, &name), level);
-        let request = call::Scan(Box::new(ScanRequest { level, ..request }));
-        let page = self.rpc.call(to, request).await;
-        page.map_err(|error| error.at(&bucket))
+        let request = Box::new(ScanRequest { level, ..request });
+        let at_bucket = |error: Error| error.at(&bucket);
+        let Mode::Versions(before) = mode else {
+            return self
+                .rpc
+                .call(to, call::Scan(request))
+                .await
+                .map_err(at_bucket);
+        };
+        let versions = call::ScanVersions {
+            request: request.clone(),
+            before,
+        };
+        match self.rpc.call(to, versions).await {
+            Err(error) if error.is_unknown_request() => {}
+            page => return page.map_err(at_bucket),
+        }
+        let keys = self.rpc.call(to, call::Scan(request.clone())).await;
+        self.add_versions(keys.map_err(at_bucket)?, &request, before)
+            .await
+    }
+
+    /// Makes the page of `ScanVersions` for a node before 0.29, with one request for each key that
+    /// has old versions.
+    async fn add_versions(
+        self,
+        mut page: ScanPage,
+        request: &ScanRequest,
+        before: Option<FileVersion>,
+    ) -> Result<ScanPage> {
+        for ScanItem { key, entry } in std::mem::take(&mut page.items) {
+            if page.items.len() >= request.limit as usize {
+                page.next = Some(key.into());
+                break;
+            }
+            let ScanEntry::Object { file, old_versions } = entry else {
+                page.items.push(ScanItem { key, entry });
+                continue;
+            };
+            let mut files = vec![file];
+            if old_versions > 0 {
+                let path = DfsPath::parse(&format!("{}/{key}", request.bucket))?;
+                match self
+                    .client
+                    .fs()
+                    .versions(&path, ReadLevel::Linearizable)
+                    .await
+                {
+                    Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => {}
+                    Err(error) if lacks_permission(&error) => {}
+                    all => files = all?,
+                }
+            }
+            let before = before.filter(|_| key.as_bytes() == request.from);
+            for (index, file) in files.into_iter().enumerate() {
+                let follows = before.is_none_or(|end| (1..end.0).contains(&file.version.0));
+                if follows && file.kind() == Kind::File {
+                    let entry = ScanEntry::Version {
+                        file,
+                        is_latest: index == 0,
+                    };
+                    page.items.push(ScanItem {
+                        key: key.clone(),
+                        entry,
+                    });
+                }
+            }
+        }
+        Ok(page)
+    }
+}
+
+/// Returns the number of the last version on a page, if its key has older ones.
+fn unfinished_key(page: &ScanPage) -> Option<FileVersion> {
+    let ScanItem { key, entry } = page.items.last()?;
+    match entry {
+        ScanEntry::Version { file, .. } if page.next.as_deref() == Some(key.as_bytes()) => {
+            Some(file.version)
+        }
+        _ => None,
     }
 }
 

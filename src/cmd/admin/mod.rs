@@ -9,6 +9,7 @@ pub(crate) mod events;
 pub(crate) mod explain;
 pub(crate) mod fsck;
 pub(crate) mod gc;
+pub(crate) mod lifecycle;
 pub(crate) mod node;
 mod node_names;
 pub(crate) mod recover;

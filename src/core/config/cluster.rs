@@ -3,7 +3,7 @@
 //!
 //! A value is a number of milliseconds, bytes or items, or 1 for yes and 0 for no. Those of files
 //! are fields of the policy of `/`. The others are in the root group's cluster record, and override
-//! each node's own. A node has no value of its own for a yes/no setting.
+//! each node's own. A node has no value of its own for a yes/no setting or `lifecycle_day`.
 
 use crate::config::units::{exact_duration, exact_size, parse_duration, parse_size};
 use crate::config::values::{count, millis, yes_or_no};
@@ -18,6 +18,7 @@ use std::time::Duration;
 
 const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
+const DAY: u64 = 24 * 60 * MINUTE;
 /// The most that a count can be, as in a settings file.
 const COUNT_MAX: u64 = u32::MAX as u64;
 /// A known name is suggested for an unknown one that is at least this similar, out of 1.
@@ -72,6 +73,7 @@ settings! {
     EncryptedDisks: "encrypted_disks", Boolean, 0;
     S3PublicWrites: "s3_public_writes", Boolean, 0;
     S3SignatureV2: "s3_signature_v2", Boolean, 1;
+    LifecycleDay: "lifecycle_day", Milliseconds, DAY;
 }
 
 /// What a setting's number counts.
@@ -137,6 +139,7 @@ impl Setting {
             Setting::KeepVersions => (0..=l::VERSIONS_MAX.into(), LIMIT),
             Setting::Grace | Setting::KeepFor => (0..=u64::MAX, LIMIT),
             Setting::UploadTtl => (MINUTE..=u64::MAX, "uploads would expire while they run"),
+            Setting::LifecycleDay => (SECOND..=DAY, "it only shortens a day for tests"),
             Setting::EncryptedDisks | Setting::S3PublicWrites | Setting::S3SignatureV2 => {
                 (0..=1, LIMIT)
             }
@@ -248,6 +251,9 @@ impl Setting {
             Setting::S3PublicWrites if to > from => {
                 "the owner of a bucket can let requests without a signature write to it"
             }
+            Setting::LifecycleDay if to < from => {
+                "the lifecycle rules of all buckets delete objects and versions that much sooner"
+            }
             Setting::S3SignatureV2 if to < from => {
                 "URLs and forms that boto3 has signed with its default settings stop working"
             }
@@ -330,7 +336,8 @@ mod tests {
     fn every_number_is_a_key_of_the_settings_file_and_every_default_reads_back() {
         for setting in Setting::ALL {
             let is_key = KEYS.iter().any(|(_, name, _)| *name == setting.name());
-            assert_eq!(is_key, setting.unit() != Unit::Boolean);
+            let is_shared = setting.unit() == Unit::Boolean || setting == Setting::LifecycleDay;
+            assert_eq!(is_key, !is_shared);
             let default = setting.default_value();
             assert_eq!(setting.parse(&setting.format(default)), Ok(default));
             let policy = setting.with_value(Policy::default(), Some(default));

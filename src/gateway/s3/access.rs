@@ -1,11 +1,13 @@
 //! Applies a bucket's policy and its public access block. Only this module makes a [`Context`]. The
 //! guard calls it for the target of every request, and an operation for each further key.
 
+mod private;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dfs_client::types::{DfsPath, ETag};
-use dfs_client::{Code, Error};
+use dfs_client::types::{DfsPath, VersionId};
+use dfs_client::{Code, Error, Object};
 use dfs_gateway_server::bucket::BucketConfig;
 use dfs_gateway_server::policy::{Action, Fact, Facts, Resource, Verdict};
 use dfs_gateway_server::{Key as AccessKey, Peer, error_for_caller};
@@ -15,7 +17,8 @@ use s3s::{S3Error, S3Result, s3_error};
 use crate::context::{Context, LEVEL, Shared, not_public};
 use crate::error::by_code;
 use crate::key::Key;
-use crate::tags;
+use crate::lock::Lock;
+use crate::{lock, tags};
 
 /// Who has sent a request.
 pub(crate) struct Requester<'a> {
@@ -33,7 +36,7 @@ pub(crate) struct Need<'a> {
     pub(crate) action: Action,
     /// `None`: the bucket itself.
     pub(crate) key: Option<&'a str>,
-    pub(crate) version: Option<ETag>,
+    pub(crate) version: Option<VersionId>,
     pub(crate) facts: Facts<'a>,
 }
 
@@ -41,7 +44,7 @@ impl<'a> Need<'a> {
     pub(crate) fn on_object(
         action: Action,
         key: &'a str,
-        version: Option<ETag>,
+        version: Option<VersionId>,
         headers: &'a HeaderMap,
     ) -> Need<'a> {
         let facts = Facts {
@@ -54,6 +57,21 @@ impl<'a> Need<'a> {
             version,
             facts,
         }
+    }
+
+    /// Returns this need, and that of a bypass of governance mode if the request asks for one. An
+    /// Allow acts as the bucket's owner, whom the shard lets bypass.
+    pub(crate) fn with_bypass(self, headers: &HeaderMap) -> Vec<Need<'a>> {
+        let can_bypass = self.action == Action::PutObjectRetention
+            || self.action == Action::DeleteObject && self.version.is_some();
+        let mut needs = vec![self];
+        if can_bypass && lock::has_bypass(headers) {
+            needs.push(Need {
+                action: Action::BypassGovernanceRetention,
+                ..self
+            });
+        }
+        needs
     }
 }
 
@@ -99,10 +117,14 @@ impl Requester<'_> {
                 .gateway
                 .grant(self.key.as_deref(), bucket, owner)
         };
-        let key = is_allowed
-            .then(grant)
-            .flatten()
-            .or_else(|| self.key.clone());
+        let mut grant = is_allowed.then(grant).flatten();
+        if config.is_shared
+            && let (Some(own), Some(lent)) = (&self.key, &grant)
+            && Box::pin(are_private(own, lent, bucket, needs)).await?
+        {
+            grant = None;
+        }
+        let key = grant.or_else(|| self.key.clone());
         Ok(key.map(|key| Context {
             checked_tags,
             ..self.context(key)
@@ -140,7 +162,7 @@ impl Requester<'_> {
         &self,
         bucket: &DfsPath,
         key: &str,
-        version: Option<ETag>,
+        version: Option<VersionId>,
     ) -> S3Result<Option<(DfsPath, Bytes)>> {
         let Ok(Key { path, .. }) = Key::parse(bucket.clone(), key) else {
             return Ok(None);
@@ -148,8 +170,8 @@ impl Requester<'_> {
         let node = self.shared.gateway.node_client();
         let found = match version {
             None => node.fs().xattrs(&path, LEVEL).await,
-            Some(etag) => {
-                let opened = node.objects().open(&path, Some(etag.version), LEVEL).await;
+            Some(_) => {
+                let opened = node.objects().open_version(&path, version).await;
                 opened.map(|object| object.xattrs().clone())
             }
         };
@@ -167,10 +189,28 @@ impl Requester<'_> {
             own_key: self.key.clone(),
             is_anonymous: self.is_by_acl,
             checked_tags: None,
+            lifecycle: None,
             peer: self.peer.clone(),
             shared: self.shared.clone(),
         }
     }
+}
+
+/// Returns whether all actions need the caller's own permissions instead of the grant.
+async fn are_private(
+    own: &AccessKey,
+    grant: &AccessKey,
+    bucket: &DfsPath,
+    needs: &[Need<'_>],
+) -> S3Result<bool> {
+    for need in needs {
+        let key = need.key.or(need.facts.prefix).unwrap_or_default();
+        let is_private = private::needs_own_key(own, grant, bucket, need.action, key);
+        if !is_private.await.map_err(unreadable)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Returns the documents that a request must obey.
@@ -189,12 +229,7 @@ pub(crate) async fn authorize(
     bucket: &DfsPath,
     needs: &[Need<'_>],
 ) -> S3Result<Context> {
-    let requester = Requester {
-        shared: &cx.shared,
-        peer: &cx.peer,
-        key: cx.own_key.clone(),
-        is_by_acl: cx.is_anonymous,
-    };
+    let requester = requester_of(cx);
     let config = config(&cx.shared, bucket).await?;
     requester
         .authorize(bucket, &config, needs)
@@ -206,12 +241,23 @@ pub(crate) async fn authorize(
 pub(crate) async fn source(
     cx: &Context,
     headers: &HeaderMap,
-) -> S3Result<(Context, Key, Option<ETag>)> {
+) -> S3Result<(Context, Key, Option<VersionId>)> {
     let (bucket, key, version) = crate::context::copy_source(headers)?;
     let need = Need::on_object(Action::GetObject, &key, version, headers);
     let reader = authorize(cx, &cx.bucket(&bucket)?, &[need]).await?;
     let key = reader.existing_key(&bucket, &key).await?;
     Ok((reader, key, version))
+}
+
+/// Returns the tags of an object, or none if its bucket has no policy that could test them.
+pub(crate) async fn tags_under_policy(cx: &Context, key: &Key) -> S3Result<Bytes> {
+    if config(&cx.shared, &key.bucket).await?.policy.is_none() {
+        return Ok(Bytes::new());
+    }
+    let found = requester_of(cx)
+        .tags_of(&key.bucket, key.relative_path(), None)
+        .await?;
+    Ok(found.map(|(_, tags)| tags).unwrap_or_default())
 }
 
 /// Returns whether the policy is more generous with an action at one key than at another.
@@ -240,6 +286,46 @@ pub(crate) async fn gains(
     Ok(before != after && (before == Verdict::Deny || after == Verdict::Allow))
 }
 
+/// Returns the parts of a version's lock that the reader of its content may see.
+pub(crate) async fn visible_lock(
+    cx: &Context,
+    key: &Key,
+    object: &Object,
+    headers: &HeaderMap,
+) -> S3Result<Lock> {
+    let retention = object.file().retention().map(|it| (it.mode, it.until));
+    let legal_hold = object.file().has_legal_hold().then_some(true);
+    if cx.is_anonymous || retention.is_none() && legal_hold.is_none() {
+        return Ok(Lock::default());
+    }
+    let config = config(&cx.shared, &key.bucket).await?;
+    let tags = tags::encoded(object.xattrs());
+    let facts = Facts {
+        headers: Fact::Known(headers),
+        existing_tags: Fact::Known(&tags),
+        ..Facts::default()
+    };
+    let may = |action| {
+        let resource = Resource::Object(key.relative_path());
+        let buckets = cx.shared.gateway.buckets();
+        match buckets.verdict(
+            &config,
+            cx.own_key.as_deref(),
+            &cx.peer,
+            action,
+            resource,
+            facts,
+        ) {
+            Verdict::Undecided => !cx.access_key.is_grant(),
+            verdict => verdict == Verdict::Allow,
+        }
+    };
+    Ok(Lock {
+        retention: retention.filter(|_| may(Action::GetObjectRetention)),
+        legal_hold: legal_hold.filter(|_| may(Action::GetObjectLegalHold)),
+    })
+}
+
 /// Fails with 403 unless the request may set a public ACL, which its key must sign.
 pub(crate) async fn require_public_acls(cx: &Context, bucket: &DfsPath) -> S3Result<()> {
     if cx.own_key.is_none() {
@@ -261,4 +347,13 @@ pub(crate) fn unreadable(error: Error) -> S3Error {
         "the bucket cannot be read now",
     );
     by_code(&bare.hint("try again, or see `dfs status`"))
+}
+
+fn requester_of(cx: &Context) -> Requester<'_> {
+    Requester {
+        shared: &cx.shared,
+        peer: &cx.peer,
+        key: cx.own_key.clone(),
+        is_by_acl: cx.is_anonymous,
+    }
 }

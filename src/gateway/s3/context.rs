@@ -4,15 +4,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dfs_client::types::{self, DfsPath, Kind, Precondition, ReadLevel, Uid};
+use dfs_client::types::{self, DfsPath, Kind, Precondition, ReadLevel, Uid, VersionId, Versioning};
 use dfs_client::{
-    AttrChanges, DirInfo, EntryInfo, Fs, Object, Objects, Op, OpIds, Reason, XattrChange,
+    AttrChanges, DirInfo, EntryInfo, Fs, Object, Objects, Op, OpIds, Reason, VersionStep,
+    VersioningReason, XattrChange,
 };
+use dfs_gateway_server::bucket::lifecycle::Lifecycle;
 use dfs_gateway_server::{Gateway, Key as AccessKey, Peer};
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use s3s::{S3Error, S3ErrorCode, S3Result, dto, s3_error};
 
-use crate::error::{by_code, no_such_bucket, not_implemented, printable, to_s3};
+use crate::error::{
+    by_code, no_such_bucket, not_implemented, of_versioning, printable, to_s3, with_header,
+};
 use crate::key::Key;
 use crate::public::{self, Subject};
 use crate::{etag, metadata, tags};
@@ -62,6 +66,8 @@ pub(crate) struct Context {
     pub(crate) checked_tags: Option<(DfsPath, Bytes)>,
     /// The request has no signature, and reads what `access_key` has published.
     pub(crate) is_anonymous: bool,
+    /// The rules of the request's bucket. Only the context that the guard has made has them.
+    pub(crate) lifecycle: Option<Arc<Lifecycle>>,
     pub(crate) peer: Peer,
     pub(crate) shared: Arc<Shared>,
 }
@@ -130,7 +136,7 @@ impl Context {
     }
 
     /// Opens the current or a given version of the object at a key that is no marker.
-    pub(crate) async fn open(&self, key: &Key, version: Option<types::ETag>) -> S3Result<Object> {
+    pub(crate) async fn open(&self, key: &Key, version: Option<VersionId>) -> S3Result<Object> {
         let opened = self.open_key(key, version).await;
         // A read does not say which part of a path is missing.
         if matches!(&opened, Err(error) if *error.code() == S3ErrorCode::NoSuchKey) {
@@ -139,28 +145,130 @@ impl Context {
         opened
     }
 
-    /// Like [`Context::open`], but always one request: a missing bucket is `NoSuchKey` too.
-    pub(crate) async fn open_key(
-        &self,
-        key: &Key,
-        version: Option<types::ETag>,
-    ) -> S3Result<Object> {
-        let number = version.map(|etag| etag.version);
-        let opened = self.objects().open(&key.path, number, LEVEL).await;
-        let object = opened.map_err(|error| key.read_error(error))?;
+    /// Like [`Context::open`], but without a request for the bucket: a missing bucket is `NoSuchKey` too.
+    pub(crate) async fn open_key(&self, key: &Key, version: Option<VersionId>) -> S3Result<Object> {
+        let object = match self.objects().open_version(&key.path, version).await {
+            Ok(object) => object,
+            // Boxed, because few requests get here.
+            Err(error) => return Err(Box::pin(self.read_error(key, version, error)).await),
+        };
         if object.file().kind() != Kind::File {
             return Err(key.not_found());
         }
         self.require_published(|| etag::of(object.file()), object.xattrs())?;
         self.require_checked_tags(key, object.xattrs())?;
-        match version {
-            // An earlier file of this name had a version with the same number.
-            Some(wanted) if wanted != object.file().etag() => Err(s3_error!(
-                NoSuchVersion,
-                "the object has no version {wanted}; ListObjectVersions shows those that are kept"
-            )),
-            _ => Ok(object),
+        Ok(object)
+    }
+
+    /// Like [`Context::open`], for the source of a copy.
+    pub(crate) async fn open_source(
+        &self,
+        key: &Key,
+        version: Option<VersionId>,
+    ) -> S3Result<Object> {
+        self.open(key, version)
+            .await
+            .map_err(|error| match error.code() {
+                S3ErrorCode::MethodNotAllowed => s3_error!(
+                    InvalidRequest,
+                    "the source is a delete marker; name a version with content"
+                ),
+                _ => error,
+            })
+    }
+
+    /// Translates the error of a read, and describes the delete marker that has caused it.
+    async fn read_error(
+        &self,
+        key: &Key,
+        version: Option<VersionId>,
+        error: dfs_client::Error,
+    ) -> S3Error {
+        let error = key.read_error(error);
+        let may_be_marker = match error.code() {
+            S3ErrorCode::MethodNotAllowed => true,
+            S3ErrorCode::NoSuchKey if version.is_none() && !self.is_anonymous => {
+                self.is_versioned(&key.bucket).await
+            }
+            _ => return error,
+        };
+        let mut marker = None;
+        if may_be_marker {
+            let found = self
+                .access_key
+                .client()
+                .versioning()
+                .stat(&key.path, version, LEVEL)
+                .await;
+            marker = found.ok().filter(|file| file.kind() == Kind::DeleteMarker);
         }
+        let mut headers = vec![(
+            "x-amz-delete-marker",
+            marker.is_some().to_string().into_bytes(),
+        )];
+        if let Some(marker) = marker {
+            headers
+                .extend(etag::shown_id(&marker, version).map(|id| ("x-amz-version-id", id.into())));
+            let mut date = Vec::new();
+            if version.is_some()
+                && etag::modified(&marker)
+                    .format(dto::TimestampFormat::HttpDate, &mut date)
+                    .is_ok()
+            {
+                headers.extend([("last-modified", date), ("allow", "DELETE".into())]);
+            }
+        }
+        headers.into_iter().fold(error, |error, (name, value)| {
+            let value = HeaderValue::try_from(value).expect("the text is printable ASCII");
+            with_header(error, HeaderName::from_static(name), value)
+        })
+    }
+
+    /// Returns whether responses should describe versions. The answer may be a second old.
+    pub(crate) async fn is_versioned(&self, bucket: &DfsPath) -> bool {
+        self.shared
+            .gateway
+            .buckets()
+            .is_versioned(bucket)
+            .await
+            .unwrap_or(true)
+    }
+
+    /// Returns the versioning of a bucket, also for an access key that is limited to a path below it.
+    /// It checks no permission.
+    pub(crate) async fn versioning(&self, bucket: &DfsPath) -> S3Result<Option<Versioning>> {
+        let state = self
+            .shared
+            .gateway
+            .node_client()
+            .versioning()
+            .state(bucket)
+            .await;
+        state.map_err(|error| to_s3(error, bucket))
+    }
+
+    /// Fails with 400 unless a bucket has Object Lock.
+    pub(crate) async fn require_object_lock(&self, bucket: &DfsPath) -> S3Result<()> {
+        self.stat_bucket(bucket).await?;
+        match self.versioning(bucket).await? {
+            Some(Versioning::Locked(_)) => Ok(()),
+            _ => Err(of_versioning(VersioningReason::NoObjectLock, bucket)),
+        }
+    }
+
+    /// Changes one version of an object.
+    pub(crate) async fn change_version(
+        &self,
+        key: &Key,
+        version: types::ETag,
+        step: VersionStep,
+    ) -> dfs_client::Result<()> {
+        let versioning = self.access_key.client().versioning();
+        let id = Some(VersionId::ETag(version));
+        versioning
+            .change(&key.path, id, step, &OpIds::Automatic)
+            .await
+            .map(drop)
     }
 
     /// Fails if a request without a signature has opened something that is not public. The guard
@@ -188,13 +296,16 @@ impl Context {
         }
     }
 
-    /// Reads a key that ends in `/`. It has no versions, so any `version` is `NoSuchKey`.
+    /// Reads a key that ends in `/`. It has no versions, so any id but `null` is `NoSuchKey`.
     pub(crate) async fn open_marker(
         &self,
         key: &Key,
-        version: Option<types::ETag>,
+        version: Option<VersionId>,
     ) -> S3Result<Marker> {
-        let attrs = self.marker_attrs(key).await?.filter(|_| version.is_none());
+        let attrs = self
+            .marker_attrs(key)
+            .await?
+            .filter(|_| etag::is_null_or_absent(version));
         let attrs = attrs.ok_or_else(|| key.not_found())?;
         let xattrs = match attrs.xattrs {
             Some(_) => self.fs().xattrs(&key.path, LEVEL).await,
@@ -336,7 +447,7 @@ impl Context {
 
 /// Returns the bucket, key and version that `x-amz-copy-source` names. Unlike s3s, it takes `+` for
 /// a space, which is how s5cmd writes one; see `findings/s5cmd-copy-source.sh`.
-pub(crate) fn copy_source(headers: &HeaderMap) -> S3Result<(String, String, Option<types::ETag>)> {
+pub(crate) fn copy_source(headers: &HeaderMap) -> S3Result<(String, String, Option<VersionId>)> {
     let header = headers.get("x-amz-copy-source");
     let text = header.and_then(|value| str::from_utf8(value.as_bytes()).ok());
     let source = dto::CopySource::parse(&text.unwrap_or_default().replace('+', "%20"))

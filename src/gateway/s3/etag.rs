@@ -8,7 +8,9 @@
 //!
 //! The suffix keeps clients from taking an ETag for an MD5.
 
-use dfs_client::types::{self, FileInfo, ImportedFrom, Precondition, S3Checksum};
+use dfs_client::types::{self, FileInfo, Precondition, S3Checksum, VersionHistory, VersionId};
+use dfs_client::{Effect, OpOutput};
+use dfs_gateway_server::bucket::lifecycle::last_modified;
 use hex_simd::AsciiCase;
 use s3s::{S3Result, dto, s3_error};
 use time::OffsetDateTime;
@@ -18,6 +20,9 @@ const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
 
 /// Ends the ETag of a file that has no MD5.
 const NATIVE_SUFFIX: &str = "-1";
+
+/// The id of a version that was written while versioning was not enabled.
+pub(crate) const NULL: &str = "null";
 
 /// Returns the ETag of a file version.
 pub(crate) fn of(file: &FileInfo) -> dto::ETag {
@@ -64,30 +69,57 @@ pub(crate) fn parse_checksum(text: &str) -> Option<S3Checksum> {
     (of_checksum(checksum).value() == text).then_some(checksum)
 }
 
-/// Returns the version id of a file version.
-pub(crate) fn version_id(native: types::ETag) -> String {
-    native.to_string()
+/// Returns the text of a version id.
+pub(crate) fn version_id(native: types::ETag, is_null: bool) -> String {
+    if is_null {
+        NULL.to_owned()
+    } else {
+        native.to_string()
+    }
 }
 
-/// Parses a version id. Returns `None` for the current version, which `null` also names.
-pub(crate) fn parse_version_id(text: Option<&str>) -> S3Result<Option<types::ETag>> {
+/// Returns the id of a version for a response: the one that the request has named, or else its own
+/// if its key was changed in a versioned bucket.
+pub(crate) fn shown_id(file: &FileInfo, named: Option<VersionId>) -> Option<String> {
+    let is_versioned = file.attrs.extensions.contains::<VersionHistory>();
+    Some(
+        match named.or_else(|| is_versioned.then(|| file.version_id()))? {
+            VersionId::ETag(native) => version_id(native, false),
+            id => version_id(file.content_etag(), id == VersionId::Null),
+        },
+    )
+}
+
+/// Returns the id of a new version. As in AWS, a write never responds with `null`.
+pub(crate) fn written_id(output: &OpOutput) -> Option<String> {
+    let has_id = matches!(output.effect, Effect::WrittenVersion { is_null: false, .. });
+    has_id.then(|| version_id(output.etag, false))
+}
+
+/// Returns whether an id selects a key that ends in `/`, which is never versioned.
+pub(crate) fn is_null_or_absent(id: Option<VersionId>) -> bool {
+    matches!(id, None | Some(VersionId::Null))
+}
+
+/// Parses a version id, if there is one.
+pub(crate) fn parse_version_id(text: Option<&str>) -> S3Result<Option<VersionId>> {
     match text {
-        None | Some("null") => Ok(None),
-        Some(text) => types::ETag::parse(text).map(Some).ok_or_else(|| {
-            s3_error!(
-                InvalidArgument,
-                "{text:?} is not a version id; ListObjectVersions shows them"
-            )
-        }),
+        None => Ok(None),
+        Some(NULL) => Ok(Some(VersionId::Null)),
+        Some(text) => types::ETag::parse(text)
+            .map(|it| Some(VersionId::ETag(it)))
+            .ok_or_else(|| {
+                s3_error!(
+                    InvalidArgument,
+                    "{text:?} is not a version id; ListObjectVersions shows them"
+                )
+            }),
     }
 }
 
 /// Returns `Last-Modified`: the time of the commit, or for an imported object that of its source.
 pub(crate) fn modified(file: &FileInfo) -> dto::Timestamp {
-    let committed = file.committed();
-    let source = file.attrs.extensions.get::<ImportedFrom>();
-    // With a time in the future, `If-Modified-Since` would miss the next versions.
-    time(source.map_or(committed, |source| source.modified.min(committed)))
+    time(last_modified(file))
 }
 
 /// Returns a time in whole seconds, so that a listing and `Last-Modified` agree. A time that HTTP
@@ -95,6 +127,15 @@ pub(crate) fn modified(file: &FileInfo) -> dto::Timestamp {
 pub(crate) fn time(time: types::Timestamp) -> dto::Timestamp {
     let time = OffsetDateTime::from_unix_timestamp(time.seconds().max(0));
     time.unwrap_or(OffsetDateTime::UNIX_EPOCH).into()
+}
+
+/// Like [`time()`], with the fraction of the second.
+pub(crate) fn exact_time(exact: types::Timestamp) -> dto::Timestamp {
+    let whole = OffsetDateTime::from(time(exact));
+    whole
+        .replace_nanosecond(exact.nanos())
+        .unwrap_or(whole)
+        .into()
 }
 
 #[cfg(test)]

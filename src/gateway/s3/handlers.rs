@@ -71,6 +71,13 @@ macro_rules! operations {
                 run(request, delete).await.map(S3Response::new)
             }
 
+            async fn list_object_versions(
+                &self,
+                request: S3Request<dto::ListObjectVersionsInput>,
+            ) -> S3Result<S3Response<dto::ListObjectVersionsOutput>> {
+                run(request, list::list_object_versions).await
+            }
+
             async fn get_object(
                 &self,
                 request: S3Request<dto::GetObjectInput>,
@@ -112,6 +119,7 @@ operations! {
     bucket::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput;
     bucket::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
     bucket::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
+    bucket::put_bucket_versioning(PutBucketVersioningInput) -> PutBucketVersioningOutput;
     bucket::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput;
     bucket::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput;
     bucket::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput;
@@ -128,7 +136,10 @@ operations! {
     bucket::delete_public_access_block(DeletePublicAccessBlockInput) -> DeletePublicAccessBlockOutput;
     bucket::get_bucket_policy_status(GetBucketPolicyStatusInput) -> GetBucketPolicyStatusOutput;
     bucket::get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput) -> GetBucketLifecycleConfigurationOutput;
+    bucket::put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput) -> PutBucketLifecycleConfigurationOutput;
+    bucket::delete_bucket_lifecycle(DeleteBucketLifecycleInput) -> DeleteBucketLifecycleOutput;
     bucket::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput;
+    bucket::put_object_lock_configuration(PutObjectLockConfigurationInput) -> PutObjectLockConfigurationOutput;
     bucket::get_bucket_replication(GetBucketReplicationInput) -> GetBucketReplicationOutput;
     bucket::get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput;
     bucket::get_bucket_ownership_controls(GetBucketOwnershipControlsInput) -> GetBucketOwnershipControlsOutput;
@@ -137,7 +148,6 @@ operations! {
     bucket::delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput;
     list::list_objects(ListObjectsInput) -> ListObjectsOutput;
     list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
-    list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;
     object::copy_object(CopyObjectInput) -> CopyObjectOutput;
     object::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
     object::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
@@ -145,6 +155,10 @@ operations! {
     object::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;
     object::put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput;
     object::delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput;
+    object::get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput;
+    object::put_object_retention(PutObjectRetentionInput) -> PutObjectRetentionOutput;
+    object::get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput;
+    object::put_object_legal_hold(PutObjectLegalHoldInput) -> PutObjectLegalHoldOutput;
     multipart::create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput;
     multipart::upload_part(UploadPartInput) -> UploadPartOutput;
     multipart::upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput;

@@ -13,9 +13,11 @@
 //! | `bucket/`, `object/`, `list`, `multipart/` | the operations |
 //! | `acl` | the ACLs `private`, `public-read` and `public-read-write` |
 //! | `access` | applies the bucket's policy and public access block |
+//! | `expiration` | the headers that announce what lifecycle rules will do |
 //! | `context` | the access key of a request, and the paths that its names refer to |
 //! | `body` | a request body that verifies its length and checksums |
 //! | `metadata`, `tags`, `public` | headers, tags and `public-read` as extended attributes |
+//! | `lock` | retentions and legal holds as headers |
 //! | `encryption` | `x-amz-server-side-encryption`, which needs encrypted disks |
 //! | `conditions` | `If-Match` and its relatives |
 //! | `key`, `etag`, `checksum`, `error` | conversions between the values of S3 and of dfs |
@@ -32,10 +34,12 @@ mod context;
 mod encryption;
 mod error;
 mod etag;
+mod expiration;
 mod guard;
 mod handlers;
 mod key;
 mod list;
+mod lock;
 mod metadata;
 mod multipart;
 mod object;

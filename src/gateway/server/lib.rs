@@ -17,6 +17,7 @@
 //! | `metrics` | [`Metrics`]: counts connections, requests and bytes |
 //! | `gateway` | [`Gateway`]: finds an access key, and the client that acts for it |
 //! | `bucket/` | the documents that configure a bucket |
+//! | `expiry/` | applies lifecycle rules, on a schedule or once |
 //! | `policy/` | parses and evaluates bucket policies |
 //! | `key`, `local_node` | [`Key`] and [`LocalNode`] |
 
@@ -26,6 +27,7 @@ mod body;
 pub mod bucket;
 mod connection;
 mod entity_tag;
+pub mod expiry;
 mod gateway;
 mod handler;
 mod key;

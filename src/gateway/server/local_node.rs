@@ -17,7 +17,12 @@ pub trait LocalNode: Send + Sync + 'static {
     fn audit_rejection(&self, id: &str, remote: SocketAddr);
 
     /// Returns whether a yes/no setting of the cluster is `yes`.
-    fn is_enabled(&self, setting: Setting) -> bool;
+    fn is_enabled(&self, setting: Setting) -> bool {
+        self.setting(setting) != 0
+    }
+
+    /// Returns the value of a setting of the cluster.
+    fn setting(&self, setting: Setting) -> u64;
 
     /// Records a gateway's own decision in the audit log. Without a `caller`, the client is anonymous.
     fn audit(

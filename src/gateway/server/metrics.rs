@@ -27,6 +27,7 @@ pub struct Metrics {
     received_bytes: Family<[Label; 1], Counter>,
     sent_bytes: Family<[Label; 1], Counter>,
     key_lookups: Family<[Label; 1], Counter>,
+    lifecycle: Family<[Label; 1], Counter>,
 }
 
 impl Default for Metrics {
@@ -40,6 +41,7 @@ impl Default for Metrics {
             received_bytes: Family::default(),
             sent_bytes: Family::default(),
             key_lookups: Family::default(),
+            lifecycle: Family::default(),
         }
     }
 }
@@ -59,6 +61,8 @@ impl Metrics {
         registry.register("sent_bytes", help, self.sent_bytes.clone());
         let help = "Requests whose access key had a cached client (hit) or needed one (miss)";
         registry.register("key_cache_lookups", help, self.key_lookups.clone());
+        let help = "Versions and uploads that were due by a lifecycle rule";
+        registry.register("lifecycle_actions", help, self.lifecycle.clone());
     }
 
     /// Returns the instruments of the gateway with this name.
@@ -71,6 +75,14 @@ impl Metrics {
             connections: self.connections.get_or_create_owned(&labels),
             received_bytes: self.received_bytes.get_or_create_owned(&labels),
             sent_bytes: self.sent_bytes.get_or_create_owned(&labels),
+        }
+    }
+
+    pub(crate) fn record_lifecycle(&self, counts: impl IntoIterator<Item = (&'static str, u64)>) {
+        for (result, count) in counts {
+            self.lifecycle
+                .get_or_create(&[("result", result)])
+                .inc_by(count);
         }
     }
 

@@ -81,9 +81,9 @@ impl NodeHandle {
         self.node.auth.audit().record(&event);
     }
 
-    /// Returns whether a yes/no setting of the cluster is `yes`.
-    pub fn is_enabled(&self, setting: Setting) -> bool {
-        self.node.cluster.setting(setting) != 0
+    /// Returns the value of a setting of the cluster.
+    pub fn setting(&self, setting: Setting) -> u64 {
+        self.node.cluster.setting(setting)
     }
 
     /// Records a gateway's own decision in the audit log. Without a `caller`, the client is anonymous.

@@ -130,6 +130,18 @@ impl WallClock {
         self.read().majority.is_some()
     }
 
+    /// Returns the time by which data may be deleted: the host's clock, if a majority has agreed with it.
+    pub(crate) fn confirmed(&self) -> Option<WallTime> {
+        let ClockReport {
+            host,
+            majority,
+            is_agreed,
+        } = self.read();
+        let has_majority = is_agreed || self.state.lock().is_alone;
+        let is_close = host.0.abs_diff(majority?.0) <= SKEW_MS_MAX;
+        (has_majority && is_close).then_some(host)
+    }
+
     /// Returns the host's clock minus majority time, if the two do not agree. They agree again at
     /// half of the allowed skew, so that the result does not flap.
     pub(crate) fn error_ms(&self) -> Option<i64> {
@@ -247,6 +259,29 @@ mod tests {
             (vec![i64::MAX, 2, 1, i64::MIN, 3], 5, Some(2)),
         ] {
             assert_eq!(majority_offset(offsets, members), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_clock_that_agrees_with_a_majority_is_confirmed() {
+        let (env, _handles) = dfs_env::sim::env(1);
+        let clock = WallClock::new(&env);
+        assert_eq!(clock.confirmed(), None);
+        let host = env.clock.wall();
+        for (ahead_ms, is_agreed, expected) in [
+            (0, false, None),
+            (HOUR_MS, true, None),
+            (0, true, Some(host)),
+        ] {
+            let majority = Some(WallTime(host.0 - ahead_ms));
+            let mut response = Extensions::default();
+            response.set(&ClockReport {
+                host,
+                majority,
+                is_agreed,
+            });
+            clock.adopt(&response, clock.uptime_ms());
+            assert_eq!(clock.confirmed(), expected);
         }
     }
 

@@ -15,6 +15,7 @@ use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, Page, Resolved,
 };
+use crate::read::lifecycle::LifecycleInfo;
 use crate::read::lock_query::{LockInfo, LockQuery, LockResponse};
 use crate::read::scan::{ScanPage, ScanRequest};
 use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
@@ -72,6 +73,7 @@ calls! {
         -> ScanPage { Scan(page) => page }
     StatVersion { path: DfsPath, version: Option<types::VersionId>, level: ReadLevel }
         -> FileInfo { Stat(EntryInfo::File(file)) => file }
+    Lifecycle { bucket: DfsPath } -> LifecycleInfo { Lifecycle(info) => info }
     Find(request: Box<FindRequest>) -> FindPage { Find(page) => page }
     Xattrs { path: DfsPath, level: ReadLevel } -> types::Xattrs { Xattrs(xattrs) => xattrs }
     Policy { path: DfsPath, level: ReadLevel }

@@ -5,6 +5,7 @@ pub(crate) mod find;
 pub mod glob;
 pub(crate) mod in_snapshot;
 pub(crate) mod info;
+pub(crate) mod lifecycle;
 pub(crate) mod lock_query;
 pub(crate) mod routes;
 pub(crate) mod scan;

@@ -8,7 +8,8 @@ use dfs_core::types::{DfsPath, SecretKey};
 use dfs_env::Env;
 use dfs_env::real::limits::spare_open_files;
 use dfs_gateway_s3::S3Options;
-use dfs_gateway_server::bucket::Cors;
+use dfs_gateway_server::bucket::{Cors, DIRECTORY_DEFAULT};
+use dfs_gateway_server::expiry::run_on_schedule;
 use dfs_gateway_server::{Gateway, Listener, LocalNode, Tls};
 use dfs_node::NodeHandle;
 use futures::future::{BoxFuture, OptionFuture, join_all};
@@ -22,8 +23,6 @@ const CONNECTIONS_MAX: u64 = 4_096;
 const CONNECTIONS_MIN: u64 = 64;
 /// Interval between checks whether the node has renewed its certificate.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The directory of the buckets, unless `s3_directory` is set.
-const S3_DIRECTORY_DEFAULT: &str = "/s3";
 
 /// The gateways of a node, bound but not yet serving.
 pub(super) struct Gateways {
@@ -102,7 +101,7 @@ impl Gateways {
         };
         let directory = match self.config.s3_directory {
             Some(directory) => directory,
-            None => DfsPath::parse(S3_DIRECTORY_DEFAULT)?,
+            None => DfsPath::parse(DIRECTORY_DEFAULT)?,
         };
         let gateway = Gateway::new(
             env.clone(),
@@ -141,7 +140,7 @@ impl Gateways {
             let renewing = follow_renewals(env, &node, &client);
             tokio::select! {
                 () = stop => {}
-                _ = futures::future::join(reloading, renewing) => {}
+                _ = futures::future::join3(reloading, renewing, run_on_schedule(&gateway)) => {}
             }
             gateway.stopping().cancel();
         };
@@ -177,8 +176,8 @@ impl LocalNode for Local {
         self.0.audit_rejection(id, remote);
     }
 
-    fn is_enabled(&self, setting: Setting) -> bool {
-        self.0.is_enabled(setting)
+    fn setting(&self, setting: Setting) -> u64 {
+        self.0.setting(setting)
     }
 
     fn audit(

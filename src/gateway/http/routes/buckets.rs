@@ -17,10 +17,11 @@ use dfs_json::{BucketDocumentJson, BucketsJson};
 use http::{HeaderMap, StatusCode};
 use std::net::IpAddr;
 
-const DOCUMENTS: [Document; 4] = [
+const DOCUMENTS: [Document; 5] = [
     Document::Policy,
     Document::PublicAccessBlock,
     Document::Cors,
+    Document::Lifecycle,
     Document::Tags,
 ];
 const UNSUPPORTED_HEADERS: [&str; 2] = ["Idempotency-Key", "Lock-Token"];
@@ -64,7 +65,7 @@ pub(super) async fn create_bucket(
     }
     let buckets = gateway.buckets();
     buckets
-        .create(&caller.key, &buckets.path(name)?, Xattrs::default())
+        .create(&caller.key, &buckets.path(name)?, Xattrs::default(), None)
         .await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -76,7 +77,7 @@ pub(super) async fn create_bucket(
     get, path = "/v1/buckets/{bucket}/{document}", tag = "buckets",
     params(
         ("bucket" = String, Path, description = "The name of the bucket."),
-        ("document" = String, Path, description = "`policy`, `public-access-block`, `cors` or `tags`."),
+        ("document" = String, Path, description = "`policy`, `public-access-block`, `cors`, `lifecycle` or `tags`."),
     ),
     responses((status = 200, description = "The document.", body = BucketDocumentJson)),
 )]
@@ -106,7 +107,7 @@ pub(super) async fn get_bucket_document(
     put, path = "/v1/buckets/{bucket}/{document}", tag = "buckets",
     params(
         ("bucket" = String, Path, description = "The name of the bucket."),
-        ("document" = String, Path, description = "`policy`, `public-access-block`, `cors` or `tags`."),
+        ("document" = String, Path, description = "`policy`, `public-access-block`, `cors`, `lifecycle` or `tags`."),
     ),
     request_body = BucketDocumentJson,
     responses((status = 204, description = "The change is in force.")),

@@ -26,6 +26,7 @@ pub(crate) async fn read(cx: &Context, name: &str, document: Document) -> S3Resu
             "public access block",
         ),
         Document::Cors => ("NoSuchCORSConfiguration", "CORS rules"),
+        Document::Lifecycle => ("NoSuchLifecycleConfiguration", "lifecycle rules"),
         Document::Tags => ("NoSuchTagSet", "tags"),
         Document::Encryption => (
             "ServerSideEncryptionConfigurationNotFoundError",
@@ -51,6 +52,7 @@ pub(crate) async fn write(
             .write(&cx.access_key, &cx.peer, &bucket, document, text);
     let code = match document {
         Document::Policy => "MalformedPolicy",
+        Document::Lifecycle => "InvalidArgument",
         _ => "InvalidRequest",
     };
     written
@@ -61,7 +63,7 @@ pub(crate) async fn write(
         })
 }
 
-fn absent(bucket: &DfsPath, code: &'static str, what: &str) -> S3Error {
+pub(super) fn absent(bucket: &DfsPath, code: &'static str, what: &str) -> S3Error {
     custom(
         code,
         StatusCode::NOT_FOUND,
@@ -81,10 +83,6 @@ macro_rules! never_set {
 }
 
 never_set! {
-    get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput):
-        "NoSuchLifecycleConfiguration", "lifecycle rules";
-    get_object_lock_configuration(GetObjectLockConfigurationInput):
-        "ObjectLockConfigurationNotFoundError", "Object Lock";
     get_bucket_replication(GetBucketReplicationInput):
         "ReplicationConfigurationNotFoundError", "replication rules";
     get_bucket_website(GetBucketWebsiteInput):

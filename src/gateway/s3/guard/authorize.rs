@@ -14,7 +14,7 @@ use super::{anonymous, operations};
 use crate::access::{self, Need, Requester};
 use crate::context::{Context, Shared, copy_source, not_public};
 use crate::error::not_implemented;
-use crate::{encryption, etag};
+use crate::{encryption, etag, lock};
 
 /// Returns the context of a request, or 403. Also checks the encryption that it or its bucket asks for.
 pub(super) async fn authorize(
@@ -67,7 +67,7 @@ pub(super) async fn authorize(
     let sets_public_acl = headers
         .get("x-amz-acl")
         .is_some_and(|acl| acl.as_bytes().starts_with(b"public-") || acl == "authenticated-read");
-    let needs = needs_of(operation, main, sets_public_acl);
+    let needs = needs_of(operation, main, sets_public_acl, headers);
     let mut cx = requester.authorize(&bucket, &config, &needs).await?;
     // Without any need, the policy has checked nothing yet.
     if needs.is_empty()
@@ -78,12 +78,14 @@ pub(super) async fn authorize(
     {
         cx = requester.own_context();
     }
-    if cx.is_none() {
+    // A public ACL allows no lock, which even the owner could not undo.
+    if cx.is_none() && !lock::has_retention(headers) && !lock::has_legal_hold(headers) {
         requester.key = Some(Box::pin(anonymous::publisher(shared, operation, path, uri)).await?);
         requester.is_by_acl = true;
         cx = requester.authorize(&bucket, &config, &needs).await?;
     }
-    let cx = cx.ok_or_else(not_public)?;
+    let mut cx = cx.ok_or_else(not_public)?;
+    cx.lifecycle.clone_from(&config.lifecycle);
     if sets_public_acl {
         access::require_public_acls(&cx, &bucket).await?;
     }
@@ -93,7 +95,12 @@ pub(super) async fn authorize(
 }
 
 /// Adds the actions that the options of a request need.
-fn needs_of<'a>(operation: &str, main: Need<'a>, sets_public_acl: bool) -> Vec<Need<'a>> {
+fn needs_of<'a>(
+    operation: &str,
+    main: Need<'a>,
+    sets_public_acl: bool,
+    headers: &HeaderMap,
+) -> Vec<Need<'a>> {
     // It authorizes each key of its body.
     if operation == "DeleteObjects" {
         return Vec::new();
@@ -101,7 +108,14 @@ fn needs_of<'a>(operation: &str, main: Need<'a>, sets_public_acl: bool) -> Vec<N
     let is_put = main.action == Action::PutObject;
     let has_tags = matches!(main.facts.request_tags, Fact::Known(_));
     let actions = [
-        (true, main.action),
+        (
+            is_put && lock::has_retention(headers),
+            Action::PutObjectRetention,
+        ),
+        (
+            is_put && lock::has_legal_hold(headers),
+            Action::PutObjectLegalHold,
+        ),
         (is_put && has_tags, Action::PutObjectTagging),
         (is_put && sets_public_acl, Action::PutObjectAcl),
         (
@@ -114,7 +128,9 @@ fn needs_of<'a>(operation: &str, main: Need<'a>, sets_public_acl: bool) -> Vec<N
         ),
     ];
     let needed = actions.into_iter().filter(|(is_needed, _)| *is_needed);
-    needed.map(|(_, action)| Need { action, ..main }).collect()
+    let mut needs = main.with_bypass(headers);
+    needs.extend(needed.map(|(_, action)| Need { action, ..main }));
+    needs
 }
 
 /// Returns only the values that the operation acts on. A client could add any other to meet a condition.
@@ -152,6 +168,9 @@ fn facts_of<'a>(operation: &str, query: &'a Query<'_>, headers: &'a HeaderMap) -
         }
         // They are in the body.
         "PutObjectTagging" => facts.request_tags = Fact::CheckedElsewhere,
+        "PutObjectRetention" | "PutObjectLegalHold" => {
+            facts.object_headers = Fact::CheckedElsewhere
+        }
         _ => {}
     }
     facts
@@ -173,6 +192,10 @@ fn action_of(operation: &str) -> Option<Action> {
         "GetObjectTagging" => Action::GetObjectTagging,
         "PutObjectTagging" => Action::PutObjectTagging,
         "DeleteObjectTagging" => Action::DeleteObjectTagging,
+        "GetObjectRetention" => Action::GetObjectRetention,
+        "PutObjectRetention" => Action::PutObjectRetention,
+        "GetObjectLegalHold" => Action::GetObjectLegalHold,
+        "PutObjectLegalHold" => Action::PutObjectLegalHold,
         "AbortMultipartUpload" => Action::AbortMultipartUpload,
         "ListParts" => Action::ListMultipartUploadParts,
         "ListObjects" | "ListObjectsV2" | "HeadBucket" => Action::ListBucket,
@@ -182,6 +205,7 @@ fn action_of(operation: &str) -> Option<Action> {
         "DeleteBucket" => Action::DeleteBucket,
         "GetBucketLocation" => Action::GetBucketLocation,
         "GetBucketVersioning" => Action::GetBucketVersioning,
+        "PutBucketVersioning" => Action::PutBucketVersioning,
         "GetBucketAcl" => Action::GetBucketAcl,
         "PutBucketAcl" => Action::PutBucketAcl,
         "GetBucketTagging" => Action::GetBucketTagging,
@@ -197,7 +221,11 @@ fn action_of(operation: &str) -> Option<Action> {
         "GetBucketEncryption" => Action::GetEncryptionConfiguration,
         "PutBucketEncryption" | "DeleteBucketEncryption" => Action::PutEncryptionConfiguration,
         "GetBucketLifecycleConfiguration" => Action::GetLifecycleConfiguration,
+        "PutBucketLifecycleConfiguration" | "DeleteBucketLifecycle" => {
+            Action::PutLifecycleConfiguration
+        }
         "GetObjectLockConfiguration" => Action::GetBucketObjectLockConfiguration,
+        "PutObjectLockConfiguration" => Action::PutBucketObjectLockConfiguration,
         "GetBucketReplication" => Action::GetReplicationConfiguration,
         "GetBucketWebsite" => Action::GetBucketWebsite,
         "GetBucketOwnershipControls" => Action::GetBucketOwnershipControls,

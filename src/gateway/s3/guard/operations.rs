@@ -55,7 +55,7 @@ fn query_names(operation: &str) -> Option<&'static str> {
         "ListBuckets" => "bucket-region continuation-token max-buckets prefix",
         "CreateBucket" | "HeadBucket" | "DeleteBucket" | "PutObject" | "CopyObject" => "",
         "GetBucketLocation" => "location",
-        "GetBucketVersioning" => "versioning",
+        "GetBucketVersioning" | "PutBucketVersioning" => "versioning",
         "GetBucketAcl" | "PutBucketAcl" => "acl",
         "GetBucketTagging" | "PutBucketTagging" | "DeleteBucketTagging" => "tagging",
         "GetBucketEncryption" | "PutBucketEncryption" | "DeleteBucketEncryption" => "encryption",
@@ -64,8 +64,10 @@ fn query_names(operation: &str) -> Option<&'static str> {
         "GetPublicAccessBlock" | "PutPublicAccessBlock" | "DeletePublicAccessBlock" => {
             "publicAccessBlock"
         }
-        "GetBucketLifecycleConfiguration" => "lifecycle",
-        "GetObjectLockConfiguration" => "object-lock",
+        "GetBucketLifecycleConfiguration"
+        | "PutBucketLifecycleConfiguration"
+        | "DeleteBucketLifecycle" => "lifecycle",
+        "GetObjectLockConfiguration" | "PutObjectLockConfiguration" => "object-lock",
         "GetBucketReplication" => "replication",
         "GetBucketWebsite" => "website",
         "GetBucketOwnershipControls" => "ownershipControls",
@@ -82,6 +84,8 @@ fn query_names(operation: &str) -> Option<&'static str> {
         "GetObjectAttributes" => "attributes versionId",
         "GetObjectAcl" | "PutObjectAcl" => "acl versionId",
         "GetObjectTagging" | "PutObjectTagging" | "DeleteObjectTagging" => "tagging versionId",
+        "GetObjectRetention" | "PutObjectRetention" => "retention versionId",
+        "GetObjectLegalHold" | "PutObjectLegalHold" => "legal-hold versionId",
         "RenameObject" => RENAME,
         "DeleteObject" => "versionId",
         "DeleteObjects" => "delete",
@@ -165,6 +169,11 @@ fn ignores(operation: &str, header: &str) -> bool {
         "if-match-size" | "if-match-last-modified-time" => operation != "DeleteObject",
         "if-match-initiated-time" => true,
         "source-expected-bucket-owner" => !is_copy,
+        "bucket-object-lock-enabled" => operation != "CreateBucket",
+        rest if rest.starts_with("object-lock-") => !matches!(
+            operation,
+            "PutObject" | "CopyObject" | "CreateMultipartUpload"
+        ),
         rest if rest.starts_with("copy-source") => !is_copy,
         rest if rest.starts_with("rename-source") => operation != "RenameObject",
         _ => is_copy && Algorithm::of_header(header).is_some(),

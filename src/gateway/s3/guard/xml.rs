@@ -16,14 +16,19 @@ const CDATA: &str = "CDATA sections (escape the text instead)";
 const ELEMENTS_MAX: usize = 100_000;
 
 /// The query names whose bodies are checked.
-const CHECKED: [&str; 7] = [
+const CHECKED: &[&str] = &[
     "acl",
     "cors",
     "delete",
     "encryption",
+    "legal-hold",
+    "lifecycle",
+    "object-lock",
     "policy",
     "publicAccessBlock",
+    "retention",
     "tagging",
+    "versioning",
 ];
 
 /// s3s parses XML without comparing it with its digests, and drops some of its text.
@@ -90,6 +95,11 @@ pub(super) fn outline(operation: &str) -> Option<(&'static str, &'static str)> {
     Some(match operation {
         "PutBucketCors" => ("CORSConfiguration", "CORSRule"),
         "PutBucketEncryption" => ("ServerSideEncryptionConfiguration", "Rule"),
+        "PutBucketLifecycleConfiguration" => ("LifecycleConfiguration", "Rule"),
+        "PutBucketVersioning" => ("VersioningConfiguration", "MfaDelete Status"),
+        "PutObjectLockConfiguration" => ("ObjectLockConfiguration", "ObjectLockEnabled Rule"),
+        "PutObjectRetention" => ("Retention", "Mode RetainUntilDate"),
+        "PutObjectLegalHold" => ("LegalHold", "Status"),
         "PutPublicAccessBlock" => (
             "PublicAccessBlockConfiguration",
             "BlockPublicAcls BlockPublicPolicy IgnorePublicAcls RestrictPublicBuckets",
@@ -103,6 +113,12 @@ pub(crate) fn require_known_elements(operation: &str, xml: &[u8]) -> S3Result<()
     let Some((root, children)) = outline(operation) else {
         return Ok(());
     };
+    if has_stray_text(xml) {
+        return Err(s3_error!(
+            MalformedXML,
+            "{root} has text where only elements may be"
+        ));
+    }
     let parsed = Deserializer::new(xml).named_element(root, |root| {
         root.for_each_element(|element, name| {
             if !children.split(' ').any(|child| child.as_bytes() == name) {
@@ -110,12 +126,34 @@ pub(crate) fn require_known_elements(operation: &str, xml: &[u8]) -> S3Result<()
             }
             match name {
                 b"CORSRule" => element.content::<dto::CORSRule>().map(drop),
+                b"Rule" if operation == "PutBucketLifecycleConfiguration" => {
+                    element.content::<dto::LifecycleRule>().map(drop)
+                }
+                b"Rule" if operation == "PutObjectLockConfiguration" => {
+                    element.content::<dto::ObjectLockRule>().map(drop)
+                }
                 b"Rule" => element.content::<dto::ServerSideEncryptionRule>().map(drop),
-                _ => element.content::<bool>().map(drop),
+                _ => element.content::<String>().map(drop),
             }
         })
     });
     parsed.map_err(|_| s3_error!(MalformedXML, "{root} may contain only: {children}"))
+}
+
+/// Returns whether a rule or its filter has text between its elements. s3s skips that, so that
+/// `<Filter>logs/</Filter>` would match all keys.
+fn has_stray_text(xml: &[u8]) -> bool {
+    String::from_utf8_lossy(xml)
+        .split('<')
+        .filter_map(|it| it.split_once('>'))
+        .any(|(tag, text)| {
+            let is_end = tag.starts_with('/') || tag.ends_with('/');
+            let is_parent = matches!(
+                tag.split_whitespace().next(),
+                Some("Rule" | "Filter" | "And")
+            );
+            (is_end || is_parent) && !text.trim().is_empty()
+        })
 }
 
 /// Fails with 501 if a whole document has a CDATA section.

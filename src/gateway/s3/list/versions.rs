@@ -1,46 +1,34 @@
-//! ListObjectVersions: the kept versions of each key, newest first.
+//! ListObjectVersions: the versions and delete markers of each key, newest first.
 //!
-//! A scan finds the keys with their current versions. Only a key that has older ones costs another
-//! request.
+//! s3s would write all delete markers before all versions, and `mc ls --rewind` would then show a
+//! deleted key as present. So this module writes the XML.
 
-use crate::context::Context;
+use crate::context::{Context, LEVEL};
 use crate::error::to_s3;
 use crate::etag;
+use crate::key::Key;
 use crate::list::query::{Query, Summary};
-use dfs_client::types::{DfsPath, ETag, FileInfo, Kind, ReadLevel};
-use dfs_client::{Code, ScanEntry, ScanItem, ScanRequest, lacks_permission};
-use futures::{StreamExt, stream};
+use bytes::Bytes;
+use dfs_client::types::{FileVersion, Kind, VersionId};
+use dfs_client::{Code, ScanEntry, ScanItem};
+use dfs_gateway_server::bucket::lifecycle::last_modified;
 use s3s::dto::{
-    ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion, ObjectVersionStorageClass,
+    DeleteMarkerEntry, ListObjectVersionsInput, ListObjectVersionsOutput, ObjectVersion,
+    ObjectVersionStorageClass,
 };
-use s3s::{S3Request, S3Result, s3_error};
+use s3s::xml::{SerResult, SerializeContent, Serializer};
+use s3s::{HttpResponse, S3Request, S3Response, S3Result, s3_error};
 
-/// Concurrent requests for the versions of keys.
-const CONCURRENT_REQUESTS_MAX: usize = 16;
+const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
-/// A version, a marker or a common prefix.
-struct Row {
-    item: ScanItem,
-    is_latest: bool,
-}
-
-impl Row {
-    /// Returns `None` for a common prefix. A marker has no version id, and a user who may not read
-    /// a file does not learn it.
-    fn version_id(&self) -> Option<String> {
-        let id = match &self.item.entry {
-            ScanEntry::Object { file, .. } => file.visible_etag(),
-            ScanEntry::Marker(_) => None,
-            ScanEntry::CommonPrefix => return None,
-        };
-        Some(id.map_or_else(|| "null".to_owned(), etag::version_id))
-    }
-}
+/// The body of the response, in its extensions.
+#[derive(Clone)]
+struct Document(Bytes);
 
 pub(crate) async fn list_object_versions(
     cx: Context,
     request: S3Request<ListObjectVersionsInput>,
-) -> S3Result<ListObjectVersionsOutput> {
+) -> S3Result<S3Response<ListObjectVersionsOutput>> {
     let input = request.input;
     let query = Query::new(
         cx.bucket(&input.bucket)?,
@@ -58,31 +46,23 @@ pub(crate) async fn list_object_versions(
         ));
     }
     let id = etag::parse_version_id(Some(id_marker.as_str()).filter(|id| !id.is_empty()))?;
-    let (rows, is_truncated) = page(&cx, &query, &key_marker, id).await?;
-    let last = rows.last().filter(|_| is_truncated);
-    let next_key_marker = last.map(|row| query.encoding.apply(row.item.key.clone()));
-    let next_version_id_marker = last.and_then(Row::version_id);
-    let mut versions = Vec::new();
-    let mut prefixes = Vec::new();
-    for row in rows {
-        match Summary::of(&row.item.entry) {
-            None => prefixes.push(query.common_prefix(row.item.key)),
-            Some(summary) => versions.push(ObjectVersion {
-                version_id: row.version_id(),
-                key: Some(query.encoding.apply(row.item.key)),
-                is_latest: Some(row.is_latest),
-                e_tag: Some(summary.etag),
-                last_modified: Some(summary.modified),
-                size: Some(summary.size),
-                owner: Some(cx.owner(summary.owner)),
-                storage_class: Some(ObjectVersionStorageClass::from_static(
-                    ObjectVersionStorageClass::STANDARD,
-                )),
-                ..ObjectVersion::default()
-            }),
-        }
-    }
-    Ok(ListObjectVersionsOutput {
+    let before = match id {
+        Some(VersionId::ETag(etag)) => Some(etag.version),
+        Some(_) => number_of_null(&cx, &query, &key_marker).await?,
+        None => None,
+    };
+    let options = query.options(&key_marker);
+    let page = cx
+        .objects()
+        .scan_versions(&query.bucket, &options, before)
+        .await;
+    let page = page.map_err(|error| to_s3(error, &query.bucket))?;
+    let is_versioned = cx.versioning(&query.bucket).await?.is_some();
+    let last = page.items.last().filter(|_| page.is_truncated);
+    let next_key_marker = last.map(|item| query.encoding.apply(item.key.clone()));
+    // Unlike `null`, an ETag still tells the position after the client has deleted that version.
+    let next_version_id_marker = last.and_then(|item| id_of(&item.entry, false));
+    let head = ListObjectVersionsOutput {
         name: Some(input.bucket),
         prefix: Some(query.encoding.apply(query.prefix.clone())),
         delimiter: query.shown_delimiter(),
@@ -93,87 +73,117 @@ pub(crate) async fn list_object_versions(
         is_truncated: Some(next_key_marker.is_some()),
         next_key_marker,
         next_version_id_marker,
-        versions: Some(versions),
-        common_prefixes: Some(prefixes),
         ..ListObjectVersionsOutput::default()
-    })
+    };
+    let mut bytes = Vec::new();
+    let mut xml = Serializer::new(&mut bytes);
+    let written = xml.decl().and_then(|()| {
+        xml.element_with_ns("ListVersionsResult", NAMESPACE, |xml| {
+            head.serialize_content(xml)?;
+            let mut items = page.items;
+            items.sort_by_key(|item| item.entry == ScanEntry::CommonPrefix);
+            items
+                .into_iter()
+                .try_for_each(|item| write_item(xml, &cx, &query, item, is_versioned))
+        })
+    });
+    written.expect("encoding to memory cannot fail");
+    let mut response = S3Response::new(ListObjectVersionsOutput::default());
+    response.extensions.insert(Document(bytes.into()));
+    Ok(response)
 }
 
-/// Returns the rows after version `id` of `key`, or after all its versions, and whether more follow.
-async fn page(
+/// Replaces the body that s3s has written, if this is the response of ListObjectVersions.
+pub(crate) fn insert_versions(response: &mut HttpResponse) {
+    if let Some(Document(xml)) = response.extensions_mut().remove() {
+        *response.body_mut() = xml.into();
+    }
+}
+
+/// Returns where a listing continues after the version `null` of a key. If that is gone, it repeats
+/// the key rather than leave out versions.
+async fn number_of_null(cx: &Context, query: &Query, key: &str) -> S3Result<Option<FileVersion>> {
+    let Ok(Key { path, .. }) = Key::parse(query.bucket.clone(), key) else {
+        return Ok(None);
+    };
+    let versioning = cx.access_key.client().versioning();
+    match versioning.stat(&path, Some(VersionId::Null), LEVEL).await {
+        Ok(file) => Ok(Some(file.version)),
+        Err(error) if error.code == Code::NotFound => Ok(Some(FileVersion(u64::MAX))),
+        Err(error)
+            if error.is_unknown_request()
+                || matches!(error.code, Code::Denied | Code::Conflict) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(to_s3(error, &query.bucket)),
+    }
+}
+
+/// Returns `None` for a common prefix. A key that ends in `/` has no id, and a user who may not read
+/// a file does not learn it. Without versioning, the ETag keeps a later delete from hitting a newer object.
+fn id_of(entry: &ScanEntry, is_versioned: bool) -> Option<String> {
+    match entry {
+        ScanEntry::CommonPrefix => None,
+        ScanEntry::Version { file, .. } if file.visible_etag().is_some() => {
+            let id = if is_versioned {
+                file.version_id()
+            } else {
+                VersionId::ETag(file.etag())
+            };
+            etag::shown_id(file, Some(id))
+        }
+        _ => Some(etag::NULL.to_owned()),
+    }
+}
+
+fn write_item(
+    xml: &mut Serializer<&mut Vec<u8>>,
     cx: &Context,
     query: &Query,
-    key: &str,
-    id: Option<ETag>,
-) -> S3Result<(Vec<Row>, bool)> {
-    let keys = query.scan(cx, key).await?;
-    let mut rows = match id {
-        Some(id) => older_than(cx, query, key, id).await?,
-        None => Vec::new(),
+    ScanItem { key, entry }: ScanItem,
+    is_versioned: bool,
+) -> SerResult {
+    let Some(summary) = Summary::of(&entry) else {
+        return xml.content("CommonPrefixes", &query.common_prefix(key));
     };
-    let fetches = keys.items.into_iter().map(|item| rows_of(cx, query, item));
-    let mut fetches = stream::iter(Vec::from_iter(fetches)).buffered(CONCURRENT_REQUESTS_MAX);
-    while rows.len() <= query.limit()
-        && let Some(more) = fetches.next().await
-    {
-        rows.extend(more?);
-    }
-    let is_truncated = keys.is_truncated || rows.len() > query.limit();
-    rows.truncate(query.limit());
-    Ok((rows, is_truncated))
-}
-
-/// Returns the versions of a key that follow one in the listing. That one need not exist any more:
-/// clients delete the versions of a page before they ask for the next.
-async fn older_than(cx: &Context, query: &Query, key: &str, id: ETag) -> S3Result<Vec<Row>> {
-    let scan = ScanRequest::new(&query.bucket, &query.prefix, &query.delimiter, "");
-    if !key.starts_with(&query.prefix) || scan.common_prefix(key).is_some() {
-        return Ok(Vec::new());
-    }
-    let mut rows = kept_versions(cx, query, key).await?;
-    rows.retain(|row| match &row.item.entry {
-        ScanEntry::Object { file, .. } => file.attrs.id == id.id && file.version < id.version,
-        _ => false,
-    });
-    Ok(rows)
-}
-
-async fn rows_of(cx: &Context, query: &Query, item: ScanItem) -> S3Result<Vec<Row>> {
-    if matches!(item.entry, ScanEntry::Object { old_versions, .. } if old_versions > 0) {
-        // Boxed, because a page has a thousand of these futures, and few get here.
-        let rows = Box::pin(kept_versions(cx, query, &item.key)).await?;
-        if !rows.is_empty() {
-            return Ok(rows);
+    let key = Some(query.encoding.apply(key));
+    let version_id = id_of(&entry, is_versioned);
+    let owner = Some(cx.owner(summary.owner));
+    let is_latest = Some(!matches!(
+        entry,
+        ScanEntry::Version {
+            is_latest: false,
+            ..
         }
-    }
-    let is_latest = true;
-    Ok(vec![Row { item, is_latest }])
-}
-
-/// Returns the versions of a key; none if it is not an object that the user may read.
-async fn kept_versions(cx: &Context, query: &Query, key: &str) -> S3Result<Vec<Row>> {
-    let text = format!("{}/{key}", query.bucket);
-    let is_key = |path: &DfsPath| path.as_str() == text && !path.is_snapshot_path();
-    let Some(path) = DfsPath::parse(&text).ok().filter(is_key) else {
-        return Ok(Vec::new());
-    };
-    let is_object = |file: &FileInfo| file.kind() == Kind::File;
-    let files = match cx.fs().versions(&path, ReadLevel::Linearizable).await {
-        Ok(files) if files.first().is_some_and(is_object) => files,
-        Ok(_) => Vec::new(),
-        Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => Vec::new(),
-        Err(error) if lacks_permission(&error) => Vec::new(),
-        Err(error) => return Err(to_s3(error, &query.bucket)),
-    };
-    let rows = files.into_iter().filter(is_object).enumerate();
-    let rows = rows.map(|(index, file)| {
-        let key = key.to_owned();
-        let old_versions = 0;
-        let entry = ScanEntry::Object { file, old_versions };
-        Row {
-            item: ScanItem { key, entry },
-            is_latest: index == 0,
-        }
+    ));
+    let last_modified = Some(match &entry {
+        // rclone and mc order and name the versions of a key by their times.
+        ScanEntry::Version { file, .. } if is_versioned => etag::exact_time(last_modified(file)),
+        _ => summary.modified,
     });
-    Ok(rows.collect())
+    if matches!(&entry, ScanEntry::Version { file, .. } if file.kind() == Kind::DeleteMarker) {
+        let marker = DeleteMarkerEntry {
+            is_latest,
+            key,
+            last_modified,
+            owner,
+            version_id,
+        };
+        return xml.content("DeleteMarker", &marker);
+    }
+    let version = ObjectVersion {
+        is_latest,
+        key,
+        last_modified,
+        owner,
+        version_id,
+        e_tag: Some(summary.etag),
+        size: Some(summary.size),
+        storage_class: Some(ObjectVersionStorageClass::from_static(
+            ObjectVersionStorageClass::STANDARD,
+        )),
+        ..ObjectVersion::default()
+    };
+    xml.content("Version", &version)
 }

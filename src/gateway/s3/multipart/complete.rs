@@ -3,13 +3,14 @@
 
 use crate::checksum::{Algorithm, Checksum, set_checksum};
 use crate::context::{Context, LEVEL, url_of};
+use crate::lock::Lock;
 use crate::multipart::layout::{self, StoredPart};
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::Target;
 use crate::multipart::upload::part_number;
-use crate::{access, conditions, etag, metadata, public};
+use crate::{access, conditions, etag, expiration, metadata, public};
 use dfs_client::limits::{MIB, PARTS_MAX};
-use dfs_client::types::{self, MultipartUpload, S3Checksum, Xattrs};
+use dfs_client::types::{MultipartUpload, S3Checksum, Xattrs};
 use dfs_client::{Code, Completion, Error, PartInfo, Reason};
 use http::HeaderMap;
 use s3s::crypto::{Checksum as _, Md5};
@@ -28,7 +29,8 @@ struct Named<'a> {
 
 /// The object that an upload has become.
 struct Completed {
-    version: types::ETag,
+    version_id: Option<String>,
+    expiration: Option<String>,
     checksum: Option<Checksum>,
 }
 
@@ -60,7 +62,8 @@ pub(crate) async fn complete_multipart_upload(
         bucket: Some(input.bucket),
         key: Some(input.key),
         e_tag: Some(etag::of_checksum(content)),
-        version_id: Some(etag::version_id(done.version)),
+        version_id: done.version_id,
+        expiration: done.expiration,
         checksum_type: done.checksum.as_ref().map(Checksum::kind),
         ..CompleteMultipartUploadOutput::default()
     };
@@ -88,6 +91,7 @@ async fn commit(
         access::require_public_acls(cx, &target.key.bucket).await?;
         cx.publish(&mut xattrs, content);
     }
+    let lock = Lock::take_from(&mut xattrs)?.starting(cx.now());
     let parts = select(named, &stored)?;
     let size: u128 = parts.iter().map(|part| u128::from(part.size)).sum();
     if (input.mpu_object_size).is_some_and(|claim| u128::try_from(claim) != Ok(size)) {
@@ -105,14 +109,22 @@ async fn commit(
             "the checksum does not match those of the parts; the upload is unchanged"
         ));
     }
+    let size = u64::try_from(size).unwrap_or(u64::MAX);
+    let expiration = expiration::of_object(cx, &target.key, cx.now(), size, &xattrs);
     let completion = Completion {
         parts: named.iter().map(|part| (part.number, part.md5)).collect(),
         md5: content.md5,
         precondition,
         xattrs,
     };
-    let version = cx.objects().complete_multipart(&target.upload, completion);
-    Ok(version.await.map(|version| Completed { version, checksum }))
+    let version = cx
+        .objects()
+        .complete_multipart(&target.upload, completion, lock);
+    Ok(version.await.map(|version| Completed {
+        version_id: etag::written_id(&version),
+        expiration,
+        checksum,
+    }))
 }
 
 /// Returns the object if the upload is gone because the same request has completed it, and the
@@ -133,7 +145,8 @@ async fn completed_earlier(
                 let fields = &object.file().attrs.extensions;
                 if fields.get() == Some(MultipartUpload(id)) && fields.get() == Some(content) {
                     return Ok(Completed {
-                        version: file.etag(),
+                        version_id: etag::shown_id(file, None).filter(|id| id != etag::NULL),
+                        expiration: expiration::of_stored(cx, &target.key, &object),
                         checksum: metadata::checksum_of(file, object.xattrs()),
                     });
                 }

@@ -3,11 +3,11 @@
 use crate::checksum::set_checksum;
 use crate::context::Context;
 use crate::error::to_s3;
-use crate::etag;
 use crate::key::Key;
 use crate::list::Encoding;
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::{Target, id_text, scheme_of};
+use crate::{etag, expiration};
 use dfs_client::types::{DfsPath, S3Checksum, Uid};
 use dfs_client::{Code, MultipartInfo, PartInfo};
 use s3s::dto::{
@@ -33,7 +33,11 @@ pub(crate) async fn list_parts(
         Err(error) => return Err(target.error(&cx, error).await),
     };
     let (owner, initiator) = owner(&cx, page.user);
+    let (abort_date, abort_rule_id) =
+        expiration::of_upload(&cx, &target.key, target.upload.created().into());
     Ok(ListPartsOutput {
+        abort_date,
+        abort_rule_id,
         bucket: Some(input.bucket),
         key: Some(input.key),
         upload_id: Some(input.upload_id),

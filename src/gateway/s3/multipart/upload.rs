@@ -4,12 +4,13 @@ use crate::body::{self, Checks, Digests};
 use crate::checksum::{Algorithm, set_checksum};
 use crate::context::Context;
 use crate::error::not_implemented;
+use crate::lock::Lock;
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::{Target, id_text};
-use crate::{access, conditions, etag, metadata, public};
-use dfs_client::PartDigests;
+use crate::{access, conditions, etag, expiration, metadata, public};
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::S3Checksum;
+use dfs_client::{NewLock, PartDigests};
 use futures::{StreamExt, TryStreamExt};
 use http::HeaderMap;
 use parking_lot::Mutex;
@@ -41,6 +42,11 @@ pub(crate) async fn create_multipart_upload(
         }
     };
     let mut xattrs = metadata::from_request(&req.headers)?;
+    let lock = Lock::requested(&req.headers, &key, cx.now())?;
+    if lock.starting(cx.now()) != NewLock::default() {
+        cx.require_object_lock(&key.bucket).await?;
+        lock.keep_in(&mut xattrs);
+    }
     let label = Scheme::label(scheme);
     if public::is_requested(&req.headers) {
         // Complete replaces it with a signature, once the ETag is known.
@@ -51,7 +57,10 @@ pub(crate) async fn create_multipart_upload(
         .objects()
         .create_multipart(&key.bucket, &key.path, xattrs, label);
     let id = created.await.map_err(|error| key.error(error))?;
+    let (abort_date, abort_rule_id) = expiration::of_upload(&cx, &key, cx.now());
     Ok(CreateMultipartUploadOutput {
+        abort_date,
+        abort_rule_id,
         bucket: Some(input.bucket),
         key: Some(input.key),
         upload_id: Some(id_text(id)),
@@ -101,7 +110,7 @@ pub(crate) async fn upload_part_copy(
     let number = part_number(input.part_number)?;
     let (cx, target) = Target::open(cx, &input.bucket, &input.key, &input.upload_id).await?;
     let (reader, from, version) = access::source(&cx, &req.headers).await?;
-    let source = reader.open(&from, version).await?;
+    let source = reader.open_source(&from, version).await?;
     conditions::check_source(&req.headers, source.file())?;
     let range = source_range(input.copy_source_range.as_deref(), source.file().size)?;
 
@@ -138,7 +147,7 @@ pub(crate) async fn upload_part_copy(
     set_checksum!(result, digests.checksum.as_ref());
     Ok(UploadPartCopyOutput {
         copy_part_result: Some(result),
-        copy_source_version_id: version.map(etag::version_id),
+        copy_source_version_id: etag::shown_id(source.file(), version),
         ..UploadPartCopyOutput::default()
     })
 }

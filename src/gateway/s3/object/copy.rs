@@ -1,7 +1,7 @@
 //! CopyObject. The copy refers to the chunks of its source, so no content moves and any size works.
 
-use dfs_client::types::{ETag, Precondition, S3Checksum, Xattrs};
-use dfs_client::{Object, ObjectAttrs, ObjectTarget};
+use dfs_client::types::{Precondition, S3Checksum, Xattrs};
+use dfs_client::{Object, ObjectAttrs, ObjectTarget, OpOutput};
 use dfs_gateway_server::policy::{Action, Fact};
 use futures::{StreamExt, TryStreamExt};
 use http::HeaderMap;
@@ -12,7 +12,8 @@ use crate::body::Checks;
 use crate::checksum::{Algorithm, Checksum, set_checksum};
 use crate::context::Context;
 use crate::key::Key;
-use crate::{conditions, encryption, etag, metadata, public, tags};
+use crate::lock::Lock;
+use crate::{conditions, encryption, etag, expiration, metadata, public, tags};
 
 pub(crate) async fn copy_object(
     cx: Context,
@@ -31,16 +32,18 @@ pub(crate) async fn copy_object(
         metadata: is_replace(input.metadata_directive.as_ref().map(|d| d.as_str()))?,
         tags: is_replace(input.tagging_directive.as_ref().map(|d| d.as_str()))?,
     };
+    let lock = Lock::requested(headers, &key, cx.now())?;
     let is_in_place = from == key && version.is_none();
     // Tools encrypt an existing object by copying it to itself.
-    let has_options = algorithm.is_some() || headers.contains_key(encryption::HEADER);
+    let has_options =
+        algorithm.is_some() || headers.contains_key(encryption::HEADER) || lock != Lock::default();
     if is_in_place && !replaces.metadata && !replaces.tags && !has_options {
         return Err(s3_error!(
             InvalidRequest,
             "a copy of an object to itself would change nothing; use the directive REPLACE"
         ));
     }
-    if from.is_marker && version.is_some() {
+    if from.is_marker && !etag::is_null_or_absent(version) {
         return Err(from.not_found());
     }
     let is_public = public::is_requested(headers);
@@ -49,12 +52,14 @@ pub(crate) async fn copy_object(
     }
     key.require_file()?;
 
-    let source = reader.open(&from, version).await?;
+    let source = reader.open_source(&from, version).await?;
     conditions::check_source(headers, source.file())?;
     let mut attrs = ObjectAttrs {
         xattrs: xattrs_of_copy(source.xattrs(), replaces, headers)?,
         checksum: source.file().attrs.extensions.get(),
+        lock: lock.starting(cx.now()),
     };
+    let expiration = expiration::of_object(&cx, &key, cx.now(), source.file().size, &attrs.xattrs);
     let cx = authorize_tags(cx, &key, &attrs.xattrs, replaces, headers).await?;
     let mut checksum = metadata::checksum_of(source.file(), source.xattrs());
     let is_new = algorithm.is_some() && algorithm != checksum.as_ref().map(|sum| sum.algorithm);
@@ -80,15 +85,21 @@ pub(crate) async fn copy_object(
     };
     let content = attrs.checksum;
     let copied = store(&cx, &reader, &source, &target, attrs).await;
-    let native = copied.map_err(|error| match key.error(error) {
+    let written = copied.map_err(|error| match key.error(error) {
         error if is_guarded && *error.code() == S3ErrorCode::PreconditionFailed => s3_error!(
             ConditionalRequestConflict,
             "the object was replaced while it was copied to itself; try again"
         ),
         error => error,
     })?;
-    let mut output = output(&cx, etag::of_parts(content, native), checksum.as_ref());
-    output.copy_source_version_id = version.map(etag::version_id);
+    let mut output = output(
+        &cx,
+        etag::of_parts(content, written.etag),
+        checksum.as_ref(),
+    );
+    output.copy_source_version_id = etag::shown_id(source.file(), version);
+    output.expiration = expiration;
+    output.version_id = etag::written_id(&written);
     Ok(output)
 }
 
@@ -104,7 +115,8 @@ async fn authorize_tags(
     if replaces.tags || tags.is_empty() {
         return Ok(cx);
     }
-    let mut need = Need::on_object(Action::PutObjectTagging, key.relative_path(), None, headers);
+    let name = [key.relative_path(), if key.is_marker { "/" } else { "" }].concat();
+    let mut need = Need::on_object(Action::PutObjectTagging, &name, None, headers);
     need.facts.object_headers = Fact::Known(headers);
     need.facts.request_tags = Fact::Known(&tags);
     let tagger = access::authorize(&cx, &key.bucket, &[need]).await?;
@@ -120,7 +132,7 @@ async fn store(
     source: &Object,
     target: &ObjectTarget,
     attrs: ObjectAttrs,
-) -> dfs_client::Result<ETag> {
+) -> dfs_client::Result<OpOutput> {
     if reader.access_key.caller().uid == cx.access_key.caller().uid {
         return cx.objects().copy(source, target, attrs).await;
     }
@@ -209,6 +221,7 @@ async fn copy_marker(
     conditions::COPY_SOURCE.require_dates(headers)?;
     conditions::COPY_SOURCE.check(headers, &etag::of_marker(), &created)?;
     let xattrs = xattrs_of_copy(&source.xattrs, replaces, headers)?;
+    let cx = &authorize_tags(cx.clone(), to, &xattrs, replaces, headers).await?;
     let put = cx.put_marker(to, precondition, xattrs, public::is_requested(headers));
     put.await.map_err(|error| to.error(error))?;
     Ok(output(cx, etag::of_marker(), None))

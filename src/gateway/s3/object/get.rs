@@ -16,7 +16,7 @@ use crate::conditions::{self, Unmet};
 use crate::context::Context;
 use crate::error::with_header;
 use crate::key::Key;
-use crate::{etag, metadata, multipart};
+use crate::{access, etag, expiration, metadata, multipart};
 
 /// What GetObject and HeadObject both ask for.
 struct Query<'a> {
@@ -35,6 +35,8 @@ struct Answer {
     bytes: Range<u64>,
     etag: dto::ETag,
     modified: dto::Timestamp,
+    version_id: Option<String>,
+    expiration: Option<String>,
     /// All headers for which there is no field here.
     headers: HeaderMap,
 }
@@ -69,7 +71,8 @@ pub(crate) async fn get_object(
         content_length: answer.content_length(),
         e_tag: Some(answer.etag),
         last_modified: Some(answer.modified),
-        version_id: input.version_id,
+        version_id: answer.version_id,
+        expiration: answer.expiration,
         ..Default::default()
     };
     Ok(S3Response::with_headers(output, answer.headers))
@@ -94,7 +97,8 @@ pub(crate) async fn head_object(
         content_length: answer.content_length(),
         e_tag: Some(answer.etag),
         last_modified: Some(answer.modified),
-        version_id: input.version_id,
+        version_id: answer.version_id,
+        expiration: answer.expiration,
         ..Default::default()
     };
     Ok(S3Response::with_headers(output, answer.headers))
@@ -119,6 +123,10 @@ fn override_headers(uri: &http::Uri, headers: &mut HeaderMap) -> S3Result<()> {
 
 async fn answer(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
     let mut answer = find(cx, query).await?;
+    if let Some(object) = &answer.object {
+        let lock = access::visible_lock(cx, &query.key, object, query.headers).await?;
+        lock.add_to(&mut answer.headers);
+    }
     match conditions::TARGET.check(query.headers, &answer.etag, &answer.modified) {
         Ok(()) => {}
         Err(Unmet::NotModified(_)) => return Err(not_modified(&answer)),
@@ -178,6 +186,8 @@ async fn find(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
             bytes: 0..0,
             etag: etag::of_marker(),
             modified: etag::time(marker.attrs.created),
+            version_id: query.version_id.map(str::to_owned),
+            expiration: expiration::of_object(cx, key, marker.attrs.created, 0, &marker.xattrs),
             headers: metadata::to_marker_headers(&marker.xattrs),
         });
     }
@@ -193,6 +203,9 @@ async fn find(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
         bytes: 0..file.size,
         etag: etag::of(file),
         modified: etag::modified(file),
+        version_id: etag::shown_id(file, version),
+        // A version that is read by its id may be noncurrent.
+        expiration: expiration::of_stored(cx, key, &object).filter(|_| version.is_none()),
         headers: metadata::to_headers(object.xattrs(), has_md5),
         object: Some(object),
     })

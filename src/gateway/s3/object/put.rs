@@ -7,7 +7,8 @@ use futures::TryStreamExt;
 use s3s::{S3Request, S3Response, S3Result, dto};
 
 use crate::context::Context;
-use crate::{body, conditions, etag, metadata, public};
+use crate::lock::Lock;
+use crate::{body, conditions, etag, expiration, metadata, public};
 
 pub(crate) async fn put_object(
     cx: Context,
@@ -16,6 +17,7 @@ pub(crate) async fn put_object(
     let key = cx.key(&req.input.bucket, &req.input.key)?;
     let precondition = conditions::for_write(&req.headers)?;
     let mut xattrs = metadata::from_request(&req.headers)?;
+    let lock = Lock::requested(&req.headers, &key, cx.now())?;
     let is_form = req.extensions.get::<body::FormFile>().is_some();
     let (body, verdict) = if is_form {
         body::of_form(req.input.body, &req.headers)?
@@ -27,6 +29,9 @@ pub(crate) async fn put_object(
     if size != Some(0) {
         key.require_file()?;
     }
+    let expiration =
+        size.and_then(|size| expiration::of_object(&cx, &key, cx.now(), size, &xattrs));
+    let mut version_id = None;
     let stored = if key.is_marker {
         match body.try_for_each(|_| async { Ok(()) }).await {
             Ok(()) => cx.put_marker(&key, precondition, xattrs, is_public).await,
@@ -48,15 +53,22 @@ pub(crate) async fn put_object(
                 cx.publish(&mut xattrs, content);
             }
             let checksum = Some(content);
-            Ok(ObjectAttrs { xattrs, checksum })
+            Ok(ObjectAttrs {
+                xattrs,
+                checksum,
+                lock: lock.starting(cx.now()),
+            })
         };
         let put = cx.objects().put(&target, body, size, finish);
-        put.await.map(drop)
+        put.await
+            .map(|output| version_id = etag::written_id(&output))
     };
     let to_s3 = |error| verdict.failure().unwrap_or_else(|| key.error(error));
     let digests = stored.and_then(|()| verdict.digests()).map_err(to_s3)?;
     let mut response = S3Response::new(dto::PutObjectOutput {
         e_tag: Some(etag::of_checksum(whole(digests.md5))),
+        version_id,
+        expiration,
         ..Default::default()
     });
     if let Some(checksum) = digests.checksum {

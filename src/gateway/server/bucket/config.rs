@@ -2,13 +2,15 @@
 
 use super::cors::Cors;
 use super::document::{Binding, Document};
+use super::lifecycle::Lifecycle;
 use super::tags;
-use crate::policy::{Policy, Request, Verdict};
+use crate::policy::{Action, Fact, Policy, Request, Verdict};
 use dfs_client::types::{Uid, Xattrs};
 use dfs_client::{Code, Error, Result};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
-/// The longest policy, as in AWS, and the longest CORS rules. All attributes share 64 KiB.
+/// The longest policy, as in AWS, and the longest list of rules. All attributes share 64 KiB.
 const DOCUMENT_BYTES_MAX: usize = 20 << 10;
 /// Replaces a stored policy that this version cannot parse.
 const DENY_ALL: &str =
@@ -27,6 +29,10 @@ pub struct BucketConfig {
     pub cors: Option<Cors>,
     /// The bucket has a default encryption.
     pub is_encrypted: bool,
+    /// The lifecycle rules that are in force.
+    pub lifecycle: Option<Arc<Lifecycle>>,
+    /// The mode of its directory admits other users than the owner.
+    pub is_shared: bool,
 }
 
 /// Limits what a bucket can make public.
@@ -89,6 +95,10 @@ impl BucketConfig {
             block,
             cors: find(Document::Cors).and_then(|(_, text)| Cors::parse(text).ok()),
             is_encrypted: find(Document::Encryption).is_some(),
+            lifecycle: find(Document::Lifecycle)
+                .filter(|(binding, _)| *binding == bucket)
+                .and_then(|(_, text)| Lifecycle::parse(text).ok().map(Arc::new)),
+            is_shared: false,
         }
     }
 
@@ -100,9 +110,30 @@ impl BucketConfig {
                 .is_some_and(|user| Some(user.uid) == self.owner);
         match self.policy.as_ref().map(|policy| policy.evaluate(request)) {
             Some(Verdict::Allow) if !is_owner => Verdict::Allow,
+            Some(Verdict::Undecided) if !is_owner && self.allows_parts(request) => Verdict::Allow,
             Some(Verdict::Deny) if !(is_owner && request.action.manages_policy()) => Verdict::Deny,
             _ => Verdict::Undecided,
         }
+    }
+
+    /// Returns whether the request aborts or lists an upload whose parts the caller may replace. Such an
+    /// upload belongs to the bucket's owner, so the permission bits would not admit its creator.
+    fn allows_parts(&self, request: &Request<'_>) -> bool {
+        use Action::{AbortMultipartUpload, ListMultipartUploadParts};
+        if !matches!(
+            request.action,
+            AbortMultipartUpload | ListMultipartUploadParts
+        ) {
+            return false;
+        }
+        let mut put = *request;
+        put.action = Action::PutObject;
+        put.facts.object_headers = Fact::CheckedElsewhere;
+        put.facts.request_tags = Fact::CheckedElsewhere;
+        put.facts.existing_tags = Fact::Unknown;
+        self.policy
+            .as_ref()
+            .is_some_and(|it| it.evaluate(&put) == Verdict::Allow)
     }
 
     /// Checks a new document for the bucket with this name.
@@ -126,6 +157,7 @@ impl BucketConfig {
             }
             Document::PublicAccessBlock => PublicAccessBlock::parse(text).map(drop),
             Document::Cors => Cors::parse(text).map(drop),
+            Document::Lifecycle => Lifecycle::parse(text).map(drop),
             Document::Tags => tags::parse(text).map(drop),
             Document::Encryption if text == "AES256" => Ok(()),
             Document::Encryption => Err(Error::usage("the only encryption is AES256")),
@@ -136,7 +168,7 @@ impl BucketConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::{Action, Facts, Resource};
+    use crate::policy::{Facts, Resource};
     use dfs_client::types::FileId;
 
     const BUCKET: Binding<'_> = Binding {

@@ -8,6 +8,9 @@ use crate::policy::Action;
 use bytes::Bytes;
 use dfs_client::types::{FileId, Uid, Xattrs};
 
+/// The attribute that says when the lifecycle rules run next. No copy carries it, like the documents.
+pub(crate) const LIFECYCLE_RUN_XATTR: &str = "trusted.dfs.bucket.lifecycle-run";
+
 /// A kind of document. Unless noted, its text is the JSON that `aws s3api` takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Document {
@@ -21,6 +24,8 @@ pub enum Document {
     Tags,
     /// The default encryption; its text is `AES256`.
     Encryption,
+    /// The lifecycle rules.
+    Lifecycle,
 }
 
 /// The bucket for which a document was set.
@@ -40,6 +45,7 @@ impl Document {
             Document::Cors => "cors",
             Document::Tags => "tags",
             Document::Encryption => "encryption",
+            Document::Lifecycle => "lifecycle",
         }
     }
 
@@ -51,6 +57,7 @@ impl Document {
             Document::Cors => Action::GetBucketCORS,
             Document::Tags => Action::GetBucketTagging,
             Document::Encryption => Action::GetEncryptionConfiguration,
+            Document::Lifecycle => Action::GetLifecycleConfiguration,
         }
     }
 
@@ -63,6 +70,7 @@ impl Document {
             Document::Cors => Action::PutBucketCORS,
             Document::Tags => Action::PutBucketTagging,
             Document::Encryption => Action::PutEncryptionConfiguration,
+            Document::Lifecycle => Action::PutLifecycleConfiguration,
         }
     }
 
@@ -72,7 +80,14 @@ impl Document {
 
     /// Returns the document of the directory `id`. One that was copied from another does not count.
     pub(super) fn find(self, xattrs: &Xattrs, id: FileId) -> Option<(Binding<'_>, &str)> {
-        let value = str::from_utf8(xattrs.0.get(&self.xattr())?).ok()?;
+        Binding::decode(xattrs.0.get(&self.xattr())?).filter(|(binding, _)| binding.id == id)
+    }
+}
+
+impl Binding<'_> {
+    /// Splits the value of an attribute into the binding and the text.
+    pub(super) fn decode(value: &[u8]) -> Option<(Binding<'_>, &str)> {
+        let value = str::from_utf8(value).ok()?;
         let (head, text) = value.split_once('/')?;
         let mut fields = head.splitn(3, ' ');
         let binding = Binding {
@@ -80,11 +95,9 @@ impl Document {
             owner: Uid(fields.next()?.parse().ok()?),
             name: fields.next()?,
         };
-        (binding.id == id).then_some((binding, text))
+        Some((binding, text))
     }
-}
 
-impl Binding<'_> {
     /// Returns the value of the attribute.
     pub(super) fn encode(&self, text: &str) -> Bytes {
         format!("{} {} {}/{text}", self.id.0, self.owner.0, self.name).into()

@@ -4,15 +4,17 @@
 //! - `store`: [`Buckets`] reads, caches and changes them
 //! - `config`: [`BucketConfig`], the parsed documents that requests obey
 //! - `document`: [`Document`], and its form as an extended attribute
-//! - `cors`, `tags`: the documents of these names
+//! - `cors`, `lifecycle/`, `tags`: the documents of these names
 
 mod config;
 pub mod cors;
 mod document;
+pub mod lifecycle;
 mod store;
 pub mod tags;
 
 pub use config::{BucketConfig, PublicAccessBlock};
 pub use cors::Cors;
 pub use document::Document;
-pub use store::Buckets;
+pub(crate) use document::LIFECYCLE_RUN_XATTR;
+pub use store::{Buckets, DIRECTORY_DEFAULT};

@@ -5,20 +5,23 @@
 //! 3. A request fails if the documents cannot be read.
 
 use super::config::BucketConfig;
-use super::document::{Binding, Document};
+use super::document::{Binding, Document, LIFECYCLE_RUN_XATTR};
 use super::tags;
 use crate::key::Key;
 use crate::local_node::LocalNode;
 use crate::peer::Peer;
 use crate::policy::{Action, Facts, Request, Resource, User, Verdict};
-use dfs_client::types::{Attrs, DfsPath, Name, Precondition, Xattrs};
+use dfs_client::types::{Attrs, DfsPath, FeatureLevel, Name, Precondition, Versioning, Xattrs};
 use dfs_client::{AttrChanges, Client, Code, DirInfo, EntryInfo, Env, Error, Op, OpIds};
 use dfs_client::{Reason, Result, XattrChange};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+/// The directory of the buckets, unless `s3_directory` is set.
+pub const DIRECTORY_DEFAULT: &str = "/s3";
 
 /// How long a gateway uses the documents that it has read. Nodes of all versions must agree on it.
 const LEASE: Duration = Duration::from_secs(1);
@@ -49,6 +52,8 @@ struct Cached {
     bytes: u64,
     /// A request has started to read the successor.
     is_renewing: AtomicBool,
+    /// Read when a request first needs it.
+    is_versioned: OnceLock<bool>,
 }
 
 #[derive(Clone)]
@@ -92,15 +97,24 @@ impl Buckets {
     }
 
     /// Creates a private bucket, and with the first one the directory of all. Fails with `exists`.
-    pub async fn create(&self, key: &Key, bucket: &DfsPath, xattrs: Xattrs) -> Result<()> {
+    pub async fn create(
+        &self,
+        key: &Key,
+        bucket: &DfsPath,
+        xattrs: Xattrs,
+        versioning: Option<Versioning>,
+    ) -> Result<()> {
         let objects = key.client().objects();
-        match objects.create_bucket(bucket, xattrs.clone()).await {
+        match objects
+            .create_bucket(bucket, xattrs.clone(), versioning)
+            .await
+        {
             Err(error) if matches!(error.reason, Some(Reason::NoSuchAncestor { .. })) => {
                 self.client
                     .objects()
                     .create_bucket_dir(&self.directory)
                     .await?;
-                objects.create_bucket(bucket, xattrs).await
+                objects.create_bucket(bucket, xattrs, versioning).await
             }
             result => result,
         }
@@ -133,9 +147,31 @@ impl Buckets {
             read_at: now,
             bytes,
             is_renewing: AtomicBool::new(false),
+            is_versioned: OnceLock::new(),
         };
         self.cache.insert(bucket.clone(), Arc::new(cached));
         Ok(config)
+    }
+
+    /// Returns whether a bucket is versioned, for a request that has just got its [`config`](Self::config).
+    /// The answer is as old as that, so it may select the headers of a response, but never a change.
+    pub async fn is_versioned(&self, bucket: &DfsPath) -> Result<bool> {
+        let cached = self.cache.get(bucket);
+        if let Some(known) = cached.as_ref().and_then(|it| it.is_versioned.get()) {
+            return Ok(*known);
+        }
+        let is_versioned = match self.client.versioning().state(bucket).await {
+            Err(error) if is_no_bucket(&error) => return Ok(false),
+            state => state?.is_some(),
+        };
+        Ok(cached.map_or(is_versioned, |it| {
+            *it.is_versioned.get_or_init(|| is_versioned)
+        }))
+    }
+
+    /// Makes this gateway read a bucket's settings again.
+    pub fn forget(&self, bucket: &DfsPath) {
+        self.cache.remove(bucket);
     }
 
     /// Waits until no gateway uses documents that it has read before now.
@@ -214,7 +250,7 @@ impl Buckets {
     ///
     /// # Errors
     /// `not_found`; `denied` unless the key is the owner's or an administrator's, and may write the
-    /// whole bucket; `usage` if the text is not valid; `conflict` while a node is older than 0.28.
+    /// whole bucket; `usage` if the text is not valid; `conflict` while a node is too old.
     pub async fn write(
         &self,
         key: &Key,
@@ -261,6 +297,12 @@ impl Buckets {
                 .validate(binding.name, document, text)
                 .map_err(|error| error.at(bucket))?;
         }
+        if document == Document::Lifecycle && text.is_some() {
+            self.client
+                .admin()
+                .ensure_feature_level(FeatureLevel::V0_29, "set lifecycle rules")
+                .await?;
+        }
         let name = document.xattr();
         // An empty document hides the tags from before 0.28.
         let change = match text.or((document == Document::Tags).then_some("")) {
@@ -270,18 +312,27 @@ impl Buckets {
             },
             None => XattrChange::Remove(name),
         };
-        let op = Op::SetAttrs {
-            path: bucket.clone(),
-            precondition: Precondition::Is(attrs.id),
-            attrs: AttrChanges {
-                xattrs: Some(Box::new(change)),
-                ..AttrChanges::default()
-            },
-        };
-        match self.client.fs().change(op, &OpIds::Automatic).await {
+        // New lifecycle rules restart the schedule.
+        let reset = (document == Document::Lifecycle)
+            .then(|| XattrChange::Remove(LIFECYCLE_RUN_XATTR.to_owned()));
+        let ops = Vec::from_iter(
+            reset
+                .into_iter()
+                .chain([change])
+                .map(|change| Op::SetAttrs {
+                    path: bucket.clone(),
+                    precondition: Precondition::Is(attrs.id),
+                    attrs: AttrChanges {
+                        xattrs: Some(Box::new(change)),
+                        ..AttrChanges::default()
+                    },
+                }),
+        );
+        let results = self.client.fs().change_many(ops, &OpIds::Automatic).await?;
+        results.into_iter().try_for_each(|result| match result {
             Err(error) if error.is(Reason::NoSuchXattr) => Ok(()),
             result => result.map(drop),
-        }
+        })
     }
 
     /// Returns the documents and their memory. A bucket without any takes one request.
@@ -295,10 +346,9 @@ impl Buckets {
             return Ok(Default::default());
         }
         let attrs = stat(&self.client, bucket).await?.attrs;
-        Ok((
-            BucketConfig::new(binding(bucket, &attrs), &xattrs),
-            parsed_bytes(&xattrs),
-        ))
+        let mut config = BucketConfig::new(binding(bucket, &attrs), &xattrs);
+        config.is_shared = attrs.mode & 0o011 != 0;
+        Ok((config, parsed_bytes(&xattrs)))
     }
 }
 

@@ -1,0 +1,32 @@
+//! Reads what a run of lifecycle rules starts from.
+
+use crate::client::Objects;
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, FeatureLevel, ReadLevel};
+use dfs_proto::LifecycleInfo;
+use dfs_proto::call::client as call;
+
+impl Objects<'_> {
+    /// Returns the lifecycle document of a bucket, and the cluster's time.
+    ///
+    /// # Errors
+    /// As [`Fs::stat`](crate::Fs::stat); `denied` unless the user owns the bucket or is an
+    /// administrator; `conflict` if the clock of the shard's leader is in doubt.
+    pub async fn lifecycle(self, bucket: &DfsPath) -> Result<LifecycleInfo> {
+        let request = |bucket, _| call::Lifecycle { bucket };
+        match self
+            .client
+            .fs()
+            .read_path(bucket, ReadLevel::Linearizable, request)
+            .await
+        {
+            Err(error) if error.is_unknown_request() => {
+                let admin = self.client.admin();
+                Err(admin
+                    .upgrade_needed(error, FeatureLevel::V0_29, "run lifecycle rules")
+                    .await)
+            }
+            result => result,
+        }
+    }
+}

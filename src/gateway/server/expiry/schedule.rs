@@ -1,0 +1,219 @@
+//! Runs the rules of all buckets about hourly. Every gateway looks for buckets that are due, and the
+//! schedule is stored in the buckets, so it depends neither on one node nor on its uptime.
+
+use super::claim::{self, Claim};
+use super::report::Report;
+use super::run::Run;
+use crate::gateway::Gateway;
+use dfs_client::types::{Attrs, DfsPath, Kind, Precondition};
+use dfs_client::{AttrChanges, Code, EntryInfo, LifecycleInfo, ListOptions, Op, OpIds};
+use dfs_client::{Reason, Result, ScanThrottle, Setting, XattrChange};
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use std::time::Duration;
+
+const RUNS_PER_DAY: u32 = 24;
+/// How often a gateway looks at the buckets between two of their runs.
+const POLLS_PER_RUN: u32 = 6;
+/// The shortest time between two polls, and how soon a new `lifecycle_day` is noticed.
+const TICK: Duration = Duration::from_secs(1);
+/// The shortest time after which another gateway continues a run that has saved no progress.
+const LEASE_MIN: Duration = Duration::from_secs(10);
+/// How often a run saves its progress within a lease.
+const SAVES_PER_LEASE: u32 = 10;
+/// A run is interrupted after this time, so that a large bucket does not starve the others.
+const TURN_MAX: Duration = Duration::from_secs(30 * 60);
+/// The buckets that one gateway works on at a time.
+const CONCURRENT_BUCKETS: usize = 4;
+
+/// Applies the rules of the gateway's buckets until the future is dropped, which is safe at any time.
+pub fn run_on_schedule(gateway: &Gateway) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let scheduler = Scheduler(gateway);
+        let env = gateway.env();
+        gateway
+            .metrics()
+            .record_lifecycle(Report::default().counts());
+        loop {
+            while gateway.node().ensure_ready().is_err() {
+                env.wait_for_tick(TICK).await;
+            }
+            let began = env.clock.now();
+            match scheduler.poll().await {
+                // No bucket was created yet.
+                Err(error) if error.code == Code::NotFound => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot list the buckets for their lifecycle rules")
+                }
+                Ok(()) => {}
+            }
+            env.wait_for_tick(TICK).await;
+            while env.clock.now() < began + scheduler.interval() / POLLS_PER_RUN {
+                env.wait_for_tick(TICK).await;
+            }
+        }
+    })
+}
+
+#[derive(Clone, Copy)]
+struct Scheduler<'a>(&'a Gateway);
+
+impl Scheduler<'_> {
+    fn interval(self) -> Duration {
+        Duration::from_millis(self.0.node().setting(Setting::LifecycleDay)) / RUNS_PER_DAY
+    }
+
+    fn lease(self) -> Duration {
+        LEASE_MIN.max(self.interval() / POLLS_PER_RUN / 2)
+    }
+
+    async fn poll(self) -> Result<()> {
+        let directory = self.0.buckets().directory();
+        // With attributes, one unavailable shard would delay the whole page.
+        let mut pages = self
+            .0
+            .node_client()
+            .fs()
+            .list(directory, ListOptions::default());
+        while let Some(page) = pages.next_page().await? {
+            let mut buckets = Vec::new();
+            for (name, entry) in page.entries {
+                if entry.kind() == Kind::Dir {
+                    buckets.push(directory.join(&name)?);
+                }
+            }
+            stream::iter(buckets)
+                .for_each_concurrent(CONCURRENT_BUCKETS, |bucket| self.visit(bucket))
+                .await;
+        }
+        Ok(())
+    }
+
+    async fn visit(self, bucket: DfsPath) {
+        match self.run_if_due(&bucket).await {
+            // The bucket or its rules were deleted meanwhile.
+            Err(error) if error.code == Code::NotFound => {}
+            Err(error) => {
+                self.0.metrics().record_lifecycle([("failed", 1)]);
+                tracing::warn!(%bucket, %error, "a run of lifecycle rules has failed");
+            }
+            Ok(()) => {}
+        }
+    }
+
+    async fn run_if_due(self, bucket: &DfsPath) -> Result<()> {
+        let node = self.0.node_client();
+        let xattrs = node.fs().xattrs_with_documents(bucket).await?;
+        let now = self.0.env().clock.wall();
+        let found = Claim::find(&xattrs);
+        let is_free = found
+            .as_ref()
+            .is_none_or(|it| it.is_free(now, self.interval(), self.lease()));
+        if !is_free || !xattrs.0.contains_key(LifecycleInfo::XATTR) {
+            return Ok(());
+        }
+        let EntryInfo::Dir(dir) = node.fs().stat_without_ranges(bucket).await? else {
+            return Ok(());
+        };
+        // New rules wait for one interval, which leaves time for a dry run.
+        let Some(found) = found else {
+            return self.save(bucket, &dir.attrs, &Claim::idle(now)).await;
+        };
+        let owner = self
+            .0
+            .grant(None, bucket, dir.attrs.uid)
+            .ok_or(Reason::NotOwner)?;
+        let mut run = Run::start(owner.client(), bucket, false).await?;
+        run.set_upload_client(node);
+        run.skip_to(&found.position);
+        let result = self.take_turn(bucket, &dir.attrs, found, &mut run).await;
+        self.record(bucket, run.report());
+        result
+    }
+
+    /// Takes steps for as long as the bucket has the record `claim`, or one that this call has saved.
+    async fn take_turn(
+        self,
+        bucket: &DfsPath,
+        attrs: &Attrs,
+        mut claim: Claim,
+        run: &mut Run,
+    ) -> Result<()> {
+        let env = self.0.env();
+        let gateway = self.0.clone();
+        let throttle = ScanThrottle::new(env.clock.clone(), move || {
+            gateway.node().setting(Setting::ScanPause)
+        });
+        let holder = env.rng.u64().max(1);
+        let started = env.clock.now();
+        let mut next_save = started;
+        let mut has_more = true;
+        let fs = self.0.node_client().fs();
+        while Claim::find(&fs.xattrs_with_documents(bucket).await?).as_ref() == Some(&claim) {
+            let began = env.clock.now();
+            if !has_more {
+                return self
+                    .save(bucket, attrs, &Claim::idle(env.clock.wall()))
+                    .await;
+            }
+            if began >= next_save {
+                claim = Claim {
+                    at: env.clock.wall(),
+                    holder,
+                    position: run.position().to_vec(),
+                };
+                self.save(bucket, attrs, &claim).await?;
+                if began >= started + TURN_MAX {
+                    break;
+                }
+                next_save = began + self.lease() / SAVES_PER_LEASE;
+            }
+            has_more = run.step().await?;
+            throttle.pause(began).await;
+        }
+        Ok(())
+    }
+
+    async fn save(self, bucket: &DfsPath, attrs: &Attrs, claim: &Claim) -> Result<()> {
+        let change = XattrChange::Set {
+            name: claim::XATTR.to_owned(),
+            value: claim.encode(),
+        };
+        let op = Op::SetAttrs {
+            path: bucket.clone(),
+            precondition: Precondition::Is(attrs.id),
+            attrs: AttrChanges {
+                xattrs: Some(Box::new(change)),
+                ..AttrChanges::default()
+            },
+        };
+        self.0
+            .node_client()
+            .fs()
+            .change(op, &OpIds::Automatic)
+            .await
+            .map(drop)
+    }
+
+    fn record(self, bucket: &DfsPath, report: &Report) {
+        self.0.metrics().record_lifecycle(report.counts());
+        for error in &report.errors {
+            tracing::warn!(%bucket, %error, "a lifecycle rule was not applied");
+        }
+        if *report != Report::default() {
+            let Report {
+                expired,
+                erased_versions,
+                erased_markers,
+                aborted_uploads,
+                retained,
+                failed,
+                ..
+            } = *report;
+            tracing::info!(
+                %bucket, expired, erased_versions, erased_markers, aborted_uploads, retained, failed,
+                "applied lifecycle rules"
+            );
+        }
+    }
+}
