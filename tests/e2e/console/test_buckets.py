@@ -22,12 +22,13 @@ def test_a_bucket_is_created_and_configured(cluster, console):
     expect(console.alert("lowercase")).to_be_visible()
     dialog.get_by_label("Name").fill("photos")
     console.button("Create bucket").click()
-    for setting in ["Policy", "CORS", "Tags"]:
+    for setting in ["Policy", "CORS", "Lifecycle", "Tags"]:
         console.button(setting, row).click()
         console.button("Insert an example").click()
         save()
     s3.put_object(Bucket="photos", Key="public/k")
     assert cluster.raw("GET", "/photos/public/k", signed=False).status == 200
+    assert 'rule-id="tmp"' in s3.put_object(Bucket="photos", Key="tmp/k")["Expiration"]
     assert s3.get_bucket_cors(Bucket="photos")["CORSRules"][0]["AllowedMethods"] == ["GET"]
     assert s3.get_bucket_tagging(Bucket="photos")["TagSet"] == [{"Key": "team", "Value": "web"}]
 

@@ -53,6 +53,7 @@ pub(super) const ALL: &[(&str, &str)] = embedded![
     "views/repair.js",
     "views/shards.js",
     "views/sign-in.js",
+    "views/versioning.js",
 ];
 
 #[cfg(test)]

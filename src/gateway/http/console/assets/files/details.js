@@ -8,6 +8,10 @@ import { Badge, Button, Facts, IconButton, Loaded, Name } from "../parts/widgets
 import { sizeOf } from "./list.js";
 import { Preview } from "./preview.js";
 
+const Marker = ({ version, committed, author }) => html`<li>
+  <p>Version ${version}<small>${date(committed)} · ${author}</small></p><${Badge}>delete marker<//>
+</li>`;
+
 function Versions({ file, mayWrite, shown, onShow }) {
   const { path, etag } = file;
   const result = useLoad((signal) => get(url("versions", path), signal), [etag]);
@@ -18,10 +22,12 @@ function Versions({ file, mayWrite, shown, onShow }) {
       `Version ${version} was restored as a new version.`,
     );
   }
-  const item = ({ version, state, committed, size, author, etag }) => html`<li key=${version}>
+  const item = ({ version, state, committed, size, author, etag, retention, legal_hold }) => html`<li key=${version}>
     <button type="button" class="version" title="Preview" aria-pressed=${etag === shown.etag}
       onClick=${() => onShow(state === "current" ? null : { ...file, version, size, etag })}>
       Version ${version}<small>${date(committed)} · ${bytes(size)} · ${author}</small>
+      ${retention && html`<small>Retained until ${date(retention.until)} (${retention.mode})</small>`}
+      ${legal_hold && html`<${Badge} tone="warning">legal hold<//>`}
     </button>
     ${
       state === "current"
@@ -33,9 +39,10 @@ function Versions({ file, mayWrite, shown, onShow }) {
     <${IconButton} icon="download" label="Download version ${version}"
       onClick=${() => report(download(path, version))} />
   </li>`;
+  const row = (it) => (it.kind === "delete_marker" ? html`<${Marker} key=${it.version} ...${it} />` : item(it));
   return html`<h3>Versions</h3>
     <${Loaded} result=${result} what="the versions">
-      ${({ versions }) => html`<ul class="versions">${versions.map(item)}</ul>`}
+      ${({ versions }) => html`<ul class="versions">${versions.map(row)}</ul>`}
     <//>`;
 }
 

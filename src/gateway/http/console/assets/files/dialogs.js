@@ -35,20 +35,25 @@ function Rename({ path, entry, onClose }) {
   <//>`;
 }
 
-function Remove({ entry, onClose }) {
+function Remove({ path, entry, onClose }) {
+  const { data, error } = useLoad((signal) => get(url("versioning", path), signal), []);
   const isDirectory = entry.kind === "dir";
   async function remove() {
     const headers = entry.etag ? { "If-Match": `"${entry.etag}"` } : {};
     const target = isDirectory
       ? url("dirs", entry.path, { recursive: true })
       : url("files", entry.path);
-    const { trash_ms: kept } = await request("DELETE", target, { headers });
-    show({
-      text: kept
-        ? `Deleted ${visible(entry.name)}. It stays in the trash for ${duration(kept)}.`
-        : `Deleted ${visible(entry.name)} for good.`,
-    });
+    const { trash_ms: kept, delete_marker: isMarked } = await request("DELETE", target, { headers });
+    const name = visible(entry.name);
+    if (isMarked && isDirectory) show({ text: `Deleted the files in ${name}. It stays, with their versions.` });
+    else if (isMarked) show({ text: `Deleted ${name}. Its versions are kept; undelete it under Trash.` });
+    else if (kept) show({ text: `Deleted ${name}. It stays in the trash for ${duration(kept)}.` });
+    else show({ text: `Deleted ${name} for good.` });
   }
+  const consequence =
+    data && data.versioning !== "off"
+      ? "This directory is versioned, so all versions stay behind a delete marker."
+      : "It goes to the trash, unless the policy of this directory has turned the trash off: then it is erased for good.";
   const below = entry.entries
     ? `${plural(entry.entries, "entry", "entries")}, ${sizeOf(entry)}`
     : null;
@@ -57,8 +62,7 @@ function Remove({ entry, onClose }) {
     onSubmit=${remove} onClose=${onClose}>
     <p><strong><${Name} of=${entry.name} /></strong>
       ${isDirectory && " and everything in it"}${below && ` (${below})`}
-      ${" "}will be deleted. It goes to the trash, unless the policy of this directory has turned
-      the trash off: then it is erased for good.</p>
+      ${" "}will be deleted. ${(data || error) && consequence}</p>
   <//>`;
 }
 
@@ -79,7 +83,9 @@ function Trash({ path, mayWrite, changes, onClose }) {
         ${newest.map(
           ({ name, kind, left_ms }) => html`<li key=${name}>
           <${Icon} name=${kind === "dir" ? "files" : "file"} />
-          <p><${Name} of=${name} /><small>${duration(left_ms)} left</small></p>
+          <p><${Name} of=${name} />
+            <small>${kind === "delete_marker" ? "Delete marker; versions are kept" : `${duration(left_ms)} left`}</small>
+          </p>
           ${
             mayWrite &&
             html`<${Button} aria-label="Undelete ${visible(name)}"

@@ -5,8 +5,15 @@ import { filesLink } from "../lib/route.js";
 import { html, useLoad, useState } from "../lib/ui.js";
 import { Dialog, Field, report, show } from "../parts/dialog.js";
 import { Button, Card, Empty, Loaded, Name, Table } from "../parts/widgets.js";
+import { Versioning } from "./versioning.js";
 
-const DOCUMENTS = { policy: "Policy", "public-access-block": "Public access", cors: "CORS", tags: "Tags" };
+const DOCUMENTS = {
+  lifecycle: "Lifecycle",
+  policy: "Policy",
+  "public-access-block": "Public access",
+  cors: "CORS",
+  tags: "Tags",
+};
 const BLOCKS = {
   BlockPublicAcls: "Reject new public ACLs",
   IgnorePublicAcls: "Ignore existing public ACLs",
@@ -15,6 +22,7 @@ const BLOCKS = {
 };
 
 const examples = (name) => ({
+  lifecycle: { Rules: [{ ID: "tmp", Status: "Enabled", Filter: { Prefix: "tmp/" }, Expiration: { Days: 30 } }] },
   policy: {
     Version: "2012-10-17",
     Statement: [
@@ -34,7 +42,8 @@ function Edit({ name, kind, stored, onClose }) {
     const flags = Object.fromEntries(Object.keys(BLOCKS).map((it) => [it, it in fields]));
     const text = example ? draft.trim() || null : JSON.stringify(flags);
     await request("PUT", url("buckets", `/${name}/${kind}`), { json: { text } });
-    show({ text: "The change is in force." });
+    const isDelayed = kind === "lifecycle" && text;
+    show({ text: isDelayed ? "The rules first run in about an hour." : "The change is in force." });
   }
   const flag = ([it, label]) =>
     html`<label class="check"><input type="checkbox" name=${it} defaultChecked=${stored?.[it]} />${label}</label>`;
@@ -66,18 +75,24 @@ export function Buckets({ me }) {
     const { text } = await get(url("buckets", `/${name}/${kind}`));
     setDialog(html`<${Edit} key=${name + kind} name=${name} kind=${kind} stored=${JSON.parse(text)} onClose=${close} />`);
   }
+  async function editVersioning(name, path) {
+    const stored = await get(url("versioning", path));
+    setDialog(html`<${Versioning} key=${name} name=${name} path=${path} stored=${stored} onClose=${close} />`);
+  }
   const create = ({ name }) => request("PUT", `v1/buckets/${encodeURIComponent(name)}`).then(result.reload);
   const form = html`<${Dialog} title="New bucket" action="Create bucket" onSubmit=${create} onClose=${close}>
     <${Field} label="Name" name="name" required note="Only you can use it until you set a policy." />
   <//>`;
-  const actions = (name) =>
+  const actions = (name, path) => [
+    html`<${Button} onClick=${() => report(editVersioning(name, path))}>Versioning<//> `,
     Object.entries(DOCUMENTS).map(
       ([kind, label]) => html`<${Button} onClick=${() => report(edit(name, kind))}>${label}<//> `,
-    );
+    ),
+  ];
   const row = ({ name, path, owner }) => html`<tr key=${name}>
     <td class="wide"><a href=${filesLink(path)}><${Name} of=${name} /></a></td>
     <td>${owner}</td>
-    <td>${me.mayWrite && (me.admin || !owner || owner === me.user) && actions(name)}</td>
+    <td>${me.mayWrite && (me.admin || !owner || owner === me.user) && actions(name, path)}</td>
   </tr>`;
   const table = ({ entries, next }) =>
     entries.length
