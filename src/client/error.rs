@@ -1,6 +1,6 @@
 //! Pure: classifies errors for retries, and converts them into the errors that callers see.
 
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
 
 /// Returns true for failures that a retry may resolve.
 pub(crate) fn is_transient(error: &Error) -> bool {
@@ -48,4 +48,24 @@ pub fn lacks_permission(error: &Error) -> bool {
         error.reason,
         Some(Reason::NoReadPermission | Reason::NoSearchPermission { .. })
     )
+}
+
+/// Returns whether a directory was not removed because of the versions or delete markers below it.
+pub(crate) fn has_versions(error: &Error) -> bool {
+    error.is(VersioningReason::HasVersions.into())
+}
+
+/// Returns whether a tree that was not removed in one step can be removed entry by entry.
+#[doc(hidden)]
+pub fn needs_walk(error: &Error) -> bool {
+    error.is(Reason::NotOwnerOfTree) || has_versions(error)
+}
+
+/// Returns the error for a file that cannot replace a directory in a versioned tree.
+pub(crate) fn markers_in_the_way() -> Error {
+    Error::new(
+        Code::Conflict,
+        "a directory with delete markers has the name of this file",
+    )
+    .hint("rename the directory, or erase its history with `dfs rm -r --purge`")
 }

@@ -162,10 +162,20 @@ impl OpIds {
         }
     }
 
+    /// Derives the id of the copy that stands in for the rename at `index` of a request. Unlike a
+    /// part, it can also be derived from a supplied `SESSION-SLOT-SEQ`.
+    pub(crate) fn of_copy(&self, index: usize) -> OpIds {
+        self.with_suffix(&format!("#copy{index}"))
+    }
+
     /// Derives the id `ID.NUMBER` for one part of a multi-request command. An automatic id stays
     /// automatic.
     pub fn part(&self, number: u64) -> OpIds {
-        let part = |text: &String| format!("{text}.{number}");
+        self.with_suffix(&format!(".{number}"))
+    }
+
+    fn with_suffix(&self, suffix: &str) -> OpIds {
+        let part = |text: &String| format!("{text}{suffix}");
         match self {
             OpIds::Automatic => OpIds::Automatic,
             OpIds::Given(text) => OpIds::Given(part(text)),
@@ -184,5 +194,21 @@ pub struct ListOptions {
     /// Includes the attributes of each entry; otherwise only its inode and kind.
     pub attrs: bool,
     /// How fresh the metadata must be. Default: linearizable.
+    pub level: ReadLevel,
+}
+
+/// The parameters of [`Objects::scan`](crate::Objects::scan).
+#[derive(Clone, Debug, Default)]
+pub struct ScanOptions {
+    /// Only keys that start with this text. It may end inside a name.
+    pub prefix: String,
+    /// Only keys and common prefixes that sort after this text; empty: all.
+    pub after: String,
+    /// Keys that contain this text after the prefix are replaced by their common prefix, up to and
+    /// including its first occurrence. Empty: none are.
+    pub delimiter: String,
+    /// Maximum number of keys and common prefixes.
+    pub limit: usize,
+    /// The consistency level of each request.
     pub level: ReadLevel,
 }

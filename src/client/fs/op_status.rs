@@ -7,9 +7,9 @@ use crate::report::OpState;
 use crate::rpc::change::digest_of;
 use crate::rpc::mutate::op_status_hint;
 use crate::state::opid::{OpId, START_STEP};
-use dfs_core::error::{Error, Reason, Result};
+use dfs_core::error::{Error, Reason, Result, VersioningReason};
 use dfs_core::types::DfsPath;
-use dfs_proto::Scope;
+use dfs_proto::{OpResult, Scope, is_rejected};
 use futures::future::try_join;
 use serde::Serialize;
 
@@ -87,13 +87,39 @@ impl Ops<'_> {
         }
     }
 
+    /// Replaces the rejection of each rename that went on as a copy with the result of that copy.
+    async fn with_copies(
+        self,
+        id: &str,
+        scope: Scope,
+        mut results: Vec<OpResult>,
+    ) -> Result<Vec<OpResult>> {
+        for (index, result) in results.iter_mut().enumerate() {
+            if is_rejected(result, VersioningReason::MustCopy.into())
+                && let OpIds::Given(copy) = OpIds::Given(id.to_owned()).of_copy(index)
+            {
+                let known = self
+                    .rpc
+                    .look_up_one(&copy, OpId::from_user(&copy), scope.clone())
+                    .await?;
+                let mut steps = known.reply.into_iter().flat_map(|reply| reply.results);
+                *result = steps
+                    .rfind(|step| !is_rejected(step, Reason::NotExecuted))
+                    .unwrap_or(*result);
+            }
+        }
+        Ok(results)
+    }
+
     async fn state_of(self, id: &str, scope: Scope) -> Result<OpState> {
         let ids = [OpId::from_user(id), OpId::given(id, START_STEP)];
-        let mut known = self.rpc.look_up(id, &ids, scope).await?.into_iter();
+        let mut known = self.rpc.look_up(id, &ids, scope.clone()).await?.into_iter();
         let mut next_reply = || known.next().and_then(|known| known.reply);
         Ok(match (next_reply(), next_reply()) {
             (None, None) => OpState::Unknown,
-            (Some(only), None) => OpState::Applied(only.results),
+            (Some(only), None) => {
+                OpState::Applied(Box::pin(self.with_copies(id, scope, only.results)).await?)
+            }
             (None, Some(_start)) => OpState::Started,
             (Some(_end), Some(_start)) => OpState::Applied(Vec::new()),
         })

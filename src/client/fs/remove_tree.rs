@@ -1,21 +1,26 @@
-//! Removes a tree that has directories of other users, entry by entry. Each subtree that the user
-//! owns entirely still goes in one step.
+//! Removes a tree entry by entry, because it has directories of other users or is inside a versioned
+//! tree. Each subtree that the shard accepts still goes in one step.
 
 use crate::client::{Client, Fs};
-use crate::error::is_transient;
+use crate::error::{has_versions, is_transient, lacks_permission, needs_walk};
 use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
-use crate::options::OpIds;
+use crate::options::{OpIds, ScanOptions};
 use crate::report::ChangeReport;
 use crate::rpc::change::digest_of;
-use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, Name, Precondition};
-use dfs_proto::{Op, Removal};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_ENTRIES_MAX};
+use dfs_core::types::{DfsPath, Kind, Name, Precondition};
+use dfs_proto::{Effect, Op, Removal, ScanEntry, ScanItem};
 use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 
 /// Receives the error of each entry that stays.
 type OnFailure<'a> = &'a (dyn Fn(&Error) + Sync);
+
+/// The effect of a removal that has left delete markers.
+const MARKED: Effect = Effect::Removed {
+    trash_ms: Effect::KEPT_FOREVER,
+};
 
 /// Empties one directory.
 struct Remover<'a> {
@@ -23,12 +28,17 @@ struct Remover<'a> {
     purge: bool,
     on_failure: OnFailure<'a>,
     failed: u64,
+    /// Counts the signs of delete markers. The directories above those stay.
+    markers: u64,
 }
 
 impl<'a> Fs<'a> {
     /// Removes a file, or a directory with all that the user may remove below it: in one step if the
     /// shard accepts that, and otherwise entry by entry, which is not atomic. `on_failure` then gets
     /// the error of each entry that stays. With `purge`, nothing goes to the trash.
+    ///
+    /// Inside a versioned tree, each file gets a delete marker, and the directories that hold markers
+    /// stay. The report then has [`Effect::KEPT_FOREVER`].
     ///
     /// # Errors
     /// As [`change`](Fs::change); `partial` if entries stay.
@@ -40,7 +50,7 @@ impl<'a> Fs<'a> {
         on_failure: &(dyn Fn(&Error) + Sync),
     ) -> Result<ChangeReport> {
         match self.change(remove(path, Removal::Tree, purge), ids).await {
-            Err(error) if error.is(Reason::NotOwnerOfTree) => {
+            Err(error) if needs_walk(&error) => {
                 self.remove_by_entry(path, purge, ids, on_failure).await
             }
             removed => removed,
@@ -71,6 +81,7 @@ impl<'a> Fs<'a> {
                 .client
                 .files()
                 .earlier_reply(&ids, std::iter::once(path.clone()));
+            let mut has_markers = false;
             if earlier.await?.is_none() {
                 // Otherwise the walk would empty the tree, and only then fail.
                 self.client.snapshots().ensure_none_in(path).await?;
@@ -79,8 +90,11 @@ impl<'a> Fs<'a> {
                     purge,
                     on_failure,
                     failed: 0,
+                    markers: 0,
                 };
                 remover.empty(path).await?;
+                remover.purge_markers(path).await?;
+                has_markers = remover.markers > 0;
                 if remover.failed > 0 {
                     let why = format!("not removed (failures below it: {})", remover.failed);
                     let error = Error::new(Code::Partial, why).at(path);
@@ -89,9 +103,44 @@ impl<'a> Fs<'a> {
                     );
                 }
             }
-            self.change(remove(path, Removal::EmptyDir, purge), &ids)
-                .await
+            self.remove_top(path, purge, has_markers, &ids).await
         })
+    }
+
+    /// Sends the last request of a walk, whose reply tells a later run that the walk is complete.
+    async fn remove_top(
+        self,
+        path: &DfsPath,
+        purge: bool,
+        has_markers: bool,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        let rmdir = remove(path, Removal::EmptyDir, purge);
+        let check = Op::Check {
+            path: path.clone(),
+            precondition: Precondition::Any,
+        };
+        let op = if has_markers {
+            check.clone()
+        } else {
+            rmdir.clone()
+        };
+        // Both have the digest of the removal, because a later run does not know which was sent.
+        let command = (false, vec![rmdir]);
+        let mut report = match self
+            .change_many_for(&command, vec![op], ids)
+            .await?
+            .remove(0)
+        {
+            Err(error) if !purge && has_versions(&error) => {
+                self.change(check, &OpIds::Automatic).await?
+            }
+            result => result?,
+        };
+        if report.done.effect == Effect::Unchanged {
+            report.done.effect = MARKED;
+        }
+        Ok(report)
     }
 }
 
@@ -102,18 +151,19 @@ impl Remover<'_> {
             ..WalkOptions::default()
         };
         let mut walk = self.client.fs().walk(top, options);
-        // For each open subdirectory, the number of failures before the walk entered it.
-        let mut failed_before = Vec::new();
+        // For each open subdirectory, what had to stay before the walk entered it.
+        let mut kept_before = Vec::new();
         while let Some(step) = walk.next().await {
             match step {
                 WalkStep::Page => self.remove_page(&mut walk).await?,
                 WalkStep::Entry(entry) => {
                     // It is a directory now, even if it was listed as a file.
                     walk.enter(&entry.name, entry.path);
-                    failed_before.push(self.failed);
+                    kept_before.push(self.failed + self.markers);
                 }
                 WalkStep::Leave(dir) => {
-                    let is_empty = failed_before.pop() == Some(self.failed);
+                    self.purge_markers(&dir).await?;
+                    let is_empty = kept_before.pop() == Some(self.failed + self.markers);
                     if is_empty {
                         self.remove_all(&[dir], Removal::EmptyDir).await?;
                     }
@@ -121,6 +171,41 @@ impl Remover<'_> {
                 WalkStep::Failed(error) if walk.dir() == top => return Err(*error),
                 WalkStep::Failed(error) => self.fail(*error)?,
             }
+        }
+        Ok(())
+    }
+
+    /// In a purge, erases the names of a directory that are behind delete markers.
+    async fn purge_markers(&mut self, dir: &DfsPath) -> Result<()> {
+        let mut options = ScanOptions {
+            delimiter: "/".into(),
+            limit: PAGE_ENTRIES_MAX,
+            ..ScanOptions::default()
+        };
+        // If it cannot be read, its listing or its removal reports that.
+        let mut has_more =
+            self.purge && matches!(self.client.versioning().state(dir).await, Ok(Some(_)));
+        while has_more {
+            let page = match self
+                .client
+                .objects()
+                .scan_versions(dir, &options, None)
+                .await
+            {
+                Ok(page) => page,
+                Err(error) if lacks_permission(&error) => break,
+                Err(error) => return self.fail(error),
+            };
+            let mut paths = Vec::new();
+            for ScanItem { key, entry } in page.items {
+                if matches!(entry, ScanEntry::Version { file, is_latest: true } if file.kind() == Kind::DeleteMarker)
+                {
+                    paths.push(dir.join(&Name::parse(&key)?)?);
+                }
+                options.after = key;
+            }
+            self.remove_all(&paths, Removal::File).await?;
+            has_more = page.is_truncated;
         }
         Ok(())
     }
@@ -149,8 +234,11 @@ impl Remover<'_> {
             let results = self.client.fs().change_many(ops, &OpIds::Automatic).await?;
             for (path, result) in paths.iter().zip(results) {
                 match result {
-                    Ok(_) => {}
-                    Err(error) if error.is(Reason::NotOwnerOfTree) => subdirs.extend(path.name()),
+                    Ok(removed) => self.markers += u64::from(removed.done.effect == MARKED),
+                    Err(error) if what == Removal::Tree && needs_walk(&error) => {
+                        subdirs.extend(path.name())
+                    }
+                    Err(error) if !purge && has_versions(&error) => self.markers += 1,
                     Err(error) => self.fail(error)?,
                 }
             }

@@ -5,6 +5,7 @@ use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::in_flight::{Kind, Sent};
 use crate::handle::version::Version;
+use crate::upload::rename::MovedFile;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{self, AccessTime, Attrs, BlobId, ETag, Extensions, FileInfo, Uid};
 use dfs_proto::{AttrChanges, Effect, OpOutput, PosixAttrs};
@@ -94,6 +95,38 @@ impl FileHandle {
         self.version = Some(version);
         self.is_in_doubt = false;
         Ok(())
+    }
+
+    /// Continues on the copy by which a mount has moved the file, with all uncommitted changes.
+    /// Returns false if the handle is at another version than was copied.
+    #[doc(hidden)]
+    pub fn continue_on_copy(&mut self, moved: &MovedFile) -> bool {
+        let OpOutput {
+            etag,
+            effect: Effect::Attrs(reported),
+        } = moved.copy.done
+        else {
+            return false;
+        };
+        if self.etag() != Some(moved.source) || self.in_flight.is_some() {
+            return false;
+        }
+        let version = Version::new(etag, &self.place, &self.options, None);
+        self.content
+            .replace_base(Content::of(&version, reported.size));
+        let author = self.place.client.rpc.with_hello(|hello| hello.user.0);
+        let mut info = written(
+            self.info.take(),
+            etag,
+            author,
+            &reported,
+            &AttrChanges::default(),
+        );
+        info.attrs.id = etag.id;
+        self.info = Some(info);
+        self.version = Some(version);
+        self.own = None;
+        true
     }
 
     /// Replaces the pieces of a content without changes by the version that they add up to, which

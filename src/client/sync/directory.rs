@@ -2,8 +2,9 @@
 //!
 //! A directory of the source is created before its entries, and gets its attributes after them,
 //! because each change in it sets its modification time. A directory that only the target has is
-//! emptied entry by entry, and then removed if nothing stayed.
+//! emptied entry by entry, and then removed if nothing stayed, not even a delete marker.
 
+use crate::error::{has_versions, markers_in_the_way};
 use crate::local::Dir;
 use crate::sync::compare::Rules;
 use crate::sync::item::{Item, is_dir};
@@ -14,9 +15,11 @@ use crate::sync::run::{Directory, Run, Scope, Task, Work, occupy};
 use crate::transfer::report::NotKept;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::Kind;
+use dfs_proto::EntryInfo;
 use std::ffi::OsString;
 use std::slice;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// An open local directory, with its names and the precision of its times in nanoseconds.
 type LocalListing = (Arc<Dir>, Vec<OsString>, u32);
@@ -52,6 +55,7 @@ impl Run<'_> {
             rules,
             is_touched: is_new.into(),
             is_occupied: false.into(),
+            has_markers: false.into(),
         };
         let scope = Some(Arc::new(dir));
         Ok(vec![Work::List(Box::new(listings)).within(&scope)])
@@ -102,9 +106,25 @@ impl Run<'_> {
                 Ok(Vec::new())
             };
         }
-        let is_gone = self.remove(scope, slice::from_ref(&dir.item)).await?;
-        let copy = (is_gone && has_source).then(|| Work::Copy(vec![dir.item]).within(scope));
-        Ok(copy.into_iter().collect())
+        let had_markers =
+            matches!(&dir.item.info, Some(EntryInfo::Dir(info)) if info.has_markers());
+        if !had_markers && !dir.has_markers.into_inner() {
+            match self.remove(scope, slice::from_ref(&dir.item)).await {
+                Err(error) if has_versions(&error) => {}
+                is_gone => {
+                    let copy =
+                        (is_gone? && has_source).then(|| Work::Copy(vec![dir.item]).within(scope));
+                    return Ok(copy.into_iter().collect());
+                }
+            }
+        }
+        if let Some(parent) = scope {
+            parent.has_markers.store(true, Ordering::Relaxed);
+        }
+        if has_source {
+            return Err(markers_in_the_way().at(dir.item.target_name(self.direction)));
+        }
+        Ok(Vec::new())
     }
 
     async fn set_dir_attrs(&self, scope: &Scope, dir: Directory) -> Result<()> {

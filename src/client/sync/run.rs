@@ -1,7 +1,7 @@
 //! The tasks of a sync, and what they share.
 
 use crate::client::Client;
-use crate::error::is_transient;
+use crate::error::{has_versions, is_transient};
 use crate::local::Dir;
 use crate::sync::compare::{Paired, Period, Rules};
 use crate::sync::item::Item;
@@ -45,6 +45,8 @@ pub(super) struct Directory {
     pub(super) is_touched: AtomicBool,
     /// An entry stays, or may have stayed, so that the target cannot be removed.
     pub(super) is_occupied: AtomicBool,
+    /// A subdirectory stays because of its delete markers.
+    pub(super) has_markers: AtomicBool,
 }
 
 /// The directory in which a task works; `None` for the root.
@@ -131,6 +133,7 @@ impl Run<'_> {
     }
 
     /// Removes files and empty directories from the target. Returns whether all are gone.
+    /// Delete markers in a directory are an error for the caller to handle.
     pub(super) async fn remove(&self, scope: &Scope, items: &[Item]) -> Result<bool> {
         let mut are_gone = true;
         if self.begin(scope, SyncChange::Delete, items).await {
@@ -138,6 +141,7 @@ impl Run<'_> {
                 are_gone &= removed.is_ok();
                 match removed {
                     Ok(()) => self.count(SyncChange::Delete, NotKept::default()),
+                    Err(error) if has_versions(&error) => return Err(error),
                     Err(error) => self.fail(scope, error)?,
                 }
             }

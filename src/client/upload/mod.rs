@@ -20,6 +20,7 @@
 //! From the top layer down:
 //! - `batch/`: atomic batches
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
+//! - `rename`: moves a file by a copy and a removal, where versioning forbids a rename
 //! - `tree/`: many writes, and their directories
 //! - `write/`: one write of a command, under its operation id
 //! - `pipeline/`: stores and commits content; objects and file handles use it directly
@@ -32,6 +33,7 @@ pub(crate) mod copy;
 mod copy_tree;
 pub(crate) mod options;
 pub(crate) mod pipeline;
+pub(crate) mod rename;
 pub(crate) mod source;
 pub(crate) mod tree;
 pub(crate) mod write;

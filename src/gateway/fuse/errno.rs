@@ -2,7 +2,7 @@
 
 use dfs_client::limits::NAME_BYTES_MAX;
 use dfs_client::types::Name;
-use dfs_client::{Code, Error, Reason};
+use dfs_client::{Code, Error, Reason, VersioningReason};
 use fuser::Errno;
 use parking_lot::Mutex;
 use std::ffi::OsStr;
@@ -75,6 +75,7 @@ fn needs_log(error: &Error, errno: Errno) -> bool {
                     | Reason::DirRemoved
                     | Reason::ReservedName
                     | Reason::HasSnapshots
+                    | Reason::Versioning(_)
                     | Reason::NoSuchSnapshot
                     | Reason::PathTooLong
                     | Reason::TooDeep
@@ -104,7 +105,9 @@ fn of_reason(reason: Reason) -> Option<Errno> {
         | R::OpenFileLost => Errno::ESTALE,
         // Not ENOENT, which the C library takes for the end of a listing.
         R::NoSuchSnapshot => Errno::ESTALE,
-        R::SnapshotReadOnly => Errno::EROFS,
+        R::SnapshotReadOnly | R::Versioning(VersioningReason::ReadOnlyMount) => Errno::EROFS,
+        R::Versioning(VersioningReason::MustCopy) => Errno::EXDEV,
+        R::Versioning(why) if why.is_retained() => Errno::EPERM,
         R::FileTooLarge => Errno::EFBIG,
         R::QuotaExceeded(_) => Errno::EDQUOT,
         R::XattrsTooLarge { .. } => Errno::E2BIG,

@@ -2,7 +2,7 @@
 //! of its subtree, its own policy and its origin. None is stored, and nodes before 0.24 send none.
 
 use crate::read::info::DirInfo;
-use dfs_core::types::{DirOrigin, Extension, Policy, Quota};
+use dfs_core::types::{DirOrigin, Extension, Policy, Quota, Versioning};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -39,7 +39,27 @@ impl Extension for OriginField {
     const TAG: u16 = 109;
 }
 
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct HasMarkers(bool);
+
+impl Extension for HasMarkers {
+    const TAG: u16 = 129;
+}
+
 impl DirInfo {
+    /// Returns whether its shard has delete markers below it. Only a purge removes such a directory
+    /// from a versioned tree.
+    pub fn has_markers(&self) -> bool {
+        self.attrs.extensions.contains::<HasMarkers>()
+    }
+
+    /// Sets what [`has_markers`](Self::has_markers) returns.
+    pub fn set_has_markers(&mut self, has_markers: bool) {
+        self.attrs
+            .extensions
+            .set_or_remove(&HasMarkers(has_markers));
+    }
+
     /// Returns how S3 shows the directory. `None` from a node before 0.25.
     pub fn origin(&self) -> Option<DirOrigin> {
         self.attrs
@@ -68,11 +88,19 @@ impl DirInfo {
     /// Returns the fields of the policy that the directory sets itself.
     pub fn own_policy(&self) -> Policy {
         let OwnPolicy(policy) = self.attrs.extensions.get().unwrap_or_default();
-        policy
+        Policy {
+            versioning: self.attrs.extensions.get(),
+            ..policy
+        }
     }
 
     /// Sets what [`own_policy`](Self::own_policy) returns.
-    pub fn set_own_policy(&mut self, policy: Policy) {
+    pub fn set_own_policy(&mut self, mut policy: Policy) {
+        // A client before 0.29 could not decode the policy with this field, and would lose the others.
+        match policy.versioning.take() {
+            Some(versioning) => self.attrs.extensions.set(&versioning),
+            None => drop(self.attrs.extensions.take::<Versioning>()),
+        }
         self.attrs.extensions.set_or_remove(&OwnPolicy(policy));
     }
 

@@ -52,7 +52,11 @@ pub(crate) fn remove(
             checked => checked?,
         },
         (Kind::Dir, Removal::Tree) => {
-            access::remove_tree(batch, caller, &found.entry)?;
+            if let Err(denial) = access::remove_tree(batch, caller, &found.entry) {
+                // The client would go on entry by entry, and remove all but the locked files.
+                object_lock::ensure_none_in(batch, caller.wall, &found.entry)?;
+                return Err(denial);
+            }
             junctions::ensure_no_snapshots(batch, &found.entry)?;
             junctions::before_change(batch, &found.entry)?;
         }

@@ -292,6 +292,7 @@ pub(super) fn dir_info(
     let quota = record.quota;
     let origin = record.origin;
     let has_ranges = record.division().ranges > 0;
+    let has_markers = record.version_stats().markers > 0;
     let mut dir = DirInfo {
         stats: record.shown_stats(),
         version: record.version,
@@ -305,6 +306,7 @@ pub(super) fn dir_info(
     dir.set_own_policy(policy);
     dir.attrs.extensions.set_or_remove(&quota);
     dir.set_origin(origin);
+    dir.set_has_markers(has_markers && dir.is_readable());
     dir.set_without_ranges(has_ranges.then_some(shard));
     dir
 }

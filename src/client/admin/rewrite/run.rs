@@ -13,8 +13,10 @@ use crate::upload::pipeline::compose::Composer;
 use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::pipeline::uploader::Uploader;
 use crate::version::{OpenVersion, PlacedExtent};
-use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Compression, DfsPath, FileInfo, Kind, Precondition, ReadLevel, SET_ID_BITS};
+use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
+use dfs_core::types::{
+    Compression, DfsPath, FileInfo, Kind, Precondition, ReadLevel, Retention, SET_ID_BITS, Settings,
+};
 use dfs_proto::{AttrChanges, Body, EntryInfo, Op, PosixOptions, Target, Write};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -41,7 +43,7 @@ pub struct RewriteReport {
     pub rewritten: u64,
     /// Files that were stored as their policy demands.
     pub unchanged: u64,
-    /// Files that are too recent or locked, or that only another user may rewrite.
+    /// Files that are too recent, locked or retained, or that only another user may rewrite.
     pub skipped: u64,
     /// Files that another writer changed, moved or removed meanwhile.
     pub conflicts: u64,
@@ -184,7 +186,7 @@ impl TreeRewrite<'_> {
             self.report.lock().unchanged += 1;
             return Ok(0);
         }
-        self.ensure_permitted(file)?;
+        self.ensure_permitted(file, &settings)?;
         let old_versions = self.count_old_versions(&source).await?;
         let bytes: u64 = spans.iter().map(|span| span.end - span.start).sum();
         self.progress.planned(SyncChange::Update, path.as_str());
@@ -208,10 +210,29 @@ impl TreeRewrite<'_> {
         Ok(bytes)
     }
 
-    /// Fails before any transfer if the shard would reject the commit because of the file's owner.
-    fn ensure_permitted(&self, file: &FileInfo) -> Result<()> {
+    /// Fails before any transfer if the shard would reject the commit because of the file's owner
+    /// or of Object Lock.
+    fn ensure_permitted(&self, file: &FileInfo, settings: &Settings) -> Result<()> {
+        let client = &self.uploader.client;
+        let reject = |why: VersioningReason| Err(Reason::from(why).into());
+        if file.has_legal_hold() {
+            return reject(VersioningReason::LegalHold);
+        }
+        if let Some(Retention { mode, until, .. }) = file.retention()
+            && client.env().clock.wall() < until.wall_time()
+        {
+            let version = file.version;
+            return reject(VersioningReason::Retained {
+                version,
+                mode,
+                until,
+            });
+        }
+        if settings.versioning.is_some() && !client.rpc.with_hello(|hello| hello.admin) {
+            return reject(VersioningReason::OnlyAdminRewrites);
+        }
         let attrs = &file.attrs;
-        let is_permitted = self.uploader.client.rpc.with_hello(|hello| {
+        let is_permitted = client.rpc.with_hello(|hello| {
             hello.admin || hello.user.0 == attrs.uid && attrs.mode & SET_ID_BITS == 0
         });
         if is_permitted {
@@ -251,7 +272,7 @@ impl TreeRewrite<'_> {
                 upload,
                 precondition,
             }
-            .posix(PosixOptions::default())
+            .posix(PosixOptions::for_command(None))
         };
         let select = |placed: &PlacedExtent| {
             let found = spans.binary_search_by_key(&placed.bytes.start, |span| span.start);
@@ -294,7 +315,9 @@ impl TreeRewrite<'_> {
         );
         let path = error.path.as_deref().unwrap_or_default();
         if error.code == Code::Locked
+            || error.is_retained()
             || error.is(Reason::OnlyOwnerRewrites)
+            || error.is(VersioningReason::OnlyAdminRewrites.into())
             || lacks_permission(&error)
         {
             self.report.lock().skipped += 1;

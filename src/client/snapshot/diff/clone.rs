@@ -13,11 +13,15 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Name, ReadLevel, Replacement};
 use futures::future::BoxFuture;
 
+const TOO_LONG: &str =
+    "its paths are too long for a temporary name; if the clone fails, remove it and start again";
+const RETAINED: &str = "it gets no temporary name, because retained files cannot be renamed";
+
 impl<'a> Snapshots<'a> {
     /// Copies the snapshot `name` of `dir` as `to`, with what an archive copy keeps. It shares
     /// chunks as a copy does. The copy is built as `.dfs-clone-ID` beside `to`, and stays there if it is
     /// interrupted or an entry fails. The same call then completes it. If that name makes a path
-    /// too long, the copy is built as `to`.
+    /// too long, or a default retention would prevent the rename, the copy is built as `to`.
     ///
     /// # Errors
     /// `exists` if `to` exists; `not_found` if the snapshot or the parent of `to` does not. Failures
@@ -47,8 +51,12 @@ impl<'a> Snapshots<'a> {
                 options,
                 progress,
             };
+            let versioning = client.versioning().state(&parent).await?;
+            if versioning.is_some_and(|it| it.default_retention().is_some()) {
+                return clone_in_place(job, None, RETAINED).await;
+            }
             let Ok(temporary) = parent.join(&Name::parse(&format!(".dfs-clone-{id:016x}"))?) else {
-                return clone_in_place(job, None).await;
+                return clone_in_place(job, None, TOO_LONG).await;
             };
             let target = RemoteTree::new(client, &temporary);
             // The name is predictable, and the owner of the directory could read or alter the copy.
@@ -72,7 +80,7 @@ impl<'a> Snapshots<'a> {
             let report = match staged.run().await {
                 Err(error) if error.code == Code::Usage && is_longer => {
                     let started = target.find_root().await?.map(|_| &temporary);
-                    return clone_in_place(job, started).await;
+                    return clone_in_place(job, started, TOO_LONG).await;
                 }
                 applied => applied?.tree,
             };
@@ -114,9 +122,13 @@ impl<'a> Snapshots<'a> {
     }
 }
 
-/// Builds a clone under its final name, because the temporary one makes a path too long. `started`
-/// is the unfinished copy under that name, if any.
-async fn clone_in_place(job: ApplyJob<'_>, started: Option<&DfsPath>) -> Result<TreeReport> {
+/// Builds a clone under its final name. `started` is the unfinished copy under the temporary one,
+/// if any.
+async fn clone_in_place(
+    job: ApplyJob<'_>,
+    started: Option<&DfsPath>,
+    why: &str,
+) -> Result<TreeReport> {
     let RemoteTree { client, root } = job.target;
     if !job.options.dry_run {
         let ids = OpIds::Automatic;
@@ -128,9 +140,7 @@ async fn clone_in_place(job: ApplyJob<'_>, started: Option<&DfsPath>) -> Result<
         } else {
             client.fs().mkdir(root, 0o700, false, &ids).await?;
         }
-        job.progress.note(&format!(
-            "{root}: its paths are too long for a temporary name; if the clone fails, remove it and start again"
-        ));
+        job.progress.note(&format!("{root}: {why}"));
     }
     Ok(job.run().await?.tree)
 }

@@ -62,10 +62,19 @@ pub(super) fn may_be_copy(one: &FileInfo, other: &FileInfo) -> bool {
         && (!is_special || one.content == other.content)
 }
 
-/// Returns the fields of the policy that an entry sets itself.
+/// Returns the fields of the policy that an entry sets itself, except the versioning. That cannot be
+/// undone, so no rollback or mirror sets it.
 pub(super) fn own_policy(info: Option<&EntryInfo>) -> Policy {
     match info {
-        Some(EntryInfo::Dir(dir)) => dir.own_policy(),
+        Some(EntryInfo::Dir(dir)) => Policy {
+            versioning: None,
+            ..dir.own_policy()
+        },
         _ => Policy::default(),
     }
+}
+
+/// Returns whether the entry is a directory that is known to have delete markers below it.
+pub(super) fn has_markers(info: &EntryInfo) -> bool {
+    matches!(info, EntryInfo::Dir(dir) if dir.has_markers())
 }

@@ -172,7 +172,10 @@ impl TreeImport<'_> {
             last_ops.extend(self.origin_op(&entry, existing.as_ref()));
             last_ops.extend(self.quota_op(&entry, existing.as_ref()));
             let present = match &existing {
-                Some(EntryInfo::Dir(dir)) => dir.own_policy(),
+                Some(EntryInfo::Dir(dir)) => Policy {
+                    versioning: None,
+                    ..dir.own_policy()
+                },
                 _ => Policy::default(),
             };
             if let ImportContent::Dir(policy, ..) = &entry.content

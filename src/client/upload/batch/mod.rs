@@ -26,7 +26,7 @@ use crate::upload::write::writer::Writer;
 use crate::version::OpenVersion;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::ATOMIC_BATCH_OPS_MAX;
-use dfs_core::types::{DfsPath, Precondition, Special};
+use dfs_core::types::{DfsPath, Precondition, Special, VersionHistory};
 use dfs_proto::{ModeChange, Op, OpOutput};
 use futures::future::BoxFuture;
 use op::Independent;
@@ -239,7 +239,13 @@ impl<'a> Batch<'a> {
             let prepared = self.prepare(copy, Some(&opened)).await?;
             self.add(copy.index, prepared, &mut size).await?;
             // The precondition of a restore already names the file, and a snapshot cannot change.
-            if !matches!(copy.op, BatchOp::Restore { .. }) && !source.0.is_snapshot_path() {
+            // In a versioned tree, a version belongs to its name, whichever file has that now.
+            let is_history =
+                source.1.is_some() && opened.file.attrs.extensions.contains::<VersionHistory>();
+            if !is_history
+                && !matches!(copy.op, BatchOp::Restore { .. })
+                && !source.0.is_snapshot_path()
+            {
                 let precondition = match source.1 {
                     None => Precondition::Matches(opened.file.etag()),
                     Some(_) => Precondition::Is(opened.file.attrs.id),

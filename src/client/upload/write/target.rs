@@ -43,10 +43,7 @@ pub(crate) fn in_dir(op: Op, dir: Option<FileId>) -> Op {
     if dir.is_none() {
         return op;
     }
-    op.posix(PosixOptions {
-        dir,
-        ..PosixOptions::default()
-    })
+    op.posix(PosixOptions::for_command(dir))
 }
 
 impl WriteTarget {

@@ -9,9 +9,9 @@ use crate::support::operands::changes::Sender;
 use crate::support::operands::expand::expand_targets;
 use crate::support::operands::items::parse_paths;
 use dfs_client::{Client, OpState};
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
 use dfs_core::types::{DfsPath, Kind, Policy, ReadLevel, Redundancy, Replacement};
-use dfs_proto::{EntryInfo, Op};
+use dfs_proto::{EntryInfo, Op, is_rejected};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -38,6 +38,9 @@ dfs mv --exchange /site/next /site/live";
 /// unless it moves to another shard. A name can have up to 255 bytes, and a path up to 4,096 bytes
 /// and 255 components; these limits also apply to everything inside a moved directory.
 /// Files keep their redundancy; `dfs policy apply` converts them.
+///
+/// A file that enters or leaves a versioned tree, or takes a name with versions, is copied and
+/// removed in one atomic step. It gets a new inode number, and its versions stay with the old name.
 #[derive(clap::Args)]
 #[command(override_usage = "dfs mv [OPTIONS] <SRC>... <DST>", after_help = EXAMPLES)]
 #[command(group(
@@ -163,7 +166,11 @@ async fn goes_into(client: &Client, sources: &[DfsPath], typed: &str, op: &OpFla
     let is_single = sources.len() == 1;
     let has_slash = typed.ends_with('/');
     // An earlier run may have made DST what it is now. Its result tells what it took DST for.
-    if let OpState::Applied(results) = client.ops().status_at(&op.single(), &sources[..1]).await? {
+    if let OpState::Applied(results) = client.ops().status_at(&op.single(), &sources[..1]).await?
+        && !results
+            .iter()
+            .any(|it| is_rejected(it, VersioningReason::MustCopy.into()))
+    {
         let ([Ok(moved)], Ok(there)) = (&results[..], stat(&to).await) else {
             return Ok(!is_single || has_slash);
         };

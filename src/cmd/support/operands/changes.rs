@@ -2,15 +2,18 @@
 //! result. Failures are handled as `items` describes.
 
 use crate::args::globals::OpFlag;
-use crate::output::error::{Failure, Outcome, report};
+use crate::output::error::{Failure, Outcome, print_note, report};
 use crate::support::context::Context;
 use crate::support::operands::items::{Items, record_end, show_changed};
 use crate::support::operands::locks::name_lock_below;
-use dfs_client::{ChangeReport, Client, OpIds};
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_client::{ChangeReport, Client, CopyRename, OpIds, needs_walk};
+use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::DfsPath;
-use dfs_proto::Op;
+use dfs_proto::{Effect, Op, Removal};
+
+const DIRS_STAY: &str = "its files are removed, but the directories that hold their versions stay; \
+    `dfs rm -r --purge` erases them for good";
 
 /// Collects changes into requests. A command with one request uses its operation id as it is.
 /// Otherwise the requests are its numbered parts, between a start marker and an end marker.
@@ -148,8 +151,8 @@ impl<'a> Sender<'a> {
             None => self.client.fs().change_many(ops, ids).await?,
         };
         let unavailable = results.iter().filter(|one| is_unavailable(one)).count();
-        for (change, result) in part.iter().zip(results) {
-            match self.walk_if_needed(change, result, ids).await {
+        for (index, (change, result)) in part.iter().zip(results).enumerate() {
+            match self.follow_up(change, result, ids, index).await {
                 Ok(report) => {
                     self.items.record(Ok(()))?;
                     let path = target_of(change).expect("a command changes paths");
@@ -173,22 +176,50 @@ impl<'a> Sender<'a> {
         Ok(unavailable)
     }
 
-    /// Removes a tree entry by entry if its shard would not remove it in one step. If snapshots
-    /// prevent a removal, names their directory.
-    async fn walk_if_needed(
+    /// Removes a tree entry by entry if its shard would not remove it in one step, and moves a file by
+    /// a copy if it would not rename it. If snapshots prevent a removal, names their directory.
+    async fn follow_up(
         &self,
         change: &Op,
         result: Result<ChangeReport>,
         ids: &OpIds,
+        index: usize,
     ) -> Result<ChangeReport> {
+        let fs = self.client.fs();
         match (result, change) {
-            (Err(error), Op::Remove { path, purge, .. }) if error.is(Reason::NotOwnerOfTree) => {
+            (
+                Err(error),
+                Op::Remove {
+                    path,
+                    what: Removal::Tree,
+                    purge,
+                    ..
+                },
+            ) if needs_walk(&error) => {
                 let json = self.cx.json();
                 let on_failure = move |error: &Error| report(error, json);
-                self.client
-                    .fs()
-                    .remove_by_entry(path, *purge, ids, &on_failure)
-                    .await
+                let removed = fs.remove_by_entry(path, *purge, ids, &on_failure).await?;
+                let trash_ms = Effect::KEPT_FOREVER;
+                if removed.done.effect == (Effect::Removed { trash_ms })
+                    && !json
+                    && !self.cx.quiet()
+                {
+                    print_note(format_args!("{path}: {DIRS_STAY}"));
+                }
+                Ok(removed)
+            }
+            (Err(error), Op::Rename { from, to, replace })
+                if error.is(VersioningReason::MustCopy.into()) =>
+            {
+                let rename = CopyRename {
+                    from,
+                    to,
+                    replace: *replace,
+                    posix: None,
+                    ids,
+                    index,
+                };
+                Ok(fs.rename_by_copy(rename).await?.copy)
             }
             (Err(error), Op::Remove { path, .. }) if error.is(Reason::HasSnapshots) => {
                 let named = self.client.snapshots().ensure_none_in(path).await.err();

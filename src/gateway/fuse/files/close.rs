@@ -72,7 +72,7 @@ impl Files {
             return false;
         };
         let pids = [of.opener, caller.pid];
-        let inodes = [of.file.id.0, of.file.inode];
+        let inodes = [of.file.id.get().0, of.file.inode];
         let is_writing = move |pid| process::is_writing(pid, inodes, name.as_str());
         let asked = (self.inodes.env).run_blocking(move || pids.into_iter().any(is_writing));
         timeout(PROC_TIMEOUT, asked).await.unwrap_or(false)
@@ -213,7 +213,7 @@ impl Files {
         }
         drop(content);
         // The commit of another node id of this file may still need the leases.
-        for other in self.files_of(file.id) {
+        for other in self.files_of(file.id.get()) {
             drop(other.content.lock().await);
         }
         for owner in file.owners.using(None) {

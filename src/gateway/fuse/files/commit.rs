@@ -63,12 +63,12 @@ impl Files {
                 return Err(Errno::EIO);
             }
         };
-        if self.inodes.is_removed(file.id) {
+        if self.inodes.is_removed(file.id.get()) {
             // The unlink ran at the same time as the open.
             self.mark_unlinked(file);
             return Ok(());
         }
-        self.inodes.changed(file.id, None);
+        self.inodes.changed(file.id.get(), None);
         if is_transient(&error) || error.code == Code::NoSpace {
             file.view.lock().dirty_since = Some(self.clock());
             return Err(errno::report("commit", &error));
@@ -141,7 +141,7 @@ impl Files {
             })
         };
         content.mark_committed();
-        self.inodes.changed(file.id, exact);
+        self.inodes.changed(file.id.get(), exact);
         self.inodes.notifier.invalidate_attrs(file.inode);
         if content.handle.take_foreign_changes() {
             self.note_foreign_bytes(file);
@@ -151,7 +151,7 @@ impl Files {
 
     /// Commits at the file's current path.
     async fn send_once(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
-        let mut at = self.inodes.follow(file.id)?;
+        let mut at = self.inodes.follow(file.id.get())?;
         loop {
             content.handle.set_path(at.path().clone());
             match content.handle.commit_with(content.tokens.clone()).await {

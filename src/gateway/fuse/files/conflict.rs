@@ -56,14 +56,14 @@ impl Files {
     /// Separates an open file from its file for good, because of `cause`, and saves its content.
     pub(super) async fn divert(&self, file: &OpenFile, content: &mut Content, cause: &Error) {
         tracing::error!(error = %cause, "cannot commit the changes of an open file");
-        if let Ok(path) = self.inodes.path(file.id) {
+        if let Ok(path) = self.inodes.path(file.id.get()) {
             content.handle.set_path(path);
         }
         file.view.lock().home = Home::Copy;
         content.tokens.clear();
         self.inodes.retire(file.inode);
-        self.inodes.changed(file.id, None);
-        self.expire_name(file.id);
+        self.inodes.changed(file.id.get(), None);
+        self.expire_name(file.id.get());
         self.save(file, content).await;
     }
 
@@ -106,7 +106,7 @@ impl Files {
             mtime: staged.mtime,
             ..self.attrs_of_copy(file)
         });
-        if let Some((parent, _)) = self.inodes.place(file.id) {
+        if let Some((parent, _)) = self.inodes.place(file.id.get()) {
             content.handle.set_parent(parent);
         }
         let mut number = 1;

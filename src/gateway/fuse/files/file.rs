@@ -17,7 +17,7 @@ use crate::inodes::{Held, is_in_snapshots};
 /// An open file under one node id, and so with one page cache in the kernel.
 pub(super) struct OpenFile {
     pub inode: u64,
-    pub id: FileId,
+    pub id: SharedId,
     pub owners: Arc<Owners>,
     /// Locked across requests to the cluster, but never while waiting for the kernel: an
     /// invalidation of pages waits for reads and writes, which wait for this.
@@ -30,6 +30,24 @@ pub(super) struct OpenFile {
     pub is_timed: AtomicBool,
     /// A commit needs the path, and may outlast the kernel's memory of the inode.
     pub _held: Held,
+}
+
+/// The file that a node id stands for. It changes when the file is moved by a copy.
+#[derive(Clone)]
+pub(super) struct SharedId(Arc<Mutex<FileId>>);
+
+impl SharedId {
+    pub(super) fn new(id: FileId) -> SharedId {
+        SharedId(Arc::new(Mutex::new(id)))
+    }
+
+    pub(super) fn get(&self) -> FileId {
+        *self.0.lock()
+    }
+
+    pub(super) fn set(&self, id: FileId) {
+        *self.0.lock() = id;
+    }
 }
 
 /// The bytes of an open file.

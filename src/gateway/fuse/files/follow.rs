@@ -206,7 +206,7 @@ impl Files {
         file: &OpenFile,
         content: &mut Content,
     ) -> dfs_client::Result<()> {
-        let mut newest = self.open_by_id(file.id).await?;
+        let mut newest = self.open_by_id(file.id.get()).await?;
         if newest.etag() != content.handle.etag() {
             newest.replace().await?;
             newest.set_attrs(content.handle.staged_attrs().clone());
@@ -219,7 +219,11 @@ impl Files {
     }
 
     /// Follows the file within its generation, without waiting for the kernel.
-    async fn follow_edits(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
+    pub(super) async fn follow_edits(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+    ) -> dfs_client::Result<()> {
         Box::pin(self.follow(file, content, Follow::SameGeneration)).await?;
         Ok(())
     }
@@ -232,10 +236,10 @@ impl Files {
     ) -> dfs_client::Result<Refreshed> {
         let started = self.clock();
         let cache_started = self.inodes.start();
-        let newest = match self.open_by_id(file.id).await {
+        let newest = match self.open_by_id(file.id.get()).await {
             Err(error) if error.code == Code::NotFound => {
                 file.view.lock().is_gone = true;
-                self.expire_name(file.id);
+                self.expire_name(file.id.get());
                 return Err(error);
             }
             opened => opened?,
@@ -256,7 +260,7 @@ impl Files {
         started: Duration,
     ) -> dfs_client::Result<Refreshed> {
         content.handle.set_path(newest.path().clone());
-        let reopen = async { Box::pin(self.open_by_id(file.id)).await };
+        let reopen = async { Box::pin(self.open_by_id(file.id.get())).await };
         let followed = content.handle.follow(newest, how, reopen);
         let refreshed = self.bounded(followed).await?;
         let has_moved = content.handle.take_foreign_changes() || refreshed == Refreshed::Moved;

@@ -155,6 +155,7 @@ impl Files {
         // Wait for running RELEASEs, because close() returns before its RELEASE is handled.
         drop(file.owners.releasing.write().await);
         loop {
+            let id = file.id.get();
             let lease = file.owners.enter(owner, fh, || self.new_lease(file));
             if file.view.lock().has_local_locks() {
                 return lock_locally(caller, file, wanted, wait).await;
@@ -167,9 +168,10 @@ impl Files {
                     continue;
                 }
             };
-            // Wait for a concurrent unlink, which holds this lock until it has its response.
+            // Wait for a concurrent unlink or copy, which holds this lock until it has its response.
             drop(file.content.lock().await);
-            if errno == Errno::EINTR || file.view.lock().home != Home::Unlinked {
+            let is_elsewhere = file.id.get() != id || file.view.lock().home == Home::Unlinked;
+            if errno == Errno::EINTR || !is_elsewhere {
                 return Err(errno);
             }
         }
@@ -214,7 +216,7 @@ impl Files {
         let is_within =
             |held: &Locked| range.start <= held.range.start && held.range.end <= range.end;
         let ends_lease = held.iter().all(is_within);
-        let files = self.files_of(file.id);
+        let files = self.files_of(file.id.get());
         let (committed, _contents) = self.commit_before_unlock(file, &files).await;
         let is_local = file.view.lock().has_local_locks();
         let unlocked = if is_local {
@@ -236,7 +238,7 @@ impl Files {
         let files = if file.owners.held_by(owner).is_empty() {
             Vec::new()
         } else {
-            self.files_of(file.id)
+            self.files_of(file.id.get())
         };
         let (committed, contents) = self.commit_before_unlock(file, &files).await;
         let lease = file.owners.remove(owner);
@@ -283,10 +285,34 @@ impl Files {
         (own, contents)
     }
 
+    /// Takes the locks of a file again on the copy by which it was moved. Returns false if an owner
+    /// has not got all its ranges. It then keeps its former lease, under which no commit succeeds.
+    pub(super) async fn lock_again(&self, file: &OpenFile) -> bool {
+        let mut has_all = true;
+        'owners: for owner in file.owners.using(None) {
+            let lease = self.new_lease(file);
+            for held in file.owners.held_by(owner) {
+                let locked = self.at_path(file, &lease, || lease.try_lock(held.range, held.mode));
+                if let Err(error) = self.bounded(locked).await {
+                    tracing::error!(%error, "a program has lost its lock in a rename");
+                    has_all = false;
+                    continue 'owners;
+                }
+            }
+            if let Some(former) = file.owners.replace_lease(owner, lease) {
+                release(&former).await;
+            }
+        }
+        has_all
+    }
+
     fn new_lease(&self, file: &OpenFile) -> RangeLocks {
         // `at_path` sets the path.
         let root = &self.inodes.options.root;
-        self.inodes.client.locks().ranges(root, file.id, LEASE_TTL)
+        self.inodes
+            .client
+            .locks()
+            .ranges(root, file.id.get(), LEASE_TTL)
     }
 
     /// Sends a request of a lease to the file's current path.
@@ -296,7 +322,7 @@ impl Files {
         lease: &RangeLocks,
         request: impl Fn() -> F,
     ) -> dfs_client::Result<T> {
-        let mut at = self.inodes.follow(file.id)?;
+        let mut at = self.inodes.follow(file.id.get())?;
         // A lease that has ranges may know a newer path.
         if lease.token().is_none() {
             lease.set_path(at.path().clone());

@@ -9,6 +9,7 @@
 //!
 //! - `attrs`: the attributes of open files, for the handlers in `namespace`
 //! - `open`: open and create; `close`: flush, fsync, release and the unmount
+//! - `versioning`: carries open files over to a copy; rejects writers below a default retention
 //! - `io`: reads and changes of content; `locks`: `fcntl` and `flock`
 //! - `follow`: moves an open file to newer versions; `pages`: keeps the kernel's pages in step
 //! - `commit`: makes the changes a version; `conflict`: saves them if that is impossible
@@ -31,5 +32,6 @@ mod process;
 mod ranges;
 mod retries;
 mod table;
+mod versioning;
 
 pub use table::Files;

@@ -206,6 +206,9 @@ impl Files {
 
     /// Returns the open file of the reserved inode, and whether it is at this version or a later one.
     async fn join(&self, reserved: &Use, newest: Newest) -> Result<(Arc<OpenFile>, bool)> {
+        if !self.is_reserved_for(reserved, newest.stat.id) {
+            return Err(Errno::ESTALE);
+        }
         let (file, unused) = self.install(reserved, newest.handle, &newest.stat, newest.asked);
         let Some(handle) = unused else {
             return Ok((file, true));
@@ -237,6 +240,9 @@ impl Files {
         let access = flags.0 & libc::O_ACCMODE;
         let truncates = flags.0 & libc::O_TRUNC != 0;
         let can_write = access != libc::O_RDONLY || truncates;
+        if can_write {
+            self.ensure_writable(&file).await?;
+        }
         // Bypass the page cache. Pages are of no use to a descriptor that cannot read, and wrong
         // for one that appends.
         let is_uncached = access == libc::O_WRONLY || flags.0 & libc::O_APPEND != 0;

@@ -56,6 +56,13 @@ impl Owners {
         state.leases.get(&owner).map(|lease| lease.locks.clone())
     }
 
+    /// Gives an owner another lease for the same ranges, and returns its former one.
+    pub(super) fn replace_lease(&self, owner: Owner, locks: RangeLocks) -> Option<Arc<RangeLocks>> {
+        let mut state = self.state.lock();
+        let lease = state.leases.get_mut(&owner)?;
+        Some(std::mem::replace(&mut lease.locks, Arc::new(locks)))
+    }
+
     /// Forgets the owner and its ranges, and returns its lease.
     pub(super) fn remove(&self, owner: Owner) -> Option<Arc<RangeLocks>> {
         let lease = self.state.lock().leases.remove(&owner)?;

@@ -11,7 +11,7 @@ use fuser::Errno;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::file::{Content, OpenFile, View};
+use super::file::{Content, OpenFile, SharedId, View};
 use super::retries::Retries;
 use crate::attr::Stat;
 use crate::errno::Result;
@@ -20,6 +20,9 @@ use crate::inodes::Inodes;
 /// Closed files whose cached pages can be used again, at about 60 bytes each.
 const CACHED_FILES_MAX: usize = 100_000;
 
+/// Directories that are remembered as writable. Each other one costs a request.
+const WRITABLE_DIRS_MAX: usize = 4_096;
+
 /// The open files of a mount.
 pub struct Files {
     pub(super) inodes: Arc<Inodes>,
@@ -27,6 +30,8 @@ pub struct Files {
     pub(super) retries: Retries,
     /// For a node id, the version that all its pages in the kernel belong to.
     pub(super) cached_pages: quick_cache::sync::Cache<u64, ETag>,
+    /// For a directory, when it was last found to have no default retention.
+    pub(super) writable_dirs: quick_cache::sync::Cache<FileId, Duration>,
     /// Cancelled when the unmount stops waiting for the cluster.
     pub(super) given_up: CancellationToken,
     slots: Slots,
@@ -37,8 +42,9 @@ pub struct Files {
 /// By file id and node id.
 type Slots = Arc<Mutex<BTreeMap<(FileId, u64), Slot>>>;
 
-#[derive(Default)]
 struct Slot {
+    /// Changed only under the lock of the table.
+    id: SharedId,
     uses: usize,
     /// `None` until the first open has its response.
     file: Option<Arc<OpenFile>>,
@@ -48,7 +54,8 @@ struct Slot {
 /// miss a commit that another descriptor makes just before it is released, and conflict with that.
 pub(super) struct Use {
     slots: Slots,
-    key: (FileId, u64),
+    id: SharedId,
+    inode: u64,
 }
 
 /// An open file description in the kernel.
@@ -81,6 +88,7 @@ impl Files {
             handle_options,
             retries: Retries::default(),
             cached_pages: quick_cache::sync::Cache::new(CACHED_FILES_MAX),
+            writable_dirs: quick_cache::sync::Cache::new(WRITABLE_DIRS_MAX),
             given_up: CancellationToken::new(),
             slots: Slots::default(),
             descriptors: Mutex::default(),
@@ -134,9 +142,32 @@ impl Files {
 
     pub(super) fn reserve(&self, id: FileId, inode: u64) -> Use {
         let slots = self.slots.clone();
-        let key = (id, inode);
-        slots.lock().entry(key).or_default().uses += 1;
-        Use { slots, key }
+        let mut table = self.slots.lock();
+        let slot = table.entry((id, inode)).or_insert_with(|| Slot {
+            id: SharedId::new(id),
+            uses: 0,
+            file: None,
+        });
+        slot.uses += 1;
+        let id = slot.id.clone();
+        Use { slots, id, inode }
+    }
+
+    /// Returns whether the reserved node id stands for this file, and not for a copy or its source.
+    pub(super) fn is_reserved_for(&self, reserved: &Use, id: FileId) -> bool {
+        reserved.id.get() == id && self.inodes.file_id(reserved.inode) == id
+    }
+
+    /// Gives the node ids of a file to its copy, with their open files.
+    pub fn transfer(&self, source: FileId, copy: FileId) {
+        let mut slots = self.slots.lock();
+        // Under the lock, so that no open reserves one of the new keys first.
+        self.inodes.copied(source, copy);
+        let moved = Vec::from_iter(slots.extract_if((source, 0)..=(source, u64::MAX), |_, _| true));
+        for ((_, inode), slot) in moved {
+            slot.id.set(copy);
+            slots.insert((copy, inode), slot);
+        }
     }
 
     /// Makes the handle the open file of the reserved inode. If that has one already, returns it
@@ -148,18 +179,19 @@ impl Files {
         stat: &Stat,
         checked: Duration,
     ) -> (Arc<OpenFile>, Option<FileHandle>) {
-        let (id, inode) = reserved.key;
-        let held = self.inodes.hold(id);
+        let inode = reserved.inode;
+        let held = self.inodes.hold(inode);
         let mut slots = self.slots.lock();
+        let id = reserved.id.get();
         let mut others = slots.range((id, 0)..=(id, u64::MAX));
         let owners = others.find_map(|(_, slot)| Some(slot.file.as_ref()?.owners.clone()));
-        let slot = slots.entry(reserved.key).or_default();
+        let slot = slots.get_mut(&(id, inode)).expect("a use keeps its slot");
         if let Some(file) = &slot.file {
             return (file.clone(), Some(handle));
         }
         let file = Arc::new(OpenFile {
             inode,
-            id,
+            id: reserved.id.clone(),
             owners: owners.unwrap_or_default(),
             content: Content::new(handle).into(),
             view: View::new(stat.clone(), checked).into(),
@@ -253,11 +285,12 @@ impl Descriptor {
 impl Drop for Use {
     fn drop(&mut self) {
         let mut slots = self.slots.lock();
-        let Some(slot) = slots.get_mut(&self.key) else {
+        let key = (self.id.get(), self.inode);
+        let Some(slot) = slots.get_mut(&key) else {
             return;
         };
         slot.uses -= 1;
-        let unused = (slot.uses == 0).then(|| slots.remove(&self.key));
+        let unused = (slot.uses == 0).then(|| slots.remove(&key));
         // Unlock the table first, because dropping the file takes other locks.
         drop(slots);
         drop(unused);

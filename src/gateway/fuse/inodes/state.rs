@@ -56,12 +56,12 @@ pub(super) struct MountedDir {
 }
 
 /// Keeps the path of a file known after the kernel has forgotten it.
-pub struct Held(Option<(Arc<Inodes>, FileId)>);
+pub struct Held(Option<(Arc<Inodes>, u64)>);
 
 impl Drop for Held {
     fn drop(&mut self) {
-        if let Some((inodes, id)) = &self.0 {
-            inodes.state.lock().table.release(*id, 1);
+        if let Some((inodes, inode)) = &self.0 {
+            inodes.forget(*inode, 1);
         }
     }
 }
@@ -184,10 +184,10 @@ impl Inodes {
         self.state.lock().table.is_removed(id)
     }
 
-    /// Keeps a file in the table, if it is there.
-    pub fn hold(self: &Arc<Self>, id: FileId) -> Held {
-        let is_held = self.state.lock().table.hold(id);
-        Held(is_held.then(|| (self.clone(), id)))
+    /// Keeps a node id and its file in the table, if they are there.
+    pub fn hold(self: &Arc<Self>, inode: u64) -> Held {
+        let is_held = self.state.lock().table.remember(inode);
+        Held(is_held.then(|| (self.clone(), inode)))
     }
 
     /// Takes back lookups that [`entry`](Self::entry) has counted.
@@ -343,6 +343,14 @@ impl Inodes {
             let time = time.filter(|_| state.is_known_file(id, now));
             state.change_name(dir, name, time, now);
             state.unlink(id, now);
+        });
+    }
+
+    /// Records that a copy has taken the place of a file. The kernel keeps its inode for it.
+    pub fn copied(&self, source: FileId, copy: FileId) {
+        self.locked(|state, now| {
+            state.table.transfer(source, copy);
+            state.cache.change(source, None, now);
         });
     }
 

@@ -1,7 +1,8 @@
 //! Pure: the parent and name of each file that the kernel remembers, and the node ids of files.
 //!
 //! A file's node id is its file id, except that the mounted directory is inode 1, and that a file
-//! whose inode was retired has an alias.
+//! whose inode was retired has an alias. A file that was moved by a copy has the node ids of its
+//! source as aliases.
 
 use super::snapshots::is_in_snapshots;
 use crate::attr::Stat;
@@ -71,7 +72,10 @@ impl Table {
         match inode {
             ROOT_INODE => self.root,
             FIRST_ALIAS.. => self.aliases.get(&inode).map_or(NO_FILE, |alias| alias.file),
-            _ => FileId(inode),
+            _ => self
+                .aliases
+                .get(&inode)
+                .map_or(FileId(inode), |alias| alias.file),
         }
     }
 
@@ -87,13 +91,56 @@ impl Table {
     pub fn retire(&mut self, inode: u64) {
         let file = self.file_id(inode);
         if self.inode_of(file) == inode && self.inodes.contains_key(&file) {
-            let lookups = 0;
-            self.aliases
-                .insert(self.next_alias, Alias { file, lookups });
-            self.current.insert(file, self.next_alias);
-            self.next_alias += 1;
+            self.add_alias(file);
             self.drop_unused_alias(inode);
         }
+    }
+
+    fn add_alias(&mut self, file: FileId) {
+        let lookups = 0;
+        self.aliases
+            .insert(self.next_alias, Alias { file, lookups });
+        self.current.insert(file, self.next_alias);
+        self.next_alias += 1;
+    }
+
+    /// Gives the place and all node ids of a file to its copy.
+    pub fn transfer(&mut self, source: FileId, copy: FileId) {
+        let Some(mut inode) = self.inodes.remove(&source) else {
+            return;
+        };
+        self.removed.remove(&source);
+        self.displaced.remove(&source);
+        let current = self.current.remove(&source);
+        let mut lookups = inode.references;
+        if current.is_some() {
+            for alias in self
+                .aliases
+                .values_mut()
+                .filter(|alias| alias.file == source)
+            {
+                alias.file = copy;
+                lookups = lookups.saturating_sub(alias.lookups);
+            }
+        }
+        if lookups > 0 {
+            self.aliases.insert(
+                source.0,
+                Alias {
+                    file: copy,
+                    lookups,
+                },
+            );
+        }
+        if let Some(former) = self.current.insert(copy, current.unwrap_or(source.0)) {
+            self.drop_unused_alias(former);
+        }
+        // A lookup may have found the copy already.
+        if let Some(found) = self.inodes.remove(&copy) {
+            inode.references += found.references;
+            self.release(found.parent, 1);
+        }
+        self.inodes.insert(copy, inode);
     }
 
     /// Counts a lookup that has found `id` under this name. Returns its node id, and its previous
@@ -106,11 +153,23 @@ impl Table {
             // treat the old one as removed.
             self.retire(self.inode_of(id));
         }
+        if self.file_id(self.inode_of(id)) != id {
+            // The file is back, but its copy still has its node id.
+            self.add_alias(id);
+        }
         let inode = self.inode_of(id);
         if let Some(alias) = self.aliases.get_mut(&inode) {
             alias.lookups += 1;
         }
         (inode, previous)
+    }
+
+    /// Counts another lookup of a node id. Returns false if it has no inode.
+    pub fn remember(&mut self, inode: u64) -> bool {
+        if let Some(alias) = self.aliases.get_mut(&inode) {
+            alias.lookups += 1;
+        }
+        self.hold(self.file_id(inode))
     }
 
     pub fn forget(&mut self, inode: u64, lookups: u64) {
@@ -380,6 +439,23 @@ mod tests {
         );
         table.forget(12, 1);
         assert_eq!(table.path(FileId(12)).unwrap(), path("/m/a/b"));
+    }
+
+    #[test]
+    fn a_copy_has_the_node_ids_of_its_source_until_they_are_forgotten() {
+        let mut table = table();
+        table.transfer(FileId(12), FileId(13));
+        table.transfer(FileId(13), FileId(14));
+        assert_eq!(table.enter(FileId(14), ROOT, &name("c")).0, 12);
+        let (undeleted, _) = table.enter(FileId(12), FileId(11), &name("b"));
+        assert_eq!(
+            [12, undeleted].map(|inode| table.file_id(inode)),
+            [FileId(14), FileId(12)]
+        );
+        for inode in [12, undeleted, 12, 11] {
+            table.forget(inode, 1);
+        }
+        assert!(table.inodes.is_empty() && table.aliases.is_empty() && table.current.is_empty());
     }
 
     #[test]

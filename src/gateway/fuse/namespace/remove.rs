@@ -8,7 +8,10 @@ use crate::errno::{self, Result};
 use crate::kernel::Caller;
 use dfs_client::limits::SNAPSHOTS_NAME;
 use dfs_client::types::{DfsPath, FileId, Name, Precondition, Replacement, Timestamp};
-use dfs_client::{Code, Effect, Op, OpOutput, PosixOptions, Reason, Removal};
+use dfs_client::{
+    Code, CopyRename, Effect, MovedFile, Op, OpIds, OpOutput, PosixOptions, Reason, Removal,
+    VersioningReason,
+};
 use fuser::{Errno, RenameFlags};
 use std::ffi::OsStr;
 
@@ -126,7 +129,15 @@ impl Namespace {
             }
             caller.ensure_waiting()?;
             let replaced = to.id.filter(|_| replace == Replacement::Posix);
-            let request = self.send_rename(&from, &to, replace, attempt);
+            let request = async {
+                match self.send_rename(&from, &to, replace, attempt).await {
+                    Err(error) if error.is(VersioningReason::MustCopy.into()) => {
+                        let copy = self.send_copy(&from, &to, replace);
+                        Box::pin(self.files.copying(from.id, copy)).await
+                    }
+                    renamed => renamed,
+                }
+            };
             let Err(error) = self.removing(replaced, request).await else {
                 return Ok(());
             };
@@ -164,15 +175,9 @@ impl Namespace {
             to: self.path(to)?,
             replace,
         };
-        let other = to.id.filter(|_| replace != Replacement::Never);
-        let op = op.posix(PosixOptions {
-            dir: Some(from.dir),
-            entry: from.id,
-            to_dir: Some(to.dir),
-            to_entry: other,
-            ..PosixOptions::default()
-        });
-        let output = inodes.client.fs().change_shared(op).await?;
+        let options = rename_options(from, to, replace);
+        let other = options.to_entry;
+        let output = inodes.client.fs().change_shared(op.posix(options)).await?;
         inodes.renamed(
             from.place(),
             output.etag.id,
@@ -185,6 +190,38 @@ impl Namespace {
             self.files.attrs_changed(id);
         }
         Ok(())
+    }
+
+    /// Moves a file where versioning forbids a rename.
+    async fn send_copy(
+        &self,
+        from: &Expected,
+        to: &Expected,
+        replace: Replacement,
+    ) -> dfs_client::Result<MovedFile> {
+        let inodes = &self.inodes;
+        let _renaming = inodes.renaming().await;
+        let options = rename_options(from, to, replace);
+        let rename = CopyRename {
+            from: &self.path(from)?,
+            to: &self.path(to)?,
+            replace,
+            posix: Some(options),
+            ids: &OpIds::Automatic,
+            index: 0,
+        };
+        let moved = inodes.client.fs().rename_by_copy(rename).await?;
+        let copy = moved.copy.done.etag.id;
+        self.files.transfer(moved.source.id, copy);
+        inodes.renamed(
+            from.place(),
+            copy,
+            to.place(),
+            options.to_entry,
+            false,
+            None,
+        );
+        Ok(moved)
     }
 
     fn path(&self, entry: &Expected) -> dfs_client::Result<DfsPath> {
@@ -235,6 +272,16 @@ impl Namespace {
     fn checks_each_entry(&self, dir: FileId) -> bool {
         let dir = self.inodes.cached(dir).map(|known| known.stat);
         self.inodes.ids.checks_each_entry(dir.as_ref())
+    }
+}
+
+fn rename_options(from: &Expected, to: &Expected, replace: Replacement) -> PosixOptions {
+    PosixOptions {
+        dir: Some(from.dir),
+        entry: from.id,
+        to_dir: Some(to.dir),
+        to_entry: to.id.filter(|_| replace != Replacement::Never),
+        ..PosixOptions::default()
     }
 }
 

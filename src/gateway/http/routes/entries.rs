@@ -72,7 +72,8 @@ pub(super) struct Rename {
 
 /// Rename a file or directory
 ///
-/// The rename is atomic, and keeps inode numbers, versions and ETags.
+/// The rename is atomic, and keeps inode numbers, versions and ETags. A file that enters or leaves a
+/// versioned tree, or takes a name with versions, is copied and removed instead, also atomically.
 #[utoipa::path(
     post, path = "/v1/rename", tag = "entries",
     params(ChangeHeaders),
@@ -106,7 +107,10 @@ pub(super) async fn rename(
         .check_each(policy::of_rename(&from, &to, replace))
         .await?;
     let client = caller.changing(&mut change, [&from, &to])?;
-    let renamed = client.fs().rename(&from, &to, replace, &change.ids).await?;
+    let renamed = client
+        .fs()
+        .rename_or_copy(&from, &to, replace, &change.ids)
+        .await?;
     let document = ChangedJson::new(&to, &renamed.done, &renamed.op_id).from(Some(&from));
     Ok(Json(document).into_response())
 }

@@ -31,6 +31,26 @@ pub struct PosixOptions {
     pub touch: bool,
 }
 
+/// The `to_entry` of a command. No file has this id, and only a rename checks that field.
+const NOT_A_MOUNT: Option<FileId> = Some(FileId(0));
+
+impl PosixOptions {
+    /// Returns the options for a command that borrows this form, for anything but a rename. Unlike a
+    /// mount, it may write below a default retention.
+    pub fn for_command(dir: Option<FileId>) -> PosixOptions {
+        PosixOptions {
+            dir,
+            to_entry: NOT_A_MOUNT,
+            ..PosixOptions::default()
+        }
+    }
+
+    /// Returns false for the options of [`for_command`](Self::for_command).
+    pub fn is_from_mount(&self) -> bool {
+        self.to_entry != NOT_A_MOUNT
+    }
+}
+
 /// Decodes an enum, but rejects the variant at position `excluded` before it decodes its fields.
 pub(super) fn decode_except<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     input: D,

@@ -1,5 +1,6 @@
 //! What the phases of a job share: sends their operations, and counts the results.
 
+use crate::error::has_versions;
 use crate::snapshot::diff::apply::job::{ApplyJob, ApplyReport};
 use crate::snapshot::diff::apply::transfer::ContentTransfer;
 use crate::snapshot::diff::tree::is_fatal;
@@ -24,6 +25,8 @@ pub(super) struct Applier<'a> {
     pub(super) transfer: Option<&'a ContentTransfer<'a>>,
     /// The relative paths of the open directories that could not be created or updated.
     pub(super) failed_dirs: Mutex<BTreeSet<DfsPath>>,
+    /// The relative paths of the open directories that delete markers keep from being removed.
+    pub(super) kept_dirs: Mutex<BTreeSet<DfsPath>>,
     /// The ids of the open directories of the target, by relative path.
     pub(super) dir_ids: Mutex<BTreeMap<DfsPath, FileId>>,
 }
@@ -66,6 +69,7 @@ impl Applier<'_> {
     ) -> Result<Vec<(DfsPath, Error)>> {
         let mut failures = Vec::new();
         planned.retain(|it| !self.is_in_failed_dir(&it.path));
+        planned.retain(|it| it.change != Some(SyncChange::Delete) || !self.is_kept(&it.path));
         for PlannedOp { path, change, .. } in &planned {
             if let Some(change) = change {
                 self.announce(*change, path);
@@ -84,6 +88,9 @@ impl Applier<'_> {
                 (Ok(_), Some(change)) => self.count(change),
                 (Ok(_), None) => {}
                 (Err(error), Some(SyncChange::Delete)) if error.code == Code::NotFound => {}
+                (Err(error), Some(SyncChange::Delete)) if has_versions(&error) => {
+                    self.keep_dir(&path)
+                }
                 (Err(error), _) => failures.push((path, error)),
             }
         }
@@ -157,6 +164,16 @@ impl Applier<'_> {
         }
         self.failed_dirs.lock().insert(path.clone());
         self.fail(error)
+    }
+
+    /// Leaves a directory with delete markers in place, and so its ancestors too.
+    pub(super) fn keep_dir(&self, path: &DfsPath) {
+        let dirs = std::iter::successors(Some(path.clone()), DfsPath::parent);
+        self.kept_dirs.lock().extend(dirs);
+    }
+
+    pub(super) fn is_kept(&self, path: &DfsPath) -> bool {
+        self.kept_dirs.lock().contains(path)
     }
 
     pub(super) fn is_in_failed_dir(&self, path: &DfsPath) -> bool {

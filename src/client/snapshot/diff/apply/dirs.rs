@@ -3,7 +3,7 @@
 use crate::snapshot::diff::apply::applier::{Applier, PlannedOp};
 use crate::snapshot::diff::apply::job::ApplyMode;
 use crate::snapshot::diff::attrs::SHARED_RIGHTS;
-use crate::snapshot::diff::compare::{attrs_of, is_implicit, origin_of, own_policy};
+use crate::snapshot::diff::compare::{attrs_of, has_markers, is_implicit, origin_of, own_policy};
 use crate::snapshot::diff::walk::EntryDiff;
 use crate::sync::SyncChange;
 use crate::upload::tree::markers::{delete_marker, put_marker};
@@ -76,6 +76,9 @@ impl Applier<'_> {
     fn plan_removal(&self, dir: &EntryDiff, plan: &mut DirPlan) -> Result<()> {
         let path = self.job.target.path(&dir.path)?;
         let attrs = attrs_of(dir.info());
+        if has_markers(dir.info()) {
+            self.keep_dir(&dir.path);
+        }
         let precondition = Precondition::Is(attrs.id);
         let set = self.job.mapper.missing_rights(attrs.mode);
         if set != 0 && self.job.mapper.controls(attrs) {

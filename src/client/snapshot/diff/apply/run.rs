@@ -1,5 +1,6 @@
 //! Runs a job: takes the steps of its comparison in windows, and applies each.
 
+use crate::error::markers_in_the_way;
 use crate::snapshot::diff::apply::applier::{Applier, ApplyTally, PlannedOp, conflict};
 use crate::snapshot::diff::apply::dirs::DirPlan;
 use crate::snapshot::diff::apply::job::{ApplyJob, ApplyMode, ApplyReport};
@@ -52,6 +53,7 @@ impl<'a> ApplyJob<'a> {
                 tree: &tree,
                 transfer: transfer.as_ref(),
                 failed_dirs: Mutex::default(),
+                kept_dirs: Mutex::default(),
                 dir_ids: Mutex::default(),
             };
             let old = match self.mode {
@@ -132,11 +134,18 @@ impl Applier<'_> {
         self.send_bottom_up(dir_removals).await?;
         self.send_top_down(take(&mut plan.creations)).await?;
         self.send_policies(take(&mut plan.policies)).await?;
+        for file in files.extract_if(.., |file| self.is_kept(&file.path)) {
+            self.fail(markers_in_the_way().at(self.job.target.path(&file.path)?))?;
+        }
         self.apply_files(files).await?;
         self.send_bottom_up(last_ops).await?;
         for dir in &left_dirs {
             self.failed_dirs.lock().remove(dir);
             self.dir_ids.lock().remove(dir);
+            // The next window may start with a file of the same name.
+            if Some(dir) != left_dirs.last() {
+                self.kept_dirs.lock().remove(dir);
+            }
         }
         Ok(())
     }

@@ -2,7 +2,9 @@
 //! from the target's base are read, and each must be a copy of that entry in a snapshot of the source.
 
 use crate::snapshot::diff::attrs::{AttrMapper, SHARED_RIGHTS};
-use crate::snapshot::diff::compare::{attrs_of, is_dir, is_implicit, may_be_copy, own_policy};
+use crate::snapshot::diff::compare::{
+    attrs_of, has_markers, is_dir, is_implicit, may_be_copy, own_policy,
+};
 use crate::snapshot::diff::tree::RemoteTree;
 use crate::snapshot::diff::walk::{DiffStep, DiffWalk, EntryDiff};
 use dfs_core::error::Result;
@@ -107,7 +109,14 @@ impl<'a> TargetCheck<'a> {
         let original = original
             .filter(|it| is_dir(it) == is_dir(entry.info()) && self.mapper.keeps(it.kind()));
         let (Some(copy), Some(original)) = (&entry.new, &original) else {
-            return entry.new.is_none() && original.as_ref().is_none_or(is_implicit);
+            return match &entry.new {
+                None => original.as_ref().is_none_or(is_implicit),
+                // Delete markers keep it, perhaps in a child shard. Its entries have their own checks.
+                Some(EntryInfo::Dir(dir)) => {
+                    dir.has_markers() || dir.stats.junctions > 0 && entry.old.is_some()
+                }
+                Some(_) => false,
+            };
         };
         let mut wanted = self.mapper.wanted(original, original_xattrs).changes;
         let mut temporary_bits = self.mapper.missing_rights(wanted.mode.set);
@@ -117,7 +126,7 @@ impl<'a> TargetCheck<'a> {
                 let is_edited = copy.generation().version != copy.content_etag().version;
                 may_be_copy(copy, original) && (entry.is_same_version || !is_edited)
             }
-            (EntryInfo::Dir(copy), EntryInfo::Dir(original)) => {
+            (EntryInfo::Dir(copy), EntryInfo::Dir(_)) => {
                 temporary_bits |= SET_ID_BITS;
                 // Pruning an implicit directory sets the time of its parent.
                 let may_prune =
@@ -132,8 +141,8 @@ impl<'a> TargetCheck<'a> {
                 self.is_unfinished
                     || trees.any(|tree| tree.has_cluster_defaults(&entry.path))
                     || is_copied_policy(
-                        copy.own_policy(),
-                        original.own_policy(),
+                        own_policy(entry.new.as_ref()),
+                        own_policy(Some(original)),
                         own_policy(entry.old.as_ref()),
                     )
             }
@@ -189,6 +198,12 @@ pub(super) async fn find_missing_entry(
             }
         }
     }
+}
+
+/// Returns whether a live tree is versioned, or has delete markers in a versioned subdirectory.
+pub(super) async fn may_have_markers(tree: &RemoteTree) -> Result<bool> {
+    let is_versioned = tree.client.versioning().state(&tree.root).await?.is_some();
+    Ok(is_versioned || has_markers(&tree.stat_dir(&DfsPath::root()).await?))
 }
 
 /// Returns false for the top of a new target, and for a directory that the walk only passes through.

@@ -6,7 +6,7 @@ use crate::lock::{LockGuard, LockOptions};
 use crate::options::OpIds;
 use crate::snapshot::diff::apply::{ApplyJob, ApplyMode, ApplyOptions, MirrorBase};
 use crate::snapshot::diff::attrs::AttrMapper;
-use crate::snapshot::diff::mirror::check::{TargetCheck, find_missing_entry};
+use crate::snapshot::diff::mirror::check::{TargetCheck, find_missing_entry, may_have_markers};
 use crate::snapshot::diff::mirror::history::MirrorHistory;
 use crate::snapshot::diff::tree::RemoteTree;
 use crate::sync::{SyncProgress, SyncReport};
@@ -381,7 +381,10 @@ impl MirrorRun<'_> {
             let in_source = previous.as_ref().map(|base| &base.source);
             difference = find_missing_entry(in_source, &sources[0], &target).await?;
         }
-        if copy.attrs.entries > original.attrs.entries || copy.attrs.bytes != original.attrs.bytes {
+        // Delete markers keep directories that the source lacks.
+        let has_extra =
+            copy.attrs.entries > original.attrs.entries && !may_have_markers(&self.target).await?;
+        if has_extra || copy.attrs.bytes != original.attrs.bytes {
             difference.get_or_insert_with(DfsPath::root);
         }
         if difference.is_some() {
