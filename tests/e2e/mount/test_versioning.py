@@ -156,7 +156,8 @@ def test_a_mount_is_read_only_below_a_default_retention(cluster, remote, a):
 def test_programs(cluster, remote, a, b, tmp_path, state):
     cluster.dfs("policy", "set", remote, "--versioning", state)
     script = f"""
-        git init -q --template= -b main repo; cd repo; git config user.name n; git config user.email n@example.org
+        git init -q --template= -b main repo; cd repo
+        git config user.name n; git config user.email n@example.org
         echo 1 >f; git add f; git commit -qm 1
         git checkout -qb topic; mkdir d; echo 2 >d/g; git add d; git commit -qm 2
         git checkout -q main; git mv f e; git commit -qm 3; git merge -q --no-edit topic; git gc -q
