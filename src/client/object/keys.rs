@@ -3,9 +3,14 @@
 
 use crate::client::Objects;
 use crate::options::OpIds;
+use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, ETag, Precondition, Replacement, Xattrs};
-use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, Op, XattrChange};
+use dfs_core::types::{
+    DfsPath, ETag, FeatureLevel, Policy, Precondition, Replacement, VersionId, Versioning, Xattrs,
+};
+use dfs_proto::{
+    AttrChanges, Effect, ObjectOp, ObjectStep, Op, OpOutput, VersionStep, XattrChange,
+};
 
 /// The mode of the directory of all buckets: all users may create one, and remove only their own.
 const BUCKET_DIR_MODE: u16 = 0o1777;
@@ -22,12 +27,17 @@ impl Objects<'_> {
         made.await.map(drop)
     }
 
-    /// Creates a bucket that only the caller can use.
+    /// Creates a bucket that only the caller can use, and sets its versioning in the same step.
     ///
     /// # Errors
     /// `exists`; [`Reason::NoSuchAncestor`] without the directory of all buckets.
-    pub async fn create_bucket(self, bucket: &DfsPath, xattrs: Xattrs) -> Result<()> {
-        let op = Op::Mkdir {
+    pub async fn create_bucket(
+        self,
+        bucket: &DfsPath,
+        xattrs: Xattrs,
+        versioning: Option<Versioning>,
+    ) -> Result<()> {
+        let mkdir = Op::Mkdir {
             path: bucket.clone(),
             parents: false,
             attrs: AttrChanges {
@@ -35,11 +45,39 @@ impl Objects<'_> {
                 ..AttrChanges::mode(BUCKET_MODE)
             },
         };
-        self.client
-            .fs()
-            .change(op, &OpIds::Automatic)
-            .await
-            .map(drop)
+        if versioning.is_none() {
+            return self
+                .client
+                .fs()
+                .change(mkdir, &OpIds::Automatic)
+                .await
+                .map(drop);
+        }
+        let set = Op::SetPolicy {
+            path: bucket.clone(),
+            set: Box::new(Policy {
+                versioning,
+                ..Policy::default()
+            }),
+            reset: false,
+        };
+        let change = ChangeRequest {
+            atomic: true,
+            ..ChangeRequest::new(vec![mkdir, set])
+        };
+        let error = match self.rpc.send(&change).await {
+            Ok(sent) => sent.cause_of_abort().map(|(_, error)| error.clone()),
+            Err(error) if error.is_unknown_request() => {
+                let admin = self.client.admin();
+                Some(
+                    admin
+                        .upgrade_needed(error, FeatureLevel::V0_29, "enable versioning")
+                        .await,
+                )
+            }
+            Err(error) => Some(error),
+        };
+        error.map_or(Ok(()), |error| Err(error.at(bucket)))
     }
 
     /// Moves a bucket to the trash, in the same step that finds it without keys.
@@ -55,8 +93,8 @@ impl Objects<'_> {
             .map(drop)
     }
 
-    /// Moves an object to the trash, or erases one `version` of it. Returns the ETag of what was
-    /// removed, or `None` if there is no such object or version; `precondition` is then not checked.
+    /// Moves an object to the trash or adds a delete marker, or erases one `version`. Returns `None`
+    /// if there is no such object or version; `precondition` is then not checked.
     ///
     /// # Errors
     /// [`Reason::NoSuchAncestor`] without the bucket.
@@ -66,14 +104,58 @@ impl Objects<'_> {
         path: &DfsPath,
         precondition: Precondition,
         version: Option<ETag>,
-    ) -> Result<Option<ETag>> {
-        let step = ObjectStep::Delete {
+    ) -> Result<Option<OpOutput>> {
+        self.remove(ObjectOp::new(
+            bucket,
+            path,
+            ObjectStep::Delete {
+                precondition,
+                version,
+            },
+        ))
+        .await
+    }
+
+    /// Like [`delete`](Self::delete), for any id. Outside a versioned tree, `null` is the object itself.
+    pub async fn delete_version(
+        self,
+        bucket: &DfsPath,
+        path: &DfsPath,
+        precondition: Precondition,
+        id: VersionId,
+        bypass_governance: bool,
+    ) -> Result<Option<OpOutput>> {
+        // Every node knows this request, and without versioning it keeps the only version in the trash.
+        if let VersionId::ETag(etag) = id {
+            match self.delete(bucket, path, precondition, Some(etag)).await {
+                Err(error)
+                    if bypass_governance && matches!(error.reason, Some(Reason::Versioning(_))) => {
+                }
+                result => return result,
+            }
+        }
+        let erase = VersionStep::Erase {
             precondition,
-            version,
+            bypass_governance,
         };
-        let op = ObjectOp::new(bucket, path, step);
+        match self
+            .remove(ObjectOp::new(
+                bucket,
+                path,
+                ObjectStep::Version(Some(id), erase),
+            ))
+            .await
+        {
+            Err(error) if error.is_unknown_request() && id == VersionId::Null => {
+                self.delete(bucket, path, precondition, None).await
+            }
+            result => result,
+        }
+    }
+
+    async fn remove(self, op: ObjectOp) -> Result<Option<OpOutput>> {
         let output = self.rpc.change_shared(op.into()).await?;
-        Ok((output.effect != Effect::Unchanged).then_some(output.etag))
+        Ok((output.effect != Effect::Unchanged).then_some(output))
     }
 
     /// Creates the key `path/`, which stays while objects come and go below it. A shard keeps the

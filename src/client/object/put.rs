@@ -11,12 +11,12 @@ use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::pipeline::uploader::Uploader;
 use crate::upload::source::UploadSource;
 use bytes::Bytes;
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{
     ChunkHash, DfsPath, ETag, FeatureLevel, ImportedFrom, Precondition, S3Checksum, UploadId,
     Xattrs,
 };
-use dfs_proto::{Data, ObjectOp, ObjectStep, Op, OpOutput, PutObject};
+use dfs_proto::{Data, NewLock, ObjectOp, ObjectStep, Op, OpOutput, PutObject};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
@@ -43,6 +43,8 @@ pub struct ObjectAttrs {
     pub xattrs: Xattrs,
     /// The S3 ETag, which the cluster does not verify. `None`: the object has none.
     pub checksum: Option<S3Checksum>,
+    /// The retention and legal hold, which need Object Lock. An import takes none.
+    pub lock: NewLock,
 }
 
 impl<'a> Objects<'a> {
@@ -62,13 +64,13 @@ impl<'a> Objects<'a> {
         body: impl Stream<Item = Result<Bytes>> + Send + Unpin,
         size: Option<u64>,
         finish: impl FnOnce() -> Result<ObjectAttrs> + Send,
-    ) -> Result<ETag> {
+    ) -> Result<OpOutput> {
         let reserve = |upload| target.reserve(upload);
         let put = |data, hash| Ok(target.put(data, hash, finish()?));
         let body = UploadSource::body(body.boxed(), size, false);
         let options = StoreOptions::default();
         let done = self.put_body(&target.path, body, options, &reserve, Box::new(put));
-        Ok(done.await?.etag)
+        done.await
     }
 
     /// Like [`put`](Self::put), for the copy of an object of another store. The version records
@@ -84,7 +86,11 @@ impl<'a> Objects<'a> {
         Box::pin(async move {
             let reserve = |upload| target.reserve(upload);
             let import = |data, hash| {
-                let object = target.object(data, hash, finish()?);
+                let attrs = finish()?;
+                if attrs.lock != NewLock::default() {
+                    return Err(Error::usage("an import cannot set a lock"));
+                }
+                let object = target.object(data, hash, attrs);
                 Ok(target.op(ObjectStep::Import(object, source)))
             };
             let body = UploadSource::body(body, Some(size), false);
@@ -119,7 +125,7 @@ impl<'a> Objects<'a> {
         source: &'a Object,
         target: &'a ObjectTarget,
         attrs: ObjectAttrs,
-    ) -> BoxFuture<'a, Result<ETag>> {
+    ) -> BoxFuture<'a, Result<OpOutput>> {
         let copy = async move {
             let uploader = Uploader::new(self.client, &PutOptions::default());
             let reserve = |upload| target.reserve(upload);
@@ -129,7 +135,7 @@ impl<'a> Objects<'a> {
             }
             let content = composer.finish(source.file().hash());
             let put = |data, hash| Ok(target.put(data, hash, attrs));
-            Ok(self.commit_content(content, Box::new(put)).await?.etag)
+            self.commit_content(content, Box::new(put)).await
         };
         copy.map_err(move |error| error.at(&target.path)).boxed()
     }
@@ -188,7 +194,13 @@ impl ObjectTarget {
     }
 
     fn put(&self, data: Data, hash: Option<ChunkHash>, attrs: ObjectAttrs) -> Op {
-        self.op(ObjectStep::Put(self.object(data, hash, attrs)))
+        let lock = attrs.lock;
+        let object = self.object(data, hash, attrs);
+        self.op(if lock == NewLock::default() {
+            ObjectStep::Put(object)
+        } else {
+            ObjectStep::PutLocked(object, lock)
+        })
     }
 
     fn object(&self, data: Data, hash: Option<ChunkHash>, attrs: ObjectAttrs) -> PutObject {

@@ -5,9 +5,9 @@ use crate::download::read_ahead::{READ_AHEAD_BYTES_DEFAULT, ReadAhead};
 use crate::download::reader::Reader;
 use crate::version::OpenVersion;
 use bytes::Bytes;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{DfsPath, FileInfo, FileVersion, ReadLevel, Xattrs};
+use dfs_core::types::{DfsPath, FileInfo, FileVersion, ReadLevel, VersionId, Xattrs};
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
@@ -48,6 +48,45 @@ impl<'a> Objects<'a> {
                 OpenVersion::new(self.client, path, resolved).map_err(|error| error.at(path))?;
             let version = Arc::new(version);
             Ok(Object { version })
+        })
+    }
+
+    /// Like a linearizable [`open`](Self::open), by id. It takes more requests only if the id does
+    /// not tell the version's number: for an old `null`, or after a rewrite.
+    pub fn open_version(
+        self,
+        path: &'a DfsPath,
+        id: Option<VersionId>,
+    ) -> BoxFuture<'a, Result<Object>> {
+        let level = ReadLevel::Linearizable;
+        let (id, likely) = match id {
+            None => return self.open(path, None, level),
+            Some(VersionId::Number(number)) => return self.open(path, Some(number), level),
+            Some(id @ VersionId::Null) => (id, None),
+            Some(id @ VersionId::ETag(etag)) => (id, Some(etag.version)),
+        };
+        let open = move |number| async move {
+            let object = self.open(path, number, level).await?;
+            let file = object.file();
+            let etags = [file.etag(), file.content_etag()].map(VersionId::ETag);
+            // An earlier file of this name may have had a version with the same number.
+            if file.version_id() != id && !etags.contains(&id) {
+                return Err(Reason::NoSuchVersion {
+                    current: file.version,
+                }
+                .at(path));
+            }
+            Ok(object)
+        };
+        Box::pin(async move {
+            let missing = match open(likely).await {
+                Err(error) if error.code == Code::NotFound || error.is(Reason::IsDir) => error,
+                opened => return opened,
+            };
+            match self.client.versioning().stat(path, Some(id), level).await {
+                Err(error) if error.is_unknown_request() => Err(missing),
+                file => open(Some(file?.version)).await,
+            }
         })
     }
 }

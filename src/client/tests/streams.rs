@@ -42,13 +42,14 @@ fn attrs(seed: u8) -> ObjectAttrs {
     ObjectAttrs {
         xattrs: Xattrs([("user.seed".to_owned(), vec![seed].into())].into()),
         checksum: Some(S3Checksum { md5, parts }),
+        ..ObjectAttrs::default()
     }
 }
 
 async fn put_body(client: &Client, at: &str, body: Body, size: Option<u64>) -> Result<ETag> {
     let target = target(at);
     let put = client.objects().put(&target, body, size, || Ok(attrs(1)));
-    put.await
+    Ok(put.await?.etag)
 }
 
 async fn open(client: &Client, at: &str) -> Result<Object> {
@@ -370,7 +371,12 @@ async fn a_copy_has_the_opened_version_and_moves_no_chunk() {
         cluster.counts();
         let name = format!("/d/{size}/to");
         let mut to = target(&name);
-        let etag = client.objects().copy(&source, &to, attrs(2)).await.unwrap();
+        let etag = client
+            .objects()
+            .copy(&source, &to, attrs(2))
+            .await
+            .unwrap()
+            .etag;
         let counts = cluster.counts();
         assert_eq!((counts.chunks_put, counts.chunks_got), (0, 0));
         let copy = open(&client, &name).await.unwrap();

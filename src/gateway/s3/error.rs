@@ -1,7 +1,7 @@
 //! Pure: translates the errors of the cluster into those of S3.
 
-use dfs_client::types::DfsPath;
-use dfs_client::{Code, Error, Reason};
+use dfs_client::types::{DfsPath, RetentionMode};
+use dfs_client::{Code, Error, Reason, VersioningReason};
 use dfs_gateway_server::error_for_caller;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
@@ -14,6 +14,10 @@ const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
     use Reason as R;
     use S3ErrorCode as S;
+    if error.code == Code::Usage && error.is_unknown_request() {
+        let text = "a node runs a dfs that is too old for this request; upgrade all nodes first";
+        return S3Error::with_message(S::InvalidRequest, at(&error, text));
+    }
     let Some(reason) = error.reason else {
         return by_code(&error);
     };
@@ -28,7 +32,10 @@ pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
         R::NoSuchEntry | R::NoSuchAncestor { .. } | R::ExpectedFileGone => {
             (S::NoSuchKey, "no such key")
         }
-        R::NoSuchVersion { .. } => (S::NoSuchVersion, "no such version (older ones expire)"),
+        R::NoSuchVersion { .. } => (
+            S::NoSuchVersion,
+            "no such version; ListObjectVersions shows those that are kept",
+        ),
         R::NoSuchMultipartUpload => (S::NoSuchUpload, error.message.as_str()),
         R::InvalidPart { .. } => (S::InvalidPart, error.message.as_str()),
         // Not 409: clients do not retry it, and some take it for "the key exists".
@@ -54,7 +61,7 @@ pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
         }
         R::NotEmpty { .. } => (
             S::BucketNotEmpty,
-            "the bucket is not empty; delete its objects first",
+            "the bucket is not empty; delete its objects, versions and delete markers first",
         ),
         R::HasSnapshots => (
             S::BucketNotEmpty,
@@ -72,6 +79,9 @@ pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
                 text,
             );
         }
+        R::Versioning(why) => {
+            return of_versioning(why, error.path.as_deref().unwrap_or(bucket.as_str()));
+        }
         R::RateLimited => return slow_down(&error),
         // The request met a concurrent change, and succeeds or fails for good if it is repeated.
         R::DirRemoved | R::NoSuchUpload | R::VersionExpired | R::OpenFileLost => {
@@ -80,6 +90,48 @@ pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
         _ => return by_code(&error),
     };
     S3Error::with_message(code, at(&error, text))
+}
+
+/// Returns the error for a rule of versioning or Object Lock, with a hint in the terms of S3.
+pub(crate) fn of_versioning(why: VersioningReason, path: impl std::fmt::Display) -> S3Error {
+    use S3ErrorCode as S;
+    use VersioningReason as V;
+    let (code, hint) = match why {
+        V::Retained {
+            mode: RetentionMode::Governance,
+            ..
+        } => (
+            S::AccessDenied,
+            Some("the bucket's owner can send x-amz-bypass-governance-retention"),
+        ),
+        V::LegalHold => (S::AccessDenied, Some("PutObjectLegalHold releases it")),
+        V::Retained { .. }
+        | V::NotElapsed { .. }
+        | V::RetainedBelow
+        | V::ReadOnlyMount
+        | V::OnlyTreeOwner
+        | V::OnlyOwnerErases
+        | V::OnlyAdminRewrites => (S::AccessDenied, None),
+        V::NoObjectLock => (
+            S::InvalidRequest,
+            Some("PutObjectLockConfiguration enables it"),
+        ),
+        V::ObjectLockIsPermanent | V::SetByAncestor => (S::InvalidBucketState, None),
+        V::InvalidRetention => (S::InvalidArgument, None),
+        V::MustCopy | V::NameHasVersions => {
+            (S::InvalidRequest, Some("use CopyObject and DeleteObject"))
+        }
+        V::HasVersions => (S::BucketNotEmpty, Some("delete them by their ids first")),
+        // Not 507, which clients would retry.
+        V::TooManyVersions => (
+            S::InvalidRequest,
+            Some("delete some by their ids, or add a lifecycle rule"),
+        ),
+        V::IsDeleteMarker => (S::MethodNotAllowed, Some("name a version with content")),
+    };
+    let mut error = Reason::Versioning(why).at(path);
+    error.hint = hint.map(str::to_owned).or(error.hint);
+    S3Error::with_message(code, printable(&error.to_string()))
 }
 
 const A_BESIDE_A_B: &str = "the keys `a` and `a/b` cannot both exist, so delete one of them";

@@ -18,7 +18,7 @@ use crate::encryption;
 use crate::error::{custom, unencodable};
 use crate::guard::{self, Access, Domains, Exchange, Form, SecondPass, XML_BYTES_MAX};
 use crate::handlers::Handlers;
-use crate::object;
+use crate::{list, object};
 
 /// The settings of the S3 gateway.
 #[derive(Clone, Debug)]
@@ -114,6 +114,7 @@ impl Service {
         }
         object::add_actual_size(&mut response);
         object::unquote_etag(&mut response);
+        list::insert_versions(&mut response);
         escape_carriage_returns(&mut response);
         let id = HeaderValue::from_str(&exchange.id).expect("an id is hexadecimal");
         response.headers_mut().insert("x-amz-request-id", id);

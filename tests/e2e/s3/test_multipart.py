@@ -112,7 +112,7 @@ def test_repeated_complete_succeeds_until_the_object_is_replaced(cluster, s3, bu
     with ThreadPoolExecutor() as pool:
         responses = list(pool.map(lambda client: upload.complete(s3=client, IfNoneMatch="*"), clients))
     responses.append(upload.complete(IfNoneMatch="*"))
-    assert len({(it["ETag"], it["VersionId"], it["ChecksumCRC32"]) for it in responses}) == 1
+    assert len({(it["ETag"], it["ChecksumCRC32"]) for it in responses}) == 1
     assert error_of(upload.complete, [{"PartNumber": 1, "ETag": "0" * 32}]) == NO_SUCH_UPLOAD
     s3.put_object(**upload.object, Body=b"newer")
     assert error_of(upload.complete) == NO_SUCH_UPLOAD

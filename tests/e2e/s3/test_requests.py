@@ -33,7 +33,7 @@ def test_unknown_query_names_change_nothing(cluster, s3, bucket):
     empty = cluster.bucket()
     s3.put_object(Bucket=bucket, Key="k", Body=b"kept")
     for method in ["PUT", "DELETE"]:
-        for query in ["annotation", "encryption", "partNumber=1", "retention", "uploads"]:
+        for query in ["annotation", "encryption", "partNumber=1", "restore", "uploads"]:
             assert cluster.raw(method, f"/{bucket}/k?{query}").error == NOT_IMPLEMENTED, query
     assert cluster.raw("DELETE", f"/{bucket}/k?renameObject").error == NOT_IMPLEMENTED
     assert cluster.raw("PUT", f"/{bucket}/k?renameObject").status == 400
@@ -48,7 +48,7 @@ def test_headers_of_missing_features_change_nothing(cluster, s3, bucket):
         "x-amz-acl": "public-read-write",
         "x-amz-grant-read": "id=1",
         "x-amz-server-side-encryption": "AES256",
-        "x-amz-object-lock-legal-hold": "ON",
+        "x-amz-object-lock-other": "ON",
         "x-amz-storage-class": "GLACIER",
         "x-amz-write-offset-bytes": "1",
         "x-amz-checksum-xxhash64": "AAAAAAAAAAA=",

@@ -1,6 +1,6 @@
 //! CreateBucket, HeadBucket and DeleteBucket.
 
-use dfs_client::types::DfsPath;
+use dfs_client::types::{DfsPath, Versioning};
 use dfs_client::{Code, Error};
 use http::StatusCode;
 use s3s::{S3Request, S3Result, dto, s3_error};
@@ -30,24 +30,49 @@ pub(crate) async fn create_bucket(
     }
     let location = configuration.and_then(|configuration| configuration.location_constraint);
     let xattrs = xattrs_for_location(location)?;
+    let is_locked = req.input.object_lock_enabled_for_bucket == Some(true);
     // Bad tags must not leave a bucket behind.
     tags::from_set(tag_set.clone(), tags::BUCKET_TAGS_MAX)?;
+    let mut is_new = false;
     match cx
         .shared
         .gateway
         .buckets()
-        .create(&cx.access_key, &bucket, xattrs)
+        .create(
+            &cx.access_key,
+            &bucket,
+            xattrs,
+            is_locked.then_some(Versioning::Locked(None)),
+        )
         .await
     {
-        Ok(()) => {}
+        Ok(()) => is_new = true,
         // rclone creates the bucket before an upload, also with a key that is limited to a part.
         Err(error) if matches!(error.code, Code::Exists | Code::Denied) => {
             require_own(&cx, &bucket, &error).await?;
+            // Object Lock is permanent, so an existing bucket does not get it in passing.
+            if is_locked
+                && !cx
+                    .versioning(&bucket)
+                    .await?
+                    .is_some_and(Versioning::has_object_lock)
+            {
+                return Err(s3_error!(
+                    BucketAlreadyOwnedByYou,
+                    "{bucket}: it exists without Object Lock; use PutObjectLockConfiguration"
+                ));
+            }
         }
         Err(error) => return Err(by_code(&error)),
     }
-    if !tag_set.is_empty() {
-        set_tags(&cx, &name, tag_set).await?;
+    if !tag_set.is_empty()
+        && let Err(error) = set_tags(&cx, &name, tag_set).await
+    {
+        // This fails if the bucket has a key by now, or the cluster is unavailable.
+        if is_new {
+            let _ = cx.objects().delete_bucket(&bucket).await;
+        }
+        return Err(error);
     }
     // The signature names the directory, which must exist first. `private` does not undo it here,
     // because rclone sends that before every upload.

@@ -61,15 +61,6 @@ pub(crate) async fn get_bucket_location(
     })
 }
 
-/// Answers that versioning was never enabled: old versions expire, and there are no delete markers.
-pub(crate) async fn get_bucket_versioning(
-    cx: Context,
-    req: S3Request<dto::GetBucketVersioningInput>,
-) -> S3Result<dto::GetBucketVersioningOutput> {
-    cx.require_bucket(&cx.bucket(&req.input.bucket)?).await?;
-    Ok(dto::GetBucketVersioningOutput::default())
-}
-
 pub(crate) async fn get_bucket_acl(
     cx: Context,
     req: S3Request<dto::GetBucketAclInput>,

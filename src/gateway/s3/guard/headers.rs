@@ -5,6 +5,7 @@ use s3s::S3Result;
 
 use crate::checksum::Algorithm;
 use crate::error::not_implemented;
+use crate::lock;
 
 /// Fails with 501 if a header asks for a missing feature. `name` is in lower case.
 pub(super) fn check(name: &str, value: &[u8]) -> S3Result<()> {
@@ -27,7 +28,6 @@ fn missing_feature(name: &str, value: &[u8]) -> Option<&'static str> {
         "acl" => unless(&["private", "bucket-owner-full-control"], ACLS),
         "object-ownership" => unless(&["BucketOwnerEnforced"], ACLS),
         "storage-class" => unless(&["STANDARD"], "storage classes"),
-        "bucket-object-lock-enabled" => unless(&["false"], "object lock"),
         "website-redirect-location" => Some("websites"),
         "write-offset-bytes" => Some("appends through S3"),
         "mfa" => Some("multi-factor authentication"),
@@ -36,7 +36,9 @@ fn missing_feature(name: &str, value: &[u8]) -> Option<&'static str> {
             Some("this checksum algorithm")
         }
         rest if rest.starts_with("grant-") => Some(ACLS),
-        rest if rest.starts_with("object-lock-") => Some("object lock"),
+        rest if rest.starts_with("object-lock-") && !lock::HEADERS.contains(&name) => {
+            Some("this kind of lock")
+        }
         _ => None,
     }
 }

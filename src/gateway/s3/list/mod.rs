@@ -13,4 +13,4 @@ mod versions;
 
 pub(crate) use encoding::Encoding;
 pub(crate) use objects::{list_objects, list_objects_v2};
-pub(crate) use versions::list_object_versions;
+pub(crate) use versions::{insert_versions, list_object_versions};

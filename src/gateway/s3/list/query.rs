@@ -52,17 +52,21 @@ impl Query {
         self.max_keys.min(KEYS_MAX) as usize
     }
 
-    /// Returns the page that follows the key `after`. A truncated page is never empty: clients
-    /// would take the prefix for missing, or ask for the same page forever.
-    pub async fn scan(&self, cx: &Context, after: &str) -> S3Result<KeyPage> {
-        let options = ScanOptions {
+    /// Returns the parameters of the page that follows the key `after`.
+    pub fn options(&self, after: &str) -> ScanOptions {
+        ScanOptions {
             prefix: self.prefix.clone(),
             after: after.to_owned(),
             delimiter: self.delimiter.clone(),
             limit: self.limit(),
             ..ScanOptions::default()
-        };
-        let page = cx.objects().scan(&self.bucket, &options).await;
+        }
+    }
+
+    /// Returns the page that follows the key `after`. A truncated page is never empty: clients
+    /// would take the prefix for missing, or ask for the same page forever.
+    pub async fn scan(&self, cx: &Context, after: &str) -> S3Result<KeyPage> {
+        let page = cx.objects().scan(&self.bucket, &self.options(after)).await;
         let mut page = page.map_err(|error| to_s3(error, &self.bucket))?;
         page.is_truncated &= !page.items.is_empty();
         Ok(page)
@@ -92,7 +96,7 @@ impl Summary {
     /// Returns `None` for a common prefix.
     pub fn of(entry: &ScanEntry) -> Option<Summary> {
         match entry {
-            ScanEntry::Object { file, .. } => Some(Summary {
+            ScanEntry::Object { file, .. } | ScanEntry::Version { file, .. } => Some(Summary {
                 etag: etag::of(file),
                 modified: etag::modified(file),
                 // At most `FILE_BYTES_MAX`.

@@ -39,10 +39,14 @@ pub(crate) async fn get_object_attributes(
     let version = etag::parse_version_id(input.version_id.as_deref())?;
     let mut output = dto::GetObjectAttributesOutput::default();
     let (etag, size) = if key.is_marker {
-        let created = cx.marker(&key).await?.filter(|_| version.is_none());
+        let created = cx
+            .marker(&key)
+            .await?
+            .filter(|_| etag::is_null_or_absent(version));
         let created = created.ok_or_else(|| key.not_found())?;
         conditions::TARGET.check(&req.headers, &etag::of_marker(), &created)?;
         output.last_modified = Some(created);
+        output.version_id = input.version_id;
         (etag::of_marker(), 0)
     } else {
         let object = cx.open(&key, version).await?;
@@ -50,6 +54,7 @@ pub(crate) async fn get_object_attributes(
         let xattrs = object.xattrs();
         conditions::TARGET.check_file(&req.headers, file)?;
         output.last_modified = Some(etag::modified(file));
+        output.version_id = etag::shown_id(file, version);
         if wanted.contains(&Attribute::CHECKSUM) {
             output.checksum = metadata::checksum_of(file, xattrs).map(|checksum| {
                 let mut fields = dto::Checksum::default();
@@ -72,7 +77,6 @@ pub(crate) async fn get_object_attributes(
         .then_some(standard);
     let size = i64::try_from(size).ok();
     output.object_size = size.filter(|_| wanted.contains(&Attribute::OBJECT_SIZE));
-    output.version_id = input.version_id;
     let mut response = S3Response::new(output);
     response.extensions.insert(WantsBareEtag);
     Ok(response)

@@ -1,7 +1,9 @@
 //! DeleteObject and DeleteObjects. A key that does not exist, or that names a directory without its
-//! `/`, is deleted already: that succeeds, whatever the conditions.
+//! `/`, is deleted already: that succeeds, whatever the conditions. In a versioned bucket, an
+//! unconditional delete of a missing key adds a delete marker.
 
-use dfs_client::types::{self, Precondition};
+use dfs_client::Effect;
+use dfs_client::types::{Precondition, VersionId};
 use dfs_gateway_server::policy::Action;
 use futures::future::join_all;
 use http::StatusCode;
@@ -10,7 +12,7 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto, s3_error};
 use crate::access::{self, Need};
 use crate::context::Context;
 use crate::key::Key;
-use crate::{conditions, etag};
+use crate::{conditions, etag, lock};
 
 /// The most keys in a request, as in AWS.
 const KEYS_MAX: usize = 1_000;
@@ -20,6 +22,7 @@ struct Expected {
     etag: Precondition,
     size: Option<i64>,
     modified: Option<dto::Timestamp>,
+    bypass_governance: bool,
 }
 
 impl Expected {
@@ -52,9 +55,10 @@ pub(crate) async fn delete_object(
         },
         size: input.if_match_size,
         modified: input.if_match_last_modified_time,
+        bypass_governance: lock::has_bypass(&req.headers),
     };
     let version_id = input.version_id;
-    delete(
+    let marker_id = delete(
         &cx,
         &input.bucket,
         &input.key,
@@ -63,7 +67,8 @@ pub(crate) async fn delete_object(
     )
     .await?;
     Ok(dto::DeleteObjectOutput {
-        version_id,
+        delete_marker: marker_id.is_some().then_some(true),
+        version_id: version_id.or(marker_id),
         ..Default::default()
     })
 }
@@ -86,11 +91,12 @@ pub(crate) async fn delete_objects(
         // `delete` rejects a malformed version.
         let version = etag::parse_version_id(object.version_id.as_deref()).unwrap_or_default();
         let need = Need::on_object(Action::DeleteObject, &object.key, version, &req.headers);
-        match access::authorize(&cx, &path, &[need]).await {
+        match access::authorize(&cx, &path, &need.with_bypass(&req.headers)).await {
             Err(error) if concerns_all_keys(&error) => return Err(error),
             authorized => contexts.push(authorized),
         }
     }
+    let bypass_governance = lock::has_bypass(&req.headers);
     // The client library combines these into few requests.
     let deletions = objects.iter().zip(contexts).map(|(object, cx)| async move {
         let etag = object.e_tag.as_ref().map(dto::ETag::value);
@@ -98,6 +104,7 @@ pub(crate) async fn delete_objects(
             etag: etag.map_or(Precondition::Any, conditions::matching),
             size: object.size,
             modified: object.last_modified_time.clone(),
+            bypass_governance,
         };
         delete(
             &cx?,
@@ -115,11 +122,12 @@ pub(crate) async fn delete_objects(
         let key = Some(object.key);
         let version_id = object.version_id;
         match result {
-            Ok(()) if quiet == Some(true) => {}
-            Ok(()) => deleted.push(dto::DeletedObject {
+            Ok(_) if quiet == Some(true) => {}
+            Ok(marker_id) => deleted.push(dto::DeletedObject {
                 key,
                 version_id,
-                ..Default::default()
+                delete_marker: marker_id.is_some().then_some(true),
+                delete_marker_version_id: marker_id,
             }),
             Err(error) if concerns_all_keys(&error) => return Err(error),
             Err(error) => errors.push(dto::Error {
@@ -143,27 +151,33 @@ fn concerns_all_keys(error: &S3Error) -> bool {
         || error.status_code() == Some(StatusCode::SERVICE_UNAVAILABLE)
 }
 
+/// Returns the id of the delete marker that it has added or erased, if any.
 async fn delete(
     cx: &Context,
     bucket: &str,
     key: &str,
     version_id: Option<&str>,
     expected: Expected,
-) -> S3Result<()> {
+) -> S3Result<Option<String>> {
     let version = etag::parse_version_id(version_id)?;
     let key = match cx.existing_key(bucket, key).await {
-        Err(error) if is_missing(&error) => return Ok(()),
+        Err(error) if is_missing(&error) => return Ok(None),
         key => key?,
     };
     if key.is_marker {
-        return delete_marker(cx, &key, version, expected).await;
+        return delete_dir_marker(cx, &key, version, expected)
+            .await
+            .map(|()| None);
     }
     let mut precondition = expected.etag;
     if expected.size.is_some() || expected.modified.is_some() {
         // The shard checks that the version which met the conditions is the one that it deletes.
         let object = match cx.open(&key, version).await {
             Ok(object) => object,
-            Err(error) if is_missing(&error) => return Ok(()),
+            Err(error) if is_missing(&error) => return Ok(None),
+            Err(error) if *error.code() == S3ErrorCode::MethodNotAllowed => {
+                return Err(unexpected());
+            }
             Err(error) => return Err(error),
         };
         let file = object.file();
@@ -173,20 +187,34 @@ async fn delete(
         }
         precondition = Precondition::Matches(file.etag());
     }
-    let deleted = cx
-        .objects()
-        .delete(&key.bucket, &key.path, precondition, version);
-    deleted.await.map(drop).map_err(|error| key.error(error))
+    let Key { bucket, path, .. } = &key;
+    let objects = cx.objects();
+    let deleted = match version {
+        None => objects.delete(bucket, path, precondition, None).await,
+        Some(id) => {
+            objects
+                .delete_version(bucket, path, precondition, id, expected.bypass_governance)
+                .await
+        }
+    };
+    let output = deleted.map_err(|error| key.error(error))?;
+    Ok(output.and_then(|output| match output.effect {
+        Effect::RemovedVersion {
+            is_marker: true,
+            is_null,
+        } => Some(etag::version_id(output.etag, is_null)),
+        _ => None,
+    }))
 }
 
 /// All markers have the same ETag and size, so the conditions need no check by the shard.
-async fn delete_marker(
+async fn delete_dir_marker(
     cx: &Context,
     key: &Key,
-    version: Option<types::ETag>,
+    version: Option<VersionId>,
     expected: Expected,
 ) -> S3Result<()> {
-    if version.is_some() {
+    if !etag::is_null_or_absent(version) {
         return cx.require_bucket(&key.bucket).await;
     }
     if expected.etag != Precondition::Any || expected.size.is_some() || expected.modified.is_some()

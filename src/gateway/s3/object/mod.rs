@@ -2,7 +2,7 @@
 //!
 //! - `put`, `copy`, `rename`, `delete`: the changes.
 //! - `get`: GetObject and HeadObject; `attributes`: GetObjectAttributes.
-//! - `settings`: tags and the ACL.
+//! - `settings`: tags and the ACL; `retention`: the retention and the legal hold.
 
 mod attributes;
 mod copy;
@@ -11,6 +11,7 @@ mod get;
 pub mod imported;
 mod put;
 mod rename;
+mod retention;
 mod settings;
 
 pub(crate) use attributes::{get_object_attributes, unquote_etag};
@@ -19,6 +20,9 @@ pub(crate) use delete::{delete_object, delete_objects};
 pub(crate) use get::{add_actual_size, get_object, head_object};
 pub(crate) use put::put_object;
 pub(crate) use rename::rename_object;
+pub(crate) use retention::{
+    get_object_legal_hold, get_object_retention, put_object_legal_hold, put_object_retention,
+};
 pub(crate) use settings::{
     delete_object_tagging, get_object_acl, get_object_tagging, put_object_acl, put_object_tagging,
 };

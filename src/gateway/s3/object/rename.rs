@@ -1,7 +1,7 @@
 //! RenameObject: the atomic rename of dfs. s3s does not know it, and parses it as PutObject.
 
 use dfs_client::types::{Precondition, Replacement};
-use dfs_client::{Op, OpIds, OpState, Reason};
+use dfs_client::{CopyRename, Op, OpIds, OpState, Reason, VersioningReason};
 use dfs_gateway_server::policy::{Action, Fact};
 use http::HeaderMap;
 use percent_encoding::percent_decode;
@@ -52,26 +52,38 @@ pub(crate) async fn rename_object(
             }
         }
     };
-    let renamed = if ids == OpIds::Automatic {
+    let bucket_depth = u16::try_from(to.bucket.depth());
+    let replace = Replacement::Object {
+        bucket_depth: bucket_depth.map_err(|_| to.error(Reason::TooDeep.into()))?,
+        source,
+        target,
+    };
+    let mut renamed = if ids == OpIds::Automatic {
         let renamed = cx
             .objects()
             .rename(&to.bucket, &from.path, &to.path, source, target);
         renamed.await.map(drop)
     } else {
-        let bucket_depth = u16::try_from(to.bucket.depth());
         let rename = Op::Rename {
             from: from.path.clone(),
             to: to.path.clone(),
-            replace: Replacement::Object {
-                bucket_depth: bucket_depth.map_err(|_| to.error(Reason::TooDeep.into()))?,
-                source,
-                target,
-            },
+            replace,
         };
         let command = (&from.path, &to.path, conditions_in(headers));
         let results = cx.fs().change_many_for(&command, vec![rename], &ids).await;
         results.and_then(|results| results.into_iter().try_for_each(|result| result.map(drop)))
     };
+    if matches!(&renamed, Err(error) if error.is(VersioningReason::MustCopy.into())) {
+        let copy = CopyRename {
+            from: &from.path,
+            to: &to.path,
+            replace,
+            posix: None,
+            ids: &ids,
+            index: 0,
+        };
+        renamed = cx.fs().rename_by_copy(copy).await.map(drop);
+    }
     match renamed {
         Ok(()) => Ok(dto::PutObjectOutput::default()),
         Err(error) if error.path.as_deref() == Some(from.path.as_str()) => {
@@ -87,11 +99,17 @@ async fn authorize(cx: &Context, from: &Key, to: &Key, headers: &HeaderMap) -> S
     let of_source = |action| Need::on_object(action, from.relative_path(), None, headers);
     let mut put = Need::on_object(Action::PutObject, to.relative_path(), None, headers);
     put.facts.request_tags = Fact::Unknown;
+    let tags = access::tags_under_policy(cx, from).await?;
     let mut needs = vec![
         of_source(Action::GetObject),
         of_source(Action::DeleteObject),
         put,
     ];
+    if !tags.is_empty() {
+        put.action = Action::PutObjectTagging;
+        put.facts.request_tags = Fact::Known(&tags);
+        needs.push(put);
+    }
     for action in [Action::GetObjectVersion, Action::DeleteObjectVersion] {
         if access::gains(cx, action, from, to, headers).await? {
             needs.push(of_source(action));

@@ -1,8 +1,8 @@
 //! The tags and the ACL of an object.
 
 use bytes::Bytes;
-use dfs_client::Reason;
 use dfs_client::types::{Precondition, Uid, Xattrs};
+use dfs_client::{Reason, VersionStep};
 use dfs_gateway_server::policy::{Action, Fact};
 use s3s::{S3Request, S3Result, dto};
 
@@ -20,7 +20,9 @@ pub(crate) async fn get_object_tagging(
 ) -> S3Result<dto::GetObjectTaggingOutput> {
     let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let version_id = req.input.version_id;
-    let ObjectOrMarker { xattrs, .. } = look_up(&cx, &key, version_id.as_deref()).await?;
+    let ObjectOrMarker {
+        xattrs, version_id, ..
+    } = look_up(&cx, &key, version_id.as_deref()).await?;
     Ok(dto::GetObjectTaggingOutput {
         tag_set: tags::of(&xattrs),
         version_id,
@@ -43,7 +45,7 @@ pub(crate) async fn put_object_tagging(
     );
     need.facts.request_tags = Fact::Known(&value);
     let cx = access::authorize(&cx, &key.bucket, &[need]).await?;
-    set_tags(&cx, &key, version_id.as_deref(), value).await?;
+    let version_id = set_tags(&cx, &key, version_id.as_deref(), value).await?;
     Ok(dto::PutObjectTaggingOutput { version_id })
 }
 
@@ -53,7 +55,7 @@ pub(crate) async fn delete_object_tagging(
 ) -> S3Result<dto::DeleteObjectTaggingOutput> {
     let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let version_id = req.input.version_id;
-    set_tags(&cx, &key, version_id.as_deref(), Bytes::new()).await?;
+    let version_id = set_tags(&cx, &key, version_id.as_deref(), Bytes::new()).await?;
     Ok(dto::DeleteObjectTaggingOutput { version_id })
 }
 
@@ -94,15 +96,7 @@ pub(crate) async fn put_object_acl(
     } else {
         Bytes::new()
     };
-    let stored = cx
-        .set_xattr(&key.path, found.same, public::XATTR, value)
-        .await;
-    stored.map_err(|error| match error.reason {
-        Some(Reason::VersionMismatch { .. }) if input.version_id.is_some() => {
-            not_implemented("changes to the ACL of an old version")
-        }
-        _ => key.read_error(error),
-    })?;
+    set_xattr(&cx, &key, &found, public::XATTR, value).await?;
     Ok(dto::PutObjectAclOutput::default())
 }
 
@@ -113,6 +107,8 @@ struct ObjectOrMarker {
     xattrs: Xattrs,
     /// Holds until it is replaced.
     same: Precondition,
+    /// `None`: the request names no version, and the key is not versioned.
+    version_id: Option<String>,
 }
 
 async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<ObjectOrMarker> {
@@ -124,6 +120,7 @@ async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<
             subject: Subject::object(&etag::of_marker()),
             xattrs: marker.xattrs,
             same: Precondition::Is(marker.attrs.id),
+            version_id: version_id.map(str::to_owned),
         });
     }
     let object = cx.open(key, version).await?;
@@ -133,24 +130,51 @@ async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<
         subject: Subject::object(&etag::of(file)),
         xattrs: object.xattrs().clone(),
         same: Precondition::Matches(file.etag()),
+        version_id: etag::shown_id(file, version),
     })
 }
 
-async fn set_tags(cx: &Context, key: &Key, version_id: Option<&str>, value: Bytes) -> S3Result<()> {
-    let version = etag::parse_version_id(version_id)?;
-    let precondition = if key.is_marker {
-        look_up(cx, key, version_id).await?.same
-    } else {
-        version.map_or(Precondition::Exists, Precondition::Matches)
-    };
-    let stored = cx
-        .set_xattr(&key.path, precondition, tags::XATTR, value)
-        .await;
-    stored.map_err(|error| match error.reason {
-        Some(Reason::VersionMismatch { .. } | Reason::Replaced { .. }) => {
-            not_implemented("changes to the tags of an old version")
+/// Returns the id of the version that has got the tags.
+async fn set_tags(
+    cx: &Context,
+    key: &Key,
+    version_id: Option<&str>,
+    value: Bytes,
+) -> S3Result<Option<String>> {
+    if key.is_marker || version_id.is_some() || cx.is_versioned(&key.bucket).await {
+        let found = look_up(cx, key, version_id).await?;
+        set_xattr(cx, key, &found, tags::XATTR, value).await?;
+        return Ok(found.version_id);
+    }
+    match cx
+        .set_xattr(&key.path, Precondition::Exists, tags::XATTR, value)
+        .await
+    {
+        Ok(()) => Ok(None),
+        Err(error) if error.is(Reason::NoUserXattrs) => Err(key.not_found()),
+        Err(error) => Err(key.read_error(error)),
+    }
+}
+
+/// Sets an attribute of the version that was found. An empty value removes it.
+async fn set_xattr(
+    cx: &Context,
+    key: &Key,
+    found: &ObjectOrMarker,
+    name: &str,
+    value: Bytes,
+) -> S3Result<()> {
+    if let (Precondition::Matches(version), Some(_)) = (found.same, &found.version_id) {
+        let step = VersionStep::SetXattr {
+            name: name.to_owned(),
+            value: (!value.is_empty()).then(|| value.clone()),
+        };
+        match cx.change_version(key, version, step).await {
+            // Before 0.29, only the current version can change.
+            Err(error) if error.is_unknown_request() => {}
+            changed => return changed.map_err(|error| key.read_error(error)),
         }
-        Some(Reason::NoUserXattrs) => key.not_found(),
-        _ => key.read_error(error),
-    })
+    }
+    let stored = cx.set_xattr(&key.path, found.same, name, value).await;
+    stored.map_err(|error| key.read_error(error))
 }

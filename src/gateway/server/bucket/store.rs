@@ -297,10 +297,15 @@ impl Buckets {
                 .validate(binding.name, document, text)
                 .map_err(|error| error.at(bucket))?;
         }
-        if document == Document::Lifecycle && text.is_some() {
+        // An older leader would store the document like any attribute.
+        if text.is_some() {
+            let (level, what) = match document {
+                Document::Lifecycle => (FeatureLevel::V0_29, "set lifecycle rules"),
+                _ => (FeatureLevel::V0_28, "configure a bucket"),
+            };
             self.client
                 .admin()
-                .ensure_feature_level(FeatureLevel::V0_29, "set lifecycle rules")
+                .ensure_feature_level(level, what)
                 .await?;
         }
         let name = document.xattr();

@@ -41,7 +41,8 @@ actions! {
         GetObjectTagging GetObjectVersionTagging PutObjectTagging PutObjectVersionTagging
         DeleteObjectTagging DeleteObjectVersionTagging
         AbortMultipartUpload ListMultipartUploadParts
-        GetObjectRetention PutObjectRetention GetObjectLegalHold PutObjectLegalHold;
+        GetObjectRetention PutObjectRetention GetObjectLegalHold PutObjectLegalHold
+        BypassGovernanceRetention;
     bucket:
         ListBucket ListBucketVersions ListBucketMultipartUploads
         GetBucketLocation GetBucketVersioning GetBucketAcl GetBucketTagging GetBucketCORS

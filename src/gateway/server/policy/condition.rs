@@ -16,6 +16,8 @@ const OBJECT_HEADERS: [&str; 4] = [
     "x-amz-storage-class",
 ];
 
+const DAY_SECONDS: i64 = 86_400;
+
 pub(super) struct Condition {
     key: Key,
     test: Test,
@@ -31,6 +33,8 @@ enum Key {
     Header(HeaderName),
     ObjectHeader(HeaderName),
     CopySource,
+    RetainUntil,
+    RetentionDays,
     Prefix,
     Delimiter,
     MaxKeys,
@@ -141,6 +145,14 @@ impl Key {
             ("aws:currenttime" | "aws:epochtime", _) => Key::Time,
             ("aws:username", _) => Key::UserName,
             ("aws:userid", _) => Key::UserId,
+            ("s3:object-lock-mode", _) => {
+                Key::ObjectHeader(HeaderName::from_static("x-amz-object-lock-mode"))
+            }
+            ("s3:object-lock-legal-hold", _) => {
+                Key::ObjectHeader(HeaderName::from_static("x-amz-object-lock-legal-hold"))
+            }
+            ("s3:object-lock-retain-until-date", _) => Key::RetainUntil,
+            ("s3:object-lock-remaining-retention-days", _) => Key::RetentionDays,
             ("s3:prefix", _) => Key::Prefix,
             ("s3:delimiter", _) => Key::Delimiter,
             ("s3:max-keys", _) => Key::MaxKeys,
@@ -174,6 +186,13 @@ impl Key {
             }
             Key::ExistingTag(name) => {
                 return expand(facts.existing_tags, |all| tag(all, Some(name), matcher));
+            }
+            Key::RetainUntil => return retain_until(request, matcher, |seconds| seconds),
+            Key::RetentionDays => {
+                // A day that has started counts.
+                let days =
+                    |until: i64| (until - request.now_seconds + DAY_SECONDS - 1) / DAY_SECONDS;
+                return retain_until(request, matcher, days);
             }
             Key::CopySource => facts.copy_source.map(Cow::from),
             Key::Prefix => facts.prefix.map(Cow::from),
@@ -210,6 +229,25 @@ fn header<'a>(
     Vec::from_iter(value.map(|it| String::from_utf8_lossy(it.as_bytes())))
 }
 
+/// Returns a number that is derived from the end of the requested retention, in seconds since 1970.
+fn retain_until<'a>(
+    request: &Request<'a>,
+    matcher: &mut Matcher<'_>,
+    derive: impl FnOnce(i64) -> i64,
+) -> Fact<Vec<Cow<'a, str>>> {
+    let name = HeaderName::from_static("x-amz-object-lock-retain-until-date");
+    match expand(request.facts.object_headers, |all| {
+        header(all, &name, matcher)
+    }) {
+        Fact::Known(texts) if !texts.is_empty() => match texts[0].parse::<jiff::Timestamp>() {
+            Ok(until) => Fact::Known(vec![derive(until.as_second()).to_string().into()]),
+            // The operation's parser may accept it.
+            Err(_) => Fact::Unknown,
+        },
+        other => other,
+    }
+}
+
 /// Returns the value of a tag, or without a name the keys of all tags.
 fn tag<'a>(all: &'a [u8], name: Option<&str>, matcher: &mut Matcher<'_>) -> Vec<Cow<'a, str>> {
     if !matcher.charge(all.len()) {
@@ -236,10 +274,12 @@ impl Test {
             )));
         }
         Ok(Some(match (operator, key) {
-            (_, Key::Time) => match operator.strip_prefix("Date").and_then(comparison) {
-                Some(order) => Test::Compare(order, each(values, "a date", parse_date)?),
-                None => return Ok(None),
-            },
+            (_, Key::Time | Key::RetainUntil) => {
+                match operator.strip_prefix("Date").and_then(comparison) {
+                    Some(order) => Test::Compare(order, each(values, "a date", parse_date)?),
+                    None => return Ok(None),
+                }
+            }
             ("IpAddress" | "NotIpAddress", Key::SourceIp) => {
                 Test::Address(each(values, "a network", Network::parse)?)
             }

@@ -37,6 +37,12 @@ pub(crate) fn apply(
         }
         ObjectStep::Put(object) => put(batch, caller, op, object, None, NewLock::default()),
         ObjectStep::PutLocked(object, lock) => put(batch, caller, op, object, None, *lock),
+        // Without versioning, S3 clients use this id for the object itself, which goes to the trash.
+        ObjectStep::Version(Some(VersionId::Null), VersionStep::Erase { precondition, .. })
+            if !paths::is_versioned(batch, &op.path)? =>
+        {
+            delete(batch, caller, op, *precondition, None)
+        }
         ObjectStep::Version(id, step) => versions::apply(batch, caller, op, *id, step),
         ObjectStep::Import(object, source) => {
             put(batch, caller, op, object, Some(source), NewLock::default())

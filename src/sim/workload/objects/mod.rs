@@ -195,7 +195,7 @@ async fn step(session: &Session, rng: &mut StdRng) -> Result<()> {
         match session
             .client
             .objects()
-            .create_bucket(&dir, Xattrs::default())
+            .create_bucket(&dir, Xattrs::default(), None)
             .await
         {
             Err(error) if error.code == Code::Exists => {}

@@ -183,10 +183,12 @@ async fn complete(
         xattrs: xattrs_of(id),
     };
     let work = async {
-        let completed = (session.client)
-            .objects()
-            .complete_multipart(&upload.reference, completion);
-        let etag = completed.await?;
+        let completed = (session.client).objects().complete_multipart(
+            &upload.reference,
+            completion,
+            Default::default(),
+        );
+        let etag = completed.await?.etag;
         session.note_etag(id, etag);
         Ok(Reply::Done)
     };

@@ -181,13 +181,14 @@ impl Session {
         let attrs = ObjectAttrs {
             xattrs: xattrs_of(id),
             checksum: Some(checksum),
+            ..ObjectAttrs::default()
         };
         let client = &self.client;
         let size = bytes.len() as u64;
         let start = || self.objects.lock().start_upload(self.bucket, key);
         let upload = (size > INLINE_BYTES).then(start);
         let work = async {
-            let etag = match source {
+            let written = match source {
                 Some(source) => client.objects().copy(source, &target, attrs).await?,
                 None => {
                     let size = id.is_multiple_of(2).then_some(size);
@@ -198,7 +199,7 @@ impl Session {
                         .await?
                 }
             };
-            self.note_etag(id, etag);
+            self.note_etag(id, written.etag);
             if let Some(index) = upload {
                 self.objects.lock().end_upload(self.bucket, index);
             }

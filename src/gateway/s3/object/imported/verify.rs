@@ -124,7 +124,11 @@ impl Verifier {
             record_parts(&mut xattrs, content, &self.finished);
         }
         let checksum = Some(content);
-        let attrs = ObjectAttrs { xattrs, checksum };
+        let attrs = ObjectAttrs {
+            xattrs,
+            checksum,
+            ..ObjectAttrs::default()
+        };
         Ok(Verified { attrs, has_match })
     }
 
