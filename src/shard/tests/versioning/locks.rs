@@ -183,7 +183,7 @@ fn the_copy_of_an_aborted_merge_is_purged_despite_its_locks() {
 fn only_the_owner_of_the_tree_weakens_a_lock() {
     for owner in [ann(), admin()] {
         let mut set = tree(Locked(None), &["/b/d"]);
-        // A stricter setting of his own does not make Bob the owner.
+        // A stricter setting below it does not make Bob the owner.
         set.client.user = bob();
         set.op(mkdir("/b/d/bob"));
         set.op(chmod("/b/d/bob", 0o777));
