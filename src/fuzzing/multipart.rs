@@ -4,7 +4,7 @@ use crate::samples::{USER, chunk, data, path, time};
 use dfs_core::types::{Extent, Precondition, UploadId, Xattrs};
 use dfs_proto::{
     ClientRequest, ClientResponse, Completion, MultipartInfo, MultipartOp, MultipartQuery,
-    MultipartResponse, MultipartStep, Op, PartDigests, PartInfo, PartsPage, UploadsPage,
+    MultipartResponse, MultipartStep, NewLock, Op, PartDigests, PartInfo, PartsPage, UploadsPage,
 };
 
 const ID: UploadId = UploadId([8; 16]);
@@ -32,14 +32,16 @@ pub(crate) fn sample_upload() -> [Op; 2] {
 
 pub(crate) fn ops() -> Vec<Op> {
     let reservation = UploadId([9; 16]);
-    let complete = MultipartStep::Complete(Completion {
+    let completion = Completion {
         parts: vec![(1, [0; 16])],
         md5: [1; 16],
         precondition: Precondition::Supersede,
         xattrs: Xattrs::default(),
-    });
+    };
+    let locked = MultipartStep::CompleteLocked(completion.clone(), NewLock::default());
+    let complete = MultipartStep::Complete(completion);
     let reserve = MultipartStep::ReservePart { reservation };
-    let later = [reserve, complete, MultipartStep::Abort].map(op);
+    let later = [reserve, complete, MultipartStep::Abort, locked].map(op);
     sample_upload().into_iter().chain(later).collect()
 }
 
