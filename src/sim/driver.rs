@@ -20,6 +20,7 @@ use crate::workload::recorder::Recorder;
 use crate::workload::redundancies::Redundancies;
 use crate::workload::snapshots::{self, model::SharedModel};
 use crate::workload::subtree_rename::Subtrees;
+use crate::workload::versions::{self, Versions};
 use crate::workload::watchers::Watcher;
 use crate::workload::{modes, quotas};
 use dfs_client::OpIds;
@@ -116,6 +117,7 @@ pub fn run(seed: u64, size: Size) -> Report {
             .map(|top| Watcher::new(top, recorder.clone()))
             .into(),
         redundancies: Redundancies::of(seed, size.nodes, &schedule, &recorder),
+        versions: versions::is_enabled(seed).then(|| Versions::new(recorder.clone())),
         recorder,
         operator: Operator::default(),
         appends: Appends::default(),
@@ -172,6 +174,7 @@ impl Run {
                 invariants::replicas::check(self);
                 invariants::snapshots::check(self);
             }
+            invariants::versions::check(self);
             invariants::replicas::check(self);
             invariants::links::check(self);
             invariants::epochs::check(self);
@@ -221,6 +224,7 @@ impl Run {
         let shared = self.objects.clone();
         let has_snapshots = self.snapshots.is_some();
         let redundancies = self.redundancies.clone();
+        let versions = self.versions.clone();
         let seed = self.seed;
         self.task("preparing the workloads", move |client| async move {
             if let Some(workload) = &redundancies {
@@ -229,6 +233,9 @@ impl Run {
             modes::prepare(&client).await?;
             quotas::prepare(&client).await?;
             locks::prepare(&client).await?;
+            if let Some(versions) = &versions {
+                versions.prepare(&client).await?;
+            }
             if has_snapshots {
                 snapshots::prepare(&client).await?;
             }

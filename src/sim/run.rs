@@ -15,6 +15,7 @@ use crate::workload::recorder::Recorder;
 use crate::workload::redundancies::Redundancies;
 use crate::workload::snapshots::{self, model::SharedModel};
 use crate::workload::subtree_rename::{self, Subtrees};
+use crate::workload::versions::Versions;
 use crate::workload::watchers::Watcher;
 use crate::workload::{batch, edits, long_read, modes, quotas, ranges};
 use dfs_client::{Client, OpIds, admin};
@@ -47,6 +48,8 @@ pub struct Run {
     pub snapshots: Option<SharedModel>,
     /// `None`: the run stores only three uncompressed replicas.
     pub redundancies: Option<Redundancies>,
+    /// `None`: the run lacks the version workload.
+    pub versions: Option<Versions>,
     /// One for each client. The first watches `/`.
     pub watchers: Vec<Watcher>,
     /// Whether the run has shards, and so the cross-shard-rename and subtree-rename workloads.
@@ -169,11 +172,12 @@ impl Run {
         self.cluster.start_client(client, self.client_timeout, work);
     }
 
-    /// Returns a function that starts the lock, watch and mode workloads of a client.
+    /// Returns a function that starts the lock, watch, mode and version workloads of a client.
     fn shared_use_workloads(&self, number: usize) -> impl FnOnce(&Connector, &Client, u64) + use<> {
         let locks = self.locks.clone();
         let watcher = self.watchers[number].clone();
         let recorder = self.recorder.clone();
+        let versions = self.versions.clone().filter(|_| number != 1);
         let tls = self.cluster.user_tls();
         let has_ranges = self.is_sharded && ranges::is_enabled(self.seed);
         let is_sharded = self.is_sharded;
@@ -183,6 +187,13 @@ impl Run {
             spawn(Box::pin(
                 locks.clone().contend(client.clone(), seed ^ 1 << 63),
             ));
+            if let Some(versions) = versions {
+                spawn(Box::pin(versions.work(
+                    client.clone(),
+                    is_sharded,
+                    seed ^ 1 << 61,
+                )));
+            }
             let client = client.clone();
             let seed = seed ^ 1 << 62;
             if number == 0 {

@@ -17,6 +17,7 @@
 //! | `health` | fsck finds nothing, every chunk has its copies, and health is green | at the end |
 //! | `fragments` | large files are readable without as many nodes as their redundancy tolerates | at the end |
 //! | `snapshots` | a snapshot shows one moment and never changes; its removal leaves no record | at each read, at the end |
+//! | `versions` | a version stays until it is erased, and a locked one for its true duration | at each listing, at the end |
 //! | `replicas` | replicas reach the same index and have the same records there | at the end |
 //! | `links` | what a shard has stored about its ancestors equals their records | at the end |
 //! | `epochs` | a chunk sent under a closed ring epoch is rejected | at the end |
@@ -46,4 +47,5 @@ pub mod served;
 pub mod snapshots;
 pub mod starts;
 mod step;
+pub mod versions;
 pub mod votes;

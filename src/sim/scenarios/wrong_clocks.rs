@@ -6,6 +6,8 @@ use crate::harness::host::CrashKind;
 use crate::scenarios::fixture::{
     NODES, START_TIMEOUT, all_open, form, pass, put, read, run_client, until_green,
 };
+use crate::workload::recorder::Recorder;
+use crate::workload::versions::Versions;
 use dfs_core::error::Code;
 use std::time::Duration;
 
@@ -93,4 +95,39 @@ fn the_saved_time_breaks_a_tie_after_a_restart_of_all_nodes() {
             assert!(check.unwrap().message.contains("either may be wrong"));
         });
     }
+}
+
+#[test]
+fn no_retention_ends_early_while_all_clocks_are_a_day_ahead() {
+    let mut cluster = SimCluster::new(&SimConfig::lan(4, NODES));
+    form(&mut cluster);
+    let recorder = Recorder::new(cluster.world.network.clone(), cluster.trace.clone());
+    let versions = Versions::new(recorder.clone());
+    (0..NODES).for_each(|node| cluster.node(node).set_wall_skew(YEAR_MS / 365));
+    pass(&mut cluster, SPREAD_WITHIN);
+    let progress = recorder.clone();
+    run_client(&mut cluster, |connector| async move {
+        let client = connector.connect().await;
+        versions.prepare(&client).await.unwrap();
+        let collect = async {
+            let wanted = [
+                "attacks on locks",
+                "retained versions",
+                "erased versions",
+                "expiries",
+                "outdated expiries",
+                "merges of versions",
+            ];
+            while progress.violations().is_empty()
+                && wanted.iter().any(|it| progress.checks().get(it) < Some(&2))
+            {
+                tokio::time::sleep(SPREAD_WITHIN).await;
+                versions.check_all(&client).await.unwrap();
+            }
+            progress.stop();
+        };
+        let work = |seed| versions.clone().work(client.clone(), true, seed);
+        tokio::join!(work(1), work(2), collect);
+    });
+    assert_eq!(recorder.violations(), [""; 0]);
 }

@@ -4,6 +4,7 @@
 //! It keeps what is removed, because an undelete or the second half of a rename brings it back.
 
 use crate::workload::objects::state::BUCKET_DIR;
+use crate::workload::versions::is_versioned;
 use dfs_client::{EventKind, WatchEvent};
 use dfs_core::types::{DfsPath, FileId, FileVersion, Kind, Name};
 use std::collections::BTreeMap;
@@ -55,7 +56,8 @@ impl Mirror {
                 self.expect(at, id)?;
                 let before = self.node(id).version.replace(*version);
                 // In a bucket, a delete makes an old version current, and leaves a gap after it.
-                let may_jump = at.as_str().starts_with(BUCKET_DIR) && before != Some(*version);
+                let is_object = at.as_str().starts_with(BUCKET_DIR) || is_versioned(at);
+                let may_jump = is_object && before != Some(*version);
                 if before.is_some_and(|before| before.next() != *version) && !may_jump {
                     return Err("it is not the next version");
                 }
@@ -99,7 +101,8 @@ impl Mirror {
             return Err("it is there already");
         } else if names > Some(0) && replaced.is_none() {
             return Err("it still has another name");
-        } else if !self.top.is_root() {
+        } else if !self.top.is_root() || is_versioned(&event.path) {
+            // After a delete marker, a file returns or continues the numbers of its name.
             self.node(event.id).version = None;
         } else if names.is_some() {
             // The workloads undelete only directories.

@@ -9,6 +9,7 @@
 //! - `ranges`: directories that are divided by name range
 //! - `redundancies`: erasure-coded and compressed files, and their conversion
 //! - `snapshots`: directory snapshots of a tree that changes
+//! - `versions`: a versioned tree and one with Object Lock, under attack
 //! - `watchers`: each keeps a `mirror` of what the others change
 //! - `witnesses`: changes around a lost quorum
 
@@ -29,5 +30,6 @@ pub(crate) mod recorder;
 pub(crate) mod redundancies;
 pub(crate) mod snapshots;
 pub(crate) mod subtree_rename;
+pub(crate) mod versions;
 pub(crate) mod watchers;
 pub(crate) mod witnesses;
