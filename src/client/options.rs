@@ -162,7 +162,7 @@ impl OpIds {
         }
     }
 
-    /// Derives the id of the copy that stands in for the rename at `index` of a request. Unlike a
+    /// Derives the id of the copy that replaces the rename at `index` of a request. Unlike a
     /// part, it can also be derived from a supplied `SESSION-SLOT-SEQ`.
     pub(crate) fn of_copy(&self, index: usize) -> OpIds {
         self.with_suffix(&format!("#copy{index}"))

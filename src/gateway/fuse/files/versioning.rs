@@ -1,4 +1,4 @@
-//! Open files in versioned trees: they follow the copy that stands in for a rename, and cannot be
+//! Open files in versioned trees: they follow the copy that replaces a rename, and cannot be
 //! written below a default retention.
 
 use std::sync::Arc;
