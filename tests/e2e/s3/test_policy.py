@@ -77,6 +77,7 @@ def private(cluster, owner):
         rule("Allow", BOB, "Put* Delete*", ""),
         rule("Allow", BOB, "GetObject PutObject DeleteObject", "/current-*"),
         rule("Allow", BOB, "PutObject", "/in/*", StringEquals={"s3:x-amz-acl": "private"}),
+        rule("Deny", BOB, "AbortMultipartUpload", "/in/kept"),
         rule("Deny", BOB, "PutObjectTagging", "/*", Null={"s3:RequestObjectTag/open": "false"}),
     )
     return bucket
@@ -97,6 +98,9 @@ def shared(cluster, owner):
         rule("Deny", BOB, "DeleteObjectVersion", "/kept-*"),
         rule("Deny", "*", "PutObjectAcl PutBucketAcl", "*", StringLike={"s3:x-amz-acl": "public-*"}),
         rule("Allow", BOB, "PutObject", "/parts", StringEquals={"s3:x-amz-acl": "private"}),
+        rule("Allow", BOB, "*", "/own/*"),
+        rule("Deny", BOB, "PutObjectTagging", "/untagged/*", Null={"s3:RequestObjectTag/open": "false"}),
+        rule("Deny", BOB, "PutObject", "/plain/*", Null={"s3:RequestObjectTag/open": "false"}),
     )
     return bucket
 
@@ -217,6 +221,69 @@ def test_an_allow_does_not_take_away_an_upload_that_the_mode_has_admitted(cluste
     s3 = cluster.s3(0, bob)
     s3.complete_multipart_upload(**start_upload(s3, shared, "parts"))
     assert cluster.json("stat", f"/s3/{shared}/parts")["owner"] == BOB
+
+
+def test_an_allow_does_not_close_the_private_files_of_its_user(cluster, owner, bob, shared):
+    top, login, s3 = f"/s3/{shared}/own", cluster.login(BOB), cluster.s3(0, bob)
+    cluster.s3(0, owner).put_object(Bucket=shared, Key="own/lent", Body=b"old")
+    for name, mode in [("closed", "700"), ("readable", "755")]:
+        cluster.dfs(*login, "mkdir", "--mode", mode, f"{top}/{name}")
+        s3.put_object(Bucket=shared, Key=f"own/{name}/k", Body=b"old")
+        s3.put_object(Bucket=shared, Key=f"own/{name}/new/deep/k")
+        s3.complete_multipart_upload(**start_upload(s3, shared, f"own/{name}/parts"))
+    cluster.dfs(*login, "put", "-", f"{top}/k", input=b"old")
+    cluster.dfs("chmod", "600", f"{top}/k", f"{top}/lent")
+    for key in ["lent", "k", "closed/k", "readable/k"]:
+        where = {"Bucket": shared, "Key": f"own/{key}"}
+        assert s3.get_object(**where)["Body"].read() == b"old"
+        s3.copy_object(Bucket=shared, Key="own/copy", CopySource=where)
+        s3.put_object_tagging(**where, Tagging={"TagSet": [{"Key": "a", "Value": "1"}]})
+        s3.put_object(**where, Body=b"new")
+        s3.delete_object(**where)
+
+
+def test_who_may_upload_parts_may_list_and_abort_them(cluster, owner, bob, private):
+    s3 = cluster.s3(0, bob)
+
+    def start(key, name):
+        upload = start_upload(cluster.s3(0, key), private, name, ACL="private")
+        del upload["MultipartUpload"]
+        return upload
+
+    own = start(bob, "in/aborted")
+    assert len(s3.list_parts(**own)["Parts"]) == 1
+    s3.abort_multipart_upload(**own)
+    assert error_of(s3.list_parts, **own) == (404, "NoSuchUpload")
+    other = start(owner, "secret")
+    assert error_of(s3.list_parts, **other) == DENIED
+    assert error_of(s3.abort_multipart_upload, **other | {"Key": "in/k"}) == (404, "NoSuchUpload")
+    for upload in [other, start(bob, "in/kept")]:
+        assert error_of(s3.abort_multipart_upload, **upload) == DENIED
+
+
+def test_a_rename_shows_no_names_that_may_not_be_listed(cluster, bob, shared):
+    top, own = f"/s3/{shared}/unlisted", f"/s3/{cluster.bucket(bob)}"
+    cluster.s3(0, bob).put_object(Bucket=shared, Key="unlisted/k")
+    move = {"from": top, "to": f"{own}/d"}
+    for route, body in [("rename", move), ("batch", {"operations": [move | {"op": "mv"}]})]:
+        assert b"denies s3:ListBucket" in cluster.api("POST", f"/v1/{route}", body, key=bob).body
+    assert cluster.api("POST", "/v1/rename", {"from": f"{top}/k", "to": f"{own}/k"}, key=bob).status == 200
+
+
+def test_no_rename_or_copy_carries_a_denied_tag(cluster, bob, shared):
+    top, s3 = f"/s3/{shared}", cluster.s3(0, bob)
+    for tag, status in [("open", 403), ("other", 200)]:
+        for key in [f"with-{tag}", f"dir-{tag}/"]:
+            s3.put_object(Bucket=shared, Key=key, Tagging=f"{tag}=yes")
+        for target, headers in [
+            ("untagged/", {"x-amz-copy-source": f"{shared}/dir-{tag}/"}),
+            ("untagged/k?renameObject", {"x-amz-rename-source": f"with-{tag}"}),
+        ]:
+            assert cluster.raw("PUT", f"/{shared}/{target}", headers=headers, key=bob).status == status
+    for key in ["plain/moved", "untagged/moved"]:
+        move = {"from": f"{top}/with-open", "to": f"{top}/{key}"}
+        for route, body in [("rename", move), ("batch", {"operations": [move | {"op": "cp"}]})]:
+            assert b"denies s3:PutObject" in cluster.api("POST", f"/v1/{route}", body, key=bob).body
 
 
 def test_a_search_or_watch_from_above_leaves_out_a_denied_bucket(cluster, s3, bob, shared):

@@ -84,11 +84,13 @@ fn needs_of(op: &BatchOp) -> Vec<Need<'_>> {
     };
     let as_either = |action| vec![(action, Reach::File, path), (action, Reach::Dir, path)];
     let write = (Action::PutObject, Reach::File, path);
+    let tag = (Action::PutObjectTagging, Reach::File, path);
     let read = |from| (Action::GetObjectVersion, Reach::File, from);
     match op {
-        BatchOp::Put { .. } | BatchOp::Append { .. } => {
-            op.from().map(read).into_iter().chain([write]).collect()
-        }
+        BatchOp::Put { .. } | BatchOp::Append { .. } => match op.from() {
+            Some(from) => vec![read(from), write, tag],
+            None => vec![write],
+        },
         BatchOp::Restore { .. } => vec![read(path), write],
         BatchOp::Plain(Op::Rename { from, to, replace }) => policy::of_rename(from, to, *replace),
         BatchOp::Plain(Op::Remove { what, purge, .. }) => match what {

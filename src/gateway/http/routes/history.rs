@@ -84,10 +84,6 @@ pub(super) async fn restore(
         .policies
         .check(Action::PutObject, Reach::File, &path)
         .await?;
-    caller
-        .policies
-        .check(Action::PutObjectTagging, Reach::File, &path)
-        .await?;
     let version = parse_version(&query.version)?;
     let client = caller.changing(&mut change, [&path])?;
     let file = client.files().restore(&path, version, &change.ids).await?;

@@ -45,6 +45,9 @@ impl Policy {
         let mut matcher = Matcher::new(request.user);
         let mut verdict = Verdict::Undecided;
         for statement in &self.statements {
+            if verdict == Verdict::Allow && !statement.is_deny {
+                continue;
+            }
             let applies = statement.applies(request, &name, &mut matcher);
             if matcher.is_exhausted() || applies && statement.is_deny {
                 return Verdict::Deny;

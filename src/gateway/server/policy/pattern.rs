@@ -91,6 +91,9 @@ impl<'a> Matcher<'a> {
                 [] if rest.is_empty() => return true,
                 [] => None,
                 [Token::AnyText] => return true,
+                [Token::AnyText, Token::Text(end)] => {
+                    return self.charge(end.len() / BYTES_PER_STEP) && rest.ends_with(end);
+                }
                 [Token::AnyText, after @ ..] => {
                     retry = Some((after, rest));
                     Some(rest)

@@ -223,7 +223,7 @@ fn only_users_and_small_networks_keep_a_policy_private() {
 #[test]
 fn an_evaluation_that_takes_too_long_denies() {
     let slow = format!("arn:aws:s3:::b/*{}x", "?".repeat(500));
-    let policy = parse(&[json!({}), json!({"Resource": slow})]).unwrap();
+    let policy = parse(&[json!({}), json!({"Effect": "Deny", "Resource": slow})]).unwrap();
     let key = "a".repeat(1_000);
     let resource = Resource::Object(&key);
     assert_eq!(
