@@ -5,11 +5,12 @@ use crate::keys::is_excluded;
 use crate::listing::Listing;
 use crate::run::Run;
 use crate::xml::Listed;
-use dfs_client::types::Precondition;
-use dfs_client::{Result, ScanEntry, ScanItem, ScanOptions, SyncChange};
+use dfs_client::types::{DfsPath, DirOrigin, Precondition, ReadLevel};
+use dfs_client::{Code, EntryInfo, Result, ScanEntry, ScanItem, ScanOptions, SyncChange};
 use dfs_gateway_s3::imported::path_of;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Keys of the target that are compared at a time.
 const PAGE_KEYS: usize = 1_000;
@@ -42,15 +43,61 @@ impl Run<'_> {
                     candidates.push(item);
                 }
             }
+            let ancestors = self.ancestors_of(&candidates);
             let delete = |item| async move { self.delete(item).await.or_else(|it| self.fail(it)) };
             let candidates = stream::iter(candidates).map(Ok);
             candidates
                 .try_for_each_concurrent(self.objects_in_flight(), delete)
                 .boxed()
                 .await?;
+            self.delete_emptied(ancestors).await?;
             if !page.is_truncated {
                 return Ok(());
             }
+        }
+    }
+
+    /// Returns the directories between the target and these keys, deepest first.
+    fn ancestors_of(&self, items: &[ScanItem]) -> Vec<DfsPath> {
+        let mut keys = BTreeSet::new();
+        for item in items {
+            let key = item.key.trim_end_matches('/');
+            keys.extend(key.match_indices('/').map(|(end, _)| &key[..end]));
+        }
+        let mut dirs = Vec::from_iter(keys.iter().filter_map(|key| path_of(self.target, key).ok()));
+        dirs.sort_by_cached_key(|dir| Reverse(dir.depth()));
+        dirs
+    }
+
+    /// Removes the directories that have become keys: one that mkdir has made is a key while it is empty.
+    async fn delete_emptied(&self, dirs: Vec<DfsPath>) -> Result<()> {
+        let found = self
+            .client
+            .fs()
+            .stat_many(&dirs, ReadLevel::Linearizable)
+            .await?;
+        for (dir, found) in dirs.iter().zip(found) {
+            let deleted = self.delete_if_empty(dir, found).await;
+            deleted.or_else(|error| self.fail(error))?;
+        }
+        Ok(())
+    }
+
+    async fn delete_if_empty(&self, dir: &DfsPath, found: Result<EntryInfo>) -> Result<()> {
+        match found {
+            Ok(EntryInfo::Dir(dir)) if dir.origin() == Some(DirOrigin::Plain) => {}
+            Err(error) if error.code != Code::NotFound => return Err(error),
+            _ => return Ok(()),
+        }
+        let key = format!("{}/", &dir.as_str()[self.target.as_str().len() + 1..]);
+        let marker = self
+            .client
+            .objects()
+            .stat_dir_marker(self.target, &key)
+            .await?;
+        match marker.map(ScanEntry::Marker) {
+            Some(entry) => self.delete(ScanItem { key, entry }).await,
+            None => Ok(()),
         }
     }
 
@@ -75,7 +122,7 @@ impl Run<'_> {
                 let delete = objects.delete_dir_marker(self.target, &path);
                 self.change(SyncChange::Delete, &key, delete).await
             }
-            ScanEntry::CommonPrefix => Ok(()),
+            ScanEntry::CommonPrefix | ScanEntry::Version { .. } => Ok(()),
         }
     }
 }

@@ -17,6 +17,9 @@ use std::sync::Arc;
 
 /// The default directory of all buckets, which must get its usual mode if the import creates it.
 const BUCKET_DIR: &str = "/s3";
+/// For a user who may not create that directory.
+const NO_BUCKET_DIR_HINT: &str =
+    "create the bucket through S3 first, or have an administrator run `dfs mkdir --mode 1777 /s3`";
 /// The mode of a new target, which is private like a new bucket.
 const TARGET_MODE: u16 = 0o700;
 /// Objects that wait for `--delete` to free their names. Further ones are left to the next sync.
@@ -94,7 +97,14 @@ async fn open_target(client: &Client, target: &DfsPath, dry_run: bool) -> Result
         }
         let bucket_dir = DfsPath::parse(BUCKET_DIR)?;
         if target.is_at_or_below(&bucket_dir) {
-            client.objects().create_bucket_dir(&bucket_dir).await?;
+            let created = client.objects().create_bucket_dir(&bucket_dir).await;
+            created.map_err(|error| match error.code {
+                Code::Denied => Error {
+                    hint: Some(NO_BUCKET_DIR_HINT.to_owned()),
+                    ..error
+                },
+                _ => error,
+            })?;
             // As a mere parent of the target, a new bucket would be readable by all users.
             if let Some(bucket) = target.ancestor(bucket_dir.depth() + 1) {
                 fs.mkdir(&bucket, TARGET_MODE, true, &OpIds::Automatic)

@@ -314,6 +314,26 @@ def test_only_keys_that_the_source_denies_having_are_removed(source, s3, bucket)
     assert keys_of(s3, bucket) == [*"abcde", "unknown"]
 
 
+def test_one_run_removes_all_directories_that_it_empties(source, cluster, s3, bucket):
+    source.objects = {"kept/k": b"x", "marker/": b""}
+    cluster.dfs("mkdir", "-p", *(f"/s3/{bucket}/{it}" for it in ["a/b/c", "d", "e", "kept/f/g", "marker/h"]))
+    for key in ["d/implicit/k", "e/excluded", "e/k"]:
+        s3.put_object(Bucket=bucket, Key=key)
+    assert source.sync("--delete", "--exclude", "excluded")["deleted"] == 9
+    assert keys_of(s3, bucket) == ["e/excluded", "kept/k", "marker/"]
+
+
+def test_a_user_is_told_how_to_get_the_directory_of_buckets(source, new_cluster):
+    source.objects = {"k": b"x"}
+    source.cluster = cluster = new_cluster(1)
+    source.env |= cluster.env
+    ann = cluster.login("ann")
+    source.sync(*ann, status=5)
+    assert "`dfs mkdir --mode 1777 /s3`" in str(source.errors)
+    cluster.dfs("mkdir", "--mode", "1777", "/s3")
+    assert source.sync(*ann)["copied"] == 1
+
+
 def test_bad_arguments_and_a_dry_run_create_nothing(source, cluster, directory):
     source.objects = {"a": b"a"}
     target = f"dfs:{directory}/new"
