@@ -1,10 +1,27 @@
 //! Explains that a request has failed because a node is too old.
 
 use crate::client::Admin;
-use dfs_core::error::{Code, Error, Reason};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::FeatureLevel;
+use dfs_proto::NodeStatus;
 
 impl Admin<'_> {
+    /// Fails with `conflict` while a node is below a level. It is for a change that an older leader
+    /// would accept without acting on it. `what` names that change.
+    #[doc(hidden)]
+    pub async fn ensure_feature_level(self, needed: FeatureLevel, what: &str) -> Result<()> {
+        let is_old = |node: &NodeStatus| FeatureLevel::of(&node.version) < needed;
+        // The level of the last `Hello` may be from before the upgrade.
+        if self.rpc.with_hello(|hello| hello.feature_level()) >= needed
+            || !self.status().await?.nodes.iter().any(is_old)
+        {
+            return Ok(());
+        }
+        Err(self
+            .upgrade_needed(Reason::UnknownRequest.into(), needed, what)
+            .await)
+    }
+
     /// Converts the `error` of a node below the level `needed` into a `conflict` that names such a
     /// node. `what` is the action that has failed.
     pub(crate) async fn upgrade_needed(

@@ -8,7 +8,9 @@ import shutil
 
 import pytest
 
-from e2e.harness import Cluster, Repeater, provide, run, until, write_random
+from e2e.harness import Cluster, Repeater, provide, run, until, why_no_fuse, write_random
+
+from . import upgraded_buckets
 
 # The time limit includes a build of the old version.
 pytestmark = [pytest.mark.slow, pytest.mark.seconds(3600)]
@@ -129,7 +131,7 @@ def check_no_downgrade(cluster, old):
     node = cluster.nodes[0]
     assert node.stop() == 0
     refused = cluster.dfs("serve", "--data", node.data, binary=old, status=1)
-    assert b"written by a newer dfs" in refused.stderr
+    assert re.search(rb"written by a newer dfs|start a newer build", refused.stderr)
     node.start()
     assert cluster.dfs("cat", "/packed").stdout == data
 
@@ -175,3 +177,35 @@ def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(clus
     ]:
         cluster.dfs(*command.split())
     check_no_downgrade(cluster, old)
+
+
+def test_buckets_work_during_the_upgrade_and_bind_old_clients_after_it(cluster, old):
+    version = version_of(old)
+    if version >= (0, 29):
+        pytest.skip("the old version has versioning")
+    buckets = [cluster.bucket(), cluster.bucket()]
+    cluster.dfs("shard", "split", f"/s3/{buckets[1]}")
+    for bucket, body in itertools.product(buckets, [b"first", b"second"]):
+        cluster.s3().put_object(Bucket=bucket, Key="early", Body=body)
+    cluster.wait_until_healthy()
+    cluster.binary = os.environ["DFS"]
+    for node in cluster.nodes:
+        for bucket in buckets:
+            upgraded_buckets.check_refusals(cluster, bucket, version, range(node.index))
+            upgraded_buckets.check_objects(cluster, bucket)
+        # An old node would have stopped at a log entry that it cannot decode.
+        cluster.wait_until_healthy()
+        cluster.dfs("fsck")
+        assert node.stop() == 0
+        node.start()
+        cluster.wait_until_healthy(180)
+
+    for bucket, is_locked in zip(buckets, [False, True]):
+        upgraded_buckets.check_objects(cluster, bucket)
+        upgraded_buckets.enable(cluster, bucket, is_locked)
+        upgraded_buckets.check_old_client(cluster, old, bucket, is_locked)
+    cluster.dfs("fsck")
+    if why := why_no_fuse():
+        pytest.skip(why)
+    upgraded_buckets.check_old_mount(cluster, old, *buckets)
+    cluster.dfs("fsck")
