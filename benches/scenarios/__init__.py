@@ -25,6 +25,7 @@ _NAMES = [
     "snapshots",
     "growth",
     "buckets",
+    "versioning",
     "migration",
     "namespace",
     "directory",
