@@ -2,7 +2,7 @@
 
 Three nodes on loopback, without automatic splits. One client writes new objects of 1 KiB and reads them,
 with 32 connections and requests that it has signed beforehand. A protected bucket has versioning, a default
-retention and a policy of 20 statements, which all name the user and the action. Its guest has access only
+retention and a policy of 20 statements, which all name the user and the action. Its grantee has access only
 by the last of them.
 
 The live keys of a page are spread evenly among the delete markers, in one directory. The buckets take
@@ -74,7 +74,7 @@ def protected_bucket(cluster, owner):
     def statement(effect, keys, **condition):
         return {
             "Effect": effect,
-            "Principal": {"AWS": ["owner", "guest"]},
+            "Principal": {"AWS": ["owner", "grantee"]},
             "Action": ["s3:GetObject", "s3:PutObject"],
             "Resource": f"arn:aws:s3:::{bucket}/{keys}",
             "Condition": condition,
@@ -109,11 +109,11 @@ def record_turn(bench, work, unit, values):
 def small_objects(bench):
     cluster = bench.cluster(env=NO_SPLITS, gateways=True)
     node = cluster.nodes[0]
-    owner, guest = cluster.key(user="owner"), cluster.key(user="guest")
+    owner, grantee = cluster.key(user="owner"), cluster.key(user="grantee")
     cases = {
         "plain": (owner, cluster.bucket(owner)),
         "protected, as its owner": (owner, protected_bucket(cluster, owner)),
-        "protected, as a guest": (guest, protected_bucket(cluster, owner)),
+        "protected, as a grantee": (grantee, protected_bucket(cluster, owner)),
     }
     # The first turn is a warm-up.
     for turn in range(1 + 6 * bench.rounds):

@@ -191,7 +191,7 @@ def test_buckets_work_during_the_upgrade_and_bind_old_clients_after_it(cluster, 
     cluster.binary = os.environ["DFS"]
     for node in cluster.nodes:
         for bucket in buckets:
-            upgraded_buckets.check_refusals(cluster, bucket, version, range(node.index))
+            upgraded_buckets.check_rejections(cluster, bucket, version, range(node.index))
             upgraded_buckets.check_objects(cluster, bucket)
         # An old node would have stopped at a log entry that it cannot decode.
         cluster.wait_until_healthy()

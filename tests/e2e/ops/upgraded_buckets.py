@@ -60,7 +60,7 @@ def check_objects(cluster, bucket):
         s3.delete_bucket(Bucket=cluster.bucket())
 
 
-def check_refusals(cluster, bucket, old_version, new_nodes):
+def check_rejections(cluster, bucket, old_version, new_nodes):
     top = f"/s3/{bucket}"
     for command in [
         f"policy set {top} --versioning enabled",
