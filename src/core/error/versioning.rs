@@ -38,7 +38,8 @@ pub enum VersioningReason {
     SetByAncestor,
     /// The date is in the past, or more than `RETENTION_MS_MAX` ahead.
     InvalidRetention,
-    /// `EXDEV`: the rename would enter or leave a versioned tree, or replace versions.
+    /// `EXDEV`: the rename would enter or leave a versioned tree, replace versions, or take those of
+    /// another user to another directory.
     MustCopy,
     /// `ENOTEMPTY`: the directory cannot go to the trash, because it would take versions along.
     HasVersions,
@@ -112,7 +113,10 @@ impl VersioningReason {
             V::ObjectLockIsPermanent => "versioning cannot be suspended with Object Lock",
             V::SetByAncestor => "a directory above it sets the versioning",
             V::InvalidRetention => "a retention must end in the future, within 100 years",
-            V::MustCopy => "a rename cannot enter or leave a versioned tree, or replace versions",
+            V::MustCopy => {
+                "a rename cannot enter or leave a versioned tree, replace versions, or move those of \
+                 another user"
+            }
             V::HasVersions => "the directory holds versions or delete markers",
             V::NameHasVersions => "the name has a delete marker without a version",
             V::TooManyVersions => {
@@ -127,12 +131,20 @@ impl VersioningReason {
         use VersioningReason as V;
         match self {
             V::Retained { mode, .. } => match mode {
-                RetentionMode::Governance => "the owner of the tree can bypass governance mode",
-                RetentionMode::Compliance => "nobody can shorten it; try again after that date",
+                RetentionMode::Governance => {
+                    "to erase it, or change to an earlier date or another mode, the owner of the tree \
+                     needs --bypass-governance"
+                }
+                RetentionMode::Compliance => {
+                    "until then it can only be extended, in compliance mode"
+                }
             },
             V::NotElapsed { .. } => "downtime does not count; if there was none, check the clocks",
             V::LegalHold => "`dfs versions` shows it, and `dfs retention release` clears it",
-            V::RetainedBelow => "try again when all have ended; a large tree needs an hour more",
+            V::RetainedBelow => {
+                "erase or release those versions, or wait for their retentions; after that, a tree \
+                 of over 20,000 versions may need an hour"
+            }
             V::ReadOnlyMount => "write with `dfs put`, S3 or HTTP",
             V::OnlyTreeOwner | V::OnlyOwnerErases => "ask the tree's owner or an administrator",
             V::OnlyAdminRewrites => "ask an administrator",

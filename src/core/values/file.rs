@@ -7,6 +7,7 @@ use crate::values::extent::PageRef;
 use crate::values::ids::{BlobId, ChunkHash, ClusterIncarnation, FileVersion, Uid};
 use crate::values::policy::Compression;
 use crate::values::time::Timestamp;
+use crate::values::versioning::{LegalHold, Retention, VersionHistory, VersionId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +66,34 @@ impl FileInfo {
     pub fn content_etag(&self) -> ETag {
         let trusted = self.rewrite().filter(|rewrite| rewrite.by_admin);
         trusted.map_or(self.etag(), |rewrite| rewrite.original)
+    }
+
+    /// Returns what this version says about all versions of its name. Until the name is changed in
+    /// a versioned tree, its current version has the id `null`.
+    pub fn history(&self) -> VersionHistory {
+        self.attrs.extensions.get().unwrap_or(VersionHistory {
+            null: Some(self.version),
+            may_be_locked: false,
+        })
+    }
+
+    /// Returns the id that S3 shows in a versioned bucket; never [`VersionId::Number`].
+    pub fn version_id(&self) -> VersionId {
+        if self.history().null == Some(self.version) {
+            VersionId::Null
+        } else {
+            VersionId::ETag(self.content_etag())
+        }
+    }
+
+    /// Returns the version's retention, which may have ended.
+    pub fn retention(&self) -> Option<Retention> {
+        self.attrs.extensions.get()
+    }
+
+    /// Returns whether the version has a legal hold.
+    pub fn has_legal_hold(&self) -> bool {
+        self.attrs.extensions.contains::<LegalHold>()
     }
 
     /// Returns the type of the file; never [`Kind::Dir`].

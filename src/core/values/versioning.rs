@@ -4,7 +4,6 @@
 use crate::limits::RETENTION_MS_MAX;
 use crate::values::etag::ETag;
 use crate::values::extensions::Extension;
-use crate::values::file::FileInfo;
 use crate::values::ids::{FileVersion, ShardTime};
 use crate::values::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -27,19 +26,19 @@ impl Extension for Versioning {
 
 impl Versioning {
     /// Returns the state in a directory, from its own setting and the state in its parent. The
-    /// parent's applies unless the directory's is stricter.
+    /// parent's applies unless the directory's is at least as strict; a default retention must be so
+    /// in both its mode and its duration.
     pub fn inherited(own: Option<Versioning>, parent: Option<Versioning>) -> Option<Versioning> {
-        let strictness = |state| match state {
-            Versioning::Suspended => 0,
-            Versioning::Enabled => 1,
-            Versioning::Locked(None) => 2,
-            Versioning::Locked(Some(_)) => 3,
+        use Versioning::{Enabled, Locked, Suspended};
+        let is_stricter = match (own, parent) {
+            (_, None) | (Some(_), Some(Suspended)) => true,
+            (Some(Locked(_)), Some(Enabled | Locked(None))) => true,
+            (Some(Locked(Some(own))), Some(Locked(Some(parent)))) => {
+                own.mode >= parent.mode && own.duration_ms >= parent.duration_ms
+            }
+            _ => false,
         };
-        if own.map(strictness) > parent.map(strictness) {
-            own
-        } else {
-            parent
-        }
+        if is_stricter { own } else { parent }
     }
 
     /// Returns whether versions can have retentions and legal holds.
@@ -78,7 +77,7 @@ impl DefaultRetention {
 pub enum RetentionMode {
     /// The owner of the tree and administrators, with an explicit bypass.
     Governance,
-    /// Nobody.
+    /// No user, not even an administrator.
     Compliance,
 }
 
@@ -141,38 +140,8 @@ impl Extension for VersionHistory {
 pub enum VersionId {
     /// The last one that was written while versioning was not enabled.
     Null,
-    /// The one with this ETag or [content ETag](FileInfo::content_etag), even if it is `Null` too.
+    /// The one with this ETag or [content ETag](crate::types::FileInfo::content_etag), even if it is `Null` too.
     ETag(ETag),
     /// The one with this number.
     Number(FileVersion),
-}
-
-impl FileInfo {
-    /// Returns what this version says about all versions of its name. Until the name is changed in
-    /// a versioned tree, its current version has the id `null`.
-    pub fn history(&self) -> VersionHistory {
-        self.attrs.extensions.get().unwrap_or(VersionHistory {
-            null: Some(self.version),
-            may_be_locked: false,
-        })
-    }
-
-    /// Returns the id that S3 shows in a versioned bucket; never [`VersionId::Number`].
-    pub fn version_id(&self) -> VersionId {
-        if self.history().null == Some(self.version) {
-            VersionId::Null
-        } else {
-            VersionId::ETag(self.content_etag())
-        }
-    }
-
-    /// Returns the version's retention, which may have ended.
-    pub fn retention(&self) -> Option<Retention> {
-        self.attrs.extensions.get()
-    }
-
-    /// Returns whether the version has a legal hold.
-    pub fn has_legal_hold(&self) -> bool {
-        self.attrs.extensions.contains::<LegalHold>()
-    }
 }

@@ -290,7 +290,7 @@ impl ShardMaintenance {
         let prunes_eagerly = meta.coordinator.limits.prunes_eagerly;
         let removals = header.snapshot_summary().removals;
         for sweep in &mut self.sweeps {
-            // These tables may be very large, and none of their rows is urgent.
+            // These tables may be very large, and their rows can wait.
             let is_periodic = !matches!(
                 sweep.rows,
                 Expiring::History | Expiring::Retained | Expiring::Retentions(_)

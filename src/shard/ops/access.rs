@@ -18,11 +18,10 @@ use crate::state::precondition;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
-use crate::versioning::chain::VersionChain;
 use crate::versioning::tree;
 use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::limits::DEPTH_MAX;
-use dfs_core::types::{Attrs, DfsPath, ETag, FileInfo, Inode, Kind, Precondition, RecursiveStats};
+use dfs_core::types::{Attrs, DfsPath, ETag, FileInfo, Inode, Precondition, RecursiveStats};
 use dfs_proto::{Effect, EntryRef, OpOutput};
 
 /// Deletions of one name by other users that an undelete skips. Each costs a seek.
@@ -212,13 +211,10 @@ pub(crate) fn purge(
     location: &EntryLocation,
     entry: &Entry,
 ) -> StepResult<()> {
-    if location.versioned_tree().is_some()
-        && let Some(chain) = VersionChain::of(entry.clone())
-    {
-        // Whoever creates a removed name again owns the entry, but not the earlier versions.
-        return chain
-            .numbers()
-            .try_for_each(|number| erase(caller, location, &chain.read(batch, number)?));
+    if location.versioned_tree().is_some() && entry.file().is_some() {
+        // A user who creates a removed name again owns the entry, but not the earlier versions.
+        let may = tree::may_erase_all(batch, caller, location, entry)?;
+        return ensure(caller, may, VersioningReason::OnlyOwnerErases.into());
     }
     let may = owns_either(batch, caller, location.parent_permissions(), entry)?;
     ensure(caller, may, Reason::OnlyOwnerPurges)
@@ -230,11 +226,7 @@ pub(crate) fn erase(
     location: &EntryLocation,
     file: &FileInfo,
 ) -> StepResult<()> {
-    let user = caller.user;
-    let may = tree::is_owner(caller, location)
-        || user.owns(location.parent_permissions())
-        || user.owns(&file.attrs)
-        || file.kind() == Kind::DeleteMarker && file.author == user.uid;
+    let may = tree::may_erase(caller, location, file);
     ensure(caller, may, VersioningReason::OnlyOwnerErases.into())
 }
 

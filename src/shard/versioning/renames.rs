@@ -6,7 +6,7 @@ use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
-use crate::versioning::{markers, object_lock};
+use crate::versioning::{markers, object_lock, tree};
 use dfs_core::error::VersioningReason;
 use dfs_core::types::{DfsPath, Kind, Replacement};
 
@@ -32,7 +32,11 @@ impl RenameCheck<'_> {
         // The other entry may be a file, which would take the name of the marker.
         let meets_marker =
             self.replace == Replacement::Exchange && markers::find_at(batch, location)?.is_some();
-        if meets_marker || self.crosses_boundary(location) {
+        // The caller may own the other directory, and could purge the versions there.
+        let exposes_versions = location.versioned_tree().is_some()
+            && self.from.parent() != self.to.parent()
+            && !tree::may_erase_all(batch, caller, location, entry)?;
+        if meets_marker || exposes_versions || self.crosses_boundary(location) {
             return reject(VersioningReason::MustCopy);
         }
         Ok(())

@@ -1,12 +1,14 @@
 //! Pure: the setting, the owner and the totals of a versioned tree.
 
+use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::versioning::VersionStats;
 use crate::state::caller::Caller;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
+use crate::versioning::chain::VersionChain;
 use dfs_core::error::{Result, VersioningReason};
-use dfs_core::types::{DefaultRetention, FileInfo, Inode, Versioning};
+use dfs_core::types::{DefaultRetention, FileInfo, Inode, Kind, Versioning};
 
 /// Returns the markers and locked names below a directory, without charging the budget.
 pub(crate) fn stats(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<VersionStats> {
@@ -19,6 +21,37 @@ pub(crate) fn is_owner(caller: &Caller<'_>, location: &EntryLocation) -> bool {
         || location
             .versioned_tree()
             .is_some_and(|tree| tree.owner == caller.user.uid)
+}
+
+/// Returns whether the caller has the permission to erase a version.
+pub(crate) fn may_erase(caller: &Caller<'_>, location: &EntryLocation, file: &FileInfo) -> bool {
+    owns_ancestor(caller, location)
+        || caller.user.owns(&file.attrs)
+        || file.kind() == Kind::DeleteMarker && file.author == caller.user.uid
+}
+
+/// Like [`may_erase`], for all versions of an entry. A directory has none.
+pub(crate) fn may_erase_all(
+    batch: &WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+) -> Result<bool> {
+    if !owns_ancestor(caller, location)
+        && let Some(chain) = VersionChain::of(entry.clone())
+    {
+        for number in chain.numbers() {
+            if !may_erase(caller, location, &chain.read(batch, number)?) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Returns whether the caller owns the tree, or the directory that holds the name.
+fn owns_ancestor(caller: &Caller<'_>, location: &EntryLocation) -> bool {
+    is_owner(caller, location) || caller.user.owns(location.parent_permissions())
 }
 
 /// Returns whether a version that is written at a location gets the id `null`.

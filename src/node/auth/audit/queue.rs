@@ -1,16 +1,38 @@
 //! Pure: the lines of one audit file that wait to be written, and the rate limit on them.
 
 use crate::auth::audit::event::{Event, Outcome, line};
+use crate::auth::audit::versioning::is_plain_erasure;
 use dfs_core::types::WallTime;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A user gets this many lines in a window for denials, and as many for other events.
+/// A user gets this many lines in a window for each [`Class`] of events.
 const LINES_PER_WINDOW: u64 = 100;
 const WINDOW: Duration = Duration::from_secs(60);
 /// Bytes that may wait for a slow disk: about 4,000 lines.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
+
+/// The events that share a rate limit.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Other,
+    Denial,
+    /// Erasures without a bypass. A lifecycle run makes many, which must not hide other events.
+    Erasure,
+}
+
+impl Class {
+    fn of(event: &Event) -> Class {
+        if event.outcome == Outcome::Denied {
+            Class::Denial
+        } else if is_plain_erasure(&event.action) {
+            Class::Erasure
+        } else {
+            Class::Other
+        }
+    }
+}
 
 /// The events of one kind that a user has caused since `started`.
 struct Window {
@@ -21,9 +43,8 @@ struct Window {
 #[derive(Default)]
 pub(super) struct Queue {
     text: String,
-    /// By user, and whether the events are denials. Users have certificates, so their number is
-    /// bounded.
-    windows: BTreeMap<(Option<String>, bool), Window>,
+    /// By user and class. Users have certificates, so their number is bounded.
+    windows: BTreeMap<(Option<String>, Class), Window>,
     /// Lines that found the queue full or could not be written, and are not reported yet.
     lost: u64,
 }
@@ -46,7 +67,7 @@ impl Queue {
 
     /// Counts an event against its user's limit. Returns false if it is to be suppressed.
     pub(super) fn allows(&mut self, event: &Event, now: Duration) -> bool {
-        let key = (event.actor.user.clone(), event.outcome == Outcome::Denied);
+        let key = (event.actor.user.clone(), Class::of(event));
         let window = self.windows.entry(key).or_insert(Window {
             started: now,
             events: 0,

@@ -3,6 +3,7 @@
 use crate::auth::audit::event::{Action, Actor, Event};
 use crate::auth::audit::file::{self, FILE_BYTES_MAX};
 use crate::auth::audit::log::{AuditLog, AuditWorker};
+use crate::auth::audit::versioning::of_erasure;
 use crate::worker::Runner;
 use dfs_core::error::{Code, Error};
 use dfs_env::OpenMode;
@@ -115,4 +116,20 @@ async fn files_are_rotated_and_a_torn_line_does_not_spoil_the_next() {
     assert_eq!(host.disk.files().len(), 5);
     assert_eq!(contents("a"), "6\n");
     assert!(contents("a.1").starts_with(b"5\n") && contents("a.4").starts_with(b"2\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_erasures_does_not_hide_a_bypass() {
+    let (log, disk) = start();
+    for nth in 0..=200 {
+        log.record(&Event {
+            action: of_erasure(None, nth == 200),
+            ..event("eve", false)
+        });
+    }
+    sleep(SECOND).await;
+    assert_eq!(
+        lines(&disk, "access.log")[100]["args"]["bypass_governance"],
+        true
+    );
 }

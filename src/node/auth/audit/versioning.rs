@@ -5,6 +5,9 @@ use dfs_core::types::{VersionId, Versioning};
 use dfs_proto::VersionStep;
 use serde_json::{Value, json};
 
+const ERASE: &str = "version erase";
+const EXPIRE: &str = "version expire";
+
 /// Describes a change of a policy that sets the versioning. `args` has the rest of it.
 pub(super) fn of_setting(state: Versioning, mut args: Value) -> Action {
     let Versioning::Locked(default) = state else {
@@ -25,7 +28,7 @@ pub(super) fn of_step(id: Option<VersionId>, step: &VersionStep) -> Action {
         } => return of_erasure(id, bypass_governance),
         VersionStep::SetXattr { .. } => return Action::new("attributes set").with(args),
         // Any client can send this step, so it must not be a way to erase without a record.
-        VersionStep::Expire { .. } => "version expire",
+        VersionStep::Expire { .. } => EXPIRE,
         VersionStep::SetLegalHold(true) => "retention hold",
         VersionStep::SetLegalHold(false) => "retention release",
         VersionStep::SetRetention {
@@ -44,7 +47,13 @@ pub(super) fn of_step(id: Option<VersionId>, step: &VersionStep) -> Action {
 /// Describes a delete by version id.
 pub(super) fn of_erasure(id: Option<VersionId>, bypass_governance: bool) -> Action {
     let args = json!({"version": id_text(id), "bypass_governance": bypass_governance});
-    Action::act("version erase", args)
+    Action::act(ERASE, args)
+}
+
+/// Returns whether an action erases versions without bypassing a retention.
+pub(super) fn is_plain_erasure(action: &Action) -> bool {
+    let erases = matches!(action.name, ERASE | EXPIRE) || action.args["purge"] == true;
+    erases && action.args["bypass_governance"] != true
 }
 
 fn id_text(id: Option<VersionId>) -> String {

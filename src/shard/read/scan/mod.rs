@@ -21,7 +21,9 @@ use crate::state::write_batch::has_intents;
 use crate::versioning::chain::VersionChain;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_core::types::{DfsPath, DirOrigin, FileInfo, FileVersion, Inode, Kind};
+use dfs_core::types::{
+    Content, DfsPath, DirOrigin, FileInfo, FileVersion, Inode, Kind, VersionHistory,
+};
 use dfs_proto::{
     ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
@@ -213,6 +215,10 @@ fn is_listed(file: &FileInfo) -> bool {
     matches!(file.kind(), Kind::File | Kind::DeleteMarker)
 }
 
+fn is_versioned(latest: &FileInfo) -> bool {
+    latest.attrs.extensions.contains::<VersionHistory>()
+}
+
 fn is_absent(error: &Error) -> bool {
     matches!(
         error.reason,
@@ -358,7 +364,9 @@ impl KeyWalk<'_> {
                 inode,
                 old_versions,
                 file,
-            } if self.mode != ScanMode::Keys && is_listed(&file) => {
+            } if self.mode != ScanMode::Keys
+                && (is_listed(&file) || old_versions > 0 && is_versioned(&file)) =>
+            {
                 self.visit_versions(&VersionChain {
                     inode,
                     old_versions,
@@ -411,7 +419,11 @@ impl KeyWalk<'_> {
                 break;
             }
             self.records_left = self.records_left.saturating_sub(1);
-            let file = chain.read(self.view, number)?;
+            let mut file = chain.read(self.view, number)?;
+            // To S3 a link has removed the object. Its id lets a client erase it and empty the bucket.
+            if is_versioned(&chain.latest) && !is_listed(&file) {
+                file.content = Content::DeleteMarker;
+            }
             if is_listed(&file) {
                 self.emit(ScanEntry::Version {
                     file: version_info(self.user, chain, file),

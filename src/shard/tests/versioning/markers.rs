@@ -16,8 +16,11 @@ use dfs_core::error::{Code, Reason, VersioningReason as V};
 use dfs_core::types::Precondition::{Absent, Any, Matches, Supersede};
 use dfs_core::types::Replacement::{Exchange, Never, Posix};
 use dfs_core::types::Versioning::{Enabled, Locked, Suspended};
-use dfs_core::types::{FileVersion, VersionId};
-use dfs_proto::{Effect, ExpiryState, LockScope, ObjectStep, Op, Removal, VersionStep};
+use dfs_core::types::{FileVersion, Kind, RetentionMode, Special, VersionId};
+use dfs_proto::{
+    Body, Effect, ExpiryState, LockScope, ObjectStep, Op, Removal, ScanEntry, ScanRequest,
+    VersionStep,
+};
 
 const F: &str = "/b/d/f";
 
@@ -220,6 +223,8 @@ fn creating_a_removed_name_again_gives_no_right_to_its_versions() {
     set.add_version(F, "2");
     set.rejects(purge(F), V::OnlyOwnerErases);
     set.rejects(erase(F, first, false), V::OnlyOwnerErases);
+    set.op(mkdir("/b/own"));
+    set.rejects(rename(F, "/b/own/f", Never), V::MustCopy);
     set.op(remove("/b/private", Removal::File));
     set.rejects(put("/b/private", "", Absent), Reason::NoReadPermission);
     let read =
@@ -384,4 +389,35 @@ fn a_salvaged_file_can_be_written_after_its_null_version_has_expired() {
     let at = format!("/lost+found/inode-{id}");
     set.op(put(&at, "", Supersede));
     assert_eq!(set.tags(&at), "2344");
+}
+
+#[test]
+fn a_symbolic_link_does_not_hide_older_versions_from_a_listing() {
+    let mut set = tree(Enabled, &[]);
+    set.add_version(F, "1");
+    set.op(write(
+        F,
+        Body::Special(Special::Symlink("x".into())),
+        Supersede,
+    ));
+    let request = ScanRequest::new(&path("/b"), "d/f", "", "");
+    let mode = read::ScanMode::Versions { before: None };
+    let page = UserView::unchecked(&set.state(FIRST))
+        .scan_as(&request, mode)
+        .unwrap();
+    let listed = page.items.into_iter().map(|item| match item.entry {
+        ScanEntry::Version { file, is_latest } => (file.kind(), is_latest),
+        other => panic!("{other:?}"),
+    });
+    assert!(listed.eq([(Kind::DeleteMarker, true), (Kind::File, false)]));
+}
+
+#[test]
+fn a_weaker_default_retention_above_leaves_that_of_a_subdirectory() {
+    let mut set = tree(Locked(None), &[]);
+    let strict = retaining(RetentionMode::Compliance);
+    set.op(set_versioning("/b/d", strict));
+    set.op(set_versioning("/b", retaining(RetentionMode::Governance)));
+    let settings = read::settings_at(&set.state(FIRST), &path(F)).unwrap();
+    assert_eq!(settings.versioning, Some(strict));
 }

@@ -350,6 +350,13 @@ impl Model {
             self.require(self.is_dir(from) == self.is_dir(to), Rule::Namespace);
             self.require(self.is_empty(to), Rule::NotEmpty);
         }
+        for end in [from].into_iter().chain(is_exchange.then_some(to)) {
+            let may = self.versions(end).iter().all(|it| self.may_erase(end, it));
+            self.require(
+                may || self.is_dir(end) || parent(from) == parent(to),
+                Rule::MustCopy,
+            );
+        }
         let moved = self.detach(from);
         if is_exchange {
             let other = self.detach(to);
