@@ -144,7 +144,7 @@ pub enum ScanEntry {
     /// One or more keys that start with this one.
     CommonPrefix,
     /// A version of a regular file, or a delete marker. `ScanVersions` returns these instead of
-    /// `Object`, newest first; only the latest if the user may not read that.
+    /// `Object`, newest first. Without versioning, an unreadable file has only its current one.
     Version { file: FileInfo, is_latest: bool },
 }
 

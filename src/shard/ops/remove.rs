@@ -195,8 +195,12 @@ fn erase_markers(
     }
     for marker in &markers {
         access::erase(caller, location, marker).or(reject(Reason::NotOwnerOrRemover))?;
-        chain.charge(batch)?;
-        chain.erase(batch, marker)?;
+    }
+    chain.erase_markers(batch, markers.len())?;
+    // A marker may have replaced a version with a stricter mode.
+    let attrs = &mut chain.latest.attrs;
+    if let Some(marker) = markers.iter().find(|it| it.attrs.id == attrs.id) {
+        attrs.mode &= marker.attrs.mode;
     }
     chain.latest.attrs.ctime = caller.wall;
     chain.latest.attr_changes += 1;

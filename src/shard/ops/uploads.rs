@@ -7,7 +7,7 @@
 use crate::ops::access;
 use crate::quotas::enforce::ensure_upload_fits;
 use crate::schema::keys;
-use crate::schema::records::{Entry, GrantedTtl, Header, Reach, Released, Upload, decode, encode};
+use crate::schema::records::{GrantedTtl, Header, Reach, Released, Upload, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::dir_delta::DirDelta;
@@ -16,7 +16,7 @@ use crate::state::permission::WRITE;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{checksum, pages, released};
-use crate::versioning::{markers, tree};
+use crate::versioning::tree;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
@@ -174,19 +174,6 @@ pub(crate) fn find_writable(
     tree::ensure_writable(caller, location)?;
     if entry.is_none() {
         access::write_parent(caller, location)?;
-        // The new file's owner and mode will guard the versions behind the marker.
-        if let Some(marker) = markers::find_at(batch, location)?
-            && matches!(
-                marker.row.entry,
-                Entry::File {
-                    old_versions: 1..,
-                    ..
-                }
-            )
-        {
-            access::unlink(batch, caller, location, &marker.row.entry)?;
-            access::take_over(caller, &marker.row.entry)?;
-        }
     }
     Ok(found)
 }

@@ -4,19 +4,18 @@
 //! for pages look up without asking who owns them: by then the file may have been renamed, removed or
 //! split off, and its pages released.
 
-use crate::read::paths::{LookupResult, UserView, dir_path, file_info, may_read, version_info};
+use crate::read::paths::{LookupResult, UserView, VersionAccess, dir_path};
 use crate::read::records::{header, owns_name, parent_link};
 use crate::schema::keys;
-use crate::schema::records::{OldVersion, Page, PageIndex, Upload, decode};
+use crate::schema::records::{Page, PageIndex, Upload, decode};
 use crate::schema::steps::Principal;
 use crate::state::attrs::is_hidden_xattr;
 use crate::state::permission::READ;
-use crate::state::{blobs, draft, pages, released, versions};
-use crate::versioning::chain::VersionChain;
+use crate::state::{blobs, draft, pages, released};
 use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::types::{
     BlobId, Content, DfsPath, Extent, FileInfo, FileVersion, GroupId, PageId, PageRef, Revision,
-    ShardTime, VersionHistory, VersionId, Xattrs,
+    ShardTime, VersionId, Xattrs,
 };
 use dfs_proto::{OpenFile, Origin, SeenAt, UploadRef, VersionRef};
 use dfs_store::KeyspaceRead;
@@ -65,28 +64,16 @@ impl UserView<'_> {
     ///
     /// # Errors
     /// As [`lookup`](Self::lookup); `IsDir`; `NoSuchVersion` for a version that is not kept;
-    /// `NoReadPermission` unless the user may read both the current version and that one.
+    /// `NoReadPermission` unless the user may read both that version and the newest of its file.
     pub fn resolve(&self, path: &DfsPath, version: Option<FileVersion>) -> Result<ResolvedContent> {
         let view = self.view;
         let user = self.user;
-        let VersionChain {
-            inode,
-            latest: mut file,
-            ..
-        } = self.readable_chain(path, version.is_some())?;
-        let current = file.version;
-        if let Some(version) = version.filter(|version| *version != current) {
-            let missing = || Reason::NoSuchVersion { current }.at(path);
-            let history = file.attrs.extensions.get::<VersionHistory>();
-            file = versions::find(view, inode, version)?
-                .ok_or_else(missing)?
-                .file;
-            if !may_read(user, &file) {
-                return Err(Reason::NoReadPermission.at(path));
-            }
-            if let Some(history) = history {
-                file.attrs.extensions.set(&history);
-            }
+        let chain = self.chain(path, version.is_some())?;
+        let inode = chain.inode;
+        let found = chain.select(view, version.map(VersionId::Number))?;
+        let mut file = self.readable_version(path, &chain, found)?;
+        if version.is_some() && chain.is_versioned() {
+            file.attrs.extensions.set(&chain.latest.history());
         }
         let mut extents = Vec::new();
         let mut stored = None;
@@ -156,13 +143,9 @@ impl UserView<'_> {
     /// Returns one version or delete marker of a name; `None`: the latest. Errors as
     /// [`resolve`](Self::resolve).
     pub fn stat_version(&self, path: &DfsPath, id: Option<VersionId>) -> Result<FileInfo> {
-        let chain = self.readable_chain(path, true)?;
-        let current = chain.latest.version;
-        match chain.select(self.view, id)? {
-            Some(file) if may_read(self.user, &file) => Ok(version_info(self.user, &chain, file)),
-            Some(_) => Err(Reason::NoReadPermission.at(path)),
-            None => Err(Reason::NoSuchVersion { current }.at(path)),
-        }
+        let chain = self.chain(path, true)?;
+        let file = self.readable_version(path, &chain, chain.select(self.view, id)?)?;
+        VersionAccess::new(*self, &chain).info_with_id(file)
     }
 
     /// Returns the kept versions and delete markers of a name, newest first.
@@ -170,28 +153,20 @@ impl UserView<'_> {
     /// # Errors
     /// As [`lookup`](Self::lookup); `IsDir`; `NoReadPermission`.
     pub fn versions(&self, path: &DfsPath) -> Result<Vec<FileInfo>> {
-        let view = self.view;
-        let user = self.user;
-        let VersionChain {
-            inode,
-            latest: current,
-            ..
-        } = self.readable_chain(path, true)?;
-        let prefix = keys::rows_of(keys::VERSIONS, inode);
+        let chain = self.chain(path, true)?;
+        let mut access = VersionAccess::new(*self, &chain);
+        let mut may_read_any = false;
         let mut all = Vec::new();
-        view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, row| {
-            let file = decode::<OldVersion>(row)?.file;
-            // Its number follows from those of the others.
-            let version = file.version;
-            all.push(FileInfo {
-                version,
-                ..file_info(user, file)
-            });
-            Ok(true)
-        })?;
-        all.push(current);
-        all.reverse();
-        Ok(all)
+        for number in chain.numbers() {
+            let file = chain.read(self.view, number)?;
+            may_read_any |= access.may_read(&file)?;
+            all.push(access.info(file)?);
+        }
+        if may_read_any {
+            Ok(all)
+        } else {
+            Err(Reason::NoReadPermission.at(path))
+        }
     }
 
     /// Returns the extended attributes of a directory or of a file's current version.

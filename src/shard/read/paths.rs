@@ -16,7 +16,7 @@ use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     ChunkHash, ClusterIncarnation, DfsPath, ErasedVersions, FileId, FileInfo, FileVersion,
-    Generation, Gid, GroupId, Inode, Kind, Uid,
+    Generation, Gid, GroupId, ImportedFrom, Inode, Kind, S3Checksum, Uid,
 };
 use dfs_proto::{DirInfo, EntryInfo, SubtreeTag};
 use dfs_store::KeyspaceRead;
@@ -205,31 +205,72 @@ impl<'a> UserView<'a> {
         Err(error)
     }
 
-    /// Like [`chain`](Self::chain), if the user may read the latest version, which guards all others.
-    pub(super) fn readable_chain(
+    /// Returns the version of a chain that a lookup has `found`, if the user may read it.
+    pub(super) fn readable_version(
         &self,
         path: &DfsPath,
-        with_markers: bool,
-    ) -> Result<VersionChain> {
-        let chain = self.chain(path, with_markers)?;
-        if may_read(self.user, &chain.latest) {
-            Ok(chain)
-        } else {
-            Err(Reason::NoReadPermission.at(path))
+        chain: &VersionChain,
+        found: Option<FileInfo>,
+    ) -> Result<FileInfo> {
+        let current = chain.latest.version;
+        match found {
+            Some(file) if VersionAccess::new(*self, chain).may_read(&file)? => Ok(file),
+            None if may_read(self.user, &chain.latest) => {
+                Err(Reason::NoSuchVersion { current }.at(path))
+            }
+            _ => Err(Reason::NoReadPermission.at(path)),
         }
     }
 }
 
-/// Like [`file_info`], for one version of a chain whose latest the user may read. It keeps its
-/// number, which follows from those of the others, and gets what its version id needs.
-pub(super) fn version_info(user: &Principal, chain: &VersionChain, file: FileInfo) -> FileInfo {
-    let mut file = FileInfo {
-        version: file.version,
-        ..file_info(user, file)
-    };
-    file.attrs.extensions.take::<ErasedVersions>();
-    file.attrs.extensions.set(&chain.latest.history());
-    file
+/// Decides what a user may read of the versions of one name.
+pub(super) struct VersionAccess<'a> {
+    seen: UserView<'a>,
+    chain: &'a VersionChain,
+    /// The file of the previous version, and whether the user may read its guard.
+    guard: (FileId, bool),
+}
+
+impl<'a> VersionAccess<'a> {
+    pub fn new(seen: UserView<'a>, chain: &'a VersionChain) -> VersionAccess<'a> {
+        let guard = (chain.latest.attrs.id, may_read(seen.user, &chain.latest));
+        VersionAccess { seen, chain, guard }
+    }
+
+    /// Returns whether both the version and its [guard](VersionChain::guard_of) let the user read. In a
+    /// versioned tree an old version's owner always may, because its mode can no longer be changed.
+    pub fn may_read(&mut self, file: &FileInfo) -> Result<bool> {
+        let UserView { view, user } = self.seen;
+        let is_old = file.version != self.chain.latest.version;
+        if is_old && self.chain.is_versioned() && user.owns(&file.attrs) {
+            return Ok(true);
+        }
+        if self.guard.0 != file.attrs.id {
+            self.guard = (
+                file.attrs.id,
+                may_read(user, &self.chain.guard_of(view, file)?),
+            );
+        }
+        Ok(self.guard.1 && may_read(user, file))
+    }
+
+    /// Returns what a list of versions shows: all but the digests of unreadable content.
+    pub fn info(&mut self, mut file: FileInfo) -> Result<FileInfo> {
+        if !self.may_read(&file)? {
+            file.content_hash = None;
+            file.attrs.extensions.take::<S3Checksum>();
+            file.attrs.extensions.take::<ImportedFrom>();
+        }
+        Ok(file)
+    }
+
+    /// Like [`info`](Self::info), with what the version's id needs.
+    pub fn info_with_id(&mut self, file: FileInfo) -> Result<FileInfo> {
+        let mut file = self.info(file)?;
+        file.attrs.extensions.take::<ErasedVersions>();
+        file.attrs.extensions.set(&self.chain.latest.history());
+        Ok(file)
+    }
 }
 
 /// Reads the owner and mode of a directory. Each component of every path costs this, so the rest of

@@ -12,7 +12,7 @@
 
 use crate::read::as_of::{ReadProgress, SnapshotQuery, start_reads};
 use crate::read::content::seen_at;
-use crate::read::paths::{UserView, dir_path, may_read};
+use crate::read::paths::{UserView, VersionAccess, dir_path};
 use crate::read::records::{dir_record, header, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{ChangeRow, Header, LoggedChange, ParentLink, Upload, decode};
@@ -23,9 +23,7 @@ use crate::state::permission::{READ, SEARCH};
 use crate::state::resolve::strip_shard_prefix;
 use crate::state::versions;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{
-    DfsPath, FileId, FileInfo, GroupId, Inode, Revision, Timestamp, TxnId, WallTime,
-};
+use dfs_core::types::{DfsPath, FileId, GroupId, Inode, Revision, Timestamp, TxnId, WallTime};
 use dfs_proto::{OpenFile, Origin, SeenAt};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -199,10 +197,9 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
     if trace.file.path.is_snapshot_path() {
         return reopen_in_snapshot(view, user, trace.file);
     }
-    match find_open_version(view, &trace.file) {
-        Ok(Some(file)) => {
-            let is_readable = may_read(user, &file);
-            revoke_if_denied(UserView::new(view, user).readable_chain(&trace.file.path, true))?;
+    match may_still_read(UserView::new(view, user), &trace.file) {
+        Ok(Some(is_readable)) => {
+            revoke_if_denied(UserView::new(view, user).lookup(&trace.file.path))?;
             trace.file.seen = Some(now);
             return if is_readable {
                 Ok(Traced::Allowed(trace.file))
@@ -226,13 +223,15 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
     }
 }
 
-/// Returns the open version if its file is still at its path, or behind a delete marker there. Of a
-/// version that is no longer kept, returns the latest instead.
-fn find_open_version(view: &dyn KeyspaceRead, open: &OpenFile) -> Result<Option<FileInfo>> {
-    let chain = UserView::unchecked(view).chain(&open.path, true)?;
-    let old = versions::find(view, chain.inode, open.content.version)?;
-    let file = old.map_or(chain.latest, |old| old.file);
-    Ok((file.attrs.id == open.id).then_some(file))
+/// Returns whether the modes permit reading the open version; `None` unless its file is still at its
+/// path, or behind a delete marker there. A version that is no longer kept has the mode of the latest.
+fn may_still_read(seen: UserView<'_>, open: &OpenFile) -> Result<Option<bool>> {
+    let chain = UserView::unchecked(seen.view).chain(&open.path, true)?;
+    let old = versions::find(seen.view, chain.inode, open.content.version)?;
+    let file = old.as_ref().map_or(&chain.latest, |old| &old.file);
+    (file.attrs.id == open.id)
+        .then(|| VersionAccess::new(seen, &chain).may_read(file))
+        .transpose()
 }
 
 /// Ignores that a path leads nowhere, but not that the user may not follow it.

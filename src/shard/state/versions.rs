@@ -94,7 +94,7 @@ fn gaps(current: &FileInfo) -> Vec<(u64, u64)> {
 }
 
 /// Lists in a version the gaps between `numbers`: those of all kept versions, then the next one.
-fn set_gaps(current: &mut FileInfo, numbers: &[FileVersion]) {
+pub(crate) fn set_gaps(current: &mut FileInfo, numbers: &[FileVersion]) {
     let between = numbers.windows(2).map(|pair| (pair[0].0 + 1, pair[1].0));
     let gaps = between.filter(|(start, end)| start < end).collect();
     (current.attrs.extensions).set_or_remove(&ErasedVersions(gaps));

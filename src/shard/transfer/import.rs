@@ -10,7 +10,7 @@ use crate::schema::payload::{ExportedDir, ExportedRanges, ExportedVersion, Recor
 use crate::schema::records::{Deleted, Entry, OldVersion, Page, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Stage, TxnOutput};
-use crate::schema::versioning::{MARKER_SEQUENCE, NEVER};
+use crate::schema::versioning::{MARKER_SEQUENCE, NEVER, marker_key};
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::ensure_attached;
 use crate::state::leases::{self, ranges};
@@ -237,7 +237,10 @@ impl Importer<'_> {
         hidden_ancestor(batch, dir)?;
         let key = match link.deletion {
             None => keys::entry(dir, &name),
-            Some(deletion) if (NUMBER_MAX + 1..MARKER_SEQUENCE).contains(&deletion.sequence) => {
+            Some(deletion) if (deletion.sequence, deletion.due) == (MARKER_SEQUENCE, NEVER) => {
+                marker_key(dir, &name)
+            }
+            Some(deletion) if deletion.sequence > NUMBER_MAX => {
                 return reject(MALFORMED);
             }
             Some(deletion) => keys::deleted(dir, &name, deletion.sequence),

@@ -102,7 +102,7 @@ impl VersionChain {
         id: Option<VersionId>,
     ) -> Result<Option<FileInfo>> {
         let wanted = match (id, self.latest.history().null) {
-            (None, _) => self.latest.version,
+            (None, _) => return Ok(Some(self.latest.clone())),
             (Some(VersionId::Null), None) => return Ok(None),
             (Some(VersionId::Null), Some(number)) | (Some(VersionId::Number(number)), _) => number,
             (Some(VersionId::ETag(etag)), _) => etag.version,
@@ -114,6 +114,33 @@ impl VersionChain {
             Some(VersionId::ETag(etag)) => file.etag() == etag || file.content_etag() == etag,
             _ => file.version == wanted,
         }))
+    }
+
+    /// Returns whether the name was changed in a versioned tree.
+    pub fn is_versioned(&self) -> bool {
+        self.latest.attrs.extensions.contains::<VersionHistory>()
+    }
+
+    /// Returns the newest version or marker of the same file. Its mode guards the older ones, so a
+    /// later file of that name neither opens nor closes them.
+    pub fn guard_of(&self, view: &dyn KeyspaceRead, file: &FileInfo) -> Result<FileInfo> {
+        if file.attrs.id == self.latest.attrs.id {
+            return Ok(self.latest.clone());
+        }
+        // A binary search, because the versions of one file are consecutive.
+        let newer = Vec::from_iter(self.numbers().take_while(|number| *number > file.version));
+        let mut unknown = &newer[..];
+        let mut guard = file.clone();
+        while let (before, [middle, after @ ..]) = unknown.split_at(unknown.len() / 2) {
+            let found = self.read(view, *middle)?;
+            if found.attrs.id == file.attrs.id {
+                guard = found;
+                unknown = before;
+            } else {
+                unknown = after;
+            }
+        }
+        Ok(guard)
     }
 
     /// Changes what the latest version says about all of them.
@@ -130,9 +157,25 @@ impl VersionChain {
         Ok(())
     }
 
+    /// Erases the newest `count` versions in one pass. They must be delete markers, and not all.
+    pub fn erase_markers(&mut self, batch: &mut WriteBatch<'_>, count: usize) -> Result<()> {
+        let mut kept = Vec::from_iter(self.numbers());
+        for number in kept.drain(1..count) {
+            checksum::set_content(batch, keys::version(self.inode, number), None)?;
+            self.old_versions -= 1;
+        }
+        self.edit_history(|history| history.null = history.null.filter(|it| kept.contains(it)));
+        kept.reverse();
+        kept.push(versions::number_after(self.latest.version, &self.latest));
+        versions::set_gaps(&mut self.latest, &kept);
+        self.erase(batch, &self.latest.clone())
+    }
+
     /// Replaces a version with one that has other attributes.
     pub fn replace(&mut self, batch: &mut WriteBatch<'_>, file: FileInfo) -> Result<()> {
         if file.version != self.latest.version {
+            // The entry must change too, or a rename that has copied it to another shard would commit.
+            self.latest.attr_changes += 1;
             return versions::replace_old(batch, self.inode, file);
         }
         self.latest = file;

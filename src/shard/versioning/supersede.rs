@@ -7,7 +7,7 @@ use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, versions};
 use crate::versioning::chain::VersionChain;
-use crate::versioning::{markers, object_lock};
+use crate::versioning::{markers, object_lock, tree};
 use dfs_core::error::{Result, VersioningReason};
 use dfs_core::limits::HISTORY_VERSIONS_MAX;
 use dfs_core::types::{
@@ -26,7 +26,7 @@ pub(crate) struct NewVersion {
     pub file: FileInfo,
     /// See [`OldVersion::unseen`], which its predecessor gets.
     pub is_blind: bool,
-    /// It gets the id `null`, and erases the version that has it.
+    /// It gets the id `null`, and erases the version that has it, unless that is another user's.
     pub is_null: bool,
 }
 
@@ -78,6 +78,7 @@ pub(crate) fn push(
     // That version may have expired while the file was in `lost+found`.
     if let Some(null) = history.null.filter(|_| new.is_null)
         && let Some(OldVersion { file: replaced, .. }) = versions::find(batch, inode, null)?
+        && (replaced.author == caller.user.uid || tree::may_erase(caller, location, &replaced))
     {
         object_lock::ensure_unlocked(batch, caller.wall, &replaced)?;
         chain.erase(batch, &replaced)?;

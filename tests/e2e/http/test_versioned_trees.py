@@ -103,6 +103,7 @@ def test_a_deny_applies_by_the_matching_action(new_cluster):
         ("DELETE", "files/s3/vault/a?purge=true", b"", DENIED),
         ("DELETE", "files/s3/vault/a", b"", 200),
         ("POST", "undelete/s3/vault/a", b"", DENIED),
+        ("POST", "batch", {"operations": [{"op": "undelete", "path": "/s3/vault/a"}]}, DENIED),
         ("PUT", "retention/s3/vault/b", {"for": "20d"}, DENIED),
         ("PUT", "retention/s3/vault/b", {"for": "5d"}, 200),
         ("DELETE", "retention/s3/vault/b?bypass_governance=true", b"", DENIED),

@@ -207,6 +207,19 @@ def test_a_rename_gains_no_access_to_old_versions(cluster, bob, private, shared)
             assert response.status == status, (name, key)
 
 
+def test_a_rename_in_a_versioned_bucket_needs_the_right_to_erase(cluster, owner, bob):
+    s3, bucket = cluster.s3(0, owner), cluster.bucket(owner)
+    s3.put_object(Bucket=bucket, Key="a")
+    actions = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"]
+    allow = {"Effect": "Allow", "Principal": {"AWS": BOB}, "Action": actions}
+    policy = {"Version": "2012-10-17", "Statement": [allow | {"Resource": f"arn:aws:s3:::{bucket}/*"}]}
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
+    rename = cluster.s3(0, bob).rename_object
+    rename(Bucket=bucket, Key="b", RenameSource="a")
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    assert error_of(rename, Bucket=bucket, Key="c", RenameSource="b") == DENIED
+
+
 def test_a_condition_on_the_acl_covers_one_in_the_body(cluster, owner, shared):
     s3 = cluster.s3(0, owner)
     acl = {name: s3.get_bucket_acl(Bucket=shared)[name] for name in ["Owner", "Grants"]}

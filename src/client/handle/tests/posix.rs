@@ -365,7 +365,7 @@ async fn open_deleted_edit(client: &Client) -> [FileHandle; 2] {
     let deleted = client
         .objects()
         .delete(path("/d"), path("/d/f"), Precondition::Any, edit);
-    assert_eq!(deleted.await.unwrap(), edit);
+    assert_eq!(deleted.await.unwrap().map(|it| it.etag), edit);
     files
 }
 

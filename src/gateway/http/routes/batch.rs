@@ -99,6 +99,11 @@ fn needs_of(op: &BatchOp) -> Vec<Need<'_>> {
         },
         BatchOp::Plain(Op::Check { .. }) => vec![(Action::GetObject, Reach::File, path)],
         BatchOp::Plain(Op::Mkdir { .. } | Op::SetAttrs { .. }) => as_either(Action::PutObject),
+        // In a versioned tree it erases delete markers.
+        BatchOp::Plain(Op::Undelete { .. }) => vec![
+            (Action::PutObject, Reach::Tree, path),
+            (Action::DeleteObjectVersion, Reach::File, path),
+        ],
         BatchOp::Plain(_) => vec![(Action::PutObject, Reach::Tree, path)],
     }
 }

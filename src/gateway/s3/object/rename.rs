@@ -115,6 +115,14 @@ async fn authorize(cx: &Context, from: &Key, to: &Key, headers: &HeaderMap) -> S
             needs.push(of_source(action));
         }
     }
+    // The versions leave their key, perhaps for one at which a lifecycle rule erases them.
+    let has_policy = access::config(&cx.shared, &to.bucket)
+        .await?
+        .policy
+        .is_some();
+    if has_policy && cx.versioning(&to.bucket).await?.is_some() {
+        needs.push(of_source(Action::DeleteObjectVersion));
+    }
     access::authorize(cx, &to.bucket, &needs).await
 }
 

@@ -128,6 +128,13 @@ fn set_key(
         origin: metadata.map_or(DirOrigin::Implicit, |_| DirOrigin::Marker),
         ..batch.dir(inode)?.clone()
     };
+    // Otherwise it would be pruned with its last key, and later keys would not be versioned.
+    if metadata.is_none()
+        && record.policy.versioning.is_some()
+        && record.stats.entries + record.version_stats().markers > 0
+    {
+        record.origin = DirOrigin::Plain;
+    }
     if batch.header().has_isolation() {
         replace_metadata(batch, caller, &mut record.attrs, metadata)?;
     }

@@ -42,8 +42,8 @@ pub(super) fn apply(
     let Some((row, chain)) = VersionChain::find(batch, location)? else {
         return missing(Reason::NoSuchEntry);
     };
-    // Naming a version tests a guess of its ETag.
-    if id.is_some() && !tree::is_owner(caller, location) {
+    // Naming a version tests a guess of its ETag. In a versioned tree, listings show it anyway.
+    if id.is_some() && location.versioned_tree().is_none() {
         access::ensure_etag_visible(caller, row.entry())?;
     }
     chain.charge(batch)?;
@@ -131,11 +131,12 @@ impl Selected<'_> {
     }
 
     fn authorize_erasure(&self, batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
-        access::unlink(batch, caller, self.location, self.row.entry())?;
-        match self.location.versioned_tree() {
-            Some(_) => access::erase(caller, self.location, &self.file),
-            None => access::purge(batch, caller, self.location, self.row.entry()),
+        if self.location.versioned_tree().is_some() {
+            access::write_parent(caller, self.location)?;
+            return access::erase(caller, self.location, &self.file);
         }
+        access::unlink(batch, caller, self.location, self.row.entry())?;
+        access::purge(batch, caller, self.location, self.row.entry())
     }
 
     /// Erases the version, for a caller who has the permission. Rejects it if it is locked.
@@ -277,7 +278,7 @@ impl Selected<'_> {
         };
         let kind = file.kind();
         // As for a read, both modes must permit it.
-        access::require(caller, &self.chain.latest.attrs, WRITE)?;
+        access::require(caller, &self.chain.guard_of(batch, &file)?.attrs, WRITE)?;
         attrs::authorize(caller, &file.attrs, kind, &changes)?;
         if !is_absent && attrs::apply(batch, caller, &mut file.attrs, kind, &changes)? {
             self.give_up_xattrs(batch)?;

@@ -10,7 +10,7 @@
 mod entries;
 mod names;
 
-use crate::read::paths::{LookupResult, UserView, file_info, may_read, version_info};
+use crate::read::paths::{LookupResult, UserView, VersionAccess, file_info, may_read};
 use crate::read::records::{dir_record, header, partial_layout, prefix};
 use crate::schema::keys;
 use crate::schema::ranges::Layout;
@@ -400,7 +400,8 @@ impl KeyWalk<'_> {
             ScanMode::Versions { before } if self.key.as_bytes() == self.request.from => before,
             _ => None,
         };
-        if !may_read(self.user, &chain.latest) || self.request.common_prefix(&self.key).is_some() {
+        let is_private = !chain.is_versioned() && !may_read(self.user, &chain.latest);
+        if is_private || self.request.common_prefix(&self.key).is_some() {
             if before.is_none() {
                 let file = file_info(self.user, chain.latest.clone());
                 self.emit(ScanEntry::Version {
@@ -410,6 +411,7 @@ impl KeyWalk<'_> {
             }
             return Ok(());
         }
+        let mut access = VersionAccess::new(UserView::new(self.view, self.user), chain);
         for number in chain
             .numbers()
             .filter(|number| before.is_none_or(|end| *number < end))
@@ -421,12 +423,12 @@ impl KeyWalk<'_> {
             self.records_left = self.records_left.saturating_sub(1);
             let mut file = chain.read(self.view, number)?;
             // To S3 a link has removed the object. Its id lets a client erase it and empty the bucket.
-            if is_versioned(&chain.latest) && !is_listed(&file) {
+            if chain.is_versioned() && !is_listed(&file) {
                 file.content = Content::DeleteMarker;
             }
             if is_listed(&file) {
                 self.emit(ScanEntry::Version {
-                    file: version_info(self.user, chain, file),
+                    file: access.info_with_id(file)?,
                     is_latest: number == chain.latest.version,
                 });
             }

@@ -10,7 +10,7 @@ use dfs_core::limits::HISTORY_VERSIONS_MAX;
 use dfs_core::types::Precondition::{Any, Supersede};
 use dfs_core::types::Replacement::Never;
 use dfs_core::types::RetentionMode::Compliance;
-use dfs_core::types::{FileVersion, VersionId};
+use dfs_core::types::{FileVersion, VersionId, Versioning};
 use dfs_proto::Removal;
 
 fn fill(set: &mut ShardSet, at: &str) {
@@ -51,4 +51,18 @@ fn too_many_ended_locks_protect_a_tree_until_maintenance_clears_them() {
     set.run_maintenance(false);
     assert_eq!(read::has_retentions(&set.state(FIRST)), Ok(false));
     set.op(rename("/b", "/c", Never));
+}
+
+#[test]
+fn a_name_that_is_full_of_markers_can_be_undeleted() {
+    let mut set = tree(Versioning::Enabled, &[]);
+    set.add_version("/b/f", "1");
+    for _ in 0..HISTORY_VERSIONS_MAX / 250 {
+        let request = set.client.request(vec![delete("/b/f", Any, None); 250]);
+        set.send(FIRST, &request);
+    }
+    set.rejects(put("/b/f", "", Supersede), V::TooManyVersions);
+    set.op(undelete("/b/f"));
+    set.add_version("/b/f", "2");
+    assert_eq!(set.tags("/b/f"), "12");
 }

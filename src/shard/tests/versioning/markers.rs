@@ -226,7 +226,7 @@ fn creating_a_removed_name_again_gives_no_right_to_its_versions() {
     set.op(mkdir("/b/own"));
     set.rejects(rename(F, "/b/own/f", Never), V::MustCopy);
     set.op(remove("/b/private", Removal::File));
-    set.rejects(put("/b/private", "", Absent), Reason::NoReadPermission);
+    set.op(put("/b/private", "", Absent));
     let read =
         UserView::new(&set.state(FIRST), &bob()).resolve(&path("/b/private"), Some(FileVersion(1)));
     assert!(read.is_err_and(|error| error.is(Reason::NoReadPermission)));
@@ -320,7 +320,10 @@ fn a_read_ticket_is_renewed_behind_a_marker_and_a_new_file() {
     let file = renew(&shard, &opened.unwrap().open.unwrap()).unwrap();
     shard.put("/b/f", "new", Absent);
     let file = renew(&shard, &file).unwrap();
+    // Only the mode of its own file counts.
     shard.op(chmod("/b/f", 0o600));
+    let file = renew(&shard, &file).unwrap();
+    shard.op(chmod("/b", 0o700));
     assert_eq!(renew(&shard, &file), Err(Reason::ReadRevoked));
 }
 
@@ -420,4 +423,65 @@ fn a_weaker_default_retention_above_leaves_that_of_a_subdirectory() {
     set.op(set_versioning("/b", retaining(RetentionMode::Governance)));
     let settings = read::settings_at(&set.state(FIRST), &path(F)).unwrap();
     assert_eq!(settings.versioning, Some(strict));
+}
+
+#[test]
+fn a_later_file_neither_opens_nor_closes_the_versions_of_its_name() {
+    let mut set = tree(Enabled, &[]);
+    for mode in [0o600, 0o644, 0o600, 0o644, 0o600] {
+        set.add_version(F, "1");
+        set.add_version(F, "2");
+        set.op(chmod(F, mode));
+        set.op(remove(F, Removal::File));
+    }
+    let state = set.state(FIRST);
+    let user = bob();
+    let seen = UserView::new(&state, &user);
+    let readable = (1..=15).filter(|it| seen.resolve(&path(F), Some(FileVersion(*it))).is_ok());
+    assert_eq!(Vec::from_iter(readable), [4, 5, 10, 11]);
+    // Each has its own id, so that a delete cannot hit another.
+    let request = ScanRequest::new(&path("/b"), "d/f", "", "");
+    let page = seen
+        .scan_as(&request, read::ScanMode::Versions { before: None })
+        .unwrap();
+    assert_eq!(page.items.len(), 15);
+}
+
+#[test]
+fn a_suspended_tree_keeps_the_null_version_of_another_user() {
+    let mut set = tree(Suspended, &[]);
+    set.add_version(F, "1");
+    set.client.user = bob();
+    set.op(delete(F, Any, None));
+    set.add_version(F, "2");
+    set.add_version(F, "3");
+    assert_eq!(set.tags(F), "13");
+}
+
+#[test]
+fn a_change_of_an_old_version_outdates_the_copy_of_a_rename() {
+    let mut set = tree(Enabled, &[]);
+    let first = set.add_version(F, "1");
+    set.add_version(F, "2");
+    let before = read::lookup(&set.state(FIRST), &path(F)).unwrap();
+    set.op(tag(F, first, Some("x")));
+    assert_ne!(read::lookup(&set.state(FIRST), &path(F)).unwrap(), before);
+}
+
+#[test]
+fn deleting_the_key_of_a_directory_keeps_its_default_retention() {
+    let mut set = tree(Enabled, &[]);
+    let first = set.add_version(F, "1");
+    set.op(set_versioning("/b/d", retaining(RetentionMode::Compliance)));
+    set.op(on_key("/b/d", ObjectStep::DeleteDirMarker));
+    set.op(erase(F, first, false));
+    let dirs = set
+        .records(FIRST)
+        .0
+        .into_keys()
+        .filter(|key| key[0] == keys::DIRS)
+        .collect();
+    set.run_task(FIRST, MaintenanceTask::PruneDirs(dirs));
+    set.add_version(F, "2");
+    assert!(set.stat_version(F, None).unwrap().retention().is_some());
 }

@@ -243,9 +243,13 @@ impl Model {
             retention: None,
             is_held: false,
         };
-        let versions = self.names.entry(key.into()).or_default();
-        versions.retain(|old| !(is_null && old.is_null));
+        let mut versions = self.names.remove(key).unwrap_or_default();
+        versions.retain_mut(|old| {
+            let is_replaced = is_null && std::mem::take(&mut old.is_null);
+            !is_replaced || old.author != self.user && !self.may_erase(key, old)
+        });
         versions.insert(0, new);
+        self.names.insert(key.into(), versions);
     }
 
     fn version_mut(&mut self, key: &str, at: usize) -> &mut Version {
