@@ -21,12 +21,7 @@ const REQUESTS_MAX: usize = 8;
 /// Ranges that an object holds: those, one that is being hashed, and one that waits for that.
 const HELD_RANGES_MAX: u64 = REQUESTS_MAX as u64 + 2;
 /// Headers that describe something which a copy lacks.
-const NOT_KEPT: [&str; 4] = [
-    "x-amz-missing-meta",
-    "x-amz-object-lock-legal-hold",
-    "x-amz-object-lock-mode",
-    "x-amz-website-redirect-location",
-];
+const NOT_KEPT: [&str; 2] = ["x-amz-missing-meta", "x-amz-website-redirect-location"];
 
 type Body<'a> = BoxStream<'a, Result<Bytes>>;
 
@@ -214,6 +209,11 @@ impl Run<'_> {
         if !is_verified {
             report.unverified += 1;
             note("only its length was verified");
+        }
+        let hold = headers.get("x-amz-object-lock-legal-hold");
+        if headers.contains_key("x-amz-object-lock-mode") || hold.is_some_and(|it| it == "ON") {
+            report.locks_not_copied += 1;
+            note("its retention or legal hold was not copied");
         }
         if let Some(name) = NOT_KEPT.iter().find(|name| headers.contains_key(**name)) {
             report.sync.not_kept.xattrs += 1;

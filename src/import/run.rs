@@ -19,6 +19,8 @@ pub struct ImportReport {
     pub unverified: u64,
     /// Keys that a tree cannot hold. They also count as failed.
     pub invalid_keys: u64,
+    /// Copied objects that have a retention or a legal hold in the source. 0 in a dry run.
+    pub locks_not_copied: u64,
 }
 
 /// One import. Its methods are in the files of their steps.

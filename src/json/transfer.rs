@@ -136,6 +136,8 @@ pub struct ImportJson<'a> {
     pub unverified: u64,
     /// Failed keys that a tree cannot hold.
     pub invalid_keys: u64,
+    /// Copied objects that have a retention or a legal hold in the source. 0 in a dry run.
+    pub locks_not_copied: u64,
 }
 
 #[cfg(test)]

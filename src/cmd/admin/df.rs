@@ -128,7 +128,11 @@ fn content_rows(df: &DfJson) -> [(&'static str, Option<u64>, &'static str); 8] {
     [
         ("stored", df.stored, ""),
         ("  live data", df.live, "the current versions of files"),
-        ("  old versions", df.versions, "`dfs policy` limits them"),
+        (
+            "  old versions",
+            df.versions,
+            "`dfs policy` limits them, except in versioned trees",
+        ),
         ("  trash", df.trash, "`dfs gc --now` purges it"),
         ("  uploads", df.uploads, "unfinished; see `dfs upload ls`"),
         ("  snapshots", df.snapshots, "see `dfs snapshot ls -r /`"),

@@ -1,6 +1,6 @@
 //! `dfs lifecycle`: applies the lifecycle rules of a bucket now.
 
-use crate::output::error::{Denials, Outcome};
+use crate::output::error::{Denials, Outcome, print_note};
 use crate::support::context::Context;
 use dfs_core::types::{DfsPath, Name};
 use dfs_gateway_server::bucket::DIRECTORY_DEFAULT;
@@ -31,9 +31,9 @@ enum Verb {
     /// administrator's aborts the uploads of other users. Ages follow the cluster's clock.
     #[command(after_help = EXAMPLES)]
     Run {
-        /// The name of a bucket in /s3, or the path of its directory
+        /// The name of a bucket in /s3, s3://BUCKET, or the path of its directory
         bucket: String,
-        /// Only count what is due
+        /// Only count what is due; -v also names each key and version
         #[arg(long)]
         dry_run: bool,
     },
@@ -41,6 +41,10 @@ enum Verb {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let Verb::Run { bucket, dry_run } = args.verb;
+    let bucket = match bucket.strip_prefix("s3://") {
+        Some(name) => name.trim_end_matches('/').to_owned(),
+        None => bucket,
+    };
     let path = if bucket.starts_with('/') {
         DfsPath::parse(&bucket)?
     } else {
@@ -48,6 +52,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let client = cx.connect().await?;
     let mut run = Run::start(&client, &path, dry_run).await?;
+    if cx.verbose() {
+        run.describe_to(|line| print_note(line));
+    }
     let mut has_more = Ok(true);
     while has_more == Ok(true) {
         has_more = run.step().await;

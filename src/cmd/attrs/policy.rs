@@ -3,7 +3,7 @@
 use crate::args::globals::{OpFlag, ReadFlag};
 use crate::attrs::policy_apply;
 use crate::output::error::{Outcome, print_note};
-use crate::output::policy::{describe_change, effective_settings, render_policy};
+use crate::output::policy::{describe_change, effective_settings, is_versioned, render_policy};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::operands::items::show_changed;
@@ -59,7 +59,8 @@ enum PolicyVerb {
     /// An old version is kept while it is among the newest --keep-versions or younger than
     /// --keep-for, but only while it is among the newest --max-versions. Sizes, redundancy and
     /// compression apply to new content only; `dfs policy apply` converts stored files.
-    /// On a terminal, --object-lock and a change that keeps less than before ask first.
+    /// On a terminal, the first --versioning, --object-lock and a change that keeps less than before
+    /// ask first.
     #[command(after_help = SET_EXAMPLES)]
     Set {
         #[command(flatten)]
@@ -210,6 +211,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             if !cx.quiet() && (set.redundancy.is_some() || set.chunk_bytes.is_some()) {
                 warn_if_never_coded(&client, &path).await;
             }
+            if (set.keep_versions.or(set.versions_max).is_some() || set.keep_for_ms.is_some())
+                && let Ok(policies) = fs.policies(&path, ReadLevel::Linearizable).await
+            {
+                note_unused_limits(cx, &path, &policies)?;
+            }
             show_changed(cx, &path, None, &changed)
         }
         PolicyVerb::Apply(args) => policy_apply::run(args, cx).await,
@@ -225,10 +231,21 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             if cx.json() {
                 cx.out.json(&PolicyJson::new(&path, &settings))
             } else {
-                cx.out.text(render_policy(&settings))
+                cx.out.text(render_policy(&settings))?;
+                note_unused_limits(cx, &path, &policies)
             }
         }
     }
+}
+
+fn note_unused_limits(cx: &Context, path: &DfsPath, policies: &[(DfsPath, Policy)]) -> Outcome {
+    if cx.json() || !is_versioned(policies) {
+        return Ok(());
+    }
+    cx.advise(format_args!(
+        "{path}: keep-versions, keep-for and max-versions have no effect in a versioned tree; \
+         `dfs rm --version` and lifecycle rules erase versions"
+    ))
 }
 
 /// Warns if the chunks of a directory are too small for its erasure code.

@@ -4,7 +4,7 @@ use crate::output::error::Outcome;
 use crate::support::operands::changes::Sender;
 use dfs_client::{Client, WalkOptions, WalkStep, lacks_permission};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, Kind, Precondition, ReadLevel};
+use dfs_core::types::{DfsPath, DirOrigin, Kind, Precondition, ReadLevel};
 use dfs_proto::{AttrChanges, EntryInfo, Op};
 
 /// Makes the same change to each path, without reading anything.
@@ -16,7 +16,7 @@ pub async fn set_all(sender: Sender<'_>, paths: Vec<DfsPath>, attrs: &AttrChange
 
 /// Reads each path, and with `recursive` each entry below it, and makes the change that `choose`
 /// returns for it, if any. An entry that is removed meanwhile is skipped; one that is replaced is a
-/// conflict.
+/// conflict. The implicit directories below a path stay implicit.
 pub async fn set_each(
     mut sender: Sender<'_>,
     client: &Client,
@@ -73,9 +73,12 @@ pub async fn set_each(
                 Ok(Some(WalkStep::Page | WalkStep::Leave(_))) => {}
                 Ok(Some(WalkStep::Entry(visit))) => {
                     is_closed = is_unreadable_dir(&visit.info);
-                    if let Some(change) = change(visit.path, &visit.info) {
+                    if let Some(change) = change(visit.path.clone(), &visit.info) {
                         sender.expect(1);
                         sender.push(change).await?;
+                        if is_implicit_dir(&visit.info) {
+                            sender.keep_implicit(visit.path, visit.info.id());
+                        }
                     }
                 }
                 Ok(Some(WalkStep::Failed(error))) => {
@@ -96,6 +99,10 @@ pub async fn set_each(
 
 fn is_unreadable_dir(info: &EntryInfo) -> bool {
     matches!(info, EntryInfo::Dir(dir) if !dir.is_readable())
+}
+
+fn is_implicit_dir(info: &EntryInfo) -> bool {
+    matches!(info, EntryInfo::Dir(dir) if dir.origin() == Some(DirOrigin::Implicit))
 }
 
 fn set_attrs(path: DfsPath, precondition: Precondition, attrs: AttrChanges) -> Op {

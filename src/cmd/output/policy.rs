@@ -10,6 +10,8 @@ use dfs_json::admin::{PolicySetting, PolicyValue};
 use std::time::Duration;
 
 const RETAIN_FOR: &str = "retain-for";
+/// The settings that have no effect in a versioned tree.
+const VERSION_LIMITS: [&str; 3] = ["keep-versions", "keep-for", "max-versions"];
 
 /// Returns the settings that result from the policies on a path, which start at `/`.
 pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'_>> {
@@ -83,7 +85,7 @@ fn versioning_setting<'a>(
 }
 
 /// Describes what `policy set` changes at a directory, given the policies on its path. Also returns
-/// whether that cannot be undone: less is kept afterwards, or versions can be locked.
+/// whether that cannot be undone: less is kept afterwards, versioning starts, or versions can be locked.
 pub fn describe_change(
     policies: &[(DfsPath, Policy)],
     path: &DfsPath,
@@ -120,7 +122,8 @@ pub fn describe_change(
         // Counts and durations say how much is kept; the others affect only new content.
         keeps_less |= new.value < old.value
             && matches!(old.value, Count(_) | Milliseconds(_))
-            && old.flag != RETAIN_FOR;
+            && old.flag != RETAIN_FOR
+            && !(VERSION_LIMITS.contains(&old.flag) && is_versioned(&changed));
     }
     let mut action = match (changes.join(", "), keeps_less) {
         (none, _) if none.is_empty() => format!("change no setting in effect at {path}"),
@@ -129,10 +132,18 @@ pub fn describe_change(
             format!("change {changes} at {path}; what is no longer kept is dropped for good")
         }
     };
+    let starts_versioning = set.versioning.is_some() && !is_versioned(policies);
     if locks {
         action += "; Object Lock can never be turned off";
+    } else if starts_versioning {
+        action += "; versioning can be suspended, but never turned off";
     }
-    (action, keeps_less || locks)
+    (action, keeps_less || locks || starts_versioning)
+}
+
+/// Returns whether the path with these policies is in a versioned tree.
+pub fn is_versioned(policies: &[(DfsPath, Policy)]) -> bool {
+    policies.iter().any(|(_, own)| own.versioning.is_some())
 }
 
 /// Returns the value as `policy set` accepts it.

@@ -130,9 +130,16 @@ pub fn show_import(cx: &Context, target: &str, import: &ImportReport, dry_run: b
             sync: SyncJson(&import.sync),
             unverified: import.unverified,
             invalid_keys: import.invalid_keys,
+            locks_not_copied: import.locks_not_copied,
         });
     }
     show_sync(cx, target, &import.sync, dry_run)?;
+    if !cx.quiet() && import.locks_not_copied > 0 {
+        let objects = Count(import.locks_not_copied, "object", "objects");
+        cx.out.line(format_args!(
+            "locks were not copied: the source has a retention or a legal hold on {objects}"
+        ))?;
+    }
     if cx.quiet() || import.unverified == 0 {
         return Ok(());
     }

@@ -1,6 +1,8 @@
 """The verbs of versioning and Object Lock."""
 
 import json
+import os
+import subprocess
 
 import pytest
 
@@ -168,3 +170,58 @@ def test_users_need_the_group_and_their_acts_are_audited(cluster):
         "ann version erase",
     ]
     assert acts[-1]["args"] == {"version": "1", "bypass_governance": True}
+
+
+def stderr_of(cluster, command, status=0):
+    return cluster.dfs(*command.split(), status=status).stderr.decode()
+
+
+def test_a_dry_run_fails_where_a_lock_forbids_the_command(cluster):
+    script = """
+        put - /t/d/f; 4 retention set /t/d/f --for 1d --dry-run; policy set /t --object-lock
+        rm -r --purge /t --dry-run; retention set /t/d/f --for 1d; put --overwrite - /t/d/f
+        5:retained rm --purge /t/d/f --dry-run; rm /t/d/f --dry-run; rm /t/d/f
+    """
+    run(cluster, script)
+    dry_runs = """
+        5:retained rm -r --purge /t/d; 5:retained rm -r /t; rm -r /t/d; 5:retained rm --purge /t/d/f
+        5:retained rm --version 1 /t/d/f; rm --version 1 --bypass-governance /t/d/f; rm --version 2 /t/d/f
+        5:retained retention set /t/d/f --version 1 --for 1h; retention set /t/d/f --version 1 --for 2d
+        retention set /t/d/f --version 1 --for 1h --bypass-governance; 3 retention set /t/d/f --for 1d
+    """
+    for command in dry_runs.strip().replace("\n", ";").split(";"):
+        run(cluster, f"{command} --dry-run")
+    run(cluster, "retention hold /t/d/f --version 1")
+    run(cluster, "5:retained rm --version 1 --bypass-governance /t/d/f --dry-run")
+
+
+def test_errors_name_the_lock_and_the_way_out(cluster):
+    run(cluster, "policy set /t --object-lock; put - /t/a; put - /t/d/f; shard split /t/d")
+    run(cluster, "retention set /t/d/f --for 1d --mode compliance")
+    assert "--mode compliance" in stderr_of(cluster, "retention set /t/d/f --for 2d", 5)
+    for verb in ["set --for 1d", "set --for 1d --dry-run", "get", "hold"]:
+        for path in ["/t", "/t/d"]:
+            assert "--retain-for" in stderr_of(cluster, f"retention {verb} {path}", 4)
+    run(cluster, "rm -r /t/d")
+    assert b"version 2: a delete marker" in cluster.dfs("retention", "get", "/t/d/f").stdout
+    assert "undelete -r" in stderr_of(cluster, "undelete /t/d", 4)
+    for command in ["rm -r /t", "rm -r --purge /t/d", "mv /t /u"]:
+        assert "/t/d/f: version 1 is retained until" in stderr_of(cluster, command, 5)
+
+
+def test_settings_that_are_permanent_unused_or_for_tests_are_pointed_out(cluster):
+    def status_after(answer, state):
+        keyboard, terminal = os.openpty()
+        with open(keyboard, "wb", buffering=0) as keys, open(terminal) as tty:
+            keys.write(answer)
+            command = cluster.command("policy", "set", "/t", "--versioning", state)
+            return subprocess.call(command, env=cluster.env, stdin=tty, stderr=tty, timeout=60)
+
+    commands = ["policy get /t/d", "policy set /t/d --keep-for 1d"]
+    assert status_after(b"no\n", "enabled") == 1
+    assert not any(stderr_of(cluster, command) for command in commands)
+    assert status_after(b"yes\n", "enabled") == status_after(b"no\n", "suspended") == 0
+    assert all("no effect in a versioned tree" in stderr_of(cluster, command) for command in commands)
+    assert "dropped" not in cluster.json("policy", "set", "/t", "--max-versions=0", "--dry-run")["would"]
+    run(cluster, "config set lifecycle_day 10s")
+    assert b"lifecycle_day is 10s" in cluster.dfs("doctor", status=None).stdout

@@ -11,7 +11,7 @@ import boto3
 import pytest
 from botocore.config import Config
 
-from e2e.harness import MIB, REPOSITORY, Key, Shell, keys_of, provide, random_bytes, run, sh, stores
+from e2e.harness import MIB, REPOSITORY, Key, Shell, error_of, keys_of, provide, random_bytes, run, sh, stores
 
 GUIDE = REPOSITORY / "docs/guide/operate/minio.md"
 ODD_KEYS = [" a", "a", "a ", "a b", "a+b", "a%20b", "a\r", "a\x01", "!'()*~", "?#&=<>", "ü/猫", "b\\c"]
@@ -111,6 +111,34 @@ def test_a_bucket_above_the_target_is_created_private_or_left_alone(cluster, buc
     assert b"drwxr-x---" in cluster.dfs("stat", top).stdout
 
 
+def test_giving_a_copy_away_turns_no_prefix_into_a_key(cluster, s3, bucket, tmp_path):
+    copy, keys = f"{bucket}-given", ["logs/deep/c", "marker/k", "shard/d/k"]
+    for key in [*keys, "marker/", "q/r"]:
+        s3.put_object(Bucket=bucket, Key=key)
+    args = [cluster, Shell(cluster, tmp_path).env, "-a", "--delete", f"s3://{bucket}", f"dfs:/s3/{copy}"]
+    sync(*args)
+    cluster.dfs("shard", "split", f"/s3/{copy}/shard")
+    cluster.dfs("mkdir", f"/s3/{copy}/plain")
+    cluster.dfs("chown", "-R", "77", f"/s3/{copy}")
+    cluster.dfs("chmod", "-R", "g+w", f"/s3/{copy}")
+    assert cluster.json("stat", f"/s3/{copy}/logs").items() >= {"uid": 77, "mode": "0775"}.items()
+    for key in keys:
+        s3.delete_object(Bucket=copy, Key=key)
+    assert keys_of(s3, copy) == ["marker/", "plain/", "q/r"]
+    s3.delete_object(Bucket=bucket, Key="q/r")
+    sync(*args)
+    assert keys_of(s3, copy) == keys_of(s3, bucket)
+
+
+def test_the_summary_says_that_locks_were_not_copied(cluster, s3, bucket, tmp_path):
+    cluster.dfs("policy", "set", "--object-lock", f"/s3/{bucket}")
+    for status in ["ON", "OFF"]:
+        s3.put_object(Bucket=bucket, Key=status, ObjectLockLegalHoldStatus=status)
+    command = cluster.command("sync", f"s3://{bucket}", f"dfs:/s3/{bucket}-unlocked")
+    summary = run(*command, env=Shell(cluster, tmp_path).env | cluster.env).stdout
+    assert re.search("locks were not copied: .* 1 object", summary) and "not kept" not in summary
+
+
 # --- The guide ---
 
 
@@ -126,6 +154,12 @@ def client_of(env):
     )
 
 
+def commands_of(titles):
+    sections = dict(re.findall(r"^#+ (.*?)\n(.*?)(?=^#|\Z)", GUIDE.read_text(), re.DOTALL | re.MULTILINE))
+    blocks = re.findall(r"```sh\n(.*?) *```", "".join(sections[title] for title in titles), re.DOTALL)
+    return "".join(map(textwrap.dedent, blocks))
+
+
 def follow_guide(cluster, env, directory, key, titles):
     """Runs the commands of these sections, and checks what the application then sees with its key."""
     old = client_of(env)
@@ -133,11 +167,9 @@ def follow_guide(cluster, env, directory, key, titles):
     upload_parts(old, "photos", "one-part", [3])
     for number in range(1001):
         old.put_object(Bucket="photos", Key=f"many/{number}", ContentType="text/plain")
-    sections = dict(re.findall(r"^#+ (.*?)\n(.*?)(?=^#|\Z)", GUIDE.read_text(), re.DOTALL | re.MULTILINE))
-    blocks = re.findall(r"```sh\n(.*?) *```", "".join(sections[title] for title in titles), re.DOTALL)
     (directory / "dfs").symlink_to(cluster.binary)
     own = {"PATH": f"{directory}:{os.environ['PATH']}", "NEW_ENDPOINT": cluster.nodes[0].s3_url}
-    output = sh("".join(map(textwrap.dedent, blocks)), directory, env=cluster.env | env | own)
+    output = sh(commands_of(titles), directory, env=cluster.env | env | own)
     assert "only the length" not in output
     assert re.search(r": 0 copied, \d+ unchanged, transferred 0", output)
     new = cluster.s3(key=key)
@@ -174,6 +206,19 @@ def test_the_guide_with_minio(new_cluster, tmp_path):
         # The guide warns of this.
         old.put_object(Bucket="photos", Key="a/hidden", Body=b"x")
         assert sync(cluster, env, "--dry-run", "s3://photos", "dfs:/s3/photos")["invalid_keys"] == 0
+
+    key = cluster.admin_key
+    script = f"PATH={tmp_path}:$PATH\n"
+    script += f"mc alias set dfs {cluster.nodes[0].s3_url} {key.access_key} {key.secret_key}\n"
+    sh(
+        script + commands_of(["Versions and locks", "Keep the application from ending locks"]),
+        env=cluster.env,
+    )
+    app, target = cluster.s3(key=Key("app", "app-password")), {"Bucket": "photos", "Key": "a"}
+    for version in ["null", app.put_object(**target)["VersionId"]]:
+        assert (
+            error_of(app.delete_object, **target, VersionId=version, BypassGovernanceRetention=True)[0] == 403
+        )
 
 
 @pytest.mark.slow

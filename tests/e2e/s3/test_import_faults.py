@@ -198,7 +198,7 @@ def test_corrupt_content_is_not_stored_and_unverified_content_is_counted(source,
 
     source.tamper = tamper
     report = source.sync(status=10)
-    assert (report["unverified"], report["not_kept"]["xattrs"]) == (3, 1)
+    assert (report["unverified"], report["locks_not_copied"], report["not_kept"]["xattrs"]) == (3, 1, 0)
     assert source.failures() == dict.fromkeys(corrupt, "corrupt")
     etags = [entry["ETag"].strip('"') for entry in s3.list_objects_v2(Bucket=bucket)["Contents"]]
     assert etags == [md5(b"abc"), in_parts, md5(b"abc"), in_parts]

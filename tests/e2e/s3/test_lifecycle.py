@@ -165,6 +165,15 @@ def test_locked_versions_are_retained(cluster, s3, bucket):
         {"Expiration": PAST, "NoncurrentVersionExpiration": {"NewerNoncurrentVersions": 1}},
         {"Expiration": {"ExpiredObjectDeleteMarker": True}},
     )
+    lines = cluster.dfs("lifecycle", "run", "--dry-run", "-v", f"s3://{bucket}/").stderr.decode()
+    assert sorted(re.findall(r"dfs: (.*) \(version (\d)\)", lines)) == [
+        ("erase k", "1"),
+        ("erase k", "4"),
+        ("erase the marker never", "1"),
+        ("expire k", "6"),
+        ("keep the locked k", "2"),
+        ("keep the locked k", "3"),
+    ]
     expected = {"expired": 1, "erased_versions": 2, "erased_markers": 1, "retained": 2}
     assert run(cluster, "--dry-run", bucket) == run(cluster, bucket) == expected
     assert history(s3, bucket) == ([("k", 5), ("k", 4), ("k", 2), ("k", 1)], ["k"])

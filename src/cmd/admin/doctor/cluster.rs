@@ -2,6 +2,7 @@
 //! clocks.
 
 use super::finding::{Check, Finding, HERE, Level};
+use dfs_core::config::cluster::Setting;
 use dfs_core::config::units::human_duration;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{NodeId, WallTime};
@@ -96,6 +97,17 @@ pub fn evaluate(visits: &[Visit], version: &str) -> Vec<Finding> {
     findings.extend(versions(visits, version));
     findings.extend(clocks(visits));
     findings
+}
+
+/// Warns if the days of lifecycle rules are shortened.
+pub fn lifecycle_day(day_ms: u64) -> Option<Finding> {
+    let setting = Setting::LifecycleDay;
+    (day_ms < setting.default_value()).then(|| {
+        let day = setting.format(day_ms);
+        let message = format!("lifecycle_day is {day}, so the rules of all buckets delete early");
+        let hint = "after the test, run `dfs config unset lifecycle_day`";
+        Check::Settings.finding(Level::Warning, "cluster", message, hint)
+    })
 }
 
 /// Evaluates one attempt to connect. `is_running`: another machine has reached the node.

@@ -24,6 +24,7 @@ pub enum Check {
     Encryption,
     Space,
     Fsync,
+    Settings,
     /// A node could be reached, but not measured.
     Measurement,
 }
@@ -102,6 +103,7 @@ impl Check {
             ),
             Check::Space => ("space", "there is enough free space"),
             Check::Fsync => ("fsync", "syncs are fast enough"),
+            Check::Settings => ("settings", "no setting is meant for tests"),
             Check::Measurement => ("measurement", "complete"),
         }
     }

@@ -49,7 +49,13 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let endpoint = Endpoint::bind(&cx.env, (Ipv6Addr::UNSPECIFIED, 0).into(), None).await?;
     let (mut findings, visits) = match identity(cx) {
-        Ok((found, options)) => (vec![found], survey::visit_all(cx, &endpoint, options).await),
+        Ok((found, options)) => {
+            let day_ms = Box::pin(survey::lifecycle_day_ms(cx, options.clone()));
+            let (day_ms, visits) = tokio::join!(day_ms, survey::visit_all(cx, &endpoint, options));
+            let mut findings = vec![found];
+            findings.extend(day_ms.and_then(cluster::lifecycle_day));
+            (findings, visits)
+        }
         Err(error) => {
             // A machine that is being prepared for a node has none yet.
             let level = match args.data {

@@ -4,6 +4,7 @@
 use super::cluster::{Measured, Visit, reached_by};
 use crate::support::context::Context;
 use dfs_client::{Client, ConnectOptions, admin};
+use dfs_core::config::cluster::Setting;
 use dfs_core::error::Result;
 use dfs_core::types::NodeId;
 use dfs_net::{ALPN_CLIENT, Connection, Endpoint};
@@ -20,6 +21,15 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Nodes that are visited at once.
 const VISITS_MAX: usize = 32;
+
+/// Returns the cluster's value of `lifecycle_day`. `None`: it has none, or lacks the quorum to tell.
+pub async fn lifecycle_day_ms(cx: &Context, mut options: ConnectOptions) -> Option<u64> {
+    options.timeout = cx.globals.timeout.unwrap_or(DIAL_TIMEOUT);
+    let client = Client::connect(cx.env.clone(), options).await.ok();
+    let client = client.filter(|client| client.who_am_i().admin)?;
+    let settings = client.admin().call(admin::Settings).await.ok()?;
+    settings.cluster.get(Setting::LifecycleDay)
+}
 
 /// Visits all nodes that the cluster names, or the configured addresses if none responds.
 pub async fn visit_all(

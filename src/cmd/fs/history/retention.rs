@@ -2,15 +2,22 @@
 
 use crate::args::globals::{OpFlag, ReadFlag};
 use crate::output::entry::lock_text;
-use crate::output::error::Outcome;
+use crate::output::error::{Failure, Outcome, replace_hint};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::operands::items::show_changed;
+use crate::support::operands::retained::ensure_retention_can_end;
 use clap::Subcommand;
-use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, FileVersion, ReadLevel, RetentionMode, VersionId};
+use dfs_client::Client;
+use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
+use dfs_core::types::{
+    DfsPath, FileInfo, FileVersion, Kind, ReadLevel, RetentionMode, VersionId, Versioning,
+};
 use dfs_json::values::parse_version;
 use dfs_json::{RetentionChange, Time, VersionLockJson};
+
+const DIR_HINT: &str = "name a file; `dfs policy set DIR --object-lock --retain-for DUR` retains all \
+    new versions below a directory, and `dfs policy get` shows that";
 
 const SET_EXAMPLES: &str = "\
 # Keep the current version for a year
@@ -132,16 +139,26 @@ async fn set(args: SetArgs, cx: &Context) -> Outcome {
     };
     let (mode, end) = change.parse()?;
     let new = end.starting(mode, cx.env.clock.wall().into());
-    let until = Time::human(new.map_err(|error| error.at(&path))?.until.wall_time());
+    let until = new.map_err(|error| error.at(&path))?.until;
     let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
     let versioning = client.versioning();
     if args.confirm.shows_action() {
-        let number = versioning
-            .stat(&path, version, ReadLevel::Linearizable)
-            .await?
-            .version;
+        let file = stat(&client, &path, version, ReadLevel::Linearizable).await?;
+        // A real run may repeat an operation id, so only the shard can reject it.
+        if args.confirm.dry_run {
+            ensure_lockable(&client, &path, &file).await?;
+            if file
+                .retention()
+                .is_some_and(|old| old.mode != mode || old.until > until)
+            {
+                ensure_retention_can_end(cx, &file, args.bypass_governance)
+                    .map_err(|error| extension_hint(error.at(&path)))?;
+            }
+        }
         let mut action = format!(
-            "retain version {number} of {path} until {until} in {} mode",
+            "retain version {} of {path} until {} in {} mode",
+            file.version,
+            Time::human(until.wall_time()),
             mode.name()
         );
         if mode == RetentionMode::Compliance {
@@ -160,8 +177,34 @@ async fn set(args: SetArgs, cx: &Context) -> Outcome {
             args.bypass_governance,
             &ids,
         )
-        .await?;
+        .await;
+    let changed = explain_dir(&client, &path, changed.map_err(extension_hint)).await?;
     show_changed(cx, &path, None, &changed)
+}
+
+async fn ensure_lockable(client: &Client, path: &DfsPath, file: &FileInfo) -> Result<()> {
+    let dir = path.parent().unwrap_or_else(DfsPath::root);
+    let state = client.versioning().state(&dir).await?;
+    if !state.is_some_and(Versioning::has_object_lock) {
+        return Err(Reason::from(VersioningReason::NoObjectLock).at(path));
+    }
+    if file.kind() == Kind::DeleteMarker {
+        return Err(Reason::from(VersioningReason::IsDeleteMarker).at(path));
+    }
+    Ok(())
+}
+
+fn extension_hint(error: Error) -> Error {
+    match error.reason {
+        Some(Reason::Versioning(VersioningReason::Retained {
+            mode: RetentionMode::Compliance,
+            ..
+        })) => replace_hint(
+            error,
+            "it can only be extended: give a later date and --mode compliance",
+        ),
+        _ => error,
+    }
 }
 
 async fn set_hold(args: HoldArgs, is_held: bool, cx: &Context) -> Outcome {
@@ -170,18 +213,51 @@ async fn set_hold(args: HoldArgs, is_held: bool, cx: &Context) -> Outcome {
     let changed = client
         .versioning()
         .set_legal_hold(&path, version, is_held, &args.op.single())
-        .await?;
+        .await;
+    let changed = explain_dir(&client, &path, changed).await?;
     show_changed(cx, &path, None, &changed)
 }
 
 async fn get(target: &Target, level: ReadLevel, cx: &Context) -> Outcome {
     let (path, version) = target.parse()?;
     let client = cx.connect().await?;
-    let file = client.versioning().stat(&path, version, level).await?;
+    let file = stat(&client, &path, version, level).await?;
     if cx.json() {
         return cx.out.json(&VersionLockJson::new(&path, &file));
     }
-    let locks = lock_text(&file).unwrap_or_else(|| "no retention, no legal hold".to_owned());
+    let unlocked = match file.kind() {
+        Kind::DeleteMarker => {
+            "a delete marker; `dfs versions` shows the locks of the other versions"
+        }
+        _ => "no retention, no legal hold",
+    };
+    let locks = lock_text(&file).unwrap_or_else(|| unlocked.to_owned());
     cx.out
         .line(format_args!("version {}: {locks}", file.version))
+}
+
+async fn stat(
+    client: &Client,
+    path: &DfsPath,
+    version: Option<VersionId>,
+    level: ReadLevel,
+) -> Outcome<FileInfo> {
+    let file = client.versioning().stat(path, version, level).await;
+    explain_dir(client, path, file).await
+}
+
+/// Rewords the error for a directory, which to the shard is a name without versions.
+async fn explain_dir<T>(client: &Client, path: &DfsPath, result: Result<T>) -> Outcome<T> {
+    if let Err(error) = &result
+        && matches!(error.reason, Some(Reason::NoSuchEntry | Reason::IsDir))
+        && let Ok(info) = client.fs().stat(path, ReadLevel::Linearizable).await
+        && info.kind() == Kind::Dir
+    {
+        let error = Error::new(
+            Code::Conflict,
+            "is a directory (`dfs retention` takes one file)",
+        );
+        return Err(error.at(path).hint(DIR_HINT).into());
+    }
+    result.map_err(Failure::from)
 }

@@ -11,7 +11,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, Kind, ReadLevel};
 use dfs_json::TrashJson;
-use dfs_proto::DeletedInfo;
+use dfs_proto::{DeletedInfo, EntryInfo};
 use std::time::Duration;
 
 const EXAMPLES: &str = "\
@@ -57,6 +57,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         return undelete_tree(cx, &client, &path).await;
     }
     let changed = client.fs().undelete(&path, &args.op.single()).await;
+    if let Err(error) = &changed
+        && error.code == Code::Exists
+        && let Ok(EntryInfo::Dir(dir)) = client.fs().stat(&path, ReadLevel::Linearizable).await
+        && dir.has_markers()
+    {
+        let hint = "`dfs undelete -r` restores the files that were removed below it";
+        return Err(replace_hint(error.clone(), hint).into());
+    }
     show_changed(cx, &path, None, &changed.map_err(hint)?)
 }
 

@@ -9,10 +9,13 @@ use crate::support::context::Context;
 use crate::support::operands::changes::Sender;
 use crate::support::operands::expand::{expand_all, expand_targets};
 use crate::support::operands::items::{parse_paths, show_changed};
+use crate::support::operands::retained::{ensure_erasable, find_retained_below};
 use dfs_client::Client;
 use dfs_core::config::units::human_size;
 use dfs_core::error::{Code, Error, Reason};
-use dfs_core::types::{DfsPath, FileVersion, Precondition, ReadLevel, VersionId};
+use dfs_core::types::{
+    DfsPath, FeatureLevel, FileVersion, Kind, Precondition, ReadLevel, VersionId,
+};
 use dfs_json::values::{parse_version, removal};
 use dfs_proto::{EntryInfo, Op};
 
@@ -81,6 +84,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     if args.confirm.dry_run || (is_drastic && args.confirm.shows_action()) {
         let matches = expand_all(cx, &client, &paths, ReadLevel::Linearizable).await?;
         let action = describe(&args, &client, &matches).await?;
+        if args.confirm.dry_run {
+            check_locks(&args, cx, &client, &matches).await?;
+        }
         if !args.confirm.allow(cx, &action).await? {
             return Ok(());
         }
@@ -111,13 +117,11 @@ async fn erase_version(
     let versioning = client.versioning();
     if args.confirm.dry_run {
         let id = Some(VersionId::Number(version));
-        let kind = versioning
-            .stat(path, id, ReadLevel::Linearizable)
-            .await?
-            .kind();
+        let file = versioning.stat(path, id, ReadLevel::Linearizable).await?;
+        ensure_erasable(cx, &file, args.bypass_governance).map_err(|error| error.at(path))?;
         let action = format!(
             "erase version {version} of {path} ({}) for good",
-            kind.noun()
+            file.kind().noun()
         );
         return args.confirm.allow(cx, &action).await.map(drop);
     }
@@ -182,6 +186,51 @@ async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<St
     } else {
         format!("remove {what} ({size})")
     })
+}
+
+/// Fails if Object Lock forbids one of the removals.
+async fn check_locks(args: &Args, cx: &Context, client: &Client, paths: &[DfsPath]) -> Outcome {
+    if client.who_am_i().feature_level() < FeatureLevel::V0_29 {
+        return Ok(());
+    }
+    let level = ReadLevel::Linearizable;
+    for (path, info) in paths.iter().zip(client.fs().stat_many(paths, level).await?) {
+        match info {
+            Ok(EntryInfo::File(file)) if !file.history().may_be_locked => {}
+            Ok(info) if info.kind() == Kind::Dir => {
+                check_locks_below(args, cx, client, path).await?
+            }
+            _ if args.purge => {
+                let versions = match client.fs().versions(path, level).await {
+                    Err(error) if matches!(error.code, Code::NotFound | Code::Denied) => continue,
+                    versions => versions?,
+                };
+                for file in &versions {
+                    ensure_erasable(cx, file, false).map_err(|error| error.at(path))?;
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+async fn check_locks_below(args: &Args, cx: &Context, client: &Client, dir: &DfsPath) -> Outcome {
+    let Some(parent) = dir.parent().filter(|_| args.recursive) else {
+        return Ok(());
+    };
+    // Inside a versioned tree, a removal only adds delete markers.
+    if !args.purge && client.versioning().state(&parent).await?.is_some() {
+        return Ok(());
+    }
+    match find_retained_below(cx, client, dir).await {
+        Ok(Some(error)) => Err(error.into()),
+        Err(cause) if !cx.json() => cx.advise(format_args!(
+            "{dir}: not all versions were checked for locks: {}",
+            cause.message
+        )),
+        _ => Ok(()),
+    }
 }
 
 async fn has_marker(client: &Client, free: &DfsPath) -> bool {

@@ -4,12 +4,14 @@
 use crate::args::globals::OpFlag;
 use crate::output::error::{Failure, Outcome, print_note, report};
 use crate::support::context::Context;
+use crate::support::operands::implicit::restore_implicit;
 use crate::support::operands::items::{Items, record_end, show_changed};
 use crate::support::operands::locks::name_lock_below;
+use crate::support::operands::retained::name_retained_below;
 use dfs_client::{ChangeReport, Client, CopyRename, OpIds, needs_walk};
 use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, FileId};
 use dfs_proto::{Effect, Op, Removal};
 
 const DIRS_STAY: &str = "its files are removed, but the directories that hold their versions stay; \
@@ -32,6 +34,8 @@ pub struct Sender<'a> {
     pub has_found_paths: bool,
     items: Items,
     pending: Vec<Op>,
+    /// The directories of `pending` that are to stay implicit.
+    implicit_dirs: Vec<(DfsPath, FileId)>,
     parts_sent: u64,
 }
 
@@ -47,6 +51,7 @@ impl<'a> Sender<'a> {
             has_found_paths: false,
             items: Items::new(0, cx),
             pending: Vec::new(),
+            implicit_dirs: Vec::new(),
             parts_sent: 0,
         }
     }
@@ -76,6 +81,11 @@ impl<'a> Sender<'a> {
         }
         self.pending.push(change);
         Ok(())
+    }
+
+    /// Keeps the directory implicit whose change was queued last.
+    pub fn keep_implicit(&mut self, dir: DfsPath, id: FileId) {
+        self.implicit_dirs.push((dir, id));
     }
 
     /// Sends the queued changes now, as one part of the command.
@@ -169,10 +179,13 @@ impl<'a> Sender<'a> {
                 }
                 Err(error) => {
                     let error = name_lock_below(self.cx, self.client, error).await;
+                    let error = name_retained_below(self.cx, self.client, error).await;
                     self.fail((self.hint)(error))?;
                 }
             }
         }
+        let dirs = std::mem::take(&mut self.implicit_dirs);
+        Box::pin(restore_implicit(self.client, dirs)).await?;
         Ok(unavailable)
     }
 

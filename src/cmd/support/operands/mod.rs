@@ -2,6 +2,8 @@
 
 pub(crate) mod changes;
 pub(crate) mod expand;
+mod implicit;
 pub(crate) mod items;
 pub(crate) mod locks;
 pub(crate) mod remote;
+pub(crate) mod retained;

@@ -36,6 +36,30 @@ pub(super) enum Outcome {
     Retained,
 }
 
+/// Receives a line of text for each version, key `d/` or upload that is due.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Observer(pub Option<fn(&str)>);
+
+impl Observer {
+    /// Returns the function that reports the outcome for one item. `name` is called only if needed.
+    pub fn of(self, name: &dyn Fn() -> String) -> impl FnOnce(&Outcome) + Send + use<> {
+        let target = self.0.map(|print| (print, name()));
+        move |outcome: &Outcome| {
+            let action = match outcome {
+                Outcome::Kept => return,
+                Outcome::Expired => "expire",
+                Outcome::ErasedVersion => "erase",
+                Outcome::ErasedMarker => "erase the marker",
+                Outcome::Aborted => "abort an upload to",
+                Outcome::Retained => "keep the locked",
+            };
+            if let Some((print, name)) = target {
+                print(&format!("{action} {name}"));
+            }
+        }
+    }
+}
+
 impl Report {
     /// Returns each count with its name.
     pub fn counts(&self) -> [(&'static str, u64); 6] {

@@ -2,12 +2,12 @@
 
 use super::action::Actions;
 use super::history::History;
-use super::report::{Outcome, Report};
+use super::report::{Observer, Outcome, Report};
 use crate::bucket::lifecycle::{Lifecycle, Stage};
 use dfs_client::types::{DfsPath, FileVersion};
 use dfs_client::{Client, Code, Error, Reason, Result, ScanEntry, ScanPage, ScanRequest};
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, stream};
+use futures::{FutureExt, StreamExt, TryFutureExt, stream};
 
 /// The versions of one step, and so the most that are deleted after a change of the rules.
 const PAGE_ITEMS: u32 = 500;
@@ -24,6 +24,7 @@ pub struct Run {
     history: History,
     has_uploads: bool,
     report: Report,
+    observer: Observer,
 }
 
 struct PrefixScan {
@@ -57,6 +58,7 @@ impl Run {
             history: History::default(),
             has_uploads: rules.aborts_uploads(),
             report: Report::default(),
+            observer: Observer::default(),
             actions: Actions {
                 client: client.clone(),
                 upload_client: client.clone(),
@@ -90,6 +92,11 @@ impl Run {
     /// Returns what the steps so far have done.
     pub fn report(&self) -> &Report {
         &self.report
+    }
+
+    /// Passes a line to `print` for everything that is due, such as `erase logs/a (version 2)`.
+    pub fn describe_to(&mut self, print: fn(&str)) {
+        self.observer = Observer(Some(print));
     }
 
     /// Lists and aborts uploads with another client.
@@ -178,7 +185,15 @@ impl Run {
                 ScanEntry::Version { file, is_latest } => {
                     candidates.extend(self.history.push(item.key, file, is_latest))
                 }
-                ScanEntry::Marker(attrs) => dirs.push(actions.expire_dir(item.key, attrs).boxed()),
+                ScanEntry::Marker(attrs) => {
+                    let observe = self.observer.of(&|| item.key.clone());
+                    dirs.push(
+                        actions
+                            .expire_dir(item.key, attrs)
+                            .inspect_ok(observe)
+                            .boxed(),
+                    );
+                }
                 ScanEntry::CommonPrefix => {}
             }
         }
@@ -190,7 +205,12 @@ impl Run {
             .into_iter()
             .partition(|it| matches!(it.stage, Stage::Noncurrent(_)));
         for candidates in [old, latest] {
-            let work = Vec::from_iter(candidates.into_iter().map(|it| actions.expire(it).boxed()));
+            let work = Vec::from_iter(candidates.into_iter().map(|it| {
+                let observe = self
+                    .observer
+                    .of(&|| format!("{} (version {})", it.key, it.file.version));
+                actions.expire(it).inspect_ok(observe).boxed()
+            }));
             complete(work, &mut self.report).await?;
         }
         complete(dirs, &mut self.report).await
@@ -203,10 +223,13 @@ impl Run {
             if !actions.is_upload_due(&upload) {
                 return;
             }
+            let key = actions.key_of(upload.path.as_str()).unwrap_or_default();
+            let observe = self.observer.of(&|| key.to_owned());
             if actions.is_dry {
+                observe(&Outcome::Aborted);
                 self.report.add(Ok(Outcome::Aborted));
             } else if due.len() < UPLOADS_MAX {
-                due.push(upload);
+                due.push((upload, observe));
             }
         };
         actions
@@ -217,7 +240,10 @@ impl Run {
         self.refresh().await?;
         let is_full = due.len() == UPLOADS_MAX;
         let aborted = self.report.aborted_uploads;
-        let work = Vec::from_iter(due.into_iter().map(|it| self.actions.abort(it).boxed()));
+        let work = Vec::from_iter(
+            due.into_iter()
+                .map(|(it, observe)| self.actions.abort(it).inspect_ok(observe).boxed()),
+        );
         complete(work, &mut self.report).await?;
         self.has_uploads = is_full && self.report.aborted_uploads > aborted;
         Ok(())
