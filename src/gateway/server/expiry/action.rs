@@ -5,7 +5,9 @@ use super::report::Outcome;
 use crate::bucket::lifecycle::{Due, Lifecycle, Stage, Subject};
 use crate::bucket::tags;
 use dfs_client::types::{Attrs, DfsPath, FileVersion, Kind, ReadLevel, VersionId, Xattrs};
-use dfs_client::{Client, Code, Effect, ExpiryState, LifecycleInfo, MultipartInfo, MultipartRef};
+use dfs_client::{
+    Client, Code, Effect, EntryInfo, ExpiryState, LifecycleInfo, MultipartInfo, MultipartRef,
+};
 use dfs_client::{OpIds, Reason, Result, VersionStep};
 
 const LEVEL: ReadLevel = ReadLevel::Linearizable;
@@ -120,6 +122,11 @@ impl Actions {
         let objects = self.client.objects();
         let now = objects.stat_dir_marker(&self.bucket, &key).await?;
         if now.is_none_or(|now| (now.id, now.xattrs) != (attrs.id, attrs.xattrs)) {
+            return Ok(Outcome::Kept);
+        }
+        // Later keys below it would be neither versioned nor retained.
+        let dir = self.client.fs().stat_without_ranges(&path).await?;
+        if matches!(dir, EntryInfo::Dir(dir) if dir.own_policy().versioning.is_some()) {
             return Ok(Outcome::Kept);
         }
         if !self.is_dry {
