@@ -32,7 +32,7 @@ dfs policy set /archive --ec 4+2 --compress
 dfs policy set /projects --versioning enabled
 
 # Let no user erase a version in its first 30 days
-dfs policy set /records --object-lock --retain-for 30d --retention-mode compliance
+dfs policy set /tax --object-lock --retain-for 30d --retention-mode compliance
 
 # Inherit everything from the parent directory again
 dfs policy set /docs --reset";

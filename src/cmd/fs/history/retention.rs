@@ -23,8 +23,8 @@ const SET_EXAMPLES: &str = "\
 # Keep the current version for a year
 dfs retention set /records/2026.csv --for 365d
 
-# Keep version 2 until a date, even against administrators
-dfs retention set /records/2026.csv --version 2 --until 2040-01-01T00:00:00Z --mode compliance";
+# Keep it until a date, even against administrators
+dfs retention set /records/q1 --until 2040-01-01T00:00:00Z --mode compliance";
 
 const HOLD_EXAMPLES: &str = "\
 # Keep the current version until further notice
