@@ -11,8 +11,9 @@ import pytest
 
 from e2e.harness import until
 
-from .model import Runner
-from .model.workload import WEIGHTS
+from .model import VersionedRunner
+from .model.versioned_runner import SCENARIO_WEIGHTS
+from .model.workload import LOCK_WEIGHTS, VERSIONING_WEIGHTS, WEIGHTS
 
 FIRST_SEED, LAST_SEED = map(int, os.environ.get("MODEL_SEEDS", "1..2").split(".."))
 STEPS = int(os.environ.get("MODEL_STEPS", "2000"))
@@ -22,7 +23,7 @@ STEPS = int(os.environ.get("MODEL_STEPS", "2000"))
 def runner(new_cluster, new_mount, seed):
     with contextlib.ExitStack() as stack:
         stack.callback(os.umask, os.umask(0))
-        yield stack.enter_context(contextlib.closing(Runner(new_cluster(), new_mount, seed)))
+        yield stack.enter_context(contextlib.closing(VersionedRunner(new_cluster(), new_mount, seed)))
 
 
 def deleted_chunks(cluster):
@@ -33,12 +34,19 @@ def deleted_chunks(cluster):
 @pytest.mark.seconds(300)
 @pytest.mark.parametrize("seed", [0])
 def test_short_run(runner):
-    runner.run(400)
-    runner.run_missing_operations()
+    runner.run(300)
+    runner.run_missing_operations([*WEIGHTS, "read_snapshot", "apply_policy", "exceed_quota"])
     runner.compare_contents()
-    print(runner.succeeded)
-    operations = [*WEIGHTS, "read_snapshot", "apply_policy", "exceed_quota"]
-    assert [operation for operation in operations if not runner.succeeded[operation]] == []
+    runner.succeeded.clear()
+    for state in ["enabled", "suspended", "locked"]:
+        runner.set_versioning(state)
+        runner.run(25)
+    runner.run_missing_operations([*VERSIONING_WEIGHTS, *LOCK_WEIGHTS, *SCENARIO_WEIGHTS, "undelete"])
+    runner.set_versioning("retained")
+    runner.run(10)
+    runner.apply_policy()
+    runner.compare_contents()
+    runner.expire_old_versions()
 
 
 @pytest.mark.slow
@@ -50,7 +58,14 @@ def test_long_run(runner):
         runner.run(50)
         return deleted_chunks(runner.cluster) > 0
 
-    runner.run(STEPS)
+    runner.run(STEPS // 2)
+    for state in ["enabled", "suspended", "enabled", "locked", "retained"]:
+        runner.compare_contents()
+        runner.set_versioning(state)
+        runner.restart_node()
+        runner.run(STEPS // 10)
     until(has_deleted_chunks, "garbage collection deletes a chunk", seconds=400)
+    runner.compare_contents()
+    runner.expire_old_versions()
     runner.compare_contents()
     print(runner.succeeded)

@@ -8,12 +8,27 @@ import errno
 import json
 import os
 from urllib.parse import urlencode
+from xml.etree import ElementTree
 
 from botocore.exceptions import ClientError
 
 from e2e.harness import RENAME_EXCHANGE, RENAME_NOREPLACE, opened, renameat2, versions
 
 from .tree import Rejected
+from .versioned_tree import YEARS
+
+
+def _date(year):
+    return f"{year}-01-01T00:00:00Z"
+
+
+def _described(version):
+    """Returns an item of `list_versions`."""
+    if retention := version["retention"]:
+        year = int(retention["until"][:4])
+        retention = (retention["mode"], year if year in YEARS else 0)
+    size = version["size"] if version["kind"] == "file" else None
+    return size, version["owner"], int(version["mode"], 8), retention, version["legal_hold"]
 
 
 class Interface:
@@ -68,7 +83,7 @@ class Cli(Interface):
         return self._run("cat", "--range", f"{offset}-{offset + length - 1}", path)
 
     def read_previous(self, path):
-        return self._run("cat", "--version", self._version(path, 1)["version"], path)
+        return self.read_version(path, 1)
 
     def list(self, path):
         return [entry["name"] for entry in json.loads(self._run("ls", path))["entries"]]
@@ -135,6 +150,32 @@ class Cli(Interface):
     def remove_snapshot(self, path, name):
         self._run("snapshot", "rm", "--yes", path, name)
 
+    def _run_on_version(self, path, age, *command, bypass=False):
+        flags = ["--bypass-governance"] if bypass else []
+        return self._run(*command, *flags, "--version", self._version(path, age)["version"], path)
+
+    def list_versions(self, path):
+        return [*map(_described, json.loads(self._run("versions", path))["versions"])]
+
+    def read_version(self, path, age):
+        return self._run_on_version(path, age, "cat")
+
+    def erase(self, path, age, bypass):
+        self._run_on_version(path, age, "rm", bypass=bypass)
+
+    def purge(self, path):
+        self._run("rm", "--purge", path)
+
+    def retain(self, path, age, mode, year, bypass):
+        command = ["retention", "set", "--mode", mode, "--until", _date(year)]
+        self._run_on_version(path, age, *command, bypass=bypass)
+
+    def hold(self, path, age):
+        self._run_on_version(path, age, "retention", "hold")
+
+    def release(self, path, age):
+        self._run_on_version(path, age, "retention", "release")
+
 
 class Http(Interface):
     def __init__(self, cluster, bucket, user, key, node):
@@ -162,8 +203,7 @@ class Http(Interface):
         return self._send("GET", f"files{self.remote(path)}", headers=headers).body
 
     def read_previous(self, path):
-        version = self._version(path, 1)["version"]
-        return self._send("GET", f"files{self.remote(path)}?version={version}").body
+        return self.read_version(path, 1)
 
     def list(self, path):
         listing = self._send("GET", f"dirs{self.remote(path)}").json()
@@ -232,6 +272,34 @@ class Http(Interface):
     def remove_snapshot(self, path, name):
         self._send("DELETE", f"snapshots{self.remote(path)}?name={name}")
 
+    def _at(self, path, age, bypass=False):
+        flag = "&bypass_governance=true" if bypass else ""
+        return f"{self.remote(path)}?version={self._version(path, age)['version']}{flag}"
+
+    def list_versions(self, path):
+        return [*map(_described, self._send("GET", f"versions{self.remote(path)}").json()["versions"])]
+
+    def read_version(self, path, age):
+        return self._send("GET", f"files{self._at(path, age)}").body
+
+    def erase(self, path, age, bypass):
+        self._send("DELETE", f"versions{self._at(path, age, bypass)}")
+
+    def purge(self, path):
+        self._send("DELETE", f"files{self.remote(path)}?purge=true")
+
+    def purge_tree(self, path):
+        self._send("DELETE", f"dirs{self.remote(path)}?recursive=true&purge=true")
+
+    def retain(self, path, age, mode, year, bypass):
+        self._send("PUT", f"retention{self._at(path, age, bypass)}", {"mode": mode, "until": _date(year)})
+
+    def hold(self, path, age):
+        self._send("PUT", f"legal-hold{self._at(path, age)}")
+
+    def release(self, path, age):
+        self._send("DELETE", f"legal-hold{self._at(path, age)}")
+
 
 class S3(Interface):
     _CODES = {
@@ -290,6 +358,42 @@ class S3(Interface):
     def rename_over(self, source, target):
         self._send("rename_object", target, RenameSource="/".join((self.bucket, *source)))
 
+    delete_object = remove
+
+    def all_versions(self, prefix):
+        """Yields the fields of each version and marker, as the administrator. boto3 loses their order."""
+        query = {"versions": "", "prefix": "/".join(prefix), "max-keys": 7}
+        while True:
+            response = self.cluster.raw("GET", f"/{self.bucket}?{urlencode(query)}")
+            assert response.status == 200, response
+            page = ElementTree.fromstring(response.body)
+            for item in page.iterfind("*[{*}VersionId]"):
+                yield {field.tag.rpartition("}")[2]: field.text for field in item}
+            if page.findtext("{*}IsTruncated") == "false":
+                return
+            query["key-marker"] = page.findtext("{*}NextKeyMarker")
+            query["version-id-marker"] = page.findtext("{*}NextVersionIdMarker", "")
+
+    def _send_on_version(self, method, path, age, **fields):
+        return self._send(method, path, VersionId=[*self.all_versions(path)][age]["VersionId"], **fields)
+
+    def read_version(self, path, age):
+        return self._send_on_version("get_object", path, age)["Body"].read()
+
+    def erase(self, path, age, bypass):
+        self._send_on_version("delete_object", path, age, BypassGovernanceRetention=bypass)
+
+    def retain(self, path, age, mode, year, bypass):
+        retention = {"Mode": mode.upper(), "RetainUntilDate": _date(year)}
+        fields = {"Retention": retention, "BypassGovernanceRetention": bypass}
+        self._send_on_version("put_object_retention", path, age, **fields)
+
+    def hold(self, path, age):
+        self._send_on_version("put_object_legal_hold", path, age, LegalHold={"Status": "ON"})
+
+    def release(self, path, age):
+        self._send_on_version("put_object_legal_hold", path, age, LegalHold={"Status": "OFF"})
+
 
 class Fuse(Interface):
     _CODES = {
@@ -298,6 +402,7 @@ class Fuse(Interface):
         errno.ENOENT: "not_found",
         errno.EEXIST: "exists",
         errno.ENOTEMPTY: "not_empty",
+        errno.EXDEV: "conflict",
         errno.EDQUOT: "quota_exceeded",
     }
 

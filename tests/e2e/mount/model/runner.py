@@ -84,6 +84,7 @@ class Runner:
         self.rng = random.Random(seed)
         self.tree = Tree()
         self.workload = Workload(self.tree, self.rng)
+        self.weights = WEIGHTS | SCENARIO_WEIGHTS
         self.succeeded = collections.Counter()  # By operation.
         self.snapshot_attempts = collections.Counter()  # By user.
         self.open_files = collections.deque()  # Descriptors.
@@ -94,7 +95,8 @@ class Runner:
         cluster.dfs("chmod", "777", self.root)
         cluster.dfs("policy", "set", "/", "--chunk-size", CHUNK_BYTES)
         self.admin = Http(cluster, self.bucket, ADMIN, cluster.admin_key, 0)
-        self.interfaces = [self.admin, S3(cluster, self.bucket, ADMIN, cluster.admin_key, 1)]
+        self.admin_s3 = S3(cluster, self.bucket, ADMIN, cluster.admin_key, 1)
+        self.interfaces = [self.admin, self.admin_s3]
         for node, user in enumerate([ANN, BOB, EVE]):
             self._add_user(user, node)
         self.mounts = [
@@ -142,23 +144,26 @@ class Runner:
         assert self.cluster.api("POST", "/v1/batch", {"operations": copies}).status == 200
 
     def run(self, steps):
-        weights = WEIGHTS | SCENARIO_WEIGHTS
         for step in range(1, steps + 1):
-            [name] = self.rng.choices(list(weights), list(weights.values()))
-            with contextlib.suppress(NoCandidate):
-                if name in WEIGHTS:
-                    self._run_operation(name)
-                else:
-                    getattr(self, name)()
+            [name] = self.rng.choices(list(self.weights), list(self.weights.values()))
+            self._step(name)
             if step % STEPS_PER_COMPARISON == 0:
                 self.compare_entries()
 
-    def run_missing_operations(self):
+    def _step(self, name):
+        with contextlib.suppress(NoCandidate):
+            if hasattr(self.workload, name):
+                self._run_operation(name, *getattr(self.workload, name)())
+            else:
+                getattr(self, name)()
+
+    def run_missing_operations(self, operations):
         """Tries each operation that has never succeeded some more, so that no seed has to be lucky."""
-        for operation in ATTEMPTS_MAX * [*WEIGHTS]:
+        for operation in ATTEMPTS_MAX * [*operations]:
             if not self.succeeded[operation]:
-                with contextlib.suppress(NoCandidate):
-                    self._run_operation(operation)
+                self._step(operation)
+        print(self.succeeded)
+        assert [operation for operation in operations if not self.succeeded[operation]] == []
 
     def close(self):
         while self.open_files:
@@ -167,11 +172,10 @@ class Runner:
     def _supporting(self, operation):
         return [interface for interface in self.interfaces if hasattr(interface, operation)]
 
-    def _run_operation(self, operation):
-        args = getattr(self.workload, operation)()
+    def _run_operation(self, operation, *args):
         interface = self.rng.choice(self._supporting(operation))
-        # For other users, these two depend on shard boundaries; see docs/design/security/permissions.md.
-        if operation in ("remove_tree", "undelete") and args[0][-1] in DIRECTORY_NAMES:
+        # For other users, these depend on shard boundaries; see docs/design/security/permissions.md.
+        if operation in ("remove_tree", "purge_tree", "undelete") and args[0][-1] in DIRECTORY_NAMES:
             interface = self.admin
         # Most users would be denied.
         if operation in ("create_snapshot", "remove_snapshot") and self.rng.random() < 0.6:
@@ -189,8 +193,11 @@ class Runner:
         if ctime:
             assert self._ctime(args[1]) > ctime, "a rename must set the ctime"
         for path in (arg for arg in args if isinstance(arg, tuple)):
-            read = "list" if not path or path[-1] in DIRECTORY_NAMES else "read"
-            self.check(self.rng.choice(self._supporting(read)), read, path)
+            self._read_back(path)
+
+    def _read_back(self, path):
+        read = "list" if not path or path[-1] in DIRECTORY_NAMES else "read"
+        self.check(self.rng.choice(self._supporting(read)), read, path)
 
     def _ctime(self, path):
         return self.cluster.api("GET", f"/v1/entries{self.admin.remote(path)}").json()["ctime"]
@@ -199,6 +206,8 @@ class Runner:
         """Runs the operation on both sides, and returns its result or its `Rejected`."""
         expected = _outcome(getattr(self.tree, operation), interface.user, *args)
         print(f"{interface}: {operation} {' '.join(map(_brief, args))} -> {_brief(expected)}")
+        if isinstance(expected, Rejected) and isinstance(interface, (S3, Fuse)):
+            expected = Rejected(*("denied" if code == "retained" else code for code in expected.args))
         actual = None
 
         def is_final():
@@ -252,7 +261,7 @@ class Runner:
                 data = self.workload.content()
                 os.pwrite(writer, data, offset)
                 os.fsync(writer)
-                self.tree.write_at(ADMIN, path, offset, data)
+                self.tree.write_at(self.mounts[fds.index(writer)].user, path, offset, data)
                 os.fsync(reader)
                 assert os.pread(reader, len(file.data) + 1, 0) == file.data, "stale bytes after fsync"
 
@@ -374,7 +383,9 @@ class Runner:
         print("policy apply")
         command = ["policy", "apply", "--compress", self.root]
         self.succeeded["apply_policy"] += self.cluster.json(*command)["rewritten"]
-        assert self.cluster.json(*command)["unchanged"] == len(self._files())
+        again, files = self.cluster.json(*command), self._files().values()
+        assert again["unchanged"] + again["skipped"] == len(files)
+        assert again["skipped"] <= sum(file.is_locked() for file in files)
 
     def collect_garbage(self):
         """Purges the trash, and deletes the chunks that have been unused for a minute."""
@@ -445,13 +456,14 @@ class Runner:
     def compare_contents(self):
         """Reads every version of every file and every snapshot, and runs `dfs fsck`."""
         self._finish_shard_change()
-        for path, file in self._files().items():
+        for path, file in self.tree.root.histories():
             remote = self.admin.remote(path)
             stored = [
                 self.cluster.api("GET", f"/v1/files{remote}?version={version['version']}").body
-                for version in reversed(versions(self.cluster, remote))
+                for version in versions(self.cluster, remote)
+                if version["kind"] == "file"
             ]
-            expected = [data for data, _ in file.history] + [file.data]
+            expected = [version.data for version in file.versions() if version.data]
             assert list(map(_brief, stored)) == list(map(_brief, expected)), remote
         for path, _ in self.tree.root.all_snapshots():
             self._compare_snapshot(path)

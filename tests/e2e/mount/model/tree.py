@@ -4,7 +4,7 @@ It knows nothing of shards, chunks or caches, because no result may depend on th
 tuple of names below the root. An operation either raises `Rejected` and changes nothing, or succeeds.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 
 READ, WRITE, SEARCH = 0o4, 0o2, 0o1
@@ -40,12 +40,22 @@ class Entry:
 
 @dataclass(eq=False)
 class File(Entry):
-    data: bytes
-    history: list = field(default_factory=list)  # (data, mode) of old versions, oldest first.
+    """One version. The latest of a name holds the others."""
 
-    def commit(self, data):
-        self.history.append((self.data, self.mode))
-        self.data = data
+    data: bytes  # None for a delete marker.
+    author: User = None
+    history: list = field(default_factory=list)  # The old versions, oldest first.
+    id: object = field(default_factory=object)  # A file that is created after a marker has a new one.
+    is_null: bool = True  # Whether S3 calls it `null`.
+    retention: tuple = None  # The mode and the year of its end.
+    is_held: bool = False
+
+    def is_locked(self):
+        return bool(self.retention) or self.is_held
+
+    def versions(self):
+        """Returns them newest first, so that the index is the age."""
+        return [self, *reversed(self.history)]
 
     def frozen(self):
         return File(self.owner, self.mode, self.data)
@@ -56,6 +66,7 @@ class Directory(Entry):
     entries: dict = field(default_factory=dict)
     trash: list = field(default_factory=list)  # (name, entry, user who removed it), oldest first.
     snapshots: dict = field(default_factory=dict)  # `Snapshot` by name, oldest first.
+    markers: dict = field(default_factory=dict)  # The latest version of each removed name, with versioning.
     has_quota: bool = False
 
     def frozen(self):
@@ -79,6 +90,14 @@ class Directory(Entry):
             else:
                 yield (*path, name), entry
 
+    def histories(self):
+        """Yields the path and latest version of each file below, also of those with a delete marker."""
+        for path, entry in self.walk():
+            if isinstance(entry, File):
+                yield path, entry
+            else:
+                yield from (((*path, name), marker) for name, marker in sorted(entry.markers.items()))
+
     def may_purge(self, user, entry):
         return self.is_owned_by(user) or entry.is_owned_by(user)
 
@@ -95,12 +114,12 @@ class Snapshot:
     root: Directory
 
 
-def _reject_if(**conditions):
+def reject_if(**conditions):
     if codes := [code for code, applies in conditions.items() if applies]:
         raise Rejected(*codes)
 
 
-def _check_all(*checks):
+def check_all(*checks):
     """Returns the results of the functions, or raises the codes of all that are rejected."""
     results = []
     codes = []
@@ -136,33 +155,37 @@ class Tree:
     def lookup(self, user, path, access=0):
         entry = self.root
         for name in path:
-            _reject_if(denied=not entry.allows(user, SEARCH))
+            reject_if(denied=not entry.allows(user, SEARCH))
             if name == SNAPSHOTS:
                 roots = {name: snapshot.root for name, snapshot in entry.snapshots.items()}
                 entry = Directory(entry.owner, entry.mode, roots)
                 continue
-            _reject_if(not_found=name not in entry.entries)
+            reject_if(not_found=name not in entry.entries)
             entry = entry.entries[name]
-        _reject_if(denied=not entry.allows(user, access))
+        reject_if(denied=not entry.allows(user, access))
         return entry
 
     def _parent_to_create(self, user, path):
         parent = self.lookup(user, path[:-1], SEARCH)
-        _reject_if(exists=path[-1] in parent.entries, denied=not parent.allows(user, WRITE))
+        reject_if(exists=path[-1] in parent.entries, denied=not parent.allows(user, WRITE))
         return parent
 
     def _parent_to_remove(self, user, path):
         parent = self.lookup(user, path[:-1], SEARCH)
         entry = parent.entries.get(path[-1])
-        _reject_if(not_found=not entry, denied=not parent.may_remove(user, entry or parent))
+        reject_if(not_found=not entry, denied=not parent.may_remove(user, entry or parent))
         return parent
 
     def _parent_to_move(self, user, source, target):
         parent = self._parent_to_remove(user, source)
         entry = parent.entries[source[-1]]
         if isinstance(entry, Directory) and source[:-1] != target[:-1]:
-            _reject_if(denied=not entry.allows(user, WRITE))
+            reject_if(denied=not entry.allows(user, WRITE))
         return parent
+
+    def _commit(self, user, file, data):
+        file.history.append(replace(file, history=[], is_null=False))
+        file.data, file.author = data, user
 
     # --- Reads ---
 
@@ -174,10 +197,9 @@ class Tree:
 
     def read_previous(self, user, path):
         """Reads the version before the current one."""
-        file = self.lookup(user, path, READ)
-        data, mode = file.history[-1]
-        _reject_if(denied=not Entry(file.owner, mode).allows(user, READ))
-        return data
+        previous = self.lookup(user, path, READ).history[-1]
+        reject_if(denied=not previous.allows(user, READ))
+        return previous.data
 
     def list(self, user, path):
         return sorted(self.lookup(user, path, READ).entries)
@@ -199,35 +221,36 @@ class Tree:
     # --- Content ---
 
     def create(self, user, path, data, mode):
-        self._parent_to_create(user, path).entries[path[-1]] = File(user, mode, data)
+        self._parent_to_create(user, path).entries[path[-1]] = File(user, mode, data, user)
 
     def create_object(self, user, path, data):
         # A multipart upload starts like an overwrite; only its completion has the condition.
         taken = self.lookup(user, path[:-1], SEARCH).entries.get(path[-1])
-        parent, _ = _check_all(
+        parent, _ = check_all(
             lambda: self._parent_to_create(user, path),
-            lambda: _reject_if(denied=taken and not taken.allows(user, WRITE)),
+            lambda: reject_if(denied=taken and not taken.allows(user, WRITE)),
         )
         inherited = 0 if parent.mode & STICKY else parent.mode & 0o666
         self.create(user, path, data, 0o644 | inherited)
 
     def overwrite(self, user, path, data):
-        self.lookup(user, path, WRITE).commit(data)
+        self._commit(user, self.lookup(user, path, WRITE), data)
 
     def append(self, user, path, data):
         file = self.lookup(user, path, WRITE)
-        file.commit(file.data + data)
+        self._commit(user, file, file.data + data)
 
     def write_at(self, user, path, offset, data):
         file = self.lookup(user, path, WRITE)
-        file.commit(file.data[:offset].ljust(offset, b"\0") + data + file.data[offset + len(data) :])
+        before = file.data[:offset].ljust(offset, b"\0")
+        self._commit(user, file, before + data + file.data[offset + len(data) :])
 
     def truncate(self, user, path, size):
         file = self.lookup(user, path, WRITE)
-        file.commit(file.data[:size].ljust(size, b"\0"))
+        self._commit(user, file, file.data[:size].ljust(size, b"\0"))
 
     def copy(self, user, source, target):
-        file, _ = _check_all(
+        file, _ = check_all(
             lambda: self.lookup(user, source, READ), lambda: self._parent_to_create(user, target)
         )
         self.create(user, target, file.data, file.mode)
@@ -239,9 +262,10 @@ class Tree:
         """Erases the current version of a file that has an older one."""
         parent = self._parent_to_remove(user, path)
         file = parent.entries[path[-1]]
-        _reject_if(denied=not parent.may_purge(user, file) or not file.allows(user, READ))
-        file.data, mode = file.history.pop()
-        file.mode &= mode
+        reject_if(denied=not parent.may_purge(user, file) or not file.allows(user, READ))
+        previous = file.history.pop()
+        file.data, file.author = previous.data, previous.author
+        file.mode &= previous.mode
 
     # --- Names and attributes ---
 
@@ -250,7 +274,7 @@ class Tree:
 
     def chmod(self, user, path, mode):
         entry = self.lookup(user, path)
-        _reject_if(denied=not entry.is_owned_by(user))
+        reject_if(denied=not entry.is_owned_by(user))
         entry.mode = mode
 
     def remove(self, user, path):
@@ -258,14 +282,15 @@ class Tree:
 
     def remove_tree(self, user, path):
         """The workload removes a tree only as the administrator, for whom that is one step."""
-        _reject_if(not_empty=any(self.lookup(user, path).all_snapshots()))
+        reject_if(not_empty=any(self.lookup(user, path).all_snapshots()))
         self.remove(user, path)
 
     def rmdir(self, user, path):
-        _check_all(
+        check_all(
             lambda: self._parent_to_remove(user, path),
-            lambda: _reject_if(not_empty=self.lookup(user, path).entries),
-            lambda: _reject_if(not_empty=self.lookup(user, path).snapshots),
+            lambda: reject_if(not_empty=self.lookup(user, path).entries),
+            lambda: reject_if(not_empty=self.lookup(user, path).snapshots),
+            lambda: reject_if(not_empty=self.lookup(user, path).markers),
         )
         self.remove(user, path)
 
@@ -277,16 +302,14 @@ class Tree:
             for name, entry, remover in trash
             if name == path[-1] and (user == remover or entry.is_owned_by(user))
         ]
-        parent, _ = _check_all(
-            lambda: self._parent_to_create(user, path), lambda: _reject_if(denied=not rows)
-        )
+        parent, _ = check_all(lambda: self._parent_to_create(user, path), lambda: reject_if(denied=not rows))
         trash.remove(rows[-1])
         name, entry, _ = rows[-1]
         parent.entries[name] = entry
 
     def rename(self, user, source, target):
         """Renames to a name that must be free."""
-        old, new = _check_all(
+        old, new = check_all(
             lambda: self._parent_to_move(user, source, target),
             lambda: self._parent_to_create(user, target),
         )
@@ -294,7 +317,7 @@ class Tree:
 
     def rename_over(self, user, source, target):
         """Renames a file over another file."""
-        old, new = _check_all(
+        old, new = check_all(
             lambda: self._parent_to_move(user, source, target),
             lambda: self._parent_to_remove(user, target),
         )
@@ -302,7 +325,7 @@ class Tree:
         new.entries[target[-1]] = old.entries.pop(source[-1])
 
     def exchange(self, user, first, second):
-        a, b = _check_all(
+        a, b = check_all(
             lambda: self._parent_to_move(user, first, second),
             lambda: self._parent_to_move(user, second, first),
         )
@@ -310,7 +333,7 @@ class Tree:
 
     def create_batch(self, user, paths, data):
         """Creates all of the files, or none."""
-        _check_all(*(lambda path=path: self._parent_to_create(user, path) for path in paths))
+        check_all(*(lambda path=path: self._parent_to_create(user, path) for path in paths))
         for path in paths:
             self.create(user, path, data, 0o666)
 
@@ -323,11 +346,11 @@ class Tree:
 
     def create_snapshot(self, user, path, name):
         directory = self.lookup(user, path)
-        _reject_if(denied=not directory.is_owned_by(user), exists=name in directory.snapshots)
+        reject_if(denied=not directory.is_owned_by(user), exists=name in directory.snapshots)
         directory.snapshots[name] = Snapshot(user, directory.frozen())
 
     def remove_snapshot(self, user, path, name):
         directory = self.lookup(user, path)
         is_protected = directory.snapshots[name].author == ADMIN and user != ADMIN
-        _reject_if(denied=not directory.is_owned_by(user) or is_protected)
+        reject_if(denied=not directory.is_owned_by(user) or is_protected)
         del directory.snapshots[name]

@@ -3,6 +3,7 @@
 from e2e.harness import random_bytes
 
 from .tree import Directory, File
+from .versioned_tree import YEARS
 
 CHUNK_BYTES = 64 << 10
 # All large contents are made of these chunks, so that files and users share them.
@@ -46,6 +47,8 @@ WEIGHTS = {
     "create_snapshot": 5,
     "remove_snapshot": 3,
 }
+VERSIONING_WEIGHTS = {"read_version": 8, "delete_object": 6, "erase": 12, "purge": 4, "purge_tree": 1}
+LOCK_WEIGHTS = {"retain": 12, "hold": 5, "release": 6}
 
 
 class NoCandidate(Exception):
@@ -202,3 +205,48 @@ class Workload:
         if _is_within(first, second) or _is_within(second, first):
             raise NoCandidate
         return [first, second]
+
+
+class VersionedWorkload(Workload):
+    def version(self, accepts=lambda version: True):
+        """Returns the path and age of a version or delete marker."""
+        names = self.tree.root.histories()
+        return self.choose([[p, age] for p, f in names for age, it in enumerate(f.versions()) if accepts(it)])
+
+    def read_version(self):
+        return self.version(lambda version: version.data)
+
+    hold = read_version
+
+    def restore_previous(self):
+        return [self.existing(File, lambda _, file: file.history and file.history[-1].data)[0]]
+
+    def delete_object(self):
+        return [self.choose([self._file(), self._name(File)])]
+
+    def remove_tree(self):
+        """Avoids snapshots, at which the removal would stop halfway."""
+        return [self.existing(Directory, lambda _, entry: not any(entry.all_snapshots()))[0]]
+
+    def undelete(self):
+        if self.rng.random() < 0.2:
+            return super().undelete()
+        return [self.choose([path for path, latest in self.tree.root.histories() if not latest.data])]
+
+    def erase(self):
+        return [*self.version(), self.choose([False, True])]
+
+    def purge(self):
+        return self.version()[:1]
+
+    purge_tree = Workload.remove_tree
+
+    def retain(self):
+        return [*self.read_version(), *self.retention()]
+
+    def retention(self):
+        """Returns a mode, a year, and whether to bypass governance mode."""
+        return [*map(self.choose, [["governance", "governance", "compliance"], YEARS, [False, True]])]
+
+    def release(self):
+        return self.version(lambda version: version.is_held)

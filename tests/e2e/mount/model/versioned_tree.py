@@ -1,0 +1,221 @@
+"""The reference model once its root has versioning, with the rules of docs/design/metadata/versioning.md.
+
+A version is named by its path and its age; the latest has age 0. No retention ends during a run.
+"""
+
+from dataclasses import replace
+
+from .tree import ADMIN, READ, SEARCH, WRITE, Directory, File, Tree, check_all, reject_if
+
+# When retentions end. The default retention ends earlier, and has the year 0.
+YEARS = [2090, 2091]
+
+
+def _has_lock(entry):
+    files = [entry] if isinstance(entry, File) else [file for _, file in entry.histories()]
+    return any(version.is_locked() for file in files for version in file.versions())
+
+
+def _may_read(user, versions, version):
+    guard = next(it for it in versions if it.id is version.id)
+    return version.allows(user, READ) and guard.allows(user, READ)
+
+
+class VersionedTree(Tree):
+    def __init__(self, root, state):
+        self.root = root
+        self.state = state  # "enabled", "suspended", "locked", or "retained" with a default retention.
+
+    def _parent(self, path):
+        return self.lookup(ADMIN, path[:-1])
+
+    def _versions(self, user, path, parent_access=0):
+        parent = self.lookup(user, path[:-1], SEARCH | parent_access)
+        latest = parent.entries.get(path[-1]) or parent.markers.get(path[-1])
+        return latest.versions() if latest else []
+
+    def _store(self, path, versions):
+        parent, name = self._parent(path), path[-1]
+        parent.entries.pop(name, None)
+        parent.markers.pop(name, None)
+        if versions:
+            latest = versions[0]
+            latest.history = versions[:0:-1]
+            (parent.entries if latest.data else parent.markers)[name] = latest
+
+    def _may_erase(self, user, path, *versions):
+        owns_all = all(it.owner == user or (not it.data and it.author == user) for it in versions)
+        return owns_all or self.root.is_owned_by(user) or self._parent(path).is_owned_by(user)
+
+    def _push(self, user, path, new, older, replaces_null=True):
+        new.author, new.is_held = user, False
+        new.retention = ("governance", 0) if new.data and self.state == "retained" else None
+        new.is_null = replaces_null and self.state == "suspended"
+        for null in [it for it in older if it.is_null and new.is_null]:
+            null.is_null = False
+            if null.author == user or self._may_erase(user, path, null):
+                older.remove(null)
+        self._store(path, [new, *older])
+
+    def _add_marker(self, user, path, replaces_null=False):
+        older = self._versions(user, path)
+        marker = replace(older[0], data=None) if older else File(user, 0o644, None)
+        self._push(user, path, marker, older, replaces_null)
+
+    # --- Reads and writes ---
+
+    def list_versions(self, user, path):
+        versions = self._versions(user, path)
+        reject_if(not_found=not versions)
+        reject_if(denied=not any(_may_read(user, versions, it) for it in versions))
+        return [
+            (it.data and len(it.data), it.owner.name, it.mode, it.retention, it.is_held) for it in versions
+        ]
+
+    def read_version(self, user, path, age):
+        versions = self._versions(user, path)
+        reject_if(denied=not _may_read(user, versions, versions[age]))
+        return versions[age].data
+
+    def read_previous(self, user, path):
+        return self.read_version(user, path, 1)
+
+    def _commit(self, user, file, data):
+        path = next(path for path, entry in self.root.walk() if entry is file)
+        older = replace(file).versions()
+        file.data = data
+        self._push(user, path, file, older)
+
+    def create(self, user, path, data, mode, owner=None):
+        self._parent_to_create(user, path)
+        self._push(user, path, File(owner or user, mode, data), self._versions(user, path))
+
+    # --- Removals ---
+
+    def remove(self, user, path):
+        if isinstance(self._parent_to_remove(user, path).entries[path[-1]], File):
+            self._add_marker(user, path)
+        else:
+            super().remove(user, path)
+
+    def _versions_to_remove(self, user, path):
+        versions = self._versions(user, path, WRITE)
+        reject_if(denied=versions and not self._parent(path).may_remove(user, versions[0]))
+        return versions
+
+    def delete_object(self, user, path):
+        self._versions_to_remove(user, path)
+        self._add_marker(user, path, replaces_null=True)
+
+    def remove_tree(self, user, path):
+        for below, entry in reversed([*self.lookup(user, path).walk(path)]):
+            if isinstance(entry, File) or not (entry.entries or entry.markers):
+                self.remove(user, below)
+
+    def undelete(self, user, path):
+        parent, versions = self._parent_to_create(user, path), self._versions(user, path)
+        file = next((it for it in versions if it.data), None)
+        if not file:
+            reject_if(not_found=all(name != path[-1] for name, _, _ in parent.trash))
+            # A file from the trash cannot take a name that has markers.
+            reject_if(conflict=versions, denied=versions and user != ADMIN)
+            super().undelete(user, path)
+            return
+        markers = versions[: versions.index(file)]
+        reject_if(denied=not self._may_erase(user, path, *markers))
+        file.mode &= next(it for it in versions if it.id is file.id).mode
+        self._store(path, versions[len(markers) :])
+
+    def erase(self, user, path, age, bypass):
+        versions = self._versions(user, path, WRITE)
+        erased = versions.pop(age)
+        reject_if(denied=not self._may_erase(user, path, erased))
+        reject_if(retained=erased.is_held)
+        self._check_retention_can_end(user, erased, bypass)
+        if age == 0 and versions and versions[0].data and versions[0].id is erased.id:
+            versions[0].mode &= erased.mode
+        self._store(path, versions)
+
+    def purge(self, user, path):
+        versions = self._versions_to_remove(user, path)
+        reject_if(denied=not self._may_erase(user, path, *versions), retained=_has_lock(versions[0]))
+        self._store(path, [])
+
+    def purge_tree(self, user, path):
+        directory = self.lookup(user, path)
+        reject_if(not_empty=any(directory.all_snapshots()), retained=_has_lock(directory))
+        del self._parent(path).entries[path[-1]]
+
+    # --- Renames ---
+
+    def _exposes_versions(self, user, source, target):
+        """Returns whether the source is a file that must be copied to get into the target's directory."""
+        entry = self.lookup(user, source)
+        if isinstance(entry, Directory) or source[:-1] == target[:-1]:
+            return False
+        return not self._may_erase(user, source, *entry.versions())
+
+    def _move(self, user, source, target, check_target):
+        def must_copy():
+            entry = self.lookup(user, source)
+            reject_if(retained=_has_lock(entry))
+            is_copy = isinstance(entry, File) and (
+                self._exposes_versions(user, source, target) or self._versions(user, target)
+            )
+            reject_if(denied=is_copy and not entry.allows(user, READ))
+            return is_copy
+
+        old, new, is_copy = check_all(
+            lambda: self._parent_to_move(user, source, target), lambda: check_target(user, target), must_copy
+        )
+        if not is_copy:
+            new.entries[target[-1]] = old.entries.pop(source[-1])
+            return
+        file = old.entries[source[-1]]
+        self._add_marker(user, source)
+        if target[-1] in new.entries:
+            self._add_marker(user, target)
+        self.create(user, target, file.data, file.mode, file.owner if user == ADMIN else user)
+
+    def rename(self, user, source, target):
+        self._move(user, source, target, self._parent_to_create)
+
+    def rename_over(self, user, source, target):
+        self._move(user, source, target, self._parent_to_remove)
+
+    def exchange(self, user, first, second):
+        def check(source, target):
+            check_all(
+                lambda: self._parent_to_move(user, source, target),
+                lambda: reject_if(retained=_has_lock(self.lookup(user, source))),
+                lambda: reject_if(conflict=self._exposes_versions(user, source, target)),
+            )
+
+        check_all(lambda: check(first, second), lambda: check(second, first))
+        super().exchange(user, first, second)
+
+    # --- Object Lock ---
+
+    def _check_retention_can_end(self, user, version, bypass):
+        if version.retention:
+            reject_if(retained=not bypass or version.retention[0] == "compliance")
+            reject_if(denied=not self.root.is_owned_by(user))
+
+    def _lockable(self, user, path, age):
+        version = self._versions(user, path)[age]
+        may_lock = version.owner == user and self._parent(path).allows(user, WRITE)
+        reject_if(denied=not may_lock and not self.root.is_owned_by(user))
+        return version
+
+    def retain(self, user, path, age, mode, year, bypass):
+        version = self._lockable(user, path, age)
+        if version.retention and (mode != version.retention[0] or year < version.retention[1]):
+            self._check_retention_can_end(user, version, bypass)
+        version.retention = (mode, year)
+
+    def hold(self, user, path, age):
+        self._lockable(user, path, age).is_held = True
+
+    def release(self, user, path, age):
+        reject_if(denied=not self.root.is_owned_by(user))
+        self._lockable(user, path, age).is_held = False
