@@ -157,7 +157,10 @@ def test_well_formed_requests_in_any_order_get_no_server_error(new_cluster):
         ("POST", "batch", [""]),
     ]
     weights = [{"PUT": 3, "DELETE": 1}.get(method, 2) for method, _, _ in requests[:-3]] + [0.3, 3, 5]
-    for _ in range(1_500):
+    kinds = {(method, resource) for method, resource, _ in requests}
+    for sent in range(15_000):
+        if sent >= 1_500 and succeeded == kinds:
+            break
         [(method, resource, queries)] = rng.choices(requests, weights)
         target, body = f"/v1/{resource}{rng.choice(paths)}?{rng.choice(queries)}", b""
         if resource == "batch":
@@ -174,4 +177,4 @@ def test_well_formed_requests_in_any_order_get_no_server_error(new_cluster):
             if method != "GET":
                 etags.append(response.json().get("etag", etags[-1]))
                 tokens += filter(None, [response.json().get("token")])
-    assert succeeded == {(method, resource) for method, resource, _ in requests}
+    assert succeeded == kinds
