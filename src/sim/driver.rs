@@ -99,11 +99,6 @@ pub fn run(seed: u64, size: Size) -> Report {
         // Slower than a round trip, so that a response sent before its sync reaches the client.
         config.sync_latency = SLOW_SYNC;
     }
-    if schedule.has_splits() && schedule.has(FaultKind::Quiet) {
-        // Such a run is long, and reaches a hundred shards. With a few entries of each in the retained
-        // segments, their logs would be purged without pause, and heartbeats would wait for that.
-        config.segment_bytes = 256 << 10;
-    }
     // Shorter than one attempt, or long enough for several.
     let client_timeout = Duration::from_secs([2, 5, 15, 35][rng.random_range(0..4)]);
     let cluster = SimCluster::new(&config);

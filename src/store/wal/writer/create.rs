@@ -13,6 +13,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+/// A segment is at least this many times as long as its checkpoint. One that the checkpoint of many
+/// groups nearly filled would take a single append, and every append would wait for a new segment.
+const CHECKPOINT_FACTOR: u64 = 4;
+
 /// The segment that receives appends.
 pub(crate) struct ActiveSegment {
     pub number: u64,
@@ -58,7 +62,9 @@ pub(crate) async fn create_segment(
         .iter()
         .fold(format::RECORDS_OFFSET, |end, copy| end + copy.bytes);
     let default_bytes = shared.options.segment_bytes;
-    let length = default_bytes.max(format::padded(end.saturating_add(bytes)));
+    let length = default_bytes
+        .max(CHECKPOINT_FACTOR * (end - format::RECORDS_OFFSET))
+        .max(format::padded(end.saturating_add(bytes)));
     if length > u64::from(u32::MAX) {
         let what = format!("a log segment of {length} bytes would be needed (limit 4 GiB)");
         return Err(io::Error::other(what));
@@ -117,4 +123,28 @@ fn checkpoint(durable: &BTreeMap<GroupId, GroupMeta>) -> Vec<PendingRecord> {
             payload: meta.encode().into(),
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::wal::tests::{append, open, run, sized_entry};
+    use dfs_core::types::GroupId;
+    use dfs_env::sim::SimDisk;
+    use futures::future::try_join_all;
+
+    #[test]
+    fn appends_share_a_segment_when_the_checkpoint_exceeds_the_segment_size() {
+        run(async {
+            let (wal, _) = open(&SimDisk::new(1)).await;
+            let append_to_all = |index| {
+                let groups = (1..=100).map(GroupId);
+                try_join_all(groups.map(|g| append(&wal, g, vec![sized_entry(g, 1, index, 10)])))
+            };
+            let newest = || *wal.shared.state.lock().segments.keys().last().unwrap();
+            append_to_all(1).await.unwrap();
+            let before = newest();
+            append_to_all(2).await.unwrap();
+            assert!(newest() <= before + 1, "{before}, then {}", newest());
+        });
+    }
 }
