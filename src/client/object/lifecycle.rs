@@ -11,7 +11,7 @@ impl Objects<'_> {
     ///
     /// # Errors
     /// As [`Fs::stat`](crate::Fs::stat); `denied` unless the user owns the bucket or is an
-    /// administrator; `conflict` if the clock of the shard's leader is in doubt.
+    /// administrator; `conflict` if the clock of the shard's leader may be wrong.
     pub async fn lifecycle(self, bucket: &DfsPath) -> Result<LifecycleInfo> {
         let request = |bucket, _| call::Lifecycle { bucket };
         match self

@@ -40,7 +40,7 @@ impl Run {
     ///
     /// # Errors
     /// `not_found` without rules; `denied` unless the user owns the bucket or is an administrator;
-    /// `conflict` if a clock is in doubt, or the bucket has another owner or name than the rules.
+    /// `conflict` if a clock may be wrong, or the bucket has another owner or name than the rules.
     pub async fn start(client: &Client, bucket: &DfsPath, is_dry: bool) -> Result<Run> {
         let info = client.objects().lifecycle(bucket).await?;
         let rules = Lifecycle::of_bucket(bucket, &info).map_err(|error| error.at(bucket))?;
@@ -74,7 +74,7 @@ impl Run {
     /// added to the report.
     ///
     /// # Errors
-    /// `conflict` if the rules have changed or a clock is in doubt; `unavailable`. The run ends then.
+    /// `conflict` if the rules have changed or a clock may be wrong; `unavailable`. The run ends then.
     pub fn step(&mut self) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             if self.has_uploads {

@@ -13,7 +13,7 @@ impl Meta {
     /// Serves `Lifecycle`.
     ///
     /// # Errors
-    /// `denied` unless the caller owns the bucket; `conflict` if this node's clock is in doubt.
+    /// `denied` unless the caller owns the bucket; `conflict` if this node's clock may be wrong.
     pub(crate) async fn lifecycle(
         &self,
         caller: &Caller,
