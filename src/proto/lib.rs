@@ -28,6 +28,7 @@
 //! | `read::find`, `read::filter`, [`glob`] | searches, their conditions, and name patterns |
 //! | `read::validator`, `read::subtree` | the tags with which a client validates cached attributes and entire subtrees |
 //! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
+//! | [`delegation`] | leases on subtrees, for the caches of clients |
 //! | `peer`, `cluster::heartbeat` | the messages between nodes |
 //! | `cluster::view` | the state of the cluster that every node caches |
 //! | [`call`] | a typed call for each request |
@@ -41,6 +42,7 @@ pub mod call;
 mod change;
 mod client;
 mod cluster;
+pub mod delegation;
 mod grant;
 pub mod key_id;
 mod peer;

@@ -31,6 +31,8 @@ impl FeatureLevel {
     pub const V0_28: Self = Self::new(0, 28);
     /// Versioning, Object Lock and lifecycle rules, with state machine version 11.
     pub const V0_29: Self = Self::new(0, 29);
+    /// Delegations and hard links, with state machine version 12.
+    pub const V0_30: Self = Self::new(0, 30);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }
