@@ -6,6 +6,7 @@ mod tests;
 mod walk;
 
 use crate::repository::{Backup, Repository};
+use dfs_client::names;
 use dfs_client::{Accounts, Client, ImportOptions, ImportTree, OpIds, Progress, TreeReport};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, DfsPath, Kind, Name, ReadLevel};
@@ -141,7 +142,7 @@ fn prepare_local(mut target: PathBuf, file_name: Option<Name>, into_dir: bool) -
     if let Some(name) = file_name
         && (into_dir || target.symlink_metadata().is_ok_and(|meta| meta.is_dir()))
     {
-        target.push(name.as_str());
+        target.push(names::to_local(name.as_str()));
     }
     if let Some(parent) = target.parent() {
         let created = std::fs::create_dir_all(parent);

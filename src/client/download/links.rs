@@ -2,11 +2,14 @@
 
 use crate::client::Fs;
 use crate::download::options::GetOptions;
+use crate::local::names;
 use crate::version::OpenVersion;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Content, DfsPath, FileInfo, Kind, Name, ReadLevel, Special};
 use dfs_proto::EntryInfo;
 use futures::future::BoxFuture;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 
 /// Links followed for one path (Linux `MAXSYMLINKS`).
 const LINKS_MAX: u32 = 40;
@@ -76,9 +79,7 @@ impl<'a> Fs<'a> {
                 return Err(Error::failed("too many levels of symbolic links (a loop)")
                     .hint("leave out -L to get the link itself"));
             }
-            let target = String::from_utf8(target.to_vec()).map_err(|_| {
-                Error::not_found("the target of the link is not UTF-8, unlike all names").at(&next)
-            })?;
+            let target = names::escape(OsStr::from_bytes(target)).into_owned();
             if target.starts_with('/') {
                 path = DfsPath::root();
             }

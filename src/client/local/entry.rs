@@ -2,6 +2,7 @@
 
 use crate::local::cleanup::{Cleanup, ExitGuard};
 use crate::local::error::{exists, local_io_error, no_directory, other_kind};
+use crate::local::names;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::NAME_BYTES_MAX;
 use dfs_core::types::{MODE_BITS, Name, SET_ID_BITS};
@@ -89,7 +90,7 @@ impl Dir {
     }
 
     pub(crate) fn entry(self: &Arc<Dir>, name: &Name) -> Entry {
-        Entry::new(self.clone(), name.as_str().into())
+        Entry::new(self.clone(), names::to_local(name.as_str()).into_owned())
     }
 
     /// Makes a read-only directory writable until it is finished or dropped.

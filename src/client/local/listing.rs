@@ -8,6 +8,7 @@ use crate::local::cleanup::ExitGuard;
 use crate::local::entry::{Dir, Entry, Fingerprint, OWNER_RWX, file_type};
 use crate::local::error::local_io_error;
 use crate::local::existing::hash_of;
+use crate::local::names::listing_order;
 use crate::transfer::report::NotKept;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, Device, Gid, Kind, MODE_BITS, Special, Timestamp, Uid};
@@ -101,7 +102,7 @@ impl LocalStat {
     }
 }
 
-/// Returns all names of a directory in byte order, which is the order of a listing in the cluster.
+/// Returns all names of a directory in the order of a listing in the cluster.
 pub(super) fn sorted_names(dir: &mut fs::Dir) -> Result<Vec<OsString>, Errno> {
     let mut names = Vec::new();
     for entry in dir {
@@ -110,7 +111,11 @@ pub(super) fn sorted_names(dir: &mut fs::Dir) -> Result<Vec<OsString>, Errno> {
             name => names.push(OsStr::from_bytes(name).to_owned()),
         }
     }
-    names.sort_unstable();
+    if names.iter().all(|name| name.to_str().is_some()) {
+        names.sort_unstable();
+    } else {
+        names.sort_unstable_by(|a, b| listing_order(a, b));
+    }
     Ok(names)
 }
 
@@ -121,7 +126,7 @@ impl Dir {
         names.map_err(|e| local_io_error("list it", &self.path, e))
     }
 
-    /// Returns the entry for one of its [`names`](Dir::names), or for a `Name`.
+    /// Returns the entry for one of its [`names`](Dir::names), or for the local form of a `Name`.
     pub(crate) fn child(self: &Arc<Dir>, name: OsString) -> Entry {
         Entry::new(self.clone(), name)
     }

@@ -12,6 +12,7 @@
 //! Everything here does blocking I/O.
 //!
 //! - `entry`: directories, and names in them
+//! - `names`: local names that are not UTF-8
 //! - `part_file`, `resume`, `writer`: a regular file while it is written
 //! - `special`: symbolic links and special files
 //! - `attributes`: mode, time, owner and extended attributes
@@ -26,6 +27,7 @@ mod entry;
 mod error;
 mod existing;
 mod listing;
+pub mod names;
 mod part_file;
 mod resume;
 mod special;

@@ -2,12 +2,13 @@
 //! current path, and the identities of files with several links.
 
 use crate::local::listing::{LocalStat, sorted_names};
+use crate::local::names;
 use crate::local::resume::is_part_file;
 use crate::transfer::exclude::Excludes;
 use crate::transfer::local::{LocalFile, LocalSource, changed_error};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::SNAPSHOTS_NAME;
-use dfs_core::types::{DfsPath, Kind, Name};
+use dfs_core::types::{DfsPath, Kind};
 use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 use std::collections::HashSet;
@@ -166,7 +167,8 @@ impl LocalWalk {
             return false;
         }
         let relative = local.strip_prefix(&self.root).unwrap_or(local);
-        self.excludes.matches(&relative.to_string_lossy(), is_dir)
+        self.excludes
+            .matches(&names::escape(relative.as_os_str()), is_dir)
     }
 
     /// Fails if a link has led back to a directory on the current path.
@@ -221,12 +223,10 @@ impl Iterator for LocalWalk {
 
 /// Returns the path that a local name gets in the remote directory `dir`.
 pub(crate) fn remote_path(dir: &DfsPath, name: &OsStr) -> Result<DfsPath> {
-    let name = name.to_str().ok_or_else(|| {
-        Error::usage("the name is not UTF-8").hint("rename it, or leave it out with --exclude")
-    })?;
-    match name {
+    let name = names::from_local(name)?;
+    match name.as_str() {
         SNAPSHOTS_NAME => Err(Reason::ReservedName.into()),
-        name => dir.join(&Name::parse(name)?),
+        _ => dir.join(&name),
     }
 }
 
@@ -237,7 +237,6 @@ fn read_error(errno: Errno) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::ffi::OsStrExt;
     use std::os::unix::fs::symlink;
 
     /// Describes each item as `KIND PATH`.
@@ -262,7 +261,7 @@ mod tests {
     fn yields_entries_in_listing_order_and_skips_below_bad_names() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
-        let bad = root.join(std::ffi::OsStr::from_bytes(b"bad\xff"));
+        let bad = root.join("bad\u{efff}");
         for made in [root.join("a/b"), root.join("skip/c"), bad.join("below")] {
             std::fs::create_dir_all(made).unwrap();
         }
@@ -271,7 +270,7 @@ mod tests {
         symlink("a", root.join("z")).unwrap();
         assert_eq!(
             walk(root, false).join(", "),
-            "Dir /r, Dir /r/a, Dir /r/a/b, File /r/a-b, failed /bad\u{fffd}, \
+            "Dir /r, Dir /r/a, Dir /r/a/b, File /r/a-b, failed /bad\u{efff}, \
              link /r/y, Symlink /r/z"
         );
     }

@@ -1,6 +1,7 @@
 //! Pure: pairs the names of two sorted listings, and decides what to do about each pair.
 
 use crate::local::SELINUX_LABEL;
+use crate::local::names::listing_order;
 use dfs_core::types::{
     Gid, Kind, MODE_BITS, SET_ID_BITS, Special, Timestamp, Uid, WallTime, Xattrs,
 };
@@ -27,7 +28,7 @@ pub(super) fn merge<'a, R>(
 ) -> impl Iterator<Item = Paired<R>> + 'a {
     std::iter::from_fn(move || {
         let order = match (local.front(), page.front()) {
-            (Some(local), Some((remote, _))) => local.cmp(remote),
+            (Some(local), Some((remote, _))) => listing_order(local, remote),
             (None, Some(_)) => Ordering::Greater,
             (Some(_), None) if is_last_page => Ordering::Less,
             (_, None) => return None,

@@ -1,5 +1,6 @@
 //! Inspects a batch of names in one directory, decides about each, and acts.
 
+use crate::local::names;
 use crate::local::{is_part_file, remote_path};
 use crate::sync::compare::{Action, Paired, Period, Rules};
 use crate::sync::item::{Item, is_dir};
@@ -195,8 +196,8 @@ impl Run<'_> {
 
 fn item_in(dir: &Directory, Paired { name, remote, .. }: Paired<EntryInfo>) -> Item {
     let relative = match dir.item.relative.as_str() {
-        "." => name.to_string_lossy().into_owned(),
-        parent => format!("{parent}/{}", name.display()),
+        "." => names::escape(&name).into_owned(),
+        parent => format!("{parent}/{}", names::escape(&name)),
     };
     let path = dir.item.path.as_ref().map_err(Error::clone);
     let path = path.and_then(|dir| remote_path(dir, &name));

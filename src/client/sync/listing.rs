@@ -2,10 +2,11 @@
 
 use crate::client::Client;
 use crate::fs::walk::{TreeWalk, WalkOptions};
+use crate::local::names;
 use crate::sync::compare::{Paired, Period, merge};
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, FileId, Kind};
+use dfs_core::types::{DfsPath, FileId, Kind, Name};
 use dfs_proto::EntryInfo;
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -79,7 +80,8 @@ impl Listings {
         self.period = Period::until(page.time, elapsed);
         let entries = page.entries.into_iter();
         let entries = entries.filter(|(_, info)| info.kind() != Kind::DeleteMarker);
-        self.page = (entries.map(|(name, info)| (name.as_str().into(), info))).collect();
+        let local = |name: Name| names::to_local(name.as_str()).into_owned();
+        self.page = entries.map(|(name, info)| (local(name), info)).collect();
         self.remote = page.more.then_some(remote);
         Ok(())
     }

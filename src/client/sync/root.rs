@@ -3,6 +3,7 @@
 use crate::client::{Client, Files};
 use crate::download::place::Download;
 use crate::download::tree::TreeGet;
+use crate::local::names;
 use crate::local::{Entry, remote_path};
 use crate::options::OpIds;
 use crate::sync::compare::Rules;
@@ -139,7 +140,9 @@ impl Roots<'_> {
     /// Returns the source file with the entry of the same name in the target directory.
     async fn item_in_target(&self, local: &Path, remote: &DfsPath, file: Item) -> Result<Item> {
         let (local, remote) = match (self.direction, remote.name()) {
-            (Direction::Pull, Some(name)) => (local.join(name.as_str()), remote.clone()),
+            (Direction::Pull, Some(name)) => {
+                (local.join(names::to_local(name.as_str())), remote.clone())
+            }
             _ => (local.to_owned(), remote_path(remote, file.entry().name())?),
         };
         let item = self.inspect(&local, &remote).await?;
@@ -156,7 +159,7 @@ impl Roots<'_> {
             kind if kind == source.map(|source| source.kind) => {}
             Some(kind) => return Err(Reason::NotRegularFile { kind }.at(target_name)),
         }
-        item.relative = item.entry().name().to_string_lossy().into_owned();
+        item.relative = names::escape(item.entry().name()).into_owned();
         Ok(item)
     }
 

@@ -2,6 +2,7 @@
 //! list. With two lists, an option between them would end the first and make the target an
 //! unexpected argument.
 
+use dfs_client::names;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::DfsPath;
 use std::ffi::OsStr;
@@ -22,19 +23,11 @@ pub fn split<T>(mut paths: Vec<T>, target: &str) -> Result<(Vec<T>, T)> {
     }
 }
 
-/// Returns a remote path argument as text. Names in the cluster are UTF-8.
-///
-/// # Errors
-/// `usage` if the argument is not UTF-8.
-pub fn remote_text(typed: &OsStr) -> Result<&str> {
-    typed.to_str().ok_or_else(|| not_utf8(typed))
-}
-
 /// Returns the error for a remote path that is not UTF-8.
 pub fn not_utf8(typed: &OsStr) -> Error {
     Error::usage("bad path (not UTF-8)")
         .at(typed.to_string_lossy())
-        .hint("names in the cluster are UTF-8; rename it")
+        .hint("write each invalid byte XX as the character U+EFXX")
 }
 
 /// Returns the path of an operand of the form `dfs:/PATH`, and `None` for a local one.
@@ -43,7 +36,7 @@ pub fn prefixed_remote(typed: &OsStr) -> Result<Option<DfsPath>> {
         .as_bytes()
         .strip_prefix(b"dfs:")
         .map(OsStr::from_bytes);
-    let parse = |path| DfsPath::parse(remote_text(path)?);
+    let parse = |path| DfsPath::parse(&names::escape(path));
     path.map(parse).transpose()
 }
 
@@ -63,9 +56,8 @@ mod tests {
     }
 
     #[test]
-    fn a_remote_path_that_is_not_utf8_is_named() {
-        let error = remote_text(OsStr::from_bytes(b"/a\xff")).unwrap_err();
-        assert_eq!(error.path.as_deref(), Some("/a\u{fffd}"));
-        assert_eq!(remote_text(OsStr::new("/a")).unwrap(), "/a");
+    fn a_remote_path_that_is_not_utf8_is_escaped() {
+        let path = prefixed_remote(OsStr::from_bytes(b"dfs:/a\xff")).unwrap();
+        assert_eq!(path.unwrap().as_str(), "/a\u{efff}");
     }
 }

@@ -9,6 +9,7 @@
 //! Unlike with the Unix `cp`, a command names the same paths when it is run again: nothing that the
 //! first run creates changes the row that applies.
 
+use dfs_client::names;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Name};
 use std::collections::BTreeSet;
@@ -84,7 +85,7 @@ pub fn remote(
 /// Like [`remote`], for a local target.
 pub fn local(target: Target<'_>, path: &Path, sources: &[SourceOperand]) -> Result<Plan<PathBuf>> {
     plan(target, path.to_owned(), sources, |name| {
-        Ok(path.join(name.as_str()))
+        Ok(path.join(names::to_local(name.as_str())))
     })
 }
 
@@ -121,12 +122,8 @@ pub fn local_name(source: &Path) -> Result<Option<Name>> {
     let Some(name) = source.file_name() else {
         return Ok(None);
     };
-    let text = name.to_str().ok_or_else(|| {
-        Error::usage("bad name (not UTF-8)")
-            .at(source.display())
-            .hint("rename it, or specify the target name")
-    })?;
-    Ok(Some(Name::parse(text).map_err(|e| e.at(source.display()))?))
+    let name = names::from_local(name).map_err(|e| e.at(source.display()))?;
+    Ok(Some(name))
 }
 
 /// Rejects two sources with the same name, because they would overwrite each other.

@@ -128,7 +128,7 @@ fn an_argument_that_is_not_utf8_is_named() {
     line.push(OsString::from_vec(b"/a\xff".to_vec()));
     assert_eq!(
         first_not_utf8(&line).to_string(),
-        "/a\u{fffd}: bad path (not UTF-8); names in the cluster are UTF-8; rename it"
+        "/a\u{fffd}: bad path (not UTF-8); write each invalid byte XX as the character U+EFXX"
     );
 }
 

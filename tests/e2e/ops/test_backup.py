@@ -61,6 +61,7 @@ def add_unusual_entries(tree, owner):
         file.write(b"island")
         file.truncate(16 * MIB)
     os.symlink(b"../\xff", bytes(tree / "link"))
+    (tree / os.fsdecode(b"caf\xe9")).write_bytes(b"Latin-1")
     os.mkfifo(tree / "fifo")
     os.mknod(tree / "socket", stat.S_IFSOCK | 0o600)
     for name in ["packed", "read-only"]:

@@ -256,16 +256,12 @@ fn unsupported_files_in_a_tree_are_reported_and_the_rest_is_uploaded() {
     }
     std::os::unix::fs::symlink("nowhere", node.path("t/deep/dangling")).unwrap();
     let _socket = std::os::unix::net::UnixListener::bind(node.path("t/socket")).unwrap();
-    let not_utf8 = std::ffi::OsString::from_vec(b"bad\xff".to_vec());
-    std::fs::write(node.path("t").join(not_utf8), b"x").unwrap();
+    node.write("t/bad\u{efff}", b"x");
 
     let ran = node.dfs(&["put", "-r", "t", "/t"]);
     let stderr = ran.stderr.clone();
     assert_eq!((ran.status, stderr.lines().count()), (10, 1), "{stderr}");
-    assert!(
-        stderr.contains("t/bad\u{fffd}: the name is not UTF-8"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("t/bad\u{efff}: bad name"), "{stderr}");
     for part in [
         "3 files, 2 directories, 1 symbolic link, 14B",
         "; not kept: 1 special file; 1 failed",

@@ -226,7 +226,7 @@ fn bad_input_changes_nothing_else() {
     mirror(&node, &["--delete"], "");
 
     for side in ["src", "dst"] {
-        fs::write(node.path(side).join(OsStr::from_bytes(b"\xff")), b"").unwrap();
+        fs::write(node.path(side).join(OsStr::from_bytes(&[0xff; 86])), b"").unwrap();
     }
     node.write("src/g", b"g");
     assert!(

@@ -11,6 +11,7 @@ use crate::support::operands::expand::{expand_all, first_to_read};
 use crate::support::operands::items::Items;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_get, show_tree, tree_outcome};
+use dfs_client::names;
 use dfs_client::{Client, FirstRead, GetOptions};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind};
@@ -74,7 +75,7 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     }
     let options = options(&args, cx)?;
     let (paths, local) = operands::split(args.paths, "LOCAL")?;
-    let parse = |typed: &OsString| DfsPath::parse(operands::remote_text(typed)?);
+    let parse = |typed: &OsString| DfsPath::parse(&names::escape(typed));
     let paths = paths.iter().map(parse).collect::<Result<Vec<_>>>()?;
     // With -r or -L, a stat comes first.
     let local = PathBuf::from(local);

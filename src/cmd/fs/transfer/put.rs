@@ -11,6 +11,7 @@ use crate::support::operands::items::{Items, with_op_markers};
 use crate::support::operands::remote::{guess, make_dir, plan_for, probe, write_or_replay};
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_put, show_tree, tree_outcome};
+use dfs_client::names;
 use dfs_client::{Client, FirstRead, Input, PutOptions};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::DfsPath;
@@ -73,7 +74,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (locals, target) = operands::split(args.paths.clone(), "REMOTE")?;
-    let typed = operands::remote_text(&target)?;
+    let typed = &*names::escape(&target);
     let to = DfsPath::parse(typed)?;
     let count = locals.len();
     let mut options = options(&args, cx, count)?;

@@ -1,5 +1,6 @@
 //! Asks `/proc` whether a process still has a file open. FLUSH does not say whether it is the last.
 
+use dfs_client::names;
 use dfs_client::procfs;
 use std::fs;
 use std::path::Path;
@@ -23,7 +24,7 @@ fn is_writing_in(process: &Path, inodes: [u64; 2], name: &str) -> bool {
     descriptors.take(DESCRIPTORS_MAX).flatten().any(|entry| {
         let link = process.join("fd").join(entry.file_name());
         // Compare the name too, because other file systems have the same inode numbers.
-        fs::read_link(&link).is_ok_and(|path| path.ends_with(name))
+        fs::read_link(&link).is_ok_and(|path| path.ends_with(names::to_local(name)))
             && fs::read_to_string(entry.path()).is_ok_and(|info| can_write(&info))
             && cached_inode(&link).is_some_and(|inode| inodes.contains(&inode))
     })
