@@ -29,15 +29,15 @@ impl MountPoint {
     ///
     /// # Errors
     /// `not_found` if the directory is missing; `exists` if a FUSE file system is mounted on it; `usage`
-    /// if it is no directory or contains the state directory; `failed` or `denied` without FUSE.
+    /// if it is no directory or contains the state or cache directory; `failed` or `denied` without FUSE.
     pub async fn prepare(env: &Env, path: &Path, options: &MountOptions) -> Result<MountPoint> {
         let given = path.to_owned();
-        let state_dir = options.state_dir.clone();
+        let options = options.clone();
         let checks = env.run_blocking(move || {
             check_device()?;
             let point = MountPoint(canonical(&given)?);
             point.make_free()?;
-            point.check_directory(state_dir.as_deref())?;
+            point.check_directory(&options)?;
             Ok(point)
         });
         let checked = tokio::time::timeout(CHECK_TIMEOUT, checks).await;
@@ -103,14 +103,19 @@ impl MountPoint {
         Ok(())
     }
 
-    fn check_directory(&self, state_dir: Option<&Path>) -> Result<()> {
+    fn check_directory(&self, options: &MountOptions) -> Result<()> {
         let metadata = self.0.metadata().map_err(|e| cannot_use(&self.0, &e))?;
         if !metadata.is_dir() {
             return Err(Error::usage("the mount point is not a directory").at(self.0.display()));
         }
-        // The state directory need not exist yet.
+        // These directories need not exist yet.
         let existing = |dir: &Path| dir.ancestors().find_map(|it| it.canonicalize().ok());
-        match state_dir.filter(|dir| existing(dir).is_some_and(|it| it.starts_with(&self.0))) {
+        let is_covered = |dir: &&Path| existing(dir).is_some_and(|it| it.starts_with(&self.0));
+        if let Some(dir) = options.cache_dir.as_deref().filter(is_covered) {
+            let error = Error::usage("the mount would cover its cache directory").at(dir.display());
+            return Err(error.hint("choose a --cache-dir outside the mount point"));
+        }
+        match options.state_dir.as_deref().filter(is_covered) {
             None => Ok(()),
             Some(dir) => Err(Error::usage(format!(
                 "the mount would cover {}, where it saves writes that the cluster does not accept",
