@@ -1,6 +1,6 @@
 //! Counts the connections, requests and bytes of the gateways.
 
-use dfs_client::{MemoryPool, ShareStats};
+use dfs_client::MemoryPool;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -49,7 +49,7 @@ impl Default for Metrics {
 impl Metrics {
     /// Adds the metrics to a scrape, with the current gauges of `memory`.
     pub fn register(&self, registry: &mut Registry, memory: &MemoryPool) {
-        register_memory(registry, memory);
+        memory.register(registry);
         let registry = registry.sub_registry_with_prefix("dfs_gateway");
         registry.register("requests", "Requests served", self.requests.clone());
         let help = "Time from the headers of a request to those of its response";
@@ -90,23 +90,6 @@ impl Metrics {
         let result = if is_hit { "hit" } else { "miss" };
         self.key_lookups.get_or_create(&[("result", result)]).inc();
     }
-}
-
-fn register_memory(registry: &mut Registry, memory: &MemoryPool) {
-    let registry = registry.sub_registry_with_prefix("dfs_transfer_memory");
-    let shares = memory.stats();
-    let mut register = |name: &str, help: &str, value: fn(&ShareStats) -> u64| {
-        let gauges = Family::<[Label; 1], Gauge>::default();
-        for (share, stats) in &shares {
-            gauges
-                .get_or_create(&[("share", *share)])
-                .set(value(stats) as i64);
-        }
-        registry.register(name, help, gauges);
-    };
-    register("limit_bytes", "Size of a share", |it| it.limit_bytes);
-    register("used_bytes", "Bytes reserved", |it| it.used_bytes);
-    register("waiting", "Requests waiting for memory", |it| it.waiting);
 }
 
 /// The instruments of one gateway.

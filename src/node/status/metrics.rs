@@ -3,87 +3,26 @@
 use crate::user_limits::rates::Cost;
 use dfs_core::error::Code;
 use dfs_env::metrics::{LATENCY_BUCKETS, Latencies};
-use dfs_proto::{ClientRequest, LockQuery};
+use dfs_proto::{CallKind, ClientRequest};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use std::time::Duration;
 
-/// The value of the label `call`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Call {
-    Mutate,
-    Stat,
-    List,
-    Resolve,
-    PutChunk,
-    GetChunk,
-    Other,
-    Hello,
-    Watch,
-    LockWait,
-    Admin,
-}
-
-impl Call {
-    /// The labels, by the position of the variant.
-    const NAMES: [&'static str; 11] = [
-        "mutate",
-        "stat",
-        "list",
-        "resolve",
-        "put_chunk",
-        "get_chunk",
-        "other",
-        "hello",
-        "watch",
-        "lock_wait",
-        "admin",
-    ];
-
-    /// The calls before this position are work on files. The others mostly wait or poll, and would
-    /// distort the rate and the latency of the node's traffic.
-    const FILE_CALLS: usize = Call::Hello as usize;
-
-    fn of(request: &ClientRequest) -> Call {
-        use ClientRequest as R;
-        match request {
-            R::Mutate { .. } => Call::Mutate,
-            R::Stat { .. } | R::StatUnless { .. } | R::StatMany { .. } | R::StatVersion { .. } => {
-                Call::Stat
-            }
-            R::List { .. }
-            | R::ListWithPosition { .. }
-            | R::Scan(_)
-            | R::ScanVersions { .. }
-            | R::Find(_) => Call::List,
-            R::Resolve { .. } | R::ResolveAsOwner { .. } => Call::Resolve,
-            R::PutChunk { .. } | R::PutChunkWith { .. } => Call::PutChunk,
-            R::GetChunk { .. } | R::GetChunkUnverified { .. } => Call::GetChunk,
-            R::Hello { .. } | R::Routes(_) => Call::Hello,
-            R::Watch(_) => Call::Watch,
-            R::Lock(LockQuery::Wait { .. }) => Call::LockWait,
-            R::Admin(_) | R::Account(_) | R::Gc { .. } | R::FsckPart { .. } => Call::Admin,
-            R::Metrics | R::Retired | R::ClusterStatus | R::Space(_) => Call::Admin,
-            _ => Call::Other,
-        }
-    }
-}
-
 /// What is counted of one request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
-    call: Call,
+    call: CallKind,
     /// File content that the request reads or writes.
     pub bytes: u64,
 }
 
 impl Sample {
     pub(crate) fn of(request: &ClientRequest) -> Sample {
-        let call = Call::of(request);
+        let call = CallKind::of(request);
         let bytes = match call {
-            Call::Mutate | Call::PutChunk | Call::GetChunk => Cost::of(request).bytes(),
+            CallKind::Mutate | CallKind::PutChunk | CallKind::GetChunk => Cost::of(request).bytes(),
             _ => 0,
         };
         Sample { call, bytes }
@@ -109,7 +48,7 @@ pub(crate) type MetricsSource = Box<dyn Fn(&mut Registry) + Send + Sync>;
 pub struct Metrics {
     seconds: Family<[(&'static str, &'static str); 1], Latencies>,
     /// The members of `seconds` by call, so that recording a request needs no lookup.
-    latencies: [Latencies; Call::NAMES.len()],
+    latencies: [Latencies; CallKind::NAMES.len()],
     failures: Family<[(&'static str, &'static str); 2], Counter>,
     faults: Counter,
     read_bytes: Counter,
@@ -121,7 +60,7 @@ impl Default for Metrics {
     fn default() -> Self {
         let seconds = Family::<_, Latencies>::default();
         Metrics {
-            latencies: Call::NAMES.map(|name| seconds.get_or_create_owned(&[("call", name)])),
+            latencies: CallKind::NAMES.map(|name| seconds.get_or_create_owned(&[("call", name)])),
             seconds,
             failures: Family::default(),
             faults: Counter::default(),
@@ -138,14 +77,14 @@ impl Metrics {
         let index = sample.call as usize;
         self.latencies[index].observe(took);
         if let Some(code) = failure {
-            let labels = [("call", Call::NAMES[index]), ("code", label_of(code))];
+            let labels = [("call", CallKind::NAMES[index]), ("code", label_of(code))];
             self.failures.get_or_create(&labels).inc();
-            if index < Call::FILE_CALLS && matches!(code, Code::Unavailable | Code::Corrupt) {
+            if index < CallKind::FILE_CALLS && matches!(code, Code::Unavailable | Code::Corrupt) {
                 self.faults.inc();
             }
         } else if sample.bytes > 0 {
             match sample.call {
-                Call::Mutate | Call::PutChunk => self.written_bytes.inc_by(sample.bytes),
+                CallKind::Mutate | CallKind::PutChunk => self.written_bytes.inc_by(sample.bytes),
                 _ => self.read_bytes.inc_by(sample.bytes),
             };
         }
@@ -163,7 +102,7 @@ impl Metrics {
         // Read first, so that there are never more errors than requests.
         let errors = self.faults.get();
         let mut latency_buckets = [0; LATENCY_BUCKETS];
-        for latencies in &self.latencies[..Call::FILE_CALLS] {
+        for latencies in &self.latencies[..CallKind::FILE_CALLS] {
             for (sum, count) in latency_buckets.iter_mut().zip(latencies.buckets()) {
                 *sum += count;
             }
@@ -215,7 +154,7 @@ mod tests {
 
     const TOOK: Duration = Duration::from_micros(40);
 
-    fn record(metrics: &Metrics, call: Call, bytes: u64, failure: Option<Code>) {
+    fn record(metrics: &Metrics, call: CallKind, bytes: u64, failure: Option<Code>) {
         metrics.record(Sample { call, bytes }, TOOK, failure);
     }
 
@@ -223,11 +162,11 @@ mod tests {
     fn only_faults_of_the_cluster_are_errors() {
         let metrics = Metrics::default();
         for code in [Code::NotFound, Code::Denied, Code::Redirect, Code::Busy] {
-            record(&metrics, Call::Stat, 0, Some(code));
+            record(&metrics, CallKind::Stat, 0, Some(code));
         }
         assert_eq!(metrics.traffic_totals().errors, 0);
-        record(&metrics, Call::Mutate, 0, Some(Code::Unavailable));
-        record(&metrics, Call::GetChunk, 0, Some(Code::Corrupt));
+        record(&metrics, CallKind::Mutate, 0, Some(Code::Unavailable));
+        record(&metrics, CallKind::GetChunk, 0, Some(Code::Corrupt));
         let totals = metrics.traffic_totals();
         assert_eq!((totals.requests, totals.errors), (6, 2));
         assert_eq!(totals.latency_buckets[1], 6);
@@ -236,7 +175,12 @@ mod tests {
     #[test]
     fn waiting_and_polling_are_not_traffic() {
         let metrics = Metrics::default();
-        for call in [Call::Hello, Call::Watch, Call::LockWait, Call::Admin] {
+        for call in [
+            CallKind::Hello,
+            CallKind::Watch,
+            CallKind::LockWait,
+            CallKind::Admin,
+        ] {
             record(&metrics, call, 0, Some(Code::Unavailable));
         }
         assert_eq!(metrics.traffic_totals(), TrafficTotals::default());
@@ -245,10 +189,10 @@ mod tests {
     #[test]
     fn a_failed_request_moves_no_bytes() {
         let metrics = Metrics::default();
-        record(&metrics, Call::PutChunk, 100, Some(Code::Busy));
-        record(&metrics, Call::PutChunk, 100, None);
-        record(&metrics, Call::Mutate, 10, None);
-        record(&metrics, Call::GetChunk, 7, None);
+        record(&metrics, CallKind::PutChunk, 100, Some(Code::Busy));
+        record(&metrics, CallKind::PutChunk, 100, None);
+        record(&metrics, CallKind::Mutate, 10, None);
+        record(&metrics, CallKind::GetChunk, 7, None);
         let totals = metrics.traffic_totals();
         assert_eq!((totals.written_bytes, totals.read_bytes), (110, 7));
     }

@@ -2,7 +2,9 @@
 
 use crate::transfer::memory::share::{MemoryShare, SHARE_BYTES_MIN, ShareStats};
 use dfs_core::limits::WINDOW_BYTES_DEFAULT;
+use dfs_env::metrics::RegisterValues;
 use parking_lot::Mutex;
+use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -50,6 +52,21 @@ impl MemoryPool {
         let shares = self.shares.lock();
         let stats = shares.iter().map(|(name, share)| (*name, share.stats()));
         stats.collect()
+    }
+
+    /// Adds the current gauges of the shares to a scrape.
+    #[doc(hidden)]
+    pub fn register(&self, registry: &mut Registry) {
+        let registry = registry.sub_registry_with_prefix("dfs_transfer_memory");
+        let shares = self.stats();
+        let mut register = |name: &str, help: &str, value: fn(&ShareStats) -> u64| {
+            let series = shares.iter();
+            let series = series.map(|(share, it)| ([("share", share.to_string())], value(it)));
+            registry.gauges(name, help, series);
+        };
+        register("limit_bytes", "Size of a share", |it| it.limit_bytes);
+        register("used_bytes", "Bytes reserved", |it| it.used_bytes);
+        register("waiting", "Requests waiting for memory", |it| it.waiting);
     }
 
     /// Returns this pool for a caller with a rate limit (0: none), who may hold only one second's

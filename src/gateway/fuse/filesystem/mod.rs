@@ -4,15 +4,18 @@
 //! - `requests`: runs a handler, and replies early if its caller gives up.
 //! - `replies`: how each kind of result is sent, or undone if it is no longer wanted.
 //! - `signals`: which signals make a caller give up.
+//! - `metrics`: counts the requests, and reports all metrics of the mount.
 //!
 //! It implements fuser's synchronous trait. fuser's asynchronous adapter hands every request to
 //! another thread, even one that a cache answers, and cannot interrupt a FLUSH.
 
 mod calls;
+mod metrics;
 mod replies;
 mod requests;
 mod signals;
 
 pub use calls::Filesystem;
+pub use metrics::Metrics;
 pub use replies::Handlers;
 pub use requests::Requests;

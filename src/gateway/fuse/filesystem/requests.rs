@@ -6,6 +6,7 @@
 //! A handler is never dropped. If its caller gives up, the caller gets EINTR while the handler runs
 //! to its end, so a commit keeps its operation id and no state is left in between.
 
+use super::metrics::Metrics;
 use super::replies::{Handlers, Reply};
 use super::signals::{Demand, demand};
 use crate::kernel::Caller;
@@ -42,6 +43,7 @@ pub enum Abandon {
 /// The requests of one session.
 pub struct Requests {
     handlers: Arc<Handlers>,
+    pub(super) metrics: Metrics,
     env: Env,
     runtime: Handle,
     /// Those whose handlers are tasks. The kernel bounds them by one per calling thread and a few of its
@@ -55,9 +57,10 @@ pub struct Requests {
 
 impl Requests {
     /// Needs a tokio runtime, on which the handlers will run.
-    pub fn new(handlers: Arc<Handlers>, env: Env) -> Arc<Requests> {
+    pub fn new(handlers: Arc<Handlers>, metrics: Metrics, env: Env) -> Arc<Requests> {
         Arc::new(Requests {
             handlers,
+            metrics,
             env,
             runtime: Handle::current(),
             waiting: Mutex::default(),
@@ -71,9 +74,10 @@ impl Requests {
         &self.handlers
     }
 
-    /// Runs `handler`, and sends its result as `reply`.
+    /// Runs `handler`, and sends its result as `reply`. `operation` is its label in the metrics.
     pub fn serve<R: Reply, F>(
         self: &Arc<Self>,
+        operation: &'static str,
         request: &Request,
         abandon: Abandon,
         reply: R,
@@ -89,18 +93,23 @@ impl Requests {
         let caller = Caller::new(uid, gid, request.pid());
         let _runtime = self.runtime.enter();
         let _guard = AbortOnPanic;
+        let started = self.env.clock.now();
+        let send = move |metrics: &Metrics, result: Result<R::Value, Errno>| {
+            metrics.record(operation, started, result.as_ref().err());
+            reply.send(result);
+        };
         let id = request.request_id();
         let span = tracing::error_span!("request", id = id.0).entered();
         let mut handler = Box::pin(handler(self.handlers.clone(), caller.clone()));
         // No wake-up is lost: the task polls again, with its own waker.
         let mut context = Context::from_waker(Waker::noop());
         if let Poll::Ready(result) = handler.as_mut().poll(&mut context) {
-            return reply.send(result);
+            return send(&self.metrics, result);
         }
         let requests = self.clone();
         self.waiting.lock().insert(id, (caller.clone(), abandon));
         let task = async move {
-            requests.finish(&caller, abandon, reply, handler).await;
+            requests.finish::<R>(&caller, abandon, send, handler).await;
             requests.waiting.lock().remove(&id);
             requests.ended.notify_waiters();
         };
@@ -112,17 +121,19 @@ impl Requests {
         &self,
         caller: &Caller,
         abandon: Abandon,
-        reply: R,
+        send: impl FnOnce(&Metrics, Result<R::Value, Errno>),
         mut handler: Pin<Box<impl Future<Output = Result<R::Value, Errno>>>>,
     ) {
         let errno = tokio::select! {
             biased;
             () = self.abandon_all.cancelled() => Errno::ENOTCONN,
-            result = &mut handler => return reply.send(result.map_err(|errno| self.explain(errno))),
+            result = &mut handler => {
+                return send(&self.metrics, result.map_err(|errno| self.explain(errno)));
+            }
             () = gives_up(caller, abandon) => Errno::EINTR,
         };
         caller.abandon();
-        reply.send(Err(errno));
+        send(&self.metrics, Err(errno));
         if let Ok(references) = handler.await.map(|value| R::references(&value)) {
             references.release(&self.handlers).await;
         }
