@@ -22,6 +22,8 @@ const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
 /// Below this, the copy into the page cache costs less than a separate wait for the device.
 const DIRECT_BYTES_MIN: usize = 128 << 10;
+/// A first read waits for the device in any case. This is what a random read of a chunk asks for.
+const DIRECT_READ_BYTES_MIN: usize = 64 << 10;
 
 /// The node's file system.
 pub struct RealDisk {
@@ -210,7 +212,7 @@ impl DiskFile for RealFile {
 
     fn read_once(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
         self.run(move |file| {
-            if len >= DIRECT_BYTES_MIN
+            if len >= DIRECT_READ_BYTES_MIN
                 && let Some(read) = file::read_direct(file, offset, len)
             {
                 return Ok(read);

@@ -194,7 +194,12 @@ impl Core {
 
     async fn open_with(&self, id: FragmentId, checks_record: bool) -> Result<ChunkHandle> {
         for _ in 0..MOVES_FOLLOWED_MAX {
-            let Some(location) = self.index.get(id).await? else {
+            let location = if checks_record {
+                self.index.get(id).await?
+            } else {
+                self.index.get_cached(id).await?
+            };
+            let Some(location) = location else {
                 return Err(Error::not_found(format!("chunk {id} is not on this node")));
             };
             let handle = match location {

@@ -27,6 +27,8 @@ use tokio::sync::Notify;
 
 /// Maximum number of unreadable rows that are tracked; an index with more is useless.
 const UNREADABLE_MAX: usize = 65_536;
+/// Locations that are cached for reads, at about 100 bytes each: 64 GiB of chunks of the default size.
+const CACHED_LOCATIONS_MAX: usize = 4_096;
 
 #[derive(Default)]
 struct MemoryState {
@@ -41,6 +43,10 @@ struct MemoryState {
     unreadable: BTreeSet<FragmentId>,
     /// True if anything else in the engine is unreadable: a pack row, the totals or a key.
     corrupt: bool,
+    /// The current locations of chunks that were read recently.
+    cached: BTreeMap<FragmentId, Location>,
+    /// Counts the updates, so that a lookup which overlaps one is not cached.
+    updates: u64,
 }
 
 /// The chunk index. Invariants:
@@ -105,6 +111,7 @@ impl Index {
     fn record_unreadable(&self, unreadable: &[FragmentId]) {
         let mut memory = self.memory.lock();
         for id in unreadable {
+            memory.cached.remove(id);
             // A change made since the read supersedes the unreadable row.
             let still_current =
                 memory.find(id).is_none() && memory.unreadable.len() < UNREADABLE_MAX;
@@ -143,6 +150,27 @@ impl Index {
 
     pub async fn get(&self, id: FragmentId) -> Result<Option<Location>> {
         Ok(self.get_many(vec![id]).await?.pop().flatten())
+    }
+
+    /// Like [`Index::get`], for a read. A chunk is read in many ranges, and each lookup in the engine
+    /// would wait for another thread.
+    pub async fn get_cached(&self, id: FragmentId) -> Result<Option<Location>> {
+        let updates = {
+            let memory = self.memory.lock();
+            if let Some(location) = memory.cached.get(&id) {
+                return Ok(Some(*location));
+            }
+            memory.updates
+        };
+        let found = self.get(id).await?;
+        let mut memory = self.memory.lock();
+        if let Some(location) = found.filter(|_| memory.updates == updates) {
+            if memory.cached.len() == CACHED_LOCATIONS_MAX {
+                memory.cached.clear();
+            }
+            memory.cached.insert(id, location);
+        }
+        Ok(found)
     }
 
     /// Returns the locations in the order of `ids`.
@@ -193,7 +221,9 @@ impl Index {
     /// Makes durable changes visible.
     fn apply(&self, update: Update) {
         let mut memory = self.memory.lock();
+        memory.updates += 1;
         for (id, before, after) in update.chunks {
+            memory.cached.remove(&id);
             let counted = memory.unreadable.remove(&id);
             let totals = &mut memory.totals;
             if let Some(before) = before {
