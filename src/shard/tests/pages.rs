@@ -8,7 +8,7 @@ use crate::{apply, read};
 use dfs_core::error::Reason;
 use dfs_core::limits::{BATCH_ITEMS_MAX, GIB, GROUP_BYTES, RELEASE_DELAY_MS};
 use dfs_core::types::{ChunkHash, Extent, Precondition, Uid};
-use dfs_proto::{Body, Edit, Op, is_rejected};
+use dfs_proto::{Body, Edit, Op, PosixOptions, is_rejected};
 
 fn overwrite(chunk: u64, with: u64) -> Edit {
     Edit::Write {
@@ -29,6 +29,20 @@ fn edit_rewrites_only_its_page_and_old_versions_stay_readable() {
     let edited = [chunks(0..300), chunks(9_000..9_001), chunks(301..600)].concat();
     assert_eq!(shard.extents("/f", None), edited);
     assert_eq!(shard.extents("/f", Some(1)), chunks(0..600));
+}
+
+#[test]
+fn overwrites_of_a_mount_leave_small_pages() {
+    let mut shard = TestShard::default();
+    shard.op(replace("/f", data(chunks(0..600)), Precondition::Absent));
+    let new_references = [300, 400].map(|chunk| {
+        let before = shard.keys(keys::REFERENCES).len();
+        let edit = shard.edit("/f", vec![overwrite(chunk, chunk)]);
+        shard.op(edit.posix(PosixOptions::default()));
+        shard.keys(keys::REFERENCES).len() - before
+    });
+    assert_eq!(new_references, [256, 64]);
+    assert_eq!(shard.extents("/f", None), chunks(0..600));
 }
 
 #[test]

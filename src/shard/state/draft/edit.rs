@@ -19,6 +19,11 @@ use dfs_core::types::{ChunkHash, Extent, PageId, PageRef, Uid};
 
 /// Pages of each side that [`Draft::equals`] reads at most: half a TiB in chunks of 16 MiB.
 const COMPARED_PAGES_MAX: usize = 128;
+/// Extents in a page of [`Packing::Small`]. With fewer, a reader would need too many requests.
+const SMALL_PAGE_EXTENTS: usize = 64;
+/// Such a page may also have one extent for this many pages of its file, because each edit rewrites
+/// the index too. So the largest files have full pages.
+const PAGES_PER_SMALL_PAGE_EXTENT: usize = 8;
 
 /// Extents, each with the user who wrote it.
 type Run = Vec<(Extent, Uid)>;
@@ -53,6 +58,9 @@ pub(crate) enum Packing {
     Amortized,
     /// Always. For pages of an upload, which are changed in place.
     Full,
+    /// Like `Amortized`, with smaller pages. For random writes, each of which rewrites a page and all
+    /// its references.
+    Small,
 }
 
 impl Draft {
@@ -224,14 +232,19 @@ impl Draft {
             !self.parts.windows(2).any(both_open),
             "invariant 1: open parts are adjacent"
         );
+        let capacity = match packing {
+            Packing::Small => (self.parts.len() / PAGES_PER_SMALL_PAGE_EXTENT)
+                .clamp(SMALL_PAGE_EXTENTS, PAGE_EXTENTS_MAX),
+            Packing::Amortized | Packing::Full => PAGE_EXTENTS_MAX,
+        };
         let mut pages = Vec::with_capacity(self.parts.len());
         let mut parts = self.parts.into_iter().peekable();
         while let Some(part) = parts.next() {
             match part {
                 Part::Stored(_) => pages.push(part),
                 Part::Open(run) => {
-                    let run = absorb(source, &mut pages, run, packing)?;
-                    cut(&mut pages, run, parts.peek().is_none());
+                    let run = absorb(source, &mut pages, run, packing, capacity)?;
+                    cut(&mut pages, run, capacity, parts.peek().is_none());
                 }
             }
         }
@@ -348,11 +361,12 @@ fn absorb(
     pages: &mut Vec<Part>,
     mut run: Run,
     packing: Packing,
+    capacity: usize,
 ) -> StepResult<Run> {
     while let Some(Part::Stored(previous)) = pages.last() {
         let extents = usize::from(previous.extents);
-        let is_larger = packing == Packing::Amortized && extents > run.len();
-        if is_larger || extents + run.len() > PAGE_EXTENTS_MAX {
+        let is_larger = packing != Packing::Full && extents > run.len();
+        if is_larger || extents + run.len() > capacity {
             break;
         }
         let mut merged = source.open(previous.id)?.extents;
@@ -368,11 +382,11 @@ fn absorb(
 
 /// Cuts a run into pages. At the end of a content they are filled, because appends follow.
 /// Elsewhere they get equal shares, as in a B-tree, so that the next edit does not split them again.
-fn cut(pages: &mut Vec<Part>, run: Run, is_last: bool) {
+fn cut(pages: &mut Vec<Part>, run: Run, capacity: usize, is_last: bool) {
     let extents_max = if is_last {
-        PAGE_EXTENTS_MAX
+        capacity
     } else {
-        run.len().div_ceil(run.len().div_ceil(PAGE_EXTENTS_MAX))
+        run.len().div_ceil(run.len().div_ceil(capacity))
     };
     let mut page = Run::new();
     let mut inline = 0;

@@ -1,7 +1,8 @@
 //! Pure: reads drafts from a write batch, and stores them as blobs, pages and indexes.
 
-use crate::schema::records::{Page, PageIndex, Released, Upload, encode};
+use crate::schema::records::{Header, Page, PageIndex, Released, Upload, encode};
 use crate::schema::reject::{StepResult, reject};
+use crate::state::caller::Caller;
 use crate::state::draft::edit::{Draft, Packing, PageSource, Part};
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::work_limits::bytes_as_extents;
@@ -9,6 +10,7 @@ use crate::state::{blobs, pages, released};
 use dfs_core::error::Reason;
 use dfs_core::limits::INLINE_BYTES_MAX;
 use dfs_core::types::{Content, Extent, FileInfo, PageId, PageRef, Pages};
+use dfs_proto::Edit;
 use std::collections::HashSet;
 
 /// This many entries of an index cost about as much to rewrite as one extent with its reference.
@@ -22,6 +24,31 @@ impl PageSource for WriteBatch<'_> {
         let inline = bytes_as_extents(pages::inline_bytes(&page.extents));
         self.charge_extents(page.extents.len().max(inline))?;
         Ok(page)
+    }
+}
+
+impl Packing {
+    /// Returns the packing for edits of `file`. A program that overwrites the middle of a file through
+    /// a mount is likely to do so again.
+    pub fn of_edits(
+        header: &Header,
+        caller: &Caller<'_>,
+        file: Option<&FileInfo>,
+        edits: &[Edit],
+    ) -> Packing {
+        let size = file.map_or(0, |file| file.size);
+        let is_within = |edit: &Edit| match edit {
+            Edit::Write { offset, data } => {
+                let lengths = data.extents.iter().map(Extent::bytes);
+                data.staged.is_none() && lengths.fold(*offset, u64::saturating_add) < size
+            }
+            Edit::Append(_) | Edit::Truncate(_) => false,
+        };
+        if header.has_small_pages() && caller.posix.is_some() && edits.iter().any(is_within) {
+            Packing::Small
+        } else {
+            Packing::Amortized
+        }
     }
 }
 
