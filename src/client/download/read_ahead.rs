@@ -51,6 +51,11 @@ impl ReadAhead {
         self.window_bytes
     }
 
+    /// Returns whether reads have been sequential for long enough to open the window fully.
+    pub(super) fn is_scanning(&self) -> bool {
+        self.window_bytes > 0 && self.window_bytes == self.window_bytes_max
+    }
+
     /// Returns the most bytes to fetch with one request: a multiple of the verification group.
     pub(super) fn piece_bytes(&self) -> u64 {
         let bytes = self.window_bytes / PIECES_PER_WINDOW;

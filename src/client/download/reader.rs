@@ -22,7 +22,7 @@ static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 pub(crate) struct Reader {
     pub(crate) version: Arc<OpenVersion>,
     pub(super) pacer: Pacer,
-    cache: Option<ChunkCache>,
+    pub(super) cache: Option<ChunkCache>,
     /// Follows the positional reads, to fill the cache ahead of them.
     pub(super) read_ahead: Mutex<ReadAhead>,
     /// Counts the wanted bytes as they arrive, except those of holes and of the cache.

@@ -20,7 +20,7 @@ const FLUSH_BYTES: usize = 2 * MIB as usize;
 /// Bytes hashed and written at a time: few enough for the CPU cache.
 const WRITE_BYTES: usize = 256 << 10;
 /// Hashing at most this many bytes is faster than a round trip to the blocking pool.
-const HASH_INLINE_BYTES_MAX: u32 = 128 << 10;
+const HASH_INLINE_BYTES_MAX: u32 = 512 << 10;
 
 /// Receives a range in one or more consecutive responses. The bytes must not be used until each
 /// response has been verified.

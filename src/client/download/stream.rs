@@ -94,6 +94,25 @@ impl Reader {
         let env = self.version.client.env();
         env.spawn.spawn("read-ahead", task.boxed());
     }
+
+    /// Evicts what a scan has just read, if the file is larger than the cache. The scan then reuses a
+    /// few buffers, instead of filling fresh memory with bytes that it would displace itself.
+    pub(crate) fn drop_behind(&self, read: Range<u64>) {
+        let file = &self.version.file;
+        let Some(cache) = &self.cache else {
+            return;
+        };
+        let fits = file.size.saturating_sub(file.hole_bytes()) <= cache.capacity_bytes();
+        if fits || !self.read_ahead.lock().is_scanning() {
+            return;
+        }
+        for (bytes, extent) in self.version.cached_extents(read.clone()) {
+            if let Some(range) = extent.chunk() {
+                let start = read.start.saturating_sub(bytes.start);
+                cache.evict(*range, start..read.end - bytes.start);
+            }
+        }
+    }
 }
 
 impl OrderedRead {
@@ -176,7 +195,12 @@ impl OrderedRead {
         // that is not read. The only piece of a read is awaited at once, and needs no task.
         let is_only = is_first && self.rest.is_empty();
         if window_bytes > 0 && !is_only {
-            parts = in_background(version.client.env(), parts);
+            // Neither does a piece that is in the cache.
+            let may_be_cached = self.purpose == Purpose::Read && self.reader.cache.is_some();
+            parts = match may_be_cached.then(|| (&mut parts).now_or_never()) {
+                Some(Some(cached)) => future::ready(cached).boxed(),
+                _ => in_background(version.client.env(), parts),
+            };
         }
         Some(PendingPiece {
             parts,

@@ -2,16 +2,18 @@
 
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{is_transient, lacks_permission};
+use crate::handle::compaction::{Changes, fragmented};
+use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::in_flight::{InFlight, Kind, Sent};
-use crate::handle::plan::{Plan, Planner, fragmented};
+use crate::handle::plan::{Plan, Planner};
 use crate::handle::rebase::{Follow, Refreshed};
 use crate::handle::source::Holder;
 use crate::lock::RangeLocks;
 use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::INLINE_BYTES_MAX;
-use dfs_core::types::{DfsPath, ETag, Precondition};
+use dfs_core::types::{DfsPath, ETag, FileInfo, Precondition};
 use dfs_proto::{Body, LockToken, Op, PosixOptions, Proof, Target, Write};
 use futures::future::BoxFuture;
 use std::ops::Range;
@@ -27,7 +29,7 @@ const COMPACT_EVERY: u64 = 32;
 #[derive(Clone, Default)]
 struct Attempt {
     /// See [`Planner::compacted`].
-    compacted: Range<u64>,
+    compacted: Vec<Range<u64>>,
     /// See [`Planner::edits`].
     as_one_edit: bool,
 }
@@ -107,7 +109,7 @@ impl FileHandle {
             let place = self.place.at(path);
             let planner = Planner {
                 place: &place,
-                ..self.planner(0..0)
+                ..self.planner(&[])
             };
             let plan = planner.whole().await?;
             self.start_write(plan, Kind::Copy(place), &[]);
@@ -123,8 +125,18 @@ impl FileHandle {
             let is_due = self.is_compaction_due();
             let mut attempt = Attempt::default();
             if is_due {
-                attempt.compacted = Box::pin(self.find_fragments()).await?;
+                let short = Box::pin(self.find_fragments()).await?;
+                (attempt.compacted).extend(Some(short).filter(|bytes| !bytes.is_empty()));
             }
+            let moves = match Box::pin(self.find_moves()).await {
+                Err(error) if is_transient(&error) => return Err(error),
+                // The commit needs none of this, or meets the same error itself.
+                moves => moves.unwrap_or_default(),
+            };
+            let mut has_moves = !moves.is_empty();
+            attempt.compacted.extend(moves);
+            let base_holes = self.info.as_ref().map_or(0, FileInfo::hole_bytes);
+            let counts_holes = self.content.may_have_more_holes(base_holes);
             let mut retry = Retry::within(self.place.client.rpc.timeout());
             while let Err(error) = self.attempt(&attempt, tokens).await {
                 let is_outdated = matches!(
@@ -133,10 +145,12 @@ impl FileHandle {
                 );
                 let is_too_costly =
                     error.is(Reason::TooManyExtents) || error.is(Reason::OverBudget);
-                if error.may_have_happened || is_transient(&error) {
+                // The owners of the moved bytes may be the only nodes that are down.
+                let had_moves = std::mem::take(&mut has_moves);
+                if error.may_have_happened || is_transient(&error) && !had_moves {
                     return Err(error);
                 } else if !attempt.compacted.is_empty() {
-                    attempt.compacted = 0..0;
+                    attempt.compacted.clear();
                 } else if is_too_costly && !attempt.as_one_edit {
                     attempt.as_one_edit = true;
                 } else if is_outdated && self.options.posix {
@@ -145,7 +159,7 @@ impl FileHandle {
                     return Err(error);
                 }
             }
-            if is_due || !self.options.posix || !self.content.has_small_base() {
+            if is_due || counts_holes || !self.options.posix || !self.content.has_small_base() {
                 Box::pin(self.read_from_version()).await;
             }
             Ok(())
@@ -190,6 +204,37 @@ impl FileHandle {
         }
     }
 
+    /// Returns the bytes to move out of mostly dead chunks. From now on the handle reads its base from
+    /// one version, so that it fetches no extent twice and pins no discarded version.
+    async fn find_moves(&mut self) -> Result<Vec<Range<u64>>> {
+        let edits_base = self.options.posix && self.content.edits_base() && !self.is_at_hand();
+        let Some(base) = self.version.clone().filter(|_| edits_base) else {
+            return Ok(Vec::new());
+        };
+        let reader = base.reader().await?;
+        base.inherit_extents();
+        let base_size = self.content.base_size();
+        self.content.replace_base(Content::of(&base, base_size));
+        let mut replaced = self.planner(&[]).changed_groups(&base).await?;
+        if let Some(last) = replaced.last_mut()
+            && self.content.kept() < base_size
+        {
+            last.end = last.end.max(base_size);
+        }
+        let changes = Changes {
+            content: &self.content,
+            base: &reader.version,
+            replaced,
+        };
+        self.candidates.find_moves(&changes).await
+    }
+
+    /// Returns whether the file is small, and the handle has written all of it. Edits of such a file
+    /// would need a Resolve, and lose its hash.
+    fn is_at_hand(&self) -> bool {
+        self.size() <= INLINE_BYTES_MAX && self.content.base_versions().is_empty()
+    }
+
     /// Moves the changes onto the newest version, after `error` has shown that there is one.
     async fn rebase_after(&mut self, error: Error, retry: &mut Retry) -> Result<()> {
         let rng = self.place.client.env().rng.clone();
@@ -218,8 +263,15 @@ impl FileHandle {
                 self.start(op, options, Vec::new(), Vec::new(), Kind::Attrs, tokens);
             }
             None => {
-                let (plan, kind) = self.plan(attempt).await?;
+                let (mut plan, kind) = self.plan(attempt).await?;
+                let _memory = plan.memory.take();
+                let edits = self.version.clone().zip(plan.edited.take());
                 self.start_write(plan, kind, tokens);
+                self.await_outcome().await?;
+                if let (Some(version), Some((base, edited))) = (&self.version, edits) {
+                    version.set_predecessor(&base, edited);
+                }
+                return Ok(());
             }
         }
         self.await_outcome().await
@@ -227,7 +279,7 @@ impl FileHandle {
 
     async fn plan(&self, attempt: &Attempt) -> Result<(Plan, Kind)> {
         let content = &self.content;
-        let planner = self.planner(attempt.compacted.clone());
+        let planner = self.planner(&attempt.compacted);
         let posix = self.options.posix;
         let Some(base) = self.version.as_ref().filter(|_| !content.is_replaced()) else {
             return Ok((planner.whole().await?, Kind::Content));
@@ -237,9 +289,9 @@ impl FileHandle {
         {
             return Ok((planner.append().await?, Kind::Append));
         }
-        // Edits of a small file that the handle has written would need a Resolve, and lose its hash.
-        let is_at_hand = content.size() <= INLINE_BYTES_MAX && content.base_versions().is_empty();
-        let plan = if posix && (content.kept() == 0 || is_at_hand) {
+        // The cluster may store an inline base as a chunk, whose groups an edit could cut: a queued
+        // write is resolved as it was embedded.
+        let plan = if posix && (content.kept() == 0 || self.is_at_hand() || base.is_inline()) {
             planner.whole().await?
         } else {
             planner.edits(base, attempt.as_one_edit).await?
@@ -247,7 +299,7 @@ impl FileHandle {
         Ok((plan, Kind::Content))
     }
 
-    fn planner(&self, compacted: Range<u64>) -> Planner<'_> {
+    fn planner<'a>(&'a self, compacted: &'a [Range<u64>]) -> Planner<'a> {
         Planner {
             content: &self.content,
             place: &self.place,

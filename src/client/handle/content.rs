@@ -26,6 +26,9 @@ pub(super) struct Content {
     /// The smallest size since the base.
     kept: u64,
     dirty: Pieces<ContentSource>,
+    dirty_bytes: DirtyBytes,
+    /// The dirty ranges that were last written as entire pages of a mapping.
+    mapped: Pieces<()>,
     size: u64,
     /// The size to which a truncation has extended the file; 0: none has.
     extended_to: u64,
@@ -35,6 +38,30 @@ pub(super) struct Content {
     is_truncated: bool,
     /// It has been emptied, and starts a new generation.
     is_replaced: bool,
+}
+
+/// The total lengths of the dirty pieces.
+#[derive(Default)]
+struct DirtyBytes {
+    holes: u64,
+    data: u64,
+}
+
+impl DirtyBytes {
+    fn of(pieces: &Pieces<ContentSource>) -> DirtyBytes {
+        let mut bytes = DirtyBytes::default();
+        for (_, piece) in pieces.iter() {
+            *bytes.total_for(piece) += piece.len;
+        }
+        bytes
+    }
+
+    fn total_for(&mut self, piece: &Piece<ContentSource>) -> &mut u64 {
+        match piece.source {
+            ContentSource::Hole => &mut self.holes,
+            ContentSource::Buffer(_) | ContentSource::Version(_) => &mut self.data,
+        }
+    }
 }
 
 impl Content {
@@ -69,6 +96,33 @@ impl Content {
     /// Returns how many of the first bytes of the base no truncation has removed.
     pub(super) fn kept(&self) -> u64 {
         self.kept
+    }
+
+    /// Returns a lower bound of the bytes in holes, given those of the base. It assumes that each
+    /// write has filled a hole, and that a truncation has removed holes first.
+    pub(super) fn hole_bytes_min(&self, of_base: u64) -> u64 {
+        let kept = of_base.saturating_sub(self.base_size - self.kept);
+        let unwritten = (kept + self.size - self.kept).saturating_sub(self.dirty_bytes.data);
+        unwritten.max(self.dirty_bytes.holes)
+    }
+
+    /// Returns whether that bound may be too low.
+    pub(super) fn may_have_more_holes(&self, of_base: u64) -> bool {
+        let is_sparse = |(_, piece): (u64, &Piece<ContentSource>)| match &piece.source {
+            ContentSource::Version(version) => {
+                (version.resolved()).is_some_and(|it| it.version.file.hole_bytes() > 0)
+            }
+            ContentSource::Hole | ContentSource::Buffer(_) => false,
+        };
+        let mut added = self.pieces(self.kept..self.size).into_iter();
+        let has_holes = of_base > 0 || added.any(|piece| piece.source == ContentSource::Hole);
+        has_holes && self.edits_base() || self.dirty.iter().any(is_sparse)
+    }
+
+    /// Returns whether some bytes of the base are overwritten or removed, but it was not emptied.
+    pub(super) fn edits_base(&self) -> bool {
+        let first = self.dirty.iter().next().map(|(offset, _)| offset);
+        self.kept > 0 && (self.kept < self.base_size || first.is_some_and(|at| at < self.kept))
     }
 
     pub(super) fn is_changed(&self) -> bool {
@@ -168,8 +222,8 @@ impl Content {
     pub(super) fn write(&mut self, mut offset: u64, pieces: Vec<Piece<ContentSource>>) {
         for piece in pieces {
             let end = offset + piece.len;
-            self.dirty.put(offset, piece);
-            self.note_write(end);
+            self.put_dirty(offset, piece);
+            self.note_write(offset..end);
             offset = end;
         }
     }
@@ -184,12 +238,59 @@ impl Content {
             _ => false,
         });
         if is_written {
-            self.note_write(offset + data.len() as u64);
+            self.note_write(offset..offset + data.len() as u64);
         }
         is_written
     }
 
-    fn note_write(&mut self, end: u64) {
+    /// Records that `len` bytes from `at` on were just written as pages of a mapping.
+    pub(super) fn mark_mapped(&mut self, at: u64, len: u64) {
+        self.mapped.put(
+            at,
+            Piece {
+                source: (),
+                at,
+                len,
+            },
+        );
+    }
+
+    /// Returns whether a byte was written as part of a page, and for how many bytes that holds.
+    pub(super) fn is_mapped(&self, offset: u64) -> (bool, u64) {
+        match self.mapped.at(offset) {
+            Ok(piece) => (true, piece.len),
+            Err(gap) => (false, gap),
+        }
+    }
+
+    /// Returns the bytes that are not dirty, extended with zeros to `size`.
+    pub(super) fn unchanged(&self, size: u64) -> Pieces<ContentSource> {
+        let mut pieces = Pieces::default();
+        pieces.put(0, Piece::hole(0, size));
+        for (offset, piece) in self.base.iter() {
+            pieces.put(offset, piece.clone());
+        }
+        for range in self.dirty.ranges() {
+            pieces.remove(range);
+        }
+        pieces
+    }
+
+    fn put_dirty(&mut self, offset: u64, piece: Piece<ContentSource>) {
+        self.remove_dirty(offset..offset + piece.len);
+        *self.dirty_bytes.total_for(&piece) += piece.len;
+        self.dirty.put(offset, piece);
+    }
+
+    fn remove_dirty(&mut self, bytes: Range<u64>) {
+        for piece in self.dirty.remove(bytes) {
+            *self.dirty_bytes.total_for(&piece) -= piece.len;
+        }
+    }
+
+    fn note_write(&mut self, bytes: Range<u64>) {
+        let end = bytes.end;
+        self.mapped.remove(bytes);
         self.size = self.size.max(end);
         self.appended_from = self.appended_from.filter(|from| end <= *from);
     }
@@ -200,7 +301,7 @@ impl Content {
             let offset = self.size;
             self.appended_from.get_or_insert(offset);
             self.size += piece.len;
-            self.dirty.put(offset, piece);
+            self.put_dirty(offset, piece);
         }
     }
 
@@ -211,7 +312,7 @@ impl Content {
         }
         if size < self.size {
             self.base.remove(size..self.size);
-            self.dirty.remove(size..self.size);
+            self.remove_dirty(size..self.size);
             self.kept = self.kept.min(size);
             self.is_truncated = true;
         }
@@ -242,6 +343,12 @@ impl Content {
         self.base.split_off(self.kept);
     }
 
+    /// Takes as its base `prefix`, which has no changes and the first bytes of this content.
+    pub(super) fn continue_from(&mut self, mut prefix: Content) {
+        prefix.write(prefix.size, self.pieces(prefix.size..self.size));
+        *self = prefix;
+    }
+
     /// Puts the changes onto `newest`, which has none. The content must not be truncated.
     pub(super) fn rebase(&mut self, newest: Content) {
         let appended = self
@@ -251,7 +358,9 @@ impl Content {
         *self = Content {
             size: newest.size.max(self.extended_to).max(dirty.end()),
             extended_to: self.extended_to,
+            dirty_bytes: DirtyBytes::of(&dirty),
             dirty,
+            mapped: std::mem::take(&mut self.mapped),
             ..newest
         };
         self.append(appended.iter().map(|(_, piece)| piece.clone()).collect());

@@ -8,7 +8,7 @@ use crate::handle::place::Place;
 use crate::transfer::memory::{MemoryPermit, MemoryPool, MemoryShare};
 use crate::transfer::pacer::Pacer;
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::{CHUNK_BYTES_DEFAULT, KIB};
+use dfs_core::limits::{BATCH_BYTES_MAX, CHUNK_BYTES_DEFAULT, KIB};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::sync::{Arc, Weak};
@@ -25,11 +25,13 @@ const SPILLS_STARTED_MAX: usize = 16;
 const HANDOVER_PAUSE: Duration = Duration::from_millis(5);
 /// Bytes that all commits gather into new chunks at a time: two chunks of the default size.
 const GATHERED_BYTES_MAX: u64 = 2 * CHUNK_BYTES_DEFAULT;
+/// Bytes of the large requests of all commits. Further commits upload their bytes instead.
+const EMBEDDING_BYTES_MAX: u64 = 4 * BATCH_BYTES_MAX as u64;
 
 /// The written bytes that are not committed yet, of all handles that have a clone of this. Beyond
 /// a limit they are stored in the cluster, uncommitted, and writers wait for that.
 ///
-/// Commits take up to 32 MiB more.
+/// Commits take up to 48 MiB more.
 #[derive(Clone)]
 pub struct DirtyBuffers(Arc<Shared>);
 
@@ -40,6 +42,7 @@ struct Shared {
     /// Oldest first. Dropped ones are removed now and then.
     buffers: Mutex<Vec<Weak<Buffer>>>,
     gathering: MemoryShare,
+    embedding: MemoryShare,
     pacer: Arc<Pacer>,
 }
 
@@ -61,6 +64,7 @@ impl DirtyBuffers {
             buffer_bytes_max: buffer_bytes.min(CHUNK_BYTES_DEFAULT) as usize,
             buffers: Mutex::default(),
             gathering: pool.add_share("commit", GATHERED_BYTES_MAX),
+            embedding: MemoryShare::new(EMBEDDING_BYTES_MAX),
             pacer: Arc::new(Pacer::new(bytes, None)),
         }))
     }
@@ -78,6 +82,11 @@ impl DirtyBuffers {
     /// Waits until a commit may gather this many bytes, at most one chunk of the default size.
     pub(super) async fn admit_gathering(&self, bytes: u64) -> MemoryPermit {
         self.0.gathering.acquire(bytes).await
+    }
+
+    /// Returns the memory for a request with this many bytes, if it is free now.
+    pub(super) fn try_embedding(&self, bytes: u64) -> Option<MemoryPermit> {
+        self.0.embedding.try_acquire(bytes)
     }
 
     /// Copies at least one of the first bytes of `data` into a buffer, and returns where they are.

@@ -26,7 +26,7 @@ const SPOOL_BYTES_MAX: u64 = 16 * CHUNK_BYTES_DEFAULT;
 pub(super) struct Place {
     pub(super) client: Client,
     pub(super) spools: SpoolOptions,
-    cache: ChunkCache,
+    pub(super) cache: ChunkCache,
     path: Mutex<DfsPath>,
     /// Where the latest change of the file ends.
     change_end: AtomicU64,

@@ -11,11 +11,12 @@ use crate::handle::place::Place;
 use crate::handle::slice;
 use crate::handle::source::{Holder, Stored, proofs};
 use crate::handle::version::Version;
+use crate::transfer::memory::MemoryPermit;
 use crate::upload::pipeline::compose::PENDING_EXTENTS_MAX;
 use crate::upload::pipeline::spool::Spool;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{
-    BATCH_ITEMS_MAX, CHUNK_BYTES_DEFAULT, EMBEDDED_BYTES_MAX, GROUP_BYTES, MIB,
+    BATCH_BYTES_MAX, BATCH_ITEMS_MAX, CHUNK_BYTES_DEFAULT, EMBEDDED_BYTES_MAX, GROUP_BYTES,
 };
 use dfs_core::types::{ChunkHash, ChunkRange, Extent};
 use dfs_proto::{Body, Data, Edit, Proof};
@@ -26,12 +27,6 @@ use std::sync::Arc;
 
 /// Runs of one commit that are gathered concurrently.
 const CONCURRENT_RUNS_MAX: usize = 16;
-/// Compaction looks at this many bytes before the end of the last change, and at this many of their
-/// extents. Both bound what it adds to a commit.
-const COMPACTED_BYTES_MAX: u64 = 2 * MIB;
-const COMPACTED_EXTENTS_MAX: usize = 256;
-/// It rewrites the extents there that are shorter than a group, if that saves at least this many.
-const SAVED_EXTENTS_MIN: usize = 16;
 
 /// A write that lacks only its request.
 pub(super) struct Plan {
@@ -39,6 +34,10 @@ pub(super) struct Plan {
     pub(super) proofs: Vec<Proof>,
     /// Must live until the outcome is known.
     pub(super) holders: Vec<Holder>,
+    /// The memory of the embedded bytes, if they are many.
+    pub(super) memory: Option<MemoryPermit>,
+    /// The ranges outside of which the extents stay those of the base; `None`: unknown.
+    pub(super) edited: Option<Vec<Range<u64>>>,
 }
 
 /// Makes the plan of one attempt to commit.
@@ -46,12 +45,19 @@ pub(super) struct Planner<'a> {
     pub(super) content: &'a Content,
     pub(super) place: &'a Place,
     pub(super) budget: &'a DirtyBuffers,
-    /// Bytes that are gathered in any case, because they are fragmented. Often empty.
-    pub(super) compacted: Range<u64>,
+    /// Bytes that are gathered in any case, for compaction. Often none.
+    pub(super) compacted: &'a [Range<u64>],
 }
 
 /// An extent; a chunk with its holder.
 type Held = (Extent, Option<Holder>);
+
+/// The extents of some ranges, a list for each.
+struct Extents {
+    lists: Vec<Vec<Held>>,
+    /// See [`Plan::memory`].
+    memory: Option<MemoryPermit>,
+}
 
 enum Item {
     Named(Held),
@@ -92,9 +98,40 @@ impl Planner<'_> {
     pub(super) async fn edits(&self, base: &Version, as_one: bool) -> Result<Plan> {
         let content = self.content;
         let kept = content.kept();
+        let mut ranges = self.changed_groups(base).await?;
+        if (as_one || ranges.len() >= BATCH_ITEMS_MAX) && ranges.len() > 1 {
+            ranges[0].end = ranges[ranges.len() - 1].end;
+            ranges.truncate(1);
+        }
+        // The last range then reaches the new end, which may be within a group of the base.
+        let last = ranges.last().filter(|_| kept < content.base_size());
+        let truncate = last.map(|last| Edit::Truncate(last.start));
+        let removed = last.map(|last| last.start..u64::MAX);
+        let edited = Some(ranges.iter().cloned().chain(removed).collect());
+        let extents = self.extents(&ranges).await?;
+        let plan = self.finish(extents, |data| {
+            let writes = ranges
+                .iter()
+                .zip(data)
+                .filter(|(range, _)| !range.is_empty());
+            let writes = writes.map(|(range, data)| Edit::Write {
+                offset: range.start,
+                data,
+            });
+            Body::Edit(truncate.into_iter().chain(writes).collect())
+        });
+        let plan = plan.await?;
+        Ok(Plan { edited, ..plan })
+    }
+
+    /// Returns the ranges to write, in order and widened to the groups of `base`. After a truncation,
+    /// the last one reaches the new end and may be empty.
+    pub(super) async fn changed_groups(&self, base: &Version) -> Result<Vec<Range<u64>>> {
+        let content = self.content;
+        let kept = content.kept();
         let size = content.size();
         let mut ranges = content.dirty_ranges();
-        ranges.extend(Some(self.compacted.clone()).filter(|range| !range.is_empty()));
+        ranges.extend_from_slice(self.compacted);
         if kept < content.base_size().max(size) {
             ranges.push(kept..size);
         }
@@ -105,27 +142,7 @@ impl Planner<'_> {
             }
         }
         ranges.sort_by_key(|range| range.start);
-        let mut ranges = union(ranges);
-        if (as_one || ranges.len() >= BATCH_ITEMS_MAX) && ranges.len() > 1 {
-            ranges[0].end = ranges[ranges.len() - 1].end;
-            ranges.truncate(1);
-        }
-        // The last range then reaches the new end, which may be within a group of the base.
-        let last = ranges.last().filter(|_| kept < content.base_size());
-        let truncate = last.map(|last| Edit::Truncate(last.start));
-        let extents = self.extents(&ranges).await?;
-        self.finish(extents, |data| {
-            let writes = ranges
-                .iter()
-                .zip(data)
-                .filter(|(range, _)| !range.is_empty());
-            let writes = writes.map(|(range, data)| Edit::Write {
-                offset: range.start,
-                data,
-            });
-            Body::Edit(truncate.into_iter().chain(writes).collect())
-        })
-        .await
+        Ok(union(ranges))
     }
 
     /// Returns the group of `base` that a boundary at `offset` would cut, or else an empty range
@@ -143,20 +160,30 @@ impl Planner<'_> {
     }
 
     /// Returns the extents of each range.
-    async fn extents(&self, ranges: &[Range<u64>]) -> Result<Vec<Vec<Held>>> {
+    async fn extents(&self, ranges: &[Range<u64>]) -> Result<Extents> {
         let mut lists = Vec::new();
         let mut runs = Vec::new();
+        let mut gathered_bytes = 0;
+        let mut fits_each = true;
         for range in ranges {
             let items = self.items(range.clone()).await?;
+            let before = gathered_bytes;
             for item in &items {
                 if let Item::Gathered(run) = item {
+                    gathered_bytes += run.end - run.start;
                     runs.push(run.clone());
                 }
             }
+            // That limit applies to each edit.
+            fits_each &= gathered_bytes - before <= EMBEDDED_BYTES_MAX;
             lists.push(items);
         }
-        let gathered_bytes: u64 = runs.iter().map(|run| run.end - run.start).sum();
-        let is_embedded = gathered_bytes <= EMBEDDED_BYTES_MAX;
+        let is_small = gathered_bytes <= EMBEDDED_BYTES_MAX;
+        let mut memory = None;
+        if !is_small && fits_each && gathered_bytes <= BATCH_BYTES_MAX as u64 {
+            memory = self.budget.try_embedding(gathered_bytes);
+        }
+        let is_embedded = is_small || memory.is_some();
         let gathered = stream::iter(runs).map(|run| self.gather(run, is_embedded));
         let gathered = gathered.buffered(CONCURRENT_RUNS_MAX).boxed();
         let mut gathered = gathered.try_collect::<Vec<Vec<Held>>>().await?.into_iter();
@@ -165,7 +192,8 @@ impl Planner<'_> {
             Item::Gathered(_) => gathered.next().expect("each run was gathered"),
         };
         let each = |items: Vec<Item>| items.into_iter().flat_map(&mut extents_of).collect();
-        Ok(lists.into_iter().map(each).collect())
+        let lists = lists.into_iter().map(each).collect();
+        Ok(Extents { lists, memory })
     }
 
     /// Decides which bytes of a range are named, and which are gathered.
@@ -176,8 +204,8 @@ impl Planner<'_> {
             let part = piece.first_part().await?;
             let bytes = rest.start..rest.start + part.len;
             rest.start = bytes.end;
-            let is_compacted =
-                self.compacted.start <= bytes.start && bytes.end <= self.compacted.end;
+            let overlaps = |range: &Range<u64>| range.start < bytes.end && bytes.start < range.end;
+            let is_compacted = self.compacted.iter().any(overlaps);
             let is_named = !is_compacted && !self.is_weak_copy(&part.stored).await?;
             match part.stored {
                 Stored::Hole => items.push(Item::Named((Extent::Hole(part.len), None))),
@@ -226,7 +254,12 @@ impl Planner<'_> {
         async move {
             let read = slice::read(self.content.pieces(run.clone()), false);
             if is_embedded {
-                return Ok(vec![(Extent::Inline(read.await?), None)]);
+                let bytes = read.await?;
+                // The leader makes a chunk of each run. What is overwritten once often is again.
+                if run.start < self.content.kept() {
+                    self.place.cache.insert_chunk(&bytes);
+                }
+                return Ok(vec![(Extent::Inline(bytes), None)]);
             }
             let _memory = self.budget.admit_gathering(run.end - run.start).await;
             let spilled = Box::pin(self.place.spill(read.await?)).await?;
@@ -240,7 +273,7 @@ impl Planner<'_> {
     /// Fetches the proofs last, so that none expires before it is used.
     async fn finish(
         &self,
-        lists: Vec<Vec<Held>>,
+        Extents { lists, memory }: Extents,
         body: impl FnOnce(Vec<Data>) -> Body,
     ) -> Result<Plan> {
         if lists.iter().map(Vec::len).sum::<usize>() > PENDING_EXTENTS_MAX {
@@ -252,6 +285,8 @@ impl Planner<'_> {
                 body: body(vec![data]),
                 proofs: Vec::new(),
                 holders: vec![Holder::Spool(Arc::new(spool))],
+                memory,
+                edited: None,
             });
         }
         let chunks: Vec<_> = lists.iter().flatten().filter_map(chunk_of).collect();
@@ -264,6 +299,8 @@ impl Planner<'_> {
             body: body(data.collect()),
             proofs,
             holders: chunks.into_iter().map(|(_, holder)| holder).collect(),
+            memory,
+            edited: None,
         })
     }
 
@@ -282,29 +319,6 @@ impl Planner<'_> {
         let extents = Vec::new();
         Ok((Data { staged, extents }, spool))
     }
-}
-
-/// Returns the bytes of `base` that are worth rewriting with the changes; often none. A log thus has
-/// about one extent for each group, however short its appends are.
-pub(super) async fn fragmented(content: &Content, base: &Version) -> Result<Range<u64>> {
-    let last_change = content.dirty_ranges().last().map_or(0, |range| range.end);
-    let end = last_change.min(content.kept());
-    let version = &base.reader().await?.version;
-    let extents = version.extents(end.saturating_sub(COMPACTED_BYTES_MAX)..end);
-    let mut extents = extents.take(COMPACTED_EXTENTS_MAX);
-    let mut short = None::<Range<u64>>;
-    let mut saved = 0;
-    let mut follows_short = false;
-    while let Some(placed) = extents.try_next().await? {
-        let extent = placed.extent.extent();
-        let is_short = extent.bytes() < GROUP_BYTES && !matches!(extent, Extent::Hole(_));
-        if is_short {
-            short.get_or_insert(placed.bytes.clone()).end = placed.bytes.end.min(content.kept());
-            saved += usize::from(follows_short);
-        }
-        follows_short = is_short;
-    }
-    Ok(short.filter(|_| saved >= SAVED_EXTENTS_MIN).unwrap_or(0..0))
 }
 
 /// Returns the whole groups within these bytes of an extent, and where in the extent they start.

@@ -83,7 +83,11 @@ impl Piece<ContentSource> {
                     if reads_ahead {
                         reader.read_ahead_of(&(at..at + len));
                     }
-                    reader.read(at..at + len).await
+                    let parts = reader.read(at..at + len).await?;
+                    if reads_ahead {
+                        reader.drop_behind(at..at + len);
+                    }
+                    Ok(parts)
                 }
             }
         }

@@ -6,7 +6,9 @@ use crate::handle::place::Place;
 use crate::version::OpenVersion;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, ETag, FileInfo, ReadLevel};
-use std::sync::Arc;
+use parking_lot::Mutex;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
 use tokio::sync::OnceCell;
 
 /// One version of one file.
@@ -15,6 +17,14 @@ pub(super) struct Version {
     place: Arc<Place>,
     options: HandleOptions,
     reader: OnceCell<Arc<Reader>>,
+    /// Set from the handle's commit of this version until it has inherited the extents.
+    predecessor: Mutex<Option<Predecessor>>,
+}
+
+/// The version whose edits have made another.
+struct Predecessor {
+    reader: Weak<Reader>,
+    edited: Vec<Range<u64>>,
 }
 
 impl Version {
@@ -29,12 +39,40 @@ impl Version {
             place: place.clone(),
             options: options.clone(),
             reader: OnceCell::new_with(reader),
+            predecessor: Mutex::default(),
         })
     }
 
     /// Returns the reader, if the version has been resolved.
     pub(super) fn resolved(&self) -> Option<Arc<Reader>> {
         self.reader.get().cloned()
+    }
+
+    /// Returns whether the version has been resolved, as one inline extent.
+    pub(super) fn is_inline(&self) -> bool {
+        self.reader.get().is_some_and(|it| it.version.is_inline())
+    }
+
+    /// Records that edits of these ranges of `base` have made this version.
+    pub(super) fn set_predecessor(&self, base: &Version, edited: Vec<Range<u64>>) {
+        let reader = base.exact_reader().map(Arc::downgrade);
+        *self.predecessor.lock() = reader.map(|reader| Predecessor { reader, edited });
+    }
+
+    /// Takes over the extents that its predecessor has fetched, once it is resolved.
+    pub(super) fn inherit_extents(&self) {
+        if let Some(own) = self.exact_reader()
+            && let Some(Predecessor { reader, edited }) = self.predecessor.lock().take()
+            && let Some(earlier) = reader.upgrade()
+        {
+            own.version.inherit_extents(&earlier.version, &edited);
+        }
+    }
+
+    /// Returns the reader, unless it is that of a rewrite, which has other extents.
+    fn exact_reader(&self) -> Option<&Arc<Reader>> {
+        let reader = self.reader.get();
+        reader.filter(|reader| reader.version.file.etag() == self.etag)
     }
 
     /// Returns whether `other` has the bytes of this version, because only rewrites lie between them.

@@ -4,13 +4,16 @@
 //! which never change. So a read finishes although the file is renamed, replaced or removed.
 //!
 //! - `open`: opens versions, and lists their extents with proofs that have not expired
+//! - `extents`: those that have been fetched
 //! - `ticket`: the requests that need the read ticket, and its renewal
 //! - `pin`: keeps the pages of a dropped version for as long as it is open
 //! - `history`: the versioning of a tree; erases and locks single versions
 
+mod extents;
 pub(crate) mod history;
 mod open;
 mod pin;
 mod ticket;
 
-pub(crate) use open::{OpenVersion, PlacedExtent};
+pub(crate) use extents::PlacedExtent;
+pub(crate) use open::OpenVersion;

@@ -1,22 +1,18 @@
 //! Opens file versions and lists their extents.
 
 use crate::client::{Client, Files};
+use crate::version::extents::{ExtentCache, PlacedExtent};
 use crate::version::pin::Pin;
 use crate::version::ticket::{RENEW_AFTER, Ticket};
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::UNPINNED_READ_BYTES_MAX;
-use dfs_core::types::{DfsPath, FileInfo, FileVersion, Kind, Pages, ReadLevel, Xattrs};
+use dfs_core::limits::{EMBEDDED_BYTES_MAX, UNPINNED_READ_BYTES_MAX};
+use dfs_core::types::{DfsPath, Extent, FileInfo, FileVersion, Kind, Pages, ReadLevel, Xattrs};
 use dfs_proto::{ExtentPage, LocatedExtent, Resolved};
 use futures::stream::{self, BoxStream, StreamExt};
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-
-/// Pages that one open version keeps, at about 40 KiB each. With the default chunk size they cover
-/// 128 GiB.
-const CACHED_PAGES_MAX: usize = 32;
 
 /// One version of a file, readable for as long as this value lives.
 ///
@@ -27,23 +23,11 @@ pub(crate) struct OpenVersion {
     pub(crate) path: DfsPath,
     pub(crate) file: FileInfo,
     pub(crate) xattrs: Xattrs,
-    /// The most recently fetched pages, the newest last. Locked while another is fetched.
-    pages: Mutex<VecDeque<Page>>,
+    cached: parking_lot::Mutex<ExtentCache>,
+    /// Locked while a page is fetched.
+    fetching: Mutex<()>,
     /// `None` unless the content is paged.
     hold: Option<(Arc<Ticket>, Pin)>,
-}
-
-/// An extent with its position.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PlacedExtent {
-    /// The bytes of the file that the extent covers.
-    pub(crate) bytes: Range<u64>,
-    pub(crate) extent: LocatedExtent,
-}
-
-struct Page {
-    extents: Vec<PlacedExtent>,
-    received: Instant,
 }
 
 impl Files<'_> {
@@ -86,7 +70,11 @@ impl OpenVersion {
         path: &DfsPath,
         mut resolved: Resolved,
     ) -> Result<OpenVersion> {
-        let first = Page::new(client, resolved.first, resolved.file.size)?;
+        let mut cached = ExtentCache::default();
+        let received = Instant::now();
+        for placed in place(client, resolved.first, resolved.file.size)? {
+            cached.insert(placed, received);
+        }
         let renewal = resolved.file.attrs.extensions.take();
         let hold = resolved.ticket.map(|ticket| {
             let ticket = Arc::new(Ticket::new(client.rpc.clone(), ticket, renewal));
@@ -97,7 +85,8 @@ impl OpenVersion {
             path: path.clone(),
             file: resolved.file,
             xattrs: resolved.xattrs,
-            pages: Mutex::new([first].into()),
+            cached: cached.into(),
+            fetching: Mutex::default(),
             hold,
         })
     }
@@ -146,7 +135,7 @@ impl OpenVersion {
     /// `denied` with `Reason::ReadRevoked` if the user may no longer read the file.
     pub(crate) async fn extent_at(&self, offset: u64) -> Result<PlacedExtent> {
         // Inline content has no proofs that could get old.
-        let is_fresh = |page: &Page| self.hold.is_none() || page.received.elapsed() < RENEW_AFTER;
+        let is_fresh = |received: Instant| self.hold.is_none() || received.elapsed() < RENEW_AFTER;
         self.find_or_fetch(offset, is_fresh).await
     }
 
@@ -155,34 +144,64 @@ impl OpenVersion {
     /// that the extent's chunk has not been collected. Fails like [`OpenVersion::extent_at`].
     pub(crate) async fn refresh_extent(&self, offset: u64) -> Result<PlacedExtent> {
         let asked = Instant::now();
-        let is_fresh = |page: &Page| self.hold.is_none() || page.received > asked;
+        let is_fresh = |received: Instant| self.hold.is_none() || received > asked;
         self.find_or_fetch(offset, is_fresh).await
+    }
+
+    /// Returns those of the extents that overlap `bytes` which are known without a request.
+    pub(crate) fn cached_extents(&self, bytes: Range<u64>) -> Vec<(Range<u64>, Extent)> {
+        let cached = self.cached.lock();
+        let found = cached.within(bytes);
+        Vec::from_iter(found.map(|(placed, _)| (placed.bytes.clone(), placed.extent.extent())))
+    }
+
+    /// Returns whether the entire content is one inline extent.
+    pub(crate) fn is_inline(&self) -> bool {
+        let first = self.cached_extents(0..1);
+        matches!(&first[..], [(bytes, Extent::Inline(_))] if bytes.end == self.file.size)
+    }
+
+    /// Takes the cached extents from `earlier`, of which edits of the `edited` ranges have made this
+    /// version. Their proofs stay valid, because a proof names only a chunk.
+    pub(crate) fn inherit_extents(&self, earlier: &OpenVersion, edited: &[Range<u64>]) {
+        // Without a ticket, a version could not fetch its extents again.
+        if self.hold.is_some() && earlier.hold.is_some() {
+            let inherited = std::mem::take(&mut *earlier.cached.lock());
+            self.cached.lock().inherit(inherited, edited);
+        }
     }
 
     async fn find_or_fetch(
         &self,
         offset: u64,
-        is_fresh: impl Fn(&Page) -> bool,
+        is_fresh: impl Fn(Instant) -> bool,
     ) -> Result<PlacedExtent> {
-        let mut pages = self.pages.lock().await;
-        let mut fresh = pages.iter().rev().filter(|page| is_fresh(page));
-        if let Some(extent) = fresh.find_map(|page| page.find(offset)) {
-            return Ok(extent.clone());
+        let find = || {
+            let cached = self.cached.lock();
+            let (placed, received) = cached.within(offset..offset.saturating_add(1)).next()?;
+            is_fresh(*received).then(|| placed.clone())
+        };
+        if let Some(placed) = find() {
+            return Ok(placed);
         }
-        let page = self.fetch_page(offset).await;
+        let _fetching = self.fetching.lock().await;
+        if let Some(placed) = find() {
+            return Ok(placed);
+        }
+        let page = Box::pin(self.fetch_page(offset)).await;
         let page = page.map_err(|e| e.at(&self.path))?;
-        let extent = page.find(offset).cloned();
-        pages.retain(|old| old.find(offset).is_none());
-        if pages.len() == CACHED_PAGES_MAX {
-            pages.pop_front();
+        let found = page.iter().find(|it| it.bytes.contains(&offset)).cloned();
+        let received = Instant::now();
+        let mut cached = self.cached.lock();
+        for placed in page {
+            cached.insert(placed, received);
         }
-        pages.push_back(page);
-        extent.ok_or_else(|| bad_extents().at(&self.path))
+        found.ok_or_else(|| bad_extents().at(&self.path))
     }
 
-    async fn fetch_page(&self, offset: u64) -> Result<Page> {
+    async fn fetch_page(&self, offset: u64) -> Result<Vec<PlacedExtent>> {
         let (ticket, _) = self.hold.as_ref().ok_or_else(bad_extents)?;
-        Page::new(&self.client, ticket.page(offset).await?, self.file.size)
+        place(&self.client, ticket.page(offset).await?, self.file.size)
     }
 
     /// Releases the pin, and waits briefly until that is done. Dropping the version releases it
@@ -194,30 +213,24 @@ impl OpenVersion {
     }
 }
 
-impl Page {
-    /// Validates a page of a file of `size` bytes.
-    fn new(client: &Client, page: ExtentPage, size: u64) -> Result<Page> {
-        client.rpc.pool().learn_nodes(&page.nodes);
-        let mut offset = page.offset;
-        let place = |extent: LocatedExtent| {
-            let start = offset;
-            let stored = extent.extent();
-            offset = start.saturating_add(stored.bytes());
-            let bytes = start..offset;
-            (stored.is_valid() && offset <= size).then_some(PlacedExtent { bytes, extent })
+/// Validates a page of a file of `size` bytes, and returns its extents.
+fn place(client: &Client, page: ExtentPage, size: u64) -> Result<Vec<PlacedExtent>> {
+    client.rpc.pool().learn_nodes(&page.nodes);
+    let mut offset = page.offset;
+    let place = |extent: LocatedExtent| {
+        let start = offset;
+        let stored = extent.extent();
+        offset = start.saturating_add(stored.bytes());
+        let bytes = start..offset;
+        let is_valid = match stored {
+            // A write that this client has queued is resolved as it was embedded.
+            Extent::Inline(_) => (1..=EMBEDDED_BYTES_MAX).contains(&stored.bytes()),
+            Extent::Hole(_) | Extent::Chunk(_) => stored.is_valid(),
         };
-        let extents: Option<_> = page.extents.into_iter().map(place).collect();
-        Ok(Page {
-            extents: extents.ok_or_else(bad_extents)?,
-            received: Instant::now(),
-        })
-    }
-
-    fn find(&self, offset: u64) -> Option<&PlacedExtent> {
-        let before = |extent: &PlacedExtent| extent.bytes.end <= offset;
-        let extent = self.extents.get(self.extents.partition_point(before))?;
-        extent.bytes.contains(&offset).then_some(extent)
-    }
+        (is_valid && offset <= size).then_some(PlacedExtent { bytes, extent })
+    };
+    let extents: Option<_> = page.extents.into_iter().map(place).collect();
+    extents.ok_or_else(bad_extents)
 }
 
 fn bad_extents() -> Error {

@@ -1,5 +1,6 @@
 //! Tests of file handles against the in-memory cluster.
 
+mod images;
 mod posix;
 
 use crate::admin::rewrite::RewriteOptions;
@@ -144,6 +145,16 @@ async fn rewrite(client: &Client, replicas: u8) {
     assert_eq!(report.rewritten + report.unchanged, 1, "{report:?}");
 }
 
+async fn sought_hole_bytes(file: &FileHandle) -> u64 {
+    let mut total = 0;
+    let mut offset = 0;
+    while let Some(hole) = file.seek_hole(offset).await.unwrap() {
+        offset = file.seek_data(hole).await.unwrap().unwrap_or(file.size());
+        total += offset - hole;
+    }
+    total
+}
+
 async fn run_model(posix: bool, size: u64, steps: Vec<Step>) {
     let noise = bytes(16 * GROUP_BYTES, 1);
     let mut model = noise[..size as usize].to_vec();
@@ -195,9 +206,11 @@ async fn run_model(posix: bool, size: u64, steps: Vec<Step>) {
                 file.commit().await.unwrap();
                 assert!(stored(&client, "/d/f").await == model);
                 committed = model.clone();
+                assert_eq!(file.hole_bytes(), open(&client).await.hole_bytes());
             }
         }
         assert_eq!(file.size(), model.len() as u64);
+        assert!(file.hole_bytes() <= sought_hole_bytes(&file).await);
     }
     assert!(file.read_at(0, usize::MAX).await.unwrap() == model);
     file.close().await;

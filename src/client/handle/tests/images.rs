@@ -1,0 +1,253 @@
+//! Tests of what the random writes and holes of disk images and databases cost, in requests and space.
+
+use super::{stored, write_to};
+use crate::client::Client;
+use crate::download::cache::ChunkCache;
+use crate::handle::file::FileHandle;
+use crate::handle::options::HandleOptions;
+use crate::testing::TestCluster;
+use crate::tests::{path, put};
+use crate::upload::options::PutOptions;
+use crate::version::OpenVersion;
+use dfs_core::limits::{GROUP_BYTES, MIB};
+use dfs_core::types::ReadLevel;
+use dfs_proto::LocatedExtent;
+use futures::TryStreamExt;
+use std::collections::BTreeMap;
+
+const PAGE: u64 = 4_096;
+
+/// The open file `/d/f`, and what it must contain.
+struct Image {
+    cluster: TestCluster,
+    client: Client,
+    options: HandleOptions,
+    file: FileHandle,
+    model: Vec<u8>,
+    writes: u64,
+}
+
+/// Returns bytes in which no group repeats.
+fn noise(len: u64, seed: u64) -> Vec<u8> {
+    let mut bytes = vec![0; len as usize];
+    let mut hasher = blake3::Hasher::new();
+    hasher
+        .update(&seed.to_le_bytes())
+        .finalize_xof()
+        .fill(&mut bytes);
+    bytes
+}
+
+impl Image {
+    async fn new(size: u64, chunk_bytes: u64) -> Image {
+        let cluster = TestCluster::with_chunk_bytes(1, chunk_bytes);
+        let client = cluster.client(None).await;
+        let model = noise(size, 0);
+        put(&client, &model, "/d/f", &PutOptions::default())
+            .await
+            .unwrap();
+        let options = HandleOptions {
+            posix: true,
+            cache: ChunkCache::new(4 * MIB),
+            ..HandleOptions::default()
+        };
+        let file = client.files().open(path("/d/f"), &options).await.unwrap();
+        cluster.counts();
+        Image {
+            cluster,
+            client,
+            options,
+            file,
+            model,
+            writes: 0,
+        }
+    }
+
+    async fn open(&self) -> FileHandle {
+        self.client
+            .files()
+            .open(path("/d/f"), &self.options)
+            .await
+            .unwrap()
+    }
+
+    /// Commits a page in each of these groups.
+    async fn write(&mut self, groups: impl IntoIterator<Item = u64>) {
+        for group in groups {
+            self.writes += 1;
+            let offset = group * GROUP_BYTES + PAGE;
+            let data = noise(PAGE, self.writes);
+            self.file.write_at(offset, &data).await.unwrap();
+            write_to(&mut self.model, offset, &data);
+        }
+        self.file.commit().await.unwrap();
+    }
+
+    async fn punch(&mut self, offset: u64, len: u64) {
+        self.file.punch_hole(offset, len).await.unwrap();
+        write_to(&mut self.model, offset, &vec![0; len as usize]);
+    }
+
+    /// Checks the content, and returns the length of the chunks that it keeps stored.
+    async fn check(&self) -> u64 {
+        assert!(stored(&self.client, "/d/f").await == self.model);
+        assert!(self.file.read_at(0, usize::MAX).await.unwrap() == self.model);
+        let files = self.client.files();
+        let version = files.open_version(path("/d/f"), None, ReadLevel::Linearizable);
+        let version = version.await.unwrap();
+        let extents: Vec<_> = version
+            .extents(0..self.file.size())
+            .try_collect()
+            .await
+            .unwrap();
+        let ranges = extents
+            .iter()
+            .filter_map(|it| it.extent.extent().chunk().copied());
+        let chunks = BTreeMap::from_iter(ranges.map(|it| (it.chunk, u64::from(it.chunk_len))));
+        chunks.values().sum()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_of_random_writes_is_one_request_and_fetches_no_page_again() {
+    let mut image = Image::new(300 * GROUP_BYTES, GROUP_BYTES).await;
+    let groups = |round: u64| (0..10).map(move |number| 30 * number + 2 * round);
+    image.write(groups(0)).await;
+    for round in 1..4 {
+        image.cluster.counts();
+        image.write(groups(round)).await;
+        let counts = image.cluster.counts();
+        assert_eq!(
+            (counts.requests, counts.chunks_put, counts.chunks_got),
+            (1, 0, 10)
+        );
+        assert_eq!(
+            (counts.calls["Resolve"], counts.calls.get("Extents")),
+            (1, None)
+        );
+    }
+    image.write(groups(3)).await;
+    assert_eq!(image.cluster.counts().chunks_got, 0);
+    image.check().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chunk_is_freed_once_it_is_mostly_overwritten() {
+    let mut image = Image::new(2 * MIB, MIB).await;
+    image.write((0..32).step_by(2)).await;
+    assert_eq!(image.check().await, 3 * MIB);
+    image.write([5]).await;
+    assert_eq!(image.check().await, 5 * MIB / 2);
+    image.file = image.open().await;
+    image.write([21]).await;
+    assert_eq!(image.check().await, 2 * MIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holes_and_a_truncation_free_their_chunks_and_a_clone_keeps_them() {
+    let mut image = Image::new(2 * MIB, MIB).await;
+    image
+        .open()
+        .await
+        .commit_as(path("/d/clone"))
+        .await
+        .unwrap();
+    image.punch(0, MIB - GROUP_BYTES).await;
+    image.file.truncate(MIB + GROUP_BYTES).await.unwrap();
+    image.model.truncate((MIB + GROUP_BYTES) as usize);
+    image.file.commit().await.unwrap();
+    assert_eq!(image.check().await, 2 * GROUP_BYTES);
+    assert_eq!(image.file.hole_bytes(), MIB - GROUP_BYTES);
+    assert!(stored(&image.client, "/d/clone").await == noise(2 * MIB, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_moves_a_bounded_amount_and_the_next_goes_on() {
+    let mut image = Image::new(260 * MIB / 4, MIB / 4).await;
+    for number in 0..260 {
+        image.punch(number * MIB / 4, 3 * GROUP_BYTES).await;
+    }
+    image.file.commit().await.unwrap();
+    assert_eq!(image.cluster.counts().chunks_got, 256);
+    image.write([3]).await;
+    assert_eq!(image.check().await, 260 * GROUP_BYTES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sequential_overwrite_moves_nothing() {
+    let mut image = Image::new(MIB, MIB).await;
+    for group in 0..16 {
+        image.write([group]).await;
+        let fetched_bytes = image.options.cache.stats().fetched_bytes;
+        assert_eq!(fetched_bytes, (group + 1) * GROUP_BYTES);
+    }
+    assert_eq!(image.check().await, MIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn moved_bytes_neither_undo_nor_conflict_with_another_writer_s() {
+    for is_other_first in [true, false] {
+        let mut image = Image::new(MIB, MIB).await;
+        let mut other = image.open().await;
+        other.write_at(MIB - 9, b"other").await.unwrap();
+        write_to(&mut image.model, MIB - 9, b"other");
+        image.punch(0, 3 * MIB / 4).await;
+        if is_other_first {
+            other.commit().await.unwrap();
+        }
+        image.file.commit().await.unwrap();
+        other.commit().await.unwrap();
+        assert!(stored(&image.client, "/d/f").await == image.model);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_succeeds_although_the_bytes_to_move_are_lost() {
+    let mut image = Image::new(MIB, MIB).await;
+    image.cluster.state().node(1).chunks.clear();
+    image.punch(0, 3 * MIB / 4).await;
+    image.file.commit().await.unwrap();
+    assert_eq!(image.open().await.hole_bytes(), 3 * MIB / 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_scan_of_a_large_file_fetches_each_byte_once_and_does_not_fill_the_cache() {
+    let image = Image::new(8 * MIB, MIB).await;
+    for (expected, offset) in image.model.chunks(100_000).zip((0..).step_by(100_000)) {
+        assert!(image.file.read_at(offset, 100_000).await.unwrap() == expected);
+        tokio::task::yield_now().await;
+    }
+    let stats = image.options.cache.stats();
+    assert_eq!(stats.fetched_bytes, 8 * MIB);
+    assert!(stats.used_bytes < MIB, "{stats:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chunk_that_is_resolved_as_inline_is_read_copied_and_replaced() {
+    let mut image = Image::new(3 * GROUP_BYTES, MIB).await;
+    let client = image.client.clone();
+    let at = path("/d/f");
+    let resolved = client
+        .rpc
+        .resolve_shared((at.clone(), None), ReadLevel::Linearizable);
+    let mut resolved = resolved.await.unwrap();
+    resolved.first.extents = vec![LocatedExtent::Inline(image.model.clone().into())];
+    resolved.ticket = None;
+    image.file = client
+        .files()
+        .open_known(at, resolved.file.clone(), &image.options);
+    let version = OpenVersion::new(&client, at, resolved).unwrap();
+    let reader = image.options.open_reader(version).await.unwrap();
+    image.file.version.as_ref().unwrap().offer(reader);
+    image.check().await;
+
+    let mut copy = client.files().create(path("/d/copy"), &image.options);
+    copy.copy_from(0, image.file.slice(1, MIB)).await.unwrap();
+    copy.commit().await.unwrap();
+    assert!(stored(&client, "/d/copy").await == image.model[1..]);
+
+    let generation = image.file.generation();
+    image.write([1]).await;
+    image.check().await;
+    assert_eq!(image.open().await.generation(), generation);
+}

@@ -1,0 +1,51 @@
+"""Disk images and other sparse files: their blocks, and their content after compaction."""
+
+import mmap
+import os
+import random
+
+from e2e.harness import MIB, fallocate, opened, random_bytes
+
+CREATE = os.O_RDWR | os.O_CREAT | os.O_EXCL
+PUNCH_HOLE = 3
+
+
+def allocated(file):
+    return os.stat(file).st_blocks * 512
+
+
+def test_blocks_leave_holes_out_before_and_after_a_commit(a, b):
+    with opened(a / "f", CREATE) as fd:
+        os.ftruncate(fd, 64 * MIB)
+        assert allocated(fd) == 512
+        os.pwrite(fd, random_bytes(MIB, 1), MIB)
+        assert allocated(fd) == MIB
+        os.fsync(fd)
+        assert allocated(fd) == MIB
+        fallocate(fd, PUNCH_HOLE, 0, 7 * MIB // 4)
+        assert MIB // 4 <= allocated(fd) <= MIB
+    assert allocated(a / "f") == allocated(b / "f") == MIB // 4
+
+
+def test_a_reader_finds_what_a_mapping_has_written_into_a_hole(a):
+    with opened(a / "f", CREATE) as fd:
+        os.ftruncate(fd, 4 * MIB)
+    with opened(a / "f", os.O_RDWR) as fd, mmap.mmap(fd, 0) as mapping:
+        # After this, the kernel could keep its pages at the next open.
+        (a / "f").open().close()
+        mapping[MIB] = 1
+        with opened(a / "f", os.O_RDONLY) as reader:
+            assert os.lseek(reader, 0, os.SEEK_DATA) <= MIB
+
+
+def test_random_writes_survive_the_compaction_of_their_chunk(a, b):
+    data = bytearray(random_bytes(2 * MIB, 2))
+    rng = random.Random(1)
+    (a / "f").write_bytes(data)
+    with opened(a / "f", os.O_RDWR) as fd:
+        for _ in range(6):
+            for offset in rng.sample(range(0, len(data), 4096), 10):
+                data[offset : offset + 4096] = page = rng.randbytes(4096)
+                os.pwrite(fd, page, offset)
+            os.fsync(fd)
+    assert (b / "f").read_bytes() == data
