@@ -7,6 +7,9 @@ use dfs_core::types::{
     DfsPath, DirTag, DirVersion, FileId, FileVersion, Gid, GroupId, Kind, LeaseId, LogIndex,
     NodeId, ReadLevel, Revision, SecretKey, ShardIndex, TxnId, WallTime,
 };
+use dfs_proto::delegation::{
+    DelegationMode, DelegationRequest, DelegationResponse, HolderId, TreeValidator,
+};
 use dfs_proto::watch::{
     Boundary, ChangePage, EntryChange, EventKind, Item, Pairing, Point, Position, Role, WatchQuery,
     WatchRequest, WatchResponse, WatchScope,
@@ -364,6 +367,7 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
         version: DirVersion(3),
     };
     vec![
+        ClientResponse::Delegation(DelegationResponse::Renewed(TreeValidator([7; 16]))),
         ClientResponse::Failed(Reason::Watch(WatchEnd::Trimmed).at(path("/d"))),
         ClientResponse::Replicas(vec![node.clone()]),
         ClientResponse::Watch(WatchResponse::Changes { page, leader }),
@@ -388,5 +392,19 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
         ClientResponse::Admin(AdminResponse::Control(dfs_proto::ControlResponse::Impact(
             Box::default(),
         ))),
+    ]
+}
+
+pub(crate) fn delegation_requests() -> Vec<ClientRequest> {
+    let holder = HolderId([6; 16]);
+    let request = dfs_core::codec::encode(&ClientRequest::Accounts).into();
+    vec![
+        ClientRequest::Delegation(DelegationRequest::Acquire {
+            path: path("/d"),
+            id: LEASE,
+            holder,
+            mode: DelegationMode::Write,
+        }),
+        ClientRequest::ForHolder { holder, request },
     ]
 }

@@ -73,9 +73,9 @@ pub(crate) fn client_request(bytes: &[u8]) {
             }
         }
         Some(ClientRequest::StatMany { paths, .. }) => assert!(paths.len() <= STAT_PATHS_MAX),
-        Some(ClientRequest::ForShard { request, .. }) => {
-            drop(round_trip::<ClientRequest>(&request))
-        }
+        Some(
+            ClientRequest::ForShard { request, .. } | ClientRequest::ForHolder { request, .. },
+        ) => drop(round_trip::<ClientRequest>(&request)),
         Some(ClientRequest::MutateMany(requests)) => {
             assert!(requests.len() <= MUTATE_MANY_MAX);
             for request in requests {
@@ -161,6 +161,7 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
         crate::find::requests(),
         crate::space::requests(),
         crate::snapshots::requests(),
+        sharing::delegation_requests(),
     ]
     .concat();
     requests.iter().map(codec::encode).collect()

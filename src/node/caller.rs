@@ -1,10 +1,13 @@
 //! The user behind a client request, and how errors are presented to that user.
 
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{FeatureLevel, Gid, Uid};
+use dfs_core::types::{DfsPath, FeatureLevel, Gid, Uid};
 use dfs_net::Account;
+use dfs_proto::delegation::HolderId;
 use dfs_proto::{AccessKey, RateLimits};
 use dfs_shard::schema::command::Principal;
+use dfs_shard::schema::delegations::Depth;
+use dfs_shard::schema::steps::{Access, AccessKind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -37,6 +40,8 @@ pub(crate) struct Caller {
     pub cancellation: Cancellation,
     /// The version of the client; `None`: its hello has not arrived yet.
     pub level: Option<FeatureLevel>,
+    /// The holder whose delegations this read does not recall.
+    pub holder: Option<HolderId>,
 }
 
 /// Tells a change that its client no longer waits for it. Clones share their state. The default is
@@ -84,6 +89,7 @@ impl Caller {
             key: None,
             cancellation: Cancellation::default(),
             level: None,
+            holder: None,
         }
     }
 
@@ -94,6 +100,16 @@ impl Caller {
             gid: self.gid,
             groups: self.groups.clone(),
             admin: self.admin,
+        }
+    }
+
+    /// Describes the caller's read of these paths, for the check against write delegations.
+    pub fn reads<'p>(&self, paths: impl IntoIterator<Item = &'p DfsPath>, depth: Depth) -> Access {
+        let live = paths.into_iter().filter(|path| !path.is_snapshot_path());
+        Access {
+            paths: live.cloned().collect(),
+            depth,
+            kind: AccessKind::ClientRead(self.principal(), self.holder),
         }
     }
 

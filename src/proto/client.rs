@@ -13,6 +13,7 @@ use crate::change::op::{Mutation, UploadRef};
 use crate::change::policy::compatible_policies;
 use crate::change::reply::{OpResult, Origin};
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
+use crate::delegation::{DelegationRequest, DelegationResponse, HolderId};
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
@@ -321,11 +322,19 @@ pub enum ClientRequest {
     Lifecycle {
         bucket: DfsPath,
     },
+    /// Since version 0.30, like the next.
+    Delegation(DelegationRequest),
+    /// Executes an encoded read without recalling this holder's delegations. It does not nest.
+    ForHolder {
+        holder: HolderId,
+        request: Bytes,
+    },
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
-/// `Resolve`, `Confirm`, `OpStatus`, `Locks` and `ForKey`. All their lists use [`codec::at_most`].
-const LARGE_REQUESTS: [u32; 7] = [1, 3, 5, 17, 21, 35, FOR_KEY];
+/// `Resolve`, `Confirm`, `OpStatus`, `Locks`, `ForKey` and `ForHolder`. All their lists use
+/// [`codec::at_most`].
+const LARGE_REQUESTS: [u32; 8] = [1, 3, 5, 17, 21, 35, FOR_KEY, 58];
 /// The position of `ForKey`.
 const FOR_KEY: u32 = 40;
 
@@ -477,4 +486,5 @@ pub enum ClientResponse {
     MutatedMany(#[serde(deserialize_with = "codec::at_most::<_, _, MUTATE_MANY_MAX>")] Vec<Bytes>),
     Find(FindPage),
     Lifecycle(LifecycleInfo),
+    Delegation(DelegationResponse),
 }

@@ -1,7 +1,9 @@
 //! The messages of delegations: leases on subtrees, under which a client answers reads from its cache
 //! and may queue changes. `docs/design/metadata/delegations.md` has the rules.
 
-use dfs_core::types::{DfsPath, Extension, FileId, GroupId, LeaseId, Timestamp};
+use dfs_core::types::{
+    ClusterIncarnation, DfsPath, Extension, FileId, Gid, GroupId, LeaseId, Timestamp, Uid,
+};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -97,6 +99,11 @@ pub struct DelegationGrant {
     pub file_ids: Range<u64>,
     /// The leader's clock at the grant.
     pub time: Timestamp,
+    /// The incarnation that new versions get.
+    pub incarnation: ClusterIncarnation,
+    /// The owner and the group of new entries.
+    pub uid: Uid,
+    pub gid: Gid,
     /// Whether the user is an administrator. A renewal is declined if the user's rights have changed.
     pub is_admin: bool,
 }

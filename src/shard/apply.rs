@@ -5,6 +5,7 @@
 //! the replica must stop and drop the write batch, because it cannot know what the other replicas
 //! did.
 
+use crate::delegations;
 use crate::gc::{expire, history, purge, released};
 use crate::ops::{objects, pins};
 use crate::quotas;
@@ -13,7 +14,7 @@ use crate::schema::command::{
 };
 use crate::schema::records::STATE_MACHINE_VERSION;
 use crate::schema::reject::StepResult;
-use crate::schema::steps::TxnStep;
+use crate::schema::steps::{DelegationStep, TxnStep};
 use crate::schema::txn_record::Transaction;
 use crate::sessions;
 use crate::state::changelog;
@@ -25,6 +26,7 @@ use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{ShardTime, Timestamp, Uid};
 use dfs_proto::OpOutput;
+use dfs_proto::delegation::DelegationRequest;
 use std::collections::BTreeMap;
 
 /// The rejection of a request whose user has had its share of a log entry. It is not cached, and the
@@ -57,6 +59,12 @@ pub fn apply_bytes(batch: &mut WriteBatch<'_>, command: &[u8]) -> Result<ApplyOu
 /// Applies one command to the write batch; see [`apply_bytes`].
 pub fn apply(batch: &mut WriteBatch<'_>, command: &Command) -> Result<ApplyOutput> {
     assert!(!batch.has_new_layout(), "the batch must be finished first");
+    let output = run_command(batch, command)?;
+    delegations::table::store_recalls(batch)?;
+    Ok(output)
+}
+
+fn run_command(batch: &mut WriteBatch<'_>, command: &Command) -> Result<ApplyOutput> {
     match command {
         Command::Propose(proposal) => propose(batch, proposal),
         Command::StateMachine(version) => {
@@ -123,12 +131,12 @@ fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutpu
     }
     for step in &proposal.steps {
         let run = |batch: &mut WriteBatch<'_>| txn::apply_step(batch, step, proposal.wall);
-        let output = match step {
-            TxnStep::Prepare(prepare) | TxnStep::PrepareWithTokens(prepare, _) => {
-                let output = shares.run(batch, prepare.user.uid, run)?;
+        let output = match charged_user(step) {
+            Some(user) => {
+                let output = shares.run(batch, user, run)?;
                 output.unwrap_or(Err(POSTPONED.into()))
             }
-            _ => {
+            None => {
                 batch.start_budget();
                 run(batch)?
             }
@@ -136,6 +144,20 @@ fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutpu
         applied.steps.push(output);
     }
     Ok(applied)
+}
+
+/// Returns the user against whose share of a log entry a step counts.
+fn charged_user(step: &TxnStep) -> Option<Uid> {
+    match step {
+        TxnStep::Prepare(prepare) | TxnStep::PrepareWithTokens(prepare, _) => {
+            Some(prepare.user.uid)
+        }
+        TxnStep::Delegation(step) => match &**step {
+            DelegationStep::Request(user, DelegationRequest::Acquire { .. }) => Some(user.uid),
+            _ => None,
+        },
+        _ => None,
+    }
 }
 
 /// The work that each user has caused in one log entry.

@@ -14,9 +14,11 @@
 //! | [`schema`] | keys, records, commands and rejections |
 //! | `view` | a shard's own part of a directory that is divided by name range |
 //! | [`state`] | the write batch, path resolution, checksums, intents and junctions |
+//! | `links` | keeps the entries of a file with hard links equal |
 //! | `versioning` | delete markers, retentions and legal holds |
 //! | `bootstrap` | the first records of the first shard |
 //! | [`quotas`] | enforces quotas, and reports their usage |
+//! | [`delegations`] | leases on subtrees, and the check of all changes against them |
 //! | [`read`] | read-only queries |
 //! | [`watch`] | the changes that a watcher is shown |
 //! | [`check`] | the consistency check of `dfs fsck` |
@@ -81,7 +83,9 @@
 mod apply;
 mod bootstrap;
 pub mod check;
+pub mod delegations;
 mod gc;
+mod links;
 pub mod ops;
 pub mod quotas;
 pub mod read;

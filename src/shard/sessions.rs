@@ -16,6 +16,8 @@
 
 pub(crate) mod evicted;
 
+use crate::delegations::guard::{Guard, Sender};
+use crate::delegations::queued;
 use crate::ops::{leases, move_across};
 use crate::read;
 use crate::schema::command::{CHUNK_PIN_MS, MaintenanceProgress, Request};
@@ -180,12 +182,25 @@ fn execute(
     let may_pause = !atomic && request.cross_shard == CrossShard::default();
     let run = |batch: &mut WriteBatch<'_>| {
         move_across::begin(batch, request);
+        let mut guard = Guard::new(batch, &request.user, Sender::of(request));
+        let admitted = batch.attempt(|batch| queued::admit(batch, request, wall))?;
+        let stamps = match admitted {
+            Ok(stamps) => stamps,
+            Err(rejection) => return Ok(Err(Abort { at: 0, rejection })),
+        };
+        if let Err(rejection) = guard.check_paths(batch, ops.iter())? {
+            return Ok(Err(Abort { at: 0, rejection }));
+        }
         let mut results = Vec::with_capacity(ops.len());
+        // The guard alone may use up a slice.
+        let mut has_started = !batch.is_slice_used();
         for at in 0..ops.len() {
-            if may_pause && batch.is_slice_used() {
+            if may_pause && has_started && batch.is_slice_used() {
                 results.extend(not_executed(&ops[at..], Reason::Deferred));
                 break;
             }
+            has_started |= ops[at] != Op::Skip;
+            let caller = stamps.get(at).map_or(caller, |it| caller.stamped(it));
             match batch.within_budget(|batch| move_across::run_op(batch, &caller, request, at))? {
                 Err(rejection)
                     if *atomic
@@ -197,10 +212,12 @@ fn execute(
                 result => results.push(result),
             }
         }
-        Ok(match move_across::commit(batch, request)? {
-            Ok(()) => Ok(results),
-            Err(rejection) => Err(Abort { at: 0, rejection }),
-        })
+        let checked = batch.attempt(|batch| guard.check_changes(batch))?;
+        if let Err(rejection) = checked.and(move_across::commit(batch, request)?) {
+            return Ok(Err(Abort { at: 0, rejection }));
+        }
+        guard.recall_ineligible(batch, ops)?;
+        Ok(Ok(results))
     };
     batch.keep_if(run, Result::is_ok)
 }

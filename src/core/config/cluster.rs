@@ -74,6 +74,7 @@ settings! {
     S3PublicWrites: "s3_public_writes", Boolean, 0;
     S3SignatureV2: "s3_signature_v2", Boolean, 1;
     LifecycleDay: "lifecycle_day", Milliseconds, DAY;
+    Delegations: "delegations", Boolean, 1;
 }
 
 /// What a setting's number counts.
@@ -140,9 +141,10 @@ impl Setting {
             Setting::Grace | Setting::KeepFor => (0..=u64::MAX, LIMIT),
             Setting::UploadTtl => (MINUTE..=u64::MAX, "uploads would expire while they run"),
             Setting::LifecycleDay => (SECOND..=DAY, "it only shortens a day for tests"),
-            Setting::EncryptedDisks | Setting::S3PublicWrites | Setting::S3SignatureV2 => {
-                (0..=1, LIMIT)
-            }
+            Setting::EncryptedDisks
+            | Setting::S3PublicWrites
+            | Setting::S3SignatureV2
+            | Setting::Delegations => (0..=1, LIMIT),
         }
     }
 

@@ -71,6 +71,8 @@ impl Reason {
             R::StalePath => Code::Conflict,
             R::NoSuchMultipartUpload => Code::NotFound,
             R::InvalidPart { .. } | R::UnknownRequest => Code::Usage,
+            R::DelegationRevoked => Code::Conflict,
+            R::Delegated { .. } => Code::Busy,
             R::Watch(why) => why.code(),
             R::Versioning(why) => why.code(),
             R::HashMismatch => Code::Corrupt,
@@ -122,7 +124,7 @@ impl Reason {
             R::TooManySnapshots { .. }
             | R::TooManyHomeShards { .. }
             | R::TooManySchedules { .. } => Code::NoSpace,
-            R::MirrorBase => Code::Conflict,
+            R::MirrorBase | R::CannotLink | R::SeparatesLinks => Code::Conflict,
             R::InvalidSchedule => Code::Usage,
             R::QuotaExceeded(_) => Code::NoSpace,
             R::OnlyAdminSetsQuota => Code::Denied,

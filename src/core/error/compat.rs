@@ -13,7 +13,7 @@ use serde::{Serialize, Serializer};
 use std::cell::Cell;
 
 /// The last variants of `Reason` and `Invalid` that each level can decode.
-const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 7] = [
+const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 8] = [
     (FeatureLevel::OLDEST, Reason::StalePath, Invalid::Part),
     (
         FeatureLevel::V0_22,
@@ -35,6 +35,14 @@ const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 7] = [
     (
         FeatureLevel::V0_29,
         Reason::Versioning(VersioningReason::LegalHold),
+        Invalid::Snapshot,
+    ),
+    (
+        FeatureLevel::V0_30,
+        Reason::Delegated {
+            shard: GroupId::FIRST,
+            fence: 0,
+        },
         Invalid::Snapshot,
     ),
 ];

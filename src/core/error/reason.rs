@@ -326,6 +326,19 @@ pub enum Reason {
 
     // --- since 0.29 ---
     Versioning(VersioningReason),
+
+    // --- since 0.30 ---
+    /// The file cannot get this name as a hard link. A mount then makes a copy.
+    CannotLink,
+    /// A split by name range would put the names of one file in two shards.
+    SeparatesLinks,
+    /// The change was queued under a write delegation that has ended.
+    DelegationRevoked,
+    /// The request waits for the recall of this delegation, and perhaps of others.
+    Delegated {
+        shard: GroupId,
+        fence: u64,
+    },
 }
 
 /// How a request is malformed.

@@ -114,8 +114,8 @@ impl VersioningReason {
             V::SetByAncestor => "a directory above it sets the versioning",
             V::InvalidRetention => "a retention must end in the future, within 100 years",
             V::MustCopy => {
-                "a rename cannot enter or leave a versioned tree, replace versions, or move those of \
-                 another user"
+                "a rename cannot enter or leave a versioned tree, replace versions, move those of \
+                 another user, or separate hard links"
             }
             V::HasVersions => "the directory holds versions or delete markers",
             V::NameHasVersions => "the name has a delete marker without a version",

@@ -144,6 +144,8 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::VersionExpired => "the version was dropped while it was read",
         R::NoSuchUpload => "no such upload (it was committed or aborted, or it has expired)",
         R::UploadIncomplete => "the staged content does not have the declared size",
+        R::DelegationRevoked => "the mount was unreachable, and has lost its write delegation",
+        R::Delegated { .. } => "a mount has not returned its delegation of the directory yet",
         R::Watch(why) => why.message(),
         R::Versioning(why) => return why.message(),
         R::HashMismatch => "the content does not match its hash (corrupted in transit)",
@@ -212,6 +214,8 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::TokenBelow => "the lock token is for a lock in or below the directory",
         R::OnlyOwnerLocksSticky => "permission denied (only its owner may lock a sticky directory)",
         R::DirDivided => "the directory is divided among several shards",
+        R::CannotLink => "a hard link is not possible here",
+        R::SeparatesLinks => "a file has hard links both inside and outside the range",
         R::RangeTooLarge => "the range has too many names for one split",
         R::RangeInUse => {
             "the range still has trash, locks or snapshots, or its parent has too many separate intervals"
@@ -401,6 +405,7 @@ fn hint(reason: Reason) -> Option<String> {
         R::TokenBelow => "release the lock, and try again without its token",
         R::OnlyOwnerLocksSticky => "lock a name in it instead",
         R::DirDivided => "lock a file in it instead",
+        R::SeparatesLinks => "split at another name, or replace those links with copies",
         R::RangeTooLarge => "split at a later name first",
         R::RangeInUse => {
             "try again once the trash has expired; an unused range is merged automatically"
@@ -419,6 +424,8 @@ fn hint(reason: Reason) -> Option<String> {
         R::InvalidPart { .. } => "list the parts of the upload, and send that one again",
         R::ReadRevoked => "ask its owner for read permission",
         R::OpenFileLost => "read it again under its new name",
+        R::DelegationRevoked => "repeat the changes that were not synced",
+        R::Delegated { .. } => "try again in a few seconds",
         R::Watch(why) => why.hint(),
         R::Versioning(why) => why.hint(),
         R::OtherUsersSession => "start a new session",

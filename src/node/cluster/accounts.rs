@@ -133,6 +133,7 @@ impl Cluster {
             key: None,
             cancellation: Cancellation::default(),
             level: None,
+            holder: None,
         })
     }
 

@@ -20,6 +20,7 @@ use dfs_proto::{
 };
 use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
 use dfs_shard::read::{self, ResolvedContent, UserView};
+use dfs_shard::schema::delegations::Depth;
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Page, PageIndex, decode};
 use dfs_store::KeyspaceRead;
@@ -98,10 +99,11 @@ impl Meta {
         let shard = self.shard_to_read(key, level)?;
         (shard.load).record_entries(files.len(), |at| Some(&files[at].0));
         let user = caller.principal();
+        let access = caller.reads(files.iter().map(|(path, _)| path), Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| {
             resolve_first(UserView::new(view, &user), &files, as_owner)
         };
-        shard.read_names(level, read).await
+        self.read_committed(&shard, level, access, read).await
     }
 
     /// Returns the page of a version that contains an offset. Its proofs expire with the ticket.

@@ -16,6 +16,7 @@ use dfs_core::types::{DfsPath, DirTag, ReadLevel, RouteKey};
 use dfs_proto::{ClientResponse, EntryInfo, FindRequest, ScanRequest};
 use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
 use dfs_shard::read::{Listing, ScanMode, UserView};
+use dfs_shard::schema::delegations::Depth;
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
 use ranges::PageRequest;
@@ -76,8 +77,9 @@ impl Meta {
         let shard = self.shard_to_read(&path, level)?;
         shard.load.record_entries(1, |_| Some(&path));
         let user = caller.principal();
+        let access = caller.reads([&path], Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).stat(&path);
-        let entry = shard.read_names(level, read).await?;
+        let entry = self.read_committed(&shard, level, access, read).await?;
         self.with_ranges(entry, level)
             .await
             .map(ClientResponse::Stat)
@@ -115,6 +117,7 @@ impl Meta {
         let shard = self.shard_to_read(&paths[0], level)?;
         (shard.load).record_entries(paths.len(), |at| paths.get(at));
         let user = caller.principal();
+        let access = caller.reads(&paths, Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| {
             paths
                 .iter()
@@ -125,7 +128,7 @@ impl Meta {
                 })
                 .collect()
         };
-        shard.read_names(level, read).await
+        self.read_committed(&shard, level, access, read).await
     }
 
     /// Stats one or more of the first paths. A live path gets `redirect`.
@@ -171,10 +174,11 @@ impl Meta {
         shard.load.record(1, |_| Some(page.dir.clone()));
         let user = caller.principal();
         let own = page.clone();
+        let access = caller.reads([&page.dir], Depth::of_listing(page.attrs));
         let read = move |view: &dyn KeyspaceRead| {
             UserView::new(view, &user).list(&own.dir, &own.query(known))
         };
-        let listing = match shard.read_names(level, read).await {
+        let listing = match self.read_committed(&shard, level, access, read).await {
             Err(error) if error.is(Reason::DirDivided) => {
                 Box::pin(self.list_divided(caller, &shard, page, known)).await?
             }
@@ -206,6 +210,7 @@ impl Meta {
         )?;
         shard.load.record(1, |_| Some(start.clone()));
         let user = caller.principal();
+        let access = caller.reads([&request.top_dir()], Depth::Tree);
         let read = move |view: &dyn KeyspaceRead| {
             let seen = UserView::new(view, &user);
             Ok((
@@ -213,7 +218,7 @@ impl Meta {
                 seen.scan_if_ranges_are_empty(&request, mode)?,
             ))
         };
-        let (mut page, if_empty) = shard.read_names(level, read).await?;
+        let (mut page, if_empty) = self.read_committed(&shard, level, access, read).await?;
         if let Some(if_empty) = if_empty
             && Box::pin(self.are_ranges_empty(shard.id, level)).await?
         {
@@ -237,9 +242,9 @@ impl Meta {
         shard.load.record(1, |_| Some(request.dir.clone()));
         let _permit = caller.acquire_read_permit().await;
         let user = caller.principal();
+        let access = caller.reads([&request.dir], Depth::Tree);
         let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).find(&request);
-        shard
-            .read_names(level, read)
+        self.read_committed(&shard, level, access, read)
             .await
             .map(ClientResponse::Find)
     }
@@ -331,7 +336,8 @@ impl Meta {
     ) -> Result<T> {
         let shard = self.shard_to_read(&path, level)?;
         let user = caller.principal();
+        let access = caller.reads([&path], Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| query(UserView::new(view, &user), &path);
-        shard.read_names(level, read).await
+        self.read_committed(&shard, level, access, read).await
     }
 }

@@ -7,6 +7,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, FileId};
 use dfs_proto::{ClientResponse, Located};
 use dfs_shard::read::Search;
+use dfs_shard::schema::delegations::Depth;
 use dfs_shard::txn::query::{Query, Response};
 
 impl Meta {
@@ -25,6 +26,25 @@ impl Meta {
             return Ok(ClientResponse::Located(Located::Unknown));
         }
         let _permit = caller.acquire_read_permit().await;
+        // The holder of a write delegation may have queued a rename or a removal of the entry.
+        self.recall_for(caller, &last_known).await?;
+        let mut located = self.search(caller, id, last_known.clone()).await?;
+        if let Located::At(path) = &located
+            && self.recall_for(caller, path).await?
+        {
+            located = self.search(caller, id, last_known).await?;
+        }
+        Ok(ClientResponse::Located(located))
+    }
+
+    async fn recall_for(&self, caller: &Caller, path: &DfsPath) -> Result<bool> {
+        let shard = self.cluster.shard_id_for_path(path);
+        self.coordinator
+            .recall(shard, caller.reads([path], Depth::Entry))
+            .await
+    }
+
+    async fn search(&self, caller: &Caller, id: FileId, last_known: DfsPath) -> Result<Located> {
         let mut search = Search::new(id, last_known);
         while let Some(probe) = search.next_probe() {
             let by_path = || self.cluster.shard_id_for_path(probe.path());
@@ -36,6 +56,6 @@ impl Meta {
                 _ => return Err(Error::failed("unexpected response to a search for a file")),
             }
         }
-        Ok(ClientResponse::Located(search.finish()))
+        Ok(search.finish())
     }
 }

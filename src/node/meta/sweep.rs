@@ -9,6 +9,7 @@ use dfs_core::error::Result;
 use dfs_core::limits::PURGE_BATCH_DEFAULT;
 use dfs_core::types::{ReadLevel, ShardTime, Timestamp};
 use dfs_env::ScanThrottle;
+use dfs_proto::delegation::DELEGATION_TTL_MS;
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::keys;
@@ -111,6 +112,13 @@ impl Sweep {
             let due = read_stale(shard, move |view| rows.find_due(view, from, time)).await?;
             self.scan_time += throttle.now().saturating_sub(began);
             self.next_due = self.next_due.into_iter().chain(due.next_due).min();
+            // The task may only recall a delegation, and must then run again during its backoff.
+            if rows == Expiring::Dirs
+                && !due.found.is_empty()
+                && shard.applied_header()?.delegation_counts().total() > 0
+            {
+                self.next_due = Some(time.plus_ms(DELEGATION_TTL_MS));
+            }
             // Each row costs at least one record, so one entry could not finish more rows.
             for batch in due.found.chunks(PURGE_BATCH_DEFAULT) {
                 if propose_until_done(throttle, shard, deadline, rows.task(batch.to_vec())).await? {

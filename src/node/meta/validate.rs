@@ -3,12 +3,14 @@
 
 use crate::caller::Caller;
 use crate::cluster::component::Cluster;
+use crate::replica::group::Group;
 use dfs_core::codec;
 use dfs_core::error::{Error, Invalid, Reason, Result};
 use dfs_core::limits::{
     MUTATION_BYTES_MAX, PATH_BYTES_MAX, REQUEST_EXTENTS_MAX, REQUEST_TOKENS_MAX, SESSION_SLOTS_MAX,
 };
 use dfs_core::types::{DfsPath, Replacement};
+use dfs_proto::delegation::QueuedBatch;
 use dfs_proto::{LockTokens, MultipartStep, Mutation, ObjectStep, Op, Proof};
 use dfs_shard::txn::trial::cleared_path;
 
@@ -87,12 +89,24 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     ensure_live_paths(mutation)
 }
 
+/// Rejects a queued batch in a shard whose state machine would ignore its delegation.
+pub(super) async fn ensure_queue_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
+    if mutation.extensions.contains::<QueuedBatch>() && !shard.applied_header()?.has_delegations() {
+        // A new leader may not have applied the upgrade yet.
+        Box::pin(shard.raft.read_barrier()).await?;
+        if !shard.applied_header()?.has_delegations() {
+            return Err(Reason::DelegationRevoked.into());
+        }
+    }
+    Ok(())
+}
+
 /// Keeps snapshot paths out of the log. Nothing there can change, and a replica of an older version
 /// could not decode the longest of them.
 fn ensure_live_paths(mutation: &Mutation) -> Result<()> {
     for op in &mutation.ops {
         op.path().map_or(Ok(()), DfsPath::ensure_live)?;
-        if let Op::Rename { to, .. } = op.plain() {
+        if let Op::Rename { to, .. } | Op::Link { to, .. } = op.plain() {
             to.ensure_live()?;
         }
     }

@@ -13,6 +13,7 @@ use dfs_core::types::{DirTag, GroupId, NodeId, ReadLevel, Revision, TxnId};
 use dfs_proto::ClientResponse;
 use dfs_proto::watch::{ChangePage, Point, WatchQuery, WatchRequest, WatchResponse, WatchScope};
 use dfs_shard::read::{Listing, UserView};
+use dfs_shard::schema::delegations::Depth;
 use dfs_shard::watch;
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeSet;
@@ -195,6 +196,7 @@ impl Meta {
             recursive: true,
         };
         let own = page.clone();
+        let access = caller.reads([&page.dir], Depth::of_listing(page.attrs));
         let read = move |view: &dyn KeyspaceRead| {
             let seen = UserView::new(view, &user);
             let listing = match seen.list(&own.dir, &own.query(None)) {
@@ -208,7 +210,9 @@ impl Meta {
                 position => Ok((listing, validator, Some(position?))),
             }
         };
-        let (listing, mut validator, position) = shard.read_names(page.level, read).await?;
+        let (listing, mut validator, position) = self
+            .read_committed(&shard, page.level, access, read)
+            .await?;
         let listing = if let Some(listing) = listing {
             listing
         } else {

@@ -10,9 +10,12 @@ use crate::meta::division::Division;
 use crate::meta::embedded::cut_embedded;
 use crate::meta::storage_policy::changes_storage;
 use crate::meta::turns::Turn;
-use crate::meta::validate::{count_extents, needs_space, validate_mutation, verify_proofs};
+use crate::meta::validate::{
+    count_extents, ensure_queue_supported, needs_space, validate_mutation, verify_proofs,
+};
 use crate::replica::group::Group;
 use crate::replica::group::clock::Leadership;
+use crate::txn::recall::{RecallWait, is_delegated};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
@@ -67,6 +70,7 @@ impl Meta {
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         validate_mutation(&mutation)?;
+        ensure_queue_supported(&shard, &mutation).await?;
         ensure_marker_metadata_supported(&shard, &mutation).await?;
         if let [Op::Snapshot(_)] = mutation.ops[..] {
             let cluster = &self.cluster;
@@ -75,6 +79,9 @@ impl Meta {
         if mutation.ops.iter().any(sets_s3_etag) {
             let what = "copy an S3 ETag";
             Box::pin(self.cluster.ensure_snapshots_enabled(&shard, what)).await?;
+        }
+        if (mutation.ops.iter()).any(|op| matches!(op.plain(), Op::Link { .. })) {
+            Box::pin(self.cluster.ensure_links_enabled(&shard)).await?;
         }
         if mutation.ops.iter().any(is_import) {
             Box::pin(self.cluster.ensure_imports_enabled(&shard)).await?;
@@ -191,6 +198,7 @@ impl Meta {
         }
         let mut barriers = Vec::new();
         let mut tries = 0;
+        let mut wait = RecallWait::default();
         loop {
             if caller.cancellation.is_cancelled() {
                 return Err(cancelled());
@@ -219,6 +227,11 @@ impl Meta {
                 Err(error) if error.is(Reason::RateLimited) && turn.is_none() => {
                     turn = Some(Box::pin(self.turns.take(shard.id, caller.uid)).await);
                     ensure_leader(shard)?;
+                }
+                Err(error) if is_delegated(&error) => {
+                    // The holder's queue may need both.
+                    (turn, barriers) = (None, Vec::new());
+                    self.await_recall(caller, error, &mut wait).await?;
                 }
                 Err(error) if tries == BUSY_RETRIES_MAX => return Err(error),
                 // The other shard will decide soon. Jitter spreads out requests that compete for

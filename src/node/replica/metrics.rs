@@ -2,6 +2,8 @@
 //! node may have thousands.
 
 use dfs_env::metrics::Latencies;
+use dfs_proto::delegation::DelegationMode;
+use dfs_shard::schema::delegations::DelegationEvent;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use std::time::Duration;
@@ -23,9 +25,27 @@ pub struct ReplicaMetrics {
     pub snapshots_installed: Counter,
     /// Reads of names, by `level` and by the `role` of the replica. Linearizable ones are not counted.
     pub reads: Family<[(&'static str, &'static str); 2], Counter>,
+    /// Applied changes of delegations, by `mode` and `event`.
+    pub delegations: Family<[(&'static str, &'static str); 2], Counter>,
 }
 
 impl ReplicaMetrics {
+    pub(super) fn record_delegation(&self, mode: DelegationMode, event: DelegationEvent) {
+        let mode = match mode {
+            DelegationMode::Read => "read",
+            DelegationMode::Write => "write",
+        };
+        let event = match event {
+            DelegationEvent::Granted => "granted",
+            DelegationEvent::Recalled => "recalled",
+            DelegationEvent::Returned => "returned",
+            DelegationEvent::Revoked => "revoked",
+        };
+        self.delegations
+            .get_or_create(&[("mode", mode), ("event", event)])
+            .inc();
+    }
+
     pub(super) fn record_proposal(&self, took: Duration, is_applied: bool) {
         if is_applied {
             self.commits.observe(took);

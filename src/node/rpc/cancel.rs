@@ -6,6 +6,7 @@
 use crate::caller::{Cancellation, cancelled};
 use dfs_core::error::Result;
 use dfs_proto::ClientRequest;
+use dfs_proto::delegation::DelegationRequest;
 use futures::future::{Either, select};
 use std::pin::pin;
 use std::time::Duration;
@@ -21,6 +22,8 @@ pub(super) fn is_droppable(request: &ClientRequest) -> bool {
         || matches!(
             request,
             R::Watch(_)
+                | R::Delegation(DelegationRequest::AwaitRecall(_))
+                | R::ResolveAsOwner { .. }
                 | R::Locate { .. }
                 | R::RenewRead(_)
                 | R::FindDir { .. }

@@ -198,10 +198,10 @@ impl Node {
             ClientRequest::Confirm { proofs, ack } => {
                 Box::pin(self.chunks.confirm_proofs(caller, proofs, ack)).await
             }
-            // `exchange` has served any `MutateMany` that is not inside another request.
-            ClientRequest::Retired | ClientRequest::MutateMany(_) => {
-                Err(Reason::UnknownRequest.into())
-            }
+            // `exchange` has served any `MutateMany` or `ForHolder` that is not inside another request.
+            ClientRequest::Retired
+            | ClientRequest::MutateMany(_)
+            | ClientRequest::ForHolder { .. } => Err(Reason::UnknownRequest.into()),
             ClientRequest::ClusterStatus => {
                 let status = Box::pin(self.status.cluster_status_for(caller)).await?;
                 Ok(ClientResponse::ClusterStatus(Box::new(status)))
@@ -225,6 +225,10 @@ impl Node {
             ClientRequest::Account(call) => {
                 let done = Box::pin(self.handle_account_request(caller, call)).await;
                 done.map(ClientResponse::Account)
+            }
+            ClientRequest::Delegation(request) => {
+                let response = Box::pin(self.meta.serve_delegation(caller, request)).await;
+                response.map(ClientResponse::Delegation)
             }
             ClientRequest::Lock(query) => {
                 let response = Box::pin(self.meta.query_lock(caller, query)).await;

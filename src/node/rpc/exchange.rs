@@ -19,6 +19,7 @@ use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkRange, Compression, DfsPath, FeatureLevel, RouteKey};
 use dfs_net::{Account, Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
+use dfs_proto::delegation::HolderId;
 use dfs_proto::{BucketGrant, ClientRequest, ClientResponse};
 use dfs_store::chunks::Verification;
 use std::net::SocketAddr;
@@ -36,7 +37,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     let stream = &mut incoming.stream;
     let peer = &incoming.peer;
     let remote = incoming.remote;
-    let (call, audited, key) = {
+    let (call, audited, key, holder) = {
         let count = |error: &Error| node.status.metrics().record_unread(error.code);
         let Some(frame) = stream.recv_frame().await.inspect_err(count)? else {
             return Ok(());
@@ -67,6 +68,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         }
     };
     caller.level = incoming.version.get().copied();
+    caller.holder = holder;
     if matches!(call, ClientRequest::Mutate { .. }) {
         caller.cancellation = Cancellation::armed();
     }
@@ -118,18 +120,23 @@ pub(super) fn failure_of(response: &ClientResponse) -> Option<Code> {
 }
 
 /// Decodes a request. If a node has sent it for an access key, returns the request inside and the
-/// key's id. Any other `ForKey` stays as it is, and is denied.
+/// key's id. Any other `ForKey` stays as it is, and is denied. Unwraps one `ForHolder` too.
 pub(super) fn decode(
     frame: Bytes,
     peer: &Peer,
-) -> Result<(ClientRequest, Audited, Option<String>)> {
+) -> Result<(ClientRequest, Audited, Option<String>, Option<HolderId>)> {
     let (key, frame) = match (ClientRequest::decode_for_key(&frame), peer) {
         (Some((id, request)), Peer::Node { .. }) => (Some(id), request),
         _ => (None, frame),
     };
-    let call = ClientRequest::decode(&frame)?;
+    let (call, frame, holder) = match ClientRequest::decode(&frame)? {
+        ClientRequest::ForHolder { holder, request } => {
+            (ClientRequest::decode(&request)?, request, Some(holder))
+        }
+        call => (call, frame, None),
+    };
     let audited = Audited::new(frame, &call);
-    Ok((call, audited, key))
+    Ok((call, audited, key, holder))
 }
 
 /// Notes the client's version if the request is a hello, for all shards or for one.
@@ -463,7 +470,7 @@ mod tests {
             id: dfs_core::types::NodeId(1),
             serial: 1,
         };
-        let (call, _, key) = decode(frame.clone(), &node).unwrap();
+        let (call, _, key, _) = decode(frame.clone(), &node).unwrap();
         assert_eq!(
             (call, key.as_deref()),
             (ClientRequest::Accounts, Some("KEY"))
@@ -474,7 +481,7 @@ mod tests {
             admin: true,
             serial: 1,
         };
-        let (call, _, key) = decode(frame, &admin).unwrap();
+        let (call, _, key, _) = decode(frame, &admin).unwrap();
         assert_eq!((call, key), (wrapped, None));
     }
 

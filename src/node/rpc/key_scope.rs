@@ -79,6 +79,8 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         | ClientRequest::Owners { .. }
 | ClientRequest::LocateChunks { .. }
         | ClientRequest::ReadCandidates { .. }
+        // It is declined.
+        | ClientRequest::Delegation(_)
         // The request inside is checked once it is decoded.
         | ClientRequest::ForShard { .. }
         | ClientRequest::Account(AccountRequest::WhoAmI) => Ok(()),
@@ -97,7 +99,7 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
 
 fn ensure_op_in_prefix(scope: &KeyScope, op: &Op) -> Result<()> {
     let op = op.plain();
-    if let Op::Rename { to, .. } = op {
+    if let Op::Rename { to, .. } | Op::Link { to, .. } = op {
         ensure_in_prefix(scope, to)?;
     }
     match (op.path(), op) {

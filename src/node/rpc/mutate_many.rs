@@ -108,7 +108,7 @@ impl Node {
         caller: &'a mut Option<Caller>,
     ) -> Served<'a> {
         let peer = sender.peer;
-        let (call, audited, key) = match decode(frame, peer) {
+        let (call, audited, key, _) = match decode(frame, peer) {
             Ok(decoded) => decoded,
             Err(error) => return Served::rejected(error, None),
         };

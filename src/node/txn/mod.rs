@@ -12,6 +12,7 @@
 //! - `split`, `merge`, `reconcile`, `destroy`: the life cycle of a shard.
 //! - `range_states`: reads all shards of a divided directory.
 //! - `snapshots`: creates directory snapshots, runs their schedules, and drops removed ones.
+//! - `recall`: recalls delegations, waits for them, and revokes them.
 //! - `drain`: keeps transactions from starving a snapshot or a split.
 
 mod barrier_table;
@@ -27,6 +28,7 @@ pub(crate) mod merge;
 mod participants;
 mod plan;
 pub(crate) mod range_states;
+pub(crate) mod recall;
 pub(crate) mod reconcile;
 pub(crate) mod recovery;
 mod request;

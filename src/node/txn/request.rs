@@ -8,6 +8,7 @@ use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::{Denials, Obstacle, Plan, combine};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Timestamp, Uid};
+use dfs_proto::delegation::QueuedBatch;
 use dfs_proto::{Mutation, Op, OpResult, is_rejected};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
@@ -98,7 +99,9 @@ impl Coordinator {
             .ops
             .iter()
             .any(|op| !reattached_paths(op).is_empty());
-        if !(may_reattach || mutation.atomic) || !self.has_child_shards() {
+        // A delegated subtree is within one shard.
+        let is_queued = mutation.extensions.contains::<QueuedBatch>();
+        if is_queued || !(may_reattach || mutation.atomic) || !self.has_child_shards() {
             return Ok(None);
         }
         let wall = self.env.clock.wall().into();

@@ -15,6 +15,7 @@ use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Obstacle;
+use crate::txn::recall::{RecallWait, is_delegated};
 use crate::txn::reconcile::RECONCILE_INTERVAL;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -28,7 +29,7 @@ use dfs_root::{RootCommand, RootOutput};
 use dfs_shard::schema::command::{ApplyOutput, Command};
 use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::records::IdRange;
-use dfs_shard::schema::steps::{NewShard, Split};
+use dfs_shard::schema::steps::{Access, AccessKind, NewShard, Split};
 use dfs_shard::txn::{split, split_range};
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,6 +124,7 @@ impl Coordinator {
     ) -> Result<GroupId> {
         let mut redirects = 0;
         let mut outcome_unknown = false;
+        let mut wait = RecallWait::default();
         let until = self.env.clock.now() + BUSY_RETRY_TIMEOUT;
         loop {
             let result = attempt().await;
@@ -136,6 +138,9 @@ impl Coordinator {
                 Err(error) if error.code == Code::Redirect && redirects < 3 => {
                     redirects += 1;
                     tokio::time::sleep(RECONCILE_INTERVAL).await;
+                }
+                Err(error) if is_delegated(&error) => {
+                    self.await_recall(error, &mut wait, &|| false).await?
                 }
                 Err(error) if error.code == Code::Busy && self.env.clock.now() < until => {
                     tokio::time::sleep(RECONCILE_INTERVAL / 4).await;
@@ -173,6 +178,8 @@ impl Coordinator {
     ) -> Result<GroupId> {
         let shard = self.replicas.shard(group)?;
         shard.raft.read_barrier().await?;
+        self.recall(group, Access::tree(path.clone(), AccessKind::Change))
+            .await?;
         // Validate first, so that the root group allocates no ids in vain.
         let target = path.clone();
         let query = move |view: &GroupView| split::ensure_splittable(view, &target);

@@ -104,6 +104,13 @@ impl Coordinator {
                 .log_quota_updates(&shard, &Default::default(), &[])
                 .await?;
         }
+        if let Query::DelegationEnded(fence) = query {
+            let has_ended = Box::pin(self.end_delegation(&shard, fence)).await?;
+            return Ok(Ok(Response::DelegationEnded(has_ended)));
+        }
+        if let Some(access) = query.access() {
+            Box::pin(self.ensure_not_delegated(&shard, access)).await?;
+        }
         if let Query::Export { .. } = query {
             return self.serve_export(&shard, query).await;
         }
@@ -177,6 +184,9 @@ impl Coordinator {
         let items = match step {
             TxnStep::Resolve(txn) if self.coordinating.contains(txn) => {
                 return Err(Error::new(Code::Busy, "the transaction is not decided yet"));
+            }
+            TxnStep::Delegation(step) => {
+                return Box::pin(self.execute_delegation_step(&shard, *step)).await;
             }
             TxnStep::Prepare(prepare) => {
                 return (self.prepare_as_participant(&shard, prepare, Vec::new())).await;

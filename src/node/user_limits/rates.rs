@@ -13,6 +13,7 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::token_bucket::TokenBucket;
 use dfs_core::types::Extent;
 use dfs_net::Stream;
+use dfs_proto::delegation::DelegationRequest;
 use dfs_proto::{ClientRequest, LeaseOp, Op, RateLimits};
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -54,7 +55,9 @@ impl Cost {
             // An idle watcher keeps polling. The number of its requests is limited instead.
             ClientRequest::Watch(_) => (0, 0, 0),
             ClientRequest::ForShard { request, .. } if is_hello(request) => (0, 0, 0),
-            ClientRequest::Pin { .. }
+            ClientRequest::Delegation(DelegationRequest::Acquire { .. }) => (1, 0, 0),
+            ClientRequest::Delegation(_)
+            | ClientRequest::Pin { .. }
             | ClientRequest::RenewTicket(_)
             | ClientRequest::RenewRead(_) => (0, 0, 1),
             ClientRequest::Mutate { mutation, .. } => {

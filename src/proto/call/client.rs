@@ -11,6 +11,7 @@ use crate::change::op::UploadRef;
 use crate::change::reply::Origin;
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::client::{ClientRequest, ClientResponse};
+use crate::delegation::{DelegationRequest, DelegationResponse};
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, Page, Resolved,
@@ -84,6 +85,7 @@ calls! {
     Locks { paths: Vec<(DfsPath, LockScope)>, level: ReadLevel }
         -> Vec<Option<LockInfo>> { Locks(locks) => locks }
     Watch(request: WatchRequest) -> WatchResponse { Watch(response) => response }
+    Delegation(request: DelegationRequest) -> DelegationResponse { Delegation(done) => done }
     Snapshots { path: DfsPath } -> DirSnapshots { Snapshots(listing) => listing }
     ShardRoots { path: DfsPath, from: Option<Bytes> } -> ShardRootsPage { ShardRoots(page) => page }
 

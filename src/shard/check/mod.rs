@@ -31,6 +31,7 @@
 //! `transactions`, `leases` and `own_tables` check inodes, intents, locks and the remaining tables.
 
 mod contents;
+mod delegations;
 mod leases;
 mod own_tables;
 mod quotas;
@@ -98,6 +99,7 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
     check.name_ranges(&header)?;
     check.snapshot_home(&header);
     check.transactions()?;
+    check.delegations(&header)?;
     check.quotas();
     check.header(&header, is_reconciled(view)?);
     if check.problems_omitted > 0 {

@@ -1,7 +1,9 @@
 //! Pure: drops expired uploads and leases, and old versions that are past retention. Notes that the
 //! locks of a file have ended.
 
+use crate::delegations;
 use crate::gc::task::{Budget, changeable_row};
+use crate::links;
 use crate::ops::multipart;
 use crate::ops::uploads::{self, StoredUpload};
 use crate::schema::command::MaintenanceProgress;
@@ -58,7 +60,9 @@ pub(crate) fn drop_leases(
 ) -> Result<MaintenanceProgress> {
     let mut progress = MaintenanceProgress::default();
     for key in rows {
-        if key.first().is_some_and(|it| leases::TABLES.contains(it))
+        if key.first() == Some(&keys::DELEGATIONS) {
+            progress.dropped += u64::from(delegations::table::drop_if_due(batch, key)?);
+        } else if key.first().is_some_and(|it| leases::TABLES.contains(it))
             && let Some(row) = batch.get(key)?
             && LeaseRow::decode(key, &row)?.expires() <= batch.header().time
         {
@@ -115,6 +119,7 @@ fn apply_retention(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name, limit: u
     if dropped > 0 {
         let hash = checksum::replace(batch, key, Some(&raw), Some(encode(&entry)))?;
         checksum::propagate(batch, dir, DirDelta::checksum(hash))?;
+        links::update_unlogged(batch, dir, name, &entry)?;
     }
     Ok(dropped)
 }

@@ -1,5 +1,8 @@
 //! Pure: applies `Op::Write`, which creates a file or makes its next version.
 
+mod body;
+
+use crate::links;
 use crate::ops::attrs::change_file;
 use crate::ops::{access, uploads};
 use crate::schema::records::LoggedChange;
@@ -13,11 +16,11 @@ use crate::state::{attrs, changelog, entries, leases, precondition, versions};
 use crate::versioning::chain::VersionChain;
 use crate::versioning::supersede::NewVersion;
 use crate::versioning::{markers, object_lock, supersede, tree};
+use body::{has_checksum, only_appends, validate_special};
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
     Attrs, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation, ImportedFrom,
-    Inode, Kind, Precondition, SET_ID_BITS, Special, Xattrs,
+    Kind, Precondition, SET_ID_BITS, Special, Xattrs,
 };
 use dfs_proto::{
     AttrChanges, Body, Data, Edit, Effect, NewLock, OpOutput, Target, Write, XattrChange,
@@ -77,7 +80,7 @@ pub(crate) fn write(
     if let Body::Object { checksum, .. } = &write.body {
         object.insert(Extensions::default()).set(checksum);
     }
-    let writer = Writer {
+    let mut writer = Writer {
         caller,
         precondition: write.precondition,
         attrs: &write.attrs,
@@ -96,6 +99,7 @@ pub(crate) fn write(
     if write.skip_if_equal
         && let (Some(found), Some(current)) = (&writer.found, writer.current())
         && writer.may_compare(current)
+        && !writer.replaces_link()
         && !tree::lacks_retention(caller, &writer.location, current)
         && has_checksum(current, &write.body)
         && is_equal(batch, current, &new)?
@@ -136,7 +140,7 @@ pub(crate) fn write_object(
         xattrs: Some(Box::new(XattrChange::Replace(object.xattrs.clone()))),
         ..AttrChanges::default()
     };
-    let writer = Writer {
+    let mut writer = Writer {
         caller,
         precondition,
         attrs: &attrs,
@@ -219,6 +223,14 @@ impl Writer<'_> {
         self.is_foreign() && kinds != (Some(Kind::File), Kind::File)
     }
 
+    /// Returns whether the write takes one of several names from a file. Only an edit and a mount
+    /// write through a hard link.
+    fn replaces_link(&self) -> bool {
+        let is_from_mount = self.caller.posix.is_some_and(|it| it.is_from_mount());
+        let writes_through = self.keeps_generation || is_from_mount && !self.takes_over();
+        !writes_through && self.current().is_some_and(|file| file.links() > 1)
+    }
+
     /// Returns whether the caller may learn that the content is equal, and keep the version.
     fn may_compare(&self, current: &FileInfo) -> bool {
         !self.is_foreign() || !self.takes_over() && self.caller.user.may(&current.attrs, READ)
@@ -257,7 +269,7 @@ impl Writer<'_> {
             Body::Rewrite { .. } => reject(Reason::Invalid(Invalid::Payload)),
             Body::Edit(edits) => Ok(NewContent::Regular {
                 draft: self.edit(batch, records, edits)?,
-                packing: Packing::Amortized,
+                packing: Packing::of_edits(batch.header(), self.caller, self.current(), edits),
                 hash: None,
             }),
         }
@@ -296,16 +308,27 @@ impl Writer<'_> {
 
     /// Stores the new version and makes it the current one.
     fn commit(
-        &self,
+        &mut self,
         batch: &mut WriteBatch<'_>,
         records: ContentWriter,
         new: NewContent,
     ) -> StepResult<OpOutput> {
         let location = &self.location;
+        if let Some(found) = self.found.take_if(|_| location.versioned_tree().is_some()) {
+            self.found = Some(links::separate(batch, self.caller, location, found)?);
+        }
+        if let Some(found) = self.found.as_ref().filter(|_| self.replaces_link()) {
+            let id = FileId(batch.next_inode()?.0);
+            let mut file = self.next_version(batch, id, FileVersion(1), records, new)?;
+            object_lock::lock_new_version(batch, self.caller, location, &mut file, self.lock)?;
+            let output = output(&file, true);
+            links::replace_name(batch, self.caller, location, found, file)?;
+            return Ok(output);
+        }
         let previous = self.take_previous(batch)?;
-        let id = match self.current() {
-            Some(current) => current.attrs.id,
-            None => FileId(batch.next_inode()?.0),
+        let (inode, id) = match &self.found {
+            Some(found) => (found.entry.inode(), found.entry.id()),
+            None => batch.next_inode().map(|it| (it, self.caller.id_for(it)))?,
         };
         let next =
             |chain: &VersionChain| versions::number_after(chain.latest.version, &chain.latest);
@@ -314,18 +337,20 @@ impl Writer<'_> {
         object_lock::lock_new_version(batch, self.caller, location, &mut file, self.lock)?;
         let output = output(&file, true);
         let new = NewVersion {
-            inode: previous.as_ref().map_or(Inode(id.0), |chain| chain.inode),
+            inode: previous.as_ref().map_or(inode, |chain| chain.inode),
             file,
             is_blind: self.precondition.supersedes(),
             is_null: tree::is_suspended(location),
         };
         let entry = supersede::push(batch, self.caller, location, previous, new)?.into_entry();
-        let change = match self.found {
-            Some(_) => LoggedChange::Wrote(number),
-            None => LoggedChange::Created(entry.kind()),
-        };
-        let stamp = changelog::record(batch, self.caller, id, location, change);
-        entries::set(batch, stamp, location, self.found.as_ref(), Some(&entry))?;
+        if let Some(found) = &self.found {
+            let change = LoggedChange::Wrote(number);
+            links::update(batch, self.caller, location, found, &entry, change)?;
+        } else {
+            let change = LoggedChange::Created(entry.kind());
+            let stamp = changelog::record(batch, self.caller, id, location, change);
+            entries::set(batch, stamp, location, None, Some(&entry))?;
+        }
         Ok(output)
     }
 
@@ -410,6 +435,7 @@ impl Writer<'_> {
             return attrs;
         };
         let mut attrs = current.attrs.clone();
+        attrs.id = id;
         attrs.ctime = self.caller.wall;
         attrs.mtime = self.caller.wall;
         attrs.extensions.clear_content_fields();
@@ -420,34 +446,6 @@ impl Writer<'_> {
             default_mode
         };
         attrs
-    }
-}
-
-/// Returns whether a body leaves every existing byte as it is.
-fn only_appends(body: &Body) -> bool {
-    let is_append = |edit: &Edit| matches!(edit, Edit::Append(_));
-    matches!(body, Body::Edit(edits) if edits.iter().all(is_append))
-}
-
-fn validate_special(caller: &Caller<'_>, special: &Special) -> StepResult<()> {
-    match special {
-        Special::Symlink(target)
-            if target.is_empty() || target.len() > LINK_TARGET_BYTES_MAX || target.contains(&0) =>
-        {
-            reject(Reason::Invalid(Invalid::LinkTarget))
-        }
-        Special::CharDevice(_) | Special::BlockDevice(_) if !caller.user.admin => {
-            reject(Reason::OnlyAdminCreatesDevices)
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Returns whether a file has the S3 ETag that the body sets, if it sets one.
-fn has_checksum(current: &FileInfo, body: &Body) -> bool {
-    match body {
-        Body::Object { checksum, .. } => current.attrs.extensions.get() == Some(*checksum),
-        _ => true,
     }
 }
 

@@ -4,6 +4,7 @@
 //! Each finder scans at most `scan_limit` rows, starting at the key `from` (`None`: at the first).
 //! All fail only with `corrupt`, for a corrupt record.
 
+use crate::delegations;
 use crate::read::paths::dir_path;
 use crate::read::policy::settings_in;
 use crate::read::records::{dir_record, header};
@@ -274,7 +275,7 @@ pub fn pins_due(
     Ok(scan.due)
 }
 
-/// Returns the records of locks and advisory locks that have expired.
+/// Returns the records of locks, advisory locks and delegations that have expired.
 pub fn leases_due(
     view: &dyn KeyspaceRead,
     from: Option<Bytes>,
@@ -282,12 +283,17 @@ pub fn leases_due(
     scan_limit: usize,
 ) -> Result<Due> {
     let mut scan = Scan::new(time, scan_limit);
-    for table in leases::TABLES.map(keys::table) {
+    let tables = leases::TABLES.into_iter().chain([keys::DELEGATIONS]);
+    for table in tables.map(keys::table) {
         let start = from.as_ref().unwrap_or(&table);
         let end = keys::after(&table);
         if scan.rows_left > 0 && start.first() <= table.first() {
             view.scan(start.max(&table), end.as_deref(), &mut |key, row| {
-                Ok(scan.add(key, LeaseRow::decode(key, row)?.expires()))
+                let due = match key[0] {
+                    keys::DELEGATIONS => delegations::table::due_time(key, row)?,
+                    _ => Some(LeaseRow::decode(key, row)?.due()),
+                };
+                Ok(due.is_none_or(|at| scan.add(key, at)))
             })?;
         }
     }

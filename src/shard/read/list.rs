@@ -1,5 +1,6 @@
 //! Pure: lists a directory's entries and its deletions.
 
+use crate::delegations::has_writer_below;
 use crate::read::paths::{UserView, dir_info, file_info};
 use crate::read::records::{dir_record, header, interval_at, partial_layout};
 use crate::schema::keys;
@@ -16,7 +17,7 @@ use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{
     ChunkHash, DfsPath, DirTag, DirVersion, FileId, GroupId, Inode, Name, NameRange, ShardTime,
 };
-use dfs_proto::{DeletedInfo, Effect, EntryInfo};
+use dfs_proto::{DeletedInfo, Effect, EntryInfo, SubtreeTag};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -110,6 +111,7 @@ impl UserView<'_> {
         let is_known = match query.known {
             None => false,
             Some(known) if known == dir => tag_suffices,
+            Some(_) if has_writer_below(view, &header(view)?, path)? => false,
             known => known == tree_tag(view, user, &record)?,
         };
         // The answer stands for all pages, so no name at all may be locked.
@@ -186,11 +188,20 @@ impl UserView<'_> {
         if locked.is_some_and(|locked| last.is_none_or(|last| locked <= *last)) {
             return Err(Reason::NameLocked.at(path));
         }
-        let shard = header(view)?.group;
-        let entries = page
+        let header = header(view)?;
+        let shard = header.group;
+        let mut entries: Vec<_> = page
             .into_iter()
             .map(|(name, entry)| Ok((name, entry_info(view, user, shard, entry, query.attrs)?)))
             .collect::<Result<_>>()?;
+        // The validators would not cover queued changes.
+        if query.attrs && has_writer_below(view, &header, path)? {
+            for (_, entry) in &mut entries {
+                if let EntryInfo::Dir(dir) = entry {
+                    dir.attrs.extensions.take::<SubtreeTag>();
+                }
+            }
+        }
         Ok((entries, more))
     }
 

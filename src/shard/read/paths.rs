@@ -1,8 +1,10 @@
 //! Pure: resolves a path to a file, directory or junction, checking the user's permissions on
 //! the way, and a directory to its path.
 
+use crate::delegations::has_writer_below;
 use crate::read::records::{dir_record, header, owns_name, parent_link};
 use crate::schema::keys;
+use crate::schema::links::without_names;
 use crate::schema::records::{DirRecord, Entry, ParentLink, decode};
 use crate::schema::reject::corrupt_record;
 use crate::schema::steps::Principal;
@@ -127,7 +129,7 @@ impl<'a> UserView<'a> {
                         inode,
                         parent: at,
                         old_versions,
-                        file,
+                        file: without_names(file),
                     };
                     return Ok(found);
                 }
@@ -152,8 +154,13 @@ impl<'a> UserView<'a> {
         let user = self.user;
         match self.lookup(path)? {
             LookupResult::Dir { inode, record } => {
-                let shard = header(self.view)?.group;
-                Ok(EntryInfo::Dir(dir_info(user, shard, inode, record)))
+                let header = header(self.view)?;
+                let mut dir = dir_info(user, header.group, inode, record);
+                // The validator would not cover queued changes.
+                if has_writer_below(self.view, &header, path)? {
+                    dir.attrs.extensions.take::<SubtreeTag>();
+                }
+                Ok(EntryInfo::Dir(dir))
             }
             LookupResult::File { file, .. } => Ok(EntryInfo::File(file_info(user, file))),
             LookupResult::Junction { .. } => Err(Reason::WrongShard.at(path)),
@@ -301,7 +308,7 @@ pub(super) fn file_info(user: &Principal, mut file: FileInfo) -> FileInfo {
             file.attrs.extensions.take::<Generation>();
         }
     }
-    file
+    without_names(file)
 }
 
 /// Returns the path of a directory. Returns `None` if it belongs to another shard or was removed,

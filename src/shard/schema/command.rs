@@ -117,7 +117,7 @@ pub enum MaintenanceTask {
     },
     /// Drops the rows of a child shard that was destroyed after its junction was purged.
     ForgetChild(GroupId),
-    /// Drops the records of locks and advisory locks with these keys if they have expired.
+    /// Drops the records of locks, advisory locks and delegations with these keys if they are due.
     DropLeases(Vec<Bytes>),
     /// Drops the directories whose records have these keys, and then their ancestors, if they are
     /// implicit and hold nothing.

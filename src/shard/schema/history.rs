@@ -2,7 +2,7 @@
 //! each row, and the junction log. Both describe the tree as of a revision, which its present records
 //! cannot.
 
-use crate::schema::records::ChangeRow;
+use crate::schema::records::{ChangeRow, LoggedChange};
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::types::{Gid, GroupId, Kind, TxnId, Uid};
@@ -81,6 +81,18 @@ pub enum JunctionChange {
 }
 
 impl ChangeRow {
+    /// Returns the paths below the shard's root that the row changes. A rename has one row for both.
+    pub fn local_paths(&self) -> impl Iterator<Item = &str> {
+        let other = match &self.change {
+            LoggedChange::Renamed { from: other, .. }
+            | LoggedChange::Exchanged { with: other, .. } => Some(other),
+            _ => None,
+        };
+        // An absolute path is in another shard, which has a row of its own.
+        let other = other.filter(|path| !path.starts_with('/'));
+        std::iter::once(&self.path).chain(other).map(String::as_str)
+    }
+
     /// Decodes a value of the changelog, without its suffix.
     ///
     /// # Errors

@@ -59,6 +59,7 @@
 //! | 58 | snapshot home | 00, name | `DirSnapshot` | stays in the parent |
 //! | 58 | snapshot home | 01 | `HomeRecord` | stays in the parent |
 //! | 5c | [quotas](crate::schema::quotas) | kind, inode or uid u64 | `QuotaRow`, or empty | divided |
+//! | 60 | [delegations](crate::schema::delegations) | kind, then a path, fence or uid | `Delegation` and others | stays in the parent |
 
 use crate::schema::reject::corrupt_record;
 use bytes::Bytes;
@@ -104,6 +105,7 @@ pub const SNAPSHOTS: u8 = 0x53;
 pub const SNAPSHOTS_BY_AGE: u8 = 0x54;
 pub const SNAPSHOT_HOME: u8 = 0x58;
 pub const QUOTAS: u8 = 0x5c;
+pub const DELEGATIONS: u8 = 0x60;
 
 /// The prefixes of the two parts of the junction log.
 pub const OWN_JUNCTIONS: [u8; 2] = [JUNCTION_LOG, 0];

@@ -11,16 +11,20 @@
 //! - [`ranges`]: what the shards of a directory store that is divided by name range.
 //! - [`snapshots`]: what each shard of a directory snapshot stores.
 //! - [`snapshot_home`]: what only its home shard stores, and the tasks on snapshots.
+//! - [`delegations`]: the delegation table.
 //! - [`quotas`]: the quota table, and the tasks that update it.
 //! - [`versioning`]: the rows of delete markers, and the totals over them.
+//! - `links`: how the names of one file refer to each other.
 //! - `version`: the supported state machine versions.
 //! - `reject`: rejections, and errors for corrupt records.
 
 pub mod command;
 pub mod cross_shard;
+pub mod delegations;
 pub mod history;
 pub mod keys;
 pub mod leases;
+pub(crate) mod links;
 pub mod multipart;
 pub mod payload;
 pub mod quotas;

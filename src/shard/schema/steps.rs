@@ -2,6 +2,7 @@
 //! sent between shards and stored in their logs.
 
 use crate::schema::cross_shard::{Move, Participant, Reattachment, Staging};
+use crate::schema::delegations::Depth;
 use crate::schema::payload::{ChildJunction, Piece, SessionSlots};
 use crate::schema::records::{DirRecord, IdRange, ParentLink};
 use crate::schema::snapshot_home::{SnapshotTask, SnapshotTotals};
@@ -12,6 +13,7 @@ use dfs_core::types::{
     ClusterIncarnation, DfsPath, FileId, Gid, GroupId, Inode, NameRange, NodeId, ReplicaId,
     Revision, ShardTime, Timestamp, TxnId, Uid, Usage,
 };
+use dfs_proto::delegation::{DelegationRequest, DelegationResponse, HolderId};
 use dfs_proto::{LockToken, Op, OpResult};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -131,6 +133,57 @@ pub enum TxnStep {
     /// Tells a frozen shard the usage elsewhere of the directory quotas that it is about to enter.
     /// Needs feature level 0.27.
     EnterQuotas(Vec<(Inode, Usage)>),
+    /// Since state machine version 12.
+    Delegation(Box<DelegationStep>),
+}
+
+/// A change of the delegation table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DelegationStep {
+    /// Grants, renews or ends a delegation for its holder.
+    Request(Principal, DelegationRequest),
+    /// Recalls the delegations that conflict with an access. Rejected if there is any.
+    Recall(Access),
+    /// Revokes all recalled delegations whose time is up.
+    Revoke,
+}
+
+/// Paths that something is about to read or change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    pub paths: Vec<DfsPath>,
+    pub depth: Depth,
+    pub kind: AccessKind,
+}
+
+/// Who makes an [`Access`], and why.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessKind {
+    /// A client's read. It ignores its own delegations, and those that its user cannot reach.
+    ClientRead(Principal, Option<HolderId>),
+    /// Another shard's read for a user, who may be the holder.
+    ReadFor(Principal),
+    /// A read for a snapshot or a cross-shard transaction.
+    Read,
+    /// A change of the shard's boundary or path. It conflicts with read delegations too.
+    Change,
+}
+
+impl Access {
+    /// Returns an access to everything at and below a path.
+    pub fn tree(path: DfsPath, kind: AccessKind) -> Access {
+        Access {
+            paths: vec![path],
+            depth: Depth::Tree,
+            kind,
+        }
+    }
+}
+
+impl From<DelegationStep> for TxnStep {
+    fn from(step: DelegationStep) -> TxnStep {
+        TxnStep::Delegation(Box::new(step))
+    }
 }
 
 impl From<SnapshotTask> for TxnStep {
@@ -263,4 +316,5 @@ pub enum TxnOutput {
         children: Vec<GroupId>,
         totals: SnapshotTotals,
     },
+    Delegation(DelegationResponse),
 }

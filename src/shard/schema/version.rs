@@ -23,6 +23,14 @@ const IMPORTS_VERSION: u32 = 10;
 const TRIMMED_REPLIES_VERSION: u32 = 10;
 /// The first version that accepts the operations of versioning and Object Lock.
 const VERSIONING_VERSION: u32 = 11;
+/// The first version that grants delegations.
+const DELEGATIONS_VERSION: u32 = 12;
+/// The first version in which the overwrites of a mount leave small pages.
+const SMALL_PAGES_VERSION: u32 = 12;
+/// The first version in which the holder of expired advisory locks can reclaim them.
+const RECLAIM_VERSION: u32 = 12;
+/// The first version that has hard links.
+const LINKS_VERSION: u32 = 12;
 
 impl Header {
     /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
@@ -71,6 +79,26 @@ impl Header {
     /// from dfs 0.29 on. A shard obeys the versioning that it inherits at any version.
     pub fn has_versioning(&self) -> bool {
         self.state_machine >= VERSIONING_VERSION
+    }
+
+    /// Returns whether the shard can have hard links, as it can from dfs 0.30 on.
+    pub fn has_links(&self) -> bool {
+        self.state_machine >= LINKS_VERSION
+    }
+
+    /// Returns whether expired advisory locks can be reclaimed, as they can from dfs 0.30 on.
+    pub(crate) fn keeps_expired_ranges(&self) -> bool {
+        self.state_machine >= RECLAIM_VERSION
+    }
+
+    /// Returns whether the overwrites of a mount leave small pages, as they do from dfs 0.30 on.
+    pub(crate) fn has_small_pages(&self) -> bool {
+        self.state_machine >= SMALL_PAGES_VERSION
+    }
+
+    /// Returns whether the shard grants delegations, as it does from dfs 0.30 on.
+    pub fn has_delegations(&self) -> bool {
+        self.state_machine >= DELEGATIONS_VERSION
     }
 
     /// Checks that this build has the rules of the shard's version. A replica that applied an entry

@@ -1,7 +1,8 @@
 //! Pure: the user on whose behalf an operation runs.
 
 use crate::schema::command::Principal;
-use dfs_core::types::{Timestamp, TxnId};
+use dfs_core::types::{FileId, Inode, Timestamp, TxnId};
+use dfs_proto::delegation::Stamp;
 use dfs_proto::{LockToken, PosixOptions};
 
 /// Who makes a change, and when.
@@ -19,6 +20,8 @@ pub(crate) struct Caller<'a> {
     pub tokens: &'a [LockToken],
     /// The options of the operation, if it is an `Op::Posix`.
     pub posix: Option<&'a PosixOptions>,
+    /// The id that the holder of a write delegation has chosen for the new entry.
+    pub file_id: Option<FileId>,
 }
 
 impl<'a> Caller<'a> {
@@ -31,6 +34,7 @@ impl<'a> Caller<'a> {
             checked: false,
             tokens: &[],
             posix: None,
+            file_id: None,
         }
     }
 
@@ -40,6 +44,20 @@ impl<'a> Caller<'a> {
             checked: true,
             ..*self
         }
+    }
+
+    /// Returns the same caller, for a change that was queued with this stamp.
+    pub fn stamped(&self, stamp: &Stamp) -> Caller<'a> {
+        Caller {
+            wall: stamp.time,
+            file_id: stamp.file_id,
+            ..*self
+        }
+    }
+
+    /// Returns the id of the entry that the caller creates under a new inode.
+    pub fn id_for(&self, inode: Inode) -> FileId {
+        self.file_id.unwrap_or(FileId(inode.0))
     }
 
     /// Returns the same caller, for a change that is part of a transaction.

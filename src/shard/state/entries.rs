@@ -13,7 +13,7 @@ use crate::state::write_batch::usage::Direction;
 use crate::state::{attrs, checksum};
 use dfs_core::error::Result;
 use dfs_core::types::{
-    DirOrigin, DirVersion, FileId, Inode, Name, Policy, Quota, RecursiveStats, Timestamp, Usage,
+    DirOrigin, DirVersion, Inode, Name, Policy, Quota, RecursiveStats, Timestamp, Usage,
 };
 
 /// Creates, replaces or removes the entry at a location. `old` is the entry that is there now.
@@ -79,7 +79,7 @@ pub(crate) fn set_renamed(
 
 /// Returns the record of a directory that the caller creates now, with mode 0755 and no parent.
 pub(crate) fn new_dir(caller: &Caller<'_>, inode: Inode) -> DirRecord {
-    let id = FileId(inode.0);
+    let id = caller.id_for(inode);
     DirRecord {
         parent: inode,
         name: None,

@@ -1,5 +1,6 @@
 //! Pure: applies the steps of cross-shard transactions, and keeps their decisions.
 
+use crate::delegations;
 use crate::quotas::boundary;
 use crate::schema::command::CHUNK_PIN_MS;
 use crate::schema::keys;
@@ -37,6 +38,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, step: &TxnStep, wall: Timestamp) -> Step
         TxnStep::FreezeForMerge(request) => return freeze::freeze(batch, request, true, wall),
         TxnStep::FreezeRangeForMerge(request) => return merge_range::freeze(batch, request, wall),
         TxnStep::Snapshot(task) => return snapshot::apply(batch, task, wall),
+        TxnStep::Delegation(step) => return delegations::apply(batch, step, wall),
         TxnStep::Resolve(txn) => return Ok(TxnOutput::Resolved(resolve(batch, *txn)?)),
         TxnStep::Discard(staged) => staging::discard(batch, *staged)?,
         TxnStep::AdoptSlots(slots) => {

@@ -19,13 +19,14 @@
 //! is undeleted. When the deletion is purged, its junction becomes a row in the table of shards
 //! to destroy. The leader of the shard with that row then has the root group destroy it.
 
+use crate::delegations;
 use crate::ops::path_limits::ensure_dir_fits;
 use crate::schema::cross_shard::{Participant, Reattachment};
 use crate::schema::history::OwnJunction;
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, LoggedChange, ParentLink, encode};
 use crate::schema::reject::{StepResult, reject};
-use crate::schema::steps::{Freeze, Principal, TxnOutput};
+use crate::schema::steps::{AccessKind, Freeze, Principal, TxnOutput};
 use crate::schema::txn_record::{Frozen, Transaction};
 use crate::state::caller::Caller;
 use crate::state::changelog::{self, junction_log};
@@ -63,6 +64,9 @@ pub(super) fn freeze(
     if loses_path {
         locks::ensure_none_below(batch, root)?;
     }
+    if reattachment.require_empty {
+        delegations::ensure_shard_free(batch, AccessKind::Read)?;
+    }
     let entries = batch.dir(root)?.shown_stats().entries;
     if reattachment.require_empty && (entries > 0 || tree::stats(batch, root)?.markers > 0) {
         return reject(Reason::NotEmpty { entries });
@@ -80,6 +84,10 @@ pub(super) fn freeze(
     // A removed shard still has its last link.
     if let (Some(from), Some(to)) = (batch.parent_link()?, &reattachment.to) {
         ensure_dir_fits(batch, root, &from.prefix(), &to.prefix())?;
+    }
+    // A shard that only gets another parent shard looks the same to its clients.
+    if link.as_ref().map(|it| &it.dirs) != reattachment.to.as_ref().map(|it| &it.dirs) {
+        delegations::ensure_shard_free(batch, AccessKind::Change)?;
     }
     let children = children_under(batch, root)?;
     let txn = TxnId(batch.next_id()?);

@@ -7,7 +7,7 @@
 //! The second run is an exact replay of the first, because everything that an operation reads is
 //! the same:
 //! 1. Requests wait at a name with an intent, and maintenance skips it and all that is below it. So
-//!    no version, upload or deletion expires there.
+//!    no version, upload or deletion expires there. A file gets an intent on each of its names.
 //! 2. A directory with an intent below it keeps its name, owner, mode and policy, and a shard with
 //!    an intent is not frozen. So the same holds for all ancestors.
 //! 3. The replay sees the clocks of the first run, and gets the ids that were reserved by it, also
@@ -15,11 +15,12 @@
 //! 4. A staged tree is held, and maintenance skips the trash in it.
 //! 5. The state machine version is not raised while a transaction is prepared.
 //!
-//! Permissions, locks and the work budget are checked only in the first run.
+//! Permissions, locks, delegations and the work budget are checked only in the first run.
 //!
 //! The chunks of the operations count as referenced meanwhile
 //! ([`prepared_chunks`](crate::state::transactions::prepared_chunks)).
 
+use crate::delegations::guard::{Guard, Sender};
 use crate::ops::leases::is_allowed_in_batch;
 use crate::ops::{dispatch, move_across};
 use crate::schema::command::CHUNK_PIN_MS;
@@ -67,12 +68,19 @@ pub(super) fn prepare(
         tokens,
         ..Caller::new(&request.user, wall).checked()
     };
+    let mut guard = Guard::new(batch, &request.user, Sender::Transaction);
+    let ops = request.ops.iter().map(|(op, _)| op);
+    guard.check_paths(batch, ops)?.map_err(OpError::Rejected)?;
     let run_op = |batch: &mut WriteBatch<'_>, at: usize| {
         let (op, half) = &request.ops[at];
-        move_across::run_part(batch, &caller, op, half.as_ref())
+        let result = move_across::run_part(batch, &caller, op, half.as_ref())?;
+        guard.note_changes(batch).map(|()| result)
     };
     let count = request.ops.len();
     let (mut trial, left) = trial::run(batch, count, request.atomic, &request.not_empty, run_op)?;
+    if !trial.is_aborted {
+        guard.check_changes(batch)?;
+    }
     let results = request.ops.iter().zip(&trial.results);
     let accepted = results.filter(|(_, result)| result.is_ok() && !trial.is_aborted);
     let mut prepared = Prepared {
@@ -135,6 +143,14 @@ fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> Step
             }
         }
     }
+    if batch.header().has_links() {
+        for (dir, name) in names.clone() {
+            if let Some(found) = resolve::find(batch, dir, &name)? {
+                let others = found.entry.other_names(batch, dir)?;
+                names.extend(others.into_iter().map(|other| (dir, other)));
+            }
+        }
+    }
     if prepared.locks_root {
         ensure_no_intent_below(batch, batch.header().root)?;
         batch.put_intent(keys::freeze_intent(), encode(&txn));
@@ -156,7 +172,7 @@ fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> Step
 /// Returns the paths of an operation that are in this shard.
 fn paths_of<'o>(op: &'o Op, half: Option<&Move>) -> StepResult<Vec<&'o DfsPath>> {
     Ok(match (op.plain(), half) {
-        (Op::Rename { from, to, .. }, None) => vec![from, to],
+        (Op::Rename { from, to, .. } | Op::Link { from, to }, None) => vec![from, to],
         (Op::Rename { to, .. }, Some(half)) if half.is_target => vec![to],
         // An operation without a path always runs in the coordinator.
         _ => vec![op.path().ok_or(Reason::Invalid(Invalid::Payload))?],

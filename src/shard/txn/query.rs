@@ -1,5 +1,6 @@
 //! Pure: the reads that a coordinator sends to the leaders of other shards.
 
+use crate::delegations;
 use crate::ops::access;
 use crate::ops::move_across::fingerprint;
 use crate::ops::rename::{authorize_source, find_source, resolve_source, validate_target};
@@ -7,10 +8,11 @@ use crate::quotas::{ShardTotals, survey};
 use crate::read::as_of::{self, Coverage, PendingRead, ResumedReads};
 use crate::read::{self, Probe, Probed, Trace, Traced};
 use crate::schema::cross_shard::{Incoming, Reattachment};
+use crate::schema::delegations::Depth;
 use crate::schema::payload::{Piece, SessionSlots};
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
-use crate::schema::steps::{Principal, RangeState};
+use crate::schema::steps::{Access, AccessKind, Principal, RangeState};
 use crate::sessions::evicted;
 use crate::state::caller::Caller;
 use crate::state::intents::{ensure_attached, ensure_no_intent_below};
@@ -130,6 +132,34 @@ pub enum Query {
         dir: DfsPath,
         read: RangeRead,
     },
+    /// Whether the recalled delegation with this fence has ended. The leader waits a while for that.
+    /// Needs feature level 0.30.
+    DelegationEnded(u64),
+}
+
+impl Query {
+    /// Returns what the query reads that the holder of a write delegation may have changed.
+    pub fn access(&self) -> Option<Access> {
+        let (path, depth) = match self {
+            Query::Export { path, .. } => (path, Depth::Tree),
+            Query::Accepts { to: path, .. }
+            | Query::AcceptsFrom { to: path, .. }
+            | Query::MayMove { from: path, .. } => (path, Depth::Entry),
+            Query::InRange { dir, read, .. } => (dir, read.depth()),
+            _ => return None,
+        };
+        let kind = match self {
+            Query::AcceptsFrom { user, .. }
+            | Query::MayMove { user, .. }
+            | Query::InRange { user, .. } => AccessKind::ReadFor(user.clone()),
+            _ => AccessKind::Read,
+        };
+        Some(Access {
+            paths: vec![path.clone()],
+            depth,
+            kind,
+        })
+    }
 }
 
 /// The response to the [`Query`] of the same name.
@@ -174,6 +204,7 @@ pub enum Response {
     QuotaUsage(Option<Usage>),
     RangeState(Option<Box<RangeState>>),
     InRange(RangeAnswer),
+    DelegationEnded(bool),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -281,6 +312,9 @@ pub fn respond(
                 },
             ))
         }
+        Query::DelegationEnded(fence) => Ok(Response::DelegationEnded(
+            delegations::find(view, fence)?.is_none(),
+        )),
         Query::Usage => Ok(Response::Usage(survey::shard_totals(batch)?)),
         Query::QuotaUsage(dir) => Ok(Response::QuotaUsage(survey::total_of(batch, dir)?)),
         Query::TrashLeft => {

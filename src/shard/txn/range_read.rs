@@ -4,6 +4,7 @@ use crate::ops::leases;
 use crate::quotas::DirUsage;
 use crate::read::{ListQuery, RangePage, TrashListing, UserView};
 use crate::schema::command::Principal;
+use crate::schema::delegations::Depth;
 use crate::schema::keys;
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -44,6 +45,11 @@ pub enum RangeAnswer {
 }
 
 impl RangeRead {
+    /// Returns how far below its directory the read could see queued changes.
+    pub fn depth(&self) -> Depth {
+        Depth::of_listing(matches!(self, RangeRead::List { attrs: true, .. }))
+    }
+
     /// Serves the read for a user, at shard time `now`.
     ///
     /// # Errors

@@ -7,6 +7,7 @@
 //! 3. Every lease ends, because its release may be lost and its path may change.
 
 use crate::bootstrap::first_records;
+use crate::delegations;
 use crate::schema::history::OwnJunction;
 use crate::schema::keys;
 use crate::schema::records::{
@@ -89,6 +90,7 @@ pub(super) fn apply(
     }?;
     if batch.header().revision != before {
         junction_log::record_own(batch, &OwnJunction::Recovered);
+        delegations::table::clear(batch)?;
     }
     Ok(())
 }
@@ -108,6 +110,7 @@ fn raise(
     }
     batch.header_mut().incarnation = before.max(incarnation);
     leases::remove_all(batch)?;
+    delegations::table::clear(batch)?;
     // One side of a split may have forgotten that the two have reconciled their counters. So every
     // shard counts its own records again.
     batch.put(keys::unreconciled(), Bytes::new());

@@ -15,10 +15,12 @@
 //!    counters.
 //! 2. The header of a reconciled shard matches its records, which fsck verifies.
 
+use crate::delegations;
 use crate::ops::rename::resolve_source;
 use crate::quotas::boundary;
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::cross_shard::Reattachment;
+use crate::schema::delegations::DelegationCounts;
 use crate::schema::history::JunctionChange;
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
@@ -27,7 +29,7 @@ use crate::schema::records::{
     ChildShard, DirRecord, Entry, Header, LoggedChange, ParentLink, encode,
 };
 use crate::schema::reject::{StepResult, corrupt_record, reject};
-use crate::schema::steps::{NewShard, Principal, Split};
+use crate::schema::steps::{Access, AccessKind, NewShard, Principal, Split};
 use crate::schema::versioning::is_deletion_key;
 use crate::state::caller::Caller;
 use crate::state::changelog::{Stamp, junction_log};
@@ -191,6 +193,8 @@ pub(super) fn commit(
     if batch.header().has_snapshots() && request.new.ids.next < batch.header().ids.next {
         return reject(Reason::PreparationOutdated);
     }
+    let access = Access::tree(request.path.clone(), AccessKind::Change);
+    delegations::ensure_free(batch, &access)?;
     transactions::commit(batch, &request.frozen, None)?;
 
     let mut records = Vec::new();
@@ -244,6 +248,7 @@ fn make_root(
 pub(super) fn initial_header(batch: &WriteBatch<'_>, root: Inode, new: &NewShard) -> Header {
     let mut parent = batch.header().clone();
     parent.extensions.take::<Anchor>();
+    parent.extensions.take::<DelegationCounts>();
     Header {
         group: new.group,
         root,

@@ -179,7 +179,8 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         // Only a rejected one gets here: otherwise the request inside is described.
         R::ForKey { id, .. } => named("key use").claiming(key_id::of_reference(id)),
         // Likewise.
-        R::MutateMany(_) => named("request"),
+        R::MutateMany(_) | R::ForHolder { .. } => named("request"),
+        R::Delegation(_) => named("delegation"),
         R::Admin(request) => administration(request),
         R::Account(request) => account(request),
         R::Gc { now } => Action::act("gc", json!({"now": now})),
@@ -271,6 +272,7 @@ fn change(op: &Op) -> Action {
         Op::SetPolicy { set, reset, .. } if is_act(op) => policy_change(set, *reset),
         Op::SetPolicy { .. } => named("policy set"),
         Op::SetQuota { change, .. } => quota_change(json!({}), change),
+        Op::Link { to, .. } => named("link").with(json!({"to": to})),
         Op::Undelete { .. } => named("undelete"),
         Op::Lease(_) if is_forced_unlock(op) => Action::act(FORCED_UNLOCK, json!(null)),
         Op::Lease(_) => named("lock"),

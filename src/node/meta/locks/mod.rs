@@ -3,6 +3,8 @@
 //!
 //! - `wait`: serves waiters, and keeps newcomers behind them
 //! - `query`: says who holds a lock
+//! - `delegations`: serves the holders of delegations, and makes reads wait for them.
 
+mod delegations;
 mod query;
 pub(crate) mod wait;

@@ -8,6 +8,7 @@ use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, ReadLevel, ShardTime};
 use dfs_proto::{ClientResponse, FileLocation, LeaseInfo, LeaseOp, LockInfo, LockScope};
 use dfs_shard::ops::leases;
+use dfs_shard::schema::delegations::Depth;
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
 
@@ -26,6 +27,7 @@ impl Meta {
         let shard = self.shard_to_read(scope.route_key(path), level)?;
         let user = caller.principal();
         let now = shard_time(&shard);
+        let access = caller.reads(paths.iter().map(|(path, _)| path), Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| {
             let mut found = Vec::with_capacity(paths.len());
             for (path, scope) in &paths {
@@ -40,7 +42,9 @@ impl Meta {
             }
             Ok(found)
         };
-        Ok(ClientResponse::Locks(shard.read_names(level, read).await?))
+        Ok(ClientResponse::Locks(
+            self.read_committed(&shard, level, access, read).await?,
+        ))
     }
 
     /// Returns a lock in or below `top`, from the shard that has the entries of `dir`.

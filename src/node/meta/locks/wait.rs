@@ -11,6 +11,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::ReadLevel;
 use dfs_proto::{LeaseOp, LockQuery, LockResponse, Op, OpResult};
 use dfs_shard::schema::command::Request;
+use dfs_shard::schema::delegations::Depth;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,14 @@ impl Meta {
             let shard = self.shard_to_read(op.route_key(), ReadLevel::Linearizable)?;
             Ok::<_, Error>((shard, contender))
         };
+        if let LockQuery::Wait { op, .. } | LockQuery::Blocker(op) = &query {
+            let (shard, _) = route(op)?;
+            if shard.applied_header()?.delegation_counts().write > 0 {
+                self.coordinator
+                    .recall(shard.id, caller.reads([op.path()], Depth::Entry))
+                    .await?;
+            }
+        }
         match query {
             LockQuery::Wait { op, waited_ms } => {
                 let (shard, contender) = route(&op)?;

@@ -8,6 +8,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, ReadLevel};
 use dfs_proto::quota::{QuotaInfo, QuotaPage};
 use dfs_shard::read::UserView;
+use dfs_shard::schema::delegations::Depth;
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
 use std::time::Duration;
@@ -24,8 +25,9 @@ impl Meta {
         }
         let shard = self.shard_to_read(&path, level)?;
         let user = caller.principal();
+        let access = caller.reads([&path], Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).quotas(&path);
-        let dirs = shard.read_names(level, read).await?;
+        let dirs = self.read_committed(&shard, level, access, read).await?;
         Ok(self.cluster.describe_quotas(shard.id, dirs).await)
     }
 

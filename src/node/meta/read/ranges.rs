@@ -9,15 +9,17 @@ use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
 use crate::storage::GroupView;
 use crate::txn::range_states::{children_of, read_range_states};
+use crate::txn::recall::{RecallWait, is_delegated};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{DfsPath, DirTag, GroupId, Name, ReadLevel, RouteKey, SnapshotId};
+use dfs_proto::delegation::HolderId;
 use dfs_proto::{DeletedInfo, EntryInfo, snapshot_of};
 use dfs_shard::read::{self, ListQuery, Listing, TrashListing};
 use dfs_shard::schema::command::Principal;
-use dfs_shard::schema::steps::RangeState;
+use dfs_shard::schema::steps::{Access, AccessKind, RangeState};
 use dfs_shard::state::intents::WithoutIntents;
 use dfs_shard::txn::query::{Query, Response, respond};
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
@@ -80,6 +82,7 @@ pub(in crate::meta) struct RangeReader<'a> {
     /// The replica that the request was routed to.
     local: &'a Group,
     user: Principal,
+    holder: Option<HolderId>,
     dir: &'a DfsPath,
     level: ReadLevel,
 }
@@ -90,8 +93,16 @@ impl RangeReader<'_> {
         let dir = self.dir.clone();
         if shard == self.local.id {
             let now = self.local.proposer.time().max(self.local.applied_time());
+            let access = Access {
+                paths: vec![dir.clone()],
+                depth: read.depth(),
+                kind: AccessKind::ClientRead(user.clone(), self.holder),
+            };
             let run = move |view: &dyn KeyspaceRead| read.run(view, &user, &dir, now);
-            return self.local.read_names(self.level, run).await;
+            return self
+                .meta
+                .read_committed(self.local, self.level, access, run)
+                .await;
         }
         match self
             .meta
@@ -132,6 +143,7 @@ impl Meta {
             meta: self,
             local,
             user: caller.principal(),
+            holder: caller.holder,
             dir,
             level,
         }
@@ -140,6 +152,15 @@ impl Meta {
     /// Asks the leader of a shard. Without one, a read that may be stale takes the local replica.
     async fn ask_range(&self, shard: GroupId, query: Query, level: ReadLevel) -> Result<Response> {
         let mut response = Box::pin(self.coordinator.send_query(shard, query.clone())).await;
+        let mut wait = RecallWait::default();
+        while let Err(error) = &response
+            && is_delegated(error)
+        {
+            self.coordinator
+                .await_recall(error.clone(), &mut wait, &|| false)
+                .await?;
+            response = Box::pin(self.coordinator.send_query(shard, query.clone())).await;
+        }
         if let (Err(_), ReadLevel::Stale | ReadLevel::Since(_)) = (&response, level)
             && let Some(local) = self
                 .replicas

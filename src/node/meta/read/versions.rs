@@ -10,6 +10,7 @@ use dfs_core::types::{
 use dfs_proto::{ClientResponse, EntryInfo};
 use dfs_shard::read::UserView;
 use dfs_shard::read::as_of::SnapshotQuery;
+use dfs_shard::schema::delegations::Depth;
 use dfs_store::KeyspaceRead;
 
 /// Bytes of link targets in one list of versions: 1,152 of the longest. The rest of the frame has
@@ -50,8 +51,9 @@ impl Meta {
         let shard = self.shard_to_read(self.versions_key(caller, &path), level)?;
         let _permit = caller.acquire_read_permit().await;
         let user = caller.principal();
+        let access = caller.reads([&path], Depth::Entry);
         let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).versions(&path);
-        let mut versions = shard.read_names(level, read).await?;
+        let mut versions = self.read_committed(&shard, level, access, read).await?;
         fit_in_frame(&mut versions);
         Ok(ClientResponse::Versions(versions))
     }
@@ -71,9 +73,10 @@ impl Meta {
         let shard = self.shard_to_read(RouteKey::entry(&path), level)?;
         shard.load.record_entries(1, |_| Some(&path));
         let user = caller.principal();
+        let access = caller.reads([&path], Depth::Entry);
         let read =
             move |view: &dyn KeyspaceRead| UserView::new(view, &user).stat_version(&path, version);
-        let file = shard.read_names(level, read).await?;
+        let file = self.read_committed(&shard, level, access, read).await?;
         Ok(ClientResponse::Stat(EntryInfo::File(file)))
     }
 }

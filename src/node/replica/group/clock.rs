@@ -54,6 +54,14 @@ impl GroupClock {
         });
     }
 
+    /// Returns for how long the clock has run in this leadership.
+    pub fn age(&self, leadership: Leadership) -> Duration {
+        let last = self.last.lock().filter(|it| it.leadership == leadership);
+        last.map_or(Duration::ZERO, |it| {
+            self.env.clock.now().saturating_sub(it.at)
+        })
+    }
+
     /// Returns the current time, or `None` if the clock has not been started for this leadership.
     pub fn now(&self, leadership: Leadership) -> Option<ShardTime> {
         let last = *self.last.lock();

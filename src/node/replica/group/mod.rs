@@ -63,6 +63,8 @@ pub struct Group {
     pub proposer: Proposer,
     /// The shard's load, measured while this replica is the leader.
     pub load: ShardLoad,
+    /// Held by the one request that is revoking delegations.
+    pub revoking: Mutex<()>,
     reader: Reader,
     peers: Arc<Peers>,
     /// Held shared while an entry is imported from another shard. A starved reader takes it
@@ -155,6 +157,7 @@ impl Group {
             machine,
             proposer,
             load: ShardLoad::default(),
+            revoking: Mutex::default(),
             reader,
             peers,
             import_lock: RwLock::default(),

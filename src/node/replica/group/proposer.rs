@@ -154,6 +154,11 @@ impl Proposer {
         self.time.now(self.leadership()).unwrap_or(ShardTime(0))
     }
 
+    /// Returns for how long this replica has been serving as the leader.
+    pub fn leading_for(&self) -> std::time::Duration {
+        self.time.age(self.leadership())
+    }
+
     /// Proposes a request and waits until it is applied. `bytes` is its encoded size, and `extents`
     /// the number that it names. The request is proposed only within the given leadership, in which
     /// it was prepared, and only if it is not cancelled while it is queued.

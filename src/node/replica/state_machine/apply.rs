@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, LogIndex, NodeId, Revision};
+use dfs_proto::delegation::DelegationMode;
 use dfs_raft::{Committed, CommittedPayload, Reply, bootstrap_members};
+use dfs_shard::schema::delegations::DelegationEvent;
 use dfs_shard::schema::keys;
 use dfs_shard::schema::payload::SplitOff;
 use dfs_store::meta::{MetaStore, ReadView, ReplicaApplyState, ReplicaRecord, SplitChild};
@@ -30,6 +32,8 @@ pub(crate) struct AppliedEntries {
     pub reattached: bool,
     /// The new rows of the changelog.
     pub rows: Vec<(Revision, Bytes)>,
+    /// What has happened to delegations, with their fences.
+    pub delegations: Vec<(u64, DelegationMode, DelegationEvent)>,
     /// The shards whose records in the root group have changed.
     pub changed_shards: Vec<GroupId>,
 }
@@ -65,6 +69,7 @@ pub(super) fn apply_entries(
         }
         done.has_split = !splits.is_empty();
         done.reattached = batch.is_reattached();
+        done.delegations = std::mem::take(&mut batch.delegation_log.events);
         changes = view.to_stored(batch.finish())?;
         done.rows = changes.iter().filter_map(changelog_row).collect();
     }

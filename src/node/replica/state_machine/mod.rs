@@ -387,6 +387,7 @@ impl GroupStateMachine {
         } else if let Some(prefix) = self.prefix() {
             self.watchers.notify(&prefix, &applied.rows);
         }
+        self.watchers.announce(&applied.delegations, self.metrics());
         self.stuck.store(false, Ordering::Relaxed);
         self.notify_changed();
         respond(applied.replies);

@@ -3,18 +3,25 @@
 //! An apply looks each new change row up in a trie, so it does no work for the polls that the row
 //! does not concern. A poll that was not woken also knows that it can skip those rows.
 
+use crate::replica::metrics::ReplicaMetrics;
 use bytes::Bytes;
 use dfs_core::types::Revision;
+use dfs_proto::delegation::DelegationMode;
 use dfs_proto::watch::WatchScope;
-use dfs_shard::schema::records::{ChangeRow, LoggedChange};
+use dfs_shard::schema::delegations::DelegationEvent;
+use dfs_shard::schema::records::ChangeRow;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::futures::Notified;
+use tokio::sync::{Notify, oneshot};
 
 /// A deeper path counts as its ancestor at this depth, which bounds the memory of one poll.
 const DEPTH_MAX: usize = 16;
+
+/// The waiters for delegations share this many signals, so that an event wakes few of them in vain.
+const DELEGATION_SIGNALS: usize = 32;
 
 /// Wakes a poll, with a revision up to which no row concerns it.
 type Wakers = BTreeMap<u64, oneshot::Sender<Revision>>;
@@ -24,6 +31,7 @@ type Wakers = BTreeMap<u64, oneshot::Sender<Revision>>;
 pub struct Watchers {
     state: Mutex<State>,
     is_closed: AtomicBool,
+    delegations: [Notify; DELEGATION_SIGNALS],
 }
 
 #[derive(Default)]
@@ -53,19 +61,6 @@ pub struct Waiter<'a> {
 
 fn names(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter(|name| !name.is_empty())
-}
-
-/// Returns the paths below the shard's root that a row changes. A rename has one row for both.
-fn local_paths(row: &ChangeRow) -> impl Iterator<Item = &str> {
-    let other = match &row.change {
-        LoggedChange::Renamed { from: other, .. } | LoggedChange::Exchanged { with: other, .. } => {
-            Some(other)
-        }
-        _ => None,
-    };
-    // An absolute path is in another shard, which has a row of its own.
-    let other = other.filter(|path| !path.starts_with('/'));
-    std::iter::once(&row.path).chain(other).map(String::as_str)
 }
 
 fn wake(wakers: &mut Wakers, unaffected: Revision) {
@@ -126,6 +121,28 @@ impl Trie {
 }
 
 impl Watchers {
+    fn signal_of(&self, fence: u64) -> &Notify {
+        &self.delegations[fence as usize % DELEGATION_SIGNALS]
+    }
+
+    /// Returns a future that resolves once this delegation is recalled or ends, and perhaps earlier.
+    /// Call this before reading its row.
+    pub fn next_delegation_event(&self, fence: u64) -> Notified<'_> {
+        self.signal_of(fence).notified()
+    }
+
+    /// Counts the events of delegations that were just published, and wakes their waiters.
+    pub(super) fn announce(
+        &self,
+        events: &[(u64, DelegationMode, DelegationEvent)],
+        metrics: &ReplicaMetrics,
+    ) {
+        for &(fence, mode, event) in events {
+            metrics.record_delegation(mode, event);
+            self.signal_of(fence).notify_waiters();
+        }
+    }
+
     /// Registers a poll. Do so before reading the changes, so that none is missed in between.
     pub fn register<'a>(&'a self, scope: &'a WatchScope) -> Waiter<'a> {
         let names: Vec<&str> = names(scope.path.as_str()).take(DEPTH_MAX).collect();
@@ -170,7 +187,7 @@ impl Watchers {
                 // All polls read it and report that.
                 return state.root.wake_all(unaffected);
             };
-            for path in local_paths(&row) {
+            for path in row.local_paths() {
                 (state.root).wake_path(names(prefix).chain(names(path)), unaffected);
             }
         }
@@ -184,6 +201,7 @@ impl Watchers {
     /// Wakes all polls, and keeps new ones from waiting. The node is stopping.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
+        self.delegations.iter().for_each(Notify::notify_waiters);
         self.notify_all();
     }
 
@@ -221,6 +239,7 @@ mod tests {
     use super::*;
     use dfs_core::types::{DfsPath, FileId, ShardTime, Timestamp, Uid};
     use dfs_proto::watch::Relation;
+    use dfs_shard::schema::records::LoggedChange;
     use dfs_shard::schema::records::encode;
 
     fn row(revision: u64, path: &str, change: LoggedChange) -> (Revision, Bytes) {

@@ -24,6 +24,8 @@ fn register_activity(registry: &mut Registry, metrics: &ReplicaMetrics) {
     registry.register("dfs_raft_apply_seconds", help, metrics.applies.clone());
     let help = "Reads of names that were served at a level other than linearizable";
     registry.register("dfs_replica_reads", help, metrics.reads.clone());
+    let help = "Grants, recalls, returns and revocations that the local replicas have applied";
+    registry.register("dfs_delegation_events", help, metrics.delegations.clone());
     let counters = [
         (
             "dfs_raft_proposals_failed",

@@ -3,6 +3,7 @@
 mod access;
 mod busy;
 mod cross_shard;
+mod delegations;
 mod depth_limit;
 mod division;
 mod in_doubt;

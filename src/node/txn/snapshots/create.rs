@@ -17,7 +17,7 @@ use dfs_proto::SnapshotOp;
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::keys;
 use dfs_shard::schema::snapshot_home::{SnapshotFreeze, SnapshotTask, SnapshotTotals};
-use dfs_shard::schema::steps::{TxnOutput, TxnStep};
+use dfs_shard::schema::steps::{Access, AccessKind, TxnOutput, TxnStep};
 use dfs_shard::txn::query::{Query, Response};
 use dfs_shard::txn::snapshot::{self, SnapshotPlan, SnapshotState};
 use dfs_shard::txn::split::ensure_splittable;
@@ -125,8 +125,18 @@ impl Coordinator {
         prepared: &mut PreparedTxns,
     ) -> Result<(ShardTime, SnapshotTotals)> {
         let state = |view: &GroupView| snapshot::state(view);
-        self.probe_shards(home.read(ReadLevel::Stale, state).await?.children)
-            .await?;
+        let children = home.read(ReadLevel::Stale, state).await?.children;
+        let shards = self
+            .probe_shards(children)
+            .await?
+            .into_iter()
+            .chain([home.id]);
+        // A recall may take longer than a shard may stay frozen.
+        let everything = Access::tree(DfsPath::root(), AccessKind::Read);
+        let recalls = Vec::from_iter(shards.map(|shard| self.recall(shard, everything.clone())));
+        for recalled in join_bounded(recalls).await {
+            recalled?;
+        }
         prepared.drain = Some(self.drain(home, None).await?);
         let since = home.proposer.time();
         let depth = home
@@ -181,8 +191,8 @@ impl Coordinator {
     }
 
     /// Checks that these shards and their descendants can be frozen. Otherwise each attempt would
-    /// stall the healthy shards until a dead one has timed out.
-    async fn probe_shards(&self, mut level: Vec<GroupId>) -> Result<()> {
+    /// stall the healthy shards until a dead one has timed out. Returns them all.
+    async fn probe_shards(&self, mut level: Vec<GroupId>) -> Result<BTreeSet<GroupId>> {
         // A shard that moves meanwhile may be reported twice.
         let mut seen = BTreeSet::new();
         while !level.is_empty() {
@@ -201,7 +211,7 @@ impl Coordinator {
                 level.extend(state.children);
             }
         }
-        Ok(())
+        Ok(seen)
     }
 
     /// Asks a shard's leader for its state. Needs feature level 0.24.

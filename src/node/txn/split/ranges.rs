@@ -12,7 +12,7 @@ use dfs_core::types::{DfsPath, FeatureLevel, GroupId, Name, NameRange, ReadLevel
 use dfs_proto::{RangeChange, call};
 use dfs_shard::schema::command::Command;
 use dfs_shard::schema::cross_shard::Reattachment;
-use dfs_shard::schema::steps::{MergeRange, RangeState, TxnStep};
+use dfs_shard::schema::steps::{Access, AccessKind, MergeRange, RangeState, TxnStep};
 use dfs_shard::txn::query::{Query, Response};
 use dfs_shard::txn::{merge_range, split_range};
 use std::sync::Arc;
@@ -159,6 +159,8 @@ impl Coordinator {
         user: Uid,
     ) -> Result<GroupId> {
         self.cluster.ensure_name_ranges_enabled(shard).await?;
+        self.recall(shard.id, Access::tree(dir.clone(), AccessKind::Change))
+            .await?;
         let _drained = self.drain(shard, None).await?;
         // Validate first, so that the root group allocates no ids in vain.
         let path = dir.clone();

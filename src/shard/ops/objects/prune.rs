@@ -3,6 +3,7 @@
 //! Only the state machine prunes, and it decides in the step that drops the directory. A caller that
 //! checked first and removed later could remove an object that was acknowledged in between.
 
+use crate::delegations::guard::{Guard, Sender};
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::keys;
 use crate::schema::records::LoggedChange;
@@ -39,7 +40,18 @@ pub(crate) fn prune_dirs(
             && passes(ensure_attached(batch))?
             && resolve::is_own(batch, inode)?
         {
-            progress.dropped += prune_upward(batch, wall, inode)?;
+            let user = Principal::default();
+            let mut guard = Guard::new(batch, &user, Sender::Local(None));
+            let prune = |batch: &mut WriteBatch<'_>| {
+                let pruned = prune_upward(batch, wall, inode)?;
+                guard.check_changes(batch).map(|()| pruned)
+            };
+            // An attempt resets the limits of the task, which earlier versions did not.
+            progress.dropped += if batch.header().delegation_counts().total() > 0 {
+                batch.attempt(prune)?.unwrap_or(0)
+            } else {
+                prune_upward(batch, wall, inode)?
+            };
         }
     }
     Ok(progress)

@@ -1,9 +1,11 @@
 //! Pure: commits a snapshot in its home shard. Reads and writes no record of any file.
 
+use crate::delegations;
 use crate::schema::cross_shard::Participant;
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::snapshot_home::{DirSnapshot, SnapshotTotals};
 use crate::schema::snapshots::SnapshotRow;
+use crate::schema::steps::AccessKind;
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_no_intent_below;
 use crate::state::junctions::children_under;
@@ -95,8 +97,10 @@ pub(super) fn ensure_below_limit(batch: &WriteBatch<'_>, caller: &Caller<'_>) ->
     Ok(())
 }
 
-/// Returns a row for the shard's present state, with its new sequence number as its id.
+/// Returns a row for the shard's present state, with its new sequence number as its id. Rejects if
+/// that state may lack queued changes.
 pub(crate) fn new_row(batch: &mut WriteBatch<'_>, home: GroupId) -> StepResult<SnapshotRow> {
+    delegations::ensure_shard_free(batch, AccessKind::Read)?;
     let sequence = batch.next_id()?;
     let header = batch.header();
     Ok(SnapshotRow {

@@ -11,10 +11,12 @@
 //!
 //! The other files add caches to it (`cached`, `dirs`, `paths`, `intent_cache`), allocate ids
 //! (`ids`), save earlier values for snapshots (`history`), and bound the work of a request (`budget`,
-//! `meter`, `work_limits`). `usage` and `usage_log` count what quotas limit.
+//! `meter`, `work_limits`). `usage` and `usage_log` count what quotas limit, and `delegation_log`
+//! collects recalls.
 
 pub(crate) mod budget;
 mod cached;
+pub(crate) mod delegation_log;
 mod dirs;
 mod history;
 mod ids;
@@ -83,6 +85,8 @@ pub struct WriteBatch<'v> {
     pub(crate) reattachment_log: ReattachmentLog,
     /// How the current operation has changed the usage of quotas.
     pub(crate) usage_log: usage_log::UsageLog,
+    /// What has happened to delegations.
+    pub delegation_log: delegation_log::DelegationLog,
     /// Shards that were split off.
     split_off: Vec<SplitOff>,
     /// Total bytes ever staged.
@@ -129,6 +133,7 @@ impl<'v> WriteBatch<'v> {
             reattached: false,
             reattachment_log: ReattachmentLog::default(),
             usage_log: Default::default(),
+            delegation_log: Default::default(),
             split_off: Vec::new(),
             bytes: 0,
         })

@@ -3,7 +3,7 @@
 use super::records::{IDS, dir, former_child, link, page, slot_row};
 use super::snapshot_home;
 use super::values::{PAGE, extensions, file, name, time};
-use super::{golden, golden_by_version, golden_grown, golden_variants, leases, ranges};
+use super::{golden, golden_by_version, golden_variants, leases, ranges};
 use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
 use crate::schema::cross_shard::{
     CrossShard, Incoming, Move, Participant, Reattachment, Role, Staging,
@@ -245,6 +245,7 @@ fn step_encoding_is_stable() {
         snapshot_home::step(),
         TxnStep::FreezeRangeForMerge(Box::new(freeze)),
         TxnStep::EnterQuotas(vec![(Inode(2), Usage::of_entry(3))]),
+        crate::schema::steps::DelegationStep::Revoke.into(),
     ];
     let recovery_steps = vec![
         RecoveryStep::Raise {
@@ -265,7 +266,7 @@ fn step_encoding_is_stable() {
         RecoveryStep::SalvageImports(TxnId(6)),
     ];
     golden_variants("recovery-steps", recovery_steps);
-    golden_by_version("steps", [9, 11, 11, 11, 11, 11, 12, 12], steps);
+    golden_by_version("steps", [9, 11, 11, 11, 11, 11, 12, 12, 14, 14, 14], steps);
     golden_variants("decisions", vec![Decision::Abort, COMMIT]);
     golden_variants(
         "roles",
@@ -320,8 +321,17 @@ fn exported_record_encoding_is_stable() {
             link: link(),
             holders: leases::holders(),
         })),
+        Record::Links {
+            dir: Inode(1),
+            name: name("n"),
+            others: vec![name("o")],
+        },
     ];
-    golden_grown("exported-records", 3, records);
+    golden_by_version(
+        "exported-records",
+        [3, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5],
+        records,
+    );
 }
 
 #[test]

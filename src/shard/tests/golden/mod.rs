@@ -5,6 +5,7 @@
 
 mod chunk_writes;
 mod commands;
+mod delegations;
 mod find;
 mod history;
 mod leases;

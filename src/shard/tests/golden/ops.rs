@@ -101,8 +101,9 @@ fn operation_encoding_is_stable() {
         posix::op(),
         snapshot_ops::op(),
         super::quotas::op(),
+        crate::testing::hard_link("/a", "/b"),
     ];
-    golden_by_version("ops", [12, 13, 15, 16, 16, 16, 17, 17], ops);
+    golden_by_version("ops", [12, 13, 15, 16, 16, 16, 17, 17, 18, 18, 18], ops);
 }
 
 #[test]
@@ -283,14 +284,17 @@ fn reason_encoding_is_stable() {
         &super::ranges::REASONS,
     ]
     .concat();
+    let tenth = [&ninth[..], &[super::versioning::REASON]].concat();
+    let links = [Reason::CannotLink, Reason::SeparatesLinks];
     let counts = [
         &first, &second, &third, &fourth, &fourth, &sixth, &unstored, &seventh, &eighth, &ninth,
+        &tenth,
     ]
     .map(Vec::len);
     golden_by_version(
         "reasons",
         counts,
-        [ninth, vec![super::versioning::REASON]].concat(),
+        [&tenth[..], &links, &super::delegations::REASONS].concat(),
     );
 }
 

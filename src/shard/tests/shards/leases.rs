@@ -1,5 +1,6 @@
 //! Tests leases across splits, merges, cross-shard transactions and recoveries.
 
+mod delegations;
 mod model;
 
 use crate::ops::leases::{locate_file, lock_on};

@@ -1,0 +1,190 @@
+//! How a leader recalls delegations and keeps requests waiting. The clock is simulated.
+
+use crate::tests::support::ops::{embedded, mutation, rename};
+use crate::tests::support::user::User;
+use crate::tests::{run, sample};
+use dfs_core::error::Reason;
+use dfs_core::types::{FileId, LeaseId, ReadLevel, SessionSlot};
+use dfs_proto::delegation::DelegationMode::{self, Read, Write};
+use dfs_proto::delegation::{
+    DelegationGrant, DelegationRequest, DelegationResponse, HolderId, QueuedBatch, Stamp,
+};
+use dfs_proto::{ClientRequest, ClientResponse, Op, OpResult, PosixOptions, ScanRequest};
+use dfs_shard::testing::{create_snapshot, mkdir, mkdir_all, path};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const HOLDER: HolderId = HolderId([1; 16]);
+
+/// Starts a node with the shard `/a`, and the directories `/a/d` and `/out`.
+async fn start() -> User {
+    let mut user = User::start(1).await;
+    user.change(mkdir_all("/a/d")).await;
+    user.change(mkdir("/out")).await;
+    user.split("/a").await;
+    user
+}
+
+async fn ask(user: &User, request: DelegationRequest) -> DelegationResponse {
+    match user.call(ClientRequest::Delegation(request)).await {
+        Ok(ClientResponse::Delegation(response)) => response,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn acquire(user: &User, dir: &str, mode: DelegationMode) -> DelegationGrant {
+    let request = DelegationRequest::Acquire {
+        path: path(dir),
+        id: LeaseId([2; 16]),
+        holder: HOLDER,
+        mode,
+    };
+    match ask(user, request).await {
+        DelegationResponse::Granted(grant) => *grant,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Commits a queue of operations that each create an entry, and returns the first result.
+async fn commit(user: &User, grant: &DelegationGrant, ops: Vec<Op>) -> OpResult {
+    let stamp = |id| Stamp {
+        time: grant.time,
+        file_id: Some(FileId(id)),
+    };
+    let stamps = grant.file_ids.clone().take(ops.len()).map(stamp).collect();
+    let ops = ops.into_iter().map(|op| op.posix(PosixOptions::default()));
+    let mut request = mutation(1, ops.collect());
+    request.slot = SessionSlot(1);
+    request.atomic = true;
+    request.extensions.set(&HOLDER);
+    request.extensions.set(&QueuedBatch {
+        token: grant.token.clone(),
+        stamps,
+    });
+    user.mutate(&request, &[]).await.unwrap().remove(0)
+}
+
+/// Runs `other` while a live holder of `/a/d` has queued the directory `/a/d/queued`.
+async fn with_writer<T>(user: &User, other: impl Future<Output = T>) -> T {
+    let grant = acquire(user, "/a/d", Write).await;
+    let holder = async {
+        let polled = ask(user, DelegationRequest::AwaitRecall(grant.token.clone())).await;
+        assert_eq!(polled, DelegationResponse::Recalled);
+        commit(user, &grant, vec![mkdir("/a/d/queued")])
+            .await
+            .unwrap();
+        ask(user, DelegationRequest::Return(grant.token.clone())).await;
+    };
+    tokio::join!(Box::pin(holder), Box::pin(other)).1
+}
+
+fn stat(at: &str, level: ReadLevel) -> ClientRequest {
+    ClientRequest::Stat {
+        path: path(at),
+        level,
+    }
+}
+
+#[test]
+fn a_read_sees_queued_changes_without_a_pause() {
+    let list = ClientRequest::List {
+        path: path("/a"),
+        after: None,
+        limit: 0,
+        attrs: true,
+        known: None,
+        level: ReadLevel::Linearizable,
+    };
+    let scan = ClientRequest::Scan(Box::new(ScanRequest::new(&path("/a"), "", "", "")));
+    for read in [
+        stat("/a/d/queued", ReadLevel::Linearizable),
+        stat("/a/d/queued", ReadLevel::Follower),
+        list,
+        scan,
+    ] {
+        run(async {
+            let user = start().await;
+            let began = Instant::now();
+            with_writer(&user, user.call(read)).await.unwrap();
+            assert!(began.elapsed() < Duration::from_millis(200));
+            user.stop();
+        });
+    }
+}
+
+#[test]
+fn changes_in_any_shard_follow_the_queued_ones() {
+    for (op, result) in [
+        (mkdir("/a/d/queued/new"), "/a/d/queued/new"),
+        (rename("/out", "/a/d/queued/in"), "/a/d/queued/in"),
+        (rename("/a/d/queued", "/out/moved"), "/out/moved"),
+        (rename("/a", "/b"), "/b/d/queued"),
+        (create_snapshot("/", "s"), "/.snap/s/a/d/queued"),
+    ] {
+        run(async {
+            let mut user = start().await;
+            let request = user.next_request(vec![op]);
+            with_writer(&user, user.mutate(&request, &[]))
+                .await
+                .unwrap()[0]
+                .unwrap();
+            user.call(stat(result, ReadLevel::Linearizable))
+                .await
+                .unwrap();
+            user.stop();
+        });
+    }
+}
+
+#[test]
+fn a_split_and_a_merge_wait_for_the_holder() {
+    run(async {
+        let user = start().await;
+        with_writer(&user, user.split("/a/d")).await;
+        acquire(&user, "/a/d", Write).await;
+        user.merge("/a/d").await;
+        user.stop();
+    });
+}
+
+#[test]
+fn frozen_holders_delay_a_request_by_one_lease() {
+    run(async {
+        let mut user = start().await;
+        let mut grants = Vec::new();
+        for (number, mode) in [Write, Read].into_iter().cycle().take(20).enumerate() {
+            let dir = format!("/a/d/{number}");
+            user.change(mkdir(&dir)).await;
+            sleep(Duration::from_millis(100)).await;
+            grants.push(acquire(&user, &dir, mode).await);
+        }
+        let began = Instant::now();
+        user.change(rename("/a/d", "/a/e")).await;
+        assert!((4_900..5_500).contains(&began.elapsed().as_millis()));
+        let late = commit(&user, &grants[0], vec![mkdir("/a/d/0/late")]).await;
+        assert_eq!(late, Err(Reason::DelegationRevoked.into()));
+        user.stop();
+    });
+}
+
+#[test]
+fn a_full_batch_commits_and_harmless_reads_recall_nothing() {
+    run(async {
+        let mut user = start().await;
+        let grant = acquire(&user, "/a/d", Write).await;
+        let content = |at: u64| sample(at, if at < 4 { 100_000 } else { 10 });
+        let files = (0..511).map(|at| embedded(&format!("/a/d/new/{at}"), &content(at)));
+        let ops = [mkdir("/a/d/new")].into_iter().chain(files).collect();
+        commit(&user, &grant, ops).await.unwrap();
+        user.call(stat("/a", ReadLevel::Linearizable))
+            .await
+            .unwrap();
+        user.call(stat("/a/d", ReadLevel::Stale)).await.unwrap();
+        user.caller.holder = Some(HOLDER);
+        let file = user.open("/a/d/new/1").await;
+        assert_eq!(user.bytes_of(&file.first).await.unwrap(), content(1));
+        let polled = ask(&user, DelegationRequest::AwaitRecall(grant.token)).await;
+        assert_eq!(polled, DelegationResponse::NotRecalled);
+        user.stop();
+    });
+}

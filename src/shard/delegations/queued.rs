@@ -1,0 +1,67 @@
+//! Pure: admits a batch that was queued under a write delegation.
+
+use crate::delegations::grant::find_held;
+use crate::delegations::guard::named_paths;
+use crate::delegations::table;
+use crate::schema::command::Request;
+use crate::schema::cross_shard::CrossShard;
+use crate::schema::reject::{StepResult, reject};
+use crate::state::write_batch::WriteBatch;
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::{DfsPath, Timestamp};
+use dfs_proto::Op;
+use dfs_proto::delegation::{DelegationMode, QueuedBatch, Stamp};
+
+/// How far a stamp may be ahead of the leader's clock. The holder counts from the clock of the leader
+/// that has made the grant, which may be another one.
+const STAMP_AHEAD_MS_MAX: u64 = 1_000;
+
+const MALFORMED: Reason = Reason::Invalid(Invalid::Payload);
+
+/// Returns the stamps of a queued batch, and uses up their file ids. Any other request has none.
+pub(crate) fn admit(
+    batch: &mut WriteBatch<'_>,
+    request: &Request,
+    wall: Timestamp,
+) -> StepResult<Vec<Stamp>> {
+    let mutation = &request.mutation;
+    if !mutation.extensions.contains::<QueuedBatch>() || !batch.header().has_delegations() {
+        return Ok(Vec::new());
+    }
+    let QueuedBatch { token, mut stamps } = mutation.extensions.get().ok_or(MALFORMED)?;
+    let Some(mut row) = find_held(batch, request.user.uid, &token)? else {
+        return reject(Reason::DelegationRevoked);
+    };
+    let is_valid = row.mode == DelegationMode::Write
+        && row.is_held_by(request.user.uid, mutation.extensions.get())
+        && mutation.atomic
+        && request.cross_shard == CrossShard::default()
+        && stamps.len() == mutation.ops.len()
+        && mutation.ops.iter().all(|op| is_inside(op, &row.path));
+    if !is_valid {
+        return reject(MALFORMED);
+    }
+    for stamp in &mut stamps {
+        stamp.time = stamp
+            .time
+            .min(wall.plus_ms(STAMP_AHEAD_MS_MAX))
+            .max(row.granted);
+        if let Some(id) = stamp.file_id {
+            if !row.file_ids.contains(&id.0) {
+                return reject(MALFORMED);
+            }
+            row.file_ids.start = id.0 + 1;
+        }
+    }
+    table::update(batch, &row);
+    Ok(stamps)
+}
+
+/// Returns whether an operation is a mount's, and stays in a delegated directory. Such an operation
+/// creates at most one entry.
+fn is_inside(op: &Op, dir: &DfsPath) -> bool {
+    let may_name_dir = matches!(op.plain(), Op::SetAttrs { .. } | Op::Check { .. });
+    matches!(op, Op::Posix { .. })
+        && op.path().is_some()
+        && named_paths(op).all(|path| path.is_at_or_below(dir) && (path != dir || may_name_dir))
+}
