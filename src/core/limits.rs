@@ -89,6 +89,9 @@ pub const MERGED_ENTRIES_MAX: u64 = 100_000;
 /// Names in one piece of a tree that is copied to another shard. A directory that needs several
 /// pieces is renamed as a shard instead.
 pub const MOVED_NAMES_MAX: usize = 1_000;
+/// Names of one file. Each change of the file rewrites the entries of all of them. It is the number
+/// that `pathconf` reports for FUSE.
+pub const LINKS_MAX: u32 = 127;
 /// Bytes of metadata and inline content after which such a piece ends: half a log entry.
 pub const MOVED_BYTES_MAX: usize = ENTRY_BYTES_MAX / 2;
 /// Requests queued for proposal to one group. Further requests get `busy`.

@@ -413,6 +413,13 @@ pub fn rename(from: &str, to: &str, replace: Replacement) -> Op {
     Op::Rename { from, to, replace }
 }
 
+/// Builds an `Op::Link`.
+pub fn hard_link(from: &str, to: &str) -> Op {
+    let from = path(from);
+    let to = path(to);
+    Op::Link { from, to }
+}
+
 /// Builds an `Op::Undelete`.
 pub fn undelete(at: &str) -> Op {
     Op::Undelete { path: path(at) }

@@ -360,7 +360,7 @@ fn depends_on(ops: &[Op], these: &[usize], others: &[usize]) -> bool {
 /// Returns the paths that an operation accesses.
 fn op_paths(op: &Op) -> impl Iterator<Item = &DfsPath> {
     let to = match op.plain() {
-        Op::Rename { to, .. } => Some(to),
+        Op::Rename { to, .. } | Op::Link { to, .. } => Some(to),
         _ => None,
     };
     op.path().into_iter().chain(to)

@@ -38,6 +38,11 @@ impl Rpc {
 
     /// Like a linearizable [`Rpc::stat_many`] of a few paths. Concurrent calls share a request.
     pub(crate) async fn stat_shared(&self, paths: Vec<DfsPath>) -> Result<Vec<Result<EntryInfo>>> {
+        if let Some(interceptor) = &self.interceptor
+            && let Some(infos) = interceptor.stat(&paths).await?
+        {
+            return Ok(infos);
+        }
         let level = ReadLevel::Linearizable;
         let shard = paths.first().map(|path| self.shard_of(path));
         // The failure of another shard would be that of all callers.
@@ -76,6 +81,12 @@ impl Rpc {
         let path = op.path().cloned();
         let bytes = codec::encoded_len(&op);
         let at_path = |error| path.iter().fold(error, Error::at);
+        if let Some(interceptor) = &self.interceptor
+            && self.lock_tokens().is_empty()
+            && let Some(output) = interceptor.queue(&op).await.map_err(at_path)?
+        {
+            return Ok(output);
+        }
         let change_of = move |ops| ChangeRequest {
             outcome_wait,
             ..ChangeRequest::new(ops)
@@ -84,7 +95,7 @@ impl Rpc {
         // Tokens apply to an entire request.
         if self.lock_tokens().is_empty()
             && path.iter().all(|it| self.may_share(it))
-            && !matches!(change.ops[0].plain(), Op::Rename { to, .. } if !self.may_share(to))
+            && !matches!(change.ops[0].plain(), Op::Rename { to, .. } | Op::Link { to, .. } if !self.may_share(to))
             && !self.involves_other_shards(&change.ops[0])
         {
             if let Some(path) = change.path_of(&change.ops[0]) {
@@ -148,8 +159,13 @@ impl Rpc {
     /// Resolves a version of a file.
     pub(crate) async fn resolve_shared(&self, file: Wanted, level: ReadLevel) -> Result<Resolved> {
         let (path, version) = file.clone();
-        let resolved = match level {
-            ReadLevel::Linearizable if self.may_share(&path) => {
+        let cached = match &self.interceptor {
+            Some(interceptor) => interceptor.resolve(&path, version).await.transpose(),
+            None => None,
+        };
+        let resolved = match (cached, level) {
+            (Some(cached), _) => cached,
+            (None, ReadLevel::Linearizable) if self.may_share(&path) => {
                 let rpc = self.clone();
                 let send = move |files: Vec<Wanted>| {
                     let rpc = rpc.clone();

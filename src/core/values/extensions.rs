@@ -143,6 +143,14 @@ impl Extension for Generation {
     const TAG: u16 = 65;
 }
 
+/// The number of names of a file with hard links: 2 to `LINKS_MAX`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkCount(pub u32);
+
+impl Extension for LinkCount {
+    const TAG: u16 = 220;
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 
 use crate::values::attrs::{Attrs, Kind};
 use crate::values::etag::ETag;
-use crate::values::extensions::{Extension, Generation};
+use crate::values::extensions::{Extension, Generation, LinkCount};
 use crate::values::extent::PageRef;
 use crate::values::ids::{BlobId, ChunkHash, ClusterIncarnation, FileVersion, Uid};
 use crate::values::policy::Compression;
@@ -54,6 +54,12 @@ impl FileInfo {
             version: self.version,
             incarnation: self.incarnation,
         })
+    }
+
+    /// Returns the number of names that the file has; 1 without hard links, and for an old version.
+    pub fn links(&self) -> u32 {
+        let count = self.attrs.extensions.get();
+        count.map_or(1, |LinkCount(count)| count)
     }
 
     /// Returns what is known about the rewrite that made this version, if one did.

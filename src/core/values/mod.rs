@@ -33,7 +33,7 @@ pub use attrs::{Attrs, Kind, MODE_BITS, SET_ID_BITS};
 pub use etag::{ETag, Precondition, Replacement};
 pub use extensions::{
     AccessTime, ChangedRanges, ErasedVersions, Extension, Extensions, Generation, ImportedFrom,
-    MultipartUpload, S3Checksum,
+    LinkCount, MultipartUpload, S3Checksum,
 };
 pub use extent::{ChunkId, ChunkRange, Extent, PageRef};
 pub use feature_level::FeatureLevel;

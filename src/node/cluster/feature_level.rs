@@ -4,7 +4,7 @@
 use crate::cluster::component::Cluster;
 use crate::replica::group::{Group, RootGroup};
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{FeatureLevel, GroupId, ReadLevel};
 use dfs_proto::{NodeInfo, NodeState};
 use dfs_root::RootCommand;
@@ -76,6 +76,19 @@ impl Cluster {
             "divide a directory",
         )
         .await
+    }
+
+    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for hard links. Fails as an
+    /// older node does, so that a mount makes a copy at once.
+    pub(crate) async fn ensure_links_enabled(&self, shard: &Group) -> Result<()> {
+        let what = "make hard links";
+        let enabled = self.ensure_enabled(shard, Header::has_links, FeatureLevel::V0_30, what);
+        enabled.await.map_err(|error| {
+            if self.is_upgraded() {
+                return error;
+            }
+            Error::usage(error.message).because(Reason::UnknownRequest)
+        })
     }
 
     /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for imported objects.

@@ -215,6 +215,7 @@ impl Plan {
                         moved.extend(reattached_paths(op).into_iter().map(DfsPath::as_str));
                         changed.extend(reattached_paths(op).into_iter().map(DfsPath::as_str));
                     }
+                    Op::Link { from, to } => changed.extend([from.as_str(), to.as_str()]),
                     _ => changed.extend(op.path().map(DfsPath::as_str)),
                 }
             }

@@ -142,6 +142,9 @@ pub enum Op {
     Snapshot(Box<SnapshotOp>),
     /// Changes the quota of a directory. Since state machine version 9.
     SetQuota { path: DfsPath, change: QuotaChange },
+    /// Gives the file at `from` the further name `to`, which must be free and in the same directory.
+    /// Since state machine version 12.
+    Link { from: DfsPath, to: DfsPath },
 }
 
 /// The position of [`Op::Posix`], which must not nest: that could overflow the decoder's stack.
@@ -185,7 +188,7 @@ impl Op {
         match self {
             Op::Mkdir { parents, .. } => !parents,
             Op::Rename { .. } => !self.is_for_objects(),
-            Op::Write(_) | Op::Reserve { .. } | Op::Remove { .. } => true,
+            Op::Write(_) | Op::Reserve { .. } | Op::Remove { .. } | Op::Link { .. } => true,
             _ => matches!(self, Op::SetAttrs { .. } | Op::Check { .. }),
         }
     }
@@ -206,6 +209,7 @@ impl Op {
             | Op::Reserve { path, .. }
             | Op::Remove { path, .. }
             | Op::Rename { from: path, .. }
+            | Op::Link { from: path, .. }
             | Op::SetAttrs { path, .. }
             | Op::SetPolicy { path, .. }
             | Op::SetQuota { path, .. }
@@ -264,6 +268,7 @@ impl Op {
             | Op::SetAttrs { .. }
             | Op::SetPolicy { .. }
             | Op::SetQuota { .. }
+            | Op::Link { .. }
             | Op::Undelete { .. }
             | Op::Check { .. }
             | Op::Lease(_)
@@ -293,6 +298,7 @@ impl Op {
             | Op::Abort(_)
             | Op::SetPolicy { .. }
             | Op::SetQuota { .. }
+            | Op::Link { .. }
             | Op::Undelete { .. }
             | Op::Skip
             | Op::Snapshot(_)

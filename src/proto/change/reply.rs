@@ -68,7 +68,7 @@ pub enum Effect {
         /// The shard that has the lease now.
         shard: GroupId,
     },
-    /// The entry after a mkdir, write or change of attributes in an [`Op::Posix`].
+    /// The entry after a mkdir, link, write or change of attributes in an [`Op::Posix`].
     Attrs(PosixAttrs),
     /// The time of a removal, or of a rename within one shard, in an [`Op::Posix`]. It is the new
     /// mtime and ctime of the directories.
@@ -215,7 +215,7 @@ impl Rejection {
     /// operation that has none.
     pub fn to_error(self, op: &Op, fallback: Option<&DfsPath>) -> Error {
         let path = match op.plain() {
-            Op::Rename { to, .. } if self.at_target => Some(to),
+            Op::Rename { to, .. } | Op::Link { to, .. } if self.at_target => Some(to),
             _ => op.path().or(fallback),
         };
         path.map_or_else(|| self.reason.into(), |path| self.reason.at(path))

@@ -6,7 +6,7 @@
 
 use crate::check::Check;
 use crate::schema::keys;
-use crate::schema::records::{Deleted, DirRecord, Entry, Reach, decode};
+use crate::schema::records::{Deleted, DirRecord, Entry, Reach, decode, encode};
 use crate::schema::versioning::{is_deletion_key, is_marker_key};
 use crate::state::dir_delta::{DirDelta, attrs_hash, newest_of};
 use crate::state::subtree::{DIR_ROWS, DirRow};
@@ -184,13 +184,44 @@ impl Check<'_> {
                 file,
             } => {
                 self.report.files += u64::from(live);
-                self.report.versions += if live { u64::from(*old_versions) } else { 0 };
-                self.file(*inode, *old_versions, file)?;
+                // A purge drops the names in a removed directory one by one.
+                if live && (entry.is_linked() || entry.next_link().is_some()) {
+                    self.links(dir.inode, name, entry)?;
+                }
+                if entry.owns_records() {
+                    self.report.versions += if live { u64::from(*old_versions) } else { 0 };
+                    self.file(*inode, *old_versions, file)?;
+                }
             }
             Entry::Junction { shard, .. } => self.junction(dir.inode, *shard)?,
         }
         self.reach(dir, name, Reach::default());
         Ok(DirDelta::of_leaf(entry))
+    }
+
+    /// Checks that the names of a file form a ring of equal entries.
+    fn links(&mut self, dir: Inode, name: &Name, entry: &Entry) -> Result<()> {
+        // Only the last name walks the ring, so that the check takes linear time.
+        if let Some(next) = entry
+            .next_link()
+            .filter(|it| !it.is_last && it.name > *name)
+            && let Some(raw) = self.view.get(&keys::entry(dir, &next.name))?
+            && decode::<Entry>(&raw).is_ok_and(|it| it.without_links() == entry.without_links())
+        {
+            return Ok(());
+        }
+        // With a broken ring, the entry itself differs from what is expected.
+        let mut names = entry.other_names(self.view, dir).unwrap_or_default();
+        names.push(name.clone());
+        for (other, expected) in entry.for_names(names) {
+            if self.view.get(&keys::entry(dir, &other))? != Some(encode(&expected)) {
+                self.problem(format!(
+                    "the hard links of {name} in directory {dir} do not match"
+                ));
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Checks that a directory's bounds cover an entry that has these bounds itself.

@@ -1,4 +1,4 @@
-//! Pure: checks that no file or directory is linked twice.
+//! Pure: checks that no file or directory is owned by two entries.
 //!
 //! A file has no record of its own that names its directory, so the check searches all entries for
 //! its inode. It uses one bit per id, because a shard allocates ids consecutively.
@@ -61,6 +61,7 @@ impl Check<'_> {
                 if let Ok(DirRow::Entry(entry) | DirRow::Deleted(Deleted { entry, .. })) =
                     DirRow::decode(key, value)
                     && !matches!(entry, Entry::Junction { .. })
+                    && entry.owns_records()
                     && !inodes.insert(entry.inode().0)
                 {
                     this.problem(format!("inode {} is linked in two places", entry.inode()));

@@ -207,6 +207,9 @@ fn drop_old_versions(
         ParentRow::Entry { entry, .. } => entry,
         ParentRow::Deleted(deletion) => &mut deletion.row.entry,
     };
+    if !entry.owns_records() {
+        return Ok(true);
+    }
     let Entry::File {
         inode,
         old_versions,
@@ -263,6 +266,7 @@ fn drop_leaf(batch: &mut WriteBatch<'_>, link: &ParentRow, removed: ShardTime) -
             batch.set_dir(*inode, None)?;
             Ok(2)
         }
+        entry if !entry.owns_records() => Ok(1),
         Entry::File { inode, file, .. } => {
             versions::drop_current(batch, *inode, file, link.visible_until())?;
             Ok(2)

@@ -1,6 +1,7 @@
 //! Pure: sets the attributes of files and directories, and the policies of directories. A change
 //! that leaves everything as it is takes no revision.
 
+use crate::links;
 use crate::ops::access;
 use crate::schema::records::{DirRecord, Entry, LoggedChange};
 use crate::schema::reject::{StepResult, reject};
@@ -122,9 +123,8 @@ pub(crate) fn change_file(
     }
     file.attr_changes += 1;
     versions::drop_replaced_xattrs(batch, *inode, before, &file.attrs)?;
-    let id = file.attrs.id;
-    let stamp = changelog::record(batch, caller, id, location, LoggedChange::Attributes);
-    entries::set(batch, stamp, location, Some(found), Some(&entry))?;
+    let change = LoggedChange::Attributes;
+    links::update(batch, caller, location, found, &entry, change)?;
     Ok(true)
 }
 

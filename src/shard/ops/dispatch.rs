@@ -2,7 +2,8 @@
 //! rejected.
 
 use crate::ops::{
-    attrs, check, dirs, leases, multipart, objects, posix, remove, rename, rewrite, uploads, write,
+    attrs, check, dirs, leases, link, multipart, objects, posix, remove, rename, rewrite, uploads,
+    write,
 };
 use crate::quotas::enforce::within_quotas;
 use crate::schema::reject::{StepResult, reject};
@@ -50,6 +51,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             purge,
         } => remove::remove(batch, caller, path, *what, *precondition, *purge),
         Op::Rename { from, to, replace } => rename::rename(batch, caller, from, to, *replace),
+        Op::Link { from, to } => link::link(batch, caller, from, to),
         Op::SetAttrs {
             path,
             precondition,

@@ -14,6 +14,7 @@
 //! - `check`: checks a precondition.
 //! - `posix`: the ids that a mount expects, and the attributes in its results.
 //! - `remove`: removes and undeletes entries.
+//! - `link`: gives a file a further name.
 //! - `rename`: renames and exchanges entries within the shard.
 //! - `snapshots`: creates and removes directory snapshots, and their schedules.
 //! - `path_limits`: keeps the paths in a moved directory within their limits.
@@ -25,6 +26,7 @@ pub(crate) mod check;
 pub(crate) mod dirs;
 pub(crate) mod dispatch;
 pub mod leases;
+pub(crate) mod link;
 pub(crate) mod move_across;
 pub(crate) mod multipart;
 pub(crate) mod objects;

@@ -4,7 +4,7 @@
 use crate::ops::rename::{
     authorize_source, check_source, find_source, resolve_source, validate_paths, validate_target,
 };
-use crate::ops::{access, dispatch, leases, path_limits, posix, snapshots};
+use crate::ops::{access, dispatch, leases, path_limits, posix, remove, snapshots};
 use crate::quotas::enforce::within_quotas;
 use crate::schema::command::Request;
 use crate::schema::cross_shard::{Incoming, Move, Reattachment, Role};
@@ -23,12 +23,14 @@ use crate::state::write_batch::reattachment_log::ReattachmentLog;
 use crate::state::{changelog, entries, junctions, transactions, trash};
 use crate::transfer::staging;
 use crate::versioning::renames::RenameCheck;
-use dfs_core::error::{Invalid, Reason, Result};
+use dfs_core::error::{Invalid, Reason, Result, VersioningReason};
 use dfs_core::types::{Kind, Name, Replacement, TxnId};
 use dfs_proto::{Effect, Op, OpOutput, OpResult, Rejection};
 use dfs_store::record::record_hash;
 
 const OUTDATED: Reason = Reason::PreparationOutdated;
+/// The fingerprint of every file with several names. Such a file cannot leave its shard.
+const LINKED: u64 = 0;
 
 /// Starts a request.
 pub(crate) fn begin(batch: &mut WriteBatch<'_>, request: &Request) {
@@ -113,6 +115,9 @@ pub(crate) fn fingerprint(
     location: &EntryLocation,
     found: &StoredEntry,
 ) -> Result<u64> {
+    if found.entry.is_linked() {
+        return Ok(LINKED);
+    }
     let key = keys::entry(location.parent, &location.name);
     let below = entries::subtree(batch, &found.entry)?.checksum;
     let below = below.wrapping_add(ranges::hash_below(batch, &found.entry)?);
@@ -134,6 +139,11 @@ fn run_half(
                     Err(OpError::Rejected(_)) => return reject(OUTDATED),
                     resolved => resolved?,
                 };
+            // If an earlier operation of the request has removed its other names, no retry would help.
+            if copied == LINKED && !found.entry.is_linked() {
+                access::search(caller, &location)?;
+                return reject(VersioningReason::MustCopy);
+            }
             if fingerprint(batch, &location, &found)? != copied {
                 return reject(OUTDATED);
             }
@@ -233,10 +243,7 @@ fn apply_half(
             ranges::leave(batch, &left.entry, if half.is_target { from } else { to })?;
             retain(batch, &location.name, left.entry)?;
         }
-        Some(replaced) => {
-            let trash_ms = trash::keep_ms(batch, &location, &replaced.entry)?;
-            trash::discard(batch, &location, replaced.entry, caller.user.uid, trash_ms)?;
-        }
+        Some(replaced) => remove::discard_replaced(batch, caller, &location, replaced.entry)?,
     }
     Ok(output)
 }

@@ -63,7 +63,7 @@ pub(crate) fn describe(
         Op::Remove { .. } | Op::Rename { .. } if output.effect != Effect::Unchanged => {
             Effect::ChangedAt(caller.wall)
         }
-        Op::Mkdir { .. } | Op::Write(_) | Op::SetAttrs { .. } => {
+        Op::Mkdir { .. } | Op::Write(_) | Op::SetAttrs { .. } | Op::Link { .. } => {
             // Read the result without permission checks, because the operation may have taken a
             // permission from the caller.
             let unchecked = Caller::new(caller.user, caller.wall);

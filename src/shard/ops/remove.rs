@@ -2,6 +2,7 @@
 //! below it. The records are purged once that row is due. A file in a versioned tree gets a delete
 //! marker instead.
 
+use crate::links;
 use crate::ops::access;
 use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::records::{Entry, LoggedChange};
@@ -99,7 +100,8 @@ fn purge_marker(
     Ok(output)
 }
 
-/// Moves an entry that the caller may remove to the trash. Rejects one with a locked version.
+/// Moves an entry that the caller may remove to the trash, unless it has other names. Rejects one
+/// with a locked version.
 pub(crate) fn discard(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -111,9 +113,27 @@ pub(crate) fn discard(
     let id = found.entry.id();
     let stamp = changelog::record(batch, caller, id, location, LoggedChange::Removed);
     entries::set(batch, stamp, location, Some(&found), None)?;
+    if links::after_removal(batch, caller, location, &found.entry)? {
+        let effect = Effect::Removed { trash_ms: 0 };
+        return Ok(access::output(caller, &found.entry, effect));
+    }
     let output = access::output(caller, &found.entry, Effect::Removed { trash_ms });
     trash::discard(batch, location, found.entry, caller.user.uid, trash_ms)?;
     Ok(output)
+}
+
+/// Moves an entry whose name a rename has taken to the trash, unless it has other names.
+pub(crate) fn discard_replaced(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    entry: Entry,
+) -> StepResult<()> {
+    if !links::after_removal(batch, caller, location, &entry)? {
+        let trash_ms = trash::keep_ms(batch, location, &entry)?;
+        trash::discard(batch, location, entry, caller.user.uid, trash_ms)?;
+    }
+    Ok(())
 }
 
 /// Like [`junctions::before_change`], for an entry that may be removed only if nothing is below it.

@@ -1,7 +1,8 @@
 //! Pure: renames and exchanges entries within a shard. A rename is one delete and one insert,
 //! whatever is below the entry. It gets a new ctime, and keeps its identity and versions.
 
-use crate::ops::remove::before_rmdir;
+use crate::links;
+use crate::ops::remove::{self, before_rmdir};
 use crate::ops::{access, objects, path_limits};
 use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::records::{Entry, LoggedChange};
@@ -11,7 +12,7 @@ use crate::state::changelog::{self, Stamp};
 use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{entries, junctions, trash};
+use crate::state::{entries, junctions};
 use crate::versioning::renames::RenameCheck;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, OverwriteRule, Precondition, Replacement};
@@ -67,6 +68,28 @@ pub(crate) fn rename(
     if let (Replacement::Exchange, Some(other)) = (replace, &existing) {
         path_limits::ensure_entry_fits(batch, &other.entry, to, from)?;
     }
+    if moved.entry.is_linked() && occupant.map(Entry::inode) == Some(moved.entry.inode()) {
+        // rename(2) keeps both names of one file. All other interfaces promise that the source goes.
+        if caller.posix.is_some() || replace == Replacement::Exchange {
+            return Ok(access::output(caller, &moved.entry, Effect::Unchanged));
+        }
+        remove::discard(batch, caller, &source, moved.clone(), 0)?;
+    } else {
+        move_entry(batch, caller, source, &moved, target, existing, replace)?;
+    }
+    Ok(access::output(caller, &moved.entry, Effect::Changed))
+}
+
+/// Executes a rename that has passed all checks.
+fn move_entry(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    source: EntryLocation,
+    moved: &StoredEntry,
+    target: EntryLocation,
+    existing: Option<StoredEntry>,
+    replace: Replacement,
+) -> StepResult<()> {
     let other = existing.as_ref().map(|found| found.entry.id());
     let change = match (replace, other) {
         (Replacement::Exchange, Some(other)) => LoggedChange::Exchanged {
@@ -87,19 +110,17 @@ pub(crate) fn rename(
         other_end: OtherEnd::Local(changelog::guards(source.restricted_dirs())),
     };
     let stamp = changelog::record_move(batch, caller, moved.entry.id(), &target, change, details);
-    entries::set_renamed(batch, stamp, &source, Some(&moved), None)?;
+    entries::set_renamed(batch, stamp, &source, Some(moved), None)?;
     link(batch, stamp, &target, existing.as_ref(), &moved.entry)?;
     match existing {
         None => {}
         Some(other) if replace == Replacement::Exchange => {
             link(batch, stamp, &source, None, &other.entry)?;
+            links::after_rename(batch, caller, &source, &other.entry)?;
         }
-        Some(replaced) => {
-            let trash_ms = trash::keep_ms(batch, &target, &replaced.entry)?;
-            trash::discard(batch, &target, replaced.entry, caller.user.uid, trash_ms)?;
-        }
+        Some(replaced) => remove::discard_replaced(batch, caller, &target, replaced.entry)?,
     }
-    Ok(access::output(caller, &moved.entry, Effect::Changed))
+    Ok(links::after_rename(batch, caller, &target, &moved.entry)?)
 }
 
 /// Rejects a rename that no tree allows. Only the paths are compared, because the directories

@@ -3,6 +3,7 @@
 //! The shard cannot verify that the bytes are the same. So a rewrite needs the rights with which the
 //! caller could purge the file and create it again.
 
+use crate::links;
 use crate::ops::{access, write};
 use crate::schema::records::{Entry, LoggedChange, OldVersion};
 use crate::schema::reject::{StepResult, reject};
@@ -10,8 +11,8 @@ use crate::state::caller::Caller;
 use crate::state::draft::{ContentWriter, Packing};
 use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation};
+use crate::state::versions;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, entries, versions};
 use crate::versioning::object_lock;
 use dfs_core::error::{Invalid, Reason, VersioningReason};
 use dfs_core::types::{
@@ -64,14 +65,13 @@ pub(crate) fn rewrite(
     let file = versions::erase(batch, *inode, old_versions + 1, &file, &replaced.file)?;
 
     let change = LoggedChange::Wrote(file.version);
-    let stamp = changelog::record(batch, caller, file.attrs.id, &location, change);
     let output = write::output(&file, true);
     let entry = Entry::File {
         inode: *inode,
         old_versions: *old_versions,
         file,
     };
-    entries::set(batch, stamp, &location, Some(&found), Some(&entry))?;
+    links::update(batch, caller, &location, &found, &entry, change)?;
     Ok(output)
 }
 

@@ -187,6 +187,7 @@ impl SpaceWalkStep<'_> {
             }
         };
         match entry {
+            _ if !entry.owns_records() => {}
             Entry::Dir { inode, .. } => held.subdir = Some(open(inode, is_trash)),
             Entry::Junction { shard, .. } => self.page.child_shards.push((shard, is_trash)),
             Entry::File {

@@ -33,7 +33,7 @@ impl Piece {
                 }
                 Record::Page(id, _) => ids.push(id.0),
                 Record::Version(version) => version.add_ids(&mut ids),
-                Record::Lock { dir, .. } => ids.push(dir.0),
+                Record::Lock { dir, .. } | Record::Links { dir, .. } => ids.push(dir.0),
                 Record::RangeLocks(ranges) => ids.extend(ranges.link.dir.map(|dir| dir.0)),
             }
         }
@@ -44,6 +44,7 @@ impl Piece {
     pub fn weight(&self) -> usize {
         let weights = self.records.iter().map(|record| match record {
             Record::Page(_, page) => page.extents.len(),
+            Record::Links { others, .. } => others.len(),
             Record::Dir(_) | Record::Version(_) | Record::Lock { .. } | Record::RangeLocks(_) => 1,
         });
         weights.sum()
@@ -66,6 +67,12 @@ pub enum Record {
     },
     /// The advisory locks of the file whose versions precede.
     RangeLocks(Box<ExportedRanges>),
+    /// The other names of the file whose versions precede. Since state machine version 12.
+    Links {
+        dir: Inode,
+        name: Name,
+        others: Vec<Name>,
+    },
 }
 
 /// Where an exported entry is in its tree.

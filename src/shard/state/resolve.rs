@@ -33,6 +33,11 @@ impl EntryLocation {
         EntryLocation { parent, name, dir }
     }
 
+    /// Returns the location of another name in its directory, without checking for an intent.
+    pub fn sibling(&self, name: Name) -> EntryLocation {
+        EntryLocation::new(self.dir.clone(), name)
+    }
+
     /// Returns the path below the shard's root, without a leading `/`.
     pub fn path(&self) -> String {
         match self.dir.path.as_str() {

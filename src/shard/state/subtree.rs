@@ -162,6 +162,7 @@ impl SubtreeIter {
 
     fn push_entry(&mut self, entry: Entry) {
         match entry {
+            _ if !entry.owns_records() => {}
             Entry::Dir { inode, .. } => self.0.push(Task::Dir(inode)),
             Entry::File {
                 inode,

@@ -1,5 +1,7 @@
 //! Tests directories, removal, rename, preconditions and id allocation.
 
+mod links;
+
 use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;

@@ -208,6 +208,7 @@ impl Exporter<'_> {
         match entry {
             Entry::Junction { .. } => return reject(Reason::HasChildShards),
             Entry::Dir { inode, .. } => self.dir(link, *inode)?,
+            _ if !entry.owns_records() && link.dir.is_some() => {}
             Entry::File {
                 inode,
                 old_versions,
@@ -221,6 +222,13 @@ impl Exporter<'_> {
                     self.cursor.pages = 0;
                 }
                 self.cursor.versions = 0;
+                if let Some(dir) = link.dir.filter(|_| entry.is_linked()) {
+                    let name = link.name.clone();
+                    let others = entry.other_names(self.view, dir)?;
+                    // The target stores them now, although they were counted earlier.
+                    self.extents += others.len();
+                    self.push(Record::Links { dir, name, others });
+                }
                 self.range_locks(link, entry)?;
             }
         }

@@ -6,6 +6,7 @@
 
 use crate::schema::keys;
 use crate::schema::leases::{Lease, LockedFile, Place};
+use crate::schema::links::clear_links;
 use crate::schema::payload::{ExportedDir, ExportedRanges, ExportedVersion, Record, TreePosition};
 use crate::schema::records::{Deleted, Entry, OldVersion, Page, decode, encode};
 use crate::schema::reject::{StepResult, reject};
@@ -19,6 +20,7 @@ use crate::state::{blobs, checksum, entries, pages, resolve, versions};
 use crate::transfer::staging::{self, LoosePages};
 use bytes::Bytes;
 use dfs_core::error::{Invalid, Reason};
+use dfs_core::limits::LINKS_MAX;
 use dfs_core::types::{
     BlobId, Content, FileInfo, Inode, Kind, Name, PageId, Pages, Retention, ShardTime,
 };
@@ -52,6 +54,7 @@ pub(crate) fn stage(batch: &mut WriteBatch<'_>, request: &Stage) -> StepResult<T
             Record::Lock { dir, name, lease } => {
                 importer.lock(batch, *dir, name.as_ref(), *lease)?;
             }
+            Record::Links { dir, name, others } => importer.links(batch, *dir, name, others)?,
             Record::RangeLocks(locks) => importer.range_locks(batch, locks)?,
         }
     }
@@ -161,6 +164,7 @@ impl Importer<'_> {
             self.blob(batch, *id, value.clone())?;
         }
         let mut file = version.file.clone();
+        clear_links(&mut file);
         if let Some(retention) = file.retention() {
             let elapses = self.local_time(batch, retention.elapses);
             file.attrs.extensions.set(&Retention {
@@ -191,6 +195,45 @@ impl Importer<'_> {
         let id = PageId(self.lookup(source.0)?);
         self.loose.remove(&id);
         Ok(id)
+    }
+
+    /// Gives a file that is complete its other names.
+    fn links(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        dir: Inode,
+        name: &Name,
+        others: &[Name],
+    ) -> StepResult<()> {
+        let position = |name: &Name| TreePosition {
+            dir: Some(dir),
+            name: name.clone(),
+            deletion: None,
+        };
+        let own = self.slot(batch, &position(name))?;
+        let found = resolve::find(batch, own.dir, name)?.ok_or(MALFORMED)?;
+        if found.entry.is_linked() || !batch.header().has_links() {
+            return reject(Reason::PreparationOutdated);
+        }
+        if found.entry.file().is_none()
+            || others.len() >= LINKS_MAX as usize
+            || others.contains(name)
+        {
+            return reject(MALFORMED);
+        }
+        let names = others.iter().chain([name]).cloned().collect();
+        for (other, entry) in found.entry.for_names(names) {
+            let link = position(&other);
+            let slot = self.slot(batch, &link)?;
+            if other == *name {
+                let value = Some(encode(&entry));
+                let hash = checksum::replace(batch, slot.key, Some(&found.raw), value)?;
+                checksum::propagate(batch, slot.dir, DirDelta::checksum(hash))?;
+            } else {
+                self.link(batch, slot, &link, entry)?;
+            }
+        }
+        Ok(())
     }
 
     /// Stores a lock with the time that it has left.
@@ -341,6 +384,7 @@ fn is_consistent(version: &ExportedVersion) -> bool {
 fn add_oldest_version(batch: &mut WriteBatch<'_>, slot: Slot, old: &OldVersion) -> StepResult<()> {
     let raw = batch.get(&slot.key)?.ok_or(Reason::PreparationOutdated)?;
     let mut add = |entry: &mut Entry| match entry {
+        _ if entry.is_linked() => reject(Reason::PreparationOutdated),
         Entry::File {
             inode,
             old_versions,

@@ -5,6 +5,7 @@
 //!    counts the root's own rows in the range, and takes the totals of subdirectories from their records.
 //! 2. A range lies within one interval that the shard owns, so ranges are nested or disjoint.
 //! 3. A lock on all entries of the directory and a split exclude each other.
+//! 4. The names of one file stay together.
 
 use crate::quotas::boundary;
 use crate::schema::cross_shard::Reattachment;
@@ -60,7 +61,7 @@ pub fn names_from(view: &dyn KeyspaceRead, dir: &DfsPath, start: Name) -> Result
 /// Returns the reattachments of the shards below a range that is to become the shard `new`.
 ///
 /// # Errors
-/// The rejection that the command itself would get, unless that is for the size of the range.
+/// The rejection that the command itself would get.
 pub fn plan(
     view: &dyn KeyspaceRead,
     dir: &DfsPath,
@@ -69,6 +70,8 @@ pub fn plan(
 ) -> Result<Vec<Reattachment>> {
     let planned = WriteBatch::new(view)?.attempt(|batch| {
         let children = validate(batch, dir, names)?;
+        // Links may prevent a split for a long time, and the command would delay writes at each try.
+        count(batch, names)?;
         Ok(split::handover(batch, &children, new)?)
     })?;
     planned.map_err(|why| why.reason.at(dir))
@@ -212,13 +215,19 @@ fn count(batch: &WriteBatch<'_>, names: &NameRange) -> StepResult<DirDelta> {
     };
     let mut totals = DirDelta::default();
     let mut rows = 0;
+    let mut separates_links = false;
     for table in DIR_ROWS {
         let (from, to) = key_bounds(table, root, names);
         batch.scan(&from, to.as_deref(), &mut |key, value| {
             rows += 1;
             if !key.starts_with(&hidden) {
                 match DirRow::decode(key, value)? {
-                    DirRow::Entry(entry) => totals = totals.plus(subtree(&entry)?),
+                    DirRow::Entry(entry) => {
+                        let next = entry.next_link();
+                        separates_links |=
+                            next.is_some_and(|it| !names.contains(it.name.as_bytes()));
+                        totals = totals.plus(subtree(&entry)?);
+                    }
                     DirRow::Deleted(row) => {
                         totals =
                             totals.plus(DirDelta::of_deletion(&row, subtree(&row.entry)?.checksum));
@@ -232,6 +241,9 @@ fn count(batch: &WriteBatch<'_>, names: &NameRange) -> StepResult<DirDelta> {
     }
     if rows > COUNTED_ROWS_MAX {
         return reject(Reason::RangeTooLarge);
+    }
+    if separates_links {
+        return reject(Reason::SeparatesLinks);
     }
     Ok(totals)
 }

@@ -166,6 +166,7 @@ pub fn reattached_paths(op: &Op) -> Vec<&DfsPath> {
         Op::Object(_) | Op::Multipart(_) => Vec::from_iter(cleared_path(op)),
         Op::Mkdir { .. }
         | Op::Write(_)
+        | Op::Link { .. }
         | Op::Reserve { .. }
         | Op::Stage { .. }
         | Op::Abort(_)

@@ -1,5 +1,6 @@
 //! Pure: all versions of one name, whether it has an entry or a marker row.
 
+use crate::links;
 use crate::schema::keys;
 use crate::schema::records::{Entry, LoggedChange, encode};
 use crate::schema::reject::{StepResult, reject};
@@ -64,6 +65,21 @@ impl VersionChain {
             .as_ref()
             .and_then(|row| VersionChain::of(row.entry().clone()));
         Ok(row.zip(chain))
+    }
+
+    /// Like [`find`](Self::find), but first [separates](links::separate) the name from any others.
+    pub fn find_separated(
+        batch: &mut WriteBatch<'_>,
+        caller: &Caller<'_>,
+        location: &EntryLocation,
+    ) -> StepResult<Option<(ChainRow, VersionChain)>> {
+        match VersionChain::find(batch, location)? {
+            Some((ChainRow::Entry(found), _)) if found.entry.is_linked() => {
+                links::separate(batch, caller, location, found)?;
+                Ok(VersionChain::find(batch, location)?)
+            }
+            found => Ok(found),
+        }
     }
 
     /// Returns the entry that stores the chain.
@@ -273,15 +289,9 @@ fn update_entry(
                     .zip(VersionStats::of(&found.entry), u64::wrapping_sub),
                 ..DirDelta::checksum(hash)
             };
-            return checksum::propagate(batch, location.parent, delta);
+            checksum::propagate(batch, location.parent, delta)?;
+            return links::update_unlogged(batch, location.parent, &location.name, &entry);
         }
     };
-    let stamp = changelog::record(batch, caller, latest.attrs.id, location, change);
-    entries::set(
-        batch,
-        stamp,
-        location,
-        Some(found),
-        Some(&chain.into_entry()),
-    )
+    links::update(batch, caller, location, found, &chain.into_entry(), change)
 }

@@ -1,6 +1,7 @@
-//! Pure: rejects the renames that would move a locked version, replace versions, or cross the
-//! boundary of a versioned tree.
+//! Pure: rejects the renames that would move a locked version, replace versions, cross the
+//! boundary of a versioned tree, or separate the names of one file.
 
+use crate::links;
 use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
@@ -36,6 +37,9 @@ impl RenameCheck<'_> {
         let exposes_versions = location.versioned_tree().is_some()
             && self.from.parent() != self.to.parent()
             && !tree::may_erase_all(batch, caller, location, entry)?;
+        if entry.is_linked() && !links::is_beside(batch, location, self.from, self.to) {
+            return reject(VersioningReason::MustCopy);
+        }
         if meets_marker || exposes_versions || self.crosses_boundary(location) {
             return reject(VersioningReason::MustCopy);
         }

@@ -1,5 +1,6 @@
 //! Pure: adds a version or a delete marker to a name, and drops the versions that this replaces.
 
+use crate::schema::links::clear_links;
 use crate::schema::records::OldVersion;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
@@ -71,6 +72,7 @@ pub(crate) fn push(
         unseen: new.is_blind,
     };
     old.file.attrs.extensions.take::<VersionHistory>();
+    clear_links(&mut old.file);
     versions::pass_on_gaps(previous.old_versions, &mut old.file, &mut chain.latest);
     versions::put_old(batch, inode, &old);
     chain.old_versions = previous.old_versions + 1;
@@ -134,7 +136,7 @@ pub(crate) fn add_marker(
     location: &EntryLocation,
     is_null: bool,
 ) -> StepResult<ETag> {
-    let (row, previous) = VersionChain::find(batch, location)?.unzip();
+    let (row, previous) = VersionChain::find_separated(batch, caller, location)?.unzip();
     let (inode, version, attrs) = match &previous {
         Some(VersionChain { inode, latest, .. }) => {
             let attrs = Attrs {

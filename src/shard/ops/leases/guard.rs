@@ -1,7 +1,8 @@
 //! Pure: checks an operation against the shard's locks and the request's tokens, just before it
 //! runs or is prepared. A prepared operation is not checked again when it is finished.
 //!
-//! 1. A change of a locked name needs the token of that lock.
+//! 1. A change of a locked name needs the token of that lock. A change of a file changes all its
+//!    names.
 //! 2. A token that covers a changed name must name an unexpired lease of the caller.
 //! 3. A directory with a lock in or below it keeps its path. A request with the token of such a lock
 //!    fails even after the lease has ended.
@@ -108,6 +109,11 @@ fn check(
             }
         },
         Op::Remove { path, .. } | Op::Undelete { path } => check_tree(batch, caller, path),
+        Op::Link { from, to } => {
+            check_path(batch, caller, from)?;
+            let checked = check_path(batch, caller, to);
+            checked.map(drop).map_err(OpError::at_target)
+        }
         Op::Rename { from, to, .. } if from == to => check_path(batch, caller, from).map(drop),
         Op::Rename { from, to, replace } => {
             if half.is_none_or(|half| !half.is_target) {
@@ -238,7 +244,29 @@ fn check_name(
             return reject(Reason::LeaseLost);
         }
     }
-    ensure_unlocked(batch, lock.filter(|_| !has_token))
+    ensure_unlocked(batch, lock.filter(|_| !has_token))?;
+    check_other_names(batch, caller, location)
+}
+
+/// Checks rule 1 for the other names of a file with hard links.
+fn check_other_names(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+) -> StepResult<()> {
+    if batch.header().has_links()
+        && let Some(entry) = entry_at(batch, location)?
+    {
+        let has_token = |lease: &Lease| {
+            let mut tokens = caller.tokens.iter();
+            tokens.any(|token| lease.is_named_by(caller.user.uid, token))
+        };
+        for name in entry.other_names(batch, location.parent)? {
+            let lock = locks::find(batch, location.parent, Some(&name))?;
+            ensure_unlocked(batch, lock.filter(|lease| !has_token(lease)))?;
+        }
+    }
+    Ok(())
 }
 
 fn ensure_unlocked(batch: &WriteBatch<'_>, lock: Option<Lease>) -> StepResult<()> {

@@ -2,6 +2,7 @@
 
 use crate::ops::objects::paths;
 use crate::ops::{access, remove};
+use crate::schema::links::clear_links;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::permission::{READ, WRITE};
@@ -130,6 +131,15 @@ impl Selected<'_> {
         self.file.version == self.chain.latest.version
     }
 
+    /// Leaves the file with only this name, before a change that must not reach the others.
+    fn separate(&mut self, batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
+        if self.row.entry().is_linked() {
+            let found = VersionChain::find_separated(batch, caller, self.location)?;
+            (self.row, self.chain) = found.ok_or(Reason::NoSuchEntry)?;
+        }
+        Ok(())
+    }
+
     fn authorize_erasure(&self, batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<()> {
         if self.location.versioned_tree().is_some() {
             access::write_parent(caller, self.location)?;
@@ -141,13 +151,16 @@ impl Selected<'_> {
 
     /// Erases the version, for a caller who has the permission. Rejects it if it is locked.
     pub fn erase(
-        self,
+        mut self,
         batch: &mut WriteBatch<'_>,
         caller: &Caller<'_>,
         wanted: Precondition,
         bypass_governance: bool,
     ) -> StepResult<OpOutput> {
         let is_latest = self.is_latest();
+        if is_latest {
+            self.separate(batch, caller)?;
+        }
         let Selected {
             location,
             row,
@@ -339,6 +352,10 @@ impl Selected<'_> {
         file.attrs.ctime = caller.wall;
         file.attr_changes += 1;
         let is_locked = object_lock::ensure_unlocked(batch, caller.wall, &file).is_err();
+        if is_locked {
+            self.separate(batch, caller)?;
+            clear_links(&mut file);
+        }
         self.chain.replace(batch, file)?;
         if is_locked {
             self.chain

@@ -10,6 +10,7 @@ use crate::read::list::{listed_bytes, page_limit};
 use crate::read::paths::may_read;
 use crate::read::records::dir_record;
 use crate::schema::keys;
+use crate::schema::links::without_names;
 use crate::schema::records::{DirRecord, Entry, PageIndex, decode};
 use crate::schema::snapshots::SnapshotRow;
 use crate::schema::steps::Principal;
@@ -108,7 +109,7 @@ impl SnapshotReader<'_> {
                     return Ok(false);
                 }
                 Some(Entry::File { inode, file, .. }) if names.peek().is_none() => {
-                    self.read_file(row, read, &name, inode, file)?;
+                    self.read_file(row, read, &name, inode, without_names(file))?;
                     return Ok(true);
                 }
                 Some(Entry::File { file, .. }) => {

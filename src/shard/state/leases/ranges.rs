@@ -37,6 +37,15 @@ pub(crate) fn holders(batch: &WriteBatch<'_>, entry: &Entry) -> Result<Vec<Range
     Ok(holders)
 }
 
+/// Like [`holders`], with those that may reclaim an expired lease. No two of them conflict.
+pub(crate) fn claimants(batch: &WriteBatch<'_>, entry: &Entry) -> Result<Vec<RangeHolder>> {
+    if batch.header().keeps_expired_ranges() {
+        Ok(find(batch, entry)?.map_or(Vec::new(), |file| file.holders))
+    } else {
+        holders(batch, entry)
+    }
+}
+
 /// Replaces the holders of the file at a location.
 pub(crate) fn store(
     batch: &mut WriteBatch<'_>,
@@ -132,7 +141,7 @@ fn rows_of_small_tree(batch: &WriteBatch<'_>, top: Inode) -> Result<Option<Vec<(
                 };
                 if let Entry::Dir { inode, .. } = entry {
                     dirs.push(inode);
-                } else if let Some(file) = find(batch, &entry)? {
+                } else if let Some(file) = find(batch, &entry)?.filter(|_| entry.owns_records()) {
                     rows.push((key_of(&entry), encode(&file)));
                 }
             }
@@ -151,10 +160,8 @@ pub(crate) fn conflict(
 ) -> Option<LeaseInfo> {
     let mut others = holders.iter().filter(|it| !it.lease.belongs_to(user, id));
     others.find_map(|other| {
-        let mut ranges = other.ranges.iter();
-        let (range, held) =
-            ranges.find(|(range, held)| range.overlaps(wanted) && held.conflicts_with(mode))?;
-        Some(other.lease.info(Held::Range(*range, *held)))
+        let (range, held) = other.conflict(wanted, mode)?;
+        Some(other.lease.info(Held::Range(range, held)))
     })
 }
 
@@ -180,6 +187,16 @@ pub(crate) fn is_valid(holders: &[RangeHolder]) -> bool {
 }
 
 impl RangeHolder {
+    /// Returns its first range that excludes this lock of another holder.
+    pub(crate) fn conflict(
+        &self,
+        wanted: ByteRange,
+        mode: RangeMode,
+    ) -> Option<(ByteRange, RangeMode)> {
+        let mut ranges = self.ranges.iter().copied();
+        ranges.find(|(range, held)| range.overlaps(wanted) && held.conflicts_with(mode))
+    }
+
     /// Gives a range this mode, or unlocks it. Splits the ranges that it cuts, and merges those of
     /// one mode that then touch.
     pub(crate) fn set(&mut self, changed: ByteRange, mode: Option<RangeMode>) {

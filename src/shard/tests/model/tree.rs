@@ -194,6 +194,7 @@ impl Model {
             | Op::Snapshot(_)
             | Op::Multipart(_)
             | Op::Lease(_)
+            | Op::Link { .. }
             | Op::Posix { .. } => {
                 unreachable!("no step has this operation")
             }

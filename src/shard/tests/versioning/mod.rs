@@ -11,4 +11,4 @@ mod locks;
 mod markers;
 mod model;
 mod steps;
-mod support;
+pub mod support;
