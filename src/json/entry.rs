@@ -135,6 +135,9 @@ pub struct FileJson<'a> {
     /// The user who committed the version.
     #[schema(value_type = String)]
     author: Cow<'a, str>,
+    /// The number of its names, if it has hard links.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    links: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     target: Option<Cow<'a, str>>,
@@ -158,6 +161,7 @@ impl<'a> FileJson<'a> {
             attrs: AttrsJson::new(&file.attrs, names),
             hash: file.hash().map(|hash| hash.to_string()),
             author: names.user(file.author),
+            links: Some(file.links()).filter(|count| *count > 1),
             target: target.map(String::from_utf8_lossy),
             target_base64: binary.map(|target| BASE64_STANDARD.encode(target)),
             device: device(file),

@@ -4,10 +4,11 @@
 #
 # Usage: tests/e2e/run.sh [--quick] [PATH...] [PYTEST-OPTION...]
 #
-#   --quick   leave out the tests marked `slow`. Without it, s3, http and ops need micromamba
+#   --quick   leave out the tests marked `slow`. Without it, all but console need micromamba
 #   PATH      s3, http, mount, console, ops, or a file or test in one of them (default: all)
 #
 # DFS names a dfs binary to use instead of a build (debug with --quick, otherwise release).
+# MOUNT_FLAGS=--write-behind runs the mounts in that mode.
 # FAIL_ON_SKIP=1 fails the run if a test is skipped, for example without root, FUSE or a browser.
 #
 # Example: tests/e2e/run.sh s3/test_programs.py -k restic
@@ -26,6 +27,14 @@ install_wheel() { python3 -m pip download --quiet --no-deps --dest "$prefix" "$1
 
 need_mount_programs() {
     need sqlite3 sqlite3
+    need borg borgbackup
+    need dotlockfile liblockfile-bin
+    need gpg-agent gnupg
+    need lockfile procmail
+    need ostree ostree
+    need rsnapshot rsnapshot
+    need ssh-keygen openssh-client
+    need xauth xauth
     [ -e /usr/include/sys/acl.h ] || install_package libacl1-dev pjdfstest
     need_crate pjdfstest@0.2.2 --debug
     need_crate fsx@0.3.2
@@ -56,10 +65,14 @@ while [[ $# -gt 0 && $1 != -* ]]; do
 done
 
 if [ "$profile" = release ]; then
-    if is_selected mount; then need_mount_programs; fi
+    if is_selected mount; then
+        need_mount_programs
+        need_conda python=3.12
+        groups+=(links)
+    fi
     if is_selected s3 || is_selected http; then
         need_conda awscli=2.36.47 litestream=0.5.10 python=3.12 rclone=1.73.3 restic=0.18.1 s5cmd=2.3.0
-        groups=(clients)
+        groups+=(clients)
     fi
 fi
 if is_selected console; then want_browser; fi

@@ -5,7 +5,7 @@ use super::helper::SOURCE_PREFIX;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, env_var};
 use crate::support::runtime::signals::stop_signal;
-use dfs_client::Client;
+use dfs_client::{Client, DiskCache};
 use dfs_core::config::state_dir;
 use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error, Result};
@@ -44,15 +44,23 @@ pub struct Args {
     #[arg(long)]
     read_only: bool,
     /// Ask the cluster at every call, so that stat and reads on open files never lag; by default they
-    /// can lag by 1s
+    /// can lag by 1s. Also commit each write to a file that was not opened with `O_TRUNC` or `O_EXCL`
     #[arg(long)]
     strict: bool,
+    /// Commit creates, removals, renames and small files in batches, about 50ms after their calls. If
+    /// the mount dies or is cut off, those since the last fsync or `sync DIR` may be lost, even of
+    /// closed files
+    #[arg(long, conflicts_with_all = ["strict", "read_only"])]
+    write_behind: bool,
     /// Let all local users in, each as far as modes and owners allow. Unless you are root, this needs
     /// `user_allow_other` in /etc/fuse.conf
     #[arg(long)]
     allow_other: bool,
-    /// Make a copy when a program asks for a hard link, instead of failing
+    /// Fail where a hard link would be a copy, as between two directories
     #[arg(long)]
+    strict_links: bool,
+    /// The default since version 0.30
+    #[arg(long, hide = true, conflicts_with = "strict_links")]
     copy_links: bool,
     /// Honor set-user-id and set-group-id bits (root only)
     #[arg(long)]
@@ -66,6 +74,12 @@ pub struct Args {
     /// Memory for content that was read (default: 256MiB)
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     cache_size: Option<u64>,
+    /// Also keep content that was read in this local directory, unencrypted, for later mounts too
+    #[arg(long, value_name = "DIR")]
+    cache_dir: Option<PathBuf>,
+    /// Space that this mount may use in --cache-dir (default: 10GiB)
+    #[arg(long, value_name = "SIZE", value_parser = parse_cache_dir_size, requires = "cache_dir")]
+    cache_dir_size: Option<u64>,
     /// Memory for written content that is not yet stored in the cluster; writers wait while it is full
     /// (default: 128MiB)
     #[arg(long, value_name = "SIZE", value_parser = parse_dirty_size)]
@@ -117,15 +131,20 @@ fn mount_options(args: &Args, cx: &Context) -> Result<MountOptions> {
     }
     let remote = args.remote.strip_prefix(SOURCE_PREFIX);
     let default = MountOptions::new(DfsPath::parse(remote.unwrap_or(&args.remote))?);
+    // A daemon leaves its working directory.
+    let absolute = |dir| std::path::absolute(dir).map_err(|e| Error::io("find", dir, &e));
     Ok(MountOptions {
         read_only: args.read_only,
         strict: args.strict,
+        write_behind: args.write_behind,
         allow_other: args.allow_other,
-        copy_links: args.copy_links,
+        strict_links: args.strict_links,
         suid: args.allow_suid,
         dev: args.allow_dev,
         exec: !args.no_exec,
         cache_bytes: args.cache_size.unwrap_or(default.cache_bytes),
+        cache_dir: args.cache_dir.as_ref().map(absolute).transpose()?,
+        cache_dir_bytes: args.cache_dir_size.unwrap_or(default.cache_dir_bytes),
         dirty_bytes: args.dirty_size.unwrap_or(default.dirty_bytes),
         timeout: cx.config.client.timeout.unwrap_or(default.timeout),
         state_dir: state_dir(&env_var),
@@ -166,9 +185,16 @@ fn show_ready(cx: &Context, mount: &str) {
 }
 
 fn parse_dirty_size(text: &str) -> Result<u64> {
+    parse_size_from(text, DIRTY_BYTES_MIN, "too small for one write")
+}
+
+fn parse_cache_dir_size(text: &str) -> Result<u64> {
+    parse_size_from(text, DiskCache::CAPACITY_BYTES_MIN, "too small for a cache")
+}
+
+fn parse_size_from(text: &str, bytes_min: u64, why: &str) -> Result<u64> {
     match parse_size(text)? {
-        bytes if bytes >= DIRTY_BYTES_MIN => Ok(bytes),
-        _ => Err(Error::usage("too small for one write")
-            .hint(format!("use at least {}", exact_size(DIRTY_BYTES_MIN)))),
+        bytes if bytes >= bytes_min => Ok(bytes),
+        _ => Err(Error::usage(why).hint(format!("use at least {}", exact_size(bytes_min)))),
     }
 }

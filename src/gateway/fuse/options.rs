@@ -12,12 +12,14 @@ pub struct MountOptions {
     pub root: DfsPath,
     /// The kernel rejects every change with EROFS.
     pub read_only: bool,
-    /// Names and attributes are never answered from a cache.
+    /// Names and attributes are never answered from a cache, and writes to shared files are committed at once.
     pub strict: bool,
+    /// Small changes return once they are queued, and are durable only after an fsync.
+    pub write_behind: bool,
     /// All local users may use the mount, and the kernel checks each against modes and owners.
     pub allow_other: bool,
-    /// `link` makes a copy instead of failing.
-    pub copy_links: bool,
+    /// `link` and `rename` fail where a hard link would become a copy.
+    pub strict_links: bool,
     /// Set-user-id and set-group-id bits take effect.
     pub suid: bool,
     /// Device files can be opened.
@@ -26,6 +28,10 @@ pub struct MountOptions {
     pub exec: bool,
     /// Memory for content that was read, in bytes.
     pub cache_bytes: u64,
+    /// The absolute path of a local directory that keeps content that was read. `None`: only memory does.
+    pub cache_dir: Option<PathBuf>,
+    /// The space that the mount may use in `cache_dir`, in bytes.
+    pub cache_dir_bytes: u64,
     /// Memory for written content that is not yet stored in the cluster, in bytes.
     pub dirty_bytes: u64,
     /// How long a call waits for the cluster before it fails with EIO. The client must have the same
@@ -42,12 +48,15 @@ impl MountOptions {
             root,
             read_only: false,
             strict: false,
+            write_behind: false,
             allow_other: false,
-            copy_links: false,
+            strict_links: false,
             suid: false,
             dev: false,
             exec: true,
             cache_bytes: 256 * MIB,
+            cache_dir: None,
+            cache_dir_bytes: 10 << 30,
             dirty_bytes: 128 * MIB,
             timeout: Duration::from_secs(120),
             state_dir: None,

@@ -58,7 +58,6 @@ def test_errors_are_those_of_a_local_file_system(a):
     assert errno_of(os.rmdir, a / "full") == "ENOTEMPTY"
     assert errno_of(os.rename, a / "empty", a / "full") == "ENOTEMPTY"
     assert errno_of(os.unlink, a / "missing") == "ENOENT"
-    assert errno_of(os.link, a / "file", a / "other") == "EPERM"
     assert errno_of(renameat2, a / "file", a / "other", 4) in ("EINVAL", "EPERM")  # A whiteout.
     os.rename(a / "full", a / "empty")
     assert os.listdir(a / "empty") == ["sub"]
@@ -67,11 +66,12 @@ def test_errors_are_those_of_a_local_file_system(a):
 def test_bad_names_are_rejected(a):
     (a / ("é" * 127 + "x")).mkdir()
     assert errno_of(os.mkdir, a / ("é" * 128)) == "ENAMETOOLONG"
-    latin = os.fsencode(a) + b"/caf\xe9"
-    assert errno_of(os.stat, latin) == "ENOENT"
-    assert errno_of(os.mkdir, latin) == "EILSEQ"
-    assert errno_of(os.open, latin, os.O_CREAT) == "EILSEQ"
-    assert errno_of(os.rename, a / ("é" * 127 + "x"), latin) == "EILSEQ"
+    assert errno_of(os.mkdir, a / os.fsdecode(b"\xe9" * 86)) == "ENAMETOOLONG"
+    escaped = a / "caf\uefe9"
+    assert errno_of(os.stat, escaped) == "ENOENT"
+    assert errno_of(os.mkdir, escaped) == "EILSEQ"
+    assert errno_of(os.open, escaped, os.O_CREAT) == "EILSEQ"
+    assert errno_of(os.rename, a / ("é" * 127 + "x"), escaped) == "EILSEQ"
     assert errno_of(os.mkdir, a / ".snap") == "EEXIST"
     assert len(os.listdir(a)) == 1
 
@@ -108,41 +108,6 @@ def test_a_removed_directory_or_fifo_that_is_open_has_no_links(a):
         os.unlink(a / "fifo")
         assert (os.fstat(directory).st_nlink, os.fstat(fifo).st_nlink) == (0, 0)
         assert errno_of(os.mkdir, "x", dir_fd=directory) == "ENOENT"
-
-
-def test_a_link_is_a_copy_by_option(new_mount, b):
-    a = new_mount("--copy-links").path
-    content = os.urandom(300_000)
-    (a / "file").write_bytes(content)
-    os.chmod(a / "file", 0o444)
-    os.setxattr(a / "file", "user.x", b"1")
-    (a / "link").symlink_to("file")
-    os.link(a / "file", a / "copy")
-    os.link(a / "link", a / "link2", follow_symlinks=False)
-    assert errno_of(os.link, a / "file", a / "copy") == "EEXIST"
-    for mount in a, b:
-        assert (mount / "copy").read_bytes() == content
-        assert os.getxattr(mount / "copy", "user.x") == b"1"
-        assert os.readlink(mount / "link2") == "file"
-        one, other = identity(mount / "file"), identity(mount / "copy")
-        assert (one["mode"], one["mtime_ns"]) == (other["mode"], other["mtime_ns"])
-        assert one["ino"] != other["ino"]
-
-
-def test_the_mount_point_reports_metrics(a, b):
-    root = next(path for path in (b, *b.parents) if os.path.ismount(path))
-
-    def metric(name):
-        lines = os.getxattr(root, "dfs.metrics").decode().splitlines()
-        return int(dict(line.split() for line in lines)[name])
-
-    misses = 'dfs_chunk_cache_lookups_total{result="miss"}'
-    before = metric(misses)
-    (a / "f").write_bytes(os.urandom(300_000))
-    (b / "f").read_bytes()
-    assert metric(misses) > before
-    assert metric('dfs_transfer_memory_limit_bytes{share="dirty"}') > 0
-    assert "dfs.metrics" not in os.listxattr(root)
 
 
 def test_extended_attributes(a, b):

@@ -134,6 +134,9 @@ fn write_entry(
     match info {
         EntryInfo::File(file) => {
             write_version(out, file)?;
+            if file.links() > 1 {
+                writeln!(out, "   links: {}", file.links())?;
+            }
             writeln!(out, "  author: {}", entry.names.user(file.author))?;
             write_attrs(out, entry, &file.attrs)?;
             if let Some(locks) = lock_text(file) {

@@ -20,8 +20,8 @@ dfs mv --overwrite /app/next /app/current";
 /// Create a symbolic link
 ///
 /// The target is stored as it is, and need not exist. The cluster never follows a link; it takes
-/// effect when `dfs get` creates it in a local file system. There are no hard links, but a copy
-/// that `dfs cp` makes shares the data of the original.
+/// effect when `dfs get` creates it in a local file system. Only a mount makes hard links, but a
+/// copy that `dfs cp` makes shares the data of the original.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -40,7 +40,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     if !args.symbolic {
-        let error = Error::usage("hard links are not supported");
+        let error = Error::usage("only a mount makes hard links");
         return Err(error
             .hint("use ln -s, or `dfs cp` for a copy that shares its data")
             .into());

@@ -102,6 +102,11 @@ impl Ids {
         stat.uid == self.own.0 || self.is_admin()
     }
 
+    /// Returns whether the identity may give a file to this group.
+    pub fn may_choose(&self, group: Gid) -> bool {
+        self.is_admin() || self.rights.read().groups.contains(&group)
+    }
+
     /// Returns whether the identity has all rights in `mask`: `R_OK`, `W_OK` and `X_OK`.
     pub fn may(&self, stat: &Stat, mask: i32) -> bool {
         let wanted = (mask & 0o7) as u16;

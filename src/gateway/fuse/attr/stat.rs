@@ -26,6 +26,8 @@ pub struct Stat {
     pub gid: Gid,
     /// In bytes.
     pub size: u64,
+    /// How many of them are known to be in holes.
+    pub hole_bytes: u64,
     /// The time of creation, unless a program has set one.
     pub atime: Timestamp,
     pub mtime: Timestamp,
@@ -56,6 +58,7 @@ impl Stat {
             uid: Uid(0),
             gid: Gid(0),
             size: 0,
+            hole_bytes: 0,
             atime: Timestamp::default(),
             mtime: Timestamp::default(),
             ctime: Timestamp::default(),
@@ -88,6 +91,8 @@ impl Stat {
     pub fn of_file(file: &FileInfo) -> Stat {
         let mut stat = Stat {
             size: file.size,
+            nlink: file.links(),
+            hole_bytes: file.hole_bytes(),
             version: file.version.0,
             generation: file.generation(),
             ..Stat::of_attrs(&file.attrs, file.kind())
@@ -111,6 +116,11 @@ impl Stat {
             xattrs: attrs.xattrs,
             ..Stat::bare(attrs.id, kind)
         }
+    }
+
+    /// Returns whether this is a file with several names.
+    pub fn is_linked(&self) -> bool {
+        self.kind != Kind::Dir && self.nlink > 1
     }
 
     /// Takes over the target of a link or the number of a device.
@@ -137,6 +147,9 @@ impl Stat {
         self.mtime = attrs.mtime;
         self.ctime = attrs.ctime;
         if self.kind != Kind::Dir {
+            if self.version != output.etag.version.0 {
+                self.hole_bytes = 0;
+            }
             self.size = attrs.size;
             self.generation = attrs.generation;
             self.version = output.etag.version.0;
@@ -166,8 +179,9 @@ impl Stat {
         FileAttr {
             ino: INodeNo(self.id.0),
             size,
-            // Holes count too: `tar -S` archives zeros for a file without blocks.
-            blocks: size.div_ceil(512),
+            // At least one block: `tar -S` archives zeros for a file without any, and a mapping or
+            // another machine may just have written to it.
+            blocks: (size - self.hole_bytes.min(size.saturating_sub(1))).div_ceil(512),
             atime: system_time(self.atime),
             mtime: system_time(self.mtime),
             ctime: system_time(self.ctime),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dfs_client::AttrChanges;
-use dfs_client::types::{FileId, Kind, Name};
+use dfs_client::types::{FileId, Kind};
 use fuser::OpenFlags;
 
 use super::file::{Content, Home, OpenFile, View};
@@ -31,11 +31,6 @@ enum Route {
 }
 
 impl Files {
-    /// Returns what a lookup must find, if it is the one between two attempts of the caller's open.
-    pub fn retried(&self, caller: &Caller, parent: FileId, name: &Name) -> Option<Stat> {
-        self.retries.peek(caller.pid, self.clock(), (parent, name))
-    }
-
     /// Takes note of what a lookup has found, before its node id is chosen. A new generation gets a
     /// new node id while the old one is open.
     pub async fn saw(&self, stat: &Stat) {
@@ -73,7 +68,12 @@ impl Files {
         if let Some(file) = self.file(known.stat.id, inode) {
             let open = self.known_for_reply(&file).await;
             let ttl = open.ttl.min(known.ttl);
+            // A new name makes no new version, so the open file may not have noticed it.
+            let nlink = known.stat.nlink;
             *known = Known { ttl, ..open };
+            if known.stat.nlink > 0 {
+                known.stat.nlink = nlink;
+            }
         }
     }
 
@@ -238,6 +238,7 @@ impl Files {
         descriptor.ensure_current()?;
         caller.ensure_waiting()?;
         (self.change(file, &mut content, ContentChange::Resize(size))).await?;
+        self.write_through(&descriptor, &mut content).await?;
         Ok(self.known(file))
     }
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_client::types::{ETag, FileId};
+use dfs_client::types::{ETag, FileId, Name};
 use dfs_client::{AttrChanges, ChunkCache, DirtyBuffers, Error, FileHandle, HandleOptions};
 use fuser::Errno;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::file::{Content, OpenFile, SharedId, View};
+use super::due::Activity;
+use super::file::{Content, Home, OpenFile, SharedId, View};
 use super::retries::Retries;
 use crate::attr::Stat;
 use crate::errno::Result;
@@ -34,6 +35,8 @@ pub struct Files {
     pub(super) writable_dirs: quick_cache::sync::Cache<FileId, Duration>,
     /// Cancelled when the unmount stops waiting for the cluster.
     pub(super) given_up: CancellationToken,
+    /// Set once the contents of a lost queue are saved.
+    pub(super) queue_saved: tokio::sync::OnceCell<()>,
     slots: Slots,
     descriptors: Mutex<HashMap<u64, Arc<Descriptor>>>,
     last_descriptor: AtomicU64,
@@ -66,6 +69,10 @@ pub(super) struct Descriptor {
     pub is_uncached: bool,
     /// Whether it bypasses the page cache, for that reason or because of `O_DIRECT`.
     pub is_direct: bool,
+    /// Whether each of its changes is committed before the call returns.
+    pub writes_through: bool,
+    /// The directory and the name that the file had at the open.
+    pub place: Option<(FileId, Name)>,
     /// The thread that has opened it.
     pub opener: u32,
     /// The version at the open; `None` if the file had uncommitted changes.
@@ -76,9 +83,9 @@ pub(super) struct Descriptor {
 }
 
 impl Files {
-    pub(super) fn empty(inodes: Arc<Inodes>) -> Files {
+    pub(super) fn empty(inodes: Arc<Inodes>, cache: ChunkCache) -> Files {
         let handle_options = HandleOptions {
-            cache: ChunkCache::new(inodes.options.cache_bytes),
+            cache,
             dirty: DirtyBuffers::new(inodes.client.memory(), inodes.options.dirty_bytes),
             posix: true,
             ..HandleOptions::default()
@@ -90,30 +97,16 @@ impl Files {
             cached_pages: quick_cache::sync::Cache::new(CACHED_FILES_MAX),
             writable_dirs: quick_cache::sync::Cache::new(WRITABLE_DIRS_MAX),
             given_up: CancellationToken::new(),
+            queue_saved: tokio::sync::OnceCell::new(),
             slots: Slots::default(),
             descriptors: Mutex::default(),
             last_descriptor: AtomicU64::new(0),
         }
     }
 
-    /// Returns the gauges of the memory pool and the counters of the chunk cache, in the Prometheus
-    /// text format. Its length is constant, because `getfattr` first asks for the length.
-    pub fn metrics(&self) -> String {
-        let mut lines = Vec::new();
-        let mut add = |name: &str, value: u64| lines.push(format!("dfs_{name} {value:20}\n"));
-        for (share, stats) in self.inodes.client.memory().stats() {
-            let name = |gauge: &str| format!("transfer_memory_{gauge}{{share=\"{share}\"}}");
-            add(&name("limit_bytes"), stats.limit_bytes);
-            add(&name("used_bytes"), stats.used_bytes);
-            add(&name("waiting"), stats.waiting);
-        }
-        let cache = self.handle_options.cache.stats();
-        add("chunk_cache_lookups_total{result=\"hit\"}", cache.hits);
-        add("chunk_cache_lookups_total{result=\"miss\"}", cache.misses);
-        add("chunk_cache_fetched_bytes_total", cache.fetched_bytes);
-        add("chunk_cache_used_bytes", cache.used_bytes);
-        lines.sort();
-        lines.concat()
+    /// Returns the number of open files, however many descriptors each has.
+    pub fn open_count(&self) -> u64 {
+        self.slots.lock().len() as u64
     }
 
     /// Returns the monotonic time.
@@ -235,6 +228,18 @@ impl Files {
         self.descriptors.lock().remove(&number).ok_or(Errno::EBADF)
     }
 
+    /// Returns whether this thread has opened one of the inode's descriptors.
+    pub(super) fn is_opener(&self, thread: u32, inode: u64) -> bool {
+        let descriptors = self.descriptors.lock();
+        (descriptors.values()).any(|it| it.opener == thread && it.file.inode == inode)
+    }
+
+    /// Returns whether any descriptor can write the file.
+    pub fn has_writer(&self, id: FileId) -> bool {
+        let writes = |it: &Arc<Descriptor>| it.can_write && it.file.id.get() == id;
+        self.is_open(id) && self.descriptors.lock().values().any(writes)
+    }
+
     /// Returns whether any node id of the file is open.
     pub fn is_open(&self, id: FileId) -> bool {
         !self.files_of(id).is_empty()
@@ -245,7 +250,7 @@ impl Files {
         if let Some((parent, name)) = self.inodes.place(id) {
             self.inodes.expire_name(parent, &name);
             let parent = self.inodes.inode_of(parent);
-            (self.inodes.notifier).expire_entry(parent, name.as_str().as_ref());
+            (self.inodes.notifier).expire_entry(parent, &name);
         }
     }
 
@@ -254,9 +259,15 @@ impl Files {
         let mut view = file.view.lock();
         view.stat.apply(&changes, self.inodes.now());
         view.stat.size = content.handle.size();
+        view.stat.hole_bytes = content.handle.hole_bytes();
         content.handle.set_attrs(changes);
         if view.dirty_since.is_none() {
             view.dirty_since = Some(self.clock());
+            view.activity = Activity {
+                // Each update of a local conflict copy writes the entire file.
+                failed_at: view.dirty_since.filter(|_| view.home == Home::Copy),
+                ..Activity::default()
+            };
             self.cached_pages.remove(&file.inode);
         }
     }

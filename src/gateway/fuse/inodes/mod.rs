@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `fetch` | reads from the cluster, unless a cache has the answer |
 //! | `paths` | runs a request at a file's path, and finds the file again if it has moved |
+//! | `links` | records the changes of files with several names |
 //! | `state` | [`Inodes`]; replies for the kernel; records the mount's own changes |
 //! | `table` | the parent and name of each inode, lookup counts, aliases |
 //! | `snapshots` | local file ids for everything below `.snap` |
@@ -14,6 +15,7 @@
 
 mod cache;
 mod fetch;
+mod links;
 mod listings;
 mod paths;
 mod recent;
@@ -23,5 +25,6 @@ mod table;
 
 pub use cache::{Known, LookedUp, MAX_AGE};
 pub use listings::Page;
+pub use recent::Recent;
 pub use snapshots::is_in_snapshots;
 pub use state::{Held, Inodes};

@@ -5,7 +5,7 @@ use std::hash::Hash;
 
 /// Keeps at least the last `capacity` keys that were inserted, and at most twice as many. Unlike a
 /// cache that admits by frequency, it never drops a new key to keep an old one.
-pub(super) struct Recent<K, V> {
+pub struct Recent<K, V> {
     young: HashMap<K, V>,
     old: HashMap<K, V>,
     capacity: usize,

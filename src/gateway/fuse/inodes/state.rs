@@ -2,22 +2,26 @@
 
 use super::cache::{Cache, Known, LookedUp, MAX_AGE};
 use super::listings::{Listed, Page};
+use super::recent::Recent;
 use super::snapshots::{LocalIds, is_in_snapshots};
 use super::table::{Place, Table};
 use crate::attr::{Ids, Stat};
+use crate::counters::Counters;
 use crate::kernel::{Attr, Entry, Notifier};
 use crate::options::MountOptions;
+use dfs_client::limits::LINKS_MAX;
 use dfs_client::types::{DfsPath, FileId, Kind, Name, SnapshotId, Timestamp};
 use dfs_client::{Client, Env, Result};
 use fuser::{Errno, INodeNo};
 use parking_lot::Mutex;
-use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{RwLock, Semaphore};
 
 /// Listings that are read at once in expectation of lookups. Each takes up to 2 MiB meanwhile.
 const PREFETCHES_MAX: usize = 4;
+/// Files with hard links whose names are kept at least. The kernel looks such a name up before each use.
+const LINKED_FILES: usize = 1_024;
 
 /// The files that the kernel remembers, and what all parts of a mount share.
 pub struct Inodes {
@@ -26,6 +30,7 @@ pub struct Inodes {
     pub options: Arc<MountOptions>,
     pub notifier: Notifier,
     pub ids: Ids,
+    pub counters: Counters,
     /// The mounted directory.
     pub root: FileId,
     /// The mounted directory, or if that is below `DIR/.snap`, DIR.
@@ -40,6 +45,8 @@ pub struct Inodes {
 pub(super) struct State {
     pub table: Table,
     pub cache: Cache,
+    /// The names under which files with hard links were seen. The table has the latest of them.
+    pub links: Recent<FileId, Vec<Name>>,
     local_ids: LocalIds,
     /// The last attributes of the mounted directory, for when the cluster does not answer.
     pub root_stat: Stat,
@@ -90,6 +97,7 @@ impl Inodes {
         let state = State {
             table: Table::new(root, options.root.clone()),
             cache: Cache::new(max_age),
+            links: Recent::new(LINKED_FILES),
             local_ids,
             root_stat,
             rights_read_at: now,
@@ -100,6 +108,7 @@ impl Inodes {
             options,
             notifier,
             ids,
+            counters: Counters::default(),
             root,
             live_root: mounted.snapshots_of.unwrap_or(root),
             state: Mutex::new(state),
@@ -179,6 +188,13 @@ impl Inodes {
         place.map(|(dir, name)| (dir, name.clone()))
     }
 
+    /// Returns whether the kernel could reach a file by its name without a lookup at this time.
+    pub fn is_name_cached(&self, id: FileId, at: Duration) -> bool {
+        let place = self.place(id);
+        let told = place.and_then(|(dir, name)| self.state.lock().cache.name(dir, &name));
+        told.is_some_and(|(found, until)| found == Some(id) && at < until)
+    }
+
     /// Returns whether this mount has removed or replaced a file that the kernel still remembers.
     pub fn is_removed(&self, id: FileId) -> bool {
         self.state.lock().table.is_removed(id)
@@ -215,9 +231,16 @@ impl Inodes {
     pub fn found_entry(&self, dir: FileId, name: &Name, found: &LookedUp) -> Entry {
         let id = found.known.stat.id;
         let mut entry = self.uncounted_entry(found);
-        let (inode, previous) = self.locked(|State { table, cache, .. }, now| {
-            cache.told(dir, name, Some(id), now + entry.entry_ttl);
-            let (inode, previous) = table.enter(id, dir, name);
+        let (inode, previous) = self.locked(|state, now| {
+            state.cache.told(dir, name, Some(id), now + entry.entry_ttl);
+            let (inode, mut previous) = state.table.enter(id, dir, name);
+            if found.known.stat.is_linked() {
+                let names = state.note_link(id, name);
+                previous.take_if(|former| former.0 == dir && names.contains(&former.1));
+            } else {
+                state.links.remove(&id);
+            }
+            let State { table, cache, .. } = state;
             // The kernel gives a directory only one name, but a file keeps its former one too.
             if let Some(former) = &previous
                 && found.known.stat.kind != Kind::Dir
@@ -246,6 +269,9 @@ impl Inodes {
                 // Never let the kernel cache the name of a symlink. It follows one without a
                 // request, and would miss that the link was replaced.
                 Kind::Symlink => Duration::ZERO,
+                // Nor one of several names. A request on the inode could succeed under another name,
+                // and so hide that this one was removed or replaced.
+                _ if stat.is_linked() => Duration::ZERO,
                 _ => found.entry_ttl,
             },
             // The kernel keeps the target of a link until it sees another generation.
@@ -259,7 +285,7 @@ impl Inodes {
     /// Makes the kernel look these names up again.
     pub(super) fn expire_in_kernel(&self, places: impl IntoIterator<Item = Place>) {
         for (dir, name) in places {
-            (self.notifier).expire_entry(self.inode_of(dir), OsStr::new(name.as_str()));
+            (self.notifier).expire_entry(self.inode_of(dir), &name);
         }
     }
 
@@ -390,6 +416,16 @@ impl Inodes {
 }
 
 impl State {
+    /// Notes one of several names of a file, and returns all that are known.
+    pub fn note_link(&mut self, id: FileId, name: &Name) -> &[Name] {
+        let mut names = self.links.remove(&id).unwrap_or_default();
+        names.retain(|known| known != name);
+        names.insert(0, name.clone());
+        names.truncate(LINKS_MAX as usize);
+        self.links.insert(id, names);
+        self.links.get(&id).map_or(&[], Vec::as_slice)
+    }
+
     /// Without a `time`, the directory's attributes are read again. That is needed after a change of
     /// its subdirectories, which its link count shows.
     fn change_name(&mut self, dir: FileId, name: &Name, time: Option<Timestamp>, now: Duration) {

@@ -1,21 +1,20 @@
-//! MKDIR, MKNOD, SYMLINK and LINK. CREATE opens its file, and belongs to `files`.
+//! MKDIR, MKNOD and SYMLINK. CREATE opens its file, and belongs to `files`.
 
 use super::state::Namespace;
 use crate::attr::{Stat, device};
 use crate::errno::{self, Result};
-use crate::inodes::is_in_snapshots;
 use crate::kernel::{Caller, Entry};
 use bytes::Bytes;
-use dfs_client::types::{DfsPath, FileId, Kind, Name, Precondition, SET_ID_BITS, Special};
-use dfs_client::{AttrChanges, Body, Data, Error, FileHandle, HandleOptions, ModeChange};
-use dfs_client::{Op, PosixOptions, Reason, Target, Write, XattrChange};
+use dfs_client::types::{DfsPath, FileId, Kind, Name, Precondition, Special};
+use dfs_client::{AttrChanges, Body, Data, Error};
+use dfs_client::{Op, PosixOptions, Target, Write};
 use fuser::{Errno, FileType};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// What to create.
-enum New {
+pub(super) enum New {
     Dir,
     EmptyFile,
     Special(Special),
@@ -110,42 +109,6 @@ impl Namespace {
         (self.create("symlink", caller, parent, name, None, new)).await
     }
 
-    /// Fails with `EPERM`, as link(2) does on every file system without hard links. With
-    /// `--copy-links`, makes a copy that shares the chunks of the original.
-    pub async fn link(&self, inode: u64, parent: u64, name: &OsStr) -> Result<Entry> {
-        let dir = self.inodes.id_to_change(parent)?;
-        if !self.inodes.options.copy_links {
-            return Err(Errno::EPERM);
-        }
-        let id = self.inodes.file_id(inode);
-        if is_in_snapshots(id) {
-            return Err(Errno::EXDEV);
-        }
-        let name = errno::name(name)?;
-        self.files.commit(id).await?;
-        let stat = self.known("link", inode, None).await?.stat;
-        if stat.nlink == 0 {
-            return Err(Errno::ENOENT);
-        }
-        let attrs = self.copied_attrs(&stat).await?;
-        // The reply does not name the extended attributes of the copy.
-        let is_exact = attrs.xattrs.is_none();
-        let special = match stat.kind {
-            Kind::File => {
-                let copy = Box::pin(self.copy(id, dir, &name, attrs)).await;
-                return self.finish("link", dir, &name, copy, is_exact);
-            }
-            Kind::Symlink => Special::Symlink(stat.target.unwrap_or_default()),
-            Kind::Fifo => Special::Fifo,
-            Kind::Socket => Special::Socket,
-            Kind::CharDevice => Special::CharDevice(device(stat.rdev)),
-            Kind::BlockDevice => Special::BlockDevice(device(stat.rdev)),
-            Kind::Dir | Kind::DeleteMarker => return Err(Errno::EPERM),
-        };
-        let created = self.send(dir, &name, attrs, New::Special(special)).await;
-        self.finish("link", dir, &name, created, is_exact)
-    }
-
     async fn create(
         &self,
         call: &str,
@@ -163,7 +126,7 @@ impl Namespace {
         self.finish(call, dir, &name, created, true)
     }
 
-    async fn send(
+    pub(super) async fn send(
         &self,
         dir: FileId,
         name: &Name,
@@ -191,7 +154,7 @@ impl Namespace {
     }
 
     /// Records the result of a creation, and returns the reply.
-    fn finish(
+    pub(super) fn finish(
         &self,
         call: &str,
         dir: FileId,
@@ -206,55 +169,8 @@ impl Namespace {
         let known = self.inodes.created(dir, name, stat, is_exact);
         Ok(self.inodes.entry(dir, name, &known))
     }
-
-    /// Returns as many attributes of a file as the identity may give to its copy.
-    async fn copied_attrs(&self, stat: &Stat) -> Result<AttrChanges> {
-        let is_admin = self.inodes.ids.is_admin();
-        let mut xattrs = (*self.xattrs_of("link", stat).await?).clone();
-        (xattrs.0).retain(|name, _| is_admin || name.starts_with("user."));
-        let dropped_bits = if is_admin { 0 } else { SET_ID_BITS };
-        Ok(AttrChanges {
-            mode: ModeChange::to(stat.mode & !dropped_bits),
-            uid: is_admin.then_some(stat.uid),
-            gid: is_admin.then_some(stat.gid),
-            mtime: Some(stat.mtime),
-            atime: None,
-            xattrs: (!xattrs.0.is_empty()).then(|| Box::new(XattrChange::Replace(xattrs))),
-        })
-    }
-
-    /// Copies a regular file by reference.
-    async fn copy(
-        &self,
-        id: FileId,
-        dir: FileId,
-        name: &Name,
-        attrs: AttrChanges,
-    ) -> dfs_client::Result<Stat> {
-        let client = &self.inodes.client;
-        let options = &HandleOptions::default();
-        let open = |path: DfsPath| async move {
-            let source = client.files().open(&path, options).await?;
-            if source.etag().is_some_and(|etag| etag.id == id) {
-                Ok(source)
-            } else {
-                Err(Reason::StalePath.at(&path))
-            }
-        };
-        let source: &FileHandle = &self.inodes.with_entry(id, open).await?;
-        let attrs = &attrs;
-        let write = |path: DfsPath| async move {
-            let mut copy = client.files().create(&path, options);
-            copy.set_parent(dir);
-            copy.copy_from(0, source.slice(0, source.size())).await?;
-            copy.set_attrs(attrs.clone());
-            copy.commit().await?;
-            copy.info().map(Stat::of_file).ok_or_else(no_attrs)
-        };
-        self.inodes.in_dir(dir, name, write).await
-    }
 }
 
-fn no_attrs() -> Error {
+pub(super) fn no_attrs() -> Error {
     Error::failed("unexpected response from the node (expected attributes)").unknown_outcome()
 }

@@ -19,8 +19,10 @@ impl Namespace {
             name => name?,
         };
         let dir = self.inodes.file_id(parent);
-        let found = match self.files.retried(caller, dir, &name) {
+        let found = match self.files.retried(caller, dir, &name).await {
             Some(stat) => {
+                // A rename must not expect the file that the kernel has seen earlier.
+                let stat = stat.inspect_err(|_| self.inodes.expire_name(dir, &name))?;
                 let ttl = Duration::ZERO;
                 let entry_ttl = Duration::ZERO;
                 let known = Known { stat, ttl };
@@ -40,6 +42,10 @@ impl Namespace {
             let inode = self.inodes.inode_of(found.known.stat.id);
             self.files.amend(inode, &mut found.known).await;
         }
+        if self.link_copies.lock().get(&found.known.stat.id).is_some() {
+            // Only a GETATTR can show another inode number than the node id.
+            found.known.ttl = Duration::ZERO;
+        }
         self.inodes.found_entry(dir, name, &found)
     }
 
@@ -50,7 +56,10 @@ impl Namespace {
 
     /// Returns the attributes of an inode. `handle` is the open file on whose behalf the kernel asks.
     pub async fn getattr(&self, inode: u64, handle: Option<u64>) -> Result<Attr> {
-        Ok(self.inodes.attr(&self.known("stat", inode, handle).await?))
+        let known = self.known("stat", inode, handle).await?;
+        let mut reply = self.inodes.attr(&known);
+        self.show_source(&known.stat, &mut reply);
+        Ok(reply)
     }
 
     /// Checks the identity's rights, for access(2) and chdir(2). With `--allow-other` the kernel does.

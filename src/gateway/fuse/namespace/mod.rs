@@ -3,13 +3,15 @@
 //! | file | requests |
 //! |---|---|
 //! | `lookup` | lookup, forget, getattr, access, readlink |
-//! | `create` | mkdir, mknod, symlink, link |
+//! | `create` | mkdir, mknod, symlink |
+//! | `link` | link |
 //! | `remove` | unlink, rmdir, rename |
 //! | `setattr`, `xattrs`, `statfs` | those of the same names |
 //! | `readdir` | opendir, readdir, releasedir; `offsets` maps its offsets to names |
 //! | `state` | the [`Namespace`] type, which the others extend |
 
 mod create;
+mod link;
 mod lookup;
 mod offsets;
 mod readdir;

@@ -23,11 +23,18 @@ struct Expected {
     dir: FileId,
     name: Name,
     id: Option<FileId>,
+    /// The file has other names too.
+    is_linked: bool,
 }
 
 impl Expected {
     fn place(&self) -> (FileId, &Name) {
         (self.dir, &self.name)
+    }
+
+    /// Returns the file, if this is its only name.
+    fn sole_id(&self) -> Option<FileId> {
+        self.id.filter(|_| !self.is_linked)
     }
 }
 
@@ -76,10 +83,15 @@ impl Namespace {
                     ..PosixOptions::default()
                 });
                 let output = self.inodes.client.fs().change_shared(op).await?;
-                (self.inodes).removed(entry.dir, &entry.name, output.etag.id, changed_at(&output));
+                if entry.is_linked {
+                    self.unlinked(&entry, output.etag.id);
+                } else {
+                    let time = changed_at(&output);
+                    (self.inodes).removed(entry.dir, &entry.name, output.etag.id, time);
+                }
                 Ok(())
             };
-            let Err(error) = self.removing(entry.id, request).await else {
+            let Err(error) = self.removing(entry.sole_id(), request).await else {
                 return Ok(());
             };
             self.inodes.expire_name(entry.dir, &entry.name);
@@ -128,12 +140,17 @@ impl Namespace {
                 self.files.commit(id).await?;
             }
             caller.ensure_waiting()?;
-            let replaced = to.id.filter(|_| replace == Replacement::Posix);
+            let replaced = to.sole_id().filter(|_| replace == Replacement::Posix);
             let request = async {
                 match self.send_rename(&from, &to, replace, attempt).await {
                     Err(error) if error.is(VersioningReason::MustCopy.into()) => {
+                        if let Some(id) = from.id.filter(|_| from.is_linked)
+                            && !self.may_copy(id).await
+                        {
+                            return Err(error);
+                        }
                         let copy = self.send_copy(&from, &to, replace);
-                        Box::pin(self.files.copying(from.id, copy)).await
+                        Box::pin(self.files.copying(from.sole_id(), copy)).await
                     }
                     renamed => renamed,
                 }
@@ -176,8 +193,8 @@ impl Namespace {
             replace,
         };
         let options = rename_options(from, to, replace);
-        let other = options.to_entry;
         let output = inodes.client.fs().change_shared(op.posix(options)).await?;
+        let other = self.displaced_by_rename(to, replace);
         inodes.renamed(
             from.place(),
             output.etag.id,
@@ -192,7 +209,7 @@ impl Namespace {
         Ok(())
     }
 
-    /// Moves a file where versioning forbids a rename.
+    /// Moves a file where versioning or its other names forbid a rename.
     async fn send_copy(
         &self,
         from: &Expected,
@@ -212,16 +229,32 @@ impl Namespace {
         };
         let moved = inodes.client.fs().rename_by_copy(rename).await?;
         let copy = moved.copy.done.etag.id;
-        self.files.transfer(moved.source.id, copy);
-        inodes.renamed(
-            from.place(),
-            copy,
-            to.place(),
-            options.to_entry,
-            false,
-            None,
-        );
+        if from.is_linked {
+            self.unlinked(from, moved.source.id);
+            inodes.separated(moved.source.id, to.dir, &to.name);
+        } else {
+            self.files.transfer(moved.source.id, copy);
+        }
+        let other = self.displaced_by_rename(to, replace);
+        inodes.renamed(from.place(), copy, to.place(), other, false, None);
         Ok(moved)
+    }
+
+    /// Returns the file that a rename has exchanged or removed. If it has only taken one of several
+    /// names, records that instead.
+    fn displaced_by_rename(&self, to: &Expected, replace: Replacement) -> Option<FileId> {
+        let id = to.id.filter(|_| replace != Replacement::Never)?;
+        if to.is_linked && replace != Replacement::Exchange {
+            self.unlinked(to, id);
+            return None;
+        }
+        Some(id)
+    }
+
+    /// Records that the file `id` has lost one of several names.
+    fn unlinked(&self, entry: &Expected, id: FileId) {
+        self.inodes.unlinked(entry.dir, &entry.name, id);
+        self.files.attrs_changed(id);
     }
 
     fn path(&self, entry: &Expected) -> dfs_client::Result<DfsPath> {
@@ -250,13 +283,26 @@ impl Namespace {
         let name = errno::name(name)?;
         let id = self.inodes.child(dir, &name).await;
         let id = id.map_err(|error| errno::report(call, &error))?;
-        Ok(Expected { dir, name, id })
+        let mut is_linked = false;
+        // The writes to a file that has lost its last name are dropped, so no cached count may decide.
+        if id.is_some_and(|id| self.inodes.is_linked(id) || self.files.has_writer(id)) {
+            let found = Box::pin(self.inodes.fetch_entry(dir, &name)).await;
+            let found = found.map_err(|error| errno::report(call, &error))?;
+            is_linked = found.is_some_and(|found| found.known.stat.is_linked());
+        }
+        Ok(Expected {
+            dir,
+            name,
+            id,
+            is_linked,
+        })
     }
 
     /// Reads a name again after a mismatch, which also finds its directory if that has moved.
     async fn expect_again(&self, call: &str, entry: &mut Expected) -> Result<()> {
         let found = self.inodes.fetch_entry(entry.dir, &entry.name).await;
         let found = found.map_err(|error| errno::report(call, &error))?;
+        entry.is_linked = found.as_ref().is_some_and(|it| it.known.stat.is_linked());
         let id = found.map(|found| found.known.stat.id);
         if id != entry.id {
             if self.checks_each_entry(entry.dir) {
@@ -264,7 +310,7 @@ impl Namespace {
             }
             // Require the id only of an open file. Otherwise the call could starve while others
             // keep replacing the name.
-            entry.id = id.filter(|id| self.files.is_open(*id));
+            entry.id = id.filter(|id| entry.is_linked || self.files.is_open(*id));
         }
         Ok(())
     }

@@ -2,9 +2,9 @@
 
 use super::offsets::Offsets;
 use crate::files::Files;
-use crate::inodes::{Inodes, Page};
+use crate::inodes::{Inodes, Page, Recent};
 use crate::kernel::Statfs;
-use dfs_client::types::{BlobId, FileId, Xattrs};
+use dfs_client::types::{BlobId, FileId, Timestamp, Xattrs};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use std::collections::HashMap;
@@ -15,6 +15,8 @@ use std::time::Duration;
 /// Cached sets of extended attributes, of at most 64 KiB each. Programs read those of one file with
 /// several calls in a row.
 const XATTR_SETS_MAX: usize = 64;
+/// Copies that can show the inode number of their source at once. Programs check only their latest.
+const LINK_COPIES: usize = 4_096;
 
 /// Serves the requests on names and attributes.
 pub struct Namespace {
@@ -24,10 +26,24 @@ pub struct Namespace {
     pub(super) dirs: Mutex<HashMap<u64, (FileId, SharedDir)>>,
     pub(super) next_dir_handle: AtomicU64,
     pub(super) xattrs: Cache<BlobId, Arc<Xattrs>>,
+    /// The latest copies that `link` has made.
+    pub(super) link_copies: Mutex<Recent<FileId, LinkCopy>>,
     /// The cluster's capacity when it was last read.
     pub(super) capacity: Arc<Mutex<Option<(Statfs, Duration)>>>,
     /// Held while the capacity is read.
     pub(super) capacity_request: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// A copy that was made instead of a hard link.
+#[derive(Clone, Copy)]
+pub(super) struct LinkCopy {
+    pub source: FileId,
+    /// The inode number that the source showed, and until when the copy shows it.
+    pub shown: FileId,
+    pub until: Duration,
+    /// The change times of both files when the copy was made.
+    pub source_ctime: Timestamp,
+    pub ctime: Timestamp,
 }
 
 type SharedDir = Arc<tokio::sync::Mutex<OpenDir>>;
@@ -53,6 +69,7 @@ impl Namespace {
             dirs: Mutex::default(),
             next_dir_handle: AtomicU64::new(1),
             xattrs: Cache::new(XATTR_SETS_MAX),
+            link_copies: Mutex::new(Recent::new(LINK_COPIES)),
             capacity: Arc::default(),
             capacity_request: Arc::default(),
         }
