@@ -2,7 +2,8 @@
 
 use crate::client::Client;
 use crate::error::is_transient;
-use crate::lock::send::{Grant, lease_clock, millis};
+use crate::lock::send::{Grant, millis};
+use crate::state::lease_time::{RENEWAL_DIVISOR, lease_clock, trusted_until};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_proto::LeaseOp;
 use std::sync::Arc;
@@ -10,12 +11,6 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-/// A lease is renewed when this part of its TTL has passed. That leaves three fifths of the TTL for
-/// a change of leader.
-const RENEWAL_DIVISOR: u32 = 5;
-/// The holder gives up this part of the TTL, for clocks that run at different rates and for the time
-/// that it needs to stop.
-const MARGIN_DIVISOR: u32 = 5;
 /// Pause after a failed renewal. The request has its own retries, except without a quorum.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Longest sleep. Timers stand still while the host is suspended, but leases do not.
@@ -23,13 +18,15 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Returns for how long the holder may still rely on a lease that it has asked for at `sent_at`.
 fn remaining(sent_at: Duration, ttl: Duration, now: Duration) -> Duration {
-    (sent_at + ttl - ttl / MARGIN_DIVISOR).saturating_sub(now)
+    trusted_until(sent_at, ttl).saturating_sub(now)
 }
 
 struct State {
     grant: Grant,
     /// Why the lease is lost. It stays lost, whatever the shard says later.
     lost: Option<Error>,
+    /// Whether it is lost for another reason than the time.
+    is_revoked: bool,
     /// Why the renewals since the last grant have failed.
     failure: Option<Error>,
 }
@@ -60,7 +57,7 @@ impl Lease {
         ttl: Duration,
     ) -> Result<(Arc<Lease>, Renewer)> {
         // A grant that was slow, as during a change of leader, has little of its time left.
-        if lease_clock(client) > grant.sent_at + ttl / RENEWAL_DIVISOR {
+        if lease_clock(client.env()) > grant.sent_at + ttl / RENEWAL_DIVISOR {
             grant = renew(client, &grant, ttl).await?;
         }
         let lease = Arc::new(Lease {
@@ -69,6 +66,7 @@ impl Lease {
             state: watch::Sender::new(State {
                 grant,
                 lost: None,
+                is_revoked: false,
                 failure: None,
             }),
         });
@@ -89,7 +87,7 @@ impl Lease {
     pub(super) fn remaining(&self) -> Result<Duration> {
         let mut left = Ok(Duration::ZERO);
         self.state.send_if_modified(|state| {
-            let time = remaining(state.grant.sent_at, self.ttl, lease_clock(&self.client));
+            let time = remaining(state.grant.sent_at, self.ttl, lease_clock(self.client.env()));
             let has_just_ended = time.is_zero() && state.lost.is_none();
             if has_just_ended {
                 let why = state.failure.as_ref().map(|error| &error.message);
@@ -103,6 +101,11 @@ impl Lease {
             has_just_ended
         });
         left
+    }
+
+    /// Returns whether the lease is lost only because it was not renewed in time.
+    pub(super) fn is_expired(&self) -> bool {
+        self.remaining().is_err() && !self.state.borrow().is_revoked
     }
 
     /// Waits until the lease is lost, and returns the reason.
@@ -149,6 +152,7 @@ impl Lease {
             &cause.message
         };
         self.state.send_modify(|state| {
+            state.is_revoked = true;
             (state.lost).get_or_insert_with(|| lost_error(&state.grant, why));
         });
     }
@@ -189,7 +193,7 @@ impl Lease {
         loop {
             let grant = self.grant();
             let due = grant.sent_at + self.ttl / RENEWAL_DIVISOR;
-            let wait = due.saturating_sub(lease_clock(&self.client));
+            let wait = due.saturating_sub(lease_clock(self.client.env()));
             if !wait.is_zero() {
                 sleep(wait.min(SLEEP_MAX)).await;
                 continue;
@@ -207,7 +211,7 @@ impl Lease {
     }
 }
 
-async fn renew(client: &Client, grant: &Grant, ttl: Duration) -> Result<Grant> {
+pub(super) async fn renew(client: &Client, grant: &Grant, ttl: Duration) -> Result<Grant> {
     let ttl_ms = millis(ttl);
     let renewed = client
         .locks()

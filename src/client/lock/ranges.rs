@@ -1,7 +1,8 @@
 //! Advisory locks on byte ranges, as `fcntl` and `flock` need them.
 
 use crate::client::{Client, Locks};
-use crate::lock::lease::{Lease, Renewer};
+use crate::error::is_transient;
+use crate::lock::lease::{Lease, Renewer, renew};
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -20,8 +21,8 @@ use std::time::Duration;
 ///
 /// All ranges share one lease, which is renewed in the background and ends with the last range.
 /// [`FileHandle::commit_under`](crate::FileHandle::commit_under) commits only while it lasts. Once
-/// it is lost, every call fails until [`unlock_all`](RangeLocks::unlock_all). Dropping the value
-/// releases all ranges in the background.
+/// it is lost, every call fails until [`reclaim`](RangeLocks::reclaim) or
+/// [`unlock_all`](RangeLocks::unlock_all). Dropping the value releases all ranges in the background.
 ///
 /// A change has an unknown outcome if it fails with `may_have_happened`, or if its future is dropped.
 /// It may then take effect later. Such an unlock or shared lock therefore loses the lease.
@@ -152,6 +153,43 @@ impl RangeLocks {
     /// `locked`, with the cause, once the lease is lost.
     pub fn ensure_held(&self) -> Result<()> {
         (self.lease()).map_or(Ok(()), |lease| lease.remaining().map(drop))
+    }
+
+    /// Returns whether the lease is lost only because it was not renewed in time, as in an outage.
+    pub fn is_expired(&self) -> bool {
+        self.lease().is_some_and(|lease| lease.is_expired())
+    }
+
+    /// Takes an [expired](RangeLocks::is_expired) lease again, with its ranges and its token. The shard
+    /// grants that only if no other owner has had a conflicting lock in between.
+    ///
+    /// # Errors
+    /// `unavailable` if it may succeed later. After a rejection the lease stays lost.
+    pub async fn reclaim(&self) -> Result<()> {
+        let _changing = self.changing.lock().await;
+        let Some(expired) = self.lease().filter(|lease| lease.is_expired()) else {
+            return self.ensure_held();
+        };
+        let reclaimed = async {
+            let grant = renew(&self.client, &expired.grant(), self.ttl).await?;
+            Lease::start(&self.client, grant, self.ttl).await
+        };
+        let reclaimed = reclaimed.await.inspect_err(|error| {
+            if !is_transient(error) {
+                expired.lose(error);
+            }
+        })?;
+        if let Some((_, renewer)) = self.state.lock().lease.replace(reclaimed) {
+            renewer.stop();
+        }
+        Ok(())
+    }
+
+    /// Makes an expired lease stay lost.
+    pub fn abandon(&self) {
+        if let Some(lease) = self.lease().filter(|lease| lease.is_expired()) {
+            lease.lose(&Reason::LeaseLost.into());
+        }
     }
 
     fn locks(&self) -> Locks<'_> {

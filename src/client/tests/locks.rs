@@ -134,6 +134,7 @@ async fn an_unlock_that_is_in_doubt_loses_the_lease() {
         cluster.faults(|faults| faults.lost_replies = 0);
         let again = owner.try_lock(FIRST, Exclusive).await;
         assert!(again.unwrap_err().is(Reason::LeaseLost));
+        assert!(owner.reclaim().await.unwrap_err().is(Reason::LeaseLost));
         owner.unlock_all().await.unwrap();
         owner.try_lock(FIRST, Exclusive).await.unwrap();
     }

@@ -8,6 +8,10 @@ use dfs_core::types::{DfsPath, GroupId, Inode, LeaseId, Name, ShardTime, Uid};
 use dfs_proto::{ByteRange, Held, LeaseInfo, LockToken, RangeMode};
 use serde::{Deserialize, Serialize};
 
+/// How long expired advisory locks are kept for their holder to reclaim. Those of a dead client count
+/// against its user's limit meanwhile.
+const RECLAIM_MS: u64 = 15 * 60_000;
+
 /// One holder's lease. It is the entire record of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
@@ -107,6 +111,16 @@ impl LeaseRow {
         match self {
             LeaseRow::Lock(lease) => vec![(*lease, 1)],
             LeaseRow::File(file) => file.holders.iter().map(counted).collect(),
+        }
+    }
+
+    /// Returns the time from which maintenance drops the record.
+    pub fn due(&self) -> ShardTime {
+        match self {
+            LeaseRow::File(file) if matches!(file.place, Place::Here { .. }) => {
+                self.expires().plus_ms(RECLAIM_MS)
+            }
+            LeaseRow::Lock(_) | LeaseRow::File(_) => self.expires(),
         }
     }
 

@@ -72,6 +72,26 @@ fn a_commit_under_an_advisory_lock_fails_once_that_lease_has_ended() {
 }
 
 #[test]
+fn an_expired_lease_is_reclaimed_unless_a_conflicting_lock_came_between() {
+    for (range, mode, is_kept) in [
+        (9..11, Shared, true),
+        (10..11, Exclusive, true),
+        (9..11, Exclusive, false),
+    ] {
+        let (mut shard, file) = with_file();
+        let token = shard.hold(set_range(file, 1, 0..10, Some(Shared)));
+        shard.time += 2 * TTL;
+        let due = crate::read::leases_due(&shard.keyspace, None, ShardTime(shard.time), 9);
+        assert!(due.unwrap().found.is_empty());
+        let other = shard.hold(set_range(file, 2, range, Some(mode)));
+        shard.op(release(&other));
+        assert_eq!(shard.try_op(renew(&token)).is_ok(), is_kept);
+        let commit = shard.try_with(&token, put("/d/f", "new", Supersede));
+        assert_eq!(commit.is_ok(), is_kept);
+    }
+}
+
+#[test]
 fn ranges_need_permission_and_are_bounded() {
     let (mut shard, file) = with_file();
     shard.user = bob();

@@ -10,7 +10,7 @@ use crate::state::leases::{self, ranges};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Code, Reason};
 use dfs_core::limits::{FILE_RANGES_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
-use dfs_core::types::{DfsPath, ETag, FileId, LeaseId, ShardTime};
+use dfs_core::types::{DfsPath, ETag, FileId, LeaseId, ShardTime, Uid};
 use dfs_proto::{
     ByteRange, Effect, LeaseOp, LeaseTarget, LockScope, LockToken, Op, OpOutput, RangeMode,
 };
@@ -161,6 +161,16 @@ struct RangeRequest {
     expires: ShardTime,
 }
 
+impl RangeRequest {
+    /// Returns whether this request of `user` keeps an expired lease from being reclaimed.
+    fn ends(&self, expired: &RangeHolder, user: Uid) -> bool {
+        if expired.lease.belongs_to(user, self.id) {
+            return self.fence.is_none();
+        }
+        (self.mode).is_some_and(|mode| expired.conflict(self.range, mode).is_some())
+    }
+}
+
 fn set_range(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -172,7 +182,9 @@ fn set_range(
     ensure_lockable(caller, &entry, request.range, request.mode)?;
     let user = caller.user.uid;
     let id = request.id;
-    let mut holders = ranges::holders(batch, &entry)?;
+    let now = batch.header().time;
+    let mut holders = ranges::claimants(batch, &entry)?;
+    holders.retain(|holder| holder.lease.is_live(now) || !request.ends(holder, user));
     let before = ranges::count(&holders);
     let at = holders.iter().position(|it| it.lease.belongs_to(user, id));
     // Reject a request for a lease that has ended. Granting a new one would hide from the holder
@@ -201,6 +213,9 @@ fn set_range(
     if !own.ranges.is_empty() {
         effect = leased(batch, &own.lease, LeaseTarget::Ranges(file));
         holders.push(own);
+    }
+    if ranges::count(&holders) > FILE_RANGES_MAX {
+        holders.retain(|holder| holder.lease.is_live(now));
     }
     let after = ranges::count(&holders);
     if after > FILE_RANGES_MAX {
@@ -260,7 +275,10 @@ fn with_range_token(
     action: Action,
 ) -> StepResult<Effect> {
     let (location, entry) = locked_file(batch, caller, &token.path, file)?;
-    let mut holders = ranges::holders(batch, &entry)?;
+    let mut holders = match action {
+        Action::Check => ranges::holders(batch, &entry)?,
+        Action::Renew(_) | Action::Release => ranges::claimants(batch, &entry)?,
+    };
     let is_own = |holder: &RangeHolder| holder.lease.is_named_by(caller.user.uid, token);
     let at = holders.iter().position(is_own).ok_or(Reason::NoSuchLease)?;
     let effect = match action {
@@ -296,7 +314,7 @@ fn force_release(
     leases::set(batch, subject.key(), None, None)?;
     if let Subject::Name(location) = &subject
         && let Some(entry) = entry_at(batch, location)?
-        && !ranges::holders(batch, &entry)?.is_empty()
+        && !ranges::claimants(batch, &entry)?.is_empty()
     {
         ranges::store(batch, location, &entry, Vec::new())?;
         was_held = true;

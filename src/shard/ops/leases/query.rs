@@ -174,7 +174,9 @@ pub fn locate_file(
     for (key, row) in batch.collect(&prefix, &prefix, usize::MAX)? {
         let LockedFile { place, holders } = decode(&row)?;
         let mut leases = holders.iter().map(|holder| holder.lease);
-        if !leases.any(|lease| lease.belongs_to(user, id) && lease.is_live(now)) {
+        let is_reclaimable = matches!(place, Place::Here { .. });
+        if !leases.any(|lease| lease.belongs_to(user, id) && (is_reclaimable || lease.is_live(now)))
+        {
             continue;
         }
         match place {

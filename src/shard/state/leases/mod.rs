@@ -1,7 +1,8 @@
 //! Pure: the two lease tables of a shard, and their counters. `docs/design/metadata/locks.md` gives the
 //! reasons for the design.
 //!
-//! 1. Every reader ignores an expired lease, so nothing depends on when its record is dropped.
+//! 1. Every reader ignores an expired lease, so no grant depends on when its record is dropped. Until
+//!    then, the holder of advisory locks can reclaim them.
 //! 2. The totals and the counts per user match the records. [`set`] maintains them.
 //! 3. A lock's directory is one of the shard's own, and `RecursiveStats::leases` counts the locks
 //!    in and below a directory, expired or not.
