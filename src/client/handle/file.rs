@@ -3,9 +3,11 @@
 use crate::client::Files;
 use crate::download::reader::Reader;
 use crate::error::lacks_permission;
+use crate::handle::compaction::Candidates;
 use crate::handle::content::Content;
 use crate::handle::dirty::Filling;
 use crate::handle::in_flight::InFlight;
+use crate::handle::mapping::StalePages;
 use crate::handle::options::HandleOptions;
 use crate::handle::place::Place;
 use crate::handle::slice::FileSlice;
@@ -57,6 +59,7 @@ pub struct FileHandle {
     pub(super) info: Option<FileInfo>,
     pub(super) content: Content,
     pub(super) filling: Filling,
+    pub(super) candidates: Candidates,
     /// The attributes that the next commit changes.
     pub(super) attrs: AttrChanges,
     /// A commit whose outcome the handle has not seen yet.
@@ -67,6 +70,8 @@ pub struct FileHandle {
     /// client's clock.
     pub(super) own: Option<(ETag, Duration)>,
     pub(super) has_foreign_changes: bool,
+    /// `None` unless the file may have a writable mapping.
+    pub(super) stale_pages: Option<StalePages>,
 }
 
 impl<'a> Files<'a> {
@@ -120,11 +125,13 @@ impl<'a> Files<'a> {
             info: None,
             content: Content::default(),
             filling: Filling::default(),
+            candidates: Candidates::default(),
             attrs: AttrChanges::default(),
             in_flight: None,
             is_in_doubt: false,
             own: None,
             has_foreign_changes: false,
+            stale_pages: None,
         }
     }
 }
@@ -161,6 +168,13 @@ impl FileHandle {
     /// Returns the size in bytes, including uncommitted changes.
     pub fn size(&self) -> u64 {
         self.content.size()
+    }
+
+    /// Returns how many of those bytes are in holes. While there are uncommitted changes it may
+    /// return fewer, but never more.
+    pub fn hole_bytes(&self) -> u64 {
+        let of_base = self.info.as_ref().map_or(0, FileInfo::hole_bytes);
+        self.content.hole_bytes_min(of_base)
     }
 
     /// Returns the version that was opened or last committed; `None` for a file not yet created.

@@ -12,17 +12,21 @@
 //!
 //! - `file`: the handle; `options`: its settings; `write`: its changes
 //! - `commit`: how it becomes a version; `plan`: the body of that write; `in_flight`: its request
+//! - `compaction`: the unchanged bytes that a commit stores again
 //! - `outcome`: records the reply; `rebase`: moves the handle to a newer version
 //! - `content`: what it holds, as `pieces` of each `source`; `slice`: a snapshot of a range
+//! - `mapping`: what the pages of a mapping may show since the handle has moved
 //! - `buffer`: written bytes; `dirty`: when they are spilled; `place`: where to
 //! - `version`: a committed version, which `download::reader` reads
 
 mod buffer;
 mod commit;
+mod compaction;
 mod content;
 mod dirty;
 mod file;
 mod in_flight;
+mod mapping;
 mod options;
 mod outcome;
 mod pieces;

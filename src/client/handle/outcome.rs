@@ -5,10 +5,11 @@ use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::in_flight::{Kind, Sent};
 use crate::handle::version::Version;
+use crate::state::reported::{set_attrs, written};
 use crate::upload::rename::MovedFile;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{self, AccessTime, Attrs, BlobId, ETag, Extensions, FileInfo, Uid};
-use dfs_proto::{AttrChanges, Effect, OpOutput, PosixAttrs};
+use dfs_core::types::FileInfo;
+use dfs_proto::{AttrChanges, Effect, OpOutput};
 use std::sync::Arc;
 
 impl FileHandle {
@@ -17,7 +18,8 @@ impl FileHandle {
     ///
     /// # Errors
     /// `unavailable` while its outcome is unknown.
-    pub(super) async fn settle(&mut self) -> Result<()> {
+    #[doc(hidden)]
+    pub async fn settle(&mut self) -> Result<()> {
         if self.in_flight.is_some()
             && let Err(error) = Box::pin(self.await_outcome()).await
             && self.in_flight.is_some()
@@ -62,6 +64,7 @@ impl FileHandle {
             .is_some_and(|base| base.version.next() == etag.version);
         let has_own_size = reported.is_some_and(|reported| reported.size == self.size());
         let is_interleaved = matches!(sent.kind, Kind::Append) && !(follows_base && has_own_size);
+        let hole_bytes = if is_interleaved { 0 } else { self.hole_bytes() };
         match sent.kind {
             Kind::Attrs => {
                 if let (Some(file), Some(reported)) = (&mut self.info, &reported) {
@@ -88,7 +91,7 @@ impl FileHandle {
         let client = &self.place.client;
         let author = client.rpc.with_hello(|hello| hello.user.0);
         let before = self.info.take();
-        self.info = reported.map(|it| written(before, etag, author, &it, &sent.attrs));
+        self.info = reported.map(|it| written(before, etag, author, &it, hole_bytes, &sent.attrs));
         let kept_at = self.own.filter(|_| sent.discards).map(|(_, at)| at);
         self.own = Some((etag, kept_at.unwrap_or_else(|| client.env().clock.now())));
         self.has_foreign_changes |= is_interleaved;
@@ -115,11 +118,13 @@ impl FileHandle {
         self.content
             .replace_base(Content::of(&version, reported.size));
         let author = self.place.client.rpc.with_hello(|hello| hello.user.0);
+        let hole_bytes = self.info.as_ref().map_or(0, FileInfo::hole_bytes);
         let mut info = written(
             self.info.take(),
             etag,
             author,
             &reported,
+            hole_bytes,
             &AttrChanges::default(),
         );
         info.attrs.id = etag.id;
@@ -136,7 +141,11 @@ impl FileHandle {
             return;
         };
         match version.reader().await {
-            Ok(reader) => drop(self.info.get_or_insert_with(|| reader.version.file.clone())),
+            Ok(reader) => {
+                let file = &reader.version.file;
+                self.info.get_or_insert_with(|| file.clone()).content = file.content.clone();
+                version.inherit_extents();
+            }
             Err(error) if lacks_permission(&error) => {}
             Err(error) => {
                 tracing::debug!(%error, "cannot open the version that was just committed");
@@ -144,56 +153,5 @@ impl FileHandle {
             }
         }
         self.content = Content::of(&version, self.size());
-    }
-}
-
-/// Returns the attributes of a new version, from the shard's reply and those of its predecessor.
-fn written(
-    before: Option<FileInfo>,
-    etag: ETag,
-    author: Uid,
-    reported: &PosixAttrs,
-    changes: &AttrChanges,
-) -> FileInfo {
-    let rewritten = before.as_ref().map(|_| reported.ctime);
-    let mut attrs = before.map(|file| file.attrs).unwrap_or(Attrs {
-        id: etag.id,
-        uid: reported.uid,
-        gid: reported.gid,
-        mode: reported.mode,
-        created: reported.ctime,
-        ctime: reported.ctime,
-        mtime: reported.mtime,
-        xattrs: None,
-        extensions: Extensions::default(),
-    });
-    attrs.extensions.clear_content_fields();
-    attrs.extensions.set(&reported.generation);
-    set_attrs(&mut attrs, reported, changes);
-    FileInfo {
-        attrs,
-        version: etag.version,
-        incarnation: etag.incarnation,
-        attr_changes: 0,
-        author,
-        rewritten,
-        size: reported.size,
-        content_hash: None,
-        // The reply does not say where the content is.
-        content: match reported.size {
-            0 => types::Content::Empty,
-            _ => types::Content::Inline(BlobId(0)),
-        },
-    }
-}
-
-fn set_attrs(attrs: &mut Attrs, reported: &PosixAttrs, changes: &AttrChanges) {
-    attrs.uid = reported.uid;
-    attrs.gid = reported.gid;
-    attrs.mode = reported.mode;
-    attrs.ctime = reported.ctime;
-    attrs.mtime = reported.mtime;
-    if let Some(atime) = changes.atime {
-        attrs.extensions.set(&AccessTime(atime));
     }
 }

@@ -85,11 +85,21 @@ impl<S: Clone + PartialEq> Pieces<S> {
         self.0.insert(offset, piece);
     }
 
-    /// Leaves a gap at `bytes`.
-    pub(super) fn remove(&mut self, bytes: Range<u64>) {
+    /// Puts consecutive pieces at `offset`.
+    pub(super) fn put_all(&mut self, mut offset: u64, pieces: Vec<Piece<S>>) {
+        for piece in pieces {
+            let len = piece.len;
+            self.put(offset, piece);
+            offset += len;
+        }
+    }
+
+    /// Leaves a gap at `bytes`, and returns what was there.
+    pub(super) fn remove(&mut self, bytes: Range<u64>) -> Vec<Piece<S>> {
         self.split(bytes.start);
         self.split(bytes.end);
-        self.0.extract_if(bytes, |_, _| true).for_each(drop);
+        let removed = self.0.extract_if(bytes, |_, _| true);
+        removed.map(|(_, piece)| piece).collect()
     }
 
     /// Removes and returns everything from `offset` on.

@@ -4,8 +4,11 @@ use crate::error::is_transient;
 use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::options::HandleOptions;
+use crate::handle::pieces::{Piece, Pieces};
 use crate::handle::slice;
+use crate::handle::source::ContentSource;
 use crate::handle::version::{Version, as_stale_path};
+use bytes::Bytes;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ETag, ErasedVersions, FileInfo, ReadLevel, SET_ID_BITS};
@@ -17,7 +20,7 @@ const COMPARED_BYTES_MAX: u64 = MIB;
 /// The newer versions to which a handle may move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Follow {
-    /// Those that edits have made of its version.
+    /// Those that edits have made of its version, and any that has the bytes which it has written.
     SameGeneration,
     /// Also those that have replaced the entire content.
     AnyGeneration,
@@ -35,8 +38,8 @@ pub enum Refreshed {
 }
 
 impl FileHandle {
-    /// Moves to the file's newest version. Uncommitted changes move along, unless the bytes that
-    /// they replace are different there, or the handle has truncated the file.
+    /// Moves to the file's newest version. Uncommitted changes move along, unless another writer has
+    /// put other bytes in their place, or the handle has truncated the file and its content differs.
     ///
     /// # Errors
     /// `Reason::StalePath` if the file is not at the handle's path; `denied` without read
@@ -111,15 +114,20 @@ impl FileHandle {
             return Ok(Refreshed::Unchanged);
         }
         let is_same_generation = self.generation() == Some(file.generation());
-        if !is_same_generation && follow == Follow::SameGeneration {
-            return Ok(self.keep_version(&file));
-        }
+        let may_change = is_same_generation || follow == Follow::AnyGeneration;
         let version = Version::new(other.etag, &self.place, &self.options, other.resolved());
         let content = Content::of(&version, file.size);
-        if base.is_rewritten_as(&file) && !self.is_in_doubt {
+        if may_change && base.is_rewritten_as(&file) && !self.is_in_doubt {
             self.content.replace_base(content);
-        } else if self.may_rebase(&content, is_same_generation).await? {
-            self.content.rebase(content);
+        } else if may_change && let Some(merged) = self.merge(&content, is_same_generation).await? {
+            self.rebase(content, merged);
+        } else if self.starts_with(&content).await? {
+            self.content.continue_from(content);
+            let user = self.place.client.rpc.with_hello(|hello| hello.user.0);
+            if !self.content.is_changed() && file.attrs.uid != user {
+                // Without a change of the content, only the owner may set the time.
+                self.attrs.mtime = None;
+            }
         } else {
             return Ok(self.keep_version(&file));
         }
@@ -129,59 +137,155 @@ impl FileHandle {
         Ok(Refreshed::Moved)
     }
 
-    /// Returns whether the changes can be put onto `newest` without undoing another writer's.
-    async fn may_rebase(&self, newest: &Content, is_same_generation: bool) -> Result<bool> {
+    fn rebase(&mut self, newest: Content, merged: Pieces<ContentSource>) {
+        if let Some(stale) = &mut self.stale_pages {
+            let mut earlier = self.content.unchanged(newest.size());
+            for range in merged.ranges() {
+                earlier.put_all(range.start, self.content.pieces(range));
+            }
+            stale.push(earlier);
+        }
+        for (offset, piece) in merged.iter() {
+            self.content.write(offset, vec![piece.clone()]);
+            self.content.mark_mapped(offset, piece.len);
+        }
+        self.content.rebase(newest);
+    }
+
+    /// Returns `None` unless the changes can be put onto `newest` without undoing another writer's.
+    /// Otherwise returns the mapped pages that both have changed, with the bytes of both.
+    async fn merge(
+        &mut self,
+        newest: &Content,
+        is_same_generation: bool,
+    ) -> Result<Option<Pieces<ContentSource>>> {
         let content = &self.content;
+        let mut merged = Pieces::default();
         if !content.is_changed() {
-            return Ok(true);
+            return Ok(Some(merged));
         }
         // The newest version may be these very changes, and an append would then land twice.
         if self.is_in_doubt || content.is_truncated() {
-            return Ok(false);
+            return Ok(None);
         }
         if !is_same_generation {
-            return Ok(content.is_only_appended());
+            return Ok(content.is_only_appended().then_some(merged));
         }
         for range in content.overwritten_ranges() {
-            match are_bases_equal(content, newest, range).await {
-                Ok(true) => {}
-                Err(error) if is_transient(&error) || error.is(Reason::StalePath) => {
-                    return Err(error.at(&self.path));
-                }
-                Err(error) => {
-                    tracing::warn!(%error, path = %self.path, "cannot compare two versions");
-                    return Ok(false);
-                }
-                Ok(false) => return Ok(false),
+            let is_merged = self.merge_range(newest, range, &mut merged).await;
+            if !self.verdict(is_merged)? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(merged))
+    }
+
+    /// Compares written bytes with both versions, and returns false if they conflict.
+    async fn merge_range(
+        &mut self,
+        newest: &Content,
+        mut bytes: Range<u64>,
+        merged: &mut Pieces<ContentSource>,
+    ) -> Result<bool> {
+        while !bytes.is_empty() {
+            let start = bytes.start;
+            let (is_mapped, len) = self.content.is_mapped(start);
+            let base = self
+                .content
+                .base_piece(start)
+                .first(len.min(bytes.end - start));
+            let (len, different) = compare(base, newest.base_piece(start)).await?;
+            bytes.start += len;
+            let Some((base, theirs)) = different else {
+                continue;
+            };
+            let ours = slice::read(self.content.pieces(start..start + len), false).await?;
+            if ours == theirs {
+                continue;
+            }
+            let Some(both) = merge_bytes(&base, &ours, &theirs, is_mapped) else {
+                return Ok(false);
+            };
+            if both != ours {
+                merged.put_all(start, self.buffer(&both).await?);
             }
         }
         Ok(true)
     }
+
+    /// Returns whether another writer has saved the handle's content or, if the handle replaces the
+    /// file, its first bytes. The workers of a job do that.
+    async fn starts_with(&self, newest: &Content) -> Result<bool> {
+        let content = &self.content;
+        let may_match = if content.is_replaced() {
+            newest.size() <= content.size()
+        } else {
+            // Two equal appends are two records.
+            newest.size() == content.size()
+                && content.overwritten_ranges() == content.dirty_ranges()
+        };
+        if !may_match || !content.is_changed() || self.is_in_doubt {
+            return Ok(false);
+        }
+        self.verdict(is_prefix(newest, content).await)
+    }
+
+    /// Takes a comparison that can never succeed for a conflict.
+    fn verdict(&self, compared: Result<bool>) -> Result<bool> {
+        compared.or_else(|error| {
+            if is_transient(&error) || error.is(Reason::StalePath) {
+                return Err(error.at(&self.path));
+            }
+            tracing::warn!(%error, path = %self.path, "cannot compare two versions");
+            Ok(false)
+        })
+    }
 }
 
-/// Compares a range of two bases, both extended with zeros. Reads only what is stored differently.
-async fn are_bases_equal(one: &Content, other: &Content, mut bytes: Range<u64>) -> Result<bool> {
-    while !bytes.is_empty() {
-        let piece = |content: &Content| {
-            content
-                .base_piece(bytes.start)
-                .first(bytes.end - bytes.start)
-        };
-        let one = piece(one);
-        let other = piece(other);
-        let parts = (one.first_part().await?, other.first_part().await?);
-        let mut len = parts.0.len.min(parts.1.len);
-        if !parts.0.stored.is_same(&parts.1.stored) {
-            len = len.min(COMPARED_BYTES_MAX);
-            let (one, other) = tokio::try_join!(
-                slice::read(vec![one.first(len)], false),
-                slice::read(vec![other.first(len)], false)
-            )?;
-            if one != other {
-                return Ok(false);
-            }
+/// Returns the bytes that keep the changes of two writers; `None` if they conflict. A byte of a mapped
+/// page counts as written only if it differs from the base.
+fn merge_bytes(base: &[u8], ours: &[u8], theirs: &[u8], is_mapped: bool) -> Option<Vec<u8>> {
+    let merge = |((base, ours), theirs): ((&u8, &u8), &u8)| {
+        if theirs == base || theirs == ours {
+            Some(*ours)
+        } else {
+            (is_mapped && ours == base).then_some(*theirs)
         }
-        bytes.start += len;
+    };
+    base.iter().zip(ours).zip(theirs).map(merge).collect()
+}
+
+async fn is_prefix(prefix: &Content, of: &Content) -> Result<bool> {
+    let mut bytes = 0..prefix.size();
+    while !bytes.is_empty() {
+        match compare(
+            prefix.base_piece(bytes.start),
+            of.first_piece(bytes.clone()),
+        )
+        .await?
+        {
+            (len, None) => bytes.start += len,
+            (_, Some(_)) => return Ok(false),
+        }
     }
     Ok(true)
+}
+
+/// Compares the first bytes of two pieces. Returns their number, and the bytes of both if they differ.
+/// Reads only what is stored differently.
+async fn compare(
+    one: Piece<ContentSource>,
+    other: Piece<ContentSource>,
+) -> Result<(u64, Option<(Bytes, Bytes)>)> {
+    let parts = (one.first_part().await?, other.first_part().await?);
+    let len = parts.0.len.min(parts.1.len);
+    if parts.0.stored.is_same(&parts.1.stored) {
+        return Ok((len, None));
+    }
+    let len = len.min(COMPARED_BYTES_MAX);
+    let (one, other) = tokio::try_join!(
+        slice::read(vec![one.first(len)], false),
+        slice::read(vec![other.first(len)], false)
+    )?;
+    Ok((len, (one != other).then_some((one, other))))
 }

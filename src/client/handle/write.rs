@@ -9,6 +9,7 @@ use dfs_core::limits::FILE_BYTES_MAX;
 use dfs_core::types::SET_ID_BITS;
 use dfs_proto::AttrChanges;
 use futures::future::BoxFuture;
+use std::ops::Range;
 use std::sync::Arc;
 
 impl FileHandle {
@@ -27,6 +28,66 @@ impl FileHandle {
         Ok(())
     }
 
+    /// Prepares the handle for [`write_pages`](FileHandle::write_pages).
+    #[doc(hidden)]
+    pub fn allow_mappings(&mut self) {
+        self.stale_pages.get_or_insert_default();
+    }
+
+    /// Records that the kernel has no page of this range from before the handle's last move.
+    #[doc(hidden)]
+    pub fn note_fresh_pages(&mut self, bytes: Range<u64>) {
+        if let Some(stale) = &mut self.stale_pages {
+            stale.forget(bytes);
+        }
+    }
+
+    /// Like [`write_at`](FileHandle::write_at), for the pages of a mapping. The bytes that the program
+    /// has left as they were neither undo another writer's nor conflict with them.
+    #[doc(hidden)]
+    pub async fn write_pages(&mut self, offset: u64, data: &[u8]) -> Result<()> {
+        let len = data.len() as u64;
+        self.settle().await?;
+        if let Some(merged) = Box::pin(self.merge_pages(offset, data)).await {
+            let pages = self.buffer(data).await?;
+            self.write_at(offset, &merged).await?;
+            self.stale_pages.get_or_insert_default().put(offset, pages);
+        } else {
+            self.write_at(offset, data).await?;
+        }
+        self.content.mark_mapped(offset, len);
+        Ok(())
+    }
+
+    /// Returns the pages with the bytes of other writers that they have missed, if there are any.
+    async fn merge_pages(&self, offset: u64, data: &[u8]) -> Option<Vec<u8>> {
+        let bytes = offset..self.size().min(offset + data.len() as u64);
+        let stale = self.stale_pages.as_ref().map(|stale| stale.within(bytes));
+        let mut merged = None;
+        for (start, piece) in stale.unwrap_or_default() {
+            let current = slice::read(self.content.pieces(start..start + piece.len), false);
+            let (earlier, current) = match tokio::try_join!(
+                slice::read(vec![piece], false),
+                current
+            ) {
+                Ok(both) => both,
+                Err(error) => {
+                    // The kernel would not send the page again.
+                    tracing::warn!(%error, path = %self.path, "cannot compare a page; writing all of it");
+                    continue;
+                }
+            };
+            for (at, (earlier, current)) in
+                ((start - offset) as usize..).zip(earlier.iter().zip(current))
+            {
+                if data[at] == *earlier && data[at] != current {
+                    merged.get_or_insert_with(|| data.to_vec())[at] = current;
+                }
+            }
+        }
+        merged
+    }
+
     /// Writes at the end of the file. With [`HandleOptions::posix`](crate::HandleOptions::posix),
     /// the commit moves the bytes behind those that others have added meanwhile. Fails like
     /// [`write_at`](FileHandle::write_at).
@@ -41,6 +102,7 @@ impl FileHandle {
     /// [`write_at`](FileHandle::write_at).
     pub async fn truncate(&mut self, size: u64) -> Result<()> {
         self.prepare_change(size, 0).await?;
+        self.note_fresh_pages(size..u64::MAX);
         self.content.resize(size);
         Ok(())
     }
@@ -50,6 +112,7 @@ impl FileHandle {
     pub async fn replace(&mut self) -> Result<()> {
         self.prepare_change(0, 0).await?;
         self.filling.end();
+        self.note_fresh_pages(0..u64::MAX);
         self.content.replace();
         Ok(())
     }
@@ -60,6 +123,7 @@ impl FileHandle {
         self.prepare_change(0, 0).await?;
         let len = len.min(self.size().saturating_sub(offset));
         if len > 0 {
+            self.note_fresh_pages(offset..offset + len);
             self.content.write(offset, vec![Piece::hole(offset, len)]);
         }
         Ok(())
@@ -80,7 +144,7 @@ impl FileHandle {
                         // Resolved now, because the source may lose its name before the commit.
                         let reader = version.reader().await?.clone();
                         // A reference would keep an inline content in memory, outside of the budget.
-                        if reader.version.file.content.pages().is_none() {
+                        if reader.version.is_inline() {
                             let data = slice::read(vec![piece], false).await?;
                             pieces.extend(self.buffer(&data).await?);
                             continue;
@@ -125,12 +189,13 @@ impl FileHandle {
         if offset.saturating_add(len) > FILE_BYTES_MAX {
             return Err(Reason::FileTooLarge.at(&*self.path));
         }
+        self.note_fresh_pages(offset..offset + len);
         self.place.set_change_end(offset + len);
         self.settle().await
     }
 
     /// Copies bytes into buffers.
-    async fn buffer(&mut self, mut data: &[u8]) -> Result<Vec<Piece<ContentSource>>> {
+    pub(super) async fn buffer(&mut self, mut data: &[u8]) -> Result<Vec<Piece<ContentSource>>> {
         let mut pieces = Vec::new();
         while !data.is_empty() {
             let pushed = (self.options.dirty).push(&self.place, &mut self.filling, data);

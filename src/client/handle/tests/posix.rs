@@ -167,6 +167,54 @@ async fn writers_of_the_same_byte_conflict() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn writers_of_equal_bytes_do_not_conflict() {
+    let data = bytes(2 * CHUNK, 1);
+    for (replaces, saved) in [
+        (false, data.len()),
+        (false, 7),
+        (true, data.len()),
+        (true, 7),
+    ] {
+        let (_cluster, client) = cluster_with(b"old").await;
+        let files = [open(&client).await, open(&client).await];
+        for (mut file, len) in files.into_iter().zip([saved, data.len()]) {
+            if replaces {
+                file.replace().await.unwrap();
+            }
+            file.write_at(0, &data[..len]).await.unwrap();
+            file.commit().await.unwrap();
+        }
+        assert!(stored(&client, "/d/f").await == data);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mapped_page_changes_only_the_bytes_that_differ() {
+    for moves_first in [false, true] {
+        let (_cluster, client) = cluster_with(b"....").await;
+        let mut other = open(&client).await;
+        let mut file = open(&client).await;
+        file.allow_mappings();
+        other.write_at(1, b"x").await.unwrap();
+        other.commit().await.unwrap();
+        if moves_first {
+            file.refresh(Follow::SameGeneration).await.unwrap();
+        }
+        for (page, expected) in [(b"a.a.", b"axa."), (b"..ab", b".xab")] {
+            file.write_pages(0, page).await.unwrap();
+            file.commit().await.unwrap();
+            assert_eq!(stored(&client, "/d/f").await, expected);
+        }
+        file.note_fresh_pages(0..4);
+        file.write_pages(0, b"..ab").await.unwrap();
+        file.commit().await.unwrap();
+        assert_eq!(stored(&client, "/d/f").await, b"..ab");
+        other.write_pages(0, b".x.y").await.unwrap();
+        assert!(is_conflict(&other.commit().await.unwrap_err()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_truncating_writer_is_never_rebased() {
     let (_cluster, client) = cluster_with(b"abcdef").await;
     let mut winner = open(&client).await;
