@@ -124,12 +124,16 @@ need_prometheus() {
 }
 
 # Debian keeps the programs of PostgreSQL's server outside the PATH.
-need_pgbackrest() {
-    need pgbackrest pgbackrest
-    command -v initdb >/dev/null && return
-    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || install_package postgresql pgBackRest
+need_postgres() {
+    hash initdb pg_amcheck 2>/dev/null && return
+    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || install_package postgresql PostgreSQL
     local found=(/usr/lib/postgresql/*/bin/initdb)
     PATH=${found[-1]%/*}:$PATH
+}
+
+need_pgbackrest() {
+    need pgbackrest pgbackrest
+    need_postgres
 }
 
 install_old_dfs() {

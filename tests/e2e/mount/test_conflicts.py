@@ -312,7 +312,7 @@ def test_writes_to_a_file_that_was_removed_elsewhere_are_saved(a, b):
     os.write(fd, b"mine")
     os.unlink(a / name)
     (a / name).write_text("another file")
-    assert errno_of(os.close, fd) == "EIO"
+    os.close(fd)
     assert (a / name).read_text() == "another file"
     assert [copy.read_text() for copy in copies(a)] == ["mine"]
 
@@ -327,7 +327,7 @@ def test_writes_whose_directory_is_gone_are_saved_on_the_local_disk(a, new_mount
     os.unlink(a / "d/f")
     os.rmdir(a / "d")
     (a / "d").mkdir()
-    assert errno_of(os.close, fd) == "EIO"
+    os.close(fd)
     [copy] = mount.dir.glob("home/**/conflicts/*")
     assert copy.read_bytes() == data + bytes(100_000) + b"mine" and str(copy) in mount.log()
     assert stat.S_IMODE(copy.stat().st_mode) == 0o600 and os.listdir(a / "d") == []

@@ -307,10 +307,3 @@ def test_the_mode_is_checked_at_the_open_and_not_afterwards(a, new_mount):
     with opened(mine / "drop", os.O_WRONLY | os.O_APPEND) as fd:
         os.write(fd, b"2")
     assert (a / "drop").read_text() == "12"
-
-
-@pytest.mark.slow
-def test_changes_of_a_file_that_stays_open_are_committed_in_time(a, b):
-    with opened(a / "f", CREATE) as fd:
-        os.write(fd, b"x")
-        until(lambda: (b / "f").read_bytes() == b"x", "the timer's commit", seconds=90)

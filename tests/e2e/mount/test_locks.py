@@ -174,7 +174,7 @@ def test_a_lock_follows_its_file_through_a_rename(a, b):
 
 
 @pytest.mark.slow
-def test_locks_on_an_unlinked_file_hold_on_its_mount_and_fail_elsewhere(a, b):
+def test_locks_on_an_unlinked_file_hold_on_one_mount_only(a, b):
     with opened(a / "f", UPDATE) as one, opened(a / "f", UPDATE) as two, opened(b / "f", UPDATE) as far:
         fcntl.flock(one, LOCK_EX)
         locking = background(fcntl.flock, two, LOCK_EX)
@@ -184,7 +184,45 @@ def test_locks_on_an_unlinked_file_hold_on_its_mount_and_fail_elsewhere(a, b):
         fcntl.flock(one, LOCK_UN)
         locking.result()
         assert not is_free(one)
-        assert errno_of(fcntl.flock, far, LOCK_EX) == "ESTALE"
+        assert is_free(far)
+
+
+@pytest.mark.parametrize("lock", [fcntl.flock, fcntl.lockf])
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_a_waiter_gets_the_lock_and_sees_that_its_file_has_lost_its_name(a, b, lock, is_renamed):
+    with opened(b / "f", UPDATE) as waiter:
+        # Fill the caches of the kernel and of the mount.
+        assert os.listdir(b) == ["f"] and os.fstat(waiter).st_nlink == 1
+        if is_renamed:
+            os.rename(a / "f", a / "g")
+        else:
+            os.unlink(a / "f")
+        (a / "f").touch()
+        lock(waiter, LOCK_EX)
+        assert os.fstat(waiter).st_nlink == is_renamed
+        assert os.stat(b / "f").st_ino != os.fstat(waiter).st_ino and blocker(waiter, 0, 0) is None
+        lock(waiter, LOCK_UN)
+
+
+def test_a_lock_excludes_while_its_file_has_another_name(a, b):
+    with opened(b / "f", UPDATE) as waiter:
+        os.link(a / "f", a / "g")
+        os.unlink(a / "f")
+        with opened(a / "g", UPDATE) as holder:
+            assert is_free(holder) and not is_free(waiter)
+
+
+def test_a_holder_goes_on_after_its_file_was_removed_elsewhere(a, b):
+    with opened(b / "f", UPDATE) as holder, opened(b / "f", UPDATE) as other:
+        fcntl.lockf(holder, LOCK_EX, 2)
+        os.unlink(a / "f")
+        os.ftruncate(holder, 0)
+        fcntl.lockf(holder, LOCK_UN, 1)
+        fcntl.lockf(holder, LOCK_EX, 1, 5)
+        assert errno_of(lock_description, other) == "EAGAIN"
+        fcntl.lockf(holder, LOCK_UN)
+        lock_description(other)
+    assert os.listdir(a) == []
 
 
 WAITER = """
@@ -235,3 +273,36 @@ def test_a_paused_holder_cannot_commit_after_its_lease_has_ended(a, new_mount):
     assert errno_of(fcntl.lockf, paused, LOCK_UN) == "EIO"
     assert errno_of(os.close, paused) == "EIO"
     assert sorted(path.read_bytes() for path in a.iterdir()) == [b"...S", b"P..."]
+
+
+@pytest.mark.slow
+def test_an_expired_lock_is_reclaimed_unless_another_has_locked_or_changed_the_file(a, new_mount):
+    mount = new_mount()
+    names = ["idle", "written", "renamed", "locked", "changed"]
+    held = {name: os.open(mount.path / name, UPDATE) for name in names}
+    for fd in held.values():
+        fcntl.lockf(fd, LOCK_EX)
+    os.write(held["written"], b"1")
+
+    def is_locked(name):
+        with opened(a / name, UPDATE) as fd:
+            return blocker(fd, 0, 0) is not None
+
+    mount.process.send_signal(signal.SIGSTOP)
+    try:
+        until(lambda: not any(map(is_locked, names)), "the leases have expired", seconds=90)
+        with opened(a / "locked", UPDATE) as fd:
+            fcntl.lockf(fd, LOCK_EX)
+        # A zero is no conflict with the holder's write, so only the lease can stop that.
+        (a / "changed").write_bytes(b"\0")
+        os.rename(a / "renamed", a / "moved")
+    finally:
+        mount.process.send_signal(signal.SIGCONT)
+    until(lambda: is_locked("idle"), "the mount reclaims a lock by itself")
+    for name, fd in held.items():
+        os.write(fd, b"2")
+        if name in ("locked", "changed"):
+            assert errno_of(os.close, fd) == "EIO", name
+        else:
+            os.close(fd)
+    assert (a / "written").read_bytes() == b"12" and (a / "moved").read_bytes() == b"2"

@@ -119,7 +119,7 @@ def test_an_open_file_outlives_its_name(cluster, remote, versioned, a, b):
         (a / "f").write_text("second")
         os.pwrite(unlinked, b"T", 4)
         assert os.pread(unlinked, 9, 0) == b"firsT"
-    assert errno_of(os.close, late) == "EIO"
+    os.close(late)
     assert [it.read_text() for it in a.glob("f.conflict-*")] == ["First"]
     assert history(cluster, f"{remote}/f") == [b"first", b"second"]
 

@@ -1,9 +1,10 @@
-//! Decides when to commit: at a close, an fsync, a timer and the unmount.
+//! Decides when to commit: at a close, an fsync and the unmount.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dfs_client::ChunkCache;
 use dfs_client::Error;
 use fuser::Errno;
 use futures::future::join_all;
@@ -13,15 +14,14 @@ use super::file::{Content, Home, OpenFile};
 use super::process;
 use super::ranges::Owner;
 use super::table::{Descriptor, Files};
+use super::timer;
+use super::write_behind::save_when_lost;
 use crate::errno::Result;
 use crate::inodes::Inodes;
 use crate::kernel::Caller;
 
-/// How long changes stay uncommitted while their file is open, as Linux's `dirty_expire_centisecs`.
-const DIRTY_MAX: Duration = Duration::from_secs(30);
-
-/// Interval of the timer, and between attempts to commit a closed file.
-const TICK: Duration = Duration::from_secs(1);
+/// Pause between attempts to commit a closed file.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a FLUSH waits for `/proc`. A process in `execve` can block that until the FLUSH returns.
 const PROC_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,11 +31,13 @@ const PROC_TIMEOUT: Duration = Duration::from_millis(500);
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(45);
 
 impl Files {
-    /// Returns an empty table, and starts its commit timer.
-    pub fn new(inodes: Arc<Inodes>) -> Arc<Files> {
-        let files = Arc::new(Files::empty(inodes));
-        let timer = Box::pin(run_timer(Arc::downgrade(&files)));
+    /// Returns an empty table, and starts its background tasks.
+    pub fn new(inodes: Arc<Inodes>, cache: ChunkCache) -> Arc<Files> {
+        let files = Arc::new(Files::empty(inodes, cache));
+        let timer = Box::pin(timer::run(Arc::downgrade(&files)));
         files.inodes.env.spawn.spawn("commit timer", timer);
+        let saver = save_when_lost(files.inodes.client.clone(), Arc::downgrade(&files));
+        files.inodes.env.spawn.spawn("lost queue", Box::pin(saver));
         files
     }
 
@@ -87,6 +89,7 @@ impl Files {
         file.view.lock().creator = None;
         let base = content.handle.etag();
         self.commit_content(file, &mut content).await?;
+        self.sync_queue().await?;
         // Look for a newer version only if this call has committed none.
         if content.handle.etag() == base {
             Box::pin(self.follow_for_sync(file, &mut content)).await?;
@@ -173,7 +176,7 @@ impl Files {
                 return Err(errno);
             }
             drop(content);
-            sleep(TICK).await;
+            sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -183,18 +186,21 @@ impl Files {
     /// If the changes of any file were not committed.
     pub async fn close_all(&self) -> dfs_client::Result<()> {
         let files = self.all_files();
-        let closing = join_all(files.iter().map(|file| self.close_at_unmount(file)));
+        let closing = async {
+            let closed = join_all(files.iter().map(|file| self.close_at_unmount(file))).await;
+            (closed, self.close_queue().await)
+        };
         let giving_up = async {
             sleep(self.inodes.options.timeout.min(UNMOUNT_TIMEOUT)).await;
             self.given_up.cancel();
             std::future::pending().await
         };
-        let closed: Vec<bool> = tokio::select! {
+        let (closed, queue) = tokio::select! {
             closed = closing => closed,
             never = giving_up => never,
         };
         match closed.iter().filter(|is_committed| !**is_committed).count() {
-            0 => Ok(()),
+            0 => queue,
             count => {
                 let error = Error::failed(format!("cannot commit {count} of the open files"));
                 Err(error.hint("the log says where their content was saved"))
@@ -221,34 +227,5 @@ impl Files {
             self.given_up.run_until_cancelled(ended).await;
         }
         is_committed
-    }
-}
-
-/// Commits the files that have been dirty for too long, until the table is dropped.
-async fn run_timer(files: Weak<Files>) {
-    loop {
-        sleep(TICK).await;
-        let Some(files) = files.upgrade() else {
-            return;
-        };
-        let now = files.clock();
-        files.retries.drop_expired(now);
-        for file in files.all_files() {
-            let dirty_since = file.view.lock().dirty_since;
-            let is_due = dirty_since.is_some_and(|since| since + DIRTY_MAX <= now);
-            if is_due && !file.is_timed.swap(true, Ordering::Relaxed) {
-                let table = files.clone();
-                let commit = async move {
-                    let mut content = file.content.lock().await;
-                    // A truncation before a lock waits for that lock; see `Files::lock`.
-                    if !content.handle.is_only_replaced() || file.owners.using(None).is_empty() {
-                        // A failure is logged, and the next fsync or close meets it again.
-                        let _ = table.commit_content(&file, &mut content).await;
-                    }
-                    file.is_timed.store(false, Ordering::Relaxed);
-                };
-                files.inodes.env.spawn.spawn("commit", Box::pin(commit));
-            }
-        }
     }
 }

@@ -19,6 +19,15 @@ const CONCURRENT_WITHIN: Duration = Duration::from_secs(1);
 /// How often that is tried.
 const TRUNCATIONS_MAX: usize = 8;
 
+/// What a commit does if another writer's version is in its way.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnConflict {
+    /// Repeats a recent truncation, and saves anything else as a conflict copy.
+    Decide,
+    /// Keeps the changes for a later commit.
+    Wait,
+}
+
 impl Files {
     /// Commits the changes that this mount has for a file, as before it is renamed.
     pub async fn commit(&self, id: FileId) -> Result<()> {
@@ -45,11 +54,34 @@ impl Files {
         file: &OpenFile,
         content: &mut Content,
     ) -> Result<()> {
+        self.commit_or(file, content, OnConflict::Decide).await
+    }
+
+    /// Fails like [`Files::commit_content`].
+    pub(super) async fn commit_or(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+        on_conflict: OnConflict,
+    ) -> Result<()> {
+        self.reclaim(file, content).await?;
         let home = file.view.lock().home;
         let error = match home {
             Home::File if content.handle.is_dirty() => {
-                match Box::pin(self.send(file, content)).await {
+                let mut sent = Box::pin(self.send(file, content, on_conflict)).await;
+                // A lease may have expired while the commit waited for the cluster.
+                if sent
+                    .as_ref()
+                    .is_err_and(|error| error.is(Reason::LeaseLost))
+                {
+                    self.reclaim(file, content).await?;
+                    sent = Box::pin(self.send(file, content, on_conflict)).await;
+                }
+                match sent {
                     Ok(()) => return Ok(()),
+                    Err(error) if on_conflict == OnConflict::Wait && is_outdated(&error) => {
+                        return Err(Errno::EAGAIN);
+                    }
                     Err(error) => error,
                 }
             }
@@ -60,9 +92,19 @@ impl Files {
             }
             Home::Copy => {
                 self.save(file, content).await;
-                return Err(Errno::EIO);
+                return result_of_copy(content);
             }
         };
+        Box::pin(self.handle_failure(file, content, error)).await
+    }
+
+    /// Keeps, saves or drops the changes whose commit has failed.
+    async fn handle_failure(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+        error: Error,
+    ) -> Result<()> {
         if self.inodes.is_removed(file.id.get()) {
             // The unlink ran at the same time as the open.
             self.mark_unlinked(file);
@@ -73,9 +115,16 @@ impl Files {
             file.view.lock().dirty_since = Some(self.clock());
             return Err(errno::report("commit", &error));
         }
+        let may_be_gone = error.code == Code::NotFound || error.is(Reason::LeaseLost);
+        let is_gone = may_be_gone && self.is_removed(file).await;
+        if is_gone {
+            self.mark_gone(file);
+        }
         if content.is_unsaved {
+            content.is_orphan = is_gone;
+            content.is_unsaved = !is_gone || content.handle.size() > 0;
             self.divert(file, content, &error).await;
-            return Err(Errno::EIO);
+            return result_of_copy(content);
         }
         // Drop the staged attributes. Without content they are not worth a conflict copy.
         content.handle.take_attrs();
@@ -85,6 +134,7 @@ impl Files {
         view.expire(self.clock());
         match error.code {
             Code::NotFound => Ok(()),
+            _ if is_gone => Ok(()),
             _ => Err(errno::report("commit", &error)),
         }
     }
@@ -101,7 +151,12 @@ impl Files {
         }
     }
 
-    async fn send(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
+    async fn send(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+        on_conflict: OnConflict,
+    ) -> dfs_client::Result<()> {
         // The leases are kept until the commit succeeds. If it fails and the lock is released, a
         // later attempt must not land in the next holder's transaction.
         for token in file.owners.writers_tokens() {
@@ -113,7 +168,9 @@ impl Files {
         let started = self.clock();
         let dirty_since = file.view.lock().dirty_since;
         let is_recent = dirty_since.is_some_and(|since| started < since + CONCURRENT_WITHIN);
-        let may_repeat = is_recent && content.is_unsaved && content.handle.size() == 0;
+        let is_emptied = content.is_unsaved && content.handle.size() == 0;
+        let may_repeat = is_recent && is_emptied && on_conflict == OnConflict::Decide;
+        let base = content.handle.etag();
         let mut sent = self.bounded(self.send_once(file, content)).await;
         for _ in 0..TRUNCATIONS_MAX {
             if !(may_repeat && sent.as_ref().is_err_and(is_outdated)) {
@@ -130,11 +187,13 @@ impl Files {
             view.dirty_since = None;
             view.load(&content.handle, self.inodes.now());
             // An append lands in whatever generation the file has.
-            if view.stat.generation != generation && !content.is_replacing {
+            let has_appended = content.appended_from.is_some() && !content.is_replacing;
+            if view.stat.generation != generation && has_appended {
                 view.leave_generation();
             }
             // A change of attributes alone does not show whether the version is still the newest.
-            let is_exact = content.is_unsaved && view.checked.is_some();
+            let is_exact =
+                content.handle.etag() != base && content.is_unsaved && view.checked.is_some();
             is_exact.then(|| {
                 view.confirm(started);
                 view.stat.clone()
@@ -159,6 +218,15 @@ impl Files {
                 Err(error) => at.retry(error).await?,
             }
         }
+    }
+}
+
+/// Returns what a program learns of a commit that went to a conflict copy.
+fn result_of_copy(content: &Content) -> Result<()> {
+    if content.is_orphan && !content.is_unsaved {
+        Ok(())
+    } else {
+        Err(Errno::EIO)
     }
 }
 

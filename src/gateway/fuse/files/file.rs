@@ -10,6 +10,7 @@ use dfs_client::{AttrChanges, FileHandle, LockToken};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::due::Activity;
 use super::owners::Owners;
 use crate::attr::Stat;
 use crate::inodes::{Held, is_in_snapshots};
@@ -63,6 +64,8 @@ pub(super) struct Content {
     pub tokens: Vec<LockToken>,
     /// Whether `handle` has left the file for a conflict copy.
     pub is_on_copy: bool,
+    /// Whether the changes go to a conflict copy only because the file was removed, which is no error.
+    pub is_orphan: bool,
     /// Where the content was saved when the cluster did not take it.
     pub local_copy: Option<PathBuf>,
 }
@@ -74,7 +77,7 @@ pub(super) enum Home {
     File,
     /// Nowhere: this mount has removed the file.
     Unlinked,
-    /// To a conflict copy. Every commit gives EIO.
+    /// To a conflict copy. Every commit gives EIO, unless the file was removed.
     Copy,
     /// There are none: the file is in a snapshot.
     Snapshot,
@@ -103,6 +106,7 @@ pub(super) struct View {
     outdated_at: Duration,
     /// When the oldest uncommitted change was made, or the last commit failed.
     pub dirty_since: Option<Duration>,
+    pub activity: Activity,
     pub descriptors: usize,
     /// Descriptors that use the page cache.
     pub cached_descriptors: usize,
@@ -127,6 +131,7 @@ impl Content {
             appended_from: None,
             tokens: Vec::new(),
             is_on_copy: false,
+            is_orphan: false,
             local_copy: None,
         }
     }
@@ -157,6 +162,7 @@ impl View {
             checked: Some(checked),
             outdated_at: Duration::ZERO,
             dirty_since: None,
+            activity: Activity::default(),
             descriptors: 0,
             cached_descriptors: 0,
             stale_descriptors: 0,
@@ -180,6 +186,7 @@ impl View {
             self.stat.apply(handle.staged_attrs(), now);
         }
         self.stat.size = handle.size();
+        self.stat.hole_bytes = handle.hole_bytes();
     }
 
     /// Records that the file has bytes which have not passed through the kernel's pages.

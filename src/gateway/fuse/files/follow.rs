@@ -150,6 +150,7 @@ impl Files {
     pub(super) async fn follow_for_lock(&self, descriptor: &Descriptor) -> Result<()> {
         let file = &descriptor.file;
         let mut content = file.content.lock().await;
+        self.reclaim(file, &mut content).await?;
         let (generation, can_follow) = {
             let view = file.view.lock();
             (view.stat.generation, view.can_follow())
@@ -162,9 +163,12 @@ impl Files {
         } else {
             self.follow(file, &mut content, Follow::AnyGeneration).await
         };
-        if followed.map_err(|error| errno::report("lock", &error))? == Refreshed::Kept {
+        match followed {
             // Another thread has written meanwhile, and its commit will be a conflict.
-            return Err(fuser::Errno::ESTALE);
+            Ok(Refreshed::Kept) => return Err(fuser::Errno::ESTALE),
+            Ok(Refreshed::Unchanged | Refreshed::Moved) => {}
+            Err(error) if error.code == Code::NotFound => self.mark_gone(file),
+            Err(error) => return Err(errno::report("lock", &error)),
         }
         {
             let mut view = file.view.lock();
@@ -211,6 +215,7 @@ impl Files {
             newest.replace().await?;
             newest.set_attrs(content.handle.staged_attrs().clone());
             newest.set_attrs(modified_at(self.inodes.now()));
+            newest.allow_mappings();
             content.handle = newest;
             content.is_replacing = true;
             file.view.lock().load(&content.handle, self.inodes.now());
@@ -238,8 +243,7 @@ impl Files {
         let cache_started = self.inodes.start();
         let newest = match self.open_by_id(file.id.get()).await {
             Err(error) if error.code == Code::NotFound => {
-                file.view.lock().is_gone = true;
-                self.expire_name(file.id.get());
+                self.mark_gone(file);
                 return Err(error);
             }
             opened => opened?,

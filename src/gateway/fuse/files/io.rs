@@ -16,6 +16,8 @@ use crate::kernel::Caller;
 /// A change of the content.
 pub(super) enum ContentChange<'a> {
     Write(u64, &'a [u8]),
+    /// The pages of a mapping.
+    Pages(u64, &'a [u8]),
     Append(&'a [u8]),
     Copy(u64, FileSlice),
     PunchHole(Range<u64>),
@@ -43,11 +45,15 @@ impl Files {
                 let _ = self.commit_content(file, &mut content).await;
             }
             descriptor.ensure_current()?;
+            content.handle.note_fresh_pages(offset..end);
             content.handle.slice(offset, size.into())
         };
         let mut read = slice.read().await;
         if read.as_ref().is_err_and(is_unresolved) {
-            let content = self.readable(&descriptor).await?;
+            let mut content = self.readable(&descriptor).await?;
+            content
+                .handle
+                .note_fresh_pages(offset..offset.saturating_add(size.into()));
             let slice = content.handle.slice(offset, size.into());
             drop(content);
             read = slice.read().await;
@@ -95,6 +101,8 @@ impl Files {
         let is_misplaced = appends && offset != size;
         let change = if appends {
             ContentChange::Append(&data)
+        } else if is_mapped {
+            ContentChange::Pages(offset, &data)
         } else {
             ContentChange::Write(offset, &data)
         };
@@ -116,6 +124,9 @@ impl Files {
         // The kernel sends no FSYNC after a direct write. `O_SYNC` includes the bit of `O_DSYNC`.
         if !is_mapped && flags.0 & libc::O_DSYNC != 0 {
             self.commit_content(file, &mut content).await?;
+            self.sync_queue().await?;
+        } else if !is_mapped {
+            self.write_through(&descriptor, &mut content).await?;
         }
         drop(content);
         if bypasses_pages {
@@ -155,7 +166,7 @@ impl Files {
             let hole = ContentChange::PunchHole(offset..end.min(size));
             self.change(file, &mut content, hole).await?;
         }
-        Ok(())
+        self.write_through(&descriptor, &mut content).await
     }
 
     /// Finds the next data or hole. The kernel does the other kinds of seek itself.
@@ -194,8 +205,23 @@ impl Files {
             caller.ensure_waiting()?;
             let copy = ContentChange::Copy(offset_out, slice);
             self.change(&target.file, &mut content, copy).await?;
+            self.write_through(&target, &mut content).await?;
         }
         Ok(copied)
+    }
+
+    /// Commits a change on a strict mount. Under an exclusive lock, the unlock does that in time.
+    pub(super) async fn write_through(
+        &self,
+        descriptor: &Descriptor,
+        content: &mut Content,
+    ) -> Result<()> {
+        let file = &descriptor.file;
+        let is_shared = || file.view.lock().home == Home::File;
+        if descriptor.writes_through && is_shared() && file.owners.writers_tokens().is_empty() {
+            self.commit_content(file, content).await?;
+        }
+        Ok(())
     }
 
     /// Makes a change, and stamps the modification time.
@@ -215,10 +241,18 @@ impl Files {
             _ => false,
         };
         let replaces = matches!(change, ContentChange::Replace);
+        let written_bytes = match &change {
+            ContentChange::Write(_, data)
+            | ContentChange::Pages(_, data)
+            | ContentChange::Append(data) => data.len() as u64,
+            ContentChange::Copy(_, slice) => slice.len(),
+            _ => 0,
+        };
         let changed = self.bounded(async {
             match change {
                 _ if is_void => Ok(()),
                 ContentChange::Write(offset, data) => handle.write_at(offset, data).await,
+                ContentChange::Pages(offset, data) => handle.write_pages(offset, data).await,
                 ContentChange::Append(data) => handle.append(data).await,
                 ContentChange::Copy(offset, slice) => handle.copy_from(offset, slice).await,
                 ContentChange::PunchHole(hole) => {
@@ -239,6 +273,10 @@ impl Files {
         if stamps {
             self.stage(file, content, modified_at(self.inodes.now()));
         }
+        let activity = &mut file.view.lock().activity;
+        activity.written_bytes = activity.written_bytes.saturating_add(written_bytes);
+        activity.changed_at = self.clock();
+        activity.is_replaced = content.is_replacing;
         Ok(())
     }
 

@@ -63,7 +63,10 @@ impl Files {
         let lease = file.owners.lease(owner);
         let lease = lease.unwrap_or_else(|| Arc::new(self.new_lease(file)));
         let blocker = self.at_path(file, &lease, || lease.query(range, mode));
-        let blocker = blocker.await.map_err(|error| errno_of(&error))?;
+        let blocker = match blocker.await {
+            Err(error) if error.code == Code::NotFound => None,
+            found => found.map_err(|error| errno_of(&error))?,
+        };
         Ok(blocker.and_then(|info| match info.held {
             Held::Range(range, mode) => Some(describe(range, mode, 0)),
             Held::Lock(_) => None,
@@ -171,11 +174,23 @@ impl Files {
             // Wait for a concurrent unlink or copy, which holds this lock until it has its response.
             drop(file.content.lock().await);
             let is_elsewhere = file.id.get() != id || file.view.lock().home == Home::Unlinked;
+            // The lease of the owner's other ranges has expired during the wait.
+            if errno == Errno::EIO && lease.is_expired() {
+                self.reclaim(file, &mut *file.content.lock().await).await?;
+                continue;
+            }
+            if errno == Errno::ENOENT && !is_elsewhere {
+                self.mark_gone(file);
+                lock_locally(caller, file, wanted, wait).await?;
+                break;
+            }
             if errno == Errno::EINTR || !is_elsewhere {
                 return Err(errno);
             }
         }
-        self.follow_for_lock(descriptor).await
+        self.follow_for_lock(descriptor).await?;
+        self.show_lost_name(descriptor).await;
+        Ok(())
     }
 
     async fn acquire(
@@ -222,13 +237,19 @@ impl Files {
         let unlocked = if is_local {
             Ok(())
         } else {
-            self.bounded(lease.unlock(range)).await
+            self.bounded(self.at_path(file, &lease, || lease.unlock(range)))
+                .await
         };
+        let is_gone = unlocked.as_ref().is_err_and(|it| it.code == Code::NotFound);
         match (&unlocked, ends_lease) {
             (Ok(()), _) => file.owners.unlock(owner, range),
             // This is how an owner recovers from a lost lease.
             (Err(_), true) => self.drop_lease(file, owner),
+            (Err(_), false) if is_gone => file.owners.unlock(owner, range),
             (Err(_), false) => {}
+        }
+        if is_gone {
+            return committed;
         }
         committed.and(unlocked.map_err(|error| errno_of(&error)))
     }
@@ -315,7 +336,7 @@ impl Files {
             .ranges(root, file.id.get(), LEASE_TTL)
     }
 
-    /// Sends a request of a lease to the file's current path.
+    /// Sends a request of a lease to the file's current path. `not_found`: the file was removed.
     async fn at_path<T, F: Future<Output = dfs_client::Result<T>>>(
         &self,
         file: &OpenFile,
@@ -332,6 +353,10 @@ impl Files {
                 Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => {
                     Reason::StalePath.at(at.path())
                 }
+                // The removal of a file also ends its leases.
+                Err(error) if error.is(Reason::LeaseLost) && self.is_removed(file).await => {
+                    return Err(Reason::NoSuchEntry.at(at.path()));
+                }
                 done => return done,
             };
             at.retry(error).await?;
@@ -340,7 +365,7 @@ impl Files {
     }
 }
 
-/// Takes a lock without the cluster, on a file that this mount has unlinked or that is in a snapshot.
+/// Takes a lock without the cluster, on a file that was removed or that is in a snapshot.
 async fn lock_locally(caller: &Caller, file: &OpenFile, wanted: Locked, wait: bool) -> Result<()> {
     loop {
         let mut changed = pin!(file.owners.changed.notified());
@@ -370,7 +395,6 @@ fn errno_of(error: &Error) -> Errno {
             tracing::error!(%error, "a program has lost its lock; it must unlock the whole file");
             Errno::EIO
         }
-        _ if error.code == Code::NotFound => Errno::ESTALE,
         _ => errno::report("lock", error),
     }
 }

@@ -49,8 +49,10 @@ impl Files {
             }
         }
         let newest = match attempt {
-            Attempt::First | Attempt::Late => {
-                let may_retry = matches!(attempt, Attempt::First) && caller.pid != 0;
+            // Without a cached name, that lookup was part of this system call.
+            Attempt::LookedUp(newest) if !self.inodes.is_name_cached(id, self.clock()) => *newest,
+            Attempt::First | Attempt::Late | Attempt::LookedUp(_) => {
+                let may_retry = !matches!(attempt, Attempt::Late) && caller.pid != 0;
                 let file = self
                     .join_by_name(caller, inode, &reserved, flags, may_retry)
                     .await?;
@@ -113,7 +115,9 @@ impl Files {
         let place = self.inodes.place(id);
         let path = self.inodes.path_by_name(id);
         let opened = self.newest(async { self.open_at(&path?).await });
-        let (errno, newest) = match opened.await {
+        let opened = opened.await;
+        let is_free = opened.as_ref().is_err_and(|it| it.is(Reason::NoSuchEntry));
+        let (errno, newest) = match opened {
             Ok(newest) if newest.stat.id == id => {
                 if self.inodes.inode_of(id) == inode {
                     return Ok(newest);
@@ -138,9 +142,37 @@ impl Files {
         };
         if errno == Errno::ESTALE {
             let found = newest.map(|newest| (newest.stat.clone(), Some(newest)));
-            self.retry(caller, inode, place, found);
+            self.retry(caller, inode, place.clone(), found);
+            if is_free && let Some(place) = place {
+                self.retries.note_free(caller.pid, place);
+            }
         }
         Err(errno)
+    }
+
+    /// Returns what a lookup must find, if it is the one between two attempts of the caller's open.
+    pub async fn retried(
+        &self,
+        caller: &Caller,
+        parent: FileId,
+        name: &Name,
+    ) -> Option<Result<Stat>> {
+        let place = (parent, name);
+        if !self.retries.was_free(caller.pid, self.clock(), place) {
+            return self.retries.peek(caller.pid, self.clock(), place).map(Ok);
+        }
+        let path = self.inodes.path(parent).ok()?.join(name).ok()?;
+        let opened = Box::pin(self.newest(self.open_at(&path))).await;
+        // The response does not say whether another directory has taken the path.
+        let is_in_parent = Box::pin(self.inodes.fetch(parent)).await.is_ok()
+            && self.inodes.path(parent).ok() == path.parent();
+        let found = match &opened {
+            _ if !is_in_parent => None,
+            Ok(newest) => Some(Ok(newest.stat.clone())),
+            Err(error) => error.is(Reason::NoSuchEntry).then_some(Err(Errno::ENOENT)),
+        };
+        self.retries.note_lookup(caller.pid, opened.ok());
+        found
     }
 
     /// Prepares the second attempt of an open, and returns the error that makes the kernel start it.
@@ -252,7 +284,16 @@ impl Files {
             self.change(&file, &mut content, ContentChange::Replace)
                 .await?;
         }
+        if access == libc::O_RDWR {
+            content.handle.allow_mappings();
+        }
+        // `cp`, `tar` and the like expect no other writer, and must not wait at each write.
+        let is_alone = truncates || file.view.lock().creator == Some(caller.pid);
         let opened_at = content.handle.etag().filter(|_| !content.handle.is_dirty());
+        // A mapping may have filled a hole, which `SEEK_DATA` would skip. The kernel writes such pages
+        // back when the open drops them.
+        let may_hide_data =
+            content.handle.hole_bytes() > 0 && file.view.lock().cached_descriptors > 0;
         let epoch = {
             let mut view = file.view.lock();
             let is_fresh = view.is_new && view.descriptors == 0;
@@ -278,8 +319,10 @@ impl Files {
             // recorded version can become current again.
             self.cached_pages.remove(&file.inode);
         }
-        reply.set(FopenFlags::FOPEN_KEEP_CACHE, has_pages);
+        reply.set(FopenFlags::FOPEN_KEEP_CACHE, has_pages && !may_hide_data);
         let handle = self.add_descriptor(Descriptor {
+            place: self.inodes.place(file.id.get()),
+            writes_through: self.inodes.options.strict && !is_alone,
             file,
             can_write,
             is_uncached,

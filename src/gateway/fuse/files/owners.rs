@@ -11,8 +11,8 @@ use super::ranges::{Locked, Owner, Ranges};
 
 /// The locks that this mount holds on one file, shared by all its node ids.
 ///
-/// The cluster decides who gets a range, and `ranges` records it afterwards. Once this mount has
-/// unlinked the file, only local processes can reach it, and `ranges` decides alone.
+/// The cluster decides who gets a range, and `ranges` records it afterwards. Once the file is removed,
+/// `ranges` decides alone.
 #[derive(Default)]
 pub(super) struct Owners {
     state: Mutex<State>,
@@ -125,6 +125,13 @@ impl Owners {
         let writes = |owner| (state.ranges.of(owner)).any(|it| it.mode == RangeMode::Exclusive);
         let writers = state.leases.iter().filter(|(owner, _)| writes(**owner));
         writers.filter_map(|(_, it)| it.locks.token()).collect()
+    }
+
+    /// Returns the leases that may be reclaimed.
+    pub(super) fn expired(&self) -> Vec<Arc<RangeLocks>> {
+        let state = self.state.lock();
+        let leases = state.leases.values().map(|lease| &lease.locks);
+        leases.filter(|it| it.is_expired()).cloned().collect()
     }
 
     /// Returns whether an owner believes that it holds a lock whose lease has ended.

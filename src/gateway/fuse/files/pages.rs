@@ -39,7 +39,11 @@ impl Files {
         let notifier = &self.inodes.notifier;
         let tail = last.unwrap_or_default();
         notifier.invalidate_pages(file.inode, end, tail).await?;
+        let mut content = file.content.lock().await;
         let mut view = file.view.lock();
+        if view.moves == moves {
+            content.handle.note_fresh_pages(0..u64::MAX);
+        }
         view.invalidated_moves = moves;
         view.has_grown &= view.moves != moves;
         view.is_kernel_behind &= view.moves != moves;

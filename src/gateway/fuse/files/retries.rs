@@ -1,7 +1,8 @@
 //! Remembers the opens that were answered with ESTALE.
 //!
 //! The kernel then looks the path up again and repeats the open, but only once. The file may be
-//! replaced again in between, so the second attempt gets the version that the first has found.
+//! replaced again in between, so the second attempt gets the version that the first has found. If
+//! the name was free, it gets the version that the lookup has found.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -39,6 +40,8 @@ pub(super) enum Attempt {
     First,
     /// The second, of the file that the first has found. See [`FirstAttempt::newest`].
     Found(Option<Box<Newest>>),
+    /// The second, of a file that has taken the free name; or the first of a later system call.
+    LookedUp(Box<Newest>),
     /// The second, of the same inode, whose name is gone. So it came through `/proc/PID/fd`, or by
     /// the file's new name.
     ById,
@@ -50,6 +53,9 @@ struct Retry {
     at: Duration,
     inode: u64,
     found: Option<FirstAttempt>,
+    /// The name, if the first attempt has found it free.
+    free: Option<(FileId, Name)>,
+    looked_up: Option<Box<Newest>>,
 }
 
 /// The expected retries, by thread id.
@@ -66,7 +72,38 @@ impl Retries {
     ) {
         // The kernel gives 0 for all threads outside the mount's pid namespace.
         if thread != 0 {
-            self.0.lock().insert(thread, Retry { at, inode, found });
+            self.0.lock().insert(
+                thread,
+                Retry {
+                    at,
+                    inode,
+                    found,
+                    free: None,
+                    looked_up: None,
+                },
+            );
+        }
+    }
+
+    /// Records that the thread's first attempt has found its name free.
+    pub(super) fn note_free(&self, thread: u32, place: (FileId, Name)) {
+        if let Some(retry) = self.0.lock().get_mut(&thread) {
+            retry.free = Some(place);
+        }
+    }
+
+    /// Returns whether the thread's first attempt has found this name free.
+    pub(super) fn was_free(&self, thread: u32, now: Duration, place: (FileId, &Name)) -> bool {
+        let retries = self.0.lock();
+        let retry = retries.get(&thread).filter(|it| now < it.at + FOUND_FOR);
+        let free = retry.and_then(|retry| retry.free.as_ref());
+        free.is_some_and(|(dir, name)| (*dir, name) == place)
+    }
+
+    /// Records what the thread's latest lookup has found under the name that was free.
+    pub(super) fn note_lookup(&self, thread: u32, newest: Option<Newest>) {
+        if let Some(retry) = self.0.lock().get_mut(&thread) {
+            retry.looked_up = newest.map(Box::new);
         }
     }
 
@@ -82,6 +119,12 @@ impl Retries {
         let Some(retry) = self.0.lock().remove(&thread) else {
             return Attempt::First;
         };
+        if let Some(newest) = retry
+            .looked_up
+            .filter(|it| it.stat.id == id && now < retry.at + FOUND_FOR)
+        {
+            return Attempt::LookedUp(newest);
+        }
         match retry.found.filter(|found| found.stat.id == id) {
             None if retry.inode != inode => Attempt::First,
             _ if now >= retry.at + FOUND_FOR => Attempt::Late,

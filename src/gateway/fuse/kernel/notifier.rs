@@ -4,10 +4,11 @@
 //! answer. So it runs on threads of its own, which no other reply needs.
 
 use bytes::Bytes;
+use dfs_client::names;
+use dfs_client::types::Name;
 use dfs_client::{Env, real_env};
 use fuser::{Errno, INodeNo};
 use parking_lot::RwLock;
-use std::ffi::OsStr;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
@@ -103,14 +104,29 @@ impl Notifier {
 
     /// Makes the kernel look up a name again at its next use. Does not wait. Before Linux 6.2 it does
     /// nothing, and the name expires within a second.
-    pub fn expire_entry(&self, parent: u64, name: &OsStr) {
+    pub fn expire_entry(&self, parent: u64, name: &Name) {
         if let Some(attached) = self.0.get() {
             let notifier = self.clone();
-            let name = name.to_owned();
+            let name = names::to_local(name.as_str()).into_owned();
             let expire =
                 move |kernel: &fuser::Notifier| kernel.expire_entry(INodeNo(parent), &name);
             let send = move || _ = notifier.send(parent, expire);
             attached.for_names.spawn.blocking(Box::new(send));
+        }
+    }
+
+    /// Like [`Notifier::expire_entry`] for the name of a file, but waits, and works on all kernels. The
+    /// caller must hold no lock that a request in that directory needs.
+    pub async fn drop_entry(&self, parent: u64, name: &Name) {
+        if let Some(attached) = self.0.get() {
+            let notifier = self.clone();
+            let name = names::to_local(name.as_str()).into_owned();
+            let expire = move |kernel: &fuser::Notifier| {
+                let expired = kernel.expire_entry(INodeNo(parent), &name);
+                expired.or_else(|_| kernel.inval_entry(INodeNo(parent), &name))
+            };
+            let send = move || _ = notifier.send(parent, expire);
+            attached.for_names.run_blocking(send).await;
         }
     }
 
