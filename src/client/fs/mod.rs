@@ -2,7 +2,7 @@
 //!
 //! - `read`, `list`: metadata reads; `boundaries`: reads that span shards
 //! - `snapshot_totals`: the totals of a directory in a snapshot, across shards
-//! - `walk`: walks a tree; `find`: searches one
+//! - `walk`: walks a tree; `find`: searches one; `watch`: reports its changes, in order, from a cursor
 //! - `write`: single changes
 //! - `policy`: sets and copies policies; `quota`: sets and reads quotas
 //! - `remove_tree`, `undelete_tree`: remove and restore a tree entry by entry
@@ -23,4 +23,5 @@ mod remove_tree;
 mod snapshot_totals;
 mod undelete_tree;
 pub(crate) mod walk;
+pub(crate) mod watch;
 pub(crate) mod write;
