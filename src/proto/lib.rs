@@ -76,6 +76,7 @@ pub use admin::{
     AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, RepairInfo,
     RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
 };
+pub use call::kind::CallKind;
 pub use change::data::{Data, Staged};
 pub use change::lease::{
     ByteRange, FileLocation, Held, LeaseInfo, LeaseOp, LeaseTarget, LockScope, LockToken,

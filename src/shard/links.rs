@@ -156,6 +156,22 @@ pub(crate) fn separate(
     Ok(StoredEntry::of(alone))
 }
 
+/// Like [`separate`], for a name that is about to be removed. That name gets the copy, so the others
+/// keep the file's id, versions and advisory locks.
+pub(crate) fn separate_for_removal(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+) -> StepResult<()> {
+    if let Some(file) = entry.file() {
+        let copy = copy_of(batch, file)?.for_names(vec![location.name.clone()]);
+        store(batch, caller, location, copy, &LoggedChange::Attributes)?;
+        after_removal(batch, caller, location, entry)?;
+    }
+    Ok(())
+}
+
 fn all_names(batch: &WriteBatch<'_>, dir: Inode, name: &Name, entry: &Entry) -> Result<Vec<Name>> {
     let mut names = entry.other_names(batch, dir)?;
     names.push(name.clone());

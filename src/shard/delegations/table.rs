@@ -24,6 +24,9 @@ const BACKOFFS_READ_MAX: usize = 256;
 const ABANDONED_AFTER_MS: u64 = 3_600_000;
 /// So much of each recall is not the holder's fault: a round trip, and a commit under load.
 const FREE_DELAY_MS: u64 = 250;
+/// The same for a writer that commits its queue first. It ends within `RETRY_WINDOW_MS`, or a user could
+/// starve a request with one delegation after another.
+const FREE_DRAIN_MS: u64 = 1_750;
 /// A user whose delays add up to more than this gets no delegation for `PENALTY_MS`.
 const DELAY_MS_MAX: u64 = 750;
 const PENALTY_MS: u64 = 600_000;
@@ -72,10 +75,16 @@ pub(super) fn remove(
     batch.delete(row.key());
     batch.delete(fence_key(row.lease.fence));
     note(batch, row, why);
-    // A writer may need long to commit its queue.
-    if row.mode == DelegationMode::Read || why == DelegationEvent::Revoked {
-        charge_delay(batch, row)?;
-    }
+    let has_drained = row.mode == DelegationMode::Write && why == DelegationEvent::Returned;
+    charge_delay(
+        batch,
+        row,
+        if has_drained {
+            FREE_DRAIN_MS
+        } else {
+            FREE_DELAY_MS
+        },
+    )?;
     count(batch, row, -1)
 }
 
@@ -97,15 +106,15 @@ fn count(batch: &mut WriteBatch<'_>, row: &Delegation, change: i32) -> Result<()
     Ok(())
 }
 
-/// Counts the time for which a delegation that ends now has kept others waiting.
-fn charge_delay(batch: &mut WriteBatch<'_>, row: &Delegation) -> Result<()> {
+/// Counts the time for which a delegation that ends now has kept others waiting beyond `free_ms`.
+fn charge_delay(batch: &mut WriteBatch<'_>, row: &Delegation, free_ms: u64) -> Result<()> {
     let Some((recalled, revocable)) = row.recalled.zip(row.revocable_at()) else {
         return Ok(());
     };
     let now = batch.header().time;
     let mut user = user_record(batch, row.lease.user)?;
     let end = now.min(revocable);
-    let delay = end.since(recalled.plus_ms(FREE_DELAY_MS).max(user.counted_until));
+    let delay = end.since(recalled.plus_ms(free_ms).max(user.counted_until));
     if delay == 0 {
         return Ok(());
     }

@@ -70,8 +70,12 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
                 ..*caller
             };
             posix::check(batch, &caller, op, options, None)?;
+            let survivor = posix::survivor(batch, &caller, op)?;
             let output = dispatch(batch, &caller, op)?;
-            posix::describe(batch, &caller, op, output)
+            match survivor {
+                Some(effect) => Ok(OpOutput { effect, ..output }),
+                None => posix::describe(batch, &caller, op, output),
+            }
         }
         // It needs its request, so `move_across::run_op` runs it. It cannot be wrapped or prepared.
         Op::Snapshot(_) => reject(Reason::Invalid(Invalid::Snapshot)),

@@ -10,7 +10,7 @@ use crate::state::caller::Caller;
 use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::{DfsPath, FileId, Generation, Precondition};
+use dfs_core::types::{DfsPath, FileId, Generation, Precondition, Replacement};
 use dfs_proto::{Effect, EntryRef, Op, OpOutput, PosixAttrs, PosixOptions, Target};
 
 /// How an operation names an entry.
@@ -49,6 +49,39 @@ pub(crate) fn check(
         }
         _ => Ok(()),
     }
+}
+
+/// Returns the effect to report if `op` will remove or replace one of several names of a file. A mount
+/// stops committing a file that has lost its last name, so it must know for certain.
+pub(crate) fn survivor(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &Op,
+) -> StepResult<Option<Effect>> {
+    let path = match op {
+        _ if !batch.header().has_links() => return Ok(None),
+        Op::Remove { path, .. } => path,
+        Op::Rename {
+            to,
+            replace: Replacement::Posix,
+            ..
+        } => to,
+        _ => return Ok(None),
+    };
+    let entry = match look_up(batch, caller, Address::Path(path)) {
+        Ok(found) => found.entry.filter(Entry::is_linked),
+        // The operation itself reports it.
+        Err(OpError::Rejected(_)) => None,
+        Err(corrupt) => return Err(corrupt),
+    };
+    let file = entry.as_ref().and_then(Entry::file);
+    Ok(file.map(|file| {
+        Effect::Attrs(PosixAttrs::new(
+            &file.attrs,
+            file.size,
+            Generation::default(),
+        ))
+    }))
 }
 
 /// Returns the output of `op`, which has just succeeded, with what a mount would otherwise have to

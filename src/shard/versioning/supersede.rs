@@ -1,5 +1,6 @@
 //! Pure: adds a version or a delete marker to a name, and drops the versions that this replaces.
 
+use crate::links;
 use crate::schema::links::clear_links;
 use crate::schema::records::OldVersion;
 use crate::schema::reject::{StepResult, reject};
@@ -7,7 +8,7 @@ use crate::state::caller::Caller;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, versions};
-use crate::versioning::chain::VersionChain;
+use crate::versioning::chain::{ChainRow, VersionChain};
 use crate::versioning::{markers, object_lock, tree};
 use dfs_core::error::{Result, VersioningReason};
 use dfs_core::limits::HISTORY_VERSIONS_MAX;
@@ -136,7 +137,14 @@ pub(crate) fn add_marker(
     location: &EntryLocation,
     is_null: bool,
 ) -> StepResult<ETag> {
-    let (row, previous) = VersionChain::find_separated(batch, caller, location)?.unzip();
+    let mut found = VersionChain::find(batch, location)?;
+    if let Some((ChainRow::Entry(stored), _)) = &found
+        && stored.entry.is_linked()
+    {
+        links::separate_for_removal(batch, caller, location, &stored.entry)?;
+        found = VersionChain::find(batch, location)?;
+    }
+    let (row, previous) = found.unzip();
     let (inode, version, attrs) = match &previous {
         Some(VersionChain { inode, latest, .. }) => {
             let attrs = Attrs {

@@ -65,7 +65,14 @@ impl Meta {
             .execute_delegation_step(&shard, step)
             .await?
         {
-            Ok(TxnOutput::Delegation(response)) => Ok(response),
+            Ok(TxnOutput::Delegation(mut response)) => {
+                // The grant has checked only this user's quota, so the holder must queue no change that
+                // counts against another's.
+                if let DelegationResponse::Granted(grant) = &mut response {
+                    grant.is_admin &= !self.cluster.has_user_quotas();
+                }
+                Ok(response)
+            }
             Ok(_) => Err(Error::failed(
                 "unexpected result of a request for a delegation",
             )),
