@@ -95,6 +95,12 @@ impl Client {
         }
     }
 
+    /// Returns how many requests of each kind this client and its clones have made. Sending the same
+    /// request again does not count, and neither does connecting.
+    pub fn request_counts(&self) -> Vec<(&'static str, u64)> {
+        self.rpc.request_counts()
+    }
+
     /// Returns the API for the namespace: attributes, listings, changes and watches.
     pub fn fs(&self) -> Fs<'_> {
         Fs {

@@ -1,6 +1,7 @@
 //! Pure: classifies errors for retries, and converts them into the errors that callers see.
 
 use dfs_core::error::{Code, Error, Reason, Result, VersioningReason};
+use dfs_core::types::{DfsPath, GroupId};
 
 /// Returns true for failures that a retry may resolve.
 pub(crate) fn is_transient(error: &Error) -> bool {
@@ -68,4 +69,59 @@ pub(crate) fn markers_in_the_way() -> Error {
         "a directory with delete markers has the name of this file",
     )
     .hint("rename the directory, or erase its history with `dfs rm -r --purge`")
+}
+
+/// Adds the unresponsive shard to an `unavailable` error if there are several shards, since the
+/// others may still work. Keeps the message if it already names a shard, such as a transaction
+/// participant.
+pub(crate) fn name_shard(
+    known: &[(DfsPath, GroupId)],
+    shard: Option<GroupId>,
+    error: Error,
+) -> Error {
+    let route = known.iter().find(|(_, one)| Some(*one) == shard);
+    let is_named = matches!(
+        error.reason,
+        Some(Reason::ShardUnreachable { .. } | Reason::NoQuorum { .. })
+    );
+    match route {
+        Some((at, shard)) if known.len() > 1 && error.code == Code::Unavailable => {
+            let message = if is_named {
+                error.message.clone()
+            } else {
+                format!("shard {shard} ({at}) is not responding: {}", error.message)
+            };
+            Error { message, ..error }.hint("run `dfs status` for details")
+        }
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unresponsive_shard_is_named_if_there_are_several() {
+        let at = |path, shard| (DfsPath::parse(path).unwrap(), GroupId(shard));
+        let known = [at("/a", 4), at("/", 1)];
+        let message = |known: &[_], shard, error| name_shard(known, shard, error).message;
+        let unresponsive = || Error::unavailable("no answer");
+        assert_eq!(
+            message(&known, Some(GroupId(4)), unresponsive()),
+            "shard 4 (/a) is not responding: no answer"
+        );
+        assert_eq!(message(&known, None, unresponsive()), "no answer");
+        let of_another = Reason::ShardUnreachable { shard: GroupId(4) }.into();
+        assert_eq!(
+            message(&known, Some(GroupId(1)), of_another),
+            "shard 4 cannot be reached"
+        );
+        assert_eq!(
+            message(&known[1..], Some(GroupId(1)), unresponsive()),
+            "no answer"
+        );
+        let rejected = Error::not_found("no such file");
+        assert_eq!(message(&known, Some(GroupId(4)), rejected), "no such file");
+    }
 }

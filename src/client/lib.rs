@@ -107,11 +107,11 @@
 //! | `snapshot/` | [`Snapshots`]: creates, lists and uses the snapshots of directories |
 //! | `object/` | the tree as an object store, for gateways: [`Objects::put`], [`Object`] |
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
+//! | `delegation/` | the cache of a mount under leases on subtrees, and its write-behind queue |
 //! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
 //! | `snapshot/diff/` | compares two remote trees: [`Snapshots::diff`], [`Snapshots::clone_to`], [`Snapshots::rollback`], [`Snapshots::mirror`] |
 //! | `sync/` | [`Files::sync`]: compares two trees, and copies only what differs |
 //! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
-//! | `watch/` | [`Fs::watch`]: the changes of a tree, in order, from a cursor |
 //! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
 //! | `version/`, `local/` | an open, pinned file version; safe writes below a local directory |
 //! | `client` | the `Client` type and the types of its parts |
@@ -129,6 +129,7 @@
 pub mod admin;
 mod client;
 mod conn;
+mod delegation;
 mod download;
 mod error;
 mod fs;
@@ -149,13 +150,15 @@ mod tests;
 mod transfer;
 mod upload;
 mod version;
-mod watch;
 
 pub use admin::rewrite::{RewriteOptions, RewriteReport};
 pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots, Versions};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
+#[doc(hidden)]
+pub use delegation::{DelegationOptions, DelegationStats, Delegations, LostChanges, LostFile};
 pub use download::GetOptions;
+pub use download::cache::disk::{DiskCache, DiskCacheStats};
 pub use download::cache::{CacheStats, ChunkCache};
 pub use download::export::{ExportExtent, ExportFile, Exporter};
 pub use error::{lacks_permission, needs_walk};
@@ -164,9 +167,10 @@ pub use fs::find::{FindStep, Search};
 pub use fs::list::Pages;
 pub use fs::posix::Capacity;
 pub use fs::walk::{SortEntries, TreeWalk, WalkEntry, WalkOptions, WalkStep};
+pub use fs::watch::stream::{Watch, WatchOptions};
 pub use handle::{DirtyBuffers, FileHandle, FileSlice, HandleOptions};
 pub use handle::{Follow, Refreshed};
-pub use local::remove_part_files;
+pub use local::{names, remove_part_files};
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
 pub use object::{KeyPage, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
@@ -191,7 +195,6 @@ pub use upload::options::{Overwrite, PutOptions};
 pub use upload::rename::{CopyRename, MovedFile};
 pub use upload::write::put::Input;
 pub use version::history::RetentionEnd;
-pub use watch::stream::{Watch, WatchOptions};
 
 // For `dfs-import`, which retries and paces its requests as this crate does.
 #[doc(hidden)]
@@ -204,9 +207,9 @@ pub use dfs_core::config::cluster::Setting;
 pub use dfs_core::error::{Code, Error, Reason, Result, VersioningReason, WatchEnd};
 pub use dfs_core::{limits, types};
 pub use dfs_env::real::env as real_env;
-#[doc(hidden)]
-pub use dfs_env::real::procfs;
 pub use dfs_env::{Env, ScanThrottle};
+#[doc(hidden)]
+pub use dfs_env::{metrics, real::procfs};
 pub use dfs_identity::{Identity, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::quota::{QuotaInfo, QuotaSubject};

@@ -1,10 +1,17 @@
 //! The cache of verified chunk data. Its unit is the verification group, so a small random read
 //! fetches and keeps 64 KiB rather than a chunk. Chunks never change, so nothing is invalidated.
+//!
+//! It is in memory. Below it can be a cache on a local `disk`, with its `file` and its `format`.
 
+pub(crate) mod disk;
+mod file;
+mod format;
+
+use self::disk::DiskCache;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::GROUP_BYTES;
-use dfs_core::types::{ChunkId, ChunkRange};
+use dfs_core::types::{ChunkHash, ChunkRange};
 use quick_cache::sync::{Cache, GuardResult};
 use quick_cache::{OptionsBuilder, Weighter};
 use std::ops::Range;
@@ -26,8 +33,9 @@ const HOT_SHARE: f64 = 0.5;
 pub struct ChunkCache(Arc<Shared>);
 
 struct Shared {
-    /// The key is a chunk, and the offset of a group in it.
-    groups: Cache<(ChunkId, u32), Bytes, ByLength>,
+    /// The key is the hash of a chunk, and the offset of a group in it.
+    groups: Cache<(ChunkHash, u32), Bytes, ByLength>,
+    disk: Option<DiskCache>,
     hits: AtomicU64,
     misses: AtomicU64,
     fetched_bytes: AtomicU64,
@@ -38,7 +46,7 @@ struct Shared {
 pub struct CacheStats {
     /// Groups of 64 KiB that a read found in the cache, or on their way there.
     pub hits: u64,
-    /// Groups that a read had to fetch. Read-ahead counts as neither.
+    /// Groups that a read did not find in memory. Read-ahead counts as neither.
     pub misses: u64,
     /// Bytes fetched, including read-ahead.
     pub fetched_bytes: u64,
@@ -59,6 +67,11 @@ struct ByLength;
 impl ChunkCache {
     /// Creates a cache that uses at most this much memory. 0: it keeps nothing.
     pub fn new(capacity_bytes: u64) -> ChunkCache {
+        ChunkCache::with_disk(capacity_bytes, None)
+    }
+
+    /// Like [`new`](Self::new), but looks on the disk before it fetches a group, and stores it there.
+    pub fn with_disk(capacity_bytes: u64, disk: Option<DiskCache>) -> ChunkCache {
         let groups = capacity_bytes.div_ceil(GROUP_BYTES).max(1) as usize;
         let options = OptionsBuilder::new()
             .estimated_items_capacity(groups)
@@ -68,6 +81,7 @@ impl ChunkCache {
         let options = options.expect("both capacities are set");
         ChunkCache(Arc::new(Shared {
             groups: Cache::with_options(options, ByLength, Default::default(), Default::default()),
+            disk,
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             fetched_bytes: AtomicU64::new(0),
@@ -86,6 +100,29 @@ impl ChunkCache {
 
     pub(crate) fn capacity_bytes(&self) -> u64 {
         self.0.groups.capacity()
+    }
+
+    /// Adds bytes that are being stored as one chunk.
+    pub(crate) fn insert_chunk(&self, chunk: &[u8]) {
+        let hash = ChunkHash::of(chunk);
+        let offsets = (0..).step_by(GROUP_BYTES as usize);
+        for (group, offset) in chunk.chunks(GROUP_BYTES as usize).zip(offsets) {
+            let group = Bytes::copy_from_slice(group);
+            self.0.groups.insert((hash, offset), group);
+        }
+    }
+
+    /// Frees the memory of the groups of `range` whose last byte is among these bytes of it.
+    pub(crate) fn evict(&self, range: ChunkRange, bytes: Range<u64>) {
+        let end = if bytes.end >= u64::from(range.len) {
+            u64::from(range.len).div_ceil(GROUP_BYTES)
+        } else {
+            bytes.end / GROUP_BYTES
+        };
+        for index in bytes.start / GROUP_BYTES..end {
+            let offset = groups_of(range, index as usize, 1).offset;
+            self.0.groups.remove(&(range.chunk.hash, offset));
+        }
     }
 
     /// Like [`load`](Self::load), but returns only the `wanted` bytes of the range. They start in its
@@ -115,7 +152,7 @@ impl ChunkCache {
     ) -> Result<Vec<Bytes>> {
         let cache = &self.0.groups;
         let count = range.len.div_ceil(GROUP_BYTES as u32) as usize;
-        let key = |index| (range.chunk, groups_of(range, index, 1).offset);
+        let key = |index| (range.chunk.hash, groups_of(range, index, 1).offset);
         let mut groups = vec![None; count];
         let mut missing = Vec::new();
         for (index, group) in groups.iter_mut().enumerate() {
@@ -131,6 +168,16 @@ impl ChunkCache {
             self.0.hits.fetch_add(hits, Ordering::Relaxed);
             self.0.misses.fetch_add(misses, Ordering::Relaxed);
         }
+        if let Some(disk) = self.0.disk.as_ref().filter(|_| !missing.is_empty()) {
+            let wanted = Vec::from_iter(missing.iter().map(|it| groups_of(range, it.0, 1)));
+            let found = disk.get(wanted).await;
+            for ((index, guard), found) in std::mem::take(&mut missing).into_iter().zip(found) {
+                match found {
+                    Some(group) => _ = guard.insert(groups[index].insert(group).clone()),
+                    None => missing.push((index, guard)),
+                }
+            }
+        }
         let fetch = |run: ChunkRange| {
             let fetched_bytes = &self.0.fetched_bytes;
             fetched_bytes.fetch_add(run.len.into(), Ordering::Relaxed);
@@ -145,6 +192,9 @@ impl ChunkCache {
                 // Copy, or one cached group would keep the buffer of the entire run alive.
                 let group = groups[index].insert(Bytes::copy_from_slice(group));
                 let _ = guard.insert(group.clone());
+                if let Some(disk) = &self.0.disk {
+                    disk.insert(groups_of(range, index, 1), group.clone());
+                }
             }
         }
         // Wait only now, holding no guard: the other call may be waiting for one of ours.
@@ -186,7 +236,6 @@ fn groups_of(range: ChunkRange, first: usize, count: usize) -> ChunkRange {
 mod tests {
     use super::*;
     use dfs_core::error::Error;
-    use dfs_core::types::ChunkHash;
     use parking_lot::Mutex;
 
     const GROUP: u32 = GROUP_BYTES as u32;

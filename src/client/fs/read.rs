@@ -115,6 +115,27 @@ impl<'a> Fs<'a> {
         Ok(page)
     }
 
+    /// Like a linearizable [`Fs::list_page`] with attributes, which a delegation may answer. The tags and
+    /// totals of the directories that this client has changed are then of no use.
+    #[doc(hidden)]
+    pub async fn list_cached(
+        self,
+        path: &DfsPath,
+        after: Option<&Name>,
+        limit: u32,
+    ) -> Result<Option<Page>> {
+        if let Some(interceptor) = &self.rpc.interceptor
+            && let Some(page) = interceptor.list(path, after, limit).await?
+        {
+            return Ok(Some(page));
+        }
+        let options = ListOptions {
+            attrs: true,
+            ..ListOptions::default()
+        };
+        self.list_page(path, after, limit, None, &options).await
+    }
+
     /// Returns the versions and delete markers of a name, from the latest back. Fails like
     /// [`Fs::stat`], and with `conflict` for a directory.
     pub async fn versions(self, path: &DfsPath, level: ReadLevel) -> Result<Vec<FileInfo>> {

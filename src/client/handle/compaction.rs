@@ -28,7 +28,7 @@ const MOVED_RUNS_MAX: usize = BATCH_ITEMS_MAX / 2;
 const LISTED_EXTENTS_MAX: usize = 4_096;
 /// A smaller chunk is one run of a commit. A larger one may be a spilled buffer, whose groups can be
 /// anywhere in the file.
-const SCATTERED_CHUNK_BYTES_MIN: u64 = MIB;
+const SPILLED_CHUNK_BYTES_MIN: u64 = MIB;
 /// Chunks that wait for later commits, at 64 bytes each.
 const CANDIDATES_MAX: usize = 4_096;
 
@@ -77,7 +77,7 @@ impl Candidates {
             let near = list(base, candidate.span.clone(), LISTED_EXTENTS_MAX).await?;
             listed += near.len();
             let mut rest = changes.rest_to_move(&candidate, &near);
-            if rest.is_some() && is_short && u64::from(candidate.len) >= SCATTERED_CHUNK_BYTES_MIN {
+            if rest.is_some() && is_short && u64::from(candidate.len) >= SPILLED_CHUNK_BYTES_MIN {
                 let all = match &all {
                     Some(all) => all,
                     None => &*all.insert(list(base, 0..u64::MAX, LISTED_EXTENTS_MAX).await?),

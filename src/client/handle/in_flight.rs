@@ -4,18 +4,14 @@
 use crate::client::Client;
 use crate::handle::place::Place;
 use crate::handle::source::Holder;
-use crate::rpc::change::ChangeRequest;
+use crate::rpc::change::{ChangeRequest, OUTCOME_WAIT};
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::SESSION_HORIZON_MS;
 use dfs_core::types::Ack;
 use dfs_proto::{AttrChanges, OpOutput};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How much longer than the client's timeout a request that may have been executed is repeated. Its
-/// session may be half the horizon old already, and the shard must still have its reply.
-const OUTCOME_WAIT: Duration = Duration::from_millis(SESSION_HORIZON_MS / 3);
 /// The caller waits this much longer than the client's timeout, at which a request that was
 /// certainly not executed says so.
 const GRACE: Duration = Duration::from_secs(1);

@@ -213,15 +213,15 @@ impl FileHandle {
         Ok(true)
     }
 
-    /// Returns whether another writer has saved the handle's content or, if the handle replaces the
-    /// file, its first bytes. The workers of a job do that.
+    /// Returns whether another writer has saved the handle's content or its first bytes, as the workers of
+    /// a job do. Unless the handle replaces the file, that writer must not have shortened it.
     async fn starts_with(&self, newest: &Content) -> Result<bool> {
         let content = &self.content;
         let may_match = if content.is_replaced() {
             newest.size() <= content.size()
         } else {
             // Two equal appends are two records.
-            newest.size() == content.size()
+            (content.base_size().min(content.size())..=content.size()).contains(&newest.size())
                 && content.overwritten_ranges() == content.dirty_ranges()
         };
         if !may_match || !content.is_changed() || self.is_in_doubt {

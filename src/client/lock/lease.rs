@@ -87,7 +87,11 @@ impl Lease {
     pub(super) fn remaining(&self) -> Result<Duration> {
         let mut left = Ok(Duration::ZERO);
         self.state.send_if_modified(|state| {
-            let time = remaining(state.grant.sent_at, self.ttl, lease_clock(self.client.env()));
+            let time = remaining(
+                state.grant.sent_at,
+                self.ttl,
+                lease_clock(self.client.env()),
+            );
             let has_just_ended = time.is_zero() && state.lost.is_none();
             if has_just_ended {
                 let why = state.failure.as_ref().map(|error| &error.message);

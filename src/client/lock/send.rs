@@ -1,7 +1,8 @@
 //! Sends one lease operation or query. Follows the file of an advisory lock through renames.
 
-use crate::client::{Client, Locks};
+use crate::client::Locks;
 use crate::rpc::call::Destination;
+use crate::state::lease_time::lease_clock;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, WallTime};
 use dfs_proto::call::{ClientCall, client as call};
@@ -27,13 +28,6 @@ pub(super) struct Grant {
     pub sent_at_wall: WallTime,
 }
 
-/// Returns the time by which a holder counts its lease. It includes suspensions of the host, during
-/// which the shard's time goes on.
-pub(super) fn lease_clock(client: &Client) -> Duration {
-    let clock = &client.env().clock;
-    clock.now() + clock.suspended()
-}
-
 /// Returns a duration in the unit of the protocol.
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
@@ -43,7 +37,7 @@ impl<'a> Locks<'a> {
     /// Executes an operation. Returns the lease that the caller holds afterwards, if any.
     pub(super) fn send_lease_op(self, op: LeaseOp) -> BoxFuture<'a, Result<Option<Grant>>> {
         Box::pin(async move {
-            let sent_at = lease_clock(self.client);
+            let sent_at = lease_clock(self.client.env());
             let sent_at_wall = self.client.env().clock.wall();
             // The operation names its own lease, and must not fail because another one is lost.
             let client = self.client.with_lock_tokens([]);

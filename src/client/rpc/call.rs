@@ -4,12 +4,12 @@
 use crate::conn::connection::NodeConnection;
 use crate::conn::first_reads::SentRead;
 use crate::conn::retry::{Backoff, READ_ATTEMPT_TIMEOUT, Retry};
-use crate::error::{is_transient, user_error};
+use crate::error::{is_transient, name_shard, user_error};
 use crate::rpc::component::{RequestFrame, Rpc};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel, RouteKey};
+use dfs_core::types::{GroupId, NodeId, ReadLevel, RouteKey};
 use dfs_proto::call::ClientCall;
 use dfs_proto::{ClientRequest, ClientResponse};
 use futures::future::BoxFuture;
@@ -87,6 +87,10 @@ impl Rpc {
         attempt_timeout: Duration,
     ) -> BoxFuture<'a, Result<ClientResponse>> {
         Box::pin(async move {
+            if let Some(interceptor) = &self.interceptor {
+                let rpc = self.as_holder(interceptor.before_read(&request).await?);
+                return rpc.read(to, request, attempt_timeout).await;
+            }
             // A read has no effect, so its outcome is never unknown.
             let result = self.call_idempotent(to, &request, attempt_timeout).await;
             result.map_err(Error::without_effect)
@@ -475,55 +479,4 @@ pub(crate) fn with_previous_error(last_error: Option<&str>, mut error: Error) ->
         error.message = format!("{last_error}; then {}", error.message);
     }
     error
-}
-
-/// Adds the unresponsive shard to an `unavailable` error if there are several shards, since the
-/// others may still work. Keeps the message if it already names a shard, such as a transaction
-/// participant.
-fn name_shard(known: &[(DfsPath, GroupId)], shard: Option<GroupId>, error: Error) -> Error {
-    let route = known.iter().find(|(_, one)| Some(*one) == shard);
-    let is_named = matches!(
-        error.reason,
-        Some(Reason::ShardUnreachable { .. } | Reason::NoQuorum { .. })
-    );
-    match route {
-        Some((at, shard)) if known.len() > 1 && error.code == Code::Unavailable => {
-            let message = if is_named {
-                error.message.clone()
-            } else {
-                format!("shard {shard} ({at}) is not responding: {}", error.message)
-            };
-            Error { message, ..error }.hint("run `dfs status` for details")
-        }
-        _ => error,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unresponsive_shard_is_named_if_there_are_several() {
-        let at = |path, shard| (DfsPath::parse(path).unwrap(), GroupId(shard));
-        let known = [at("/a", 4), at("/", 1)];
-        let message = |known: &[_], shard, error| name_shard(known, shard, error).message;
-        let unresponsive = || Error::unavailable("no answer");
-        assert_eq!(
-            message(&known, Some(GroupId(4)), unresponsive()),
-            "shard 4 (/a) is not responding: no answer"
-        );
-        assert_eq!(message(&known, None, unresponsive()), "no answer");
-        let of_another = Reason::ShardUnreachable { shard: GroupId(4) }.into();
-        assert_eq!(
-            message(&known, Some(GroupId(1)), of_another),
-            "shard 4 cannot be reached"
-        );
-        assert_eq!(
-            message(&known[1..], Some(GroupId(1)), unresponsive()),
-            "no answer"
-        );
-        let rejected = Error::not_found("no such file");
-        assert_eq!(message(&known, Some(GroupId(4)), rejected), "no such file");
-    }
 }

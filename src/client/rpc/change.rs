@@ -5,11 +5,17 @@ use crate::options::OpIds;
 use crate::state::opid::OpId;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::SESSION_HORIZON_MS;
 use dfs_core::types::{Ack, DfsPath};
+use dfs_proto::delegation::QueuedBatch;
 use dfs_proto::{Mutation, Op, OpOutput, OpResult, Proof, WriteTicket};
 use serde::Serialize;
 use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3Default;
+
+/// How much longer than the client's timeout a request that may have been executed is repeated. Its
+/// session may be half the horizon old already, and the shard must still have its reply.
+pub(crate) const OUTCOME_WAIT: Duration = Duration::from_millis(SESSION_HORIZON_MS / 3);
 
 /// The operations of one request, and how to send them. Set what differs from the default:
 /// `ChangeRequest { proofs, ack, ..ChangeRequest::new(ops).under(ids, step) }`.
@@ -36,6 +42,8 @@ pub(crate) struct ChangeRequest {
     pub(crate) outcome_wait: Duration,
     /// A policy may get a redundancy that survives fewer failures than the cluster.
     pub(crate) allows_lower_tolerance: bool,
+    /// Present if the operations were queued under a write delegation.
+    pub(crate) queued: Option<QueuedBatch>,
 }
 
 impl ChangeRequest {

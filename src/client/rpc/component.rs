@@ -3,6 +3,7 @@
 use crate::conn::pool::ConnectionPool;
 use crate::conn::retry::{Backoff, Retry};
 use crate::options::in_flight::InFlightChanges;
+use crate::rpc::change::{ChangeRequest, ChangeResponse};
 use crate::state::batcher::Batcher;
 use crate::state::locations::ChunkLocations;
 use crate::state::sessions::Sessions;
@@ -10,14 +11,19 @@ use crate::state::watermarks::ReadWatermarks;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, FileVersion, NodeId};
+use dfs_core::types::{DfsPath, FileVersion, GroupId, Name, NodeId};
 use dfs_env::Env;
+use dfs_proto::CallKind;
+use dfs_proto::delegation::HolderId;
 use dfs_proto::{
     CallerInfo, ClientRequest, ClientResponse, EntryInfo, HelloResponse, LockToken, Op, OpOutput,
-    Resolved,
+    Page, Resolved,
 };
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -36,6 +42,48 @@ pub(crate) struct Rpc {
     lock_tokens: Option<Arc<[LockToken]>>,
     /// Opens the user's own files whatever their mode.
     pub(super) overrides_as_owner: bool,
+    /// Sees its requests first.
+    pub(crate) interceptor: Option<Arc<dyn Interceptor>>,
+    /// The holder whose delegations its requests do not recall.
+    pub(super) holder: Option<HolderId>,
+}
+
+/// The result of a request that an [`Interceptor`] has served; `None`: the caller must send it.
+pub(crate) type Intercepted<'a, T> = BoxFuture<'a, Result<Option<T>>>;
+
+/// What `delegation` puts between a client's API and its requests. All these are linearizable.
+pub(crate) trait Interceptor: Any + Send + Sync {
+    fn stat<'a>(&'a self, paths: &'a [DfsPath]) -> Intercepted<'a, Vec<Result<EntryInfo>>>;
+
+    fn list<'a>(
+        &'a self,
+        dir: &'a DfsPath,
+        after: Option<&'a Name>,
+        limit: u32,
+    ) -> Intercepted<'a, Page>;
+
+    fn resolve<'a>(
+        &'a self,
+        path: &'a DfsPath,
+        version: Option<FileVersion>,
+    ) -> Intercepted<'a, Resolved>;
+
+    /// May accept an operation without committing it yet.
+    fn queue<'a>(&'a self, op: &'a Op) -> Intercepted<'a, OpOutput>;
+
+    /// Precedes any other read, and returns the holder that it must name.
+    fn before_read<'a>(
+        &'a self,
+        request: &'a ClientRequest,
+    ) -> BoxFuture<'a, Result<Option<HolderId>>>;
+
+    /// Sends any other change of `rpc`.
+    fn change<'a>(
+        &'a self,
+        rpc: &'a Rpc,
+        shard: GroupId,
+        change: &'a ChangeRequest,
+    ) -> BoxFuture<'a, Result<ChangeResponse>>;
 }
 
 /// The state that all clones of an [`Rpc`] share.
@@ -59,9 +107,12 @@ pub(super) struct RpcState {
     /// When a chunk, or a request with small files, was last transferred successfully; `None`:
     /// never.
     pub(super) last_transfer: Mutex<Option<Instant>>,
+    /// The requests that were encoded, by [`CallKind`].
+    requests: [AtomicU64; CallKind::NAMES.len()],
 }
 
 /// The access key that a client acts for.
+#[derive(Clone)]
 struct ActingKey {
     id: String,
     prefix: Option<DfsPath>,
@@ -133,12 +184,37 @@ impl Rpc {
             opens: Batcher::default(),
             mutations: Batcher::pipelined(MUTATION_REQUESTS_MAX),
             last_transfer: Mutex::default(),
+            requests: Default::default(),
         };
         Rpc {
             state: Arc::new(state),
             lock_tokens: None,
             overrides_as_owner: false,
+            interceptor: None,
+            holder: None,
         }
+    }
+
+    /// Returns a clone whose requests bypass the interceptor, and name this holder. It must not make
+    /// calls that share a request, which is sent with the `Rpc` of its first caller.
+    pub(crate) fn as_holder(&self, holder: Option<HolderId>) -> Rpc {
+        Rpc {
+            interceptor: None,
+            holder,
+            ..self.clone()
+        }
+    }
+
+    /// Returns an `Rpc` of the same user that shares only the connections.
+    pub(crate) fn separate(&self) -> Rpc {
+        let key = self.state.key.clone();
+        Rpc::new(
+            self.env().clone(),
+            self.pool().clone(),
+            self.timeout(),
+            InFlightChanges::default(),
+            key,
+        )
     }
 
     /// Returns the `Rpc` of an access key. Keys share only the connections, which hold no user's
@@ -199,8 +275,24 @@ impl Rpc {
         prefix.is_none_or(|prefix| path.is_at_or_below(prefix))
     }
 
-    /// Encodes a request for a connection or a bulk stream.
+    pub(crate) fn request_counts(&self) -> Vec<(&'static str, u64)> {
+        let counts = self.state.requests.iter();
+        let counts = counts.map(|count| count.load(Ordering::Relaxed));
+        CallKind::NAMES.into_iter().zip(counts).collect()
+    }
+
+    /// Encodes a request for a connection or a bulk stream, and counts it.
     pub(crate) fn encode_request(&self, request: &ClientRequest) -> RequestFrame {
+        self.state.requests[CallKind::of(request) as usize].fetch_add(1, Ordering::Relaxed);
+        // A change names its holder itself, because the log must have it.
+        let holder = self
+            .holder
+            .filter(|_| !matches!(request, ClientRequest::Mutate { .. }));
+        let wrapped = holder.map(|holder| ClientRequest::ForHolder {
+            holder,
+            request: codec::encode_exact(request),
+        });
+        let request = wrapped.as_ref().unwrap_or(request);
         RequestFrame(match &self.state.key {
             Some(key) => request.encode_for_key(&key.id),
             None => codec::encode_exact(request),

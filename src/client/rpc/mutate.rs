@@ -17,6 +17,7 @@ use dfs_core::types::{
     ShardTime, Uid,
 };
 use dfs_proto::call::client as call;
+use dfs_proto::delegation::HolderId;
 use dfs_proto::{
     AllowLowerTolerance, ClientRequest, ClientResponse, LockToken, LockTokens, Mutation, Op,
     OpResult, WriteTicket, is_rejected,
@@ -78,6 +79,9 @@ impl Rpc {
         change: &ChangeRequest,
     ) -> Result<ChangeResponse> {
         change.ensure_op_count()?;
+        if let Some(interceptor) = &self.interceptor {
+            return interceptor.change(self, shard, change).await;
+        }
         let is_routed_here = || self.route_ops(change, &[0])[0] == shard;
         let is_guess = self.pool().has_partial_routes() && is_routed_here();
         let mut sent = match change.ids.text() {
@@ -214,7 +218,7 @@ impl Rpc {
 
     async fn send_with_retries(&self, request: Request<'_>) -> Result<Option<Reply>> {
         let Request { shard, change, .. } = request;
-        let frame = self.encode_request(&to_wire(request, self.lock_tokens()));
+        let frame = self.encode_request(&to_wire(request, self.lock_tokens(), self.holder));
         let transfer_time = Duration::from_secs(frame.bytes().len() as u64 / RATE_BYTES_MIN);
         let mut retry = Retry::within(self.timeout()).with_warning();
         let has_files = has_embedded_files(change);
@@ -371,7 +375,7 @@ fn user_over_quota(error: &Error) -> Option<Uid> {
     }
 }
 
-fn to_wire(request: Request<'_>, tokens: &[LockToken]) -> ClientRequest {
+fn to_wire(request: Request<'_>, tokens: &[LockToken], holder: Option<HolderId>) -> ClientRequest {
     let Request { change, id, .. } = request;
     let mut extensions = Extensions::default();
     if !tokens.is_empty() {
@@ -379,6 +383,12 @@ fn to_wire(request: Request<'_>, tokens: &[LockToken]) -> ClientRequest {
     }
     if change.allows_lower_tolerance {
         extensions.set(&AllowLowerTolerance);
+    }
+    if let Some(holder) = &holder {
+        extensions.set(holder);
+    }
+    if let Some(queued) = &change.queued {
+        extensions.set(queued);
     }
     let mutation = Mutation {
         session: id.session,

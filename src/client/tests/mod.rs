@@ -871,7 +871,8 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
         .unwrap();
     }
     std::fs::write(source.join("a/large"), bytes(9 * CHUNK + 1, 2)).unwrap();
-    let bad_name = source.join(OsStr::from_bytes(b"not UTF-8: \xff"));
+    // Too long once its bytes are escaped.
+    let bad_name = source.join(OsStr::from_bytes(&[0xff; 86]));
     std::fs::write(&bad_name, "").unwrap();
 
     let progress = RecordedProgress::default();

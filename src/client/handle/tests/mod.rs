@@ -1,6 +1,6 @@
 //! Tests of file handles against the in-memory cluster.
 
-mod images;
+mod overwrites;
 mod posix;
 
 use crate::admin::rewrite::RewriteOptions;

@@ -1,4 +1,4 @@
-//! Tests of what the random writes and holes of disk images and databases cost, in requests and space.
+//! Tests of what the random writes and holes of virtual disks and databases cost, in requests and space.
 
 use super::{stored, write_to};
 use crate::client::Client;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 const PAGE: u64 = 4_096;
 
 /// The open file `/d/f`, and what it must contain.
-struct Image {
+struct Disk {
     cluster: TestCluster,
     client: Client,
     options: HandleOptions,
@@ -38,8 +38,8 @@ fn noise(len: u64, seed: u64) -> Vec<u8> {
     bytes
 }
 
-impl Image {
-    async fn new(size: u64, chunk_bytes: u64) -> Image {
+impl Disk {
+    async fn new(size: u64, chunk_bytes: u64) -> Disk {
         let cluster = TestCluster::with_chunk_bytes(1, chunk_bytes);
         let client = cluster.client(None).await;
         let model = noise(size, 0);
@@ -53,7 +53,7 @@ impl Image {
         };
         let file = client.files().open(path("/d/f"), &options).await.unwrap();
         cluster.counts();
-        Image {
+        Disk {
             cluster,
             client,
             options,
@@ -110,13 +110,13 @@ impl Image {
 
 #[tokio::test(start_paused = true)]
 async fn a_commit_of_random_writes_is_one_request_and_fetches_no_page_again() {
-    let mut image = Image::new(300 * GROUP_BYTES, GROUP_BYTES).await;
+    let mut disk = Disk::new(300 * GROUP_BYTES, GROUP_BYTES).await;
     let groups = |round: u64| (0..10).map(move |number| 30 * number + 2 * round);
-    image.write(groups(0)).await;
+    disk.write(groups(0)).await;
     for round in 1..4 {
-        image.cluster.counts();
-        image.write(groups(round)).await;
-        let counts = image.cluster.counts();
+        disk.cluster.counts();
+        disk.write(groups(round)).await;
+        let counts = disk.cluster.counts();
         assert_eq!(
             (counts.requests, counts.chunks_put, counts.chunks_got),
             (1, 0, 10)
@@ -126,128 +126,123 @@ async fn a_commit_of_random_writes_is_one_request_and_fetches_no_page_again() {
             (1, None)
         );
     }
-    image.write(groups(3)).await;
-    assert_eq!(image.cluster.counts().chunks_got, 0);
-    image.check().await;
+    disk.write(groups(3)).await;
+    assert_eq!(disk.cluster.counts().chunks_got, 0);
+    disk.check().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_chunk_is_freed_once_it_is_mostly_overwritten() {
-    let mut image = Image::new(2 * MIB, MIB).await;
-    image.write((0..32).step_by(2)).await;
-    assert_eq!(image.check().await, 3 * MIB);
-    image.write([5]).await;
-    assert_eq!(image.check().await, 5 * MIB / 2);
-    image.file = image.open().await;
-    image.write([21]).await;
-    assert_eq!(image.check().await, 2 * MIB);
+    let mut disk = Disk::new(2 * MIB, MIB).await;
+    disk.write((0..32).step_by(2)).await;
+    assert_eq!(disk.check().await, 3 * MIB);
+    disk.write([5]).await;
+    assert_eq!(disk.check().await, 5 * MIB / 2);
+    disk.file = disk.open().await;
+    disk.write([21]).await;
+    assert_eq!(disk.check().await, 2 * MIB);
 }
 
 #[tokio::test(start_paused = true)]
 async fn holes_and_a_truncation_free_their_chunks_and_a_clone_keeps_them() {
-    let mut image = Image::new(2 * MIB, MIB).await;
-    image
-        .open()
-        .await
-        .commit_as(path("/d/clone"))
-        .await
-        .unwrap();
-    image.punch(0, MIB - GROUP_BYTES).await;
-    image.file.truncate(MIB + GROUP_BYTES).await.unwrap();
-    image.model.truncate((MIB + GROUP_BYTES) as usize);
-    image.file.commit().await.unwrap();
-    assert_eq!(image.check().await, 2 * GROUP_BYTES);
-    assert_eq!(image.file.hole_bytes(), MIB - GROUP_BYTES);
-    assert!(stored(&image.client, "/d/clone").await == noise(2 * MIB, 0));
+    let mut disk = Disk::new(2 * MIB, MIB).await;
+    disk.open().await.commit_as(path("/d/clone")).await.unwrap();
+    disk.punch(0, MIB - GROUP_BYTES).await;
+    disk.file.truncate(MIB + GROUP_BYTES).await.unwrap();
+    disk.model.truncate((MIB + GROUP_BYTES) as usize);
+    disk.file.commit().await.unwrap();
+    assert_eq!(disk.check().await, 2 * GROUP_BYTES);
+    assert_eq!(disk.file.hole_bytes(), MIB - GROUP_BYTES);
+    assert!(stored(&disk.client, "/d/clone").await == noise(2 * MIB, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_commit_moves_a_bounded_amount_and_the_next_goes_on() {
-    let mut image = Image::new(260 * MIB / 4, MIB / 4).await;
+    let mut disk = Disk::new(260 * MIB / 4, MIB / 4).await;
     for number in 0..260 {
-        image.punch(number * MIB / 4, 3 * GROUP_BYTES).await;
+        disk.punch(number * MIB / 4, 3 * GROUP_BYTES).await;
     }
-    image.file.commit().await.unwrap();
-    assert_eq!(image.cluster.counts().chunks_got, 256);
-    image.write([3]).await;
-    assert_eq!(image.check().await, 260 * GROUP_BYTES);
+    disk.file.commit().await.unwrap();
+    assert_eq!(disk.cluster.counts().chunks_got, 256);
+    disk.write([3]).await;
+    assert_eq!(disk.check().await, 260 * GROUP_BYTES);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_sequential_overwrite_moves_nothing() {
-    let mut image = Image::new(MIB, MIB).await;
+    let mut disk = Disk::new(MIB, MIB).await;
     for group in 0..16 {
-        image.write([group]).await;
-        let fetched_bytes = image.options.cache.stats().fetched_bytes;
+        disk.write([group]).await;
+        let fetched_bytes = disk.options.cache.stats().fetched_bytes;
         assert_eq!(fetched_bytes, (group + 1) * GROUP_BYTES);
     }
-    assert_eq!(image.check().await, MIB);
+    assert_eq!(disk.check().await, MIB);
 }
 
 #[tokio::test(start_paused = true)]
 async fn moved_bytes_neither_undo_nor_conflict_with_another_writer_s() {
     for is_other_first in [true, false] {
-        let mut image = Image::new(MIB, MIB).await;
-        let mut other = image.open().await;
+        let mut disk = Disk::new(MIB, MIB).await;
+        let mut other = disk.open().await;
         other.write_at(MIB - 9, b"other").await.unwrap();
-        write_to(&mut image.model, MIB - 9, b"other");
-        image.punch(0, 3 * MIB / 4).await;
+        write_to(&mut disk.model, MIB - 9, b"other");
+        disk.punch(0, 3 * MIB / 4).await;
         if is_other_first {
             other.commit().await.unwrap();
         }
-        image.file.commit().await.unwrap();
+        disk.file.commit().await.unwrap();
         other.commit().await.unwrap();
-        assert!(stored(&image.client, "/d/f").await == image.model);
+        assert!(stored(&disk.client, "/d/f").await == disk.model);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_commit_succeeds_although_the_bytes_to_move_are_lost() {
-    let mut image = Image::new(MIB, MIB).await;
-    image.cluster.state().node(1).chunks.clear();
-    image.punch(0, 3 * MIB / 4).await;
-    image.file.commit().await.unwrap();
-    assert_eq!(image.open().await.hole_bytes(), 3 * MIB / 4);
+    let mut disk = Disk::new(MIB, MIB).await;
+    disk.cluster.state().node(1).chunks.clear();
+    disk.punch(0, 3 * MIB / 4).await;
+    disk.file.commit().await.unwrap();
+    assert_eq!(disk.open().await.hole_bytes(), 3 * MIB / 4);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_scan_of_a_large_file_fetches_each_byte_once_and_does_not_fill_the_cache() {
-    let image = Image::new(8 * MIB, MIB).await;
-    for (expected, offset) in image.model.chunks(100_000).zip((0..).step_by(100_000)) {
-        assert!(image.file.read_at(offset, 100_000).await.unwrap() == expected);
+    let disk = Disk::new(8 * MIB, MIB).await;
+    for (expected, offset) in disk.model.chunks(100_000).zip((0..).step_by(100_000)) {
+        assert!(disk.file.read_at(offset, 100_000).await.unwrap() == expected);
         tokio::task::yield_now().await;
     }
-    let stats = image.options.cache.stats();
+    let stats = disk.options.cache.stats();
     assert_eq!(stats.fetched_bytes, 8 * MIB);
     assert!(stats.used_bytes < MIB, "{stats:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_chunk_that_is_resolved_as_inline_is_read_copied_and_replaced() {
-    let mut image = Image::new(3 * GROUP_BYTES, MIB).await;
-    let client = image.client.clone();
+    let mut disk = Disk::new(3 * GROUP_BYTES, MIB).await;
+    let client = disk.client.clone();
     let at = path("/d/f");
     let resolved = client
         .rpc
         .resolve_shared((at.clone(), None), ReadLevel::Linearizable);
     let mut resolved = resolved.await.unwrap();
-    resolved.first.extents = vec![LocatedExtent::Inline(image.model.clone().into())];
+    resolved.first.extents = vec![LocatedExtent::Inline(disk.model.clone().into())];
     resolved.ticket = None;
-    image.file = client
+    disk.file = client
         .files()
-        .open_known(at, resolved.file.clone(), &image.options);
+        .open_known(at, resolved.file.clone(), &disk.options);
     let version = OpenVersion::new(&client, at, resolved).unwrap();
-    let reader = image.options.open_reader(version).await.unwrap();
-    image.file.version.as_ref().unwrap().offer(reader);
-    image.check().await;
+    let reader = disk.options.open_reader(version).await.unwrap();
+    disk.file.version.as_ref().unwrap().offer(reader);
+    disk.check().await;
 
-    let mut copy = client.files().create(path("/d/copy"), &image.options);
-    copy.copy_from(0, image.file.slice(1, MIB)).await.unwrap();
+    let mut copy = client.files().create(path("/d/copy"), &disk.options);
+    copy.copy_from(0, disk.file.slice(1, MIB)).await.unwrap();
     copy.commit().await.unwrap();
-    assert!(stored(&client, "/d/copy").await == image.model[1..]);
+    assert!(stored(&client, "/d/copy").await == disk.model[1..]);
 
-    let generation = image.file.generation();
-    image.write([1]).await;
-    image.check().await;
-    assert_eq!(image.open().await.generation(), generation);
+    let generation = disk.file.generation();
+    disk.write([1]).await;
+    disk.check().await;
+    assert_eq!(disk.open().await.generation(), generation);
 }

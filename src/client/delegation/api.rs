@@ -1,0 +1,161 @@
+//! [`Delegations`], and how a client gets them.
+
+use super::holder::{DelegationOptions, Holder};
+use super::queue::LostChanges;
+use super::state::DelegationStats;
+use crate::client::Client;
+use crate::rpc::change::{ChangeRequest, ChangeResponse};
+use crate::rpc::component::{Intercepted, Interceptor, Rpc};
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{DfsPath, FileVersion, GroupId, Name};
+use dfs_proto::delegation::{DelegationMode, HolderId};
+use dfs_proto::{ClientRequest, EntryInfo, Op, OpOutput, Page, Resolved};
+use futures::future::BoxFuture;
+use std::any::Any;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a client that closes waits for its returns. A delegation that is left behind expires.
+const RETURN_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The API for a client's delegations and its queue. Returned by [`Client::delegations`].
+#[derive(Clone, Copy)]
+pub struct Delegations<'a>(Option<&'a Holder>);
+
+impl Client {
+    /// Returns a client for a mount, which takes delegations of the trees that it is busy in. They save
+    /// the requests of `stat_shared`, `list_cached` and opening a file, and with `write_behind` also
+    /// those of small `Op::Posix` changes. Its file handles must have the option `posix` to write.
+    #[doc(hidden)]
+    pub fn with_delegations(&self, options: DelegationOptions) -> Client {
+        // A call that shared a request with the original client could bypass the holder.
+        let mut client = self.without_delegations();
+        client.rpc.interceptor = Some(Arc::new(Holder::new(&client.rpc, options)));
+        client
+    }
+
+    /// Returns a client on the same connections that has neither this one's cache nor its queue.
+    #[doc(hidden)]
+    pub fn without_delegations(&self) -> Client {
+        let mut client = self.clone();
+        client.rpc = self.rpc.separate();
+        client
+    }
+
+    /// Returns the API for the client's delegations. Without any, its methods do nothing.
+    #[doc(hidden)]
+    pub fn delegations(&self) -> Delegations<'_> {
+        let interceptor = self.rpc.interceptor.as_deref();
+        Delegations(interceptor.and_then(|it| (it as &dyn Any).downcast_ref()))
+    }
+}
+
+impl Delegations<'_> {
+    /// Waits until all changes that have returned so far are durable.
+    ///
+    /// # Errors
+    /// `unavailable` at the client's timeout; the changes stay queued. `failed` if any was ever lost.
+    pub async fn flush(self) -> Result<()> {
+        let Some(holder) = self.0 else {
+            return Ok(());
+        };
+        holder.in_time(holder.drain(|_| true)).await?;
+        holder.ensure_nothing_lost()
+    }
+
+    /// Completes if queued changes are lost. From then on, every change of the client fails.
+    pub async fn lost(self) -> Arc<LostChanges> {
+        match self.0 {
+            Some(holder) => holder.wait_for(|state, _| state.queue.lost.clone()).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Commits the queue, unless `give_up` completes first, and returns all delegations for good.
+    /// Returns the changes that were lost, now or earlier.
+    pub async fn close(self, give_up: impl Future<Output = ()>) -> Option<Arc<LostChanges>> {
+        let holder = self.0?;
+        holder.update(|state, _| {
+            state.is_closed = true;
+            state.leases.end_all();
+        });
+        tokio::select! {
+            biased;
+            () = holder.drain(|_| true) => {}
+            () = give_up => {
+                let cause = Error::unavailable("the cluster did not respond in time");
+                holder.update(|state, _| state.fail_queue(cause.unknown_outcome()));
+            }
+        }
+        let returned = holder
+            .wait_until(|state| state.leases.held.is_empty() && state.leases.requested.is_empty());
+        let _ = tokio::time::timeout(RETURN_WAIT_MAX, returned).await;
+        holder.locked(|state, _| state.queue.lost.clone())
+    }
+
+    /// Returns the present figures.
+    pub fn stats(self) -> DelegationStats {
+        let Some(holder) = self.0 else {
+            return DelegationStats::default();
+        };
+        holder.locked(|state, now| {
+            let held = |mode| {
+                state
+                    .leases
+                    .live_paths(now)
+                    .filter(|it| it.1 == mode)
+                    .count() as u64
+            };
+            DelegationStats {
+                read_held: held(DelegationMode::Read),
+                write_held: held(DelegationMode::Write),
+                queued_changes: state.queue.iter().len() as u64,
+                queued_bytes: state.queue.bytes as u64,
+                ..state.stats
+            }
+        })
+    }
+}
+
+impl Interceptor for Holder {
+    fn stat<'a>(&'a self, paths: &'a [DfsPath]) -> Intercepted<'a, Vec<Result<EntryInfo>>> {
+        Box::pin(self.cached_stat(paths))
+    }
+
+    fn list<'a>(
+        &'a self,
+        dir: &'a DfsPath,
+        after: Option<&'a Name>,
+        limit: u32,
+    ) -> Intercepted<'a, Page> {
+        Box::pin(self.cached_list(dir, after, limit))
+    }
+
+    fn resolve<'a>(
+        &'a self,
+        path: &'a DfsPath,
+        version: Option<FileVersion>,
+    ) -> Intercepted<'a, Resolved> {
+        Box::pin(self.cached_resolve(path, version))
+    }
+
+    fn queue<'a>(&'a self, op: &'a Op) -> Intercepted<'a, OpOutput> {
+        Box::pin(self.try_queue(op))
+    }
+
+    fn before_read<'a>(
+        &'a self,
+        request: &'a ClientRequest,
+    ) -> BoxFuture<'a, Result<Option<HolderId>>> {
+        Box::pin(self.prepare_read(request))
+    }
+
+    fn change<'a>(
+        &'a self,
+        rpc: &'a Rpc,
+        shard: GroupId,
+        change: &'a ChangeRequest,
+    ) -> BoxFuture<'a, Result<ChangeResponse>> {
+        Box::pin(self.send_change(rpc, shard, change))
+    }
+}

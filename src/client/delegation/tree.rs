@@ -1,0 +1,467 @@
+//! Pure: the cached part of the namespace. It does not know which of its entries are current.
+
+use super::footprint::Footprint;
+use bytes::Bytes;
+use dfs_core::codec;
+use dfs_core::limits::{MIB, TICKET_TTL_MS};
+use dfs_core::types::{DfsPath, DirVersion, FileInfo, Kind, Name, Xattrs};
+use dfs_proto::{
+    DirInfo, EntryInfo, ExtentPage, LocatedExtent, Page, ReadTicket, RenewalTicket, Resolved,
+};
+use quick_cache::Weighter;
+use quick_cache::unsync::Cache;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::Duration;
+
+/// Memory of all entries: about 130,000. A full cache is emptied, which costs one request for each
+/// directory that is used again.
+const ENTRY_BYTES_MAX: usize = 64 * MIB as usize;
+/// Memory of inline contents and extents.
+const CONTENT_BYTES_MAX: u64 = 32 * MIB;
+/// Entries of one directory up to which lookups list it, so that a huge one does not fill the cache.
+const LISTED_ENTRIES_MAX: usize = 32_768;
+/// Files that one request resolves for a sequential reader. They have 1 MiB of inline content at most.
+const RESOLVED_FILES_MAX: usize = 64;
+/// For how long cached tickets and proofs are handed out. A reader takes them for new, and uses them
+/// for up to two thirds of their lifetime.
+const TICKET_AGE_MAX: Duration = Duration::from_millis(TICKET_TTL_MS / 6);
+
+/// The version of a directory that the holder has changed. It validates no listing.
+pub(super) const UNVERSIONED: DirVersion = DirVersion(0);
+
+/// The cache.
+pub(super) struct Tree {
+    root: Node,
+    /// An upper bound on the memory of the nodes.
+    bytes: usize,
+    contents: Cache<u64, Content, ByBytes>,
+    last_content: u64,
+}
+
+/// What is known about a path and those below it. The default is nothing.
+#[derive(Default)]
+pub(super) struct Node {
+    /// `None`: unknown. `Some(None)`: the name is free.
+    entry: Option<Option<Box<EntryInfo>>>,
+    /// The key of a file's content, which may have been evicted.
+    content: Option<u64>,
+    children: BTreeMap<Box<str>, Node>,
+    listed: Listed,
+    /// The file in this directory that was opened last.
+    last_opened: Option<Name>,
+}
+
+/// The names of a directory that are free unless they have a node.
+#[derive(Default)]
+enum Listed {
+    #[default]
+    Nothing,
+    /// None, because the directory cannot be listed.
+    Failed,
+    UpTo(Name),
+    All,
+}
+
+/// A [`Resolved`] without its attributes, which change more often.
+#[derive(Default)]
+struct Content {
+    xattrs: Xattrs,
+    first: ExtentPage,
+    ticket: Option<ReadTicket>,
+    renewal: Option<RenewalTicket>,
+    requested_at: Duration,
+}
+
+#[derive(Clone)]
+struct ByBytes;
+
+impl Weighter<u64, Content> for ByBytes {
+    fn weight(&self, _: &u64, content: &Content) -> u64 {
+        let extents = content.first.extents.len() * size_of::<LocatedExtent>();
+        let encoded = codec::encoded_len(&(&content.first, &content.xattrs));
+        (size_of::<Content>() + extents + encoded) as u64
+    }
+}
+
+impl Default for Tree {
+    fn default() -> Tree {
+        Tree {
+            root: Node::default(),
+            bytes: 0,
+            contents: Cache::with_weighter(CONTENT_BYTES_MAX, ByBytes),
+            last_content: 0,
+        }
+    }
+}
+
+impl Tree {
+    // --- reading ---
+
+    /// Returns the entry at a path. `None`: unknown. `Some(None)`: the name is free.
+    pub fn get(&self, path: &DfsPath) -> Option<Option<&EntryInfo>> {
+        let mut node = &self.root;
+        let mut names = names(path);
+        while let Some(name) = names.next() {
+            match node.children.get(name) {
+                Some(child) => node = child,
+                None => return (names.next().is_none() && node.listed.has(name)).then_some(None),
+            }
+        }
+        node.entry.as_ref().map(Option::as_deref)
+    }
+
+    pub fn file(&self, path: &DfsPath) -> Option<&FileInfo> {
+        match self.get(path)?? {
+            EntryInfo::File(file) => Some(file),
+            _ => None,
+        }
+    }
+
+    pub fn dir(&self, path: &DfsPath) -> Option<&DirInfo> {
+        match self.get(path)?? {
+            EntryInfo::Dir(dir) => Some(dir),
+            _ => None,
+        }
+    }
+
+    /// Returns up to `limit` entries that follow a name, and whether there may be more.
+    pub fn list(
+        &self,
+        dir: &DfsPath,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Option<(Vec<(Name, EntryInfo)>, bool)> {
+        let node = self.node(dir)?;
+        let mut entries = Vec::new();
+        for (name, child) in node.children_after(after) {
+            if entries.len() == limit || !node.listed.has(name) {
+                return (!entries.is_empty()).then_some((entries, true));
+            }
+            if let Some(info) = child.entry.as_ref()? {
+                entries.push((Name::parse(name).ok()?, (**info).clone()));
+            }
+        }
+        let more = !matches!(node.listed, Listed::All);
+        (!more || !entries.is_empty()).then_some((entries, more))
+    }
+
+    /// Returns where the listing of `dir` should continue after a lookup of `name` has missed. `None`:
+    /// listing would not help.
+    pub fn next_page(&self, dir: &DfsPath, name: &Name) -> Option<Option<Name>> {
+        let Some(node) = self.node(dir) else {
+            return Some(None);
+        };
+        match &node.listed {
+            Listed::Nothing => Some(None),
+            Listed::UpTo(last) if last < name && node.children.len() < LISTED_ENTRIES_MAX => {
+                Some(Some(last.clone()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the current version of a file with the start of its content.
+    pub fn resolve(&self, path: &DfsPath, now: Duration) -> Option<Resolved> {
+        let content = self.content(self.node(path)?, now)?;
+        let mut file = self.file(path)?.clone();
+        if let Some(renewal) = &content.renewal {
+            file.attrs.extensions.set(renewal);
+        }
+        Some(Resolved {
+            file,
+            xattrs: content.xattrs.clone(),
+            first: content.first.clone(),
+            ticket: content.ticket,
+        })
+    }
+
+    /// Returns the entire content of a file if it is inline.
+    pub fn inline_content(&self, path: &DfsPath) -> Option<Bytes> {
+        let content = self.contents.get(&self.node(path)?.content?)?;
+        match &content.first.extents[..] {
+            _ if content.ticket.is_some() => None,
+            [] => Some(Bytes::new()),
+            [LocatedExtent::Inline(bytes)] => Some(bytes.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns the files to resolve along with `name`: the rest of a small directory from its second
+    /// file on, and the next ones of a large directory that is being read in order.
+    pub fn files_ahead(&self, dir: &DfsPath, name: &Name, now: Duration) -> Vec<DfsPath> {
+        let Some((node, last)) = self
+            .node(dir)
+            .and_then(|it| Some((it, it.last_opened.as_ref()?)))
+        else {
+            return Vec::new();
+        };
+        let is_regular =
+            |node: &Node| matches!(&node.entry, Some(Some(it)) if it.kind() == Kind::File);
+        let files_after = |after| {
+            let near = node.children_after(after).take(RESOLVED_FILES_MAX);
+            near.filter(|(_, child)| is_regular(child))
+        };
+        let is_next = files_after(Some(last))
+            .next()
+            .is_some_and(|(next, _)| next == name.as_str());
+        let start = match node.children.len() {
+            ..=RESOLVED_FILES_MAX if last != name => None,
+            _ if is_next => Some(name),
+            _ => return Vec::new(),
+        };
+        files_after(start)
+            .filter(|(other, child)| *other != name.as_str() && self.content(child, now).is_none())
+            .filter_map(|(other, _)| dir.join(&Name::parse(other).ok()?).ok())
+            .collect()
+    }
+
+    fn content(&self, node: &Node, now: Duration) -> Option<&Content> {
+        let content = self.contents.get(&node.content?)?;
+        (content.ticket.is_none() || now < content.requested_at + TICKET_AGE_MAX).then_some(content)
+    }
+
+    fn node(&self, path: &DfsPath) -> Option<&Node> {
+        names(path).try_fold(&self.root, |node, name| node.children.get(name))
+    }
+
+    // --- storing ---
+
+    /// Stores the entry at a path, or that its name is free. Keeps its content and what is below it.
+    pub fn set(&mut self, path: &DfsPath, info: Option<EntryInfo>) {
+        let is_cacheable = match &info {
+            // It can change through another name.
+            Some(EntryInfo::File(file)) => file.links() == 1,
+            Some(EntryInfo::Bare { .. }) => false,
+            Some(EntryInfo::Dir(_)) | None => true,
+        };
+        self.bytes += info.as_ref().map_or(0, entry_bytes);
+        self.node_mut(path).entry = is_cacheable.then(|| info.map(Box::new));
+    }
+
+    /// Stores the page of `dir` that follows `after`, except what `changes` may have altered.
+    pub fn set_page(
+        &mut self,
+        dir: &DfsPath,
+        after: Option<&Name>,
+        page: &Page,
+        changes: &[Footprint],
+    ) {
+        if changes
+            .iter()
+            .any(|change| dir.is_at_or_below(&change.path))
+        {
+            return;
+        }
+        // These names must not count as free just because the page lacks them.
+        for change in changes {
+            let child = change.path.ancestor(dir.depth() + 1);
+            let child = child.unwrap_or_else(|| change.path.clone());
+            if self.get(&child).is_none() {
+                self.node_mut(&child);
+            }
+        }
+        for (name, info) in &page.entries {
+            let Ok(path) = dir.join(name) else {
+                return;
+            };
+            if !changes.iter().any(|change| change.affects(&path)) {
+                self.set(&path, Some(info.clone()));
+            }
+        }
+        let end = match page.last_name() {
+            _ if !page.more => Listed::All,
+            Some(last) => Listed::UpTo(last.clone()),
+            None => return,
+        };
+        let node = self.node_mut(dir);
+        if changes.is_empty() {
+            node.drop_unlisted(after, &end, page);
+        }
+        let is_adjacent = after.is_none_or(|after| node.listed.has(after.as_str()));
+        if is_adjacent && !matches!(&end, Listed::UpTo(last) if node.listed.has(last.as_str())) {
+            node.listed = end;
+        }
+    }
+
+    /// Records that a directory cannot be listed, so that lookups do not try again.
+    pub fn set_unlistable(&mut self, dir: &DfsPath) {
+        self.node_mut(dir).listed = Listed::Failed;
+    }
+
+    /// Stores a directory without entries.
+    pub fn set_empty_dir(&mut self, path: &DfsPath, dir: DirInfo) {
+        self.set(path, Some(EntryInfo::Dir(dir)));
+        self.node_mut(path).listed = Listed::All;
+    }
+
+    pub fn set_resolved(&mut self, path: &DfsPath, mut resolved: Resolved, requested_at: Duration) {
+        if resolved.file.links() > 1 {
+            return;
+        }
+        let content = Content {
+            xattrs: resolved.xattrs,
+            first: resolved.first,
+            ticket: resolved.ticket,
+            renewal: resolved.file.attrs.extensions.take(),
+            requested_at,
+        };
+        self.set(path, Some(EntryInfo::File(resolved.file)));
+        self.set_content(path, content);
+    }
+
+    /// Stores the content of a file without extended attributes.
+    pub fn set_inline_content(&mut self, path: &DfsPath, bytes: Bytes) {
+        let mut content = Content::default();
+        if !bytes.is_empty() {
+            content.first.extents = vec![LocatedExtent::Inline(bytes)];
+        }
+        self.set_content(path, content);
+    }
+
+    fn set_content(&mut self, path: &DfsPath, content: Content) {
+        self.last_content += 1;
+        self.contents.insert(self.last_content, content);
+        self.node_mut(path).content = Some(self.last_content);
+    }
+
+    pub fn set_last_opened(&mut self, dir: &DfsPath, name: Name) {
+        self.node_mut(dir).last_opened = Some(name);
+    }
+
+    /// Returns the entry at a path for an update, if it is known.
+    pub fn info_mut(&mut self, path: &DfsPath) -> Option<&mut EntryInfo> {
+        self.find_mut(path)?.entry.as_mut()?.as_deref_mut()
+    }
+
+    /// Replaces all that is known at and below a path, and returns it.
+    pub fn replace(&mut self, path: &DfsPath, node: Node) -> Node {
+        std::mem::replace(self.node_mut(path), node)
+    }
+
+    /// Drops all that is known at and below a path.
+    pub fn reset(&mut self, path: &DfsPath) {
+        if self.node(path).is_none() && self.get(path).is_none() {
+            return;
+        }
+        if let Some(key) = self.replace(path, Node::default()).content {
+            self.contents.remove(&key);
+        }
+    }
+
+    /// Records that an entry has lost its name.
+    pub fn remove(&mut self, path: &DfsPath) {
+        self.reset(path);
+        if let Some((parent, name)) = path.parent().zip(path.name())
+            && let Some(parent) = self.find_mut(&parent)
+            && parent.listed.has(name.as_str())
+        {
+            parent.children.remove(name.as_str());
+        } else {
+            self.set(path, None);
+        }
+    }
+
+    /// Drops all that a change may have altered.
+    pub fn invalidate(&mut self, change: &Footprint) {
+        self.reset(&change.path);
+        for dir in ancestors(&change.path).take_while(|dir| change.affects(dir)) {
+            self.forget_entry(&dir);
+        }
+    }
+
+    /// Drops the attributes of a directory, and keeps what is below it.
+    pub fn forget_entry(&mut self, dir: &DfsPath) {
+        if let Some(node) = self.find_mut(dir) {
+            node.entry = None;
+        }
+    }
+
+    /// Empties the cache if it is full. Call it between updates, not within one.
+    pub fn limit_memory(&mut self) {
+        if self.bytes > ENTRY_BYTES_MAX {
+            self.bytes = self.root.bytes();
+            // The margin keeps the walks over all nodes rare.
+            if self.bytes > ENTRY_BYTES_MAX / 8 * 7 {
+                *self = Tree::default();
+            }
+        }
+    }
+
+    fn find_mut(&mut self, path: &DfsPath) -> Option<&mut Node> {
+        names(path).try_fold(&mut self.root, |node, name| node.children.get_mut(name))
+    }
+
+    /// Returns the node of a path. Nothing is known about the nodes that this adds.
+    fn node_mut(&mut self, path: &DfsPath) -> &mut Node {
+        names(path).fold(&mut self.root, |node, name| {
+            node.children.entry(name.into()).or_insert_with(|| {
+                self.bytes += node_bytes(name);
+                Node::default()
+            })
+        })
+    }
+}
+
+impl Node {
+    fn children_after(
+        &self,
+        after: Option<&Name>,
+    ) -> impl Iterator<Item = (&str, &Node)> + use<'_> {
+        let start = after.map_or(Bound::Unbounded, |name| Bound::Excluded(name.as_str()));
+        let children = self.children.range::<str, _>((start, Bound::Unbounded));
+        children.map(|(name, child)| (&**name, child))
+    }
+
+    /// Drops the nodes of the names in a page's range that it does not have.
+    fn drop_unlisted(&mut self, after: Option<&Name>, end: &Listed, page: &Page) {
+        let find = |name: &str| {
+            page.entries
+                .binary_search_by(|(it, _)| it.as_str().cmp(name))
+        };
+        let names = self.children_after(after).map(|(name, _)| name);
+        let free = names
+            .take_while(|name| end.has(name))
+            .filter(|name| find(name).is_err());
+        for name in Vec::from_iter(free.map(str::to_owned)) {
+            self.children.remove(name.as_str());
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let own = self.entry.iter().flatten().map(|info| entry_bytes(info));
+        let below = self
+            .children
+            .iter()
+            .map(|(name, child)| node_bytes(name) + child.bytes());
+        own.chain(below).sum()
+    }
+}
+
+impl Listed {
+    fn has(&self, name: &str) -> bool {
+        match self {
+            Listed::Nothing | Listed::Failed => false,
+            Listed::UpTo(last) => name <= last.as_str(),
+            Listed::All => true,
+        }
+    }
+}
+
+/// Returns the directories above a path, from its parent up.
+pub(super) fn ancestors(path: &DfsPath) -> impl Iterator<Item = DfsPath> + use<> {
+    std::iter::successors(path.parent(), DfsPath::parent)
+}
+
+fn names(path: &DfsPath) -> impl Iterator<Item = &str> {
+    path.as_str().split('/').filter(|name| !name.is_empty())
+}
+
+/// The pages of a B-tree are about half full.
+fn node_bytes(name: &str) -> usize {
+    2 * size_of::<Node>() + name.len()
+}
+
+fn entry_bytes(info: &EntryInfo) -> usize {
+    size_of::<EntryInfo>() + codec::encoded_len(info)
+}
