@@ -1,6 +1,7 @@
 //! Turns the cluster's errors into error numbers, and logs the details that a number loses.
 
 use dfs_client::limits::NAME_BYTES_MAX;
+use dfs_client::names;
 use dfs_client::types::Name;
 use dfs_client::{Code, Error, Reason, VersioningReason};
 use fuser::Errno;
@@ -44,15 +45,15 @@ pub fn report(call: &str, error: &Error) -> Errno {
     errno
 }
 
-/// Validates a name from the kernel.
+/// Returns the name in the cluster for a name from the kernel.
 ///
 /// # Errors
-/// `ENAMETOOLONG` beyond 255 bytes; `EILSEQ` if it is not UTF-8.
+/// `ENAMETOOLONG` beyond 255 bytes in the cluster; `EILSEQ` if it is the escaped form of another name.
 pub fn name(name: &OsStr) -> Result<Name> {
-    if name.len() > NAME_BYTES_MAX {
+    if names::escape(name).len() > NAME_BYTES_MAX {
         return Err(Errno::ENAMETOOLONG);
     }
-    Name::parse(name.to_str().ok_or(Errno::EILSEQ)?).map_err(|_| Errno::EINVAL)
+    names::from_local(name).map_err(|_| Errno::EILSEQ)
 }
 
 fn needs_log(error: &Error, errno: Errno) -> bool {
@@ -178,10 +179,12 @@ mod tests {
     }
 
     #[test]
-    fn names_are_utf8_of_at_most_255_bytes() {
+    fn names_have_at_most_255_bytes_in_the_cluster() {
         let checked = |bytes: &[u8]| name(OsStr::from_bytes(bytes)).err();
         assert_eq!(checked(&[b'a'; 255]), None);
         assert_eq!(checked(&[b'a'; 256]), Some(Errno::ENAMETOOLONG));
-        assert_eq!(checked(b"caf\xe9"), Some(Errno::EILSEQ));
+        assert_eq!(checked(&[0xe9; 85]), None);
+        assert_eq!(checked(&[0xe9; 86]), Some(Errno::ENAMETOOLONG));
+        assert_eq!(checked("\u{efe9}".as_bytes()), Some(Errno::EILSEQ));
     }
 }

@@ -12,12 +12,13 @@
 //! | `inodes/` | the path of each inode that the kernel knows; the caches of attributes and listings |
 //! | `attr` | ids, modes and access checks |
 //! | `kernel/` | a request's caller, arguments and results; invalidation of the kernel's caches |
-//! | `errno`, `options` | the errno of each error; [`MountOptions`] |
+//! | `errno`, `counters`, `options` | the errno of each error; counters for metrics; [`MountOptions`] |
 
 // The futures of the handlers nest deeper than the default allows.
 #![recursion_limit = "256"]
 
 mod attr;
+mod counters;
 mod errno;
 mod files;
 mod filesystem;

@@ -309,7 +309,10 @@ impl Files {
         } else {
             self.bounded(request).await?
         };
-        files.iter().for_each(|file| self.mark_unlinked(file));
+        // Otherwise it has other names.
+        if self.inodes.is_removed(id) {
+            files.iter().for_each(|file| self.mark_unlinked(file));
+        }
         Ok(removed)
     }
 }

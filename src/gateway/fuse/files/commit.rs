@@ -210,7 +210,14 @@ impl Files {
 
     /// Commits at the file's current path.
     async fn send_once(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
-        let mut at = self.inodes.follow(file.id.get())?;
+        let id = file.id.get();
+        // In a versioned tree, a write reaches only the name that it goes through.
+        if self.inodes.is_linked(id)
+            && let Some((dir, name)) = self.writers_place(id)
+        {
+            self.inodes.prefer_name(id, dir, &name);
+        }
+        let mut at = self.inodes.follow(id)?;
         loop {
             content.handle.set_path(at.path().clone());
             match content.handle.commit_with(content.tokens.clone()).await {

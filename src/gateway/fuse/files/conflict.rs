@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_client::limits::NAME_BYTES_MAX;
+use dfs_client::names;
 use dfs_client::types::{DfsPath, Name};
 use dfs_client::{AttrChanges, Code, Error, FileHandle, Result};
 use tokio::task::unconstrained;
@@ -120,6 +121,7 @@ impl Files {
             }
         };
         content.is_on_copy = true;
+        self.inodes.counters.cluster_copies.inc();
         tracing::error!(%path, %copy, "saved the content as a conflict copy; compare the two");
         Ok(())
     }
@@ -139,7 +141,7 @@ impl Files {
         }
     }
 
-    fn name_of_copy(&self, path: &DfsPath, number: u32, bytes_max: usize) -> String {
+    pub(super) fn name_of_copy(&self, path: &DfsPath, number: u32, bytes_max: usize) -> String {
         let system = rustix::system::uname();
         let host = system.nodename().to_string_lossy();
         let name = path.name();
@@ -154,9 +156,11 @@ impl Files {
             return Err(error.hint("set HOME or XDG_STATE_HOME for the mount"));
         };
         let copy = content.local_copy.get_or_insert_with(|| {
+            self.inodes.counters.local_copies.inc();
             // Files of the same name in other directories have other node ids.
             let name = self.name_of_copy(&path, 1, NAME_BYTES_MAX - 32);
-            dir.join("conflicts").join(format!("{name}-{}", file.inode))
+            let name = format!("{name}-{}", file.inode);
+            dir.join("conflicts").join(names::to_local(&name))
         });
         let copy = copy.clone();
         let handle = &content.handle;
@@ -260,7 +264,7 @@ impl Files {
         Ok(end)
     }
 
-    async fn on_disk<T: Send + 'static>(
+    pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         path: &Path,
         work: impl FnOnce(&Path) -> std::io::Result<T> + Send + 'static,
@@ -271,7 +275,7 @@ impl Files {
     }
 }
 
-fn create(path: &Path, size: u64) -> std::io::Result<File> {
+pub(super) fn create(path: &Path, size: u64) -> std::io::Result<File> {
     if let Some(dir) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     }
@@ -304,7 +308,12 @@ fn list_ranges(mut ranges: Vec<Range<u64>>) -> String {
 
 /// Makes a local copy durable: under the name `target` if it is complete, and else together with the
 /// list of its `missing` ranges.
-fn finish(file: &File, path: &Path, target: &Path, missing: &str) -> std::io::Result<()> {
+pub(super) fn finish(
+    file: &File,
+    path: &Path,
+    target: &Path,
+    missing: &str,
+) -> std::io::Result<()> {
     file.sync_all()?;
     let list = path.with_extension(MISSING);
     if missing.is_empty() {

@@ -9,9 +9,12 @@
 //!
 //! - `attrs`: the attributes of open files, for the handlers in `namespace`
 //! - `open`: open and create; `close`: flush, fsync, release and the unmount
+//! - `timer`: commits files that stay open; `due`: when
+//! - `reclaim`: takes expired locks again; `removed`: files that another client has removed
 //! - `versioning`: carries open files over to a copy; rejects writers below a default retention
 //! - `io`: reads and changes of content; `locks`: `fcntl` and `flock`
 //! - `follow`: moves an open file to newer versions; `pages`: keeps the kernel's pages in step
+//! - `write_behind`: makes the queue durable, or saves its contents
 //! - `commit`: makes the changes a version; `conflict`: saves them if that is impossible
 //! - `table`: [`Files`], which finds the open files; `file`: the state of one
 //! - `owners`, `ranges`: who holds which locks; `retries`: opens that the kernel will repeat
@@ -21,6 +24,7 @@ mod attrs;
 mod close;
 mod commit;
 mod conflict;
+mod due;
 mod file;
 mod follow;
 mod io;
@@ -30,8 +34,12 @@ mod owners;
 mod pages;
 mod process;
 mod ranges;
+mod reclaim;
+mod removed;
 mod retries;
 mod table;
+mod timer;
 mod versioning;
+mod write_behind;
 
 pub use table::Files;

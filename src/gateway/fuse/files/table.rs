@@ -240,6 +240,15 @@ impl Files {
         self.is_open(id) && self.descriptors.lock().values().any(writes)
     }
 
+    /// Returns the name by which the file was last opened for writing, if it is still open so.
+    pub(super) fn writers_place(&self, id: FileId) -> Option<(FileId, Name)> {
+        let descriptors = self.descriptors.lock();
+        let writers = descriptors
+            .iter()
+            .filter(|(_, it)| it.can_write && it.file.id.get() == id);
+        writers.max_by_key(|(number, _)| **number)?.1.place.clone()
+    }
+
     /// Returns whether any node id of the file is open.
     pub fn is_open(&self, id: FileId) -> bool {
         !self.files_of(id).is_empty()

@@ -1,10 +1,10 @@
 //! Passes each FUSE request to its handler.
 //!
-//! Requests that are not listed get ENOSYS. The kernel then treats FSYNCDIR as done, which is right
-//! because every change of a directory is durable when it returns, and fails O_TMPFILE with
-//! EOPNOTSUPP. Its requests to clear set-id bits are ignored: every write and chown clears them.
+//! Requests that are not listed get ENOSYS. The kernel then fails O_TMPFILE with EOPNOTSUPP. Its
+//! requests to clear set-id bits are ignored: every write and chown clears them.
 
-use super::replies::{Entries, ReplyEntries, ReplyOpenDir, ReplySized};
+use super::metrics::METRICS_NAME;
+use super::replies::{Entries, Reply, ReplyEntries, ReplyOpenDir, ReplySized};
 use super::requests::Abandon::{self, Never, OnExit, OnStop};
 use super::requests::Requests;
 use crate::kernel::{Lock, SetAttr};
@@ -61,10 +61,12 @@ impl Filesystem {
         let plus = matches!(entries, Entries::Plus(_));
         let reply = ReplyEntries::new(entries);
         let buffer = reply.clone();
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
-            let add = &mut |offset: u64, name: &OsStr, entry: &_| buffer.add(offset, name, entry);
-            fs.namespace.readdir(inode.0, fh.0, offset, plus, add).await
-        });
+        self.0
+            .serve("readdir", req, OnStop, reply, |fs, _| async move {
+                let add =
+                    &mut |offset: u64, name: &OsStr, entry: &_| buffer.add(offset, name, entry);
+                fs.namespace.readdir(inode.0, fh.0, offset, plus, add).await
+            });
     }
 }
 
@@ -87,7 +89,7 @@ impl fuser::Filesystem for Filesystem {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve("lookup", req, OnStop, reply, |fs, c| async move {
             fs.namespace.lookup(&c, parent.0, &name).await
         });
     }
@@ -97,7 +99,7 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn getattr(&self, req: &Request, inode: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("getattr", req, OnStop, reply, |fs, _| async move {
             fs.namespace.getattr(inode.0, fh.map(|fh| fh.0)).await
         });
     }
@@ -106,7 +108,7 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, inode: INodeNo, fh: Option<FileHandle>, _flags: u32, _: StatxMask,
         reply: ReplyStatx,
     ) {
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("getattr", req, OnStop, reply, |fs, _| async move {
             fs.namespace.getattr(inode.0, fh.map(|fh| fh.0)).await
         });
     }
@@ -122,23 +124,23 @@ impl fuser::Filesystem for Filesystem {
         let handle = fh.map(|fh| fh.0);
         let changes = SetAttr { mode, uid, gid, size, atime, mtime, handle };
         let abandon = if size.is_some() { OnExit } else { OnStop };
-        self.0.serve(req, abandon, reply, |fs, c| async move {
+        self.0.serve("setattr", req, abandon, reply, |fs, c| async move {
             fs.namespace.setattr(&c, inode.0, changes).await
         });
     }
 
     fn access(&self, req: &Request, inode: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("access", req, OnStop, reply, |fs, _| async move {
             fs.namespace.access(inode.0, mask.bits()).await
         });
     }
 
     fn statfs(&self, req: &Request, _: INodeNo, reply: ReplyStatfs) {
-        self.0.serve(req, OnStop, reply, |fs, _| async move { fs.namespace.statfs().await });
+        self.0.serve("statfs", req, OnStop, reply, |fs, _| async move { fs.namespace.statfs().await });
     }
 
     fn readlink(&self, req: &Request, inode: INodeNo, reply: ReplyData) {
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("readlink", req, OnStop, reply, |fs, _| async move {
             fs.namespace.readlink(inode.0).await.map(Bytes::from)
         });
     }
@@ -148,7 +150,7 @@ impl fuser::Filesystem for Filesystem {
         _: Owner, reply: ReplyEntry,
     ) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve("mknod", req, OnStop, reply, |fs, c| async move {
             fs.namespace.mknod(&c, parent.0, &name, file_type(mode)?, mode & PERMISSIONS, rdev).await
         });
     }
@@ -158,7 +160,7 @@ impl fuser::Filesystem for Filesystem {
         reply: ReplyEntry,
     ) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve("mkdir", req, OnStop, reply, |fs, c| async move {
             fs.namespace.mkdir(&c, parent.0, &name, mode & PERMISSIONS).await
         });
     }
@@ -169,28 +171,28 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let name = name.to_owned();
         let target = target.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve("symlink", req, OnStop, reply, |fs, c| async move {
             fs.namespace.symlink(&c, parent.0, &name, &target).await
         });
     }
 
     fn link(&self, req: &Request, inode: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("link", req, OnStop, reply, |fs, _| async move {
             fs.namespace.link(inode.0, parent.0, &name).await
         });
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve("unlink", req, OnStop, reply, |fs, c| async move {
             fs.namespace.unlink(&c, parent.0, &name).await
         });
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve("rmdir", req, OnStop, reply, |fs, c| async move {
             fs.namespace.rmdir(&c, parent.0, &name).await
         });
     }
@@ -201,13 +203,13 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let name = name.to_owned();
         let new_name = new_name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve("rename", req, OnStop, reply, |fs, c| async move {
             fs.namespace.rename(&c, parent.0, &name, new_parent.0, &new_name, flags).await
         });
     }
 
     fn opendir(&self, req: &Request, inode: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        self.0.serve(req, OnStop, ReplyOpenDir(reply), |fs, _| async move {
+        self.0.serve("opendir", req, OnStop, ReplyOpenDir(reply), |fs, _| async move {
             fs.namespace.opendir(inode.0).await
         });
     }
@@ -230,14 +232,17 @@ impl fuser::Filesystem for Filesystem {
     }
 
     fn getxattr(&self, req: &Request, inode: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        if inode == INodeNo::ROOT && name == METRICS_NAME {
+            return ReplySized(reply, size).send(Ok(self.0.metrics.value(size)));
+        }
         let name = name.to_owned();
-        self.0.serve(req, OnStop, ReplySized(reply, size), |fs, _| async move {
+        self.0.serve("getxattr", req, OnStop, ReplySized(reply, size), |fs, _| async move {
             fs.namespace.getxattr(inode.0, &name).await
         });
     }
 
     fn listxattr(&self, req: &Request, inode: INodeNo, size: u32, reply: ReplyXattr) {
-        self.0.serve(req, OnStop, ReplySized(reply, size), |fs, c| async move {
+        self.0.serve("listxattr", req, OnStop, ReplySized(reply, size), |fs, c| async move {
             fs.namespace.listxattr(&c, inode.0).await
         });
     }
@@ -248,14 +253,14 @@ impl fuser::Filesystem for Filesystem {
     ) {
         let name = name.to_owned();
         let value = value.to_vec();
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("setxattr", req, OnStop, reply, |fs, _| async move {
             fs.namespace.setxattr(inode.0, &name, &value, flags).await
         });
     }
 
     fn removexattr(&self, req: &Request, inode: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.to_owned();
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("removexattr", req, OnStop, reply, |fs, _| async move {
             fs.namespace.removexattr(inode.0, &name).await
         });
     }
@@ -267,7 +272,7 @@ impl fuser::Filesystem for Filesystem {
         let name = name.to_owned();
         let mode = mode & PERMISSIONS;
         let flags = OpenFlags(flags);
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve("create", req, OnStop, reply, |fs, c| async move {
             fs.files.create(&c, parent.0, &name, mode, flags).await
         });
     }
@@ -275,7 +280,7 @@ impl fuser::Filesystem for Filesystem {
     fn open(
         &self, req: &Request, inode: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen,
     ) {
-        self.0.serve(req, OnStop, reply, |fs, c| async move {
+        self.0.serve("open", req, OnStop, reply, |fs, c| async move {
             fs.files.open(&c, inode.0, flags).await
         });
     }
@@ -284,7 +289,7 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, _: INodeNo, fh: FileHandle, offset: u64, size: u32, _: OpenFlags,
         _: Option<LockOwner>, reply: ReplyData,
     ) {
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("read", req, OnStop, reply, |fs, _| async move {
             fs.files.read(fh.0, offset, size).await
         });
     }
@@ -294,26 +299,30 @@ impl fuser::Filesystem for Filesystem {
         write_flags: WriteFlags, flags: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite,
     ) {
         let data = Bytes::copy_from_slice(data);
-        self.0.serve(req, OnExit, reply, |fs, c| async move {
+        self.0.serve("write", req, OnExit, reply, |fs, c| async move {
             fs.files.write(&c, fh.0, offset, data, write_flags, flags).await
         });
     }
 
     fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        self.0.serve(req, OnExit, reply, |fs, c| async move {
+        self.0.serve("flush", req, OnExit, reply, |fs, c| async move {
             fs.files.flush(&c, fh.0, owner.0).await
         });
     }
 
     fn fsync(&self, req: &Request, _: INodeNo, fh: FileHandle, _data_only: bool, reply: ReplyEmpty) {
-        self.0.serve(req, OnStop, reply, |fs, _| async move { fs.files.fsync(fh.0).await });
+        self.0.serve("fsync", req, OnStop, reply, |fs, _| async move { fs.files.fsync(fh.0).await });
+    }
+
+    fn fsyncdir(&self, req: &Request, _: INodeNo, _: FileHandle, _data_only: bool, reply: ReplyEmpty) {
+        self.0.serve("fsyncdir", req, OnStop, reply, |fs, _| async move { fs.files.sync_queue().await });
     }
 
     fn release(
         &self, req: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, _: Option<LockOwner>,
         _flush: bool, reply: ReplyEmpty,
     ) {
-        self.0.serve(req, Never, reply, |fs, _| async move {
+        self.0.serve("release", req, Never, reply, |fs, _| async move {
             fs.files.release(fh.0).await
         });
     }
@@ -322,7 +331,7 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, _: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32,
         reply: ReplyEmpty,
     ) {
-        self.0.serve(req, OnExit, reply, |fs, c| async move {
+        self.0.serve("fallocate", req, OnExit, reply, |fs, c| async move {
             fs.files.fallocate(&c, fh.0, offset, length, mode).await
         });
     }
@@ -330,7 +339,7 @@ impl fuser::Filesystem for Filesystem {
     fn lseek(
         &self, req: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek,
     ) {
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("lseek", req, OnStop, reply, |fs, _| async move {
             let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
             let found = fs.files.lseek(fh.0, offset, whence).await?;
             i64::try_from(found).map_err(|_| Errno::EOVERFLOW)
@@ -342,7 +351,7 @@ impl fuser::Filesystem for Filesystem {
         to: FileHandle, to_offset: u64, length: u64, _: CopyFileRangeFlags, reply: ReplyWrite,
     ) {
         let length = length.min(COPY_BYTES_MAX);
-        self.0.serve(req, OnExit, reply, |fs, c| async move {
+        self.0.serve("copy_file_range", req, OnExit, reply, |fs, c| async move {
             let copy = fs.files.copy_file_range(&c, from.0, from_offset, to.0, to_offset, length);
             u32::try_from(copy.await?).map_err(|_| Errno::EOVERFLOW)
         });
@@ -352,7 +361,7 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64,
         kind: i32, pid: u32, reply: ReplyLock,
     ) {
-        self.0.serve(req, OnStop, reply, |fs, _| async move {
+        self.0.serve("getlk", req, OnStop, reply, |fs, _| async move {
             let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };
             let conflict = fs.files.getlk(fh.0, lock).await?;
             Ok(conflict.unwrap_or(Lock { mode: None, ..lock }))
@@ -363,7 +372,7 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64,
         kind: i32, pid: u32, wait: bool, reply: ReplyEmpty,
     ) {
-        self.0.serve(req, lock_abandon(kind), reply, |fs, c| async move {
+        self.0.serve("setlk", req, lock_abandon(kind), reply, |fs, c| async move {
             let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };
             fs.files.setlk(&c, fh.0, lock, wait).await
         });
@@ -373,7 +382,7 @@ impl fuser::Filesystem for Filesystem {
         &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32,
         wait: bool, reply: ReplyEmpty,
     ) {
-        self.0.serve(req, lock_abandon(kind), reply, |fs, c| async move {
+        self.0.serve("flock", req, lock_abandon(kind), reply, |fs, c| async move {
             let start = 0;
             let end = i64::MAX as u64;
             let lock = Lock { owner: owner.0, start, end, mode: lock_mode(kind)?, pid };

@@ -56,8 +56,10 @@ impl Inodes {
             None => (state.cache.attrs(id, now)).filter(|known| !known.ttl.is_zero()),
         });
         if let Some(known) = cached {
+            self.counters.attr_hits.inc();
             return Ok(known);
         }
+        self.counters.attr_misses.inc();
         let fetch = Box::pin(self.fetch(id));
         if id != self.root {
             return fetch.await;
@@ -165,8 +167,10 @@ impl Inodes {
     /// error of their lookup, only after that of their own request.
     pub async fn lookup(self: &Arc<Self>, dir: FileId, name: &Name) -> Result<Option<LookedUp>> {
         if let Some(found) = self.locked(|state, now| state.cache.lookup(dir, name, now)) {
+            self.counters.attr_hits.inc();
             return Ok(Some(found));
         }
+        self.counters.attr_misses.inc();
         self.refresh_rights();
         let fetched = Box::pin(self.fetch_entry(dir, name)).await;
         let is_denied = matches!(&fetched, Err(error) if error.code == Code::Denied);
@@ -320,14 +324,17 @@ impl Inodes {
         limit: usize,
         attrs: bool,
     ) -> Result<dfs_client::Page> {
-        let options = ListOptions {
-            attrs,
-            ..ListOptions::default()
+        let fs = self.client.fs();
+        let page = if attrs {
+            Box::pin(fs.list_cached(path, after, limit as u32)).await?
+        } else {
+            let options = ListOptions {
+                attrs,
+                ..ListOptions::default()
+            };
+            Box::pin(fs.list_page(path, after, limit as u32, None, &options)).await?
         };
-        let page = (self.client)
-            .fs()
-            .list_page(path, after, limit as u32, None, &options);
-        Box::pin(page).await?.ok_or_else(no_attrs)
+        page.ok_or_else(no_attrs)
     }
 
     /// Counts a lookup that has needed a request, and lists its directory in the background once that

@@ -22,6 +22,18 @@ impl Inodes {
         self.expire_in_kernel(place);
     }
 
+    /// Makes the next request on a file use this name, unless it has lost it.
+    pub fn prefer_name(&self, id: FileId, dir: FileId, name: &Name) {
+        let mut state = self.state.lock();
+        if state
+            .cache
+            .name(dir, name)
+            .is_some_and(|it| it.0 == Some(id))
+        {
+            state.table.relink(id, dir, name);
+        }
+    }
+
     /// Records that a file has lost a name, but has others.
     pub fn unlinked(&self, dir: FileId, name: &Name, id: FileId) {
         self.expire_name(dir, name);

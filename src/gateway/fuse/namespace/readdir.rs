@@ -9,6 +9,7 @@ use crate::errno::{self, Result};
 use crate::inodes::{Known, LookedUp, MAX_AGE, Page};
 use crate::kernel::{Entry, Opened};
 use dfs_client::limits::PAGE_ENTRIES_MAX;
+use dfs_client::names;
 use dfs_client::types::{FileId, Kind, Name};
 use fuser::{Errno, FopenFlags};
 use std::ffi::OsStr;
@@ -117,7 +118,7 @@ impl Namespace {
                 self.inodes.uncounted_entry(&found)
             };
             position += 1;
-            if !add(position, OsStr::new(listed.name.as_str()), &entry) {
+            if !add(position, &names::to_local(listed.name.as_str()), &entry) {
                 self.inodes.forget(entry.attr.ino.0, plus.into());
                 break;
             }

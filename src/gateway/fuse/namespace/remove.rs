@@ -83,7 +83,8 @@ impl Namespace {
                     ..PosixOptions::default()
                 });
                 let output = self.inodes.client.fs().change_shared(op).await?;
-                if entry.is_linked {
+                let survives = has_survivor(&output).unwrap_or(entry.is_linked);
+                if survives {
                     self.unlinked(&entry, output.etag.id);
                 } else {
                     let time = changed_at(&output);
@@ -91,7 +92,7 @@ impl Namespace {
                 }
                 Ok(())
             };
-            let Err(error) = self.removing(entry.sole_id(), request).await else {
+            let Err(error) = self.removing(entry.id, request).await else {
                 return Ok(());
             };
             self.inodes.expire_name(entry.dir, &entry.name);
@@ -140,7 +141,10 @@ impl Namespace {
                 self.files.commit(id).await?;
             }
             caller.ensure_waiting()?;
-            let replaced = to.sole_id().filter(|_| replace == Replacement::Posix);
+            let replaced = to
+                .id
+                .filter(|id| from.id != Some(*id))
+                .filter(|_| replace == Replacement::Posix);
             let request = async {
                 match self.send_rename(&from, &to, replace, attempt).await {
                     Err(error) if error.is(VersioningReason::MustCopy.into()) => {
@@ -194,7 +198,8 @@ impl Namespace {
         };
         let options = rename_options(from, to, replace);
         let output = inodes.client.fs().change_shared(op.posix(options)).await?;
-        let other = self.displaced_by_rename(to, replace);
+        let survives = has_survivor(&output).unwrap_or(to.is_linked);
+        let other = self.displaced_by_rename(to, replace, survives);
         inodes.renamed(
             from.place(),
             output.etag.id,
@@ -235,16 +240,21 @@ impl Namespace {
         } else {
             self.files.transfer(moved.source.id, copy);
         }
-        let other = self.displaced_by_rename(to, replace);
+        let other = self.displaced_by_rename(to, replace, to.is_linked);
         inodes.renamed(from.place(), copy, to.place(), other, false, None);
         Ok(moved)
     }
 
     /// Returns the file that a rename has exchanged or removed. If it has only taken one of several
     /// names, records that instead.
-    fn displaced_by_rename(&self, to: &Expected, replace: Replacement) -> Option<FileId> {
+    fn displaced_by_rename(
+        &self,
+        to: &Expected,
+        replace: Replacement,
+        survives: bool,
+    ) -> Option<FileId> {
         let id = to.id.filter(|_| replace != Replacement::Never)?;
-        if to.is_linked && replace != Replacement::Exchange {
+        if survives && replace != Replacement::Exchange {
             self.unlinked(to, id);
             return None;
         }
@@ -262,7 +272,7 @@ impl Namespace {
         (dir.join(&entry.name)).map_err(|_| Reason::PathTooLong.at(&dir))
     }
 
-    /// Runs a request that takes the last name of the file `id`.
+    /// Runs a request that takes a name of the file `id`.
     async fn removing(
         &self,
         id: Option<FileId>,
@@ -284,7 +294,7 @@ impl Namespace {
         let id = self.inodes.child(dir, &name).await;
         let id = id.map_err(|error| errno::report(call, &error))?;
         let mut is_linked = false;
-        // The writes to a file that has lost its last name are dropped, so no cached count may decide.
+        // The reply to a rename by copy or across shards does not say whether other names remain.
         if id.is_some_and(|id| self.inodes.is_linked(id) || self.files.has_writer(id)) {
             let found = Box::pin(self.inodes.fetch_entry(dir, &name)).await;
             let found = found.map_err(|error| errno::report(call, &error))?;
@@ -334,6 +344,15 @@ fn rename_options(from: &Expected, to: &Expected, replace: Replacement) -> Posix
 fn changed_at(output: &OpOutput) -> Option<Timestamp> {
     match output.effect {
         Effect::ChangedAt(time) => Some(time),
+        _ => None,
+    }
+}
+
+/// Returns whether the file that was removed or replaced has other names, if the reply tells.
+fn has_survivor(output: &OpOutput) -> Option<bool> {
+    match output.effect {
+        Effect::Attrs(_) => Some(true),
+        Effect::ChangedAt(_) => Some(false),
         _ => None,
     }
 }

@@ -5,7 +5,7 @@ use crate::errno::{self, Result};
 use crate::kernel::{Attr, Caller, SetAttr};
 use dfs_client::types::{FileId, Kind, Precondition};
 use dfs_client::{AttrChanges, Op, OpOutput, PosixOptions};
-use fuser::TimeOrNow;
+use fuser::{Errno, TimeOrNow};
 
 impl Namespace {
     /// Changes the attributes of an inode. `files` handles sizes, and what can join a file's next
@@ -18,7 +18,17 @@ impl Namespace {
             return Ok(inodes.attr(&known?));
         }
         let touch = (set.atime, set.mtime) == (Some(TimeOrNow::Now), Some(TimeOrNow::Now));
-        let output = self.set_attrs("setattr", id, &changes, touch).await?;
+        let started = inodes.start();
+        let output = self.set_attrs("setattr", id, &changes, touch).await;
+        if matches!(output, Err(Errno::ENOENT | Errno::ESTALE))
+            && self
+                .files
+                .setattr_removed(caller, inode, &changes, started)
+                .await
+        {
+            return self.getattr(inode, None).await;
+        }
+        let output = output?;
         let mut is_exact = false;
         let amended = inodes.amend(id, |stat| {
             let is_same_version = stat.kind == Kind::Dir || stat.version == output.etag.version.0;
@@ -31,16 +41,18 @@ impl Namespace {
             };
         });
         let known = match amended.filter(|_| is_exact) {
-            Some(known) => known,
+            Some(known) => Ok(known),
             None => {
                 inodes.changed(id, None);
-                let known = inodes.fetch(id).await;
-                known.map_err(|error| errno::report("setattr", &error))?
+                inodes.fetch(id).await
             }
         };
         self.files.attrs_changed(id);
         // An open file may show another version, and have changes of its own.
-        let known = self.files.getattr(inode, None).await.unwrap_or(Ok(known))?;
+        let known = match self.files.getattr(inode, None).await {
+            Some(open) => open?,
+            None => known.map_err(|error| errno::report("setattr", &error))?,
+        };
         Ok(inodes.attr(&known))
     }
 

@@ -8,20 +8,14 @@ use crate::kernel::Caller;
 use bytes::Bytes;
 use dfs_client::types::{DfsPath, ReadLevel, Xattrs};
 use dfs_client::{AttrChanges, XattrChange};
-use fuser::{Errno, INodeNo};
+use fuser::Errno;
 use std::ffi::OsStr;
 use std::sync::Arc;
-
-/// A virtual attribute of the mount point, like the `ceph.*` attributes of CephFS. It is not listed.
-const METRICS_NAME: &str = "dfs.metrics";
 
 impl Namespace {
     /// Returns the value of an extended attribute.
     pub async fn getxattr(&self, inode: u64, name: &OsStr) -> Result<Vec<u8>> {
         let name = supported(name.to_str().ok_or(Errno::ENODATA)?)?;
-        if inode == INodeNo::ROOT.0 && name == METRICS_NAME {
-            return Ok(self.files.metrics().into_bytes());
-        }
         let xattrs = self.xattrs_of_inode("getxattr", inode).await?;
         Ok(xattrs.0.get(name).ok_or(Errno::ENODATA)?.to_vec())
     }

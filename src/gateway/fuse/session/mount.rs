@@ -5,17 +5,19 @@
 use super::mount_point::MountPoint;
 use super::mount_table::Mounted;
 use crate::files::Files;
-use crate::filesystem::{Filesystem, Handlers, Requests};
+use crate::filesystem::{Filesystem, Handlers, Metrics, Requests};
 use crate::inodes::Inodes;
 use crate::kernel::Notifier;
 use crate::namespace::Namespace;
 use crate::options::MountOptions;
-use dfs_client::{Client, Code, Env, Error, Result};
+use dfs_client::{ChunkCache, DiskCache, real_env};
+use dfs_client::{Client, Code, DelegationOptions, Env, Error, Result};
 use fuser::{Config, MountOption, Session, SessionACL};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -34,6 +36,7 @@ pub struct Mount {
     options: Arc<MountOptions>,
     notifier: Notifier,
     requests: Arc<Requests>,
+    disk_cache: Option<DiskCache>,
 }
 
 impl Mount {
@@ -41,19 +44,33 @@ impl Mount {
     ///
     /// # Errors
     /// The root is missing, no directory or not accessible.
-    pub async fn new(client: Client, env: Env, options: MountOptions) -> Result<Mount> {
+    pub async fn new(mut client: Client, env: Env, options: MountOptions) -> Result<Mount> {
         let options = Arc::new(options);
         let notifier = Notifier::default();
+        if !options.strict {
+            client = client.with_delegations(DelegationOptions {
+                root: options.root.clone(),
+                write_behind: options.write_behind,
+            });
+        }
         let client = client.with_owner_override();
         let inodes = Inodes::new(client, env.clone(), options.clone(), notifier.clone()).await?;
-        let files = Files::new(inodes.clone());
+        let disk_cache = open_disk_cache(&inodes.client, &options).await;
+        let cache = ChunkCache::with_disk(options.cache_bytes, disk_cache.clone());
+        let files = Files::new(inodes.clone(), cache.clone());
+        let metrics = Metrics::new(inodes.clone(), files.clone(), cache, disk_cache.clone());
         let namespace = Namespace::new(inodes, files.clone());
-        let requests = Requests::new(Arc::new(Handlers { namespace, files }), env.clone());
+        let requests = Requests::new(
+            Arc::new(Handlers { namespace, files }),
+            metrics,
+            env.clone(),
+        );
         Ok(Mount {
             env,
             options,
             notifier,
             requests,
+            disk_cache,
         })
     }
 
@@ -124,10 +141,21 @@ impl Mount {
                 Err(error.hint("writes to files that were still open may be lost"))
             }
         };
+        if let Some(cache) = &self.disk_cache {
+            cache.flush().await;
+        }
         let notifier = self.notifier;
         self.env.run_blocking(move || notifier.close()).await;
         committed
     }
+}
+
+/// The cache gets its own threads, so that a disk that hangs stops nothing else.
+async fn open_disk_cache(client: &Client, options: &MountOptions) -> Option<DiskCache> {
+    let dir = options.cache_dir.clone()?;
+    let env = real_env(Handle::current());
+    let cluster = client.who_am_i().cluster;
+    Some(DiskCache::open(env, dir, cluster, options.cache_dir_bytes).await)
 }
 
 /// Detaches the mount, unless another process has done so. The directory may have another mount by now,
