@@ -14,6 +14,7 @@ use crate::nemesis::schedule::{self, Schedule, Size};
 use crate::run::{HostLayout, RECOVERY_TIMEOUT, Run};
 use crate::workload::appends::Appends;
 use crate::workload::cross_shard_rename::{RenameItems, parent_dirs, path};
+use crate::workload::delegations::Delegations;
 use crate::workload::locks::{self, Locks};
 use crate::workload::objects::{self, state::Objects};
 use crate::workload::recorder::Recorder;
@@ -113,6 +114,7 @@ pub fn run(seed: u64, size: Size) -> Report {
             .into(),
         redundancies: Redundancies::of(seed, size.nodes, &schedule, &recorder),
         versions: versions::is_enabled(seed).then(|| Versions::new(recorder.clone())),
+        delegations: Delegations::of(seed, &schedule, &recorder),
         recorder,
         operator: Operator::default(),
         appends: Appends::default(),
@@ -218,6 +220,7 @@ impl Run {
         let watcher = self.watchers[0].clone();
         let shared = self.objects.clone();
         let has_snapshots = self.snapshots.is_some();
+        let has_delegations = self.delegations.is_some();
         let redundancies = self.redundancies.clone();
         let versions = self.versions.clone();
         let seed = self.seed;
@@ -230,6 +233,9 @@ impl Run {
             locks::prepare(&client).await?;
             if let Some(versions) = &versions {
                 versions.prepare(&client).await?;
+            }
+            if has_delegations {
+                Delegations::prepare(&client).await?;
             }
             if has_snapshots {
                 snapshots::prepare(&client).await?;

@@ -8,6 +8,7 @@ use crate::nemesis::operator::Operator;
 use crate::nemesis::schedule::Size;
 use crate::workload::appends::Appends;
 use crate::workload::cross_shard_rename::{self, RenameItems};
+use crate::workload::delegations::Delegations;
 use crate::workload::files::{FAR, Worker};
 use crate::workload::locks::Locks;
 use crate::workload::objects::{self, GATEWAY_CLIENT, ObjectWorker, state::Objects};
@@ -50,6 +51,8 @@ pub struct Run {
     pub redundancies: Option<Redundancies>,
     /// `None`: the run lacks the version workload.
     pub versions: Option<Versions>,
+    /// `None`: the run lacks the delegation workload.
+    pub delegations: Option<Delegations>,
     /// One for each client. The first watches `/`.
     pub watchers: Vec<Watcher>,
     /// Whether the run has shards, and so the cross-shard-rename and subtree-rename workloads.
@@ -172,12 +175,13 @@ impl Run {
         self.cluster.start_client(client, self.client_timeout, work);
     }
 
-    /// Returns a function that starts the lock, watch, mode and version workloads of a client.
+    /// Returns a function that starts the lock, watch, mode, version and delegation workloads.
     fn shared_use_workloads(&self, number: usize) -> impl FnOnce(&Connector, &Client, u64) + use<> {
         let locks = self.locks.clone();
         let watcher = self.watchers[number].clone();
         let recorder = self.recorder.clone();
         let versions = self.versions.clone().filter(|_| number != 1);
+        let delegations = self.delegations.clone();
         let tls = self.cluster.user_tls();
         let has_ranges = self.is_sharded && ranges::is_enabled(self.seed);
         let is_sharded = self.is_sharded;
@@ -187,6 +191,9 @@ impl Run {
             spawn(Box::pin(
                 locks.clone().contend(client.clone(), seed ^ 1 << 63),
             ));
+            if let Some(workload) = delegations {
+                workload.start(number, connector, client, tls.clone(), seed ^ 1 << 60);
+            }
             if let Some(versions) = versions {
                 spawn(Box::pin(versions.work(
                     client.clone(),

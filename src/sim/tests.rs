@@ -4,7 +4,7 @@
 use crate::driver::{Report, run};
 use crate::harness::rng;
 use crate::nemesis::schedule::{self, Size};
-use crate::workload::objects;
+use crate::workload::{delegations, objects};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -16,6 +16,8 @@ use tracing_subscriber::EnvFilter;
 const SEED_VAR: &str = "DFS_SIM_SEED";
 /// Environment variable with the number of concurrent processes.
 const JOBS_VAR: &str = "DFS_SIM_JOBS";
+/// So many seeds are certain to use delegations, whatever their faults.
+const SERIES_SEEDS_MIN: usize = 16;
 
 /// The result of one child process.
 struct SeedResult {
@@ -100,6 +102,14 @@ fn assert_seeds_pass(seeds: &[u64]) -> Vec<SeedResult> {
     results
 }
 
+/// Asserts that the holders of some seeds got delegations. Without any, their workload passes too.
+fn assert_delegations_were_used(results: &[SeedResult]) {
+    for check in delegations::EXPECTED_CHECKS {
+        let is_reached = results.iter().any(|one| one.output.contains(check));
+        assert!(is_reached, "no seed had {check}");
+    }
+}
+
 /// `tests/faults/sim.sh` runs this with `DFS_SIM_SEEDS=A..B`.
 #[test]
 #[ignore = "runs the seeds it is given: see tests/faults/sim.sh"]
@@ -108,7 +118,10 @@ fn seeds_that_were_asked_for() {
     let (first, last) = text.split_once("..").expect("write A..B");
     let first: u64 = first.parse().expect("a number");
     let last: u64 = last.parse().expect("a number");
-    assert_seeds_pass(&(first..=last).collect::<Vec<_>>());
+    let results = assert_seeds_pass(&(first..=last).collect::<Vec<_>>());
+    if results.len() >= SERIES_SEEDS_MIN {
+        assert_delegations_were_used(&results);
+    }
 }
 
 /// Parses `testdata/sim/seeds`. Each line has a seed and says whether to run it twice.
@@ -129,6 +142,7 @@ fn regression_seeds_pass_and_are_deterministic() {
         .flat_map(|(seed, twice)| std::iter::repeat_n(seed, 1 + usize::from(twice)))
         .collect();
     let results = assert_seeds_pass(&runs);
+    assert_delegations_were_used(&results);
     let traces: Vec<_> = runs
         .iter()
         .zip(results.iter().map(SeedResult::trace))

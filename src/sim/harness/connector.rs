@@ -44,6 +44,12 @@ impl Connector {
         second
     }
 
+    /// Makes the client wait for a lost quorum, as a mount does.
+    pub fn waiting_for_quorum(mut self) -> Connector {
+        self.options.wait_for_quorum = true;
+        self
+    }
+
     /// Connects, retrying until it succeeds.
     pub async fn connect(&self) -> Client {
         loop {

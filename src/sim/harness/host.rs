@@ -185,6 +185,13 @@ impl SimHost {
         }
     }
 
+    /// Tells the process that its host was suspended for this long, while its clock rate was zero.
+    pub fn add_suspension(&self, time: Duration) {
+        if let Some(process) = &self.process {
+            process.handles.clock.suspend(time);
+        }
+    }
+
     /// Sets the sync latency, for later incarnations too.
     pub fn set_sync_latency(&mut self, latency: Duration) {
         self.sync_latency = latency;

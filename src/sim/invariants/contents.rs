@@ -1,6 +1,7 @@
 //! Invariant: every version of every file can be read in full and matches what a client wrote, so
 //! no referenced chunk is missing. The reads of current versions are added to the histories.
-//! The shared log has each append where it was acknowledged, and none twice.
+//! The shared log has each append where it was acknowledged, and none twice. A directory with
+//! write-behind has a prefix of its changes.
 
 use crate::checker::history::{Entry, NAMES, NameId, Operation};
 use crate::harness::connector::Connector;
@@ -21,12 +22,16 @@ pub fn check(run: &mut Run) {
     let recorder = run.recorder.clone();
     let directories = recorder.histories().len() as u32;
     let appends = run.appends.clone();
+    let delegations = run.delegations.clone();
     let done = Arc::new(Mutex::new(false));
     let done_flag = done.clone();
     let reader = run.hosts.reader_client();
     let read = move |connector: Connector| async move {
         let client = connector.connect().await;
         appends.check(&client, &recorder).await;
+        if let Some(workload) = delegations {
+            workload.check(&client).await;
+        }
         let mut worker = Worker::new(reader, client, recorder, 0);
         for directory in 0..directories {
             if worker.recorder.is_created(directory) {

@@ -25,8 +25,8 @@
 //! | `recovered` | what the survivors had is kept, and nothing is issued twice | after a recovery |
 //!
 //! In addition, the harness reports every panic, and the file workload checks that every read
-//! returns content that a client wrote. The workloads also check `fences`, `modes`, `quotas`, and
-//! those parts of `objects`, `exclusion` and `mirrors` that concern a single response, guard or event.
+//! returns content that a client wrote. The workloads also check `fences`, `modes`, `quotas`, `queues`,
+//! and those parts of `objects`, `exclusion` and `mirrors` that concern a single response, guard or event.
 
 pub mod contents;
 pub mod epochs;

@@ -7,6 +7,7 @@ mod corrupt_records;
 mod cut_links;
 mod dead_node;
 mod degraded_writes;
+mod delegations;
 mod distance;
 mod double_loss;
 mod erasure_codes;

@@ -461,7 +461,7 @@ impl Worker {
     }
 }
 
-fn etag(tag: Tag) -> ETag {
+pub fn etag(tag: Tag) -> ETag {
     ETag {
         id: FileId(tag.id),
         version: FileVersion(tag.version),

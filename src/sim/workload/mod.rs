@@ -3,6 +3,7 @@
 //! - `files`: file operations for the checker, with their `content` and the `recorder`
 //! - `edits`, `appends`, `long_read`: changes to parts of files, and reads that outlive them
 //! - `cross_shard_rename`, `subtree_rename`, `batch`: operations that span shards
+//! - `delegations`: cached reads and queued changes, as mounts have them
 //! - `locks`, `modes`: contention for locks, and the access of an ordinary user
 //! - `objects`: the keys of a bucket, as S3 gateways use them
 //! - `quotas`: a directory that is kept at its quota
@@ -17,6 +18,7 @@ pub(crate) mod appends;
 pub(crate) mod batch;
 pub(crate) mod content;
 pub(crate) mod cross_shard_rename;
+pub(crate) mod delegations;
 pub(crate) mod edits;
 pub(crate) mod files;
 pub(crate) mod locks;

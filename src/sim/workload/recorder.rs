@@ -101,6 +101,13 @@ impl Recorder {
         *state.open.get(index).unwrap_or(&new)
     }
 
+    /// Starts a history for a directory that the file workload does not use.
+    pub fn new_history(&self) -> u32 {
+        let mut state = self.state.lock();
+        state.directories.push(Vec::new());
+        state.directories.len() as u32 - 1
+    }
+
     /// Records that a directory's creation was acknowledged, so it must exist from now on.
     pub fn mark_created(&self, directory: u32) {
         self.state.lock().created.insert(directory);

@@ -1,0 +1,11 @@
+//! The holders of delegations.
+//!
+//! - `cache`: when a holder may answer a read itself
+//! - `queue`: what becomes of queued changes
+//! - `differential`: random operations, after which the cache must equal the cluster
+//! - `fixture`: clients whose calls a test runs step by step
+
+mod cache;
+mod differential;
+mod fixture;
+mod queue;

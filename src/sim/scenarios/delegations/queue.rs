@@ -1,0 +1,280 @@
+//! Queued changes reach the cluster in order, or their holder reports them and changes nothing more.
+
+use super::fixture::{CLIENT_TIMEOUT, DELAY_MAX, IDS, Process, Setup, create, remove, rename};
+use crate::harness::config::USER;
+use crate::harness::host::CrashKind;
+use crate::scenarios::fixture::{NODES, leader};
+use crate::workload::cross_shard_rename::path;
+use crate::workload::delegations::calls;
+use dfs_client::{LostChanges, QuotaSubject, admin};
+use dfs_core::error::{Code, Reason};
+use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::types::{Name, Precondition, QuotaChange, ReadLevel, SnapshotOrigin};
+use std::sync::Arc;
+
+const FILE: &str = "/top/d/f";
+const A: &str = "/top/d/a";
+const B: &str = "/top/d/b";
+const C: &str = "/top/d/c";
+const REPLICATED: Setup = Setup {
+    nodes: NODES,
+    ..Setup::WRITER
+};
+
+/// Returns a holder whose queue has the creation of `A`, and which is too far away to commit it
+/// before the other client's next request.
+fn with_queue(setup: Setup) -> (Process, Process) {
+    let (holder, other) = setup.delegated();
+    holder.move_away(100);
+    holder.queue(create(A));
+    (holder, other)
+}
+
+fn lost(holder: &Process) -> Arc<LostChanges> {
+    holder.run(holder.client.delegations().lost())
+}
+
+fn lost_paths(lost: &LostChanges) -> Vec<&str> {
+    lost.files.iter().map(|file| file.path.as_str()).collect()
+}
+
+#[test]
+fn a_follower_read_of_another_client_sees_a_queued_change() {
+    let (holder, other) = with_queue(REPLICATED);
+    assert!(!other.is_committed(A));
+    other
+        .run(other.client.fs().stat(&path(A), ReadLevel::Follower))
+        .unwrap();
+    holder.flush().unwrap();
+}
+
+#[test]
+fn a_queued_create_is_exclusive() {
+    let (holder, other) = with_queue(Setup::WRITER);
+    let second = other.run(calls::change(&other.client, create(A)));
+    assert_eq!(second.unwrap_err().code, Code::Exists);
+    holder.flush().unwrap();
+}
+
+#[test]
+fn a_recall_commits_a_full_queue() {
+    let (holder, other) = Setup::WRITER.delegated();
+    let files = Vec::from_iter((0..2 * BATCH_ITEMS_MAX).map(|number| format!("/top/d/{number}")));
+    files.iter().for_each(|file| holder.queue(create(file)));
+    assert!(
+        holder
+            .poll(calls::change(&holder.client, create(A)))
+            .is_none()
+    );
+    assert!(other.exists(files.last().unwrap()));
+    holder.flush().unwrap();
+}
+
+#[test]
+fn a_snapshot_above_has_the_queued_changes() {
+    let (_holder, other) = with_queue(Setup::WRITER);
+    let name = Name::parse("s").unwrap();
+    other
+        .run(
+            other
+                .client
+                .snapshots()
+                .create(&path("/"), Some(&name), SnapshotOrigin::Manual, IDS),
+        )
+        .unwrap();
+    assert_eq!(other.read("/.snap/s/top/d/a"), A);
+}
+
+#[test]
+fn a_split_above_waits_for_the_queue() {
+    let (holder, other) = with_queue(Setup::WRITER);
+    other
+        .run(other.client.admin().call(admin::SplitShard(path("/top"))))
+        .unwrap();
+    assert_eq!(other.read(A), A);
+    holder.create(B);
+}
+
+#[test]
+fn a_rename_above_waits_for_the_queue() {
+    let (holder, other) = with_queue(Setup::WRITER);
+    other.change(rename("/top", "/moved"));
+    assert_eq!(other.read("/moved/d/a"), A);
+    assert!(!holder.exists(A));
+}
+
+#[test]
+fn a_change_that_is_not_queued_follows_the_queue() {
+    let (holder, other) = Setup::WRITER.delegated();
+    holder.queue(create(A));
+    holder.create("/top/done");
+    assert!(other.is_committed(A));
+}
+
+#[test]
+fn an_own_read_that_is_not_cached_follows_the_queue() {
+    let (holder, _other) = Setup::WRITER.delegated();
+    holder.queue(create(A));
+    holder
+        .run(holder.client.fs().stat(&path(A), ReadLevel::Linearizable))
+        .unwrap();
+    holder.queue(rename(FILE, B));
+    assert_eq!(holder.read(B), FILE);
+    assert_eq!(holder.stats().recalls, 0);
+}
+
+#[test]
+fn a_killed_holder_leaves_all_that_it_has_flushed() {
+    let (holder, other) = with_queue(Setup::WRITER);
+    holder.flush().unwrap();
+    holder.queue(create(B));
+    holder.kill();
+    let began = other.now();
+    assert!(other.exists(A) && !other.exists(B));
+    assert!(other.now() - began < DELAY_MAX);
+}
+
+#[test]
+fn closing_commits_the_queue_and_returns_the_delegation() {
+    let (holder, other) = with_queue(Setup::WRITER);
+    assert!(
+        holder
+            .run(holder.client.delegations().close(std::future::pending()))
+            .is_none()
+    );
+    holder.kill();
+    let began = other.now();
+    assert!(other.exists(A));
+    assert!(other.now() - began < DELAY_MAX / 10);
+}
+
+#[test]
+fn a_cut_off_holder_loses_nothing_if_no_one_needs_its_tree() {
+    let (holder, other) = with_queue(Setup::WRITER);
+    holder.cut_off();
+    assert_eq!(holder.flush().unwrap_err().code, Code::Unavailable);
+    holder.reconnect();
+    holder.flush().unwrap();
+    assert_eq!(other.read(A), A);
+}
+
+/// Stops nodes for longer than a lease and a request last, while another client wants the tree.
+fn survive_outage(stopped: usize) {
+    let (holder, other) = REPLICATED.delegated();
+    let down = Some(CLIENT_TIMEOUT * 5 / 2);
+    (0..stopped).for_each(|node| other.cluster().stop_node(node, CrashKind::PowerCut, down));
+    holder.queue(create(A));
+    holder.pass_ms(100);
+    holder.queue(rename(A, B));
+    other.wait_until(|| other.run(other.look_up(B)).is_ok());
+    holder.flush().unwrap();
+    assert_eq!(other.read(B), A);
+}
+
+#[test]
+fn a_queue_survives_an_outage_of_all_nodes() {
+    survive_outage(NODES);
+}
+
+#[test]
+fn a_queue_survives_a_lost_quorum() {
+    survive_outage(NODES - 1);
+}
+
+#[test]
+fn a_batch_whose_reply_dies_with_the_leader_is_applied_once() {
+    let (holder, other) = REPLICATED.delegated();
+    let read = holder.run(calls::read(
+        &holder.client,
+        &path(FILE),
+        ReadLevel::Linearizable,
+    ));
+    holder.move_away(100);
+    holder.queue(calls::append(
+        path(FILE),
+        Precondition::Is(read.unwrap().0.attrs.id),
+        "!".into(),
+    ));
+    holder.pass_ms(200);
+    holder.cut_off();
+    let node = leader(&other.cluster()).unwrap();
+    other.cluster().stop_node(node, CrashKind::Killed, None);
+    holder.pass_ms(200);
+    holder.reconnect();
+    holder.flush().unwrap();
+    assert_eq!(other.read(FILE), "/top/d/f!");
+}
+
+#[test]
+fn a_revoked_holder_reports_its_contents_and_changes_nothing_more() {
+    let (holder, other) = Setup::WRITER.delegated();
+    holder.cut_off();
+    for op in [create(A), rename(A, B), create(C), remove(C), remove(FILE)] {
+        holder.queue(op);
+    }
+    assert!(!other.exists(B));
+    assert_eq!(holder.cached(B), None);
+    holder.reconnect();
+    let lost = lost(&holder);
+    assert!(lost.cause.is(Reason::DelegationRevoked), "{}", lost.cause);
+    assert_eq!((lost.ops.len(), lost_paths(&lost)), (5, vec![B]));
+    assert_eq!(lost.files[0].content, A);
+    holder.flush().unwrap_err();
+    holder
+        .run(calls::change(&holder.client, create(C)))
+        .unwrap_err();
+    holder
+        .run(holder.client.fs().change(create("/top/done"), IDS))
+        .unwrap_err();
+    assert!(holder.exists(FILE) && !holder.exists(B));
+}
+
+#[test]
+fn a_quota_that_rejects_a_change_leaves_exactly_those_before_it() {
+    let (holder, other) = Setup::WRITER.delegated();
+    for op in [create(A), create(B), remove(FILE), create(C)] {
+        holder.queue(op);
+    }
+    holder.freeze(true);
+    let change = QuotaChange {
+        bytes: None,
+        entries: Some(Some(3)),
+    };
+    other
+        .run(
+            other
+                .client
+                .fs()
+                .set_quota(QuotaSubject::User(USER.to_owned()), change, IDS),
+        )
+        .unwrap();
+    other.pass_ms(3_000);
+    holder.freeze(false);
+    let lost = lost(&holder);
+    assert!(lost.cause.exceeds_quota(), "{}", lost.cause);
+    assert_eq!(lost_paths(&lost), [B, C]);
+    for client in [holder, other] {
+        assert_eq!(
+            [A, B, FILE, C].map(|file| client.exists(file)),
+            [true, false, true, false]
+        );
+    }
+}
+
+#[test]
+fn a_removed_user_loses_the_queue() {
+    let (holder, other) = with_queue(Setup::WRITER);
+    holder.freeze(true);
+    other
+        .run(
+            other
+                .client
+                .admin()
+                .call(admin::RemoveUser(USER.to_owned())),
+        )
+        .unwrap();
+    holder.freeze(false);
+    assert_eq!(lost_paths(&lost(&holder)), [A]);
+    assert_eq!(holder.cached(A), None);
+    assert!(!other.exists(A));
+}
