@@ -10,6 +10,7 @@ import importlib
 _NAMES = [
     "rack",
     "mount_programs",
+    "delegations",
     "mount",
     "cluster",
     "threads",

@@ -14,9 +14,9 @@ from bench import create_empty_files, once, seconds_of
 from e2e.harness import MIB, Mount, Repeater, provide, run, write_random
 
 
-def start_mount(bench, cluster, *flags):
+def start_mount(bench, cluster, *flags, remote="/"):
     provide("need", "fusermount3", "fuse3")
-    mount = bench.enter_context(contextlib.closing(Mount(cluster, flags=flags)))
+    mount = bench.enter_context(contextlib.closing(Mount(cluster, remote, flags)))
     mount.start()
     return mount
 

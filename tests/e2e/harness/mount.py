@@ -80,6 +80,8 @@ class Mount:
             run("chown", "-R", f"{uid}:{uid}", self.dir)
         binary = binary or cluster.binary
         binary = binary if uid is None else _public_copy(binary)
+        if not {"--strict", "--read-only", "--write-behind"} & set(flags):
+            flags = [*flags, *os.environ.get("MOUNT_FLAGS", "").split()]
         self.command = [*cluster.launcher, binary, "mount", *map(str, flags), remote, str(self.path)]
         Mount.open.append(self)
 
@@ -140,6 +142,19 @@ class Mount:
 
     def log(self):
         return self.log_file.read_text(errors="replace")
+
+    def metric(self, name, **labels):
+        """Returns the sum of the series of a metric that have these labels; 0 if there are none."""
+        lines = os.getxattr(self.path, "dfs.metrics").decode().splitlines()
+        series = [line for line in lines if line.startswith((name + " ", name + "{"))]
+        wanted = [f'{label}="{value}"' for label, value in labels.items()]
+        return sum(float(line.split()[-1]) for line in series if all(it in line for it in wanted))
+
+    def cluster_requests(self):
+        """Returns the number of requests to the cluster, without those that manage delegations."""
+        lines = os.getxattr(self.path, "dfs.metrics").decode().splitlines()
+        series = [line for line in lines if line.startswith("dfs_mount_cluster_requests_total{")]
+        return sum(int(line.split()[-1]) for line in series if 'call="delegation"' not in line)
 
     def memory_mib(self):
         return memory_mib(self.process.pid)

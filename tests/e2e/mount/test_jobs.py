@@ -44,6 +44,20 @@ def test_workers_that_save_equal_bytes_do_not_conflict(a, b, size):
         assert (a / "f").read_bytes() == (b / "f").read_bytes() == data and os.listdir(a) == ["f"]
 
 
+def test_equal_saves_do_not_conflict_after_both_have_committed_a_part(a, b):
+    (a / "f").write_bytes(b"old")
+    with opened(a / "f", SAVE) as one:
+        os.write(one, b"eq")
+        os.fsync(one)
+        with opened(b / "f", SAVE) as other:
+            os.write(other, b"eq")
+            os.fsync(other)
+            os.write(one, b"ual")
+            os.write(other, b"ual")
+            os.fsync(one)
+    assert (a / "f").read_bytes() == b"equal" and os.listdir(a) == ["f"]
+
+
 @pytest.mark.slow
 def test_a_slow_worker_does_not_conflict_with_one_that_has_finished(a, b):
     (a / "f").write_bytes(b"old")

@@ -169,3 +169,26 @@ def test_random_calls_give_the_results_of_a_local_disk(new_mount, tmp_path, moun
         call, top, names = rng.choice(CALLS), rng.choice(tops), rng.sample("abcde", 2)
         history.append((CALLS.index(call), tops.index(top), *names))
         assert result(call, top, names) == result(call, tmp_path, names), str(history[-20:])
+
+
+@pytest.mark.parametrize("script", ["rm f", "mv x f"])
+def test_a_file_outlives_its_name_if_another_mount_has_just_linked_it(a, b, script):
+    sh("touch f x", cwd=a)
+    with opened(a / "f", os.O_RDONLY) as fd:
+        os.link(b / "f", b / "g")
+        sh(script, cwd=a)
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        assert os.fstat(fd).st_nlink == 1
+        with opened(b / "g", os.O_RDWR) as other:
+            assert errno_of(fcntl.flock, other, fcntl.LOCK_EX | fcntl.LOCK_NB) == "EAGAIN"
+
+
+@pytest.mark.parametrize("call", [os.stat, os.unlink])
+def test_in_a_tree_that_was_versioned_later_a_write_reaches_the_opened_name(cluster, remote, a, b, call):
+    sh("echo old >current; ln current backup", cwd=a)
+    cluster.dfs("policy", "set", remote, "--versioning", "enabled")
+    with opened(a / "current", os.O_WRONLY | os.O_APPEND) as fd:
+        call(a / "backup")
+        os.write(fd, b"new\n")
+    assert (b / "current").read_text() == "old\nnew\n"
+    assert set(os.listdir(b)) <= {"current", "backup"}

@@ -170,7 +170,7 @@ fn bad_entries_fail_alone() {
     put_tree(&node, &["old", "/t"], 0);
     sh(
         &node,
-        "mkdir -p t/was-file; cd t; touch good was-dir was-file/f \"$(printf 'b\\377d')\"",
+        "mkdir -p t/was-file; cd t; touch good was-dir was-file/f \"$(printf 'b\\356\\277\\277d')\"",
     );
     for flags in [&[][..], &["--overwrite"]] {
         let summary = put_tree(&node, &[flags, &["t", "/t"]].concat(), 10);

@@ -1,4 +1,4 @@
-"""Disk images and other sparse files: their blocks, and their content after compaction."""
+"""Virtual disks and other sparse files: their blocks, and their content after compaction."""
 
 import mmap
 import os

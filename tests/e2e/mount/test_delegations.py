@@ -1,0 +1,213 @@
+"""Read delegations and `--write-behind`, also with holders that are frozen, killed or cut off."""
+
+import itertools
+import os
+import signal
+
+import pytest
+
+from e2e.harness import errno_of, opened, random_bytes, run, sh, until
+from e2e.mount.test_faults import suspended
+
+GIT = "git -c user.name=n -c user.email=n@example.org -c gc.auto=0"
+
+
+@pytest.fixture
+def cluster(new_cluster):
+    """One node for each test, because a holder that dies costs its user all delegations for ten minutes."""
+    return new_cluster(1)
+
+
+def delegate(mount, mode="read"):
+    """Keeps the mount busy in its top directory until it holds a delegation of it."""
+
+    def is_held():
+        for _ in range(8):
+            if mode == "write":
+                (mount.path / "busy").mkdir()
+                (mount.path / "busy").rmdir()
+            assert not (mount.path / "busy").exists()
+        return mount.metric("dfs_mount_delegations", mode=mode)
+
+    until(is_held, f"a {mode} delegation", interval=0)
+
+
+def requests(mount, *calls):
+    return sum(mount.metric("dfs_mount_cluster_requests_total", call=call) for call in calls)
+
+
+def sync(path):
+    with opened(path, os.O_RDONLY) as fd:
+        os.fsync(fd)
+
+
+def names(cluster, remote):
+    return set(cluster.dfs("ls", remote).stdout.decode().replace("/", "").split())
+
+
+def test_a_warm_git_status_reads_nothing_from_the_cluster_even_after_a_pause(new_mount):
+    mount = new_mount()
+    sh(f"mkdir d e; touch d/1 d/2 e/3; git init -q --template=; git add .; {GIT} commit -qm one", mount.path)
+
+    def reads_of_status():
+        before = requests(mount, "stat", "list", "resolve", "other")
+        assert sh("git --no-optional-locks status -s", mount.path) == ""
+        return requests(mount, "stat", "list", "resolve", "other") - before
+
+    until(lambda: reads_of_status() == 0, "a status without reads")
+    until(lambda: mount.metric("dfs_mount_delegations") == 0, "the return of an idle delegation")
+    assert reads_of_status() == 0
+
+
+def test_a_holder_sees_the_changes_of_every_interface_at_once(cluster, s3, bucket, new_mount):
+    writers = {
+        "cli": lambda key: cluster.dfs("put", "-", f"/s3/{bucket}/{key}", input=b"new"),
+        "s3": lambda key: s3.put_object(Bucket=bucket, Key=key, Body=b"new"),
+        "mount": lambda key: (other.path / key).write_bytes(b"new"),
+    }
+    other = new_mount(remote=f"/s3/{bucket}")
+    for name, write in writers.items():
+        (other.path / name).mkdir()
+        mount = new_mount(remote=f"/s3/{bucket}/{name}")
+        delegate(mount)
+        assert os.listdir(mount.path) == [] and not (mount.path / "file").exists()
+        write(f"{name}/file")
+        assert (mount.path / "file").read_bytes() == b"new"
+        assert os.listdir(mount.path) == ["file"]
+
+
+def test_a_frozen_holder_only_delays_a_writer_and_then_sees_its_change(cluster, new_mount):
+    mount = new_mount(cluster=cluster)
+    delegate(mount)
+    assert not (mount.path / "file").exists()
+    with suspended(mount):
+        cluster.dfs("put", "-", "/file", input=b"new")
+    assert (mount.path / "file").read_bytes() == b"new"
+
+
+@pytest.mark.parametrize("user", [None, "wendy"])
+def test_write_behind_unpacks_and_removes_a_tree_in_batches(cluster, remote, new_mount, tmp_path, user):
+    for number in range(60):
+        (folder := tmp_path / f"tree/{number // 20}").mkdir(parents=True, exist_ok=True)
+        (folder / str(number)).write_bytes(random_bytes(number**3 * 3 // 2, str(number)))
+    sh("ln -s 0 tree/link; chmod 444 tree/0/*; tar cf tree.tar tree", tmp_path)
+    mount = new_mount("--write-behind", user=user)
+    if user:
+        cluster.dfs("chown", user, remote)
+    delegate(mount, "write")
+
+    def unbatched():
+        sync(mount.path)
+        return requests(mount, "mutate") - mount.metric("dfs_mount_queue_batches_total")
+
+    before = unbatched()
+    sh(f"tar xf {tmp_path}/tree.tar; rm -r tree; tar xf {tmp_path}/tree.tar", mount.path)
+    assert unbatched() - before < 60, "only the largest files need requests of their own"
+
+    # Another client sees the same tree without a sync, down to the ids and times.
+    other = new_mount("--strict", user=user)
+    describe = r"find tree -printf '%p %y %i %m %n %s %T@ %C@ %l\n' | sort"
+    own = sh(f"mv tree/0/1 tree/moved; mv tree/moved tree/0/1; {describe}", mount.path)
+    assert sh(describe, other.path) == own
+    run("diff", "-r", tmp_path / "tree", other.path / "tree")
+    assert mount.stop() == 0
+
+
+@pytest.mark.parametrize("above", ["snapshot", "split", "rename"])
+def test_a_change_above_a_write_delegation_includes_the_queue(cluster, remote, new_mount, above):
+    cluster.dfs("mkdir", "-p", f"{remote}/a/b")
+    mount = new_mount("--write-behind", remote=f"{remote}/a/b")
+    delegate(mount, "write")
+    command, place = {
+        "snapshot": (["snapshot", "create", f"{remote}/a", "s"], "a/.snap/s"),
+        "split": (["shard", "split", f"{remote}/a"], "a"),
+        "rename": (["mv", f"{remote}/a", f"{remote}/c"], "c"),
+    }[above]
+    (mount.path / "before").write_text("1")
+    cluster.dfs(*command)
+    assert cluster.dfs("cat", f"{remote}/{place}/b/before").stdout == b"1"
+    (mount.path / "after").write_text("2")
+    assert mount.stop() == 0, mount.log()
+
+
+@pytest.mark.parametrize("how", ["fsync", "fsyncdir", "O_SYNC"])
+def test_a_synced_change_has_left_the_queue(new_mount, how):
+    mount = new_mount("--write-behind")
+    delegate(mount, "write")
+    for name in map(str, range(10)):
+        with opened(
+            mount.path / name, os.O_WRONLY | os.O_CREAT | (os.O_SYNC if how == "O_SYNC" else 0)
+        ) as fd:
+            os.write(fd, b"x")
+            if how == "fsync":
+                os.fsync(fd)
+        if how == "fsyncdir":
+            sync(mount.path)
+        assert mount.metric("dfs_mount_queued_changes") == 0
+    assert mount.stop() == 0
+
+
+def test_a_killed_mount_leaves_a_prefix_with_all_that_was_synced(cluster, new_mount):
+    mount = new_mount("--write-behind", cluster=cluster)
+    delegate(mount, "write")
+    for number in range(300):
+        (mount.path / str(number)).mkdir()
+        if number == 100:
+            sync(mount.path)
+    mount.kill()
+    left = sorted(map(int, names(cluster, "/")))
+    assert len(left) > 100 and left == list(range(len(left)))
+
+
+def test_a_mount_that_loses_its_queue_saves_the_contents_and_stops_writing(cluster, new_mount):
+    mount = new_mount("--write-behind", cluster=cluster)
+    (mount.path / "old").write_text("old")
+    delegate(mount, "write")
+    assert os.listdir(mount.path) == ["old"]
+    sync(mount.path)
+    with suspended(*cluster.nodes):
+        # The later changes stay behind this one's batch.
+        sent = requests(mount, "mutate")
+        (mount.path / "first").mkdir()
+        until(lambda: requests(mount, "mutate") > sent, "a batch in flight")
+        (mount.path / "new").write_text("mine")
+        (mount.path / "new").rename(mount.path / "file")
+        (mount.path / "dir").mkdir()
+        (mount.path / "dir/inner").write_text("inner")
+        (mount.path / "old").unlink()
+        mount.process.send_signal(signal.SIGSTOP)
+    cluster.dfs("put", "-", "/file", input=b"theirs")
+    mount.process.send_signal(signal.SIGCONT)
+
+    assert errno_of(sync, mount.path) == "EIO"
+    assert errno_of((mount.path / "later").mkdir) == "EIO"
+    assert (mount.path / "file").read_text() == "theirs"
+    assert (mount.path / "old").read_text() == "old"
+    assert mount.stop() == 1
+    [copy] = names(cluster, "/") - {"first", "file", "old"}
+    assert copy.startswith("file.conflict-") and cluster.dfs("cat", f"/{copy}").stdout == b"mine"
+    [local] = mount.home.glob(".local/state/dfs/conflicts/*/dir/inner")
+    assert local.read_text() == "inner"
+    assert "remove /old" in mount.log()
+
+
+def test_write_behind_meets_a_quota_at_the_call_that_exceeds_it(cluster, remote, new_mount):
+    cluster.dfs("quota", "set", remote, "--entries", "60")
+    mount = new_mount("--write-behind")
+    with pytest.raises(OSError, match="quota"):
+        for number in itertools.count():
+            (mount.path / str(number)).mkdir()
+    assert number == 60 and mount.stop() == 0
+
+
+@pytest.mark.parametrize("script", ["mv large limited/", "chown 4321 large"])
+def test_a_change_that_could_exceed_a_quota_at_once_is_not_queued(cluster, new_mount, script):
+    cluster.dfs("user", "add", "ann", "--uid", "4321")
+    cluster.dfs("mkdir", "/limited")
+    for subject in ["/limited"], ["--user", "ann"]:
+        cluster.dfs("quota", "set", *subject, "--bytes", "20MiB")
+    mount = new_mount("--write-behind", cluster=cluster)
+    sh("truncate -s 30M large", mount.path)
+    delegate(mount, "write")
+    assert "quota" in run("sh", "-c", script, cwd=mount.path, status=1).stderr
+    assert mount.stop() == 0
