@@ -104,7 +104,8 @@ pub struct DelegationGrant {
     /// The owner and the group of new entries.
     pub uid: Uid,
     pub gid: Gid,
-    /// Whether the user is an administrator. A renewal is declined if the user's rights have changed.
+    /// Whether the holder may rely on the rights of an administrator; false while any user has a quota.
+    /// A renewal is declined if the user's rights have changed.
     pub is_admin: bool,
 }
 

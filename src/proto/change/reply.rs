@@ -69,6 +69,7 @@ pub enum Effect {
         shard: GroupId,
     },
     /// The entry after a mkdir, link, write or change of attributes in an [`Op::Posix`].
+    /// For a removal or a rename: the file that has lost its name, if it has other names.
     Attrs(PosixAttrs),
     /// The time of a removal, or of a rename within one shard, in an [`Op::Posix`]. It is the new
     /// mtime and ctime of the directories.

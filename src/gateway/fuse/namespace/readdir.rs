@@ -34,7 +34,7 @@ struct Current {
 }
 
 impl Namespace {
-    /// Opens a directory. Always asks the cluster, which also validates a cached listing.
+    /// Opens a directory. Always makes a linearizable read, which also validates a cached listing.
     pub async fn opendir(&self, inode: u64) -> Result<Opened> {
         let inodes = &self.inodes;
         let opened = self.inodes.start();
