@@ -1,9 +1,17 @@
 #!/usr/bin/env bash
 # Runs everything that CI runs: formatting, dependency policy, lints, documentation and tests.
 # Ends with a list of the checks that this machine cannot run; FAIL_ON_SKIP=1 makes them a failure.
+#
+# Usage: scripts/check.sh [--all]
+#
+#   --all   runs the long tests (.config/nextest.toml) even if the checks then take over 40 minutes
 . "$(dirname "$0")/lib.sh"
 . scripts/setup.sh
+[ "${1:---all}" = --all ] || usage_error
 create_work_dir
+
+# The long tests take about half as long as all steps before them.
+LONG_TESTS_START_SECONDS_MAX=1500
 
 need_tools() {
     need_cargo_tool cargo-deny 0.19.0
@@ -50,10 +58,12 @@ finish_sources() {
     need_tools
 }
 
-# A Rust test that this machine cannot run prints `SKIPPED: REASON` and passes.
-record_rust_skips() {
+# rust_tests PROFILE: a test that this machine cannot run prints `SKIPPED: REASON` and passes.
+rust_tests() {
+    # Many tests of real clusters spend their time waiting for timeouts, so run more tests than cores.
+    cargo nextest run --locked --cargo-profile ci --workspace --profile "$1" --test-threads $(($(nproc) + 4))
     awk -F '"' '/<testcase name=/ { test = $2 } sub(/.*SKIPPED: /, "") { print test ": " $0 }' \
-        target/nextest/default/junit.xml >>"$SKIPS_FILE"
+        "target/nextest/$1/junit.xml" >>"$SKIPS_FILE"
 }
 
 # In the background, so that the downloads overlap with compiling.
@@ -64,10 +74,13 @@ step cargo fmt --all --check
 step cargo clippy --locked --profile ci --workspace --all-targets -- -D warnings
 RUSTDOCFLAGS="-D warnings" step cargo doc --locked --profile ci --workspace --no-deps --document-private-items --lib
 finish_sources
-# Many tests of real clusters spend their time waiting for timeouts, so run more tests than cores.
-step cargo nextest run --locked --cargo-profile ci --workspace --test-threads $(($(nproc) + 4))
-record_rust_skips
+step rust_tests short
 step cargo test --locked --profile ci --workspace --doc
 # The integration tests have built this binary. Each of the three workers has one shared cluster.
 DFS=${CARGO_TARGET_DIR:-target}/ci/dfs step tests/e2e/run.sh --quick -q -n 3 --dist loadfile --no-loadscope-reorder
+if [ $# -gt 0 ] || [ "$SECONDS" -le "$LONG_TESTS_START_SECONDS_MAX" ]; then
+    step rust_tests long
+else
+    skip "the long tests: this machine would need over 40 minutes in all; run scripts/check.sh --all"
+fi
 report_skips
