@@ -122,6 +122,40 @@ def test_commands_replace_only_their_own_name_and_copy_all(cluster, remote, a, t
     assert sh("cat f g h i", cwd=a) == "old" * 4
 
 
+def test_gateways_read_every_name_and_change_only_their_own(cluster, s3, bucket, new_mount):
+    top = new_mount("--strict", remote=f"/s3/{bucket}").path
+    sh("printf old >f; for name in g h i j k; do ln f $name; done", cwd=top)
+    before = s3.head_object(Bucket=bucket, Key="k")["ETag"]
+    s3.put_object(Bucket=bucket, Key="g", Body=b"s3")
+    s3.delete_object(Bucket=bucket, Key="f")
+    url = f"/v1/files/s3/{bucket}"
+    etag = cluster.api("GET", f"{url}/h").headers["ETag"]
+    assert cluster.api("PUT", f"{url}/h", b"http", headers={"If-Match": etag}).status == 200
+    assert cluster.api("DELETE", f"{url}/i").status < 300
+    assert sh("printf + >>j; cat g h j; stat -c %h g h j k", cwd=top).split() == [
+        "s3httpold+1",
+        "1",
+        "2",
+        "2",
+    ]
+    after = s3.get_object(Bucket=bucket, Key="k")
+    assert after["Body"].read() == b"old+" and after["ETag"] != before
+    listed = s3.list_objects_v2(Bucket=bucket)["Contents"]
+    assert {it["Key"]: it["Size"] for it in listed} == {"g": 2, "h": 4, "j": 4, "k": 4}
+
+
+def test_a_user_links_only_own_files_and_those_that_the_user_may_read_and_write(a, new_mount):
+    sh(
+        "chmod 777 .; mkdir -m 777 d; echo 1 | tee secret public common; chmod 600 secret; chmod 666 common",
+        cwd=a,
+    )
+    top = new_mount(user="linda").path
+    sh("echo 1 >own; ln own own2; ln own d/own; ln common common2; echo 2 >>common2", cwd=top)
+    assert (a / "common").read_text() == "1\n2\n" and (a / "own").stat().st_nlink == 2
+    for source, target in ("public", "new"), ("secret", "new"), ("secret", "d/new"):
+        assert errno_of(os.link, top / source, top / target) in ("EPERM", "EACCES")
+
+
 def test_versioning_separates_links(cluster, remote, a):
     sh("echo 1 >f; ln f g; ln f h", cwd=a)
     cluster.dfs("policy", "set", remote, "--versioning", "enabled")

@@ -8,7 +8,7 @@ import shutil
 
 import pytest
 
-from e2e.harness import Cluster, Repeater, provide, run, until, why_no_fuse, write_random
+from e2e.harness import Cluster, Mount, Repeater, provide, run, sh, until, why_no_fuse, write_random
 
 from . import upgraded_buckets
 
@@ -208,4 +208,48 @@ def test_buckets_work_during_the_upgrade_and_bind_old_clients_after_it(cluster, 
     if why := why_no_fuse():
         pytest.skip(why)
     upgraded_buckets.check_old_mount(cluster, old, *buckets)
+    cluster.dfs("fsck")
+
+
+def test_mounts_of_both_versions_run_through_the_upgrade_and_share_links_after_it(cluster, old):
+    if why := why_no_fuse():
+        pytest.skip(why)
+    cluster.binary = os.environ["DFS"]
+    numbers = itertools.count()
+
+    def exchange():
+        for (writer, reader), size in itertools.product(itertools.permutations([older, newer]), SIZES):
+            name, content = str(next(numbers)), bytearray(os.urandom(size))
+            (writer.path / name).write_bytes(content)
+            with (reader.path / name).open("r+b") as file:
+                for offset in range(0, size, 200_000):
+                    content[offset] ^= 1
+                    os.pwrite(file.fileno(), content[offset : offset + 1], offset)
+            sh(f"mkdir {name}.d; ln {name} {name}.d/copy; ln {name} {name}.link", newer.path)
+            for path in name, f"{name}.d/copy", f"{name}.link":
+                assert (writer.path / path).read_bytes() == content
+
+    def has_delegation():
+        sh("mkdir -p own; cd own; mkdir $(seq 20); rmdir $(seq 20)", newer.path)
+        return newer.metric("dfs_mount_delegations", mode="write")
+
+    with (
+        contextlib.closing(Mount(cluster, binary=old)) as older,
+        contextlib.closing(Mount(cluster, flags=["--write-behind"])) as newer,
+    ):
+        older.start()
+        newer.start()
+        for node in cluster.nodes:
+            exchange()
+            assert node.stop() == 0
+            node.start()
+            cluster.wait_until_healthy(180)
+        until(has_delegation, "the running mount gets a delegation", seconds=120)
+        (newer.path / "own/f").write_text("1")
+        assert (older.path / "own/f").read_text() == "1"
+        sh("ln own/f own/g", newer.path)
+        sh("printf 2 >>own/g; rm own/g; printf 3 >>own/f", older.path)
+        assert (newer.path / "own/f").read_text() == "123"
+        exchange()
+        assert older.stop() == newer.stop() == 0
     cluster.dfs("fsck")

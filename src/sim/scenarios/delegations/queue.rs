@@ -96,6 +96,24 @@ fn a_split_above_waits_for_the_queue() {
 }
 
 #[test]
+fn a_change_is_not_queued_behind_those_of_another_shard() {
+    let (holder, other) = Setup::WRITER.start();
+    holder.mkdir("/top/e");
+    let split = admin::SplitShard(path("/top/e"));
+    other.run(other.client.admin().call(split)).unwrap();
+    for dir in ["/top/d", "/top/e"].repeat(3) {
+        holder.run(calls::ask_to_write(&holder.client, dir));
+        holder.pass_ms(30);
+    }
+    assert_eq!(holder.stats().write_held, 2);
+    holder.flush().unwrap();
+    holder.move_away(100);
+    holder.queue(create(A));
+    holder.create("/top/e/f");
+    assert!(other.is_committed(A));
+}
+
+#[test]
 fn a_rename_above_waits_for_the_queue() {
     let (holder, other) = with_queue(Setup::WRITER);
     other.change(rename("/top", "/moved"));

@@ -132,6 +132,23 @@ fn slow_returns_add_up_to_a_penalty_and_maintenance_empties_the_table() {
 }
 
 #[test]
+fn a_writer_has_longer_than_a_reader_to_return_without_a_penalty() {
+    for (mode, ms, has_penalty) in [
+        (Read, 2_000, true),
+        (Write, 2_000, false),
+        (Write, 3_000, true),
+    ] {
+        let mut set = tree(&[]);
+        set.op(mkdir("/free"));
+        let grant = set.delegate("/b/d", 1, mode).unwrap();
+        assert_blocked(set.op_of(0, mkdir("/b/d/new")));
+        set.client.time += ms;
+        set.give_back(&grant);
+        assert_eq!(set.delegate("/free", 1, Read).is_none(), has_penalty);
+    }
+}
+
+#[test]
 fn a_recovery_ends_all_delegations() {
     let mut set = tree(&[]);
     let grant = set.delegate("/b/d", 1, Write).unwrap();
