@@ -37,6 +37,10 @@ pub const READ_NAMES_MAX: usize = 16_384;
 pub const BATCH_ITEMS_MAX: usize = 512;
 /// Mutations in one `MutateMany`. One task serves them all, and more would save little.
 pub const MUTATE_MANY_MAX: usize = 64;
+/// Ranges of chunks in one `GetRanges`. A hard disk reads them well within a client's stall timeout.
+pub const RANGES_MAX: usize = 16;
+/// Their bytes in all. The node reads them before it responds.
+pub const RANGES_BYTES_MAX: u64 = 2 * MIB;
 /// Bytes of content in one batch request.
 pub const BATCH_BYTES_MAX: usize = 4 * MIB as usize;
 /// Encoded size of a mutation: a full batch of content, and as much again for its names.

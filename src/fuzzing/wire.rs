@@ -272,6 +272,7 @@ fn content_requests() -> Vec<ClientRequest> {
         },
         ClientRequest::GetChunk { proof, range },
         ClientRequest::GetChunkUnverified { proof, range },
+        ClientRequest::GetRanges(vec![(proof, range); 2]),
         ClientRequest::Owners {
             hashes: vec![range.chunk.hash],
         },

@@ -30,8 +30,8 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Error;
 use dfs_core::limits::{
-    BATCH_ITEMS_MAX, HAVE_HASHES_MAX, MUTATE_MANY_MAX, REQUEST_EXTENTS_MAX, REQUEST_LIST_BYTES_MAX,
-    SMALL_REQUEST_BYTES_MAX, STAT_PATHS_MAX,
+    BATCH_ITEMS_MAX, HAVE_HASHES_MAX, MUTATE_MANY_MAX, RANGES_MAX, REQUEST_EXTENTS_MAX,
+    REQUEST_LIST_BYTES_MAX, SMALL_REQUEST_BYTES_MAX, STAT_PATHS_MAX,
 };
 use dfs_core::types::{
     Ack, ChunkHash, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FileId, FileInfo,
@@ -322,13 +322,17 @@ pub enum ClientRequest {
     Lifecycle {
         bucket: DfsPath,
     },
-    /// Since version 0.30, like the next.
+    /// Since version 0.30, like the next two.
     Delegation(DelegationRequest),
     /// Executes an encoded read without recalling this holder's delegations. It does not nest.
     ForHolder {
         holder: HolderId,
         request: Bytes,
     },
+    /// Like `GetChunkUnverified` for each of these ranges of replicated chunks. One failure fails all.
+    GetRanges(
+        #[serde(deserialize_with = "codec::at_most::<_, _, RANGES_MAX>")] Vec<(Proof, ChunkRange)>,
+    ),
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
@@ -487,4 +491,6 @@ pub enum ClientResponse {
     Find(FindPage),
     Lifecycle(LifecycleInfo),
     Delegation(DelegationResponse),
+    /// The outboard of each range of a `GetRanges`. The raw bytes of all ranges follow, in order.
+    Outboards(#[serde(deserialize_with = "codec::at_most::<_, _, RANGES_MAX>")] Vec<Bytes>),
 }

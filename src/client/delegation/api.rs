@@ -30,7 +30,7 @@ impl Client {
     pub fn with_delegations(&self, options: DelegationOptions) -> Client {
         // A call that shared a request with the original client could bypass the holder.
         let mut client = self.without_delegations();
-        client.rpc.interceptor = Some(Arc::new(Holder::new(&client.rpc, options)));
+        client.rpc.interceptor = Some(Arc::new(Holder::new(&client, options)));
         client
     }
 

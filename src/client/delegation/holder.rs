@@ -2,6 +2,8 @@
 
 use super::queue::QueuedChange;
 use super::state::State;
+use crate::client::Client;
+use crate::download::cache::ChunkCache;
 use crate::rpc::component::Rpc;
 use crate::state::lease_time::lease_clock;
 use dfs_core::error::{Error, Result};
@@ -19,6 +21,8 @@ pub struct DelegationOptions {
     pub root: DfsPath,
     /// It also asks for write delegations, and reports small changes as done once they are queued.
     pub write_behind: bool,
+    /// The cache of its file handles, into which it prefetches small files.
+    pub cache: ChunkCache,
 }
 
 /// The delegations of one client. Cloning is cheap.
@@ -26,17 +30,20 @@ pub struct DelegationOptions {
 pub(super) struct Holder {
     /// Its requests are not intercepted.
     pub rpc: Rpc,
+    /// The client without this holder, for prefetching.
+    pub client: Client,
     pub options: DelegationOptions,
     state: Arc<Mutex<State>>,
     changed: Arc<Notify>,
 }
 
 impl Holder {
-    pub fn new(rpc: &Rpc, options: DelegationOptions) -> Holder {
-        let rpc = rpc.as_holder(None);
+    pub fn new(client: &Client, options: DelegationOptions) -> Holder {
+        let rpc = client.rpc.as_holder(None);
         let state = State::new(HolderId(rpc.env().rng.bytes16()));
         Holder {
             rpc,
+            client: client.clone(),
             options,
             state: Arc::new(Mutex::new(state)),
             changed: Arc::default(),

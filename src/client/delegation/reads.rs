@@ -6,6 +6,7 @@ use super::footprint::Footprint;
 use super::holder::Holder;
 use super::state::State;
 use super::tree::Tree;
+use crate::download::prefetch::prefetch;
 use crate::error::is_transient;
 use crate::rpc::call::Destination;
 use crate::rpc::component::Rpc;
@@ -318,6 +319,9 @@ impl Holder {
             .resolve_some(&files, ReadLevel::Linearizable)
             .await?;
         let own = results[0].clone();
+        if self.locked(|state, _| state.tree.is_read_in_order()) {
+            prefetch(&self.client, &self.options.cache, results.iter().flatten());
+        }
         fill.store(|tree, concurrent| {
             for ((path, _), result) in files.iter().zip(results) {
                 if let Ok(resolved) = result

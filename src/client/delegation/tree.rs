@@ -23,6 +23,8 @@ const CONTENT_BYTES_MAX: u64 = 32 * MIB;
 const LISTED_ENTRIES_MAX: usize = 32_768;
 /// Files that one request resolves for a sequential reader. They have 1 MiB of inline content at most.
 const RESOLVED_FILES_MAX: usize = 64;
+/// Opens in order that are unlikely to be a coincidence.
+const OPENS_IN_ORDER_MIN: u64 = 4;
 /// For how long cached tickets and proofs are handed out. A reader takes them for new, and uses them
 /// for up to two thirds of their lifetime.
 const TICKET_AGE_MAX: Duration = Duration::from_millis(TICKET_TTL_MS / 6);
@@ -37,6 +39,8 @@ pub(super) struct Tree {
     bytes: usize,
     contents: Cache<u64, Content, ByBytes>,
     last_content: u64,
+    /// Files in a row that were the next of their directory when they were opened.
+    opens_in_order: u64,
 }
 
 /// What is known about a path and those below it. The default is nothing.
@@ -91,6 +95,7 @@ impl Default for Tree {
             bytes: 0,
             contents: Cache::with_weighter(CONTENT_BYTES_MAX, ByBytes),
             last_content: 0,
+            opens_in_order: 0,
         }
     }
 }
@@ -187,30 +192,26 @@ impl Tree {
         }
     }
 
-    /// Returns the files to resolve along with `name`: the rest of a small directory from its second
-    /// file on, and the next ones of a large directory that is being read in order.
+    /// Returns whether a program seems to read the tree file by file, in the order of its listings.
+    pub fn is_read_in_order(&self) -> bool {
+        self.opens_in_order >= OPENS_IN_ORDER_MIN
+    }
+
+    /// Returns the files to resolve along with `name`, which is about to be opened: those that follow it
+    /// if files are opened in order, or else the rest of a small directory from its second file on.
     pub fn files_ahead(&self, dir: &DfsPath, name: &Name, now: Duration) -> Vec<DfsPath> {
-        let Some((node, last)) = self
-            .node(dir)
-            .and_then(|it| Some((it, it.last_opened.as_ref()?)))
-        else {
+        let Some(node) = self.node(dir) else {
             return Vec::new();
         };
-        let is_regular =
-            |node: &Node| matches!(&node.entry, Some(Some(it)) if it.kind() == Kind::File);
-        let files_after = |after| {
-            let near = node.children_after(after).take(RESOLVED_FILES_MAX);
-            near.filter(|(_, child)| is_regular(child))
+        let is_second = node.last_opened.as_ref().is_some_and(|last| last != name);
+        let start = if is_second && node.children.len() <= RESOLVED_FILES_MAX {
+            None
+        } else if node.is_next(name) && (is_second || self.is_read_in_order()) {
+            Some(name)
+        } else {
+            return Vec::new();
         };
-        let is_next = files_after(Some(last))
-            .next()
-            .is_some_and(|(next, _)| next == name.as_str());
-        let start = match node.children.len() {
-            ..=RESOLVED_FILES_MAX if last != name => None,
-            _ if is_next => Some(name),
-            _ => return Vec::new(),
-        };
-        files_after(start)
+        node.files_after(start)
             .filter(|(other, child)| *other != name.as_str() && self.content(child, now).is_none())
             .filter_map(|(other, _)| dir.join(&Name::parse(other).ok()?).ok())
             .collect()
@@ -326,7 +327,13 @@ impl Tree {
     }
 
     pub fn set_last_opened(&mut self, dir: &DfsPath, name: Name) {
-        self.node_mut(dir).last_opened = Some(name);
+        let node = self.node_mut(dir);
+        if node.last_opened.as_ref() == Some(&name) {
+            return;
+        }
+        let is_next = node.is_next(&name);
+        node.last_opened = Some(name);
+        self.opens_in_order = if is_next { self.opens_in_order + 1 } else { 0 };
     }
 
     /// Returns the entry at a path for an update, if it is known.
@@ -404,6 +411,22 @@ impl Tree {
 }
 
 impl Node {
+    /// Returns whether a file follows the one that was opened last, or is the first. One file may lie
+    /// between, because archivers do not open empty ones.
+    fn is_next(&self, name: &Name) -> bool {
+        let last = self.last_opened.as_ref().filter(|last| *last < name);
+        let mut next = self.files_after(last).take(2);
+        next.any(|(other, _)| other == name.as_str())
+    }
+
+    fn files_after<'a>(
+        &'a self,
+        after: Option<&'a Name>,
+    ) -> impl Iterator<Item = (&'a str, &'a Node)> {
+        let near = self.children_after(after).take(RESOLVED_FILES_MAX);
+        near.filter(|(_, child)| matches!(&child.entry, Some(Some(it)) if it.kind() == Kind::File))
+    }
+
     fn children_after(
         &self,
         after: Option<&Name>,

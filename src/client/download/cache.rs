@@ -57,8 +57,11 @@ pub struct CacheStats {
 /// Why groups are loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
+    /// A program waits for just these bytes.
     Read,
     ReadAhead,
+    /// A handle needs them for its changes, usually together with many others.
+    Edit,
 }
 
 #[derive(Clone)]
@@ -127,7 +130,7 @@ impl ChunkCache {
 
     /// Like [`load`](Self::load), but returns only the `wanted` bytes of the range. They start in its
     /// first group and end in its last.
-    pub(crate) async fn read<F: Future<Output = Result<Bytes>>>(
+    pub(crate) async fn read<F: Future<Output = Result<Vec<Bytes>>>>(
         &self,
         range: ChunkRange,
         wanted: Range<usize>,
@@ -144,7 +147,7 @@ impl ChunkCache {
 
     /// Returns the groups of a valid range, in order. Calls `fetch` once for each run of missing
     /// ones, and waits for those that another call is fetching.
-    async fn load<F: Future<Output = Result<Bytes>>>(
+    async fn load<F: Future<Output = Result<Vec<Bytes>>>>(
         &self,
         range: ChunkRange,
         purpose: Purpose,
@@ -162,7 +165,7 @@ impl ChunkCache {
                 GuardResult::Timeout => {}
             }
         }
-        if purpose == Purpose::Read {
+        if purpose != Purpose::ReadAhead {
             let hits = (count - missing.len()) as u64;
             let misses = missing.len() as u64;
             self.0.hits.fetch_add(hits, Ordering::Relaxed);
@@ -186,11 +189,9 @@ impl ChunkCache {
         while let Some(&(first, _)) = missing.first() {
             let run = (0..missing.len()).take_while(|at| missing[*at].0 == first + at);
             let run = run.count();
-            let bytes = fetch(groups_of(range, first, run)).await?;
-            for ((index, guard), group) in missing.drain(..run).zip(bytes.chunks(GROUP_BYTES as _))
-            {
-                // Copy, or one cached group would keep the buffer of the entire run alive.
-                let group = groups[index].insert(Bytes::copy_from_slice(group));
+            let fetched = fetch(groups_of(range, first, run)).await?;
+            for ((index, guard), group) in missing.drain(..run).zip(fetched) {
+                let group = groups[index].insert(group);
                 let _ = guard.insert(group.clone());
                 if let Some(disk) = &self.0.disk {
                     disk.insert(groups_of(range, index, 1), group.clone());
@@ -200,7 +201,11 @@ impl ChunkCache {
         // Wait only now, holding no guard: the other call may be waiting for one of ours.
         let mut loaded = Vec::with_capacity(count);
         for (index, group) in groups.into_iter().enumerate() {
-            let fetch = async { fetch(groups_of(range, index, 1)).await };
+            let fetch = async {
+                fetch(groups_of(range, index, 1))
+                    .await
+                    .map(|mut one| one.remove(0))
+            };
             loaded.push(match group {
                 Some(bytes) => bytes,
                 None => cache.get_or_insert_async(&key(index), fetch).await?,
@@ -246,12 +251,11 @@ mod tests {
     }
 
     /// Fills each group with its index.
-    async fn fetch(range: ChunkRange) -> Result<Bytes> {
+    async fn fetch(range: ChunkRange) -> Result<Vec<Bytes>> {
         tokio::time::sleep(Duration::from_millis(1)).await;
         let first = range.offset / GROUP;
-        let group = |index| vec![index as u8; GROUP as usize];
-        let groups: Vec<_> = (first..first + range.len / GROUP).map(group).collect();
-        Ok(groups.concat().into())
+        let group = |index| vec![index as u8; GROUP as usize].into();
+        Ok((first..first + range.len / GROUP).map(group).collect())
     }
 
     #[tokio::test(start_paused = true)]

@@ -7,22 +7,21 @@ use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
 use crate::download::piece::ChunkSource;
 use crate::download::request::{
-    RangeResponse, STALL_TIMEOUT, VerifiedBy, request_ahead, request_range,
+    RangeResponse, STALL_TIMEOUT, VerifiedBy, readers_of, request_ahead, request_range,
 };
 use crate::download::sink::{MemorySink, Sink};
-use crate::error::{exactly, invalid_response, is_transient, user_error};
+use crate::error::{invalid_response, is_transient, user_error};
 use crate::rpc::busy::BusyWait;
-use crate::rpc::call::Destination;
 use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result, nodes_are_down};
 use dfs_core::limits::GROUP_BYTES;
-use dfs_core::types::{ChunkId, ChunkRange, NodeId};
+use dfs_core::types::{ChunkRange, NodeId};
 use dfs_proto::LocatedExtent;
-use dfs_proto::call::client as call;
 use futures::FutureExt;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Bytes read from the stream at a time.
@@ -45,8 +44,6 @@ const SOLE_OWNER_STRIKES_MAX: u32 = 4;
 const LAST_OWNER_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed to connect to an owner, which takes several round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of candidate nodes accepted for one chunk.
-const READERS_MAX: usize = 64;
 
 /// Fetches ranges for one read.
 #[derive(Clone, Copy)]
@@ -68,6 +65,8 @@ struct ChunkFetch<'a, S> {
     /// The response of the fragment's owner, if the range was requested ahead.
     early_response: Option<RangeResponse>,
     verified_by: VerifiedBy,
+    /// The next request may be shared with other ranges. Only the first one is.
+    may_share: bool,
     /// Bytes already reported as progress.
     reported: u64,
     /// How often each owner returned corrupt data or lacked the chunk.
@@ -128,6 +127,7 @@ impl<'a> Fetcher<'a> {
             let fetch = ChunkFetch {
                 fetcher: self,
                 client: self.client,
+                may_share: sink.may_share() && self.client.rpc.can_share_range(source.range),
                 source,
                 sink: &mut *sink,
                 on_progress: &mut *on_progress,
@@ -384,7 +384,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
     /// expire while its range waits for the consumer or the bandwidth limit.
     async fn request(
         &mut self,
-        conn: &NodeConnection,
+        conn: &Arc<NodeConnection>,
         part: ChunkRange,
         stall_timeout: Duration,
     ) -> Result<Bytes> {
@@ -400,11 +400,19 @@ impl<S: Sink> ChunkFetch<'_, S> {
     /// Receives one part of the range into the sink, and returns its outboard.
     async fn receive(
         &mut self,
-        conn: &NodeConnection,
+        conn: &Arc<NodeConnection>,
         part: ChunkRange,
         stall_timeout: Duration,
     ) -> Result<Bytes> {
         let proof = self.source.proof;
+        if std::mem::take(&mut self.may_share) {
+            let rpc = &self.client.rpc;
+            let (outboard, mut packets) =
+                rpc.read_shared(conn, (proof, part), stall_timeout).await?;
+            self.sink.write(rpc.env(), &mut packets).await?;
+            self.record_received(part.len.into());
+            return Ok(outboard);
+        }
         let early = self.early_response.take();
         let early = early.filter(|early| early.node == conn.node && part == self.source.range);
         let by = self.verified_by;
@@ -444,21 +452,6 @@ impl<S: Sink> ChunkFetch<'_, S> {
             self.reported = now;
         }
     }
-}
-
-/// Returns the nodes that may have a chunk, including handoff nodes.
-async fn readers_of(client: &Client, chunk: ChunkId) -> Result<Vec<NodeId>> {
-    if let Some(only) = client.rpc.pool().only_node() {
-        return Ok(vec![only]);
-    }
-    let request = call::ReadCandidates {
-        chunks: vec![chunk],
-    };
-    let (candidates, nodes) = client.rpc.call(Destination::Any, request).await?;
-    client.rpc.pool().learn_nodes(&nodes);
-    let mut readers = exactly(1, candidates)?.remove(0);
-    readers.truncate(READERS_MAX);
-    Ok(readers)
 }
 
 /// Returns the error for owners that are down. It is final if all `owners` are.

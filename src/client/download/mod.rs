@@ -31,7 +31,7 @@
 //! - `batches`: the jobs of a tree; `links`: follows remote symbolic links
 //! - `place`: one version to one local name; `content`: its extents to a part file
 //! - `stream`: a range in order, as far ahead as `read_ahead` decides
-//! - `reader`: one piece into memory, optionally through the `cache`
+//! - `reader`: one piece into memory, optionally through the `cache`; `prefetch`: small files into it
 //! - `piece`: what to read of each extent; `fetch`: one range of a chunk, into a `sink`
 //! - `request`: the requests for such a range
 //! - `export`: the extents of files, for a backup; `import`: a backup to a local directory
@@ -50,6 +50,7 @@ mod links;
 mod options;
 pub(crate) mod piece;
 pub(crate) mod place;
+pub(crate) mod prefetch;
 pub(crate) mod read_ahead;
 pub(crate) mod reader;
 mod request;

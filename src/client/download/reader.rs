@@ -3,15 +3,18 @@
 
 use crate::download::cache::{ChunkCache, Purpose};
 use crate::download::fetch::Fetcher;
-use crate::download::piece::{Piece, PieceSource};
+use crate::download::piece::{ChunkSource, Piece, PieceSource};
 use crate::download::read_ahead::ReadAhead;
+use crate::download::sink::GroupSink;
 use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::WINDOW_BYTES_DEFAULT;
 use dfs_core::types::ChunkRange;
+use futures::FutureExt;
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -77,20 +80,45 @@ impl Reader {
             let groups = fetcher.read(source, &mut on_progress).await?;
             return Ok(vec![groups.slice(wanted)]);
         };
-        let fetch = |range: ChunkRange| {
-            let start = source.file_offset + u64::from(range.offset - source.range.offset);
-            let missing = source
-                .clone()
-                .groups_of(&(start..start + u64::from(range.len)));
-            async move { fetcher.read(&missing, &mut |_| {}).await }
-        };
-        cache.read(source.range, wanted, purpose, fetch).await
+        fetcher.read_cached(cache, source, wanted, purpose).await
     }
 
     fn count_received(&self, bytes: u64) {
         if let Some(received) = &self.received_bytes {
             received.send_modify(|total| *total += bytes);
         }
+    }
+}
+
+impl Fetcher<'_> {
+    /// Returns the `wanted` bytes of a range, as [`ChunkCache::read`] does.
+    pub(super) async fn read_cached(
+        self,
+        cache: &ChunkCache,
+        source: &ChunkSource,
+        wanted: Range<usize>,
+        purpose: Purpose,
+    ) -> Result<Vec<Bytes>> {
+        let fetch = |range: ChunkRange| {
+            let start = source.file_offset + u64::from(range.offset - source.range.offset);
+            let missing = source
+                .clone()
+                .groups_of(&(start..start + u64::from(range.len)));
+            async move { self.read_groups(&missing, purpose).await }
+        };
+        cache.read(source.range, wanted, purpose, fetch).await
+    }
+
+    /// Returns the verified groups of a range. Fails like [`Fetcher::fetch`].
+    pub(crate) async fn read_groups(
+        self,
+        source: &ChunkSource,
+        purpose: Purpose,
+    ) -> Result<Vec<Bytes>> {
+        let mut sink = GroupSink::new(purpose != Purpose::Read);
+        // Boxed, so that a read from the cache does not pay for the size of this future.
+        self.fetch(source, &mut sink, &mut |_| {}).boxed().await?;
+        Ok(sink.into_groups())
     }
 }
 

@@ -7,12 +7,13 @@ use crate::client::Client;
 use crate::conn::connection::{NodeConnection, TrackedTransfer};
 use crate::conn::transport::BulkStream;
 use crate::download::piece::ChunkSource;
-use crate::error::invalid_response;
+use crate::error::{exactly, invalid_response};
+use crate::rpc::call::Destination;
 use crate::transfer::pacer::Pacer;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkRange, FeatureLevel, NodeId};
+use dfs_core::types::{ChunkId, ChunkRange, FeatureLevel, NodeId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{ClientRequest, Proof};
 use futures::future::join_all;
@@ -26,6 +27,8 @@ const AHEAD_BYTES_MAX: u64 = 24 * MIB;
 /// The same limit for a node within `LOCAL_ROUND_TRIP`, where a longer transfer dwarfs the round trip.
 const LOCAL_AHEAD_BYTES_MAX: u64 = 4 * MIB;
 const LOCAL_ROUND_TRIP: Duration = Duration::from_millis(2);
+/// Maximum number of candidate nodes accepted for one chunk.
+const READERS_MAX: usize = 64;
 
 /// A node's response to a request for a range. The bytes follow on the stream.
 pub(super) struct RangeResponse {
@@ -114,6 +117,21 @@ pub(super) async fn request_ahead(
     join_all(requests).await
 }
 
+/// Returns the nodes that may have a chunk, including handoff nodes.
+pub(super) async fn readers_of(client: &Client, chunk: ChunkId) -> Result<Vec<NodeId>> {
+    if let Some(only) = client.rpc.pool().only_node() {
+        return Ok(vec![only]);
+    }
+    let request = call::ReadCandidates {
+        chunks: vec![chunk],
+    };
+    let (candidates, nodes) = client.rpc.call(Destination::Any, request).await?;
+    client.rpc.pool().learn_nodes(&nodes);
+    let mut readers = exactly(1, candidates)?.remove(0);
+    readers.truncate(READERS_MAX);
+    Ok(readers)
+}
+
 /// Has every node that may have served a range verify its copy, and so repair a corrupt one. For a
 /// mismatch that shows only after the response. Failures are ignored: the scrub finds the rest.
 pub(super) async fn have_owners_verify(client: &Client, pacer: &Pacer, source: &ChunkSource) {
@@ -148,7 +166,7 @@ mod tests {
     use crate::download::fetch::Fetcher;
     use crate::testing::TestCluster;
     use crate::tests::bytes;
-    use dfs_core::types::{ChunkHash, ChunkId, Redundancy};
+    use dfs_core::types::{ChunkHash, Redundancy};
     use std::ops::Range;
     use tokio::time::Instant;
 

@@ -8,7 +8,7 @@ use blake3::Hasher;
 use blake3::hazmat::{ChainingValue, HasherExt};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::limits::MIB;
+use dfs_core::limits::{GROUP_BYTES, MIB};
 use dfs_core::outboard::RangeVerifier;
 use dfs_core::types::ChunkRange;
 use dfs_env::Env;
@@ -25,6 +25,10 @@ const HASH_INLINE_BYTES_MAX: u32 = 512 << 10;
 /// Receives a range in one or more consecutive responses. The bytes must not be used until each
 /// response has been verified.
 pub(super) trait Sink: Send {
+    /// Returns whether the range may wait briefly, to share a request with others.
+    fn may_share(&self) -> bool {
+        false
+    }
     /// Keeps the bytes received so far, which are those of complete fragments.
     fn checkpoint(&mut self);
 
@@ -101,6 +105,77 @@ impl Sink for MemorySink {
         };
         self.buffer.bytes = bytes;
         Ok(matches)
+    }
+}
+
+/// Collects a range for the cache, with a buffer for each verification group. It hashes a group as soon
+/// as it is complete, while it is still in the processor's cache.
+#[derive(Default)]
+pub(super) struct GroupSink {
+    groups: Vec<Bytes>,
+    checkpoint_groups: usize,
+    /// The start of the next group.
+    partial: Vec<u8>,
+    /// The bytes of the present part that are in no complete group.
+    missing_bytes: usize,
+    verifier: Option<Box<RangeVerifier>>,
+    may_share: bool,
+}
+
+impl GroupSink {
+    pub(super) fn new(may_share: bool) -> GroupSink {
+        GroupSink {
+            may_share,
+            ..GroupSink::default()
+        }
+    }
+
+    pub(super) fn into_groups(self) -> Vec<Bytes> {
+        self.groups
+    }
+}
+
+impl Sink for GroupSink {
+    fn may_share(&self) -> bool {
+        self.may_share
+    }
+
+    fn checkpoint(&mut self) {
+        self.checkpoint_groups = self.groups.len();
+    }
+
+    fn restart(&mut self) {
+        self.groups.truncate(self.checkpoint_groups);
+    }
+
+    fn begin(&mut self, part: ChunkRange) {
+        self.partial = Vec::new();
+        self.missing_bytes = part.len as usize;
+        self.verifier = Some(Box::new(RangeVerifier::new(part)));
+    }
+
+    async fn write(&mut self, _: &Env, packets: &mut Vec<Bytes>) -> Result<()> {
+        let verifier = self.verifier.as_mut().expect("a part has started");
+        for packet in packets.drain(..) {
+            let mut rest = &packet[..];
+            while !rest.is_empty() && self.missing_bytes > 0 {
+                let space = self.missing_bytes.min(GROUP_BYTES as usize) - self.partial.len();
+                let (now, later) = rest.split_at(space.min(rest.len()));
+                self.partial.reserve_exact(space);
+                self.partial.extend_from_slice(now);
+                if now.len() == space {
+                    verifier.update(&self.partial);
+                    self.missing_bytes -= self.partial.len();
+                    self.groups.push(std::mem::take(&mut self.partial).into());
+                }
+                rest = later;
+            }
+        }
+        Ok(())
+    }
+
+    async fn verify(&mut self, _: &Env, outboard: Bytes) -> Result<bool> {
+        Ok(self.verifier.take().is_some_and(|it| it.matches(&outboard)))
     }
 }
 

@@ -76,8 +76,25 @@ impl Reader {
 
     /// Returns the verified bytes of a range, in consecutive parts.
     pub(crate) async fn read(self: &Arc<Self>, bytes: Range<u64>) -> Result<Vec<Bytes>> {
+        self.read_for(Purpose::Read, bytes).await
+    }
+
+    /// Like [`read`](Self::read). The purpose must not be read-ahead, which may end early.
+    pub(crate) fn read_for(
+        self: &Arc<Self>,
+        purpose: Purpose,
+        bytes: Range<u64>,
+    ) -> BoxFuture<'static, Result<Vec<Bytes>>> {
+        debug_assert_ne!(purpose, Purpose::ReadAhead);
         let window = ReadAhead::fixed(READ_AHEAD_BYTES_DEFAULT.max(bytes.end - bytes.start));
-        self.clone().stream(bytes, window).try_collect().await
+        let mut read = OrderedRead::new(self.clone(), bytes, window, purpose);
+        Box::pin(async move {
+            let mut all = Vec::new();
+            while let Some(parts) = read.next().await? {
+                all.extend(parts);
+            }
+            Ok(all)
+        })
     }
 
     /// Records a positional read, and streams what is likely to be read next into the cache.
@@ -196,7 +213,7 @@ impl OrderedRead {
         let is_only = is_first && self.rest.is_empty();
         if window_bytes > 0 && !is_only {
             // Neither does a piece that is in the cache.
-            let may_be_cached = self.purpose == Purpose::Read && self.reader.cache.is_some();
+            let may_be_cached = self.purpose != Purpose::ReadAhead && self.reader.cache.is_some();
             parts = match may_be_cached.then(|| (&mut parts).now_or_never()) {
                 Some(Some(cached)) => future::ready(cached).boxed(),
                 _ => in_background(version.client.env(), parts),

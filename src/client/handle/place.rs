@@ -152,7 +152,7 @@ impl Place {
         Ok(parts)
     }
 
-    async fn fetch(&self, spool: &Spool, range: ChunkRange) -> Result<Bytes> {
+    async fn fetch(&self, spool: &Spool, range: ChunkRange) -> Result<Vec<Bytes>> {
         let proof = spool.proofs(&[range]).await?.remove(0);
         let owners = self.client.rpc.owners_of(range.chunk, false).await?;
         let source = ChunkSource {
@@ -166,7 +166,7 @@ impl Place {
             version: None,
             pacer: &Pacer::new(range.len.into(), None),
         };
-        fetcher.read(&source, &mut |_| {}).await
+        fetcher.read_groups(&source, Purpose::Read).await
     }
 }
 

@@ -252,7 +252,7 @@ impl Planner<'_> {
     /// prove that the stream is `Send`.
     fn gather(&self, run: Range<u64>, is_embedded: bool) -> BoxFuture<'_, Result<Vec<Held>>> {
         async move {
-            let read = slice::read(self.content.pieces(run.clone()), false);
+            let read = slice::read(self.content.pieces(run.clone()));
             if is_embedded {
                 let bytes = read.await?;
                 // The leader makes a chunk of each run. What is overwritten once often is again.

@@ -199,7 +199,7 @@ impl FileHandle {
             let Some((base, theirs)) = different else {
                 continue;
             };
-            let ours = slice::read(self.content.pieces(start..start + len), false).await?;
+            let ours = slice::read(self.content.pieces(start..start + len)).await?;
             if ours == theirs {
                 continue;
             }
@@ -284,8 +284,8 @@ async fn compare(
     }
     let len = len.min(COMPARED_BYTES_MAX);
     let (one, other) = tokio::try_join!(
-        slice::read(vec![one.first(len)], false),
-        slice::read(vec![other.first(len)], false)
+        slice::read(vec![one.first(len)]),
+        slice::read(vec![other.first(len)])
     )?;
     Ok((len, (one != other).then_some((one, other))))
 }

@@ -1,5 +1,6 @@
 //! A snapshot of a range of a handle's content.
 
+use crate::download::cache::Purpose;
 use crate::handle::pieces::Piece;
 use crate::handle::source::ContentSource;
 use bytes::Bytes;
@@ -32,7 +33,12 @@ impl FileSlice {
 
     /// Returns all its bytes. Fails like [`FileHandle::read_at`](crate::FileHandle::read_at).
     pub async fn read(&self) -> Result<Bytes> {
-        let read = read(self.pieces.clone(), true).await;
+        self.read_parts().await.map(join)
+    }
+
+    /// Like [`read`](Self::read), but returns consecutive parts, which saves a copy.
+    pub async fn read_parts(&self) -> Result<Vec<Bytes>> {
+        let read = read_parts(self.pieces.clone(), Purpose::Read).await;
         read.map_err(|error| error.at(&self.path))
     }
 }
@@ -46,21 +52,23 @@ impl std::fmt::Debug for FileSlice {
     }
 }
 
-/// Returns the bytes of consecutive pieces.
-pub(super) async fn read(
-    mut pieces: Vec<Piece<ContentSource>>,
-    reads_ahead: bool,
-) -> Result<Bytes> {
-    let mut parts = match pieces.len() {
-        1 => pieces.remove(0).read(reads_ahead).await?,
-        _ => {
-            let reads = stream::iter(pieces).map(move |piece| piece.read(reads_ahead));
-            let reads = reads.buffered(CONCURRENT_PIECES_MAX).boxed();
-            reads.try_concat().await?
-        }
-    };
-    Ok(match parts.len() {
+/// Returns the bytes of consecutive pieces, without reading ahead.
+pub(super) async fn read(pieces: Vec<Piece<ContentSource>>) -> Result<Bytes> {
+    read_parts(pieces, Purpose::Edit).await.map(join)
+}
+
+async fn read_parts(mut pieces: Vec<Piece<ContentSource>>, purpose: Purpose) -> Result<Vec<Bytes>> {
+    if pieces.len() == 1 {
+        return pieces.remove(0).read(purpose).await;
+    }
+    let reads = stream::iter(pieces).map(move |piece| piece.read(purpose));
+    let reads = reads.buffered(CONCURRENT_PIECES_MAX).boxed();
+    reads.try_concat().await
+}
+
+fn join(mut parts: Vec<Bytes>) -> Bytes {
+    match parts.len() {
         1 => parts.remove(0),
         _ => parts.concat().into(),
-    })
+    }
 }

@@ -1,5 +1,6 @@
 //! Where the bytes of a piece come from, and how they are stored there.
 
+use crate::download::cache::Purpose;
 use crate::download::reader::Reader;
 use crate::error::invalid_response;
 use crate::handle::buffer::Buffer;
@@ -72,7 +73,7 @@ impl Piece<ContentSource> {
 
     /// Returns the bytes, in consecutive parts. Boxed, because the compiler cannot otherwise prove
     /// that a stream of these futures is `Send`.
-    pub(super) fn read(self, reads_ahead: bool) -> BoxFuture<'static, Result<Vec<Bytes>>> {
+    pub(super) fn read(self, purpose: Purpose) -> BoxFuture<'static, Result<Vec<Bytes>>> {
         let Piece { source, at, len } = self;
         async move {
             match source {
@@ -80,11 +81,11 @@ impl Piece<ContentSource> {
                 ContentSource::Buffer(buffer) => buffer.read(at, len).await,
                 ContentSource::Version(version) => {
                     let reader = version.reader().await?;
-                    if reads_ahead {
+                    if purpose == Purpose::Read {
                         reader.read_ahead_of(&(at..at + len));
                     }
-                    let parts = reader.read(at..at + len).await?;
-                    if reads_ahead {
+                    let parts = reader.read_for(purpose, at..at + len).await?;
+                    if purpose == Purpose::Read {
                         reader.drop_behind(at..at + len);
                     }
                     Ok(parts)

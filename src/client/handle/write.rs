@@ -65,11 +65,8 @@ impl FileHandle {
         let stale = self.stale_pages.as_ref().map(|stale| stale.within(bytes));
         let mut merged = None;
         for (start, piece) in stale.unwrap_or_default() {
-            let current = slice::read(self.content.pieces(start..start + piece.len), false);
-            let (earlier, current) = match tokio::try_join!(
-                slice::read(vec![piece], false),
-                current
-            ) {
+            let current = slice::read(self.content.pieces(start..start + piece.len));
+            let (earlier, current) = match tokio::try_join!(slice::read(vec![piece]), current) {
                 Ok(both) => both,
                 Err(error) => {
                     // The kernel would not send the page again.
@@ -145,7 +142,7 @@ impl FileHandle {
                         let reader = version.reader().await?.clone();
                         // A reference would keep an inline content in memory, outside of the budget.
                         if reader.version.is_inline() {
-                            let data = slice::read(vec![piece], false).await?;
+                            let data = slice::read(vec![piece]).await?;
                             pieces.extend(self.buffer(&data).await?);
                             continue;
                         }

@@ -11,13 +11,13 @@ use crate::state::watermarks::ReadWatermarks;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, FileVersion, GroupId, Name, NodeId};
+use dfs_core::types::{ChunkRange, DfsPath, FileVersion, GroupId, Name, NodeId};
 use dfs_env::Env;
 use dfs_proto::CallKind;
 use dfs_proto::delegation::HolderId;
 use dfs_proto::{
     CallerInfo, ClientRequest, ClientResponse, EntryInfo, HelloResponse, LockToken, Op, OpOutput,
-    Page, Resolved,
+    Page, Proof, Resolved,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -30,6 +30,8 @@ use tokio::time::Instant;
 /// Requests with small mutations that are in flight to one shard: one more than the log entries
 /// that its leader has in flight, so that the next entry is always ready.
 const MUTATION_REQUESTS_MAX: usize = 4;
+/// `GetRanges` in flight to one node: it reads one while it sends the other.
+const RANGE_REQUESTS_MAX: usize = 2;
 
 /// The node that a request was sent to, if any was reachable, and its response.
 pub(super) type Attempted = (Option<NodeId>, Result<ClientResponse>);
@@ -104,6 +106,8 @@ pub(super) struct RpcState {
     pub(super) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
     /// Small mutations, each with its own id, that wait for a `MutateMany`.
     pub(super) mutations: Batcher<RequestFrame, Attempted>,
+    /// Ranges of chunks that wait for a `GetRanges`. Each gets its outboard and its packets.
+    pub(super) ranges: Batcher<(Proof, ChunkRange), (Bytes, Vec<Bytes>), NodeId>,
     /// When a chunk, or a request with small files, was last transferred successfully; `None`:
     /// never.
     pub(super) last_transfer: Mutex<Option<Instant>>,
@@ -183,6 +187,7 @@ impl Rpc {
             stats: Batcher::default(),
             opens: Batcher::default(),
             mutations: Batcher::pipelined(MUTATION_REQUESTS_MAX),
+            ranges: Batcher::pipelined(RANGE_REQUESTS_MAX),
             last_transfer: Mutex::default(),
             requests: Default::default(),
         };

@@ -6,7 +6,7 @@
 //! - `change`: what a sender says about a change, and what it gets back
 //! - `mutate`: a change on one shard, exactly once; `fan_out`: changes on several shards
 //! - `mutate_many`: one request for concurrent changes that keep their own ids
-//! - `shared`: one request for the small calls of concurrent callers
+//! - `shared`: one request for the small calls of concurrent callers; `ranges`: for their chunk reads
 //! - `route`: the shard of a path; `locate`: the owners of a chunk
 //! - `stored_reply`: the result of an earlier change
 //! - `busy`: waits for busy nodes
@@ -22,6 +22,7 @@ pub(crate) mod locate;
 mod management;
 pub(crate) mod mutate;
 mod mutate_many;
+mod ranges;
 pub(crate) mod route;
 mod shared;
 pub(crate) mod stored_reply;

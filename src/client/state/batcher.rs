@@ -1,8 +1,8 @@
 //! Collects concurrent small calls to one group into batches. One batch is in flight at a time, and
 //! the next takes the calls that have arrived meanwhile. So a single caller waits for nothing, and
 //! many callers cost few requests. It batches small changes, stats and opens (`rpc::shared`), owner
-//! lookups (`rpc::locate`), the chunks that an upload stages, and entire mutations
-//! (`rpc::mutate_many`), of which several batches are in flight.
+//! lookups (`rpc::locate`), the chunks that an upload stages, entire mutations
+//! (`rpc::mutate_many`) and ranges of chunks (`rpc::ranges`). The last two have several batches in flight.
 //!
 //! A call joins only a batch that has not been sent, so it takes effect between its start and its
 //! end, as if it were alone. A task of its own sends each batch, so callers may be dropped.
@@ -23,9 +23,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 /// Several times what a commit takes in a rack.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(25);
 
-/// The batches of calls of type `Q`, whose results have type `A`.
-pub(crate) struct Batcher<Q, A> {
-    queues: Mutex<BTreeMap<GroupId, Queue<Q, A>>>,
+/// The batches of calls of type `Q`, whose results have type `A`. `K` names a group of calls.
+pub(crate) struct Batcher<Q, A, K = GroupId> {
+    queues: Mutex<BTreeMap<K, Queue<Q, A>>>,
     /// How long a batch waits for its predecessor.
     turn_wait: Duration,
     /// How many batches of a group may be in flight.
@@ -45,7 +45,7 @@ struct Batch<Q, A> {
     bytes: usize,
 }
 
-impl<Q, A> Default for Batcher<Q, A> {
+impl<Q, A, K> Default for Batcher<Q, A, K> {
     fn default() -> Self {
         Batcher {
             queues: Mutex::default(),
@@ -55,7 +55,7 @@ impl<Q, A> Default for Batcher<Q, A> {
     }
 }
 
-impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Batcher<Q, A> {
+impl<Q: Clone + Send + Sync + 'static, A: Send + 'static, K: Ord> Batcher<Q, A, K> {
     /// Returns a batcher whose batches never overlap, so that a slow node gets larger requests
     /// instead of more.
     pub(crate) fn serial() -> Self {
@@ -75,7 +75,7 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Batcher<Q, A> {
 
     /// Takes a turn if one is free. The caller then sends its call itself, which saves a task, and
     /// holds the turn until it has the result.
-    pub(crate) fn try_take_turn(&self, group: GroupId) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn try_take_turn(&self, group: K) -> Option<OwnedSemaphorePermit> {
         let mut queues = self.queues.lock();
         let queue = queues.entry(group).or_insert_with(|| self.new_queue());
         queue.turn.clone().try_acquire_owned().ok()
@@ -93,7 +93,7 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Batcher<Q, A> {
     pub(crate) async fn call<F>(
         &self,
         env: &Env,
-        group: GroupId,
+        group: K,
         bytes: usize,
         call: Q,
         send: impl Fn(Vec<Q>) -> F + Send + Sync + 'static,
@@ -118,7 +118,7 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Batcher<Q, A> {
     /// Returns the queue if the call has started a new batch, which the caller must have sent.
     fn add(
         &self,
-        group: GroupId,
+        group: K,
         bytes: usize,
         call: Q,
         reply: oneshot::Sender<Result<A>>,

@@ -85,6 +85,8 @@ pub(crate) struct Counts {
     pub(crate) chunks_put: u32,
     pub(crate) chunk_bytes_put: u64,
     pub(crate) chunks_got: u32,
+    /// `GetRanges` requests. Each of their ranges also counts as a chunk read.
+    pub(crate) shared_gets: u32,
     /// Chunk reads that the node verified.
     pub(crate) verified_gets: u32,
     /// The corrupt copies that were read, and whether their node verified the last read.

@@ -230,9 +230,28 @@ impl TestStream {
     }
 
     fn reply(&mut self) -> Result<ClientResponse> {
+        let Some(ClientRequest::GetRanges(ranges)) = self.request.clone() else {
+            return self.reply_to(self.request.clone());
+        };
+        self.transport.cluster.state().counts.shared_gets += 1;
+        let mut outboards = Vec::new();
+        let mut bytes = BytesMut::new();
+        for (proof, range) in ranges {
+            let one = ClientRequest::GetChunkUnverified { proof, range };
+            if let ClientResponse::Chunk { outboard, .. } = self.reply_to(Some(one))? {
+                outboards.push(outboard);
+                bytes.extend_from_slice(&self.bytes);
+            }
+        }
+        assert!(bytes.len() as u64 <= dfs_core::limits::RANGES_BYTES_MAX);
+        self.bytes = bytes;
+        Ok(ClientResponse::Outboards(outboards))
+    }
+
+    fn reply_to(&mut self, request: Option<ClientRequest>) -> Result<ClientResponse> {
         let cluster = self.transport.cluster.clone();
         let mut state = cluster.state();
-        match self.request.clone() {
+        match request {
             Some(ClientRequest::PutChunk {
                 chunk,
                 len,

@@ -16,4 +16,4 @@ mod pin;
 mod ticket;
 
 pub(crate) use extents::PlacedExtent;
-pub(crate) use open::OpenVersion;
+pub(crate) use open::{OpenVersion, place_extents};

@@ -72,7 +72,7 @@ impl OpenVersion {
     ) -> Result<OpenVersion> {
         let mut cached = ExtentCache::default();
         let received = Instant::now();
-        for placed in place(client, resolved.first, resolved.file.size)? {
+        for placed in place_extents(client, resolved.first, resolved.file.size)? {
             cached.insert(placed, received);
         }
         let renewal = resolved.file.attrs.extensions.take();
@@ -201,7 +201,7 @@ impl OpenVersion {
 
     async fn fetch_page(&self, offset: u64) -> Result<Vec<PlacedExtent>> {
         let (ticket, _) = self.hold.as_ref().ok_or_else(bad_extents)?;
-        place(&self.client, ticket.page(offset).await?, self.file.size)
+        place_extents(&self.client, ticket.page(offset).await?, self.file.size)
     }
 
     /// Releases the pin, and waits briefly until that is done. Dropping the version releases it
@@ -214,7 +214,11 @@ impl OpenVersion {
 }
 
 /// Validates a page of a file of `size` bytes, and returns its extents.
-fn place(client: &Client, page: ExtentPage, size: u64) -> Result<Vec<PlacedExtent>> {
+pub(crate) fn place_extents(
+    client: &Client,
+    page: ExtentPage,
+    size: u64,
+) -> Result<Vec<PlacedExtent>> {
     client.rpc.pool().learn_nodes(&page.nodes);
     let mut offset = page.offset;
     let place = |extent: LocatedExtent| {

@@ -7,12 +7,14 @@ use crate::chunk::component::Chunks;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Invalid, Reason, Result};
-use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
+use dfs_core::limits::{PACK_CHUNK_BYTES_MAX, RANGES_BYTES_MAX};
 use dfs_core::types::{ChunkRange, FragmentId};
 use dfs_net::Stream;
 use dfs_proto::call::FragmentHead;
 use dfs_proto::{ClientResponse, PeerResponse, Proof};
 use dfs_store::chunks::{ChunkDisks, ChunkReader, Verification};
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +31,8 @@ const RESERVED_EIGHTHS_SMALL: usize = 1;
 /// How long a read waits for free budget. Bytes that were read stay in memory until the peer
 /// receives them.
 const BUDGET_WAIT: Duration = Duration::from_millis(500);
+/// Ranges of one request that are read at once. Each may load all of a packed chunk.
+const CONCURRENT_RANGES_MAX: usize = 8;
 
 impl Chunks {
     /// Checks a client's right to read a range of a chunk. Returns the response that precedes the
@@ -40,6 +44,17 @@ impl Chunks {
         proof: &Proof,
         range: ChunkRange,
     ) -> Result<ClientResponse> {
+        let len = range.len;
+        let outboard = self.checked_outboard(caller, proof, range).await?;
+        Ok(ClientResponse::Chunk { len, outboard })
+    }
+
+    async fn checked_outboard(
+        &self,
+        caller: &Caller,
+        proof: &Proof,
+        range: ChunkRange,
+    ) -> Result<Bytes> {
         self.cluster
             .signer(caller.uid)
             .verify_range(proof, &range)?;
@@ -47,16 +62,13 @@ impl Chunks {
         if !range.is_valid() || !redundancy.is_valid_for(range.chunk_len) {
             return Err(Reason::Invalid(Invalid::Extent).into());
         }
-        let len = range.len;
         if redundancy.is_erasure_coded() {
-            let outboard = Bytes::new();
-            return Ok(ClientResponse::Chunk { len, outboard });
+            return Ok(Bytes::new());
         }
         let replica = FragmentId::from(range.chunk);
         self.storage.chunk_store().ensure_readable(replica).await?;
         let outboard = self.storage.chunk_store().outboard(range).await;
-        let outboard = outboard.inspect_err(|error| self.queue_unreadable(replica, error))?;
-        Ok(ClientResponse::Chunk { len, outboard })
+        outboard.inspect_err(|error| self.queue_unreadable(replica, error))
     }
 
     /// Sends the response of [`Chunks::open_range`] and then the range. Returns the code of the
@@ -78,6 +90,71 @@ impl Chunks {
             verification,
         };
         self.send_range(read, head, client_failure, stream).await
+    }
+
+    /// Like [`Chunks::open_range`], for several ranges of replicated chunks.
+    pub(crate) fn open_ranges<'a>(
+        &'a self,
+        caller: &'a Caller,
+        ranges: &'a [(Proof, ChunkRange)],
+    ) -> BoxFuture<'a, Result<ClientResponse>> {
+        Box::pin(async move {
+            let mut bytes = 0;
+            let mut outboards = Vec::new();
+            for (proof, range) in ranges {
+                bytes += u64::from(range.len);
+                if bytes > RANGES_BYTES_MAX || range.chunk.redundancy.is_erasure_coded() {
+                    return Err(Error::usage(format!(
+                        "ranges that are read together must be replicated, and have at most \
+                         {RANGES_BYTES_MAX} bytes"
+                    )));
+                }
+                outboards.push(self.checked_outboard(caller, proof, *range).await?);
+            }
+            Ok(ClientResponse::Outboards(outboards))
+        })
+    }
+
+    /// Like [`Chunks::send_to_client`], after [`Chunks::open_ranges`]. It reads all ranges before it
+    /// responds. It does not wait for budget, because the client then asks for each range alone.
+    pub(crate) async fn send_ranges(
+        &self,
+        head: &ClientResponse,
+        ranges: Vec<ChunkRange>,
+        stream: &mut Stream,
+    ) -> Result<Option<Code>> {
+        let bytes = ranges.iter().map(|range| range.len as usize).sum();
+        let read = async {
+            let charge =
+                stream.charge_response_with_reserve(bytes, RESERVED_EIGHTHS, Duration::ZERO);
+            charge.await?;
+            let reads = futures::stream::iter(ranges).map(|range| self.read_unverified(range));
+            reads
+                .buffered(CONCURRENT_RANGES_MAX)
+                .boxed()
+                .try_collect::<Vec<Bytes>>()
+                .await
+        };
+        let parts = match read.await {
+            Ok(parts) => parts,
+            Err(error) => return send_rejection(stream, error.code, &client_failure(error)).await,
+        };
+        stream.send_frame(&codec::encode(head)).await?;
+        for part in parts {
+            stream.send_bytes(part).await?;
+        }
+        stream.finish().map(|()| None)
+    }
+
+    async fn read_unverified(&self, range: ChunkRange) -> Result<Bytes> {
+        let replica = FragmentId::from(range.chunk);
+        let read = async {
+            let reader = self.open_local(replica).await?;
+            let reader = reader.verified_by(Verification::Receiver);
+            read_owned(&reader, range.offset.into()..range.end()).await
+        };
+        read.await
+            .inspect_err(|error| self.queue_unreadable(replica, error))
     }
 
     /// Like [`Chunks::send_range`], for any range of an erasure-coded chunk.
@@ -262,6 +339,16 @@ async fn wait_for_budget(stream: &mut Stream, bytes: u64) -> Result<usize> {
     Ok(SMALL_PIECE_BYTES)
 }
 
+/// Reads a range. Part of a small chunk is copied, or it would keep the entire chunk in memory.
+async fn read_owned(reader: &ChunkReader, range: Range<u64>) -> Result<Bytes> {
+    let bytes = reader.read(range).await?;
+    let len = reader.fragment_len();
+    if bytes.len() < PIECE_BYTES.min(len as usize) && len <= PACK_CHUNK_BYTES_MAX {
+        return Ok(Bytes::copy_from_slice(&bytes));
+    }
+    Ok(bytes)
+}
+
 /// A range of a local fragment that is to be sent.
 struct LocalRead {
     fragment: FragmentId,
@@ -317,14 +404,9 @@ impl PieceReader {
             PieceReader::Range(store, rest) => {
                 let at = rest.range.start;
                 let len = rest.len().min(piece_bytes_max as u64);
-                let bytes = rest.open(store).await?.read(at..at + len).await?;
+                let bytes = read_owned(&rest.open(store).await?, at..at + len).await?;
                 rest.range.start += len;
-                Ok(Some(if len < PIECE_BYTES as u64 {
-                    // Copy, or the piece would keep the buffer of the entire small chunk alive.
-                    Bytes::copy_from_slice(&bytes)
-                } else {
-                    bytes
-                }))
+                Ok(Some(bytes))
             }
         }
     }

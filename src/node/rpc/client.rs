@@ -257,7 +257,8 @@ impl Node {
             ClientRequest::PutChunk { .. }
             | ClientRequest::PutChunkWith { .. }
             | ClientRequest::GetChunk { .. }
-            | ClientRequest::GetChunkUnverified { .. } => {
+            | ClientRequest::GetChunkUnverified { .. }
+            | ClientRequest::GetRanges(_) => {
                 unreachable!("requests with raw bytes are handled by the caller")
             }
         }

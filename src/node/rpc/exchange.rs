@@ -81,15 +81,15 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     };
     // Capture the replica now: if it is replaced meanwhile, it is unknown which one served the read.
     let replica = call.since().map(|since| node.replicas.shard(since.shard));
-    let range = requested_range(&call);
+    let content = requested_content(&call);
     let response = match path_in_range(&node.cluster, &call, &incoming.version) {
         Some(path) => ClientResponse::Failed(too_old_for_ranges().at(path)),
         None => node.execute(&caller, call, &mut bill, stream).await,
     };
     node.audit(peer, remote, Some(&caller), audited, &response);
     let mut failure = failure_of(&response);
-    if let (Some(range), None) = (range, failure) {
-        failure = Box::pin(node.send_chunk(response, range, bill, incoming.stream)).await?;
+    if let (Some(content), None) = (content, failure) {
+        failure = Box::pin(node.send_content(response, content, bill, incoming.stream)).await?;
     } else {
         let has_content = matches!(response, ClientResponse::Resolved(_));
         let response = encoded(response, replica, &incoming.version);
@@ -103,13 +103,21 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     Ok(())
 }
 
-/// Returns the range of a chunk that follows the response to a request, and who verifies it.
-fn requested_range(call: &ClientRequest) -> Option<(ChunkRange, Verification)> {
-    match call {
-        ClientRequest::GetChunk { range, .. } => Some((*range, Verification::Store)),
-        ClientRequest::GetChunkUnverified { range, .. } => Some((*range, Verification::Receiver)),
-        _ => None,
-    }
+/// The raw bytes that follow a response.
+enum Content {
+    Range(ChunkRange, Verification),
+    Ranges(Vec<ChunkRange>),
+}
+
+fn requested_content(call: &ClientRequest) -> Option<Content> {
+    Some(match call {
+        ClientRequest::GetChunk { range, .. } => Content::Range(*range, Verification::Store),
+        ClientRequest::GetChunkUnverified { range, .. } => {
+            Content::Range(*range, Verification::Receiver)
+        }
+        ClientRequest::GetRanges(ranges) => Content::Ranges(ranges.iter().map(|it| it.1).collect()),
+        _ => return None,
+    })
 }
 
 pub(super) fn failure_of(response: &ClientResponse) -> Option<Code> {
@@ -379,6 +387,7 @@ impl Node {
             | ClientRequest::GetChunkUnverified { proof, range } => {
                 Box::pin(self.chunks.open_range(caller, &proof, range)).await
             }
+            ClientRequest::GetRanges(ranges) => self.chunks.open_ranges(caller, &ranges).await,
             ClientRequest::Mutate { .. } => {
                 let handling = Box::pin(self.handle_client_request(caller, call));
                 self.run_change(stream, &caller.cancellation, handling)
@@ -430,15 +439,19 @@ impl Node {
         Ok(ClientResponse::PutChunk { copies, proof })
     }
 
-    /// Sends a range of a chunk once the bill is paid. Returns the code of its error, if any.
-    async fn send_chunk(
+    /// Sends a response and its content once the bill is paid. Returns the code of its error, if any.
+    async fn send_content(
         &self,
         head: ClientResponse,
-        (range, verification): (ChunkRange, Verification),
+        content: Content,
         mut bill: Bill<'_>,
         mut stream: Stream,
     ) -> Result<Option<Code>> {
         bill.pay(&mut stream).await?;
+        let (range, verification) = match content {
+            Content::Range(range, verification) => (range, verification),
+            Content::Ranges(all) => return self.chunks.send_ranges(&head, all, &mut stream).await,
+        };
         let sending = self
             .chunks
             .send_to_client(&head, range, verification, &mut stream);

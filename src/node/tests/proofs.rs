@@ -327,3 +327,27 @@ async fn a_client_can_use_no_invalid_unlisted_or_unproven_redundancy() {
     }
     process.stop();
 }
+
+#[tokio::test]
+async fn ranges_that_are_read_together_need_a_proof_each_and_are_bounded() {
+    let process = TestProcess::start(&SimDisk::new(5)).await.unwrap();
+    let (connection, _endpoints) = connect(&process).await;
+    let bytes = sample(1, 3 * GROUP_BYTES as usize);
+    put_chunk(&process, &bytes).await.unwrap();
+    let proved = |user, bytes: &Bytes| (prove(&process, user, entire(bytes)), entire(bytes));
+    let stored = proved(Uid(0), &bytes);
+    let get = |ranges| exchange(&connection, ClientRequest::GetRanges(ranges), Bytes::new());
+    let outboards = ClientResponse::Outboards(vec![Bytes::new(); 10]);
+    assert_eq!(get(vec![stored; 10]).await, outboards);
+    for (ranges, code) in [
+        (vec![stored, proved(bob().uid, &bytes)], Code::Denied),
+        (vec![stored, proved(Uid(0), &sample(2, 9))], Code::NotFound),
+        (vec![stored; 11], Code::Usage),
+    ] {
+        let response = get(ranges).await;
+        assert!(
+            matches!(&response, ClientResponse::Failed(it) if it.code == code),
+            "{response:?}"
+        );
+    }
+}

@@ -74,6 +74,10 @@ impl Cost {
             }
             ClientRequest::GetChunk { range, .. }
             | ClientRequest::GetChunkUnverified { range, .. } => (1, u64::from(range.len), 0),
+            ClientRequest::GetRanges(ranges) => {
+                let lengths = ranges.iter().map(|(_, range)| u64::from(range.len));
+                (ranges.len().max(1) as u64, lengths.sum(), 0)
+            }
             // Its response may hold small files, which `Bill::add_bytes` adds.
             ClientRequest::Resolve { .. } => (1, 1, 0),
             _ => (1, 0, 0),

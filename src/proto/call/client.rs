@@ -101,6 +101,7 @@ calls! {
         -> (ReadTicket, Box<RenewalTicket>) { ReadRenewed(ticket, renewal) => (ticket, renewal) }
     GetChunk { proof: Proof, range: ChunkRange }
         -> (u32, Bytes) { Chunk { len, outboard } => (len, outboard) }
+    GetRanges(ranges: Vec<(Proof, ChunkRange)>) -> Vec<Bytes> { Outboards(outboards) => outboards }
 
     // Writing content.
     FindDir { origin: Origin, dir: Inode }

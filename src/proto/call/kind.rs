@@ -56,7 +56,9 @@ impl CallKind {
             | R::Find(_) => CallKind::List,
             R::Resolve { .. } | R::ResolveAsOwner { .. } => CallKind::Resolve,
             R::PutChunk { .. } | R::PutChunkWith { .. } => CallKind::PutChunk,
-            R::GetChunk { .. } | R::GetChunkUnverified { .. } => CallKind::GetChunk,
+            R::GetChunk { .. } | R::GetChunkUnverified { .. } | R::GetRanges(_) => {
+                CallKind::GetChunk
+            }
             R::Hello { .. } | R::Routes(_) => CallKind::Hello,
             R::Delegation(_) => CallKind::Delegation,
             R::Watch(_) => CallKind::Watch,

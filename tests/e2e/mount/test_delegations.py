@@ -59,6 +59,25 @@ def test_a_warm_git_status_reads_nothing_from_the_cluster_even_after_a_pause(new
     assert reads_of_status() == 0
 
 
+@pytest.mark.parametrize("is_in_order", [True, False])
+def test_small_files_are_prefetched_only_for_a_reader_in_order(cluster, new_mount, tmp_path, is_in_order):
+    files = {f"{n // 12}/{n:02}": random_bytes(20_000 + 3_000 * n, str(n)) for n in range(36)}
+    for name, content in files.items():
+        (tmp_path / "tree" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "tree" / name).write_bytes(content)
+    cluster.dfs("put", "-r", tmp_path / "tree", "/tree")
+    mount = new_mount(cluster=cluster, remote="/tree")
+    delegate(mount)
+    sh("find .", mount.path)
+    wanted = list(files)[:25] if is_in_order else list(files)[::-5]
+    for name in wanted:
+        assert (mount.path / name).read_bytes() == files[name]
+    expected = sum(len(files[name]) for name in (files if is_in_order else wanted))
+    until(lambda: mount.metric("dfs_chunk_cache_fetched_bytes_total") == expected, "these bytes are fetched")
+    cluster.dfs("put", "--overwrite", "-", "/tree/2/30", input=b"new")
+    assert (mount.path / "2/30").read_bytes() == b"new"
+
+
 def test_a_holder_sees_the_changes_of_every_interface_at_once(cluster, s3, bucket, new_mount):
     writers = {
         "cli": lambda key: cluster.dfs("put", "-", f"/s3/{bucket}/{key}", input=b"new"),

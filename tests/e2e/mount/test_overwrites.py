@@ -49,3 +49,16 @@ def test_random_writes_survive_the_compaction_of_their_chunk(a, b):
                 os.pwrite(fd, page, offset)
             os.fsync(fd)
     assert (b / "f").read_bytes() == data
+
+
+def test_a_file_with_many_short_extents_is_read_in_fewer_requests(a, new_mount):
+    data = bytearray(random_bytes(12 * MIB, 3))
+    (a / "f").write_bytes(data)
+    offsets = range(0, len(data), 3 * MIB // 16)
+    with opened(a / "f", os.O_RDWR) as fd:
+        for offset in offsets:
+            data[offset] ^= 1
+            os.pwrite(fd, data[offset : offset + 1], offset)
+    reader = new_mount()
+    assert (reader.path / "f").read_bytes() == data
+    assert reader.metric("dfs_mount_cluster_requests_total", call="get_chunk") < 2 * len(offsets)

@@ -286,6 +286,10 @@ fn a_client_gains_nothing_by_lying() {
         assert!(error.is(Reason::BadProof), "{error}");
         for proof in proofs {
             assert_bad_proof(ClientRequest::GetChunk { proof, range });
+            assert_bad_proof(ClientRequest::GetRanges(vec![
+                (own, own.right),
+                (proof, range),
+            ]));
         }
     }
     let proofs = vec![forged];

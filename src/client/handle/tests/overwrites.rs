@@ -40,7 +40,10 @@ fn noise(len: u64, seed: u64) -> Vec<u8> {
 
 impl Disk {
     async fn new(size: u64, chunk_bytes: u64) -> Disk {
-        let cluster = TestCluster::with_chunk_bytes(1, chunk_bytes);
+        Disk::on(TestCluster::with_chunk_bytes(1, chunk_bytes), size).await
+    }
+
+    async fn on(cluster: TestCluster, size: u64) -> Disk {
         let client = cluster.client(None).await;
         let model = noise(size, 0);
         put(&client, &model, "/d/f", &PutOptions::default())
@@ -128,6 +131,39 @@ async fn a_commit_of_random_writes_is_one_request_and_fetches_no_page_again() {
     }
     disk.write(groups(3)).await;
     assert_eq!(disk.cluster.counts().chunks_got, 0);
+    disk.check().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_groups_of_a_commit_share_requests_if_the_nodes_support_that() {
+    for (version, shared_gets) in [("0.29.0", 0), ("0.30.0", 1)] {
+        let cluster = TestCluster::with_chunk_bytes(3, MIB);
+        cluster.state().version = version;
+        let mut disk = Disk::on(cluster, 3 * MIB).await;
+        disk.write((0..40).step_by(4)).await;
+        let counts = disk.cluster.counts();
+        assert_eq!((counts.shared_gets, counts.chunks_got), (shared_gets, 10));
+        disk.check().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_read_survives_wrong_bytes_and_a_busy_or_broken_owner() {
+    let cluster = TestCluster::with_chunk_bytes(3, MIB);
+    cluster.state().version = "0.30.0";
+    let mut disk = Disk::on(cluster, 4 * MIB).await;
+    for round in 0..3 {
+        disk.cluster.faults(|faults| match round {
+            0 => faults.flipped = 2,
+            1 => faults.chunks_busy = 1,
+            _ => faults.reset_streams = 1,
+        });
+        disk.write((2 * round..64).step_by(8)).await;
+        let counts = disk.cluster.counts();
+        assert_eq!(counts.shared_gets, 1);
+        // Only a range with wrong bytes makes its node verify the copy.
+        assert_eq!(counts.verified_gets, if round == 0 { 2 } else { 0 });
+    }
     disk.check().await;
 }
 

@@ -27,8 +27,8 @@ pub(super) enum ContentChange<'a> {
 }
 
 impl Files {
-    /// Returns `size` bytes, or fewer at the end of the file.
-    pub async fn read(&self, fh: u64, offset: u64, size: u32) -> Result<Bytes> {
+    /// Returns `size` bytes, or fewer at the end of the file, in consecutive parts.
+    pub async fn read(&self, fh: u64, offset: u64, size: u32) -> Result<Vec<Bytes>> {
         let descriptor = self.descriptor(fh)?;
         // Before a read through the page cache, the kernel asks for attributes that have expired.
         if descriptor.is_direct {
@@ -48,7 +48,7 @@ impl Files {
             content.handle.note_fresh_pages(offset..end);
             content.handle.slice(offset, size.into())
         };
-        let mut read = slice.read().await;
+        let mut read = slice.read_parts().await;
         if read.as_ref().is_err_and(is_unresolved) {
             let mut content = self.readable(&descriptor).await?;
             content
@@ -56,7 +56,7 @@ impl Files {
                 .note_fresh_pages(offset..offset.saturating_add(size.into()));
             let slice = content.handle.slice(offset, size.into());
             drop(content);
-            read = slice.read().await;
+            read = slice.read_parts().await;
         }
         read.map_err(|error| errno::report("read", &error))
     }

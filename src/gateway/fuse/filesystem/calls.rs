@@ -141,7 +141,7 @@ impl fuser::Filesystem for Filesystem {
 
     fn readlink(&self, req: &Request, inode: INodeNo, reply: ReplyData) {
         self.0.serve("readlink", req, OnStop, reply, |fs, _| async move {
-            fs.namespace.readlink(inode.0).await.map(Bytes::from)
+            fs.namespace.readlink(inode.0).await.map(|target| vec![target.into()])
         });
     }
 

@@ -12,6 +12,7 @@ use fuser::{ReplyDirectory, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, Reply
 use fuser::{ReplyWrite, ReplyXattr};
 use parking_lot::Mutex;
 use std::ffi::OsStr;
+use std::io::IoSlice;
 use std::sync::Arc;
 
 /// The unit of `statfs`.
@@ -82,7 +83,9 @@ macro_rules! reply {
 }
 
 reply!(ReplyEmpty, (), |reply, ()| reply.ok());
-reply!(ReplyData, Bytes, |reply, data| reply.data(&data));
+reply!(ReplyData, Vec<Bytes>, |reply, parts| {
+    reply.data_vectored(&Vec::from_iter(parts.iter().map(|it| IoSlice::new(it))));
+});
 reply!(ReplyWrite, u32, |reply, bytes| reply.written(bytes));
 reply!(ReplyLseek, i64, |reply, offset| reply.offset(offset));
 reply!(ReplyAttr, Attr, |reply, it| reply.attr(&it.ttl, &it.attr));

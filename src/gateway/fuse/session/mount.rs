@@ -47,16 +47,17 @@ impl Mount {
     pub async fn new(mut client: Client, env: Env, options: MountOptions) -> Result<Mount> {
         let options = Arc::new(options);
         let notifier = Notifier::default();
+        let disk_cache = open_disk_cache(&client, &options).await;
+        let cache = ChunkCache::with_disk(options.cache_bytes, disk_cache.clone());
         if !options.strict {
             client = client.with_delegations(DelegationOptions {
                 root: options.root.clone(),
                 write_behind: options.write_behind,
+                cache: cache.clone(),
             });
         }
         let client = client.with_owner_override();
         let inodes = Inodes::new(client, env.clone(), options.clone(), notifier.clone()).await?;
-        let disk_cache = open_disk_cache(&inodes.client, &options).await;
-        let cache = ChunkCache::with_disk(options.cache_bytes, disk_cache.clone());
         let files = Files::new(inodes.clone(), cache.clone());
         let metrics = Metrics::new(inodes.clone(), files.clone(), cache, disk_cache.clone());
         let namespace = Namespace::new(inodes, files.clone());

@@ -215,6 +215,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::RenewRead(ticket) => named("read").at(&ticket.right.path),
         R::GetChunk { .. }
         | R::GetChunkUnverified { .. }
+        | R::GetRanges(_)
         | R::ReadCandidates { .. }
         | R::LocateChunks { to_read: true, .. } => named("chunk read"),
         R::PutChunk { .. } | R::PutChunkWith { .. } | R::Owners { .. } | R::LocateChunks { .. } => {

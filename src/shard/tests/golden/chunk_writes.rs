@@ -100,6 +100,9 @@ fn the_encoding_of_the_requests_of_version_0_26_is_stable() {
     golden::value("wire-relays", &relayed);
     let unverified = ClientRequest::GetChunkUnverified { proof, range };
     golden::value("wire-unverified-reads", &unverified);
+    let ranges = ClientRequest::GetRanges(vec![(proof, range)]);
+    let outboards = ClientResponse::Outboards(vec!["ab".into()]);
+    golden::value("wire-ranges", &(ranges, outboards));
     let frames = vec!["a".into(), "bc".into()];
     let request = ClientRequest::MutateMany(frames.clone());
     let response = ClientResponse::MutatedMany(frames);

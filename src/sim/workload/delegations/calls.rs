@@ -19,7 +19,12 @@ const CALLS_FOR_GRANT: usize = 16;
 /// Returns a new holder on the connections of `client`.
 pub fn holder(client: &Client, root: &str, write_behind: bool) -> Client {
     let root = path(root);
-    client.with_delegations(DelegationOptions { root, write_behind })
+    let cache = dfs_client::ChunkCache::new(0);
+    client.with_delegations(DelegationOptions {
+        root,
+        write_behind,
+        cache,
+    })
 }
 
 /// Makes a holder ask for a read delegation that covers `dir`. The calls share one request.
