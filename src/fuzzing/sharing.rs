@@ -80,6 +80,10 @@ pub(crate) fn lease_ops() -> Vec<Op> {
         LeaseOp::Renew { token, ttl_ms },
         LeaseOp::Check(lock_token()),
         LeaseOp::Release(lock_token()),
+        LeaseOp::Shrink {
+            token: lock_token(),
+            ranges: vec![(ByteRange::EXPANDED, RangeMode::Shared)],
+        },
         LeaseOp::ForceRelease {
             path: path("/d/e"),
             scope,

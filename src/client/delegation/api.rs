@@ -1,5 +1,6 @@
 //! [`Delegations`], and how a client gets them.
 
+use super::guard::DelegationGuard;
 use super::holder::{DelegationOptions, Holder};
 use super::queue::LostChanges;
 use super::state::DelegationStats;
@@ -91,6 +92,11 @@ impl Delegations<'_> {
             .wait_until(|state| state.leases.held.is_empty() && state.leases.requested.is_empty());
         let _ = tokio::time::timeout(RETURN_WAIT_MAX, returned).await;
         holder.locked(|state, _| state.queue.lost.clone())
+    }
+
+    /// Returns a guard of a live delegation that covers `path`, if there is one.
+    pub(crate) fn guard(self, path: &DfsPath) -> Option<DelegationGuard> {
+        DelegationGuard::new(self.0?, path)
     }
 
     /// Returns the present figures.

@@ -35,6 +35,8 @@ pub(super) struct Lease {
     pub is_ending: bool,
     pub used_at: Duration,
     pub uses: u64,
+    /// Its [`DelegationGuard`](super::DelegationGuard)s.
+    pub guards: usize,
     /// Those that are still free.
     pub file_ids: Range<u64>,
 }
@@ -151,6 +153,7 @@ impl Leases {
             is_ending: false,
             used_at: delegation.received_at,
             uses: 0,
+            guards: 0,
             file_ids: delegation.grant.file_ids.clone(),
         });
         is_unchanged

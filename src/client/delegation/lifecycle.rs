@@ -139,6 +139,8 @@ impl Holder {
             }
             self.drain(|change| Arc::ptr_eq(&change.delegation, delegation))
                 .await;
+            self.wait_until(|state| state.leases.get(delegation).is_none_or(|it| it.guards == 0))
+                .await;
         };
         tokio::select! {
             biased;

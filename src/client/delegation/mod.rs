@@ -14,7 +14,7 @@
 //!
 //! From the top layer down:
 //!
-//! - `api`: [`Delegations`]
+//! - `api`: [`Delegations`]; `guard`: delays a return
 //! - `reads`, `changes`: the intercepted requests
 //! - `lifecycle`: acquires, renews and returns a delegation; `sender`: commits the queue
 //! - `holder`: what these share; `state`: its data, with rules 1 and 2
@@ -27,6 +27,7 @@ mod apply;
 mod changes;
 mod demand;
 mod footprint;
+mod guard;
 mod holder;
 mod leases;
 mod lifecycle;
@@ -38,6 +39,7 @@ mod state;
 mod tree;
 
 pub use api::Delegations;
+pub(crate) use guard::DelegationGuard;
 pub use holder::DelegationOptions;
 pub use queue::{LostChanges, LostFile};
 pub use state::DelegationStats;

@@ -3,10 +3,12 @@
 //! - `held`: [`HeldLock`], the leases that make up the lock on a path
 //! - `guard`: [`LockGuard`], and the other methods for locks on names and directories
 //! - `ranges`: [`RangeLocks`], the advisory locks of one owner on one file
+//! - `expansion`: lets a busy owner set those without requests
 //! - `lease`: renews a lease in the background, and says when it is lost
 //! - `wait`: takes a lock, in turn with other waiters
 //! - `send`: sends one operation or query, and follows a renamed file
 
+mod expansion;
 mod guard;
 mod held;
 mod lease;

@@ -2,6 +2,7 @@
 
 use crate::client::{Client, Locks};
 use crate::error::is_transient;
+use crate::lock::expansion::{Activity, Expansion, PAUSE_MAX};
 use crate::lock::lease::{Lease, Renewer, renew};
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
@@ -9,9 +10,11 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, LeaseId};
 use dfs_proto::call::client as call;
 use dfs_proto::{ByteRange, LeaseOp, LockInfo, LockToken, RangeMode};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 /// The advisory locks of one owner on one file, such as those of a process.
 ///
@@ -54,6 +57,9 @@ struct State {
     /// The id of the lease, or of the next one.
     id: LeaseId,
     lease: Option<(Arc<Lease>, Renewer)>,
+    activity: Activity,
+    /// Set while the shard may have the lease as `ByteRange::EXPANDED`.
+    expansion: Option<Expansion>,
 }
 
 impl Locks<'_> {
@@ -68,6 +74,8 @@ impl Locks<'_> {
                 path: path.clone(),
                 id: LeaseId(self.client.env().rng.bytes16()),
                 lease: None,
+                activity: Activity::default(),
+                expansion: None,
             }),
             changing: tokio::sync::Mutex::default(),
         }
@@ -111,6 +119,8 @@ impl RangeLocks {
     /// `not_found` if the lease had already ended. After any other error it ends with its TTL.
     pub async fn unlock_all(&self) -> Result<()> {
         let mut is_in_doubt = self.changing.lock().await;
+        // Its delegation is returned only after the release.
+        let _expansion = self.state.lock().expansion.take();
         match self.end_lease() {
             Some(lease) => lease.release().await,
             None => self.settle(&mut is_in_doubt).await,
@@ -196,8 +206,12 @@ impl RangeLocks {
         self.client.locks()
     }
 
+    /// Returns the lease of the owner's ranges, if it holds any.
     fn lease(&self) -> Option<Arc<Lease>> {
         let state = self.state.lock();
+        if state.expansion.as_ref().is_some_and(Expansion::is_unused) {
+            return None;
+        }
         state.lease.as_ref().map(|(lease, _)| lease.clone())
     }
 
@@ -239,19 +253,32 @@ impl RangeLocks {
         }
     }
 
+    async fn start_lease(
+        &self,
+        is_in_doubt: &mut bool,
+        range: ByteRange,
+        mode: Option<RangeMode>,
+    ) -> Result<()> {
+        self.settle(is_in_doubt).await?;
+        *is_in_doubt = true;
+        let op = self.op(None, range, mode);
+        let sent = self.locks().send_lease_op(op).await;
+        if let Some(grant) = sent.inspect_err(|error| *is_in_doubt = error.may_have_happened)? {
+            let lease = Lease::start(&self.client, grant, self.ttl).await?;
+            self.state.lock().lease = Some(lease);
+        }
+        *is_in_doubt = false;
+        Ok(())
+    }
+
     async fn set(&self, range: ByteRange, mode: Option<RangeMode>) -> Result<()> {
         let mut is_in_doubt = self.changing.lock().await;
-        let Some(lease) = self.lease() else {
-            self.settle(&mut is_in_doubt).await?;
-            *is_in_doubt = true;
-            let op = self.op(None, range, mode);
-            let sent = self.locks().send_lease_op(op).await;
-            if let Some(grant) = sent.inspect_err(|error| *is_in_doubt = error.may_have_happened)? {
-                let lease = Lease::start(&self.client, grant, self.ttl).await?;
-                self.state.lock().lease = Some(lease);
-            }
-            *is_in_doubt = false;
+        if self.set_locally(range, mode) {
             return Ok(());
+        }
+        self.send_shrink().await?;
+        let Some(lease) = self.lease() else {
+            return self.start_lease(&mut is_in_doubt, range, mode).await;
         };
         lease.remaining()?;
         let grant = lease.grant();
@@ -271,6 +298,107 @@ impl RangeLocks {
             None => drop(self.end_lease()),
         }
         Ok(())
+    }
+}
+
+/// Expanded locks, for a client with delegations.
+impl RangeLocks {
+    /// Locks the entire file if the owner keeps locking it, holds no range now, and the file is delegated.
+    /// Its changes then need no request until it pauses or another owner asks. A failure changes nothing.
+    #[doc(hidden)]
+    pub fn expand_if_busy(self: &Arc<Self>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut is_in_doubt = self.changing.lock().await;
+            let due = match &mut *self.state.lock() {
+                state if state.lease.is_some() => return,
+                state => state
+                    .activity
+                    .take_due(self.now())
+                    .map(|mode| (mode, state.path.clone())),
+            };
+            let guarded =
+                due.and_then(|(mode, path)| Some((mode, self.client.delegations().guard(&path)?)));
+            let Some((mode, delegation)) = guarded else {
+                return;
+            };
+            let started = self.start_lease(&mut is_in_doubt, ByteRange::EXPANDED, Some(mode));
+            if let Err(error) = started.await {
+                return tracing::debug!(%error, "cannot expand a lock");
+            }
+            let mut state = self.state.lock();
+            let task = shrink_when_due(Arc::downgrade(self), state.id, delegation.ending());
+            state.expansion = Some(Expansion::new(mode, delegation));
+            self.client
+                .env()
+                .spawn
+                .spawn("expanded lock", Box::pin(task));
+        })
+    }
+
+    /// Reduces an expanded lock to the ranges that the owner holds. Fails only if the shard is unavailable.
+    #[doc(hidden)]
+    pub async fn shrink(&self) -> Result<()> {
+        if self.state.lock().expansion.is_none() {
+            return Ok(());
+        }
+        let _changing = self.changing.lock().await;
+        self.send_shrink().await
+    }
+
+    /// Counts a change, and makes it if an expanded lock permits that.
+    fn set_locally(&self, range: ByteRange, mode: Option<RangeMode>) -> bool {
+        let state = &mut *self.state.lock();
+        state.activity.count(mode, self.now());
+        let (Some((lease, _)), Some(expansion)) = (&state.lease, &mut state.expansion) else {
+            return false;
+        };
+        lease.remaining().is_ok() && expansion.try_set(&lease.grant().token.path, range, mode)
+    }
+
+    /// The caller holds `changing`.
+    async fn send_shrink(&self) -> Result<()> {
+        let (lease, ranges) = match &mut *self.state.lock() {
+            State {
+                lease: Some((lease, _)),
+                expansion: Some(expansion),
+                ..
+            } => (lease.clone(), expansion.start_shrinking()),
+            _ => return Ok(()),
+        };
+        let op = |token| LeaseOp::Shrink {
+            token,
+            ranges: ranges.clone(),
+        };
+        match Box::pin(self.locks().send_for_lease(&lease.grant(), op)).await {
+            Err(error) if error.may_have_happened || is_transient(&error) => return Err(error),
+            _ if ranges.is_empty() => drop(self.end_lease()),
+            Err(error) => lease.lose(&error),
+            Ok(_) => {}
+        }
+        self.state.lock().expansion = None;
+        Ok(())
+    }
+
+    fn now(&self) -> Duration {
+        self.client.env().clock.now()
+    }
+}
+
+/// Shrinks the expanded lease `id` once its owner pauses or its delegation is `ending`.
+async fn shrink_when_due(owner: Weak<RangeLocks>, id: LeaseId, ending: impl Future<Output = ()>) {
+    let owner = || owner.upgrade().filter(|it| it.state.lock().id == id);
+    let until_idle =
+        |it: Arc<RangeLocks>| it.state.lock().activity.idle_at.saturating_sub(it.now());
+    let mut ending = std::pin::pin!(ending);
+    let mut wait = PAUSE_MAX;
+    while !wait.is_zero() && timeout(wait, &mut ending).await.is_err() {
+        wait = owner().map_or(Duration::ZERO, until_idle);
+    }
+    while let Some(owner) = owner()
+        && let Err(error) = owner.shrink().await
+    {
+        tracing::debug!(%error, "cannot shrink an expanded lock");
+        sleep(PAUSE_MAX).await;
     }
 }
 

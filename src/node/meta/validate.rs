@@ -11,7 +11,7 @@ use dfs_core::limits::{
 };
 use dfs_core::types::{DfsPath, Replacement};
 use dfs_proto::delegation::QueuedBatch;
-use dfs_proto::{LockTokens, MultipartStep, Mutation, ObjectStep, Op, Proof};
+use dfs_proto::{LeaseOp, LockTokens, MultipartStep, Mutation, ObjectStep, Op, Proof};
 use dfs_shard::txn::trial::cleared_path;
 
 /// Encoded size of a mutation's optional fields: twice the most lock tokens with the longest paths.
@@ -89,9 +89,13 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     ensure_live_paths(mutation)
 }
 
-/// Rejects a queued batch in a shard whose state machine would ignore its delegation.
-pub(super) async fn ensure_queue_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
-    if mutation.extensions.contains::<QueuedBatch>() && !shard.applied_header()?.has_delegations() {
+/// Rejects what only a holder sends, in a shard whose state machine has no delegations yet.
+pub(super) async fn ensure_delegations_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
+    let shrinks =
+        |op: &Op| matches!(op.plain(), Op::Lease(op) if matches!(**op, LeaseOp::Shrink { .. }));
+    let needs_delegation =
+        mutation.extensions.contains::<QueuedBatch>() || mutation.ops.iter().any(shrinks);
+    if needs_delegation && !shard.applied_header()?.has_delegations() {
         // A new leader may not have applied the upgrade yet.
         Box::pin(shard.raft.read_barrier()).await?;
         if !shard.applied_header()?.has_delegations() {

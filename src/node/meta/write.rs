@@ -11,7 +11,7 @@ use crate::meta::embedded::cut_embedded;
 use crate::meta::storage_policy::changes_storage;
 use crate::meta::turns::Turn;
 use crate::meta::validate::{
-    count_extents, ensure_queue_supported, needs_space, validate_mutation, verify_proofs,
+    count_extents, ensure_delegations_supported, needs_space, validate_mutation, verify_proofs,
 };
 use crate::replica::group::Group;
 use crate::replica::group::clock::Leadership;
@@ -70,7 +70,7 @@ impl Meta {
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         validate_mutation(&mutation)?;
-        ensure_queue_supported(&shard, &mutation).await?;
+        ensure_delegations_supported(&shard, &mutation).await?;
         ensure_marker_metadata_supported(&shard, &mutation).await?;
         if let [Op::Snapshot(_)] = mutation.ops[..] {
             let cluster = &self.cluster;

@@ -105,7 +105,10 @@ fn is_renewal(op: &Op) -> bool {
         Op::Stage { extents, .. } => extents.is_empty(),
         Op::Lease(lease) => matches!(
             **lease,
-            LeaseOp::Renew { .. } | LeaseOp::Release(_) | LeaseOp::SetRange { mode: None, .. }
+            LeaseOp::Renew { .. }
+                | LeaseOp::Release(_)
+                | LeaseOp::Shrink { .. }
+                | LeaseOp::SetRange { mode: None, .. }
         ),
         _ => false,
     }

@@ -1,6 +1,7 @@
 //! Locks and advisory byte-range locks: their operations and tokens. Shards store these in their
 //! logs: append variants, never reorder. `docs/design/metadata/locks.md` has the rules.
 
+use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Extension, FileId, GroupId, LeaseId, ShardTime, Uid};
 use serde::{Deserialize, Serialize};
@@ -100,6 +101,13 @@ pub enum LeaseOp {
     /// Changes nothing. Rejected unless the lease is held. In an atomic batch, it fences the
     /// changes of paths that the token does not cover.
     Check(LockToken),
+    /// Replaces a lease's [`ByteRange::EXPANDED`] with these parts of it; with none, ends the lease.
+    /// Changes no other lease, so it may be repeated or arrive late. Since state machine version 12.
+    Shrink {
+        token: LockToken,
+        #[serde(deserialize_with = "codec::at_most::<_, _, { LeaseOp::SHRINK_RANGES_MAX }>")]
+        ranges: Vec<(ByteRange, RangeMode)>,
+    },
 }
 
 /// A lease as other users see it: without its id.
@@ -131,15 +139,19 @@ pub enum FileLocation {
 }
 
 impl LeaseOp {
+    /// Ranges of one `Shrink`. SQLite holds at most three.
+    pub const SHRINK_RANGES_MAX: usize = 16;
+
     /// Returns the path of the lease.
     pub fn path(&self) -> &DfsPath {
         match self {
             LeaseOp::Acquire { path, .. }
             | LeaseOp::SetRange { path, .. }
             | LeaseOp::ForceRelease { path, .. } => path,
-            LeaseOp::Renew { token, .. } | LeaseOp::Release(token) | LeaseOp::Check(token) => {
-                &token.path
-            }
+            LeaseOp::Renew { token, .. }
+            | LeaseOp::Shrink { token, .. }
+            | LeaseOp::Release(token)
+            | LeaseOp::Check(token) => &token.path,
         }
     }
 
@@ -148,9 +160,10 @@ impl LeaseOp {
         match self {
             LeaseOp::Acquire { scope, .. } | LeaseOp::ForceRelease { scope, .. } => Some(*scope),
             LeaseOp::SetRange { .. } => None,
-            LeaseOp::Renew { token, .. } | LeaseOp::Release(token) | LeaseOp::Check(token) => {
-                token.scope()
-            }
+            LeaseOp::Renew { token, .. }
+            | LeaseOp::Shrink { token, .. }
+            | LeaseOp::Release(token)
+            | LeaseOp::Check(token) => token.scope(),
         }
     }
 
@@ -243,13 +256,53 @@ impl ByteRange {
         end: u64::MAX,
     };
 
+    /// What the holder of a delegation locks in place of many short locks. A request that conflicts with
+    /// exactly this range recalls the delegation.
+    pub const EXPANDED: ByteRange = ByteRange {
+        start: 0,
+        end: u64::MAX - 1,
+    };
+
+    /// Gives this range a mode among one owner's `ranges`, or unlocks it. Splits the ranges that it
+    /// cuts, and merges those of one mode that then touch.
+    pub fn set_in(self, ranges: &mut Vec<(ByteRange, RangeMode)>, mode: Option<RangeMode>) {
+        let mut parts = Vec::from_iter(mode.map(|mode| (self, mode)));
+        for (ByteRange { start, end }, held) in ranges.drain(..) {
+            for (start, end) in [(start, end.min(self.start)), (start.max(self.end), end)] {
+                parts.extend((start < end).then_some((ByteRange { start, end }, held)));
+            }
+        }
+        parts.sort_by_key(|(range, _)| range.start);
+        for (range, mode) in parts {
+            match ranges.last_mut() {
+                Some((last, held)) if last.end == range.start && *held == mode => {
+                    last.end = range.end;
+                }
+                _ => ranges.push((range, mode)),
+            }
+        }
+    }
+
     /// Returns whether the two have a byte in common.
     pub fn overlaps(self, other: ByteRange) -> bool {
         self.start < other.end && other.start < self.end
     }
 }
 
+impl Held {
+    /// Returns whether its holder may be using only parts of it.
+    pub fn is_expanded(self) -> bool {
+        matches!(self, Held::Range(ByteRange::EXPANDED, _))
+    }
+}
+
 impl RangeMode {
+    /// Returns whether an expanded lock of this mode includes a lock on a valid range.
+    pub fn covers(self, range: ByteRange, mode: RangeMode) -> bool {
+        let is_within = range.start < range.end && range.end <= ByteRange::EXPANDED.end;
+        is_within && (self == mode || self == RangeMode::Exclusive)
+    }
+
     /// Returns whether two holders cannot have overlapping ranges in these modes.
     pub fn conflicts_with(self, other: RangeMode) -> bool {
         self == RangeMode::Exclusive || other == RangeMode::Exclusive

@@ -183,7 +183,10 @@ impl LeaseOp {
         let id = match self {
             LeaseOp::Acquire { id, .. } | LeaseOp::SetRange { id, .. } => *id,
             LeaseOp::Renew { token, .. } => token.id,
-            LeaseOp::Release(_) | LeaseOp::ForceRelease { .. } | LeaseOp::Check(_) => return None,
+            LeaseOp::Release(_)
+            | LeaseOp::Shrink { .. }
+            | LeaseOp::ForceRelease { .. }
+            | LeaseOp::Check(_) => return None,
         };
         Some(LockToken {
             path: self.path().clone(),

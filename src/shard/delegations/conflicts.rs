@@ -162,7 +162,7 @@ impl Blockers {
 /// Recalls the delegations that conflict with an access, and rejects it if there is any.
 pub(crate) fn ensure_free(batch: &mut WriteBatch<'_>, access: &Access) -> StepResult<()> {
     let mode = match access.kind {
-        AccessKind::Change => DelegationMode::Read,
+        AccessKind::Change | AccessKind::ExpandedLock(_) => DelegationMode::Read,
         AccessKind::ClientRead(..) | AccessKind::ReadFor(_) | AccessKind::Read => {
             DelegationMode::Write
         }
@@ -177,13 +177,17 @@ pub(crate) fn ensure_free(batch: &mut WriteBatch<'_>, access: &Access) -> StepRe
                     can_reach(batch, user, &row)?
                 }
                 AccessKind::Read | AccessKind::Change => true,
+                AccessKind::ExpandedLock(holder) => row.lease.user == *holder,
             };
             if is_conflict {
                 blockers.add(
                     &row,
                     path,
                     mode,
-                    matches!(access.kind, AccessKind::ClientRead(..)),
+                    matches!(
+                        access.kind,
+                        AccessKind::ClientRead(..) | AccessKind::ExpandedLock(_)
+                    ),
                 );
             }
         }

@@ -181,7 +181,10 @@ fn paths_of(batch: &mut WriteBatch<'_>, op: &Op) -> Result<Vec<String>> {
         Op::Lease(op)
             if matches!(
                 **op,
-                LeaseOp::Renew { .. } | LeaseOp::Release(_) | LeaseOp::Check(_)
+                LeaseOp::Renew { .. }
+                    | LeaseOp::Release(_)
+                    | LeaseOp::Shrink { .. }
+                    | LeaseOp::Check(_)
             ) =>
         {
             Ok(Vec::new())

@@ -167,9 +167,20 @@ pub enum AccessKind {
     Read,
     /// A change of the shard's boundary or path. It conflicts with read delegations too.
     Change,
+    /// A lock request that has met an expanded lock of this user. It conflicts with the user's delegations.
+    ExpandedLock(Uid),
 }
 
 impl Access {
+    /// Returns the access that makes `holder` shrink its expanded lock on a file.
+    pub fn expanded_lock(path: &DfsPath, holder: Uid) -> Access {
+        Access {
+            paths: vec![path.clone()],
+            depth: Depth::Entry,
+            kind: AccessKind::ExpandedLock(holder),
+        }
+    }
+
     /// Returns an access to everything at and below a path.
     pub fn tree(path: DfsPath, kind: AccessKind) -> Access {
         Access {

@@ -1,5 +1,6 @@
 """Read delegations and `--write-behind`, also with holders that are frozen, killed or cut off."""
 
+import fcntl
 import itertools
 import os
 import signal
@@ -8,6 +9,7 @@ import pytest
 
 from e2e.harness import errno_of, opened, random_bytes, run, sh, until
 from e2e.mount.test_faults import suspended
+from e2e.mount.test_locks import blocker, is_free
 
 GIT = "git -c user.name=n -c user.email=n@example.org -c gc.auto=0"
 
@@ -76,6 +78,36 @@ def test_small_files_are_prefetched_only_for_a_reader_in_order(cluster, new_moun
     until(lambda: mount.metric("dfs_chunk_cache_fetched_bytes_total") == expected, "these bytes are fetched")
     cluster.dfs("put", "--overwrite", "-", "/tree/2/30", input=b"new")
     assert (mount.path / "2/30").read_bytes() == b"new"
+
+
+@pytest.mark.parametrize("rival", ["query", "lock", "wait", "flock", "local"])
+def test_a_busy_program_locks_without_requests_and_others_meet_only_its_locks(cluster, new_mount, rival):
+    mount, other = new_mount(cluster=cluster), new_mount(cluster=cluster)
+    with (
+        opened(mount.path / "db", os.O_RDWR | os.O_CREAT) as fd,
+        opened(other.path / "db", os.O_RDWR) as theirs,
+    ):
+
+        def locks_locally():
+            before = requests(mount, "mutate")
+            fcntl.lockf(fd, fcntl.LOCK_UN)
+            fcntl.lockf(fd, fcntl.LOCK_EX, 1, 5)
+            return requests(mount, "mutate") == before
+
+        until(locks_locally, "a lock without a request", interval=0)
+        os.write(fd, b"written")
+        fcntl.lockf(fd, fcntl.LOCK_SH, 1, 5)
+        if rival == "query":
+            assert blocker(theirs, 0, 0) == (fcntl.F_RDLCK, 5, 1, 0)
+        elif rival == "lock":
+            assert is_free(theirs, fcntl.LOCK_EX, fcntl.lockf, 5)
+        elif rival == "wait":
+            fcntl.lockf(theirs, fcntl.LOCK_EX, 5)
+        else:
+            assert is_free(theirs if rival == "flock" else fd)
+        assert not is_free(theirs, fcntl.LOCK_EX, fcntl.lockf)
+        assert is_free(theirs, fcntl.LOCK_SH, fcntl.lockf) and os.read(theirs, 9) == b"written"
+        assert not is_free(fd, fcntl.LOCK_EX, fcntl.lockf)
 
 
 def test_a_holder_sees_the_changes_of_every_interface_at_once(cluster, s3, bucket, new_mount):

@@ -60,6 +60,7 @@ impl Files {
         if file.view.lock().has_local_locks() {
             return Ok(None);
         }
+        shrink(&file.owners.others(owner)).await;
         let lease = file.owners.lease(owner);
         let lease = lease.unwrap_or_else(|| Arc::new(self.new_lease(file)));
         let blocker = self.at_path(file, &lease, || lease.query(range, mode));
@@ -197,12 +198,16 @@ impl Files {
         &self,
         caller: &Caller,
         file: &OpenFile,
-        lease: &RangeLocks,
+        lease: &Arc<RangeLocks>,
         wanted: Locked,
         wait: bool,
     ) -> Result<()> {
         if !wait && file.owners.blocker(&wanted).is_some() {
             return Err(Errno::EAGAIN);
+        }
+        match &file.owners.others(wanted.owner)[..] {
+            [] => lease.expand_if_busy().await,
+            others => shrink(others).await,
         }
         let signalled = tokio_util::sync::CancellationToken::new();
         let attempt = || {
@@ -378,6 +383,14 @@ async fn lock_locally(caller: &Caller, file: &OpenFile, wanted: Locked, wait: bo
             (false, false) => return Err(Errno::EAGAIN),
             (false, true) => caller.until_signal(changed).await?,
         }
+    }
+}
+
+/// Shrinks expanded locks, so that another local owner's request does not recall the mount's delegation.
+async fn shrink(leases: &[Arc<RangeLocks>]) {
+    for lease in leases {
+        // If the shard is unavailable, that request reports it.
+        let _ = Box::pin(lease.shrink()).await;
     }
 }
 

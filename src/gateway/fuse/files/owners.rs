@@ -56,6 +56,13 @@ impl Owners {
         state.leases.get(&owner).map(|lease| lease.locks.clone())
     }
 
+    /// Returns the leases of all other owners.
+    pub(super) fn others(&self, owner: Owner) -> Vec<Arc<RangeLocks>> {
+        let state = self.state.lock();
+        let others = state.leases.iter().filter(|(other, _)| **other != owner);
+        others.map(|(_, lease)| lease.locks.clone()).collect()
+    }
+
     /// Gives an owner another lease for the same ranges, and returns its former one.
     pub(super) fn replace_lease(&self, owner: Owner, locks: RangeLocks) -> Option<Arc<RangeLocks>> {
         let mut state = self.state.lock();

@@ -70,7 +70,7 @@ impl LockWaiters {
                 Claim::lock(path, *scope)
             }
             LeaseOp::SetRange { file, .. } => ranges(*file),
-            LeaseOp::Release(token) => match token.target {
+            LeaseOp::Release(token) | LeaseOp::Shrink { token, .. } => match token.target {
                 LeaseTarget::Lock { scope, .. } => Claim::lock(&token.path, scope),
                 LeaseTarget::Ranges(file) => ranges(file),
             },

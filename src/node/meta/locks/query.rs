@@ -9,8 +9,12 @@ use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, ReadLevel, ShardTime};
 use dfs_proto::{ClientResponse, FileLocation, LeaseInfo, LeaseOp, LockInfo, LockScope};
 use dfs_shard::ops::leases;
 use dfs_shard::schema::delegations::Depth;
+use dfs_shard::schema::steps::Access;
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
+
+/// Recalls for one query. Each ends the expanded locks of one user.
+const RECALLED_LOCKS_MAX: usize = 16;
 
 impl Meta {
     /// Returns the lock on each of the first paths, as far as the shard of the first owns them.
@@ -45,6 +49,31 @@ impl Meta {
         Ok(ClientResponse::Locks(
             self.read_committed(&shard, level, access, read).await?,
         ))
+    }
+
+    /// Like [`blocker`], after the holders of expanded locks in the way have shrunk them.
+    pub(super) async fn exact_blocker(
+        &self,
+        shard: &Group,
+        caller: &Caller,
+        op: &LeaseOp,
+    ) -> Result<Option<LockInfo>> {
+        let mut recalled = Vec::new();
+        loop {
+            match blocker(shard, caller, op.clone()).await? {
+                // A holder that has died keeps its lock.
+                Some(lock)
+                    if lock.held.is_expanded()
+                        && !recalled.contains(&lock.fence)
+                        && recalled.len() < RECALLED_LOCKS_MAX =>
+                {
+                    let access = Access::expanded_lock(op.path(), lock.holder);
+                    self.coordinator.recall(shard.id, access).await?;
+                    recalled.push(lock.fence);
+                }
+                found => return Ok(found),
+            }
+        }
     }
 
     /// Returns a lock in or below `top`, from the shard that has the entries of `dir`.

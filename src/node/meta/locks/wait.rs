@@ -62,7 +62,9 @@ impl Meta {
             }
             LockQuery::Blocker(op) => {
                 let (shard, _) = route(&op)?;
-                blocker(&shard, caller, op).await.map(LockResponse::Blocker)
+                self.exact_blocker(&shard, caller, &op)
+                    .await
+                    .map(LockResponse::Blocker)
             }
             LockQuery::Locate { shard, file, id } => {
                 let found = self.locate_file(caller, shard, file, id);
@@ -93,7 +95,7 @@ impl Meta {
         let woken = waiters.enter(shard.id, contender, waited_ms, now, end + WAITER_GRACE)?;
         loop {
             let ahead = waiters.ahead_of(shard.id, contender, clock.now());
-            let held = blocker(shard, caller, op.clone()).await?.map(|lock| {
+            let held = self.exact_blocker(shard, caller, op).await?.map(|lock| {
                 let left = Duration::from_millis(lock.remaining_ms.max(1));
                 let reason = contender.claim.rejection(lock.holder, lock.remaining_ms);
                 (reason, clock.now() + left)

@@ -1,14 +1,17 @@
 //! Pure: applies `Op::Lease`. No lease operation takes a revision or changes a directory's version.
 
+use crate::delegations::ensure_free;
 use crate::ops::leases::subject::{Subject, ensure_lockable, entry_at, locked_file};
 use crate::schema::leases::{Lease, RangeHolder};
-use crate::schema::records::encode;
+use crate::schema::records::{Entry, encode};
 use crate::schema::reject::{OpError, StepResult, reject};
+use crate::schema::steps::Access;
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_no_intent_below;
 use crate::state::leases::{self, ranges};
+use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::{Code, Reason};
+use dfs_core::error::{Code, Invalid, Reason};
 use dfs_core::limits::{FILE_RANGES_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
 use dfs_core::types::{DfsPath, ETag, FileId, LeaseId, ShardTime, Uid};
 use dfs_proto::{
@@ -62,6 +65,9 @@ pub(crate) fn apply(
         LeaseOp::Release(token) => {
             let released = with_token(batch, caller, token, Action::Release);
             or_lost(released, Reason::NoSuchLease)?
+        }
+        LeaseOp::Shrink { token, ranges } => {
+            or_lost(shrink(batch, caller, token, ranges), Reason::LeaseLost)?
         }
         LeaseOp::ForceRelease { path, scope } => force_release(batch, caller, path, *scope)?,
         // A committed transaction is being finished. The lease was checked when it was prepared.
@@ -194,6 +200,10 @@ fn set_range(
     }
     let in_the_way = |mode| ranges::conflict(&holders, user, id, request.range, mode);
     if let Some(other) = request.mode.and_then(in_the_way) {
+        // A request to expand must not wait for a recall, because it holds back its own delegation.
+        if other.held.is_expanded() && request.range != ByteRange::EXPANDED {
+            ensure_free(batch, &Access::expanded_lock(path, other.holder))?;
+        }
         return reject(Reason::RangeLocked {
             holder: other.holder,
             remaining_ms: other.expires.since(batch.header().time),
@@ -207,13 +217,59 @@ fn set_range(
             ranges: Vec::new(),
         },
     };
-    own.set(request.range, request.mode);
+    request.range.set_in(&mut own.ranges, request.mode);
     extend(&mut own.lease, request.expires);
     let mut effect = Effect::Changed;
     if !own.ranges.is_empty() {
         effect = leased(batch, &own.lease, LeaseTarget::Ranges(file));
         holders.push(own);
     }
+    store_within_limits(batch, (&location, &entry), holders, user, before)?;
+    Ok(effect)
+}
+
+/// Applies `LeaseOp::Shrink`, also to an expired lease, which it does not renew.
+fn shrink(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    token: &LockToken,
+    parts: &[(ByteRange, RangeMode)],
+) -> StepResult<Effect> {
+    let LeaseTarget::Ranges(file) = token.target else {
+        return reject(Reason::NoSuchLease);
+    };
+    let user = caller.user.uid;
+    let (location, entry) = locked_file(batch, caller, &token.path, file)?;
+    let mut holders = ranges::claimants(batch, &entry)?;
+    let before = ranges::count(&holders);
+    let own = holders
+        .iter_mut()
+        .find(|it| it.lease.is_named_by(user, token));
+    let own = own.ok_or(Reason::NoSuchLease)?;
+    let [(ByteRange::EXPANDED, held)] = own.ranges[..] else {
+        return Ok(Effect::Unchanged);
+    };
+    own.ranges.clear();
+    for &(range, mode) in parts {
+        if !held.covers(range, mode) {
+            return reject(Reason::Invalid(Invalid::Range));
+        }
+        range.set_in(&mut own.ranges, Some(mode));
+    }
+    holders.retain(|holder| !holder.ranges.is_empty());
+    store_within_limits(batch, (&location, &entry), holders, user, before)?;
+    Ok(Effect::Changed)
+}
+
+/// Stores the holders of a file that had `before` ranges, unless `user` has added too many.
+fn store_within_limits(
+    batch: &mut WriteBatch<'_>,
+    (location, entry): (&EntryLocation, &Entry),
+    mut holders: Vec<RangeHolder>,
+    user: Uid,
+    before: usize,
+) -> StepResult<()> {
+    let now = batch.header().time;
     if ranges::count(&holders) > FILE_RANGES_MAX {
         holders.retain(|holder| holder.lease.is_live(now));
     }
@@ -222,11 +278,11 @@ fn set_range(
         let max = FILE_RANGES_MAX as u64;
         return reject(Reason::TooManyLeases { max });
     }
-    ranges::store(batch, &location, &entry, holders)?;
+    ranges::store(batch, location, entry, holders)?;
     if after > before {
         leases::ensure_within_limits(batch, user)?;
     }
-    Ok(effect)
+    Ok(())
 }
 
 /// What to do with the lease that a token names.

@@ -196,27 +196,4 @@ impl RangeHolder {
         let mut ranges = self.ranges.iter().copied();
         ranges.find(|(range, held)| range.overlaps(wanted) && held.conflicts_with(mode))
     }
-
-    /// Gives a range this mode, or unlocks it. Splits the ranges that it cuts, and merges those of
-    /// one mode that then touch.
-    pub(crate) fn set(&mut self, changed: ByteRange, mode: Option<RangeMode>) {
-        let mut parts = Vec::from_iter(mode.map(|mode| (changed, mode)));
-        for (ByteRange { start, end }, held) in self.ranges.drain(..) {
-            for (start, end) in [
-                (start, end.min(changed.start)),
-                (start.max(changed.end), end),
-            ] {
-                parts.extend((start < end).then_some((ByteRange { start, end }, held)));
-            }
-        }
-        parts.sort_by_key(|(range, _)| range.start);
-        for (range, mode) in parts {
-            match self.ranges.last_mut() {
-                Some((last, held)) if last.end == range.start && *held == mode => {
-                    last.end = range.end;
-                }
-                _ => self.ranges.push((range, mode)),
-            }
-        }
-    }
 }

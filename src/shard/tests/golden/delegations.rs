@@ -105,6 +105,7 @@ fn delegation_step_encoding_is_stable() {
         AccessKind::ReadFor(ann()),
         AccessKind::Read,
         AccessKind::Change,
+        AccessKind::ExpandedLock(ann().uid),
     ];
     golden_variants("delegation-accesses", kinds);
 }

@@ -2,6 +2,7 @@
 
 mod grants;
 mod guard;
+mod locks;
 mod writes;
 
 use crate::delegations;
