@@ -52,7 +52,7 @@ impl Piece {
             }
             LocatedExtent::Chunk { proof, owners } => {
                 let entire = ChunkSource {
-                    range: proof.right,
+                    range: extent.remainder.unwrap_or(proof.right),
                     file_offset: start,
                     proof,
                     owners,

@@ -161,7 +161,7 @@ impl Changes<'_> {
 /// Returns the first `limit` extents that overlap `bytes`.
 async fn list(version: &OpenVersion, bytes: Range<u64>, limit: usize) -> Result<Listed> {
     let extents = version.extents(bytes.start..bytes.end.min(version.file.size));
-    let extents = extents.map_ok(|placed| (placed.bytes, placed.extent.extent()));
+    let extents = extents.map_ok(|placed| (placed.bytes.clone(), placed.stored()));
     extents.take(limit).try_collect().await
 }
 
@@ -177,7 +177,7 @@ pub(super) async fn fragmented(content: &Content, base: &Version) -> Result<Rang
     let mut saved = 0;
     let mut follows_short = false;
     while let Some(placed) = extents.try_next().await? {
-        let extent = placed.extent.extent();
+        let extent = placed.stored();
         let is_short = extent.bytes() < GROUP_BYTES && !matches!(extent, Extent::Hole(_));
         if is_short {
             short.get_or_insert(placed.bytes.clone()).end = placed.bytes.end.min(content.kept());

@@ -153,7 +153,7 @@ impl Planner<'_> {
         }
         let placed = base.reader().await?.version.extent_at(offset).await?;
         let start = offset - (offset - placed.bytes.start) % GROUP_BYTES;
-        Ok(match placed.extent.extent() {
+        Ok(match placed.stored() {
             Extent::Chunk(_) if start < offset => start..placed.bytes.end.min(start + GROUP_BYTES),
             _ => offset..offset,
         })

@@ -114,7 +114,7 @@ impl Piece<ContentSource> {
             ContentSource::Version(version) => {
                 let reader = version.reader().await?;
                 let placed = reader.version.extent_at(self.at).await?;
-                let stored = match placed.extent.extent() {
+                let stored = match placed.stored() {
                     Extent::Hole(_) => Stored::Hole,
                     Extent::Inline(_) => Stored::Bytes,
                     Extent::Chunk(extent) => Stored::Chunk {

@@ -1,5 +1,6 @@
 //! The extents of a version that have been fetched.
 
+use dfs_core::types::{ChunkRange, Extent};
 use dfs_proto::LocatedExtent;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -18,6 +19,26 @@ pub(crate) struct PlacedExtent {
     /// The bytes of the file that the extent covers.
     pub(crate) bytes: Range<u64>,
     pub(crate) extent: LocatedExtent,
+    /// The part of a proof's range that a handle's edits have left. `None`: all of it.
+    pub(crate) remainder: Option<ChunkRange>,
+}
+
+impl PlacedExtent {
+    /// Returns the extent as the shard stores it.
+    pub(crate) fn stored(&self) -> Extent {
+        self.remainder
+            .map_or_else(|| self.extent.extent(), Extent::Chunk)
+    }
+
+    /// Returns these bytes of the file, if they are whole groups of this extent's chunk.
+    fn cut(&self, bytes: Range<u64>) -> Option<PlacedExtent> {
+        let [start, end] = [bytes.start, bytes.end].map(|at| at.saturating_sub(self.bytes.start));
+        Some(PlacedExtent {
+            remainder: Some(*self.stored().slice(start, end)?.chunk()?),
+            extent: self.extent.clone(),
+            bytes,
+        })
+    }
 }
 
 /// Some extents of one version. None overlaps another.
@@ -53,7 +74,7 @@ impl ExtentCache {
         }
     }
 
-    /// Adds the extents of `earlier` that edits of the `edited` ranges have left as they were.
+    /// Adds what edits of the `edited` ranges have left of the extents of `earlier`.
     pub(super) fn inherit(&mut self, mut earlier: ExtentCache, edited: &[Range<u64>]) {
         for range in edited {
             // The shard joins adjacent holes.
@@ -63,9 +84,23 @@ impl ExtentCache {
             for end in Vec::from_iter(holes.map(|hole| hole.bytes.end)) {
                 earlier.remove_ending_at(end);
             }
-            earlier.remove(range.clone());
+            earlier.cut_out(range);
         }
         for (placed, received) in std::mem::replace(self, earlier).extents.into_values() {
+            self.insert(placed, received);
+        }
+    }
+
+    /// Like [`remove`](Self::remove), but keeps the groups of chunks before and after `bytes`.
+    fn cut_out(&mut self, bytes: &Range<u64>) {
+        let mut remainders = Vec::new();
+        for (placed, received) in self.within(bytes.clone()) {
+            for side in [placed.bytes.start..bytes.start, bytes.end..placed.bytes.end] {
+                remainders.extend(placed.cut(side).map(|rest| (rest, *received)));
+            }
+        }
+        self.remove(bytes.clone());
+        for (placed, received) in remainders {
             self.insert(placed, received);
         }
     }

@@ -152,7 +152,7 @@ impl OpenVersion {
     pub(crate) fn cached_extents(&self, bytes: Range<u64>) -> Vec<(Range<u64>, Extent)> {
         let cached = self.cached.lock();
         let found = cached.within(bytes);
-        Vec::from_iter(found.map(|(placed, _)| (placed.bytes.clone(), placed.extent.extent())))
+        Vec::from_iter(found.map(|(placed, _)| (placed.bytes.clone(), placed.stored())))
     }
 
     /// Returns whether the entire content is one inline extent.
@@ -231,7 +231,11 @@ pub(crate) fn place_extents(
             Extent::Inline(_) => (1..=EMBEDDED_BYTES_MAX).contains(&stored.bytes()),
             Extent::Hole(_) | Extent::Chunk(_) => stored.is_valid(),
         };
-        (is_valid && offset <= size).then_some(PlacedExtent { bytes, extent })
+        (is_valid && offset <= size).then_some(PlacedExtent {
+            bytes,
+            extent,
+            remainder: None,
+        })
     };
     let extents: Option<_> = page.extents.into_iter().map(place).collect();
     extents.ok_or_else(bad_extents)

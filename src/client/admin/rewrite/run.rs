@@ -179,7 +179,7 @@ impl TreeRewrite<'_> {
         let mut planner = RewritePlanner::new(&settings, compresses);
         let mut extents = source.extents(0..file.size);
         while let Some(placed) = extents.try_next().await? {
-            planner.push(&placed.extent.extent());
+            planner.push(&placed.stored());
         }
         let spans = planner.finish();
         if spans.is_empty() {

@@ -103,9 +103,7 @@ impl Disk {
             .try_collect()
             .await
             .unwrap();
-        let ranges = extents
-            .iter()
-            .filter_map(|it| it.extent.extent().chunk().copied());
+        let ranges = extents.iter().filter_map(|it| it.stored().chunk().copied());
         let chunks = BTreeMap::from_iter(ranges.map(|it| (it.chunk, u64::from(it.chunk_len))));
         chunks.values().sum()
     }
@@ -131,6 +129,20 @@ async fn a_commit_of_random_writes_is_one_request_and_fetches_no_page_again() {
     }
     disk.write(groups(3)).await;
     assert_eq!(disk.cluster.counts().chunks_got, 0);
+    disk.check().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_beside_an_earlier_one_fetches_no_page_again() {
+    let mut disk = Disk::new(24 * MIB, MIB).await;
+    // The second chunk from the end gets a page that no `Resolve` returns.
+    disk.write((0..340).step_by(3)).await;
+    disk.write([360]).await;
+    disk.cluster.counts();
+    for group in [355, 364, 358] {
+        disk.write([group]).await;
+    }
+    assert_eq!(disk.cluster.counts().calls.get("Extents"), None);
     disk.check().await;
 }
 

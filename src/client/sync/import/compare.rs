@@ -78,7 +78,7 @@ async fn has_content(
 
 async fn has_part(reader: &Arc<Reader>, part: &ImportPart) -> Result<bool> {
     let found = reader.version.extent_at(part.span.start).await?;
-    if let Extent::Chunk(range) = found.extent.extent()
+    if let Extent::Chunk(range) = found.stored()
         && range.is_entire()
         && found.bytes == part.span
     {

@@ -89,7 +89,7 @@ impl<'a> Composer<'a> {
                 .await?;
         }
         let weak_span = |placed: &PlacedExtent| {
-            let is_weak = placed.extent.extent().chunk()?.chunk.redundancy.tolerance() < tolerance;
+            let is_weak = placed.stored().chunk()?.chunk.redundancy.tolerance() < tolerance;
             is_weak.then(|| placed.bytes.clone())
         };
         self.add_rewriting(source, &weak_span, StoreOptions::default())
@@ -117,7 +117,7 @@ impl<'a> Composer<'a> {
                             LocatedExtent::Chunk { proof, .. } => Some(proof),
                             LocatedExtent::Hole(_) | LocatedExtent::Inline(_) => None,
                         };
-                        self.push(placed.extent.extent(), proof).await?;
+                        self.push(placed.stored(), proof).await?;
                     }
                     // The leader stores embedded bytes as the policy says, so this needs no upload.
                     Some(span) if source.file.size <= self.uploader.client.embedded_bytes_max() => {
@@ -164,7 +164,7 @@ impl<'a> Composer<'a> {
                 // An interrupted run may have stored it, and then it need not even be read.
                 if options.deduplicates
                     && first.bytes == span
-                    && let Extent::Chunk(range) = first.extent.extent()
+                    && let Extent::Chunk(range) = first.stored()
                     && let Some(proof) = upload.look_up_equal(range).await?
                 {
                     upload

@@ -120,9 +120,7 @@ impl Applier<'_> {
         let mut extents = source.extents(0..source.file.size);
         while let Some(wanted) = extents.try_next().await? {
             let found = present.extent_at(wanted.bytes.start).await?;
-            if without_redundancy(found.extent.extent())
-                != without_redundancy(wanted.extent.extent())
-            {
+            if without_redundancy(found.stored()) != without_redundancy(wanted.stored()) {
                 return Ok(false);
             }
         }

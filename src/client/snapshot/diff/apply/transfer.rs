@@ -222,7 +222,7 @@ impl<'a> ContentTransfer<'a> {
         span: Range<u64>,
     ) -> Result<u64> {
         let progress = self.writer.progress;
-        let deduplicates = match source.extent_at(span.start).await?.extent.extent() {
+        let deduplicates = match source.extent_at(span.start).await?.stored() {
             Extent::Hole(bytes) => {
                 progress.advance(bytes);
                 return Ok(0);
@@ -249,7 +249,7 @@ impl BaseVersion {
         while ranges.len() < INDEX_ENTRIES_MAX
             && let Some(placed) = extents.try_next().await?
         {
-            if let Extent::Chunk(range) = placed.extent.extent() {
+            if let Extent::Chunk(range) = placed.stored() {
                 ranges.insert(
                     (range.chunk.hash, range.offset),
                     (range, placed.bytes.start),
@@ -290,7 +290,7 @@ async fn find_stored(
     base: Option<&BaseVersion>,
     placed: &PlacedExtent,
 ) -> Result<Option<(Extent, Proof)>> {
-    let Extent::Chunk(range) = placed.extent.extent() else {
+    let Extent::Chunk(range) = placed.stored() else {
         return Ok(None);
     };
     if let Some(base) = base
