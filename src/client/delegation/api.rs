@@ -57,11 +57,16 @@ impl Delegations<'_> {
     /// # Errors
     /// `unavailable` at the client's timeout; the changes stay queued. `failed` if any was ever lost.
     pub async fn flush(self) -> Result<()> {
+        self.drain().await?;
+        self.0.map_or(Ok(()), Holder::ensure_nothing_lost)
+    }
+
+    /// Like [`flush`](Self::flush), but also succeeds if the changes were lost.
+    pub(crate) async fn drain(self) -> Result<()> {
         let Some(holder) = self.0 else {
             return Ok(());
         };
-        holder.in_time(holder.drain(|_| true)).await?;
-        holder.ensure_nothing_lost()
+        holder.in_time(holder.drain(|_| true)).await
     }
 
     /// Completes if queued changes are lost. From then on, every change of the client fails.

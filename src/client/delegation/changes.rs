@@ -149,8 +149,8 @@ fn inputs(op: &Op) -> Vec<DfsPath> {
         .collect()
 }
 
-/// Returns whether an operation neither depends on queued changes nor shows anything to other clients.
+/// Returns whether an operation neither depends on queued changes nor shows a later call to other clients.
 fn may_overtake_queue(op: &Op) -> bool {
     matches!(op, Op::Stage { .. } | Op::Abort(_))
-        || matches!(op, Op::Lease(lease) if matches!(**lease, LeaseOp::Renew { .. }))
+        || matches!(op, Op::Lease(lease) if matches!(**lease, LeaseOp::Renew { .. } | LeaseOp::Shrink { .. }))
 }

@@ -90,3 +90,14 @@ impl Expansion {
         self.ranges.clone()
     }
 }
+
+/// Returns the least lock that includes all of these sorted ones.
+pub(super) fn span_of(ranges: &[(ByteRange, RangeMode)]) -> Option<(ByteRange, RangeMode)> {
+    let (first, mode) = *ranges.first()?;
+    let end = ranges.last()?.0.end;
+    let exclusive = ranges.iter().find(|it| it.1 == RangeMode::Exclusive);
+    Some((
+        ByteRange { end, ..first },
+        exclusive.map_or(mode, |it| it.1),
+    ))
+}

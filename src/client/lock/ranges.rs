@@ -2,7 +2,7 @@
 
 use crate::client::{Client, Locks};
 use crate::error::is_transient;
-use crate::lock::expansion::{Activity, Expansion, PAUSE_MAX};
+use crate::lock::expansion::{Activity, Expansion, PAUSE_MAX, span_of};
 use crate::lock::lease::{Lease, Renewer, renew};
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
@@ -273,6 +273,10 @@ impl RangeLocks {
 
     async fn set(&self, range: ByteRange, mode: Option<RangeMode>) -> Result<()> {
         let mut is_in_doubt = self.changing.lock().await;
+        if self.state.lock().expansion.is_some() {
+            // As before a request. `Shrink` then need not wait for the queue.
+            self.client.delegations().drain().await?;
+        }
         if self.set_locally(range, mode) {
             return Ok(());
         }
@@ -365,11 +369,23 @@ impl RangeLocks {
             } => (lease.clone(), expansion.start_shrinking()),
             _ => return Ok(()),
         };
-        let op = |token| LeaseOp::Shrink {
-            token,
-            ranges: ranges.clone(),
+        let grant = lease.grant();
+        let send = |ranges: Vec<_>| {
+            let op = move |token| LeaseOp::Shrink {
+                token,
+                ranges: ranges.clone(),
+            };
+            Box::pin(self.locks().send_for_lease(&grant, op))
         };
-        match Box::pin(self.locks().send_for_lease(&lease.grant(), op)).await {
+        let sent = match send(ranges.clone()).await {
+            // No limit rejects one range in place of one.
+            Err(Error {
+                reason: Some(Reason::TooManyLeases { .. }),
+                ..
+            }) => send(Vec::from_iter(span_of(&ranges))).await,
+            sent => sent,
+        };
+        match sent {
             Err(error) if error.may_have_happened || is_transient(&error) => return Err(error),
             _ if ranges.is_empty() => drop(self.end_lease()),
             Err(error) => lease.lose(&error),

@@ -9,7 +9,7 @@ use crate::tests::{CHUNK_BYTES, CLUSTER, TestProcess, bob, run, sample, test_cre
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Reason};
-use dfs_core::limits::GROUP_BYTES;
+use dfs_core::limits::{GROUP_BYTES, RANGES_BYTES_MAX, RANGES_MAX};
 use dfs_core::types::{
     Ack, ChunkHash, ChunkRange, Extent, GroupId, Redundancy, Subject, Uid, UploadId,
 };
@@ -332,7 +332,7 @@ async fn a_client_can_use_no_invalid_unlisted_or_unproven_redundancy() {
 async fn ranges_that_are_read_together_need_a_proof_each_and_are_bounded() {
     let process = TestProcess::start(&SimDisk::new(5)).await.unwrap();
     let (connection, _endpoints) = connect(&process).await;
-    let bytes = sample(1, 3 * GROUP_BYTES as usize);
+    let bytes = sample(1, GROUP_BYTES as usize);
     put_chunk(&process, &bytes).await.unwrap();
     let proved = |user, bytes: &Bytes| (prove(&process, user, entire(bytes)), entire(bytes));
     let stored = proved(Uid(0), &bytes);
@@ -342,7 +342,14 @@ async fn ranges_that_are_read_together_need_a_proof_each_and_are_bounded() {
     for (ranges, code) in [
         (vec![stored, proved(bob().uid, &bytes)], Code::Denied),
         (vec![stored, proved(Uid(0), &sample(2, 9))], Code::NotFound),
-        (vec![stored; 11], Code::Usage),
+        (vec![stored; RANGES_MAX + 1], Code::Usage),
+        (
+            vec![
+                stored,
+                proved(Uid(0), &vec![0; RANGES_BYTES_MAX as usize].into()),
+            ],
+            Code::Usage,
+        ),
     ] {
         let response = get(ranges).await;
         assert!(

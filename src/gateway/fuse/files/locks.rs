@@ -350,8 +350,11 @@ impl Files {
     ) -> dfs_client::Result<T> {
         let mut at = self.inodes.follow(file.id.get())?;
         // A lease that has ranges may know a newer path.
-        if lease.token().is_none() {
-            lease.set_path(at.path().clone());
+        match lease.token() {
+            None => lease.set_path(at.path().clone()),
+            // The file may have left the delegation.
+            Some(token) if token.path != *at.path() => Box::pin(lease.shrink()).await?,
+            Some(_) => {}
         }
         loop {
             let error = match request().await {

@@ -173,7 +173,9 @@ impl RangeRequest {
         if expired.lease.belongs_to(user, self.id) {
             return self.fence.is_none();
         }
-        (self.mode).is_some_and(|mode| expired.conflict(self.range, mode).is_some())
+        // No program has asked for the bytes of an expanded lock, so that is rejected instead.
+        self.range != ByteRange::EXPANDED
+            && (self.mode).is_some_and(|mode| expired.conflict(self.range, mode).is_some())
     }
 }
 
@@ -370,8 +372,15 @@ fn force_release(
     leases::set(batch, subject.key(), None, None)?;
     if let Subject::Name(location) = &subject
         && let Some(entry) = entry_at(batch, location)?
-        && !ranges::claimants(batch, &entry)?.is_empty()
+        && let holders = ranges::claimants(batch, &entry)?
+        && !holders.is_empty()
     {
+        // The owner of an expanded lock would go on granting ranges until its next renewal.
+        for holder in holders {
+            if matches!(holder.ranges[..], [(ByteRange::EXPANDED, _)]) {
+                ensure_free(batch, &Access::expanded_lock(path, holder.lease.user))?;
+            }
+        }
         ranges::store(batch, location, &entry, Vec::new())?;
         was_held = true;
     }

@@ -101,6 +101,23 @@ fn a_shared_expansion_admits_readers_and_grants_nothing_exclusive() {
 }
 
 #[test]
+fn a_reader_that_fills_the_file_with_ranges_takes_none_from_the_holder() {
+    let (holder, other) = expanded(Setup::READER, Shared);
+    for number in 1..dfs_core::limits::FILE_RANGES_MAX as u64 {
+        holder.lock(3, Shared).unwrap();
+        other.lock(10 + 2 * number, Shared).unwrap();
+    }
+    holder.process.run(holder.locks.shrink()).unwrap();
+    holder
+        .process
+        .run(async { holder.locks.ensure_held() })
+        .unwrap();
+    let found = other.process.run(other.locks.query(byte(3), Exclusive));
+    let span = ByteRange { start: 1, end: 4 };
+    assert_eq!(found.unwrap().unwrap().held, Held::Range(span, Shared));
+}
+
+#[test]
 fn the_next_owner_finds_what_was_queued_under_the_lock() {
     let (holder, other) = expanded(Setup::WRITER, Exclusive);
     holder.process.move_away(20);
@@ -126,6 +143,7 @@ fn a_frozen_holder_keeps_its_lock_beyond_its_delegation_but_not_beyond_its_lease
     other.process.pass_ms(TTL.as_millis() as u64);
     assert!(!other.is_blocked(2, Exclusive));
     holder.process.freeze(false);
+    holder.process.pass_ms(1);
     assert!(holder.lock(2, Shared).unwrap_err().is(Reason::LeaseLost));
 }
 
