@@ -137,6 +137,7 @@ impl FileHandle {
             attempt.compacted.extend(moves);
             let base_holes = self.info.as_ref().map_or(0, FileInfo::hole_bytes);
             let counts_holes = self.content.may_have_more_holes(base_holes);
+            let known_holes = self.hole_bytes();
             let mut retry = Retry::within(self.place.client.rpc.timeout());
             while let Err(error) = self.attempt(&attempt, tokens).await {
                 let is_outdated = matches!(
@@ -159,6 +160,8 @@ impl FileHandle {
                     return Err(error);
                 }
             }
+            // An append behind another client's version loses the count.
+            let counts_holes = counts_holes || self.hole_bytes() < known_holes;
             if is_due || counts_holes || !self.options.posix || !self.content.has_small_base() {
                 Box::pin(self.read_from_version()).await;
             }

@@ -219,6 +219,19 @@ async fn run_model(posix: bool, size: u64, steps: Vec<Step>) {
     assert_eq!(uploads(&client).await, 0);
 }
 
+#[test]
+fn holes_are_counted_after_an_append_to_a_rewritten_version() {
+    let write = Step::Write {
+        offset: 65_535,
+        len: 65_536,
+    };
+    block_on(run_model(
+        true,
+        0,
+        vec![write, Step::Commit, Step::Rewrite(1), Step::Append(1)],
+    ));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
