@@ -229,6 +229,7 @@ fn content_requests() -> Vec<ClientRequest> {
     let range = chunk(1);
     let proof = signed(chunk(1));
     let ticket = read_ticket();
+    let hashes = vec![range.chunk.hash];
     vec![
         ClientRequest::Resolve {
             files: vec![(path("/f"), Some(FileVersion(2))), (path("/c"), None)],
@@ -273,9 +274,7 @@ fn content_requests() -> Vec<ClientRequest> {
         ClientRequest::GetChunk { proof, range },
         ClientRequest::GetChunkUnverified { proof, range },
         ClientRequest::GetRanges(vec![(proof, range); 2]),
-        ClientRequest::Owners {
-            hashes: vec![range.chunk.hash],
-        },
+        ClientRequest::Owners { hashes },
     ]
 }
 

@@ -79,7 +79,7 @@ pub struct Locks {
 /// A lock or an advisory lock, which is renewed in the background.
 enum Guard {
     Lock(LockGuard),
-    Range(RangeLocks),
+    Range(Box<RangeLocks>),
 }
 
 impl Guard {
@@ -305,7 +305,7 @@ impl Locks {
             let range = ByteRange { start, end };
             let give_up = sleep(options.wait);
             locks.lock(range, RangeMode::Exclusive, give_up).await?;
-            Guard::Range(locks)
+            Guard::Range(Box::new(locks))
         } else {
             let subject = match options.scope {
                 LockScope::Name => LOGS[log][0],

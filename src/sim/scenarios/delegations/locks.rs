@@ -1,6 +1,6 @@
 //! Other clients meet exactly the ranges that the owner of an expanded lock holds.
 
-use super::fixture::{Process, Setup, create};
+use super::fixture::{Process, Setup, create, rename};
 use crate::workload::cross_shard_rename::path;
 use dfs_client::RangeMode::{Exclusive, Shared};
 use dfs_client::{ByteRange, Held, RangeLocks, RangeMode};
@@ -76,6 +76,9 @@ fn expanded(setup: Setup, mode: RangeMode) -> (Owner, Owner) {
 fn a_conflicting_request_shrinks_the_lock_to_what_is_held() {
     let (holder, other) = expanded(Setup::READER, Exclusive);
     holder.lock(2, Shared).unwrap();
+    // The holder then needs several round trips to shrink its lock.
+    holder.process.change(rename(FILE, "/top/d/g"));
+    other.locks.set_path(path("/top/d/g"));
     holder.process.move_away(20);
     assert!(!other.is_blocked(0, Exclusive) && !other.is_blocked(2, Shared));
     assert!(other.is_blocked(1, Shared) && other.is_blocked(2, Exclusive));

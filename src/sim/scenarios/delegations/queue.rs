@@ -59,6 +59,8 @@ fn a_queued_create_is_exclusive() {
 #[test]
 fn a_recall_commits_a_full_queue() {
     let (holder, other) = Setup::WRITER.delegated();
+    // The recall then arrives before the second batch is sent.
+    holder.move_away(20);
     let files = Vec::from_iter((0..2 * BATCH_ITEMS_MAX).map(|number| format!("/top/d/{number}")));
     files.iter().for_each(|file| holder.queue(create(file)));
     assert!(
