@@ -55,6 +55,8 @@ pub(super) struct Leases {
     /// The requests for a grant that are in flight.
     pub requested: Vec<(DfsPath, DelegationMode)>,
     pub former: VecDeque<Former>,
+    /// A declined request is not logged before this time.
+    pub silent_until: Duration,
 }
 
 impl Delegation {

@@ -21,6 +21,8 @@ use tokio::time::{sleep, timeout};
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// How long a read waits for the grant that would revalidate its tree.
 const REVALIDATION_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The least time between two warnings that write-behind has no effect.
+const DECLINE_LOG_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Holder {
     /// Counts a request in `dir` that a delegation of this mode would have saved, and asks for one in
@@ -117,6 +119,16 @@ impl Holder {
                 _ => Some(Declined::Directory),
             };
             tracing::debug!(%path, ?mode, "got no delegation");
+            let is_unbatched = mode == DelegationMode::Write && scope == Some(Declined::Subtree);
+            if is_unbatched && now >= state.leases.silent_until {
+                state.leases.silent_until = now + DECLINE_LOG_INTERVAL;
+                tracing::warn!(
+                    %path,
+                    "write-behind got no delegation, so changes are committed one by one; the usual \
+                     causes are other clients in this tree, versioning, a nearly full quota, the \
+                     setting `delegations`, and a mount of this user that has died in the last ten minutes"
+                );
+            }
             if mode == DelegationMode::Read {
                 state.leases.former.retain(|former| former.path != path);
             }

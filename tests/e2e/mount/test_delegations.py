@@ -210,6 +210,17 @@ def test_a_killed_mount_leaves_a_prefix_with_all_that_was_synced(cluster, new_mo
     assert len(left) > 100 and left == list(range(len(left)))
 
 
+def test_a_mount_says_when_write_behind_has_no_effect(cluster, new_mount):
+    cluster.dfs("config", "set", "delegations", "no")
+    mount = new_mount("--write-behind", cluster=cluster)
+    numbers = itertools.count()
+    until(
+        lambda: (mount.path / str(next(numbers))).mkdir() or "one by one" in mount.log(),
+        "a warning",
+        interval=0,
+    )
+
+
 def test_a_mount_that_loses_its_queue_saves_the_contents_and_stops_writing(cluster, new_mount):
     mount = new_mount("--write-behind", cluster=cluster)
     (mount.path / "old").write_text("old")
@@ -239,7 +250,7 @@ def test_a_mount_that_loses_its_queue_saves_the_contents_and_stops_writing(clust
     assert copy.startswith("file.conflict-") and cluster.dfs("cat", f"/{copy}").stdout == b"mine"
     [local] = mount.home.glob(".local/state/dfs/conflicts/*/dir/inner")
     assert local.read_text() == "inner"
-    assert "remove /old" in mount.log()
+    assert "create /dir/inner; write /dir/inner; remove /old" in mount.log()
 
 
 def test_write_behind_meets_a_quota_at_the_call_that_exceeds_it(cluster, remote, new_mount):

@@ -7,7 +7,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use dfs_client::limits::NAME_BYTES_MAX;
-use dfs_client::types::{DfsPath, Name};
+use dfs_client::types::{DfsPath, Name, Precondition};
 use dfs_client::{
     AttrChanges, Client, Error, HandleOptions, LostChanges, LostFile, Op, Result, names,
 };
@@ -66,8 +66,7 @@ impl Files {
                 self.inodes.changed(*id, None);
                 self.expire_name(*id);
             }
-            let mut lines = Vec::from_iter(lost.ops.iter().map(|(_, op)| describe(op)));
-            lines.dedup();
+            let lines = Vec::from_iter(lost.ops.iter().map(|(_, op)| describe(op)));
             // One entry, because the log limits repeated messages.
             tracing::error!(
                 changes = lines.join("; "),
@@ -150,6 +149,7 @@ fn describe(op: &Op) -> String {
         Op::Mkdir { .. } => "mkdir",
         Op::Remove { .. } => "remove",
         Op::SetAttrs { .. } => "set attributes of",
+        Op::Write(write) if write.precondition == Precondition::Absent => "create",
         _ => "write",
     };
     format!("{verb} {}", op.path().map_or("", DfsPath::as_str))

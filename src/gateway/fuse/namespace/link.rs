@@ -91,6 +91,9 @@ impl Namespace {
     /// of a descriptor that is open now.
     pub(super) async fn may_copy(&self, id: FileId) -> bool {
         if self.inodes.options.strict_links {
+            if let Ok(path) = self.inodes.path(id) {
+                tracing::warn!(%path, "a hard link would be a copy, which --strict-links forbids");
+            }
             return false;
         }
         let deadline = self.inodes.start() + RELEASE_WAIT_MAX;

@@ -2,13 +2,13 @@
 
 use super::{assert_blocked, tree};
 use crate::testing::put;
-use crate::tests::lease_support::{lease, set_range};
+use crate::tests::lease_support::{TTL, lease, renew, set_range};
 use crate::tests::shards::shard_set::ShardSet;
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::Precondition;
 use dfs_proto::RangeMode::{Exclusive, Shared};
 use dfs_proto::delegation::DelegationMode;
-use dfs_proto::{ByteRange, LeaseOp, OpResult};
+use dfs_proto::{ByteRange, LeaseOp, LockScope, OpResult};
 
 #[track_caller]
 fn assert_locked(result: OpResult) {
@@ -43,6 +43,12 @@ fn an_expanded_lock_recalls_its_delegation_and_shrinks_only_once_and_to_less() {
     assert!(!set.is_recalled(&grant));
     assert_blocked(lock(&mut set, 9));
     assert!(set.is_recalled(&grant));
+    set.client.user.admin = true;
+    let force = LeaseOp::ForceRelease {
+        path: token.path.clone(),
+        scope: LockScope::Name,
+    };
+    assert_blocked(set.op_of(0, lease(force)));
 
     for (end, mode) in [(1, Exclusive), (0, Shared), (u64::MAX, Shared)] {
         let reason = shrink(&mut set, 0, end, mode).unwrap_err().reason;
@@ -52,5 +58,9 @@ fn an_expanded_lock_recalls_its_delegation_and_shrinks_only_once_and_to_less() {
     shrink(&mut set, 5, 10, Shared).unwrap();
     assert_locked(lock(&mut set, 4));
     lock(&mut set, 9).unwrap();
+
+    set.client.time += TTL + 1;
+    assert_locked(set.op_of(0, lease(expand(3, Exclusive))));
+    set.op(renew(&token));
     set.check();
 }
