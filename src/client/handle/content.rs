@@ -137,6 +137,11 @@ impl Content {
         self.is_replaced
     }
 
+    /// Returns whether the writer has chosen every byte and its offset, so that nothing of the base is left.
+    pub(super) fn is_overwritten(&self) -> bool {
+        self.mapped.is_empty() && self.overwritten_ranges().first() == Some(&(0..self.size))
+    }
+
     /// Returns whether all changes are appends, and there is one.
     pub(super) fn is_only_appended(&self) -> bool {
         let first = self.dirty.iter().next().map(|(offset, _)| offset);

@@ -214,10 +214,10 @@ impl FileHandle {
     }
 
     /// Returns whether another writer has saved the handle's content or its first bytes, as the workers of
-    /// a job do. Unless the handle replaces the file, that writer must not have shortened it.
+    /// a job do. If the handle keeps any of its base, that writer must not have shortened it.
     async fn starts_with(&self, newest: &Content) -> Result<bool> {
         let content = &self.content;
-        let may_match = if content.is_replaced() {
+        let may_match = if content.is_replaced() || content.is_overwritten() {
             newest.size() <= content.size()
         } else {
             // Two equal appends are two records.

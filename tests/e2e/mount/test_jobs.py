@@ -5,6 +5,7 @@ import mmap
 import os
 import random
 import stat
+import threading
 
 import pytest
 
@@ -131,12 +132,16 @@ def test_a_lock_file_that_each_holder_removes_excludes(a, b):
 
 @pytest.mark.slow
 def test_workers_that_keep_saving_equal_bytes_get_no_error(a, b):
+    together = threading.Barrier(4, timeout=60)
+
     def save(directory):
-        for number in range(150):
-            (directory / str(number // 10)).write_text("equal")
+        for name in range(50):
+            together.wait()
+            for _ in range(4):
+                (directory / str(name)).write_text("equal")
 
     on_each(save, a, a, b, b)
-    assert [path.read_text() for path in a.iterdir()] == ["equal"] * 15
+    assert [path.read_text() for path in a.iterdir()] == ["equal"] * 50
 
 
 CALLS = [

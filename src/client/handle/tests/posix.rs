@@ -189,6 +189,20 @@ async fn writers_of_equal_bytes_do_not_conflict() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_survives_a_truncation_elsewhere_only_if_it_covers_the_file() {
+    for (written, expected) in [("equal", "equal"), ("eq", "")] {
+        let (_cluster, client) = cluster_with(b"equal").await;
+        let mut other = open(&client).await;
+        let mut file = open(&client).await;
+        file.write_at(0, written.as_bytes()).await.unwrap();
+        other.replace().await.unwrap();
+        other.commit().await.unwrap();
+        assert_eq!(file.commit().await.is_ok(), written == expected);
+        assert_eq!(stored(&client, "/d/f").await, expected.as_bytes());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_mapped_page_changes_only_the_bytes_that_differ() {
     for moves_first in [false, true] {
         let (_cluster, client) = cluster_with(b"....").await;
