@@ -69,10 +69,17 @@ impl Delegation {
     }
 
     /// Returns a lower bound on the leader's clock. The holder's own wall clock may be wrong.
-    pub fn leader_time(&self, now: Duration) -> Timestamp {
-        self.grant
-            .time
-            .plus_ms(now.saturating_sub(self.received_at).as_millis() as u64)
+    ///
+    /// `replied` is a time from a reply, with its arrival. It is the better bound if the grant was slower.
+    pub fn leader_time(&self, replied: (Timestamp, Duration), now: Duration) -> Timestamp {
+        let advanced = |(time, at): (Timestamp, Duration)| {
+            time.plus_ms(now.saturating_sub(at).as_millis() as u64)
+        };
+        let by_grant = advanced((self.grant.time, self.received_at));
+        if replied.1 < self.received_at {
+            return by_grant;
+        }
+        by_grant.max(advanced(replied))
     }
 }
 

@@ -10,7 +10,7 @@ use super::tree::{Node, Tree};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, FileId, Timestamp};
 use dfs_proto::delegation::{DelegationMode, HolderId, Stamp};
-use dfs_proto::{Effect, Op, OpOutput};
+use dfs_proto::{Effect, Op, OpOutput, PosixAttrs};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +57,8 @@ pub(super) struct State {
     last_request: u64,
     /// The time of the holder's latest change. A queued one never gets an earlier time.
     last_time: Timestamp,
+    /// The time in the latest reply to a change, and when that arrived.
+    replied: (Timestamp, Duration),
 }
 
 struct PendingChange {
@@ -89,6 +91,7 @@ impl State {
             reads: BTreeMap::new(),
             last_request: 0,
             last_time: Timestamp::MIN,
+            replied: (Timestamp::MIN, Duration::ZERO),
         }
     }
 
@@ -225,11 +228,12 @@ impl State {
             let Ok(output) = result else {
                 continue;
             };
-            self.last_time = match output.effect {
-                Effect::Attrs(attrs) => attrs.ctime,
-                Effect::ChangedAt(time) => time,
-                _ => self.last_time,
-            };
+            if let Effect::Attrs(PosixAttrs { ctime, .. }) | Effect::ChangedAt(ctime) =
+                output.effect
+            {
+                self.last_time = ctime;
+                self.replied = (ctime, now);
+            }
             let applied = delegation.as_ref().and_then(|delegation| {
                 let content = content_after(&self.tree, op);
                 apply(&mut self.tree, &delegation.grant, op, output, content)
@@ -282,7 +286,9 @@ impl State {
             .get(delegation)
             .filter(|lease| lease.is_live(now))?;
         let content = content_after(&self.tree, op);
-        let time = delegation.leader_time(now).max(self.last_time);
+        let time = delegation
+            .leader_time(self.replied, now)
+            .max(self.last_time);
         let new_id = FileId(lease.file_ids.clone().next()?);
         let predictor = Predictor {
             tree: &self.tree,

@@ -6,10 +6,10 @@ use crate::harness::host::CrashKind;
 use crate::scenarios::fixture::{NODES, leader};
 use crate::workload::cross_shard_rename::path;
 use crate::workload::delegations::calls;
-use dfs_client::{LostChanges, QuotaSubject, admin};
+use dfs_client::{Body, LostChanges, QuotaSubject, admin};
 use dfs_core::error::{Code, Reason};
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{Name, Precondition, QuotaChange, ReadLevel, SnapshotOrigin};
+use dfs_core::types::{Name, Precondition, QuotaChange, ReadLevel, SnapshotOrigin, Special};
 use std::sync::Arc;
 
 const FILE: &str = "/top/d/f";
@@ -46,6 +46,29 @@ fn a_follower_read_of_another_client_sees_a_queued_change() {
         .run(other.client.fs().stat(&path(A), ReadLevel::Follower))
         .unwrap();
     holder.flush().unwrap();
+}
+
+#[test]
+fn times_keep_advancing_after_a_reply_that_was_faster_than_the_grant() {
+    let (holder, _) = Setup::WRITER.start();
+    holder.move_away(100);
+    holder.run(calls::ask_to_write(&holder.client, "/top/d"));
+    holder.wait_until(|| holder.stats().write_held == 1);
+    holder.move_away(0);
+    // This is never queued, so it gets the time of the leader.
+    holder.change(calls::write(
+        path(A),
+        Precondition::Absent,
+        Body::Special(Special::Fifo),
+    ));
+    holder.pass_ms(10);
+    holder.create(B);
+    assert_eq!(holder.stats().queued_changes, 1);
+    let ctime = |file: &str| {
+        let entry = holder.run(holder.client.fs().stat_without_ranges(&path(file)));
+        entry.unwrap().attrs().unwrap().ctime
+    };
+    assert!(ctime(B) >= ctime(A).plus_ms(10));
 }
 
 #[test]
