@@ -3,7 +3,7 @@
 It needs only the standard library, except that S3 requests import boto3.
 """
 
-from .calls import RENAME_EXCHANGE, RENAME_NOREPLACE, errno_of, fallocate, opened, renameat2
+from .calls import RENAME_EXCHANGE, RENAME_NOREPLACE, copy_file_range, errno_of, fallocate, opened, renameat2
 from .checks import MIB, error_of, keys_of, random_bytes, until, write_random
 from .cluster import CORS_ORIGIN, NO_SPLITS, S3_DOMAIN, Cluster, Key
 from .mount import Mount, versions, why_no_fuse
@@ -29,6 +29,7 @@ __all__ = [
     "background",
     "build",
     "duckdb_with_httpfs",
+    "copy_file_range",
     "errno_of",
     "error_of",
     "fallocate",

@@ -16,6 +16,7 @@ def _check(result):
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
+    return result
 
 
 def renameat2(source, target, flags):
@@ -24,6 +25,14 @@ def renameat2(source, target, flags):
 
 def fallocate(fd, mode, offset, length):
     _check(_libc.fallocate64(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)))
+
+
+def copy_file_range(source, target, count, source_offset=None, target_offset=None):
+    """conda-forge builds Python for a C library that lacks this call."""
+    start, to = (
+        None if it is None else ctypes.byref(ctypes.c_int64(it)) for it in (source_offset, target_offset)
+    )
+    return _check(_libc.copy_file_range(source, start, target, to, ctypes.c_size_t(count), 0))
 
 
 def errno_of(call, *args, **kwargs):

@@ -13,7 +13,7 @@ import threading
 
 import pytest
 
-from e2e.harness import as_user, background, errno_of, opened, random_bytes, until
+from e2e.harness import as_user, background, copy_file_range, errno_of, opened, random_bytes, until
 
 
 def copies(directory):
@@ -29,7 +29,7 @@ def test_an_open_sees_a_size_that_the_kernel_has_cached_differently(a, b, is_ope
             os.write(fd, b"567890")
         # Unlike `cp`, this does not ask for the size first.
         with opened(b / "f", os.O_RDONLY) as source:
-            assert os.copy_file_range(source, target, 100) == 10
+            assert copy_file_range(source, target, 100) == 10
 
 
 @pytest.mark.root

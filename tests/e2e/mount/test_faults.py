@@ -116,6 +116,12 @@ def test_the_loss_of_any_node_is_only_a_pause(new_cluster, new_mount):
 
 @pytest.mark.slow
 def test_calls_wait_for_a_quorum_and_then_succeed(new_cluster, new_mount):
+    def make_durably(path):
+        path.mkdir()
+        if "--write-behind" in mount.command:
+            with opened(path, os.O_RDONLY) as fd:
+                os.fsync(fd)
+
     cluster = new_cluster()
     mount = new_mount(cluster=cluster)
     (mount.path / "old").write_text("old")
@@ -127,7 +133,7 @@ def test_calls_wait_for_a_quorum_and_then_succeed(new_cluster, new_mount):
         victims = victims()
         for node in victims:
             node.kill()
-        maker = background(os.mkdir, mount.path / f"made/{len(victims)}")
+        maker = background(make_durably, mount.path / f"made/{len(victims)}")
         assert is_pending(maker, 5)
         # By now, the lease under which a leader serves reads has ended.
         reader = background((mount.path / "old").read_text)

@@ -10,7 +10,19 @@ from collections import Counter
 
 import pytest
 
-from e2e.harness import MIB, background, errno_of, fallocate, opened, random_bytes, run, sh, until, versions
+from e2e.harness import (
+    MIB,
+    background,
+    copy_file_range,
+    errno_of,
+    fallocate,
+    opened,
+    random_bytes,
+    run,
+    sh,
+    until,
+    versions,
+)
 
 CREATE = os.O_RDWR | os.O_CREAT | os.O_EXCL
 KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE = 1, 2, 16
@@ -197,7 +209,7 @@ def test_copy_file_range_copies_committed_and_uncommitted_bytes(a, b):
     (a / "f").write_bytes(data)
     with opened(a / "f", os.O_RDWR) as source, opened(a / "g", CREATE) as target:
         os.pwrite(source, b"new", 10)
-        assert os.copy_file_range(source, target, MIB, 5, 2) == len(data) - 5
+        assert copy_file_range(source, target, MIB, 5, 2) == len(data) - 5
         os.pwrite(source, b"not", 10)
     assert (b / "g").read_bytes() == b"\0\0" + data[5:10] + b"new" + data[13:]
 

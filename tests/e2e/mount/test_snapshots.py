@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.harness import MIB, Repeater, errno_of, opened, random_bytes, run, sh, until
+from e2e.harness import MIB, Repeater, copy_file_range, errno_of, opened, random_bytes, run, sh, until
 
 
 def take(cluster, remote, name):
@@ -51,7 +51,7 @@ def test_programs_read_a_snapshot_and_cannot_change_it(cluster, remote, a, tmp_p
         assert sh(f"rsync -naic --delete {tree}/ {tmp_path}/before/") == ""
         assert os.getxattr(tree / "f", "user.k") == b"old"
     with opened(old / "shard/large", os.O_RDONLY) as source, (a / "part").open("wb") as target:
-        assert os.copy_file_range(source, target.fileno(), MIB, 1000) == MIB - 1000
+        assert copy_file_range(source, target.fileno(), MIB, 1000) == MIB - 1000
 
     for call, *args in [
         (os.open, old / "f", os.O_WRONLY),

@@ -6,7 +6,18 @@ import os
 
 import pytest
 
-from e2e.harness import MIB, Cluster, Mount, opened, random_bytes, run, until, why_no_fuse, write_random
+from e2e.harness import (
+    MIB,
+    Cluster,
+    Mount,
+    copy_file_range,
+    opened,
+    random_bytes,
+    run,
+    until,
+    why_no_fuse,
+    write_random,
+)
 
 # Just large enough for 2+1. A small file is embedded in its request, and gets two replicas.
 LARGE, SMALL = MIB + 5, 100_000
@@ -140,7 +151,7 @@ def test_a_mount_obeys_the_policy_and_writes_on_during_a_rewrite(cluster):
     with contextlib.closing(Mount(cluster, "/mount")) as mount:
         mount.start()
         with (mount.path / "scratch/f").open("rb") as source, (mount.path / "f").open("wb") as target:
-            assert os.copy_file_range(source.fileno(), target.fileno(), LARGE) == LARGE
+            assert copy_file_range(source.fileno(), target.fileno(), LARGE) == LARGE
         with (mount.path / "f").open("ab") as file:
             file.write(data[::-1])
         data += data[::-1]
