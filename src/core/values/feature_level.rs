@@ -33,6 +33,8 @@ impl FeatureLevel {
     pub const V0_29: Self = Self::new(0, 29);
     /// Delegations and hard links, with state machine version 12.
     pub const V0_30: Self = Self::new(0, 30);
+    /// CA rotation, join secrets, and the reports of `dfs top` and `dfs lock ls`.
+    pub const V0_31: Self = Self::new(0, 31);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }
