@@ -3,7 +3,7 @@
 
 #![allow(
     unsafe_code,
-    reason = "calls sync_file_range, and reads into uninitialized memory"
+    reason = "calls sync_file_range and sysconf, and reads into uninitialized memory"
 )]
 
 use crate::disk::WRITE_ALIGN;
@@ -80,13 +80,16 @@ pub fn write(file: &File, offset: u64, parts: &[Bytes]) -> io::Result<u64> {
     Ok(at)
 }
 
-/// Returns true if the write is aligned for direct I/O.
+/// Returns true if the write is aligned for direct I/O, and so shares no page with another write.
+/// Some arm64 kernels have pages of 16 or 64 KiB.
 pub fn is_aligned(offset: u64, parts: &[Bytes]) -> bool {
+    // SAFETY: the call only returns a constant of the process.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    let unit = WRITE_ALIGN.max(usize::try_from(page_bytes).unwrap_or(0));
     let part = |part: &Bytes| {
-        (part.as_ptr() as usize).is_multiple_of(WRITE_ALIGN)
-            && part.len().is_multiple_of(WRITE_ALIGN)
+        (part.as_ptr() as usize).is_multiple_of(WRITE_ALIGN) && part.len().is_multiple_of(unit)
     };
-    offset.is_multiple_of(WRITE_ALIGN as u64) && parts.iter().all(part)
+    offset.is_multiple_of(unit as u64) && parts.iter().all(part)
 }
 
 /// Reopens the file with `O_DIRECT`; `None` if that is not supported. Direct and buffered writes

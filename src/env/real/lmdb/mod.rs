@@ -452,7 +452,10 @@ fn open_error(path: &Path, error: &heed::Error) -> Error {
         heed::Error::Io(io) if io.kind() == io::ErrorKind::OutOfMemory => Error::failed(format!(
             "cannot map the database, which needs terabytes of address space but no memory ({io})"
         ))
-        .hint("lift the limit with `ulimit -v unlimited`, or LimitAS=infinity for systemd"),
+        .hint(
+            "lift the limit with `ulimit -v unlimited`, or LimitAS=infinity for systemd; on arm64, \
+             use a kernel with virtual addresses of at least 47 bits",
+        ),
         heed::Error::Io(io) => Error::io("open the database", path, io),
         heed::Error::Mdb(MdbError::Invalid | MdbError::Corrupted) => {
             Error::corrupt(format!("not a readable database ({error})")).hint(REJOIN_HINT)
