@@ -1,8 +1,10 @@
 //! Cluster status and administration: status, metrics, fsck, garbage collection and admin requests.
 //! None of these has an operation id; each is safe to repeat if its response is lost.
 
+mod accounts;
 mod renewal;
 pub(crate) mod rewrite;
+mod settings;
 mod space;
 mod upgrade;
 
@@ -13,7 +15,8 @@ use dfs_core::types::{DfsPath, FeatureLevel, GroupId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
-    AccountRequest, AdminRequest, ClientRequest, ClientResponse, FsckCursor, FsckPart, MoreGroups,
+    AccountRequest, AdminRequest, ClientRequest, ClientResponse, ControlRequest, FsckCursor,
+    FsckPart, MoreGroups,
 };
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +24,7 @@ use std::time::Duration;
 
 pub use dfs_proto::call::admin::*;
 // The arguments and results of those calls.
+pub use dfs_proto::ca::{CaRequest, CaStatus};
 pub use dfs_proto::{
     ChunkLocation, ClusterStatus, FsckReport, GroupInfo, ImportedKey, MemberInfo, NewUser,
     NodeChange, NodeSelection, RecoveryRequest, TokenRole, UserChange, UserInfo,
@@ -50,6 +54,9 @@ impl<'a> Admin<'a> {
                 ClientRequest::FsckPart { .. } | ClientRequest::Admin(AdminRequest::Recover(_)) => {
                     LONG_REQUEST_TIMEOUT
                 }
+                ClientRequest::Admin(AdminRequest::Control(ControlRequest::Top(query))) => {
+                    self.rpc.timeout().saturating_add(query.window()?)
+                }
                 _ => self.rpc.timeout(),
             };
             let to = destination(&request);
@@ -68,6 +75,13 @@ impl<'a> Admin<'a> {
                 ClientRequest::Account(AccountRequest::ImportKey(_)) => {
                     (FeatureLevel::V0_28, "import an access key")
                 }
+                ClientRequest::Admin(AdminRequest::Control(ControlRequest::Top(_))) => {
+                    (FeatureLevel::V0_31, "sample the requests")
+                }
+                ClientRequest::Admin(AdminRequest::AddJoinSecret(_)) => {
+                    (FeatureLevel::V0_31, "register a join secret")
+                }
+                ClientRequest::Admin(AdminRequest::Ca(_)) => (FeatureLevel::V0_31, "manage the CA"),
                 _ => return result,
             };
             match result {
@@ -342,6 +356,7 @@ fn is_admin_change(request: &AdminRequest) -> bool {
     match request {
         AdminRequest::Recover(RecoveryRequest::Start { dry_run, .. }) => !dry_run,
         AdminRequest::Recover(RecoveryRequest::Finish) => true,
+        AdminRequest::Ca(request) => *request != CaRequest::Show,
         AdminRequest::Control(request) => request.is_change(),
         AdminRequest::CreateToken { .. }
         | AdminRequest::Drain(_)
@@ -354,6 +369,7 @@ fn is_admin_change(request: &AdminRequest) -> bool {
         | AdminRequest::SetUserQuota { .. }
         | AdminRequest::AddGroup { .. }
         | AdminRequest::RemoveGroup(_)
+        | AdminRequest::AddJoinSecret(_)
         | AdminRequest::RemoveToken(_)
         | AdminRequest::SplitShard(_)
         | AdminRequest::MergeShard(_)

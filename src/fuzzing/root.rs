@@ -25,6 +25,7 @@ pub(crate) fn root_keyspace() -> MemoryKeyspace {
         node: node(0),
         admin: "admin".into(),
         replicas: 1,
+        credentials: dfs_root::FirstCredentials::default(),
     }));
     keyspace
 }

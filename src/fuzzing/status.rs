@@ -1,12 +1,13 @@
 //! Well-formed messages about the status of the cluster, as seeds of several targets.
 
 use dfs_core::types::{
-    ChunkHash, ChunkId, ClusterId, Compression, Epoch, Extensions, FileVersion, GroupId, NodeId,
-    Redundancy,
+    ChunkHash, ChunkId, ClusterId, Compression, DfsPath, Epoch, Extensions, FileVersion, GroupId,
+    NodeId, Redundancy,
 };
+use dfs_proto::load::{Busiest, ClusterLoad, Load, LoadHistory};
 use dfs_proto::{
-    ClientResponse, ClusterStatus, HealthCheck, LostFile, PeerRequest, RingHealth, Severity,
-    VersionState,
+    AdminResponse, ClientResponse, ClusterStatus, ControlResponse, HealthCheck, LostFile,
+    PeerRequest, RingHealth, Severity, VersionState,
 };
 
 pub(crate) fn responses() -> Vec<ClientResponse> {
@@ -34,7 +35,20 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
         lost_files: vec![lost],
         extensions: Extensions::default(),
     };
-    vec![ClientResponse::ClusterStatus(Box::new(status))]
+    let busiest = Busiest {
+        dirs: vec![(DfsPath::root(), Load::default())],
+        ..Busiest::default()
+    };
+    let history = LoadHistory {
+        interval_ms: 10_000,
+        points: vec![(1, ClusterLoad::default())],
+    };
+    let control = |response| ClientResponse::Admin(AdminResponse::Control(response));
+    vec![
+        ClientResponse::ClusterStatus(Box::new(status)),
+        control(ControlResponse::Top(Box::new(busiest))),
+        control(ControlResponse::LoadHistory(history)),
+    ]
 }
 
 pub(crate) fn peer_requests() -> Vec<PeerRequest> {
@@ -43,7 +57,21 @@ pub(crate) fn peer_requests() -> Vec<PeerRequest> {
         hash: ChunkHash([1; 32]),
         redundancy: Redundancy { data: 4, parity: 2 },
     };
+    let join = dfs_proto::join_secret::Request {
+        id: 5,
+        proof: [6; 32],
+        enrollment: Some(dfs_proto::join_secret::Enrollment {
+            request: vec![1, 2],
+            kind: dfs_proto::JoinKind::User,
+        }),
+    };
     vec![
+        PeerRequest::JoinWithSecret(Box::new(join), [7; 32]),
+        PeerRequest::Ca(dfs_proto::ca::CaPeerRequest::StoreCaStep {
+            view: 7,
+            kek: Some([8; 32]),
+            certificate: None,
+        }),
         PeerRequest::LostFiles {
             group,
             hashes: vec![chunk.hash],

@@ -6,7 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `authority`, `kek` | the CA, and the key that encrypts it |
-//! | `token`, `request` | join tokens and certificate signing requests |
+//! | `token`, `join_secret`, `request` | join tokens, join secrets and certificate signing requests |
 //! | `access_key` | the ids and the encrypted secrets of access keys |
 //! | `identity`, `destination`, `renewal` | a client's identity file: reading, login, renewal |
 //! | `node_files`, `lock` | the identity files and the lock of a data directory |
@@ -36,6 +36,7 @@
 //!
 //! **Renewal.** In the last third of a user certificate's lifetime, the client has the cluster sign
 //! a new certificate for the same key and saves it in the identity file ([`IdentityRenewal`]).
+//! After a CA rotation, it does so at once, and for a new key.
 //!
 //! **The CA key** is stored in the cluster, encrypted with a [`KeyEncryptionKey`]. It
 //! therefore survives the loss of any one data directory but never appears in plaintext in a Raft
@@ -49,6 +50,7 @@ mod authority;
 mod destination;
 mod files;
 mod identity;
+mod join_secret;
 mod kek;
 mod keys;
 mod lock;
@@ -58,13 +60,14 @@ mod request;
 mod token;
 
 pub use access_key::{AccessKeyCipher, access_key_id};
-pub use authority::{ADMIN_DAYS, Authority, CA_DAYS, NODE_DAYS, Validity};
+pub use authority::{ADMIN_DAYS, Authority, CA_DAYS, NODE_DAYS, Validity, fingerprint};
 pub use destination::IdentityDestination;
 pub use identity::{Identity, Installed, default_identity_path, install_for_user};
+pub use join_secret::{JoinSecret, Prover};
 pub use kek::{KeyEncryptionKey, SEALED_BYTES_MAX};
 pub use lock::DirLock;
 pub use node_files::{NodeFiles, NodeMeta, prepare_dir};
-pub use renewal::IdentityRenewal;
+pub use renewal::{IdentityRenewal, ReservedKey};
 pub use request::{KeyRequest, REQUEST_BYTES_MAX, request_key_hash};
 pub use token::{JoinToken, join_secret_hash};
 

@@ -46,7 +46,7 @@ pub(crate) enum Awaited {
 #[derive(Debug)]
 pub(crate) struct StallDetector {
     /// `None` within the process.
-    connection: Option<quinn::Connection>,
+    pub(crate) connection: Option<quinn::Connection>,
     pub(crate) remote: SocketAddr,
     /// The link of a client. `None` on a node, whose link is always busy with other peers.
     link: Option<Link>,

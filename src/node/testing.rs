@@ -55,9 +55,9 @@ pub struct Sizes {
 /// The contents of a node's identity files.
 #[derive(Clone)]
 pub struct NodeCredentials {
-    pub credentials: Credentials,
-    /// The CA's key-encryption key, kept across incarnations once it has been received.
-    pub kek: Arc<Mutex<Option<KeyEncryptionKey>>>,
+    pub credentials: Arc<Mutex<Credentials>>,
+    /// The key-encryption keys. Like the credentials, they are kept across incarnations.
+    pub keks: Arc<Mutex<Vec<KeyEncryptionKey>>>,
     /// Peer addresses from the join response.
     pub nodes: Vec<NodeAddress>,
 }
@@ -137,6 +137,7 @@ pub async fn open(start: StartParams) -> Result<Opened> {
         node,
         policy,
         ca,
+        credentials: dfs_root::FirstCredentials::default(),
         zone: String::new(),
         rack: String::new(),
         weight: 1,
@@ -152,7 +153,7 @@ pub async fn open(start: StartParams) -> Result<Opened> {
 }
 
 fn node_of(identity: &NodeCredentials) -> Result<NodeId> {
-    match identity.credentials.certificate_info()?.subject {
+    match identity.credentials.lock().certificate_info()?.subject {
         Subject::Node(node) => Ok(node),
         Subject::User { .. } => Err(Error::failed(
             "the credentials belong to a user, not a node",
@@ -179,8 +180,8 @@ pub async fn join(
     let (credentials, joined) =
         enroll_on_endpoint(env, endpoint, addresses, &token, (kind, None)).await?;
     Ok(NodeCredentials {
-        credentials,
-        kek: Arc::default(),
+        credentials: Arc::new(Mutex::new(credentials)),
+        keks: Arc::default(),
         nodes: joined.nodes,
     })
 }
@@ -206,7 +207,7 @@ impl Opened {
     ) -> Result<SimNode> {
         let Opened { start, core } = self;
         let env = start.env;
-        let tls = ServerTls::new(&start.identity.credentials)?;
+        let tls = ServerTls::new(&start.identity.credentials.lock())?;
         let deferred = Arc::new(DeferredService::default());
         let endpoint = bind(
             &core.wall_clock.wrap(&env),
@@ -222,7 +223,7 @@ impl Opened {
             rack: String::new(),
             weight: 1,
             data: start.dir,
-            identity: Identity::in_memory(start.identity.credentials, start.identity.kek),
+            identity: Identity::in_memory(start.identity.credentials, start.identity.keks),
             nodes: start.identity.nodes,
             join_addresses: Vec::new(),
             offline_after: OFFLINE_AFTER,

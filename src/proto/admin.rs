@@ -4,12 +4,15 @@
 pub(crate) mod control;
 pub(crate) mod doctor;
 pub(crate) mod events;
+pub mod load;
+pub(crate) mod node_labels;
 pub mod quota;
 pub(crate) mod redundancy;
 pub mod space;
 pub(crate) mod status;
 
 use crate::accounts::{RateLimits, UserChange};
+use crate::ca::{CaRequest, CaStatus};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use dfs_core::error::Error;
@@ -122,6 +125,10 @@ pub enum AdminRequest {
         path: DfsPath,
         at: Name,
     },
+    /// Registers a join secret. Succeeds if it is registered. From 0.31 on.
+    AddJoinSecret(crate::cluster::join_secret::ProofKey),
+    /// Shows or rotates the CA. From 0.31 on.
+    Ca(CaRequest),
 }
 
 /// The kind of member that a join token admits.
@@ -142,10 +149,17 @@ pub enum TokenRole {
 pub struct TokenInfo {
     pub id: u64,
     pub role: TokenRole,
-    /// Milliseconds until it expires.
+    /// Milliseconds until it expires; `u64::MAX` for a join secret, which never does.
     pub expires_in_ms: u64,
     /// A node or user has redeemed it.
     pub used: bool,
+}
+
+impl TokenInfo {
+    /// Returns whether it admits any number of nodes until it is removed.
+    pub fn is_join_secret(&self) -> bool {
+        self.expires_in_ms == u64::MAX
+    }
 }
 
 /// A user to be created.
@@ -193,6 +207,7 @@ pub enum AdminResponse {
     LocatedFragments(Vec<redundancy::ChunkLocation>),
     /// The groups, and the first one of the next page.
     ShardPage(Vec<GroupInfo>, Option<GroupId>),
+    Ca(Box<CaStatus>),
 }
 
 /// The responses of all cluster members to one request.

@@ -8,6 +8,7 @@
 
 pub mod admin;
 mod bulk;
+mod ca;
 mod chunk_read;
 mod chunk_repair;
 mod chunk_write;
@@ -23,6 +24,7 @@ use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
 use crate::change::reply::Origin;
 use crate::cluster::heartbeat::{self, HandshakeRequest, HandshakeResponse, HeartbeatResponse};
 use crate::cluster::join::{JoinRequest, JoinResponse};
+use crate::cluster::join_secret;
 use crate::cluster::view::ClusterView;
 use crate::peer::range::RangeChange;
 use crate::peer::{
@@ -39,7 +41,9 @@ use table::calls;
 pub use crate::peer::ReferencePage;
 pub use bulk::{
     CoalescedDigest, HeartbeatsFrom, ListAssignedShared, LocationsSince, ReferencedInShards,
+    SampleLoad,
 };
+pub use ca::{CipherOfCa, ManageCa, ReissueUser, StoreCaStep};
 pub use chunk_read::{FragmentHead, GetChunk, WrongParity};
 pub use chunk_repair::{ListAssigned, Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};
@@ -96,6 +100,11 @@ calls! {
 
     /// Forwards a join request to the root leader.
     Join { request: JoinRequest } as Join(request) -> JoinResponse { Join(response) => response }
+
+    /// Forwards the request of a node with a join secret to the root leader.
+    JoinWithSecret { request: Box<join_secret::Request>, binding: [u8; 32] }
+        as JoinWithSecret(request, binding)
+        -> join_secret::Response { JoinWithSecret(response) => *response }
 
     /// Returns a new certificate for the sender.
     Renew { request: Bytes } -> Vec<u8> { Renewed(certificate) => certificate }

@@ -14,6 +14,8 @@
 //! |---|---|
 //! | `client`, `admin` | the requests of users and administrators, and their responses |
 //! | [`space`] | what uses the space of the cluster; unfinished uploads |
+//! | [`load`] | the busiest users and directories; the history of the traffic |
+//! | `admin::node_labels` | how nodes are shown to operators |
 //! | [`quota`] | quotas, and the exchange of their usage |
 //! | `accounts`, [`key_id`] | users, groups and access keys; the forms of a key's id |
 //! | `change::op`, `change::data`, `change::reply` | the changes of the namespace, and their results |
@@ -33,11 +35,13 @@
 //! | `cluster::view` | the state of the cluster that every node caches |
 //! | [`call`] | a typed call for each request |
 //! | `change::object` | the changes of the tree as an object store sees it |
+//! | [`ca`] | the rotation of the CA |
 //! | `recovery` | the recovery from a lost quorum |
 //! | `cluster::join` | the request of a peer that has no certificate yet |
 
 mod accounts;
 mod admin;
+pub mod ca;
 pub mod call;
 mod change;
 mod client;
@@ -62,6 +66,8 @@ pub use admin::doctor::{DirectoryFacts, EncryptionFacts, MachineFacts, NodeFacts
 pub use admin::events::{
     ClusterEvent, EVENT_PAGE_MAX, EventPage, EventQuery, EventRecord, EventSeverity, Fact, FactKey,
 };
+pub use admin::load;
+pub use admin::node_labels::NodeLabels;
 pub use admin::quota;
 pub use admin::redundancy::{
     ChunkLocation, FragmentLocation, LocatedChunk, RedundancyUsage, StoredChunks, ToleratedFailures,
@@ -108,6 +114,7 @@ pub use cluster::heartbeat::{
     NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaDelta, ReplicaReport, ReplicasRecorded,
 };
 pub use cluster::join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
+pub use cluster::join_secret;
 pub use cluster::view::{
     AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState,
     RedundanciesInUse, RingEpoch, RingMember, StoredSettings, UserAccount,
@@ -131,7 +138,7 @@ pub use read::info::{
     RingHealth, RouteInfo,
 };
 pub use read::lifecycle::LifecycleInfo;
-pub use read::lock_query::{LockInfo, LockQuery, LockResponse};
+pub use read::lock_query::{ListedKind, ListedLease, LockInfo, LockPage, LockQuery, LockResponse};
 pub use read::routes::{ROUTE_PATHS_MAX, RouteQuery, are_routes_cut};
 pub use read::scan::{
     ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,

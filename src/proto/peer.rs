@@ -25,6 +25,7 @@ use crate::cluster::heartbeat::{
     NodeHeartbeat, PINGED_NODES_MAX,
 };
 use crate::cluster::join::{JoinRequest, JoinResponse};
+use crate::cluster::join_secret;
 use crate::cluster::view::ClusterView;
 use crate::read::info::FsckPart;
 use bytes::Bytes;
@@ -39,7 +40,9 @@ use dfs_core::types::{
 use range::RangeChange;
 use serde::{Deserialize, Serialize};
 
-pub use results::{CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, ReferencePage, SearchStep};
+pub use results::{
+    CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, ReferencePage, RelayReport, SearchStep,
+};
 
 /// A request from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -357,6 +360,10 @@ pub enum PeerRequest {
         change: RangeChange,
         user: Uid,
     },
+    /// Like `Join`, with the channel binding of the joiner's connection. Since version 0.31.
+    JoinWithSecret(Box<join_secret::Request>, [u8; 32]),
+    /// Since version 0.31.
+    Ca(crate::ca::CaPeerRequest),
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -454,17 +461,8 @@ pub enum PeerResponse {
     AssignedFragments(ReferencePage),
     Relayed(RelayReport),
     Bulk(bulk::BulkResponse),
-}
-
-/// One frame of the response to [`PeerRequest::RelayFragment`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RelayReport {
-    /// The relay has received all bytes. This report comes first.
-    Received,
-    /// The relay's copy is verified and durable.
-    Stored,
-    /// The next node's copy is verified and durable. If that write fails, this report is left out.
-    NextStored,
+    JoinWithSecret(Box<join_secret::Response>),
+    Ca(crate::ca::CaPeerResponse),
 }
 
 /// One Raft message to a replica.

@@ -2,8 +2,8 @@
 
 use crate::command::BootstrapParams;
 use crate::records::{
-    CA, CLUSTER, CaRecord, ClusterRecord, EPOCHS, NODES, TICKET_KEYS, TicketKey, USER_GROUPS,
-    UserRecord, encoded, key, singleton_key, user_key,
+    CA, CLUSTER, CaRecord, ClusterRecord, EPOCHS, NODES, TICKET_KEYS, TOKENS, TicketKey,
+    USER_GROUPS, UserRecord, encoded, key, singleton_key, user_key,
 };
 use dfs_core::limits::AUTOMATIC_ID_MIN;
 use dfs_core::types::{
@@ -11,7 +11,8 @@ use dfs_core::types::{
     ShardTime, Uid, WallTime,
 };
 use dfs_proto::{
-    ClusterView, GroupAccount, NodeInfo, RecoveryInfo, RingEpoch, RingMember, UserAccount,
+    AccessKeys, ClusterView, GroupAccount, NodeInfo, RecoveryInfo, RingEpoch, RingMember,
+    UserAccount,
 };
 use dfs_store::RecordChange;
 
@@ -28,14 +29,16 @@ pub fn bootstrap(params: BootstrapParams) -> Vec<RecordChange> {
         key: params.ticket_key,
         created: ShardTime(0),
     };
-    let (admin, group) = first_administrator(&params.admin);
+    let (mut admin, group) = first_administrator(&params.admin);
+    let keys = AccessKeys(Vec::from_iter(params.credentials.access_key));
+    admin.account.extensions.set_or_remove(&keys);
     let epoch = RingEpoch {
         epoch: Epoch(1),
         base: params.node.weight.max(1),
         members: vec![member(&params.node)],
         extensions: Extensions::default(),
     };
-    vec![
+    let mut records = vec![
         (singleton_key(CLUSTER), encoded(&record)),
         (key(NODES, params.node.node.0), encoded(&params.node)),
         (key(TICKET_KEYS, ticket_key.epoch), encoded(&ticket_key)),
@@ -43,7 +46,11 @@ pub fn bootstrap(params: BootstrapParams) -> Vec<RecordChange> {
         (user_key(&params.admin), encoded(&admin)),
         (key(USER_GROUPS, group.gid.0.into()), encoded(&group)),
         (key(EPOCHS, epoch.epoch.0), encoded(&epoch)),
-    ]
+    ];
+    if let Some(secret) = params.credentials.join_secret {
+        records.push((key(TOKENS, secret.id), encoded(&secret)));
+    }
+    records
 }
 
 /// Returns the bootstrap state of a root group of which no replica has survived. Its first command

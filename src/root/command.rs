@@ -1,11 +1,13 @@
 //! Pure: the commands in the root group's log, and their replies.
 
-use crate::records::{CaRecord, Role, ShardRecord, TicketKey};
+use crate::records::{CaRecord, Role, ShardRecord, TicketKey, TokenRecord};
+use bytes::Bytes;
 use dfs_core::error::Error;
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, QuotaChange, ReplicaId, ShardTime,
-    Uid, WallTime,
+    CaGeneration, ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, QuotaChange,
+    ReplicaId, ShardTime, Uid, WallTime,
 };
+use dfs_proto::ca::{Step, TrustedCa};
 use dfs_proto::{
     AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RedundanciesInUse,
     RingMember, StoredSettings, UserChange, UserInfo,
@@ -35,6 +37,7 @@ pub enum RootCommand {
         id: u64,
         secret: [u8; 32],
         role: Role,
+        /// Ignored for a join secret.
         ttl_ms: u64,
     },
     /// Redeems a token for the key with this hash.
@@ -156,6 +159,57 @@ pub enum RootCommand {
     /// Starts to keep the number of shards in a record, which raises their limit. Since feature
     /// level 0.27.
     CountShards,
+    /// Changes the state of the CAs. `node` and `time` go into its event. Since feature level 0.31.
+    Ca {
+        change: Box<CaChange>,
+        node: NodeId,
+        time: WallTime,
+    },
+    /// Like `AddAccessKey`, which stands for the first CA, for a key that is sealed under this one.
+    /// Since feature level 0.31.
+    AddAccessKeyUnder {
+        ca: CaGeneration,
+        user: String,
+        key: Box<AccessKey>,
+    },
+}
+
+/// A change that the root leader makes to rotate the CA.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CaChange {
+    /// Starts a rotation to this CA, or starts the running one again.
+    Start {
+        target: TrustedCa,
+        sealed_target: Bytes,
+        /// The CA that has signed the cross-certificate.
+        signer: CaGeneration,
+        /// All earlier CAs are compromised.
+        is_compromised: bool,
+        /// See [`Compromise`](dfs_proto::ca::Compromise).
+        operator_key: Option<[u8; 32]>,
+    },
+    /// Ends a step.
+    Advance(StoredStep),
+    /// Starts to retire all CAs before this one.
+    Finish(CaGeneration),
+    /// Records that a user has a certificate from this CA.
+    UserReissued(String, CaGeneration),
+    /// Drops the ticket keys before this epoch.
+    DropTicketKeys(u64),
+}
+
+/// The report that nodes have stored a step of a rotation, with what the next step needs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredStep {
+    pub target: CaGeneration,
+    pub step: Step,
+    pub nodes: Vec<NodeId>,
+    /// After `Trust`: the id of each access key, and its secret under the new key-encryption key.
+    pub resealed: Vec<(String, Bytes)>,
+    /// The version of the cluster view that had those keys.
+    pub view_version: u64,
+    /// After `Exclude`: the next ticket key.
+    pub ticket_key: Option<TicketKey>,
 }
 
 /// What the survivors know that a recovered root group may have forgotten.
@@ -214,4 +268,13 @@ pub struct BootstrapParams {
     pub admin: String,
     /// Number of replica ids that the first groups already use.
     pub replicas: u64,
+    pub credentials: FirstCredentials,
+}
+
+/// The credentials that the operator has chosen for a new cluster.
+#[derive(Clone, Debug, Default)]
+pub struct FirstCredentials {
+    pub join_secret: Option<TokenRecord>,
+    /// A key of the first administrator.
+    pub access_key: Option<AccessKey>,
 }

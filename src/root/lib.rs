@@ -21,12 +21,13 @@
 //! | 0f | shards that users have created | group u64 | `UserShard` |
 //! | 10 | home shards that users have created | group u64 | `UserShard` |
 //! | 11 | the number of rows in table 08 | | u64 |
+//! | 12 | the newest CA that has certified a user | name | generation |
 //!
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.
 //! `read` queries a state, and `bootstrap` builds the first one. `apply` runs each entry on a
 //! `batch`, through `nodes`, `tokens`, `users`, `keys`, `epochs`, `shards`, `events`, `settings`,
-//! `redundancies` or `recovery`. `staged` lets several entries share one read view.
+//! `redundancies`, `rotation` or `recovery`. `staged` lets several entries share one read view.
 //!
 //! # Time
 //! As in a shard, time is a counter in the replicated state: each entry carries its leader's count,
@@ -41,7 +42,7 @@
 //! 1. Node ids and replica ids are never reused.
 //! 2. A token is spent on one key. A retry with the same key gets the same node id until the token
 //!    expires, or until very many other tokens have been spent. The node is a member only from its
-//!    first start on.
+//!    first start on. A join secret is never spent: a key keeps its node id until that start.
 //! 3. A removed node stays removed.
 //! 4. A node start is accepted if its number is higher than all earlier ones, or if it is the
 //!    registered incarnation.
@@ -55,6 +56,8 @@
 //! 9. An access key never creates a wider key. A key is removed with the key that created it, and
 //!    with its user.
 //! 10. Once a policy has set a redundancy or compression, no node before 0.25 joins or starts.
+//!     After a CA rotation has started, none before 0.31 does.
+//! 11. A step of a CA rotation starts only after every node has stored the previous one.
 
 mod apply;
 mod batch;
@@ -72,6 +75,7 @@ mod read;
 mod records;
 mod recovery;
 mod redundancies;
+mod rotation;
 mod settings;
 mod shards;
 mod staged;
@@ -82,7 +86,10 @@ mod users;
 
 pub use apply::apply;
 pub use bootstrap::{bootstrap, bootstrap_for_recovery};
-pub use command::{BootstrapParams, Rollback, RootCommand, RootEntry, RootOutput, RootReply};
+pub use command::{
+    BootstrapParams, CaChange, FirstCredentials, Rollback, RootCommand, RootEntry, RootOutput,
+    RootReply, StoredStep,
+};
 pub use events::{events, facts, last_event};
 pub use limits::{
     ACCESS_KEYS_MAX, EPOCHS_OPEN_MAX, ID_RANGE_LEN, KEY_PREFIX_BYTES_MAX, NODES_MAX, SHARDS_MAX,
@@ -97,4 +104,5 @@ pub use read::{
 pub use records::{
     CaRecord, ClusterRecord, Role, ShardRecord, TicketKey, TokenRecord, UserRecord, shard_of_key,
 };
+pub use rotation::{pending_users, user_issuer};
 pub use staged::StagedRecords;

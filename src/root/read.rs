@@ -58,11 +58,14 @@ pub fn token_infos(view: &dyn KeyspaceRead, now: ShardTime) -> Result<Vec<TokenI
     valid.sort_by_key(|token| token.expires);
     let infos = valid.into_iter().map(|token| TokenInfo {
         id: token.id,
+        expires_in_ms: match token.role {
+            Role::JoinSecret => u64::MAX,
+            _ => token.expires.0 - now.0,
+        },
         role: match token.role {
-            Role::Node => TokenRole::Node,
+            Role::Node | Role::JoinSecret => TokenRole::Node,
             Role::User { name, group, admin } => TokenRole::User { name, group, admin },
         },
-        expires_in_ms: token.expires.0 - now.0,
         used: token.spent.is_some(),
     });
     Ok(infos.collect())

@@ -27,6 +27,7 @@ pub(crate) const FACTS: u8 = 14;
 pub(crate) const USER_SHARDS: u8 = 15;
 pub(crate) const HOME_SHARDS: u8 = 16;
 pub(crate) const SHARD_COUNT: u8 = 17;
+pub(crate) const USER_ISSUERS: u8 = 18;
 
 /// The singleton record with the cluster's identity and counters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,13 +112,15 @@ pub enum Role {
         group: Option<String>,
         admin: bool,
     },
+    /// Any number of nodes, until the token is removed. Since feature level 0.31.
+    JoinSecret,
 }
 
 /// An issued token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenRecord {
     pub id: u64,
-    /// Hash of its secret.
+    /// Hash of its secret; for a join secret, the key of its proofs.
     pub secret: [u8; 32],
     pub role: Role,
     pub expires: ShardTime,

@@ -2,7 +2,9 @@
 
 mod accounts;
 mod events;
+mod join_secret;
 mod redundancies;
+mod rotation;
 mod settings;
 mod shard_count;
 mod user_shards;
@@ -38,6 +40,7 @@ impl Records {
             node: info(1, 0),
             admin: "admin".into(),
             replicas: 1,
+            credentials: FirstCredentials::default(),
         }));
         records
     }

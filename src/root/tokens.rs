@@ -9,6 +9,7 @@ use crate::records::{
 };
 use dfs_core::error::{Code, Error};
 use dfs_core::types::{NodeId, ShardTime};
+use dfs_proto::join_secret::JoinerKey;
 use dfs_proto::{NodeInfo, NodeState};
 
 impl RootBatch<'_> {
@@ -56,7 +57,7 @@ impl RootBatch<'_> {
             let why = format!("there are {TOKENS_MAX} tokens already");
             return reject(Code::Failed, why, "wait until some of them have expired");
         }
-        if ttl_ms == 0 || ttl_ms > TOKEN_MS_MAX {
+        if role != Role::JoinSecret && (ttl_ms == 0 || ttl_ms > TOKEN_MS_MAX) {
             let why = "a token lasts between one millisecond and 30 days";
             return reject(Code::Usage, why, "choose another --ttl");
         }
@@ -71,12 +72,15 @@ impl RootBatch<'_> {
                 "try again",
             );
         }
-        let record = TokenRecord {
-            id,
-            secret,
-            role,
-            expires: now.plus_ms(ttl_ms),
-            spent: None,
+        let record = match role {
+            Role::JoinSecret => TokenRecord::join_secret(id, secret),
+            role => TokenRecord {
+                id,
+                secret,
+                role,
+                expires: now.plus_ms(ttl_ms),
+                spent: None,
+            },
         };
         self.put(key(TOKENS, id), encoded(&record));
         Ok(Ok(RootOutput::Nothing))
@@ -116,15 +120,16 @@ impl RootBatch<'_> {
             return match (spent.node, &token.role) {
                 (Some(node), _) => self.readmit_node(node),
                 (None, Role::User { name, admin, .. }) => self.readmit_user(name, *admin),
-                (None, Role::Node) => Err(Error::corrupt("a spent node token names no node")),
+                (None, _) => Err(Error::corrupt("a spent node token names no node")),
             };
         }
         let reply = match (&token.role, info) {
+            (Role::JoinSecret, Some(info)) => return self.admit_node_once(info, key_hash),
             (Role::Node, Some(info)) => self.admit_node(info)?,
             (Role::User { name, group, admin }, None) => {
                 self.admit_user(name, group.as_deref(), *admin)?
             }
-            (Role::Node, None) => {
+            (Role::Node | Role::JoinSecret, None) => {
                 let hint = "make one with `dfs token create --client --user NAME`";
                 return reject(Code::Denied, "the token is for a node", hint);
             }
@@ -154,6 +159,18 @@ impl RootBatch<'_> {
         Ok(Ok(RootOutput::Joined(node)))
     }
 
+    /// Admits a node that has proved a join secret, unless one with its key is already joining.
+    fn admit_node_once(&mut self, mut info: NodeInfo, key_hash: [u8; 32]) -> CommandResult {
+        let is_same = |known: &NodeInfo| {
+            known.state == NodeState::Joining && known.extensions.get() == Some(JoinerKey(key_hash))
+        };
+        if let Some(known) = read::nodes(self.view)?.into_iter().find(is_same) {
+            return Ok(Ok(RootOutput::Joined(known.node)));
+        }
+        info.extensions.set(&JoinerKey(key_hash));
+        self.admit_node(info)
+    }
+
     /// Registers a joining node under the next id. It becomes a member when it starts.
     fn admit_node(&mut self, info: NodeInfo) -> CommandResult {
         if let Some(rejection) = self.reject_if_too_old(&info) {
@@ -176,11 +193,22 @@ impl RootBatch<'_> {
 }
 
 impl TokenRecord {
+    /// Returns the record of a join secret, which never expires and is never spent.
+    pub fn join_secret(id: u64, key: [u8; 32]) -> TokenRecord {
+        TokenRecord {
+            id,
+            secret: key,
+            role: Role::JoinSecret,
+            expires: ShardTime(u64::MAX),
+            spent: None,
+        }
+    }
+
     /// Returns whether a node may redeem this token for `key` at the time `now`. `secret` is the
     /// hash of the secret that it presents.
     pub fn admits_node(&self, secret: &[u8; 32], key: &[u8; 32], now: ShardTime) -> bool {
         secrets_match(&self.secret, secret)
-            && self.role == Role::Node
+            && matches!(self.role, Role::Node | Role::JoinSecret)
             && self.expires > now
             && self.spent.as_ref().is_none_or(|spent| spent.key == *key)
     }

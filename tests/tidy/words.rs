@@ -83,6 +83,8 @@ const ALLOWED: &[&str] = &[
     // The type of a file system.
     "\"overlay\"",
     "try_fold(",
+    "ontainer image",
+    "image: ${DFS_IMAGE",
     // A media type.
     "image/",
     // Names that are stored on disk, or hashed into stored values.
@@ -175,6 +177,7 @@ fn withdrawn_terms_are_not_used() {
         "scripts",
         "docs",
         "packaging",
+        "python",
         "fuzz/fuzz_targets",
         "testdata/planted",
         "testdata/sim",

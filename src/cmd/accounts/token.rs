@@ -1,18 +1,21 @@
-//! `dfs token`: creates, lists and removes the single-use tokens that enroll a node or a user.
+//! `dfs token`: creates, lists and removes the tokens and join secrets that enroll a node or a user.
 
 use crate::admin::node::show_done;
 use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
+use crate::support::secret::read_secret;
 use dfs_client::admin;
 use dfs_core::config::units::{exact_duration, parse_duration};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{Subject, WallTime};
-use dfs_identity::JoinToken;
+use dfs_core::types::Subject;
+use dfs_identity::JoinSecret;
 use dfs_json::Time;
-use dfs_json::admin::{ListedTokenJson, TokenJson};
+use dfs_json::admin::{ListedTokenJson, TokenJson, parse_token_id, token_id_text};
+use dfs_proto::join_secret::ProofKey;
 use dfs_proto::{TokenInfo, TokenRole};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const EXAMPLES: &str = "\
@@ -23,7 +26,10 @@ dfs token create
 dfs token create --user ann --group staff --ttl 24h
 
 # Create a token to log in as the same administrator on another machine
-dfs token create --client";
+dfs token create --client
+
+# Let any number of nodes join that have this secret in DFS_JOIN_SECRET
+dfs token create --secret-file join-secret";
 
 const LS_EXAMPLES: &str = "\
 # List the tokens that have not expired
@@ -81,62 +87,40 @@ struct Create {
     /// How long the token is valid, at most 30 days
     #[arg(long, value_name = "DUR", default_value = "1h", value_parser = parse_duration)]
     ttl: Duration,
+    /// Register the join secret in this file instead; `-` is standard input. It admits any number of
+    /// nodes until `dfs token rm` removes it
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["client", "user", "admin", "group", "ttl"])]
+    secret_file: Option<PathBuf>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
         Verb::Create(args) => create(args, cx).await,
         Verb::Ls => list(&cx.connect().await?.admin().call(admin::Tokens).await?, cx),
-        Verb::Rm { id, confirm } => remove(parse_id(&id)?, &confirm, cx).await,
+        Verb::Rm { id, confirm } => remove(parse_token_id(&id)?, &confirm, cx).await,
     }
-}
-
-/// Ids are hexadecimal, as in the token, because JSON readers round numbers above 2^53.
-fn id_text(id: u64) -> String {
-    format!("{id:016x}")
-}
-
-fn parse_id(text: &str) -> Result<u64> {
-    if text.starts_with("dfs") {
-        return Ok(JoinToken::parse(text)?.id());
-    }
-    u64::from_str_radix(text, 16).map_err(|_| {
-        Error::usage("bad token id (it is not 16 hexadecimal digits)")
-            .hint("`dfs token ls` lists them")
-    })
 }
 
 fn list(tokens: &[TokenInfo], cx: &Context) -> Outcome {
     let now = cx.env.clock.wall();
     let time = if cx.json() { Time::exact } else { Time::human };
-    let rows = tokens.iter().map(|token| {
-        let (kind, user) = match &token.role {
-            TokenRole::Node => ("node", None),
-            TokenRole::User { name, admin, .. } => {
-                (if *admin { "admin" } else { "user" }, Some(name.as_str()))
-            }
-        };
-        let expires = WallTime(now.0.saturating_add_unsigned(token.expires_in_ms));
-        ListedTokenJson {
-            id: id_text(token.id),
-            kind,
-            user,
-            expires: time(expires).to_string(),
-            used: token.used,
-        }
-    });
+    let rows = tokens.iter().map(|it| ListedTokenJson::new(it, now, time));
     if cx.json() {
         return cx.out.json(&rows.collect::<Vec<_>>());
     }
     let mut table = Table::new(&["ID", "KIND", "USER", "EXPIRES", "STATE"]);
     for row in rows {
         let user = row.user.unwrap_or("-");
-        let state = if row.used { "used" } else { "unused" };
+        let state = match row.expires {
+            None => "reusable",
+            Some(_) if row.used => "used",
+            Some(_) => "unused",
+        };
         table.row(vec![
             row.id,
             row.kind.into(),
             user.into(),
-            row.expires,
+            row.expires.unwrap_or_else(|| "never".into()),
             state.into(),
         ]);
     }
@@ -145,12 +129,8 @@ fn list(tokens: &[TokenInfo], cx: &Context) -> Outcome {
 
 async fn remove(id: u64, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
-    let shown = id_text(id);
-    let tokens = client.admin().call(admin::Tokens).await?;
-    if !tokens.iter().any(|token| token.id == id) {
-        let error = Error::not_found(format!("there is no token {shown}, or it has expired"));
-        return Err(error.hint("`dfs token ls` lists them").into());
-    }
+    let shown = token_id_text(id);
+    client.admin().token(id).await?;
     if !confirm.allow(cx, &format!("remove token {shown}")).await? {
         return Ok(());
     }
@@ -158,35 +138,34 @@ async fn remove(id: u64, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
     show_done(cx, &format!("removed token {shown}"))
 }
 
+async fn add_join_secret(file: &Path, cx: &Context) -> Outcome {
+    let secret = JoinSecret::parse(&read_secret(cx, file).await?)?;
+    let request = admin::AddJoinSecret(ProofKey(secret.key()));
+    show_done(cx, &cx.connect().await?.admin().call(request).await?)
+}
+
 async fn create(args: Create, cx: &Context) -> Outcome {
+    if let Some(file) = &args.secret_file {
+        return add_join_secret(file, cx).await;
+    }
     let role = match (args.user, args.client) {
         (Some(name), _) => TokenRole::User {
             group: args.group,
             name,
             admin: args.admin,
         },
-        (None, true) => role_of_caller(cx.subject()?, args.group)?,
+        (None, true) => role_of_caller(cx.subject().await?, args.group)?,
         (None, false) => TokenRole::Node,
     };
     let for_node = role == TokenRole::Node;
     let ttl_ms = u64::try_from(args.ttl.as_millis()).unwrap_or(u64::MAX);
     let request = admin::CreateToken { role, ttl_ms };
     let (token, addresses) = cx.connect().await?.admin().call(request).await?;
-    let address_list = addresses.join(",");
-    let command = if for_node {
-        format!("dfs serve --data DIR --join {address_list} --token {token}")
-    } else {
-        let address = addresses.first().map_or("HOST:PORT", String::as_str);
-        format!("dfs login {address} --token {token}")
-    };
+    let document = TokenJson::new(&token, &addresses, for_node)?;
     if cx.json() {
-        return cx.out.json(&TokenJson {
-            id: id_text(JoinToken::parse(&token)?.id()),
-            token: &token,
-            addresses: &addresses,
-            command: &command,
-        });
+        return cx.out.json(&document);
     }
+    let command = document.command;
     cx.out.line(&token)?;
     cx.advise(format_args!(
         "valid for one use within {}: {command}",

@@ -21,14 +21,14 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     (
         "Cluster",
         &[
-            "serve", "status", "events", "node", "config", "shard", "ring", "explain", "fsck",
-            "scrub", "repair", "recover",
+            "serve", "status", "top", "events", "node", "config", "shard", "ring", "explain",
+            "fsck", "scrub", "repair", "recover",
         ],
     ),
     ("Space", &["df", "quota", "upload", "lifecycle", "gc"]),
     (
         "Users",
-        &["login", "whoami", "token", "user", "group", "key"],
+        &["login", "whoami", "token", "user", "group", "key", "ca"],
     ),
     (
         "Tools",
@@ -113,6 +113,10 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     (
         "DFS_TOKEN",
         "Token for login and serve --join, like --token.",
+    ),
+    (
+        "DFS_JOIN_SECRET",
+        "Secret that nodes share instead of tokens; see serve --help.",
     ),
     (
         "DFS_<KEY>",

@@ -5,20 +5,19 @@ use crate::args::globals::{Globals, OpFlag};
 use crate::args::lock_token::{LockFlag, TOKEN_VARIABLE, parse_variable};
 use crate::output::error::{Outcome, print_note, replace_hint};
 use crate::output::stdout::Output;
-use crate::support::renewal::Renewal;
+use crate::support::renewal::{Renewal, follow_data_dir};
 use dfs_backup::repository::Repository;
-use dfs_client::{Client, ConnectOptions, FirstRead, InFlightChanges, LockToken, MemoryPool};
-use dfs_core::config::{Config, state_dir};
+use dfs_client::{Client, ConnectOptions, FirstRead, InFlightChanges, LockToken, load_identity};
+use dfs_core::config::Config;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{REQUEST_TIMEOUT, WINDOW_BYTES_DEFAULT};
 use dfs_core::types::{DfsPath, SessionId, Subject};
 use dfs_env::Env;
-use dfs_identity::{Identity, default_identity_path};
+use dfs_identity::Identity;
 use dfs_json::lock_token;
-use dfs_net::ClientTls;
 use serde::Serialize;
 use std::io::IsTerminal;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -153,8 +152,8 @@ impl Context {
     }
 
     /// Returns the subject of the configured identity.
-    pub fn subject(&self) -> Result<Subject> {
-        let (identity, _) = self.identity()?;
+    pub async fn subject(&self) -> Result<Subject> {
+        let (identity, _) = self.identity_or_local_admin().await?;
         Ok(identity.credentials.certificate_info()?.subject)
     }
 
@@ -181,13 +180,20 @@ impl Context {
 
     /// Like [`Context::connect`], for a command that starts with these reads.
     pub async fn connect_to_read(&self, first_reads: Vec<FirstRead>) -> Outcome<Client> {
-        let (identity, path) = self.identity()?;
+        let (identity, path) = self.identity_or_local_admin().await?;
         let options = ConnectOptions {
             first_reads,
             ..self.connect_options(&identity)?
         };
         let client = Client::connect(self.env.clone(), options).await?;
-        self.renewal.start(&self.env, &client, identity, path)?;
+        if let Some(path) = path {
+            self.renewal.start(&self.env, &client, identity, path)?;
+        } else if let Some(dir) = self.config.server.data.clone() {
+            let following = follow_data_dir(self.env.clone(), client.clone(), identity, dir);
+            self.env
+                .spawn
+                .spawn("certificate renewal", Box::pin(following));
+        }
         Ok(client)
     }
 
@@ -196,24 +202,24 @@ impl Context {
         load_identity(self.config.client.identity.as_deref())
     }
 
+    /// Like [`Context::identity`]. A user who has none, but can read the configured data directory of
+    /// a node, gets the identity of `dfs login --data`, without a file.
+    pub async fn identity_or_local_admin(&self) -> Result<(Identity, Option<PathBuf>)> {
+        if let Some(dir) = &self.config.server.data
+            && self.config.client.identity.is_none()
+            && !dfs_identity::default_identity_path().is_ok_and(|path| path.exists())
+            && matches!(dfs_identity::NodeMeta::load(dir), Ok(Some(_)))
+        {
+            let identity = Box::pin(dfs_node::identity_from_data_dir(&self.env, dir)).await?;
+            return Ok((identity, None));
+        }
+        let (identity, path) = self.identity()?;
+        Ok((identity, Some(path)))
+    }
+
     /// Returns the options for connecting to the configured addresses with `identity`.
     pub fn connect_options(&self, identity: &Identity) -> Result<ConnectOptions> {
-        let named = &self.config.client.cluster;
-        let endpoints = if named.is_empty() {
-            identity.addresses.clone()
-        } else {
-            named.clone()
-        };
-        let tls = ClientTls::new(&identity.credentials)?;
-        let mut options = ConnectOptions::new(endpoints, tls);
-        options.timeout = self.timeout();
-        options.congestion = self.config.client.congestion.unwrap_or_default();
-        options.state_dir = state_dir(&env_var);
-        // Named nodes replace the cached ones too. Falling back to those would run the command on
-        // the identity's cluster when the user has named another.
-        options.cluster = named.is_empty().then_some(identity.cluster()?);
-        let share_bytes = self.window_bytes().max(WINDOW_BYTES_DEFAULT);
-        options.memory = MemoryPool::new(share_bytes, share_bytes);
+        let mut options = ConnectOptions::configured(&self.config.client, identity)?;
         options.in_flight = self.in_flight.clone();
         Ok(options)
     }
@@ -255,47 +261,9 @@ fn add_resume_hint(error: Error, id: &str) -> Error {
     }
 }
 
-/// Loads the identity from the given file or the default location, and returns it with its path.
-///
-/// # Errors
-/// `denied` if the file does not exist; with a hint if no file was given.
-fn load_identity(named: Option<&Path>) -> Result<(Identity, PathBuf)> {
-    if let Some(path) = named {
-        return Ok((Identity::load(path)?, path.to_owned()));
-    }
-    let path = default_identity_path()?;
-    if !path.exists() {
-        return Err(no_identity(&path));
-    }
-    Ok((Identity::load(&path)?, path))
-}
-
-fn no_identity(path: &Path) -> Error {
-    let why = format!(
-        "no identity to connect with ({} does not exist)",
-        path.display()
-    );
-    Error::new(Code::Denied, why).hint(
-        "log in with `dfs login HOST:PORT --token T`, pass an identity with --identity FILE, or \
-         start a new cluster with `dfs serve`",
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn without_an_identity_the_error_says_how_to_get_one() {
-        let error = no_identity(Path::new("/x"));
-        assert_eq!(error.code, Code::Denied);
-        assert_eq!(
-            error.to_string(),
-            "no identity to connect with (/x does not exist); log in with `dfs login HOST:PORT \
-             --token T`, pass an identity with --identity FILE, or start a new cluster with `dfs \
-             serve`"
-        );
-    }
 
     #[test]
     fn an_interrupted_command_names_the_id_to_resume_with() {
@@ -306,12 +274,5 @@ mod tests {
         );
         let other = Error::new(Code::Exists, "it exists").hint("remove it");
         assert_eq!(add_resume_hint(other.clone(), "job"), other);
-    }
-
-    #[test]
-    fn a_missing_identity_file_is_named_in_the_error() {
-        let error = load_identity(Some(Path::new("/nonexistent/me.dfs"))).unwrap_err();
-        assert_eq!(error.code, Code::Denied);
-        assert_eq!(error.path.as_deref(), Some("/nonexistent/me.dfs"));
     }
 }

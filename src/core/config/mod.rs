@@ -29,7 +29,7 @@ pub use dirs::{config_dir, state_dir};
 pub use gateway::{GatewayConfig, gateway_address};
 pub use log::{LogFormat, log_format};
 pub use memory::{Memory, memory};
-pub use settings::ServerSettings;
+pub use settings::{FirstStart, ServerSettings};
 pub use values::{
     Congestion, address, addresses, advertise, capacity, failure_domain, listen, node_name,
 };
@@ -130,8 +130,13 @@ pub struct ServerConfig {
     pub log_format: Option<LogFormat>,
     /// `http`, `s3` and the other settings of the gateways.
     pub gateway: GatewayConfig,
-    /// Nodes of the cluster to join, and the join token. Set by flags only.
+    /// `join`: nodes of the cluster to join.
     pub join: Vec<String>,
+    /// `founder`: whether this node creates the cluster if none of those nodes has one.
+    pub founder: bool,
+    /// `join_secret_file`: the file with the join secret.
+    pub join_secret_file: Option<PathBuf>,
+    /// The join token. No settings file has it.
     pub token: Option<String>,
     /// Start even if the last log batch is corrupt. Set by flag only, because it applies to a
     /// single start.
@@ -166,6 +171,9 @@ const KEYS: &[Key] = keys! { |text|
     server "chunks": chunks = values::directories(text)?;
     server "listen": listen = listen(text)?;
     server "advertise": advertise = advertise(text)?;
+    server "join": join = addresses(text)?;
+    server "founder": founder = yes_or_no(text)?;
+    server "join_secret_file": join_secret_file = PathBuf::from(text);
     server "name": name = node_name(text)?;
     server "zone": zone = failure_domain(text)?;
     server "rack": rack = failure_domain(text)?;
@@ -340,7 +348,9 @@ impl ServerConfig {
             user_shards: self.user_shards.map_or(l::USER_SHARDS_DEFAULT, u64::from),
             scan_pause: self.scan_pause.map_or(l::SCAN_PAUSE_DEFAULT, u64::from),
             join: self.join,
+            founder: self.founder,
             token: self.token,
+            first_start: FirstStart::default(),
             accept_lost_tail: self.accept_lost_tail,
         })
     }

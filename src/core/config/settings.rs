@@ -2,7 +2,7 @@
 
 use crate::config::memory::Memory;
 use crate::config::values::Congestion;
-use crate::types::Policy;
+use crate::types::{Policy, SecretKey};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -68,9 +68,24 @@ pub struct ServerSettings {
     pub scan_pause: u64,
     /// Nodes (`HOST:PORT`) of the cluster to join. If empty, a new cluster is created.
     pub join: Vec<String>,
-    /// The join token; required to join.
+    /// Create a cluster despite `join`, once all those nodes have proved that they have none.
+    pub founder: bool,
+    /// The join token. Joining requires it or a join secret.
     pub token: Option<String>,
+    /// The caller fills it in if the data directory holds no node.
+    pub first_start: FirstStart,
     /// Start even if the last log batch is corrupt, discarding any acknowledged changes that it
     /// held. Applies to a single start.
     pub accept_lost_tail: bool,
+}
+
+/// What an unattended first start gets from its environment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FirstStart {
+    /// Admits this node to a cluster, or other nodes to the cluster that it creates.
+    pub join_secret: Option<SecretKey>,
+    /// The id and the secret of an administrator's access key in a new cluster.
+    pub access_key: Option<(String, SecretKey)>,
+    /// The names of the buckets of a new cluster.
+    pub buckets: Vec<String>,
 }

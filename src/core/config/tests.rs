@@ -62,9 +62,9 @@ fn a_bad_value_names_file_key_and_cause() {
     );
     let error = read("[server]\nchunk_size = \"1GiB\"\n").unwrap_err();
     assert!(error.message.contains("not from 4KiB to 64MiB"), "{error}");
-    let error = read("[server]\nzone = true\n").unwrap_err();
+    let error = read("[server]\nzone = 1.5\n").unwrap_err();
     assert!(
-        error.message.contains("server.zone: bad value (boolean)"),
+        error.message.contains("server.zone: bad value (float)"),
         "{error}"
     );
 }

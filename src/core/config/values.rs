@@ -97,12 +97,13 @@ pub fn value_text(value: &toml::Value) -> Result<String> {
     match value {
         toml::Value::String(text) => Ok(text.clone()),
         toml::Value::Integer(number) => Ok(number.to_string()),
+        toml::Value::Boolean(value) => Ok(value.to_string()),
         toml::Value::Array(items) => {
             let items: Result<Vec<String>> = items.iter().map(value_text).collect();
             Ok(items?.join(","))
         }
         other => Err(Error::usage(format!("bad value ({})", other.type_str()))
-            .hint("write a string or an integer")),
+            .hint("write a string, an integer or a boolean")),
     }
 }
 

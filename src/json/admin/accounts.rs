@@ -1,34 +1,51 @@
 //! Pure: the JSON forms of users, groups, tokens and logins.
 
+use crate::timestamp::Time;
 use crate::view::json_view;
-use dfs_core::types::{ClusterId, DfsPath, Gid};
-use dfs_proto::{CallerInfo, RateLimits, UserInfo};
+use dfs_client::JoinToken;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{ClusterId, DfsPath, Gid, WallTime};
+use dfs_proto::{CallerInfo, GroupMembers, RateLimits, TokenInfo, TokenRole, UserInfo};
 use serde::Serialize;
+use utoipa::ToSchema;
 
-json_view! {
-    /// A user.
-    pub struct UserJson(it: UserInfo) {
-        "name": it.name,
-        "uid": it.uid,
-        "group": it.group,
-        "gid": it.gid,
-        "groups": it.groups,
-        "admin": it.admin,
-        "certificates": it.certificates,
-        "revoked": it.revoked,
-    }
+/// A user.
+#[derive(Serialize, ToSchema)]
+#[schema(as = User)]
+pub struct UserJson<'a> {
+    name: &'a str,
+    uid: u32,
+    /// The primary group.
+    group: &'a str,
+    gid: u32,
+    /// The supplementary groups.
+    #[schema(value_type = Vec<String>)]
+    groups: &'a [String],
+    admin: bool,
+    /// How often the user has logged in with a token.
+    certificates: u64,
+    /// The user was removed.
+    revoked: bool,
 }
 
-json_view! {
-    /// A user's rate limits; 0 means no limit.
-    pub struct RateLimitsJson(it: RateLimits) {
-        "requests_per_second": it.requests_per_second,
-        "bytes_per_second": it.bytes_per_second,
+impl<'a> UserJson<'a> {
+    pub fn new(user: &'a UserInfo) -> Self {
+        UserJson {
+            name: &user.name,
+            uid: user.uid.0,
+            group: &user.group,
+            gid: user.gid.0,
+            groups: &user.groups,
+            admin: user.admin,
+            certificates: user.certificates,
+            revoked: user.revoked,
+        }
     }
 }
 
 /// The result of `dfs user add`.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = AddedUser)]
 pub struct AddedUserJson<'a> {
     #[serde(flatten)]
     pub user: UserJson<'a>,
@@ -36,22 +53,49 @@ pub struct AddedUserJson<'a> {
 }
 
 /// A row of `dfs user ls`.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = ListedUser)]
 pub struct ListedUserJson<'a> {
     #[serde(flatten)]
     pub user: UserJson<'a>,
-    #[serde(flatten)]
-    pub limits: RateLimitsJson<'a>,
+    /// The limit on each node; 0 means none.
+    pub requests_per_second: u64,
+    /// The limit on each node; 0 means none.
+    pub bytes_per_second: u64,
+}
+
+impl<'a> ListedUserJson<'a> {
+    pub fn new((user, limits): &'a (UserInfo, RateLimits)) -> Self {
+        ListedUserJson {
+            user: UserJson::new(user),
+            requests_per_second: limits.requests_per_second,
+            bytes_per_second: limits.bytes_per_second,
+        }
+    }
 }
 
 /// A group of users.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Group)]
 pub struct GroupJson {
     pub name: String,
+    #[schema(value_type = u32)]
     pub gid: Gid,
     /// Absent after `add`, which may have found the group with members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<String>>,
+}
+
+impl From<GroupMembers> for GroupJson {
+    fn from(group: GroupMembers) -> GroupJson {
+        let mut members = [group.primary, group.supplementary].concat();
+        members.sort_unstable();
+        GroupJson {
+            name: group.name,
+            gid: group.gid,
+            members: Some(members),
+        }
+    }
 }
 
 /// The result of `dfs login`.
@@ -65,24 +109,83 @@ pub struct LoginJson<'a> {
 }
 
 /// The result of `dfs token create`.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Token)]
 pub struct TokenJson<'a> {
     pub id: String,
     pub token: &'a str,
+    #[schema(value_type = Vec<String>)]
     pub addresses: &'a [String],
     /// The command line that uses the token.
-    pub command: &'a str,
+    pub command: String,
+}
+
+impl<'a> TokenJson<'a> {
+    pub fn new(token: &'a str, addresses: &'a [String], for_node: bool) -> Result<Self> {
+        let address_list = addresses.join(",");
+        let command = if for_node {
+            format!("dfs serve --data DIR --join {address_list} --token {token}")
+        } else {
+            let address = addresses.first().map_or("HOST:PORT", String::as_str);
+            format!("dfs login {address} --token {token}")
+        };
+        let id = token_id_text(JoinToken::parse(token)?.id());
+        Ok(TokenJson {
+            id,
+            token,
+            addresses,
+            command,
+        })
+    }
 }
 
 /// A row of `dfs token ls`.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = ListedToken)]
 pub struct ListedTokenJson<'a> {
     pub id: String,
-    /// "node", "user" or "admin".
+    /// "node", "user", "admin", or "secret" for a join secret.
     pub kind: &'static str,
     pub user: Option<&'a str>,
-    pub expires: String,
+    /// `None` for a join secret.
+    pub expires: Option<String>,
     pub used: bool,
+}
+
+impl<'a> ListedTokenJson<'a> {
+    pub fn new(token: &'a TokenInfo, now: WallTime, time: fn(WallTime) -> Time) -> Self {
+        let (kind, user) = match &token.role {
+            TokenRole::Node if token.is_join_secret() => ("secret", None),
+            TokenRole::Node => ("node", None),
+            TokenRole::User { name, admin, .. } => {
+                (if *admin { "admin" } else { "user" }, Some(name.as_str()))
+            }
+        };
+        let expires = WallTime(now.0.saturating_add_unsigned(token.expires_in_ms));
+        ListedTokenJson {
+            id: token_id_text(token.id),
+            kind,
+            user,
+            expires: (!token.is_join_secret()).then(|| time(expires).to_string()),
+            used: token.used,
+        }
+    }
+}
+
+/// Ids are hexadecimal, as in the token, because JSON readers round numbers above 2^53.
+pub fn token_id_text(id: u64) -> String {
+    format!("{id:016x}")
+}
+
+/// Parses the id of a token, or takes it from the token itself.
+pub fn parse_token_id(text: &str) -> Result<u64> {
+    if text.starts_with("dfs") {
+        return Ok(JoinToken::parse(text)?.id());
+    }
+    u64::from_str_radix(text, 16).map_err(|_| {
+        Error::usage("bad token id (it is not 16 hexadecimal digits)")
+            .hint("`dfs token ls` lists them")
+    })
 }
 
 json_view! {

@@ -52,6 +52,22 @@ impl Stream {
         }
     }
 
+    /// Returns a value that both ends of this TLS connection share, and no other connection has
+    /// (RFC 9266).
+    ///
+    /// # Errors
+    /// `failed` for a stream within the process.
+    pub fn channel_binding(&self) -> Result<[u8; 32]> {
+        let exported = self.detector.connection.as_ref().and_then(|connection| {
+            let mut binding = [0; 32];
+            connection
+                .export_keying_material(&mut binding, b"EXPORTER-Channel-Binding", b"")
+                .ok()?;
+            Some(binding)
+        });
+        exported.ok_or_else(|| Error::failed("the stream has no TLS connection"))
+    }
+
     /// Sets how long any further operation may make no progress. Returns the previous limit.
     pub fn set_stall_timeout(&mut self, limit: Duration) -> Duration {
         self.send.stall_timeout = limit;

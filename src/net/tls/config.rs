@@ -60,21 +60,22 @@ impl ServerTls {
     /// Builds the configuration without checking the certificate's subject.
     pub(crate) fn unchecked(credentials: &Credentials, cluster: ClusterId) -> Result<ServerTls> {
         let provider = provider();
-        let verifier = ClientVerifier::new(&credentials.ca, cluster, provider.clone())?;
+        let cas = Vec::from_iter(credentials.trusted_cas());
+        let verifier = ClientVerifier::new(&cas, cluster, provider.clone())?;
         let own = CertifiedKey::from_der(chain(credentials), key(credentials), &provider)
             .map_err(|e| unusable(&e))?;
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|e| unusable(&e))?
             .with_client_cert_verifier(Arc::new(verifier))
-            .with_cert_resolver(Arc::new(CertResolver::new(own, &credentials.ca)));
+            .with_cert_resolver(Arc::new(CertResolver::new(own, &cas)));
         config.alpn_protocols = [ALPN_NODE, ALPN_CLIENT, ALPN_JOIN]
             .map(<[u8]>::to_vec)
             .into();
-        // Disable resumption, which would skip the check of the certificate's expiry.
+        // Disable resumption, which would skip the check of the certificate's expiry and CA.
         config.send_tls13_tickets = 0;
         config.max_early_data_size = 0;
-        let secret = blake3::derive_key("dfs 1 quic endpoint", &credentials.key);
+        let secret = credentials.reset_secret();
         Ok(ServerTls { config, secret })
     }
 
@@ -100,7 +101,8 @@ impl ClientTls {
 
     /// Builds the configuration without checking the certificate's subject.
     pub(crate) fn unchecked(credentials: &Credentials, cluster: ClusterId) -> Result<ClientTls> {
-        let verifier = ServerVerifier::for_ca(&credentials.ca, cluster, provider())?;
+        let cas = Vec::from_iter(credentials.trusted_cas());
+        let verifier = ServerVerifier::for_ca(&cas, cluster, provider())?;
         let config = Self::builder(verifier.clone())?
             .with_client_auth_cert(chain(credentials), key(credentials))
             .map_err(|e| unusable(&e))?;
@@ -114,7 +116,7 @@ impl ClientTls {
     /// `corrupt` if `ca` is not a CA certificate (DER).
     #[cfg(test)]
     pub fn without_identity(ca: &[u8]) -> Result<ClientTls> {
-        let verifier = ServerVerifier::for_ca(ca, dfs_core::types::cluster_of(ca)?, provider())?;
+        let verifier = ServerVerifier::for_ca(&[ca], dfs_core::types::cluster_of(ca)?, provider())?;
         let config = Self::builder(verifier.clone())?.with_no_client_auth();
         Ok(Self::from_config(config, verifier))
     }
@@ -125,7 +127,19 @@ impl ClientTls {
     /// # Errors
     /// Not expected to fail.
     pub fn pinned(pin: CaPin) -> Result<ClientTls> {
-        let verifier = ServerVerifier::for_pin(pin, provider());
+        Self::for_joining(ServerVerifier::for_pin(pin, provider()))
+    }
+
+    /// Builds a configuration that accepts any server. Valid only on `dfs-join/2`. Trust no response
+    /// unless it proves a shared secret for the connection's channel binding.
+    ///
+    /// # Errors
+    /// Not expected to fail.
+    pub fn unverified() -> Result<ClientTls> {
+        Self::for_joining(ServerVerifier::unverified(provider()))
+    }
+
+    fn for_joining(verifier: ServerVerifier) -> Result<ClientTls> {
         let config = Self::builder(verifier.clone())?.with_no_client_auth();
         Ok(ClientTls {
             pinned: true,
@@ -220,9 +234,9 @@ struct CertResolver {
 }
 
 impl CertResolver {
-    fn new(plain: CertifiedKey, ca: &[u8]) -> CertResolver {
+    fn new(plain: CertifiedKey, cas: &[&[u8]]) -> CertResolver {
         let mut chain = plain.cert.clone();
-        chain.push(CertificateDer::from(ca.to_vec()));
+        chain.extend(cas.iter().map(|ca| CertificateDer::from(ca.to_vec())));
         let joining = CertifiedKey::new(chain, plain.key.clone());
         CertResolver {
             plain: Arc::new(plain),

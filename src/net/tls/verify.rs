@@ -1,6 +1,6 @@
 //! The certificate checks of both sides of a handshake. Used by `ClientTls` and `ServerTls`.
 //!
-//! On both sides, webpki validates the chain and dates with the cluster's CA as the only root, and
+//! On both sides, webpki validates the chain and dates with the cluster's CAs as the only roots, and
 //! the certificate must then name this cluster and have a valid subject.
 
 use dfs_core::error::{Code, Error, Result};
@@ -34,9 +34,11 @@ enum Trust {
     Ca(TrustedCa),
     /// The CA is the certificate with this pin among those that the server presents.
     Pin(CaPin),
+    /// There is none: the caller authenticates the server after the handshake.
+    Unverified,
 }
 
-/// A CA as the only root for server certificates.
+/// The only roots for server certificates.
 #[derive(Clone, Debug)]
 struct TrustedCa {
     webpki: Arc<WebPkiServerVerifier>,
@@ -44,8 +46,8 @@ struct TrustedCa {
 }
 
 impl TrustedCa {
-    fn new(ca: &[u8], cluster: ClusterId, provider: Arc<CryptoProvider>) -> Result<TrustedCa> {
-        let webpki = WebPkiServerVerifier::builder_with_provider(roots(ca)?, provider)
+    fn new(cas: &[&[u8]], cluster: ClusterId, provider: Arc<CryptoProvider>) -> Result<TrustedCa> {
+        let webpki = WebPkiServerVerifier::builder_with_provider(roots(cas)?, provider)
             .build()
             .map_err(|e| unusable(&e))?;
         Ok(TrustedCa { webpki, cluster })
@@ -53,13 +55,13 @@ impl TrustedCa {
 }
 
 impl ServerVerifier {
-    /// Returns a verifier that trusts `ca` (DER).
+    /// Returns a verifier that trusts `cas` (DER).
     pub(super) fn for_ca(
-        ca: &[u8],
+        cas: &[&[u8]],
         cluster: ClusterId,
         provider: Arc<CryptoProvider>,
     ) -> Result<ServerVerifier> {
-        let trust = Trust::Ca(TrustedCa::new(ca, cluster, provider.clone())?);
+        let trust = Trust::Ca(TrustedCa::new(cas, cluster, provider.clone())?);
         Ok(ServerVerifier {
             trust,
             checks_dates: true,
@@ -77,11 +79,21 @@ impl ServerVerifier {
         }
     }
 
+    /// Returns a verifier that accepts any certificate.
+    pub(super) fn unverified(provider: Arc<CryptoProvider>) -> ServerVerifier {
+        ServerVerifier {
+            trust: Trust::Unverified,
+            checks_dates: false,
+            provider,
+        }
+    }
+
     /// Returns the root for a server that presents these certificates after its own.
     fn trusted_ca(&self, intermediates: &[CertificateDer<'_>]) -> Result<TrustedCa, rustls::Error> {
         let pin = match &self.trust {
             Trust::Ca(ca) => return Ok(ca.clone()),
             Trust::Pin(pin) => pin,
+            Trust::Unverified => return Err(CertificateError::UnknownIssuer.into()),
         };
         let mut candidates = intermediates.iter();
         let ca = candidates
@@ -89,7 +101,7 @@ impl ServerVerifier {
             .ok_or(CertificateError::UnknownIssuer)?;
         let bad_encoding = |_| rustls::Error::from(CertificateError::BadEncoding);
         let cluster = cluster_of(ca).map_err(bad_encoding)?;
-        TrustedCa::new(ca, cluster, self.provider.clone()).map_err(bad_encoding)
+        TrustedCa::new(&[&ca[..]], cluster, self.provider.clone()).map_err(bad_encoding)
     }
 }
 
@@ -102,6 +114,9 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if matches!(self.trust, Trust::Unverified) {
+            return Ok(ServerCertVerified::assertion());
+        }
         let TrustedCa { webpki, cluster } = self.trusted_ca(intermediates)?;
         let now = if self.checks_dates {
             now
@@ -157,13 +172,13 @@ pub(super) struct ClientVerifier {
 }
 
 impl ClientVerifier {
-    /// Returns a verifier that trusts `ca` (DER).
+    /// Returns a verifier that trusts `cas` (DER).
     pub(super) fn new(
-        ca: &[u8],
+        cas: &[&[u8]],
         cluster: ClusterId,
         provider: Arc<CryptoProvider>,
     ) -> Result<ClientVerifier> {
-        let webpki = WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider)
+        let webpki = WebPkiClientVerifier::builder_with_provider(roots(cas)?, provider)
             .build()
             .map_err(|e| unusable(&e))?;
         Ok(ClientVerifier { webpki, cluster })
@@ -182,12 +197,12 @@ impl ClientCertVerifier for ClientVerifier {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        _: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self
-            .webpki
-            .verify_client_cert(end_entity, intermediates, now)?;
+        // No intermediates, so the issuer that a certificate names has signed it. An old CA could
+        // otherwise sign one with the name of the new CA.
+        let verified = self.webpki.verify_client_cert(end_entity, &[], now)?;
         verify_subject(end_entity, self.cluster)?;
         Ok(verified)
     }
@@ -229,11 +244,13 @@ fn last_valid_time(der: &CertificateDer<'_>) -> Option<UnixTime> {
     Some(UnixTime::since_unix_epoch(Duration::from_millis(ms)))
 }
 
-fn roots(ca: &[u8]) -> Result<Arc<RootCertStore>> {
+fn roots(cas: &[&[u8]]) -> Result<Arc<RootCertStore>> {
     let mut roots = RootCertStore::empty();
-    roots
-        .add(CertificateDer::from(ca.to_vec()))
-        .map_err(|e| unusable(&e))?;
+    for ca in cas {
+        roots
+            .add(CertificateDer::from(*ca))
+            .map_err(|e| unusable(&e))?;
+    }
     Ok(Arc::new(roots))
 }
 

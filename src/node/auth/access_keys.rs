@@ -4,9 +4,11 @@
 use crate::auth::audit::event::Action;
 use crate::auth::component::Auth;
 use crate::caller::Caller;
+use bytes::Bytes;
+use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{FeatureLevel, GroupId, SecretKey, WallTime};
+use dfs_core::types::{CaGeneration, FeatureLevel, GroupId, SecretKey, WallTime};
 use dfs_identity::{AccessKeyCipher, access_key_id};
 use dfs_net::Peer;
 use dfs_proto::{AccessKey, ImportedKey, KeyInfo, KeyScope, NewKey, call, key_id};
@@ -29,9 +31,25 @@ impl Auth {
     /// # Errors
     /// Those of [`Auth::identify_key`]; `unavailable` if this node cannot get the cipher.
     pub(crate) async fn open_access_key(&self, id: &str) -> Result<(SecretKey, Caller)> {
+        let ca = self.cluster.view().cluster.ca.clone();
+        let opened = self.open_access_key_under(&ca, id).await;
+        if opened
+            .as_ref()
+            .is_err_and(|error| error.code != Code::Denied)
+            && self.cluster.ca_state().rotation.is_some()
+        {
+            // The keys may have just been sealed again.
+            Box::pin(self.cluster.catch_up_with_root()).await?;
+            let ca = self.cluster.view().cluster.ca.clone();
+            return Box::pin(self.open_access_key_under(&ca, id)).await;
+        }
+        opened
+    }
+
+    async fn open_access_key_under(&self, ca: &Bytes, id: &str) -> Result<(SecretKey, Caller)> {
         let caller = self.identify_key(id).await?;
         let sealed = &caller.key.as_ref().ok_or_else(invalid_key)?.sealed_secret;
-        let cipher = self.access_key_cipher().await?;
+        let cipher = self.access_key_cipher(ca).await?;
         Ok((cipher.open(caller.uid, id, sealed)?, caller))
     }
 
@@ -127,7 +145,7 @@ impl Auth {
     ) -> Result<KeyInfo> {
         const WHAT: &str = "import an access key";
         caller.ensure_admin(WHAT)?;
-        ensure_importable(&key)?;
+        ensure_importable(&key.id, &key.secret)?;
         self.cluster.catch_up_with_root().await?;
         self.cluster
             .ensure_feature_level(FeatureLevel::V0_28, WHAT)?;
@@ -156,6 +174,32 @@ impl Auth {
         Ok(stored)
     }
 
+    /// Checks that an administrator may give a user a key or a login token. Both would outlive the
+    /// caller's access key, so a caller with one needs the setting `http_enrollment`.
+    ///
+    /// # Errors
+    /// `denied`; `not_found` for an unknown user.
+    pub(crate) async fn ensure_may_enroll(&self, caller: &Caller, user: &str) -> Result<()> {
+        let Some(key) = &caller.key else {
+            return Ok(());
+        };
+        let deny = |why: &str, hint: &str| Err(Error::new(Code::Denied, why).hint(hint));
+        if key.scope.read_only || !key.scope.prefix.is_root() {
+            let why = "a key that is read-only or has a prefix cannot give a user access";
+            return deny(why, "use another key, or an identity");
+        }
+        self.cluster.catch_up_with_root().await?;
+        if self.cluster.setting(Setting::HttpEnrollment) == 0 {
+            let why = "this cluster does not let an access key give a user access";
+            return deny(why, "allow it with `dfs config set http_enrollment yes`");
+        }
+        if self.cluster.active_user(user)?.admin {
+            let why = "an access key cannot give an administrator access";
+            return deny(why, "run `dfs key create` or `dfs token create`");
+        }
+        Ok(())
+    }
+
     /// Adds a key with this secret, or with a random one. Returns the key that the root group has
     /// stored, which is an earlier one if the user has one with this id.
     async fn add_access_key(
@@ -169,8 +213,14 @@ impl Auth {
             return Err(Error::usage("the prefix of the access key is too long"));
         }
         let name = new.user.as_ref().unwrap_or(&caller.user).clone();
+        let mut parent = caller.key.as_ref().map(|key| key.id.clone());
+        let mut may_be_admin = caller.admin;
         if name != caller.user {
             caller.ensure_admin("create a key for another user")?;
+            self.ensure_may_enroll(caller, &name).await?;
+            parent = None;
+            // The user may become an administrator after that check.
+            may_be_admin = caller.key.is_none();
         }
         if new.ttl_ms == Some(0) {
             let error = Error::usage("a key lasts at least one millisecond");
@@ -179,7 +229,9 @@ impl Auth {
         self.cluster.catch_up_with_root().await?;
         let user = self.cluster.active_user(&name)?;
         let created = self.env.clock.wall();
-        let cipher = self.access_key_cipher().await?;
+        self.cluster.ca_state().ensure_contained()?;
+        let ca = self.cluster.view().cluster.ca.clone();
+        let cipher = self.access_key_cipher(&ca).await?;
         let sealed = match secret {
             Some(secret) => cipher.seal(&*self.env.rng, user.uid, &id, secret),
             None => cipher.seal_new_secret(&*self.env.rng, user.uid, &id),
@@ -187,11 +239,18 @@ impl Auth {
         let key = Box::new(AccessKey {
             sealed_secret: sealed.into(),
             id,
-            scope: scope_of(&new, caller.admin && user.admin, created),
+            scope: scope_of(&new, may_be_admin && user.admin, created),
             created,
-            parent: caller.key.as_ref().map(|key| key.id.clone()),
+            parent,
         });
-        let command = RootCommand::AddAccessKey { user: name, key };
+        let command = match CaGeneration::of_issuer(&ca)? {
+            CaGeneration::FIRST => RootCommand::AddAccessKey { user: name, key },
+            ca => RootCommand::AddAccessKeyUnder {
+                ca,
+                user: name,
+                key,
+            },
+        };
         let RootOutput::AccessKey(key) = self.cluster.root_command(command).await? else {
             return Err(Error::failed("unexpected reply to adding an access key"));
         };
@@ -199,41 +258,51 @@ impl Auth {
         Ok((KeyInfo::new(&user.name, &key), secret))
     }
 
-    /// Returns the cipher of the secrets. A node without the key-encryption key fetches it once
-    /// after each start, and keeps it only in memory.
-    async fn access_key_cipher(&self) -> Result<AccessKeyCipher> {
-        if let Some(cipher) = self.key_cipher.get() {
+    /// Returns the cipher of the secrets while the CA with this certificate signs. A node without the
+    /// key-encryption key fetches it once after each start, and keeps it only in memory.
+    async fn access_key_cipher(&self, ca: &Bytes) -> Result<AccessKeyCipher> {
+        if let Some((_, cipher)) = self.key_cipher.read().as_ref().filter(|(of, _)| of == ca) {
             return Ok(cipher.clone());
         }
-        let cipher = match self.derive_access_key_cipher() {
+        let generation = CaGeneration::of_issuer(ca)?;
+        let cipher = match self.derive_access_key_cipher(generation) {
             Ok(cipher) => cipher,
-            Err(_) => {
-                let call = call::AccessKeyCipher;
-                let fetched = self
-                    .cluster
-                    .call_leader(GroupId::ROOT, call, REQUEST_TIMEOUT);
-                // Boxed, because every request of a gateway would otherwise copy this future.
-                let key = Box::pin(fetched).await.map_err(|cause| {
-                    let why = "no node with the file `ca.seal` is available to decrypt access keys";
-                    Error::unavailable(format!("{why} ({})", cause.message))
-                        .hint("see `dfs status`")
-                })?;
-                AccessKeyCipher::from_key(&key)
-            }
+            // Boxed, because every request of a gateway would otherwise copy this future.
+            Err(_) => Box::pin(self.fetch_access_key_cipher(generation)).await?,
         };
-        Ok(self.key_cipher.get_or_init(|| cipher).clone())
+        *self.key_cipher.write() = Some((ca.clone(), cipher.clone()));
+        Ok(cipher)
+    }
+
+    async fn fetch_access_key_cipher(&self, ca: CaGeneration) -> Result<AccessKeyCipher> {
+        let cluster = &self.cluster;
+        let fetched = if ca == CaGeneration::FIRST {
+            cluster
+                .call_leader(GroupId::ROOT, call::AccessKeyCipher, REQUEST_TIMEOUT)
+                .await
+        } else {
+            cluster
+                .call_leader(GroupId::ROOT, call::CipherOfCa(ca), REQUEST_TIMEOUT)
+                .await
+        };
+        let key = fetched.map_err(|cause| {
+            let why = "no node with the file `ca.seal` is available to decrypt access keys";
+            Error::unavailable(format!("{why} ({})", cause.message)).hint("see `dfs status`")
+        })?;
+        Ok(AccessKeyCipher::from_key(&key))
     }
 
     /// Derives the cipher from this node's key-encryption key.
     ///
     /// # Errors
-    /// `unavailable` unless this node has one that decrypts the CA.
-    pub(crate) fn derive_access_key_cipher(&self) -> Result<AccessKeyCipher> {
-        let is_intact = self.authority().is_ok();
-        let kek = self.identity.kek.lock();
-        let cipher = kek.as_ref().filter(|_| is_intact);
-        let cipher = cipher.map(AccessKeyCipher::derive);
-        cipher.ok_or_else(|| Error::unavailable("this node lacks the file `ca.seal`"))
+    /// `unavailable` unless `ca` signs, and this node can decrypt it.
+    pub(crate) fn derive_access_key_cipher(&self, ca: CaGeneration) -> Result<AccessKeyCipher> {
+        let (authority, kek) = self.signer()?;
+        self.ensure_may_share_secrets()?;
+        if authority.generation() != ca {
+            return Err(Error::unavailable("the CA has been replaced meanwhile"));
+        }
+        Ok(AccessKeyCipher::derive(&kek))
     }
 }
 
@@ -247,9 +316,9 @@ fn scope_of(new: &NewKey, admin: bool, created: WallTime) -> KeyScope {
 }
 
 /// Checks the form of an id and a secret. The errors quote neither.
-fn ensure_importable(key: &ImportedKey) -> Result<()> {
+pub(crate) fn ensure_importable(id: &str, secret: &SecretKey) -> Result<()> {
     const HINT: &str = "give the application a new key from `dfs key create`";
-    if !key_id::is_valid(&key.id) {
+    if !key_id::is_valid(id) {
         let (least, most) = key_id::BYTES.into_inner();
         let why = format!(
             "an access key has {least} to {most} ASCII characters, without spaces or any of `{}`",
@@ -257,12 +326,12 @@ fn ensure_importable(key: &ImportedKey) -> Result<()> {
         );
         return Err(Error::usage(why).hint(HINT));
     }
-    if key_id::is_generated(&key.id) {
+    if key_id::is_generated(id) {
         return Err(
             Error::usage("an access key that dfs has generated cannot be imported").hint(HINT),
         );
     }
-    let secret = key.secret.expose();
+    let secret = secret.expose();
     if !SECRET_BYTES.contains(&secret.len()) || secret.contains(char::is_control) {
         let (least, most) = SECRET_BYTES.into_inner();
         let why = format!("a secret key is one line of {least} to {most} bytes");

@@ -28,12 +28,21 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// The socket cannot be used.
 pub(crate) fn answer(env: &Env, socket: &ListenSocket) -> Result<(Endpoint, CaPin)> {
+    answer_with(env, socket, Arc::new(NoService))
+}
+
+/// Like [`answer`], and serves requests too.
+pub(crate) fn answer_with(
+    env: &Env,
+    socket: &ListenSocket,
+    service: Arc<dyn Service>,
+) -> Result<(Endpoint, CaPin)> {
     let cluster = ClusterId(env.rng.bytes16());
     let validity = Validity::until(env.clock.wall(), CA_DAYS);
     let authority = Authority::create(&*env.rng, cluster, validity)?;
     let subject = Subject::Node(NodeId(1));
     let credentials = authority.issue(&*env.rng, &subject, serial(env), validity, &[])?;
-    let parts = ServerParts::new(ServerTls::new(&credentials)?, Arc::new(NoService));
+    let parts = ServerParts::new(ServerTls::new(&credentials)?, service);
     let endpoint = Endpoint::serve(env, socket, parts)?;
     Ok((endpoint, CaPin::of(&credentials.ca)))
 }

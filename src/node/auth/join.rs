@@ -12,6 +12,7 @@ use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{Extensions, FeatureLevel, NodeId, Subject};
 use dfs_identity::{ADMIN_DAYS, NODE_DAYS, join_secret_hash, request_key_hash};
 use dfs_net::{Peer, Stream};
+use dfs_proto::join_secret::{self, Enrollment};
 use dfs_proto::{
     AdminResponse, Incarnation, JoinKind, JoinRequest, JoinResponse, Joined, NewUser, NodeInfo,
     NodeState, call,
@@ -26,6 +27,9 @@ pub(crate) async fn serve(auth: Arc<Auth>, remote: SocketAddr, stream: &mut Stre
     let Some(frame) = stream.recv_frame().await? else {
         return Ok(());
     };
+    if let Some(request) = join_secret::Request::from_frame(&frame) {
+        return auth.serve_secret_request(request, remote, stream).await;
+    }
     let response = match codec::decode::<JoinRequest>(&frame) {
         Ok(request) => {
             let token = request.token;
@@ -59,7 +63,7 @@ impl Auth {
     }
 
     /// Records that a token was redeemed or rejected.
-    fn audit_join(&self, remote: SocketAddr, token: u64, response: &JoinResponse) {
+    pub(super) fn audit_join(&self, remote: SocketAddr, token: u64, response: &JoinResponse) {
         let (node, error) = match response {
             JoinResponse::Joined(joined) => (joined.node, None),
             JoinResponse::Failed(error) if error.code == Code::Denied => (None, Some(error)),
@@ -84,19 +88,29 @@ impl Auth {
 
     /// Handles a join request on the root leader.
     pub(crate) async fn handle_join_as_leader(&self, request: JoinRequest) -> JoinResponse {
-        match self.admit_joiner(request).await {
+        let secret = join_secret_hash(request.token, &request.secret);
+        let enrollment = Enrollment {
+            request: request.request,
+            kind: request.kind,
+        };
+        match self.admit_joiner(request.token, secret, enrollment).await {
             Ok(joined) => JoinResponse::Joined(joined),
             Err(error) => JoinResponse::Failed(error),
         }
     }
 
-    async fn admit_joiner(&self, request: JoinRequest) -> Result<Joined> {
+    /// Redeems the token `id`, whose record must have this `secret`, and signs a certificate.
+    pub(super) async fn admit_joiner(
+        &self,
+        id: u64,
+        secret: [u8; 32],
+        request: Enrollment,
+    ) -> Result<Joined> {
         let root = self.replicas.ensure_root_leader()?;
         // Check first that this node can sign: the next steps use up the token and register the
         // node.
         self.authority()?;
         let key = request_key_hash(&request.request)?;
-        let secret = join_secret_hash(request.token, &request.secret);
         if let JoinKind::Node {
             version,
             address,
@@ -107,7 +121,7 @@ impl Auth {
             ensure_version_supported(version, &root.cluster_view()?.nodes)?;
             root.raft.read_barrier().await?;
             // An invalid token is rejected below, with the reason.
-            let token = root.read(|view| dfs_root::token(view, request.token))?;
+            let token = root.read(|view| dfs_root::token(view, id))?;
             let is_valid = token.is_some_and(|it| it.admits_node(&secret, &key, root.time()));
             if let (true, Some(pin)) = (is_valid, pin) {
                 let joiner = self.dial_back(address, *pin).await?;
@@ -136,7 +150,7 @@ impl Auth {
             }),
         };
         let spend = RootCommand::SpendToken {
-            token: request.token,
+            token: id,
             secret,
             key,
             node,
@@ -152,7 +166,7 @@ impl Auth {
         };
         let certificate = self.sign_certificate(&request.request, &subject, days, &[])?;
         let view = root.cluster_view()?;
-        let ca = view.ca.to_vec();
+        let ca = self.issuer_of(&certificate)?.to_vec();
         let cluster = view.cluster;
         self.cluster.install_view(view).await?;
         self.local.heartbeat_now.notify_one();

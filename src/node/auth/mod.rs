@@ -3,9 +3,11 @@
 //! - `component`: the component's state; `identity`: this node's credentials.
 //! - `ca`: signs certificates, fetches the CA's key-encryption key, renews this node's certificate.
 //! - `enroll`, `join`: the client side and the server side of redeeming a join token.
+//! - `secret_join`: registers join secrets, and answers the nodes that prove one.
 //! - `dial_back`: checks a joiner's address; `unfinished_joins`: removes joiners that never start.
 //! - `join_address`: checks the addresses that a joiner gets.
 //! - `renew`: renews the certificates of users.
+//! - `rotation`, `step_progress`: replace the CA and the keys that depend on it.
 //! - `access_keys`, `key_index`: verify and create access keys.
 //! - `grants`: the caller of a request that a bucket policy has allowed.
 //! - `admin_file`: keeps the first administrator's identity file current.
@@ -26,4 +28,7 @@ pub(crate) mod join_address;
 mod key_index;
 pub(crate) mod local_login;
 mod renew;
+pub(crate) mod rotation;
+mod secret_join;
+mod step_progress;
 pub(crate) mod unfinished_joins;

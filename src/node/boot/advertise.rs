@@ -8,10 +8,10 @@ use crate::cluster::view;
 use crate::node::Node;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::Result;
-use dfs_core::types::NodeId;
+use dfs_core::types::{CaPin, NodeId};
 use dfs_env::Env;
 use dfs_net::Endpoint;
-use dfs_proto::{NodeAddress, NodeInfo};
+use dfs_proto::{JoinKind, NodeAddress, NodeInfo};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,9 +100,28 @@ pub(super) fn fixed_address(settings: &ServerSettings, listen: SocketAddr) -> Op
     settings.advertise.clone().or(bound)
 }
 
+/// Describes this node for its join request. It answers at `listen` under `pin`.
+pub(super) async fn describe_joiner(
+    env: &Env,
+    settings: &ServerSettings,
+    listen: SocketAddr,
+    weight: u32,
+    pin: CaPin,
+) -> JoinKind {
+    let address = address_before_joining(env, settings, listen).await;
+    JoinKind::Node {
+        pin: address.is_some().then_some(pin),
+        address: address.unwrap_or_default(),
+        zone: settings.zone.clone(),
+        rack: settings.rack.clone(),
+        weight,
+        version: env!("CARGO_PKG_VERSION").into(),
+    }
+}
+
 /// Returns the address that a joining node will advertise. `None` if that depends on the addresses
 /// of the other nodes, because it joins through a node on the same machine.
-pub(super) async fn address_before_joining(
+async fn address_before_joining(
     env: &Env,
     settings: &ServerSettings,
     listen: SocketAddr,

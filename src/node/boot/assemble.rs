@@ -81,6 +81,7 @@ pub(crate) struct FirstNodeParams {
     /// The policy of `/`.
     pub policy: Policy,
     pub ca: CaRecord,
+    pub credentials: dfs_root::FirstCredentials,
     pub zone: String,
     pub rack: String,
     pub weight: u32,
@@ -356,6 +357,7 @@ async fn bootstrap(
         },
         admin: ADMIN.into(),
         replicas: 1,
+        credentials: first.credentials.clone(),
     });
     let shard_state = dfs_shard::bootstrap(GroupId::FIRST, first.policy, wall.into());
     store.add_replica(replica(GroupId::ROOT, ROOT_KEYSPACE), root_state);

@@ -1,73 +1,38 @@
 //! Opens a data directory. An empty one becomes the first node of a new cluster, or joins an
 //! existing cluster.
-//!
-//! # First start
-//! The marker `DIR/first-start` is made durable first. Then everything else is written (the flushed
-//! bootstrap state, the log's purge marks, the identities), with `DIR/node` last, and the marker is
-//! removed. An interrupted first start leaves the marker without `DIR/node`; the next start deletes
-//! the partial state and starts over. A directory with `DIR/node` is never bootstrapped, and one
-//! with stores but neither file is rejected: missing metadata is an error, not a new file system.
-//!
-//! A joining node redeems its token once its stores are open, but before its first start completes.
-//! Its marker therefore holds the secret from which its first key is derived, so that a retry
-//! presents the same key and becomes the same node.
 
+use crate::auth::access_keys::ensure_importable;
 use crate::auth::ca::serial;
-use crate::auth::dial_back;
-use crate::auth::enroll::enroll;
-use crate::boot::advertise::address_before_joining;
 use crate::boot::assemble::{Core, CoreOptions, FirstNodeParams, KvEngines};
+use crate::boot::first_start::{
+    mark_first_start, remove_incomplete_first_start, save_first_buckets, unmark_first_start,
+};
 use crate::boot::settings_check::{ensure_joined_cluster_is_own, update_failure_domains};
-use crate::boot::{chunk_disks, lost_db, preflight};
+use crate::boot::{chunk_disks, join, lost_db, preflight};
 use crate::caller::ADMIN;
 use crate::cluster::feature_level::ensure_nodes_supported;
 use crate::cluster::view;
-use bytes::Bytes;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ClusterId, NodeId, Subject, WallTime};
+use dfs_core::types::{ClusterId, DfsPath, NodeId, Subject, Uid, WallTime};
+use dfs_env::Env;
 use dfs_env::kv::{LmdbEngine, META_MAP_BYTES};
-use dfs_env::{Env, OpenMode, Rng};
 use dfs_identity::{
-    ADMIN_DAYS, Authority, CA_DAYS, DirLock, Identity, JoinToken, KeyEncryptionKey, KeyRequest,
+    ADMIN_DAYS, AccessKeyCipher, Authority, CA_DAYS, DirLock, Identity, KeyEncryptionKey,
     NODE_DAYS, NodeFiles, NodeMeta, Validity,
 };
 use dfs_net::ListenSocket;
-use dfs_proto::{JoinKind, NodeAddress};
+use dfs_proto::{AccessKey, KeyScope, NodeAddress};
 use dfs_ring::weight_of;
-use dfs_root::CaRecord;
-use dfs_store::replace::replace;
+use dfs_root::{CaRecord, FirstCredentials, TokenRecord};
 use dfs_store::reserve::Reserve;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-/// Marker file that exists from before the first write of a first start until `DIR/node` is
-/// written.
-const FIRST_START: &str = "first-start";
 /// 2026-01-01, which is before this release. The CA and the first node's certificate are dated no
 /// earlier, and later node certificates no earlier than their signer's. So they outlast the
 /// correction of a clock that was never set.
 const CREATED_AT_MIN: WallTime = WallTime(1_767_225_600_000);
-/// Length of the secret in the marker.
-const SECRET_BYTES: usize = 32;
-/// The files and directories that a first start creates before `DIR/node`.
-const FIRST_START_FILES: [&str; 14] = [
-    "first-start.new",
-    "cluster.view",
-    "cluster.new",
-    "images",
-    "log",
-    "meta",
-    "chunks",
-    "packs",
-    "index",
-    "starts",
-    "starts.new",
-    "replicas",
-    "replicas.new",
-    "reserve",
-];
 
 /// An opened data directory.
 pub(crate) struct Opened {
@@ -94,7 +59,13 @@ pub(crate) async fn open(
     // This also refuses a directory of another format, before even its lock file is written.
     let is_new = !dir.is_dir() || NodeMeta::load(dir).map_err(with_access_hint)?.is_none();
     if is_new {
-        join_token(settings)?;
+        join::check_settings(settings)?;
+        if let Some((id, secret)) = &settings.first_start.access_key {
+            ensure_importable(id, secret).map_err(|error| {
+                Error::usage(error.message)
+                    .hint("correct DFS_BOOTSTRAP_ACCESS_KEY or DFS_BOOTSTRAP_SECRET_KEY")
+            })?;
+        }
         preflight::check_mount(&chunk_disks::resolved(dir)?)?;
         dfs_identity::prepare_dir(dir).map_err(with_access_hint)?;
     } else {
@@ -158,8 +129,7 @@ async fn open_once(
             update_failure_domains(&mut files, settings);
             (Some(files), None)
         }
-        None if settings.join.is_empty() => {
-            ensure_no_join_started(dir)?;
+        None if join::creates_cluster(env, settings, socket).await? => {
             let (files, created) = new_cluster(env, settings)?;
             (Some(files), Some(created))
         }
@@ -182,6 +152,7 @@ async fn open_once(
         node: files.meta.node,
         policy: settings.policy,
         ca: created.ca.clone(),
+        credentials: created.credentials.clone(),
         zone: settings.zone.clone(),
         rack: settings.rack.clone(),
         weight,
@@ -194,16 +165,11 @@ async fn open_once(
     // Join last: everything before can fail without the cluster knowing of this node.
     let (files, nodes) = match files {
         Some(files) => (files, Vec::new()),
-        None => join(env, settings, socket, weight).await?,
+        None => join::join(env, settings, socket, weight).await?,
     };
     if new {
         if let Some(created) = &created {
-            tracing::warn!(
-                "creating a new cluster, because {} holds no node and --join was not given",
-                dir.display()
-            );
-            // Save it before `DIR/node`: it could not be recreated if it were lost.
-            created.admin.save(&dir.join("admin.dfs"))?;
+            created.save(env, settings).await?;
         }
         files.create(dir)?;
     }
@@ -233,102 +199,29 @@ async fn weight(env: &Env, settings: &ServerSettings, chunk_disks: Option<u64>) 
     Ok(weight_of(bytes))
 }
 
-/// Deletes the remains of an interrupted first start. They contain no acknowledged data, because
-/// `DIR/node` is written before the node serves.
-async fn remove_incomplete_first_start(env: &Env, dir: &Path) -> Result<()> {
-    let exists = |name: &'static str| {
-        let path = dir.join(name);
-        async move {
-            env.disk
-                .exists(&path)
-                .await
-                .map_err(|e| Error::io("look for", &path, &e))
-        }
-    };
-    if !exists(FIRST_START).await? || exists("node").await? {
-        return Ok(());
-    }
-    for name in FIRST_START_FILES {
-        let path = dir.join(name);
-        let removed = match path.symlink_metadata() {
-            Ok(found) if found.is_dir() => std::fs::remove_dir_all(&path),
-            Ok(_) => std::fs::remove_file(&path),
-            Err(_) => Ok(()),
-        };
-        removed.map_err(|e| Error::io("remove", &path, &e))?;
-    }
-    Ok(())
-}
-
-async fn mark_first_start(env: &Env, dir: &Path) -> Result<()> {
-    let path = dir.join(FIRST_START);
-    let failed = |e: std::io::Error| Error::io("create", &path, &e);
-    if !env.disk.exists(&path).await.map_err(failed)? {
-        env.disk
-            .open(&path, OpenMode::CreateNew)
-            .await
-            .map_err(failed)?;
-    }
-    env.disk.sync_dir(dir).await.map_err(failed)
-}
-
-/// Ensures that a directory in which a join has failed does not become a cluster of its own, as it
-/// would when a service manager starts the node without `--join`.
-fn ensure_no_join_started(dir: &Path) -> Result<()> {
-    match dir.join(FIRST_START).metadata() {
-        Ok(marker) if marker.len() > 0 => Err(Error::usage(
-            "an earlier start in this directory tried to join a cluster, and did not finish",
-        )
-        .at(dir.display())
-        .hint("repeat it with --join and --token, or empty the directory to create a new cluster")),
-        _ => Ok(()),
-    }
-}
-
-/// Returns the key for which the token is redeemed. It is durable on return, and stays the same
-/// until the first start completes. A different token, of any cluster, yields a different key.
-async fn join_key(env: &Env, dir: &Path, token: &JoinToken) -> Result<KeyRequest> {
-    let path = dir.join(FIRST_START);
-    let failed = |e: std::io::Error| Error::io("read", &path, &e);
-    let mark = env.disk.open(&path, OpenMode::Read).await.map_err(failed)?;
-    let saved = mark.read_at(0, SECRET_BYTES).await.map_err(failed)?;
-    let secret = match <[u8; SECRET_BYTES]>::try_from(&saved[..]) {
-        Ok(secret) => secret,
-        // The marker is still empty.
-        Err(_) => {
-            let mut secret = [0; SECRET_BYTES];
-            env.rng.fill(&mut secret);
-            replace(&*env.disk, &path, Bytes::copy_from_slice(&secret)).await?;
-            secret
-        }
-    };
-    let mut hasher = blake3::Hasher::new_keyed(&secret);
-    hasher.update(&token.secret_hash());
-    KeyRequest::new(&KeyBytes(hasher))
-}
-
-/// Deterministic key material: yields the same bytes on every call.
-struct KeyBytes(blake3::Hasher);
-
-impl Rng for KeyBytes {
-    fn fill(&self, out: &mut [u8]) {
-        self.0.finalize_xof().fill(out);
-    }
-}
-
-async fn unmark_first_start(env: &Env, dir: &Path) -> Result<()> {
-    let path = dir.join(FIRST_START);
-    let failed = |e: std::io::Error| Error::io("remove", &path, &e);
-    if env.disk.exists(&path).await.map_err(failed)? {
-        env.disk.remove(&path).await.map_err(failed)?;
-    }
-    Ok(())
-}
-
 /// What a new cluster needs in addition to its first node's files.
 struct NewCluster {
     ca: CaRecord,
     admin: Identity,
+    credentials: FirstCredentials,
+}
+
+impl NewCluster {
+    /// Saves what could not be recreated if it were lost. Call it before writing `DIR/node`.
+    async fn save(&self, env: &Env, settings: &ServerSettings) -> Result<()> {
+        let dir = &settings.data;
+        let why = if settings.founder {
+            "no node of --join has a cluster"
+        } else {
+            "--join was not given"
+        };
+        tracing::warn!(
+            "creating a new cluster, because {} holds no node and {why}",
+            dir.display()
+        );
+        self.admin.save(&dir.join("admin.dfs"))?;
+        save_first_buckets(env, dir, &settings.first_start.buckets).await
+    }
 }
 
 /// Creates the identities of a new cluster: the CA with its encrypted key, the first node and the
@@ -347,6 +240,7 @@ fn new_cluster(env: &Env, settings: &ServerSettings) -> Result<(NodeFiles, NewCl
     };
     let kek = KeyEncryptionKey::create(&*env.rng);
     let created = NewCluster {
+        credentials: first_credentials(env, settings, &kek)?,
         ca: CaRecord {
             certificate: authority.certificate().to_vec().into(),
             encrypted: kek.seal(&*env.rng, &authority).into(),
@@ -364,67 +258,36 @@ fn new_cluster(env: &Env, settings: &ServerSettings) -> Result<(NodeFiles, NewCl
             rack: settings.rack.clone(),
         },
         credentials: issue(&Subject::Node(node), node_validity, addresses)?,
-        kek: Some(kek),
+        keks: vec![kek],
     };
     Ok((files, created))
 }
 
-/// Returns the token of a first start; `None` if it creates a cluster.
-fn join_token(settings: &ServerSettings) -> Result<Option<JoinToken>> {
-    match &settings.token {
-        Some(token) => JoinToken::parse(token).map(Some),
-        None if settings.join.is_empty() => Ok(None),
-        None => Err(no_token()),
-    }
-}
-
-fn no_token() -> Error {
-    Error::usage("joining a cluster requires a token")
-        .hint("create one with `dfs token create` and pass it with --token or --token-file")
-}
-
-/// Joins the configured cluster as a new node.
-async fn join(
+/// Returns the operator's join secret and access key. They are part of the root group's first
+/// state, so no crash leaves a cluster without them, and no restart brings them back.
+fn first_credentials(
     env: &Env,
     settings: &ServerSettings,
-    socket: &ListenSocket,
-    weight: u32,
-) -> Result<(NodeFiles, Vec<NodeAddress>)> {
-    let token = join_token(settings)?.ok_or_else(no_token)?;
-    let key = join_key(env, &settings.data, &token).await?;
-    let address = address_before_joining(env, settings, socket.local_addr()).await;
-    let (answering, pin) = dial_back::answer(env, socket)?;
-    let kind = JoinKind::Node {
-        pin: address.is_some().then_some(pin),
-        address: address.unwrap_or_default(),
-        zone: settings.zone.clone(),
-        rack: settings.rack.clone(),
-        weight,
-        version: env!("CARGO_PKG_VERSION").into(),
-    };
-    let enrolled = enroll(env, &settings.join, &token, key, kind, None).await;
-    answering.close(Duration::ZERO).await;
-    let (credentials, joined) = enrolled?;
-    let node = joined
-        .node
-        .ok_or_else(|| Error::failed("the join response contains no node id"))?;
-    // Save the peer addresses: the node may restart before it receives a cluster view.
-    let initial_view = view::initial(joined.cluster, joined.ca.into(), &joined.nodes);
-    let saved = view::save(env, &settings.data.join(view::FILE), &initial_view).await;
-    if let Err(error) = saved {
-        tracing::warn!(%error, "cannot save the peer addresses for the next start");
-    }
-    let files = NodeFiles {
-        meta: NodeMeta {
-            cluster: joined.cluster,
-            node,
-            zone: settings.zone.clone(),
-            rack: settings.rack.clone(),
-        },
-        credentials,
-        kek: None,
-    };
-    Ok((files, joined.nodes))
+    kek: &KeyEncryptionKey,
+) -> Result<FirstCredentials> {
+    let cipher = AccessKeyCipher::derive(kek);
+    let access_key = settings.first_start.access_key.as_ref();
+    let join_secret = join::join_secret(settings)?;
+    Ok(FirstCredentials {
+        join_secret: join_secret.map(|it| TokenRecord::join_secret(it.id(), it.key())),
+        access_key: access_key.map(|(id, secret)| AccessKey {
+            id: id.clone(),
+            sealed_secret: cipher.seal(&*env.rng, Uid(0), id, secret).into(),
+            scope: KeyScope {
+                prefix: DfsPath::root(),
+                read_only: false,
+                admin: true,
+                expires: None,
+            },
+            created: env.clock.wall(),
+            parent: None,
+        }),
+    })
 }
 
 fn core_options(settings: &ServerSettings) -> CoreOptions {
@@ -444,11 +307,8 @@ fn core_options(settings: &ServerSettings) -> CoreOptions {
 mod tests {
     use super::*;
     use crate::boot::chunk_disks::open_index;
+    use bytes::Bytes;
     use dfs_env::kv::{KvEngine, KvOp};
-    use dfs_env::real;
-    use dfs_identity::request_key_hash;
-    use std::os::unix::fs::PermissionsExt;
-    use tokio::runtime::Handle;
 
     #[test]
     fn a_corrupt_pack_index_is_recreated() {
@@ -460,36 +320,5 @@ mod tests {
         assert!(found(open_index(&path, true).unwrap()).is_some());
         std::fs::write(path.join("data.mdb"), vec![7; 64 << 10]).unwrap();
         assert!(found(open_index(&path, true).unwrap()).is_none());
-    }
-
-    /// Runs a first start up to presenting the token, and returns the hash of its key.
-    async fn begin(env: &Env, dir: &Path, token: &JoinToken) -> [u8; 32] {
-        remove_incomplete_first_start(env, dir).await.unwrap();
-        assert!(NodeFiles::load(dir).unwrap().is_none());
-        mark_first_start(env, dir).await.unwrap();
-        let key = join_key(env, dir, token).await.unwrap();
-        request_key_hash(key.request_der()).unwrap()
-    }
-
-    #[tokio::test]
-    async fn an_interrupted_join_retries_with_the_same_key() {
-        let env = real::env(Handle::current());
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path();
-        let [one, other] = [1, 2].map(|id| JoinToken::create(&*env.rng, id, b"a CA"));
-        // Interrupted before the secret was written.
-        mark_first_start(&env, dir).await.unwrap();
-        std::fs::write(dir.join("first-start.new"), "half").unwrap();
-        let first = begin(&env, dir, &one).await;
-        let mode = std::fs::metadata(dir.join(FIRST_START)).unwrap();
-        assert_eq!(mode.permissions().mode() & 0o777, 0o600);
-        // Interrupted after the token was redeemed.
-        std::fs::create_dir(dir.join("log")).unwrap();
-        assert_ne!(begin(&env, dir, &other).await, first);
-        assert_eq!(begin(&env, dir, &one).await, first);
-        // The next first start is that of a different node.
-        unmark_first_start(&env, dir).await.unwrap();
-        assert_eq!(std::fs::read_dir(dir).unwrap().count(), 0);
-        assert_ne!(begin(&env, dir, &one).await, first);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::auth::access_keys::invalid_key;
 use crate::auth::audit::event::{Action, Actor, Event};
+use crate::boot::first_start::{forget_first_buckets, load_first_buckets};
 use crate::node::Node;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Error, Result};
@@ -60,6 +61,11 @@ impl NodeHandle {
         self.node.auth.identity().credentials()
     }
 
+    /// Returns a receiver that is notified of each later change of the credentials.
+    pub fn credential_changes(&self) -> tokio::sync::watch::Receiver<()> {
+        self.node.auth.identity().changes()
+    }
+
     /// Returns the secret of an access key, and the caller that the key stands for.
     ///
     /// # Errors
@@ -79,6 +85,22 @@ impl NodeHandle {
         let action = self.node.auth.name_claimed_key(action);
         let event = Event::new(actor, action, Some(&invalid_key()));
         self.node.auth.audit().record(&event);
+    }
+
+    /// Returns the buckets that the cluster's first start has asked for, and that may not exist yet.
+    ///
+    /// # Errors
+    /// Their file cannot be read.
+    pub fn first_buckets(&self) -> Result<Vec<String>> {
+        load_first_buckets(&self.node.local.data)
+    }
+
+    /// Durably empties [`NodeHandle::first_buckets`].
+    ///
+    /// # Errors
+    /// Their file cannot be removed.
+    pub async fn forget_first_buckets(&self) -> Result<()> {
+        forget_first_buckets(&self.node.env, &self.node.local.data).await
     }
 
     /// Returns the value of a setting of the cluster.

@@ -3,6 +3,7 @@
 //! - `serve`: the entry point; starts, registers and stops the node.
 //! - `handle`: what the gateways may ask of the running node.
 //! - `data_dir`: opens or initializes the data directory.
+//! - `first_start`, `join`, `discovery`: how an empty directory creates or joins a cluster.
 //! - `preflight`, `chunk_disks`: check the file system of a new node, and the chunk directories.
 //! - `settings_check`: compares the settings of a restart with the cluster.
 //! - `lost_db`, `wal_tail`: recovery from a lost metadata database and from a corrupt log.
@@ -18,7 +19,10 @@ pub(crate) mod clone_check;
 mod components;
 pub(crate) mod config;
 pub(crate) mod data_dir;
+mod discovery;
+mod first_start;
 pub(crate) mod handle;
+mod join;
 mod lost_db;
 mod preflight;
 pub(crate) mod serve;

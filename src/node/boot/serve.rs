@@ -239,6 +239,7 @@ async fn start(
     if settings.capacity.is_some() || (disks.has_chunk_dirs() && disks.failed_count() == 0) {
         node.warn_on_weight_mismatch();
     }
+    node.warn_on_shared_address();
     node.warn_on_policy_mismatch(&settings.policy).await;
     if let Err(error) = node.auth.refresh_admin_file(true) {
         // For example, the disk is full. The node must still serve, so that data can be deleted.

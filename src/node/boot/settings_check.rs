@@ -4,7 +4,7 @@
 use crate::node::Node;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::types::{CaPin, DfsPath, GroupId, Policy, Settings};
+use dfs_core::types::{CaGeneration, CaPin, DfsPath, GroupId, Policy, Settings};
 use dfs_env::Env;
 use dfs_identity::{JoinToken, NodeFiles};
 use dfs_net::{ALPN_NODE, ClientTls, Endpoint, resolve};
@@ -25,7 +25,9 @@ pub(super) async fn ensure_joined_cluster_is_own(
     files: &NodeFiles,
     settings: &ServerSettings,
 ) -> Result<()> {
-    let named_by = match &settings.token {
+    // The token may be from before a rotation of the CA, and then proves nothing.
+    let has_first_ca = files.credentials.certificate_info()?.issuer == CaGeneration::FIRST;
+    let named_by = match settings.token.as_ref().filter(|_| has_first_ca) {
         Some(token) if JoinToken::parse(token)?.pin() != CaPin::of(&files.credentials.ca) => {
             "the token"
         }
@@ -108,6 +110,23 @@ async fn probe(env: &Env, tls: &ClientTls, address: &str) -> Result<()> {
 }
 
 impl Node {
+    /// Warns about an older member with this node's address. It is not removed automatically,
+    /// because its volume may only be unmounted.
+    pub(super) fn warn_on_shared_address(&self) {
+        for other in &self.cluster.view().cluster.nodes {
+            let id = other.node;
+            if id < self.local.id
+                && other.state.is_in_cluster()
+                && other.address == self.local.address
+            {
+                tracing::warn!(
+                    "node {id} had this node's address; if its data is lost, remove it with `dfs \
+                     node remove {id} --force`"
+                );
+            }
+        }
+    }
+
     /// Warns if the node's capacity differs from the registered weight. The cluster keeps the
     /// registered weight, because a restart would otherwise undo `dfs node weight`.
     pub(super) fn warn_on_weight_mismatch(&self) {

@@ -15,6 +15,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
 use dfs_identity::JoinToken;
+use dfs_proto::ca::CaRequest;
 use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{
     AdminRequest, AdminResponse, ClientResponse, MemberResponses, PlanInfo, RingInfo, ShareInfo,
@@ -38,8 +39,17 @@ impl Node {
         request: AdminRequest,
     ) -> Result<AdminResponse> {
         caller.ensure_admin("manage the cluster")?;
+        if !matches!(request, AdminRequest::Ca(CaRequest::Show)) {
+            self.auth.ensure_not_compromised(caller)?;
+        }
         match request {
-            AdminRequest::CreateToken { role, ttl_ms } => self.create_token(role, ttl_ms).await,
+            AdminRequest::Ca(request) => {
+                let status = Box::pin(self.auth.manage_ca(caller, request)).await?;
+                Ok(AdminResponse::Ca(Box::new(status)))
+            }
+            AdminRequest::CreateToken { role, ttl_ms } => {
+                self.create_token(caller, role, ttl_ms).await
+            }
             AdminRequest::Nodes => self.status.member_infos().await.map(AdminResponse::Nodes),
             AdminRequest::Drain(node) => {
                 self.placement.decommission(Decommission::Drain, node).await
@@ -168,6 +178,7 @@ impl Node {
                 self.change_accounts(command).await?;
                 Ok(AdminResponse::Done(format!("removed group {gid}")))
             }
+            AdminRequest::AddJoinSecret(key) => self.auth.add_join_secret(key).await,
             AdminRequest::Tokens => self.list_tokens().await.map(AdminResponse::Tokens),
             AdminRequest::RemoveToken(id) => {
                 let command = RootCommand::RemoveToken(id);
@@ -185,9 +196,17 @@ impl Node {
         }
     }
 
-    async fn create_token(&self, role: TokenRole, ttl_ms: u64) -> Result<AdminResponse> {
+    async fn create_token(
+        &self,
+        caller: &Caller,
+        role: TokenRole,
+        ttl_ms: u64,
+    ) -> Result<AdminResponse> {
+        if let TokenRole::User { name, .. } = &role {
+            self.auth.ensure_may_enroll(caller, name).await?;
+        }
         let role = role_of(role)?;
-        let ca = self.cluster.view().cluster.ca.clone();
+        let ca = self.auth.ca_for_tokens();
         let token = JoinToken::create(&*self.env.rng, self.env.rng.u64(), &ca);
         let command = RootCommand::AddToken {
             id: token.id(),

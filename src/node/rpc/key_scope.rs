@@ -4,10 +4,13 @@
 //! A request that names a ticket, a proof or an upload instead of a path passes. The holder of a
 //! key never sees those: a gateway obtains them by an earlier request, whose path was checked.
 
+use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::DfsPath;
+use dfs_proto::ca::CaRequest;
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{AccountRequest, AdminRequest, ClientRequest, KeyScope, LockQuery, Op};
+use dfs_proto::{ControlRequest, TokenRole};
 
 /// Checks that a key may send a request. A kind of request that is not listed needs a key without
 /// a prefix that may write.
@@ -48,7 +51,9 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         ClientRequest::Locks { paths, .. } => {
             (paths.iter()).try_for_each(|(path, _)| ensure_in_prefix(scope, path))
         }
-        ClientRequest::Lock(LockQuery::Below { top, .. }) => ensure_in_prefix(scope, top),
+        ClientRequest::Lock(LockQuery::Below { top, .. } | LockQuery::List { top, .. }) => {
+            ensure_in_prefix(scope, top)
+        }
         ClientRequest::Lock(LockQuery::Blocker(op)) => ensure_in_prefix(scope, op.path()),
         ClientRequest::Lock(LockQuery::Wait { op, .. } | LockQuery::Leave(op)) => {
             ensure_writable(scope).and_then(|()| ensure_in_prefix(scope, op.path()))
@@ -89,8 +94,28 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         // It names the paths of all shards.
         ClientRequest::Retired | ClientRequest::ClusterStatus => ensure_no_prefix(scope),
         ClientRequest::Admin(AdminRequest::Events(_) | AdminRequest::ShardPage(_)) => ensure_no_prefix(scope),
+        // `Auth::ensure_may_enroll` decides.
+        ClientRequest::Admin(AdminRequest::CreateToken {
+            role: TokenRole::User { admin: false, group: None, .. },
+            ..
+        }) => Ok(()),
+        // A key must not widen its own rights.
+        ClientRequest::Admin(AdminRequest::Control(ControlRequest::SetSetting { name, .. }))
+            if name == Setting::HttpEnrollment.name() =>
+        {
+            let error = denied(format!("an access key cannot change `{name}`"));
+            Err(error.hint("run `dfs config set` with an administrator's identity"))
+        }
+        ClientRequest::Admin(AdminRequest::Control(
+            ControlRequest::Top(_) | ControlRequest::LoadHistory,
+        )) => ensure_no_prefix(scope),
+        ClientRequest::Admin(AdminRequest::Ca(request)) if *request != CaRequest::Show => {
+            Err(denied("an access key cannot rotate the CA"))
+        }
         // A certificate would outlive the key.
-        ClientRequest::Renew { .. } | ClientRequest::Admin(AdminRequest::CreateToken { .. }) => {
+        ClientRequest::Renew { .. }
+        | ClientRequest::Account(AccountRequest::Reissue(_))
+        | ClientRequest::Admin(AdminRequest::CreateToken { .. } | AdminRequest::AddJoinSecret(_)) => {
             Err(denied("an access key cannot obtain a certificate or a token"))
         }
         _ => ensure_writable(scope).and_then(|()| ensure_no_prefix(scope)),

@@ -8,7 +8,7 @@ use dfs_core::codec;
 use dfs_core::error::compat;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
-    ChunkHash, ChunkId, Compression, FragmentId, GroupId, NodeId, ReadLevel, Subject,
+    CaGeneration, ChunkHash, ChunkId, Compression, FragmentId, GroupId, NodeId, ReadLevel, Subject,
 };
 use dfs_net::Stream;
 use dfs_proto::call::{ListAssignedShared, PinVersion};
@@ -255,10 +255,17 @@ impl Node {
                 let pinned = self.meta.pin_in_shard(pin);
                 pinned.await.map(PeerResponse::PinnedVersion)
             }
+            PeerRequest::Ca(request) => Box::pin(self.auth.serve_ca_peer(request))
+                .await
+                .map(PeerResponse::Ca),
             PeerRequest::CaKek => Ok(PeerResponse::CaKek(self.auth.ca_kek_for_peer(from)?)),
             PeerRequest::Join(request) => Ok(PeerResponse::Join(
                 self.auth.handle_join_as_leader(request).await,
             )),
+            PeerRequest::JoinWithSecret(request, binding) => {
+                let response = self.auth.answer_secret_request(*request, binding).await?;
+                Ok(PeerResponse::JoinWithSecret(Box::new(response)))
+            }
             PeerRequest::Renew { request } => Ok(PeerResponse::Renewed(
                 self.auth.sign_node_renewal(from, &request)?,
             )),
@@ -354,7 +361,7 @@ impl Node {
                 list_tokens_as_leader(&root).await.map(PeerResponse::Tokens)
             }
             PeerRequest::AccessKeyCipher => {
-                let cipher = self.auth.derive_access_key_cipher()?;
+                let cipher = self.auth.derive_access_key_cipher(CaGeneration::FIRST)?;
                 Ok(PeerResponse::AccessKeyCipher(*cipher.key()))
             }
             PeerRequest::CheckRecords(group) => {
@@ -477,6 +484,6 @@ impl Node {
             .cluster
             .handle_node_heartbeat(&root, from, heartbeat)
             .await?;
-        Ok(PeerResponse::NodeHeartbeat(response))
+        Ok(PeerResponse::NodeHeartbeat(self.status.with_load(response)))
     }
 }

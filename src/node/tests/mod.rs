@@ -207,6 +207,7 @@ impl Stores {
             node: NodeId(1),
             policy: policy(),
             ca: test_credentials().2.clone(),
+            credentials: dfs_root::FirstCredentials::default(),
             zone: String::new(),
             rack: String::new(),
             weight: 1,
@@ -274,8 +275,8 @@ impl TestProcess {
             weight: 1,
             data: DIR.into(),
             identity: Identity::in_memory(
-                credentials.clone(),
-                Arc::new(Mutex::new(Some(kek.clone()))),
+                Arc::new(Mutex::new(credentials.clone())),
+                Arc::new(Mutex::new(vec![kek.clone()])),
             ),
             nodes: Vec::new(),
             join_addresses: Vec::new(),

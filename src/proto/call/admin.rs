@@ -8,16 +8,21 @@ use crate::accounts::{
 use crate::admin::control::{self, ControlRequest, ControlResponse, NodeChange, SettingsInfo};
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
+use crate::admin::load::{self, Busiest, TopQuery};
 use crate::admin::redundancy::{ChunkLocation, LocatedChunk};
 use crate::admin::{
     AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, RepairInfo,
     RingInfo, ScrubInfo, TokenInfo, TokenRole, UserInfo,
 };
+use crate::ca::{CaRequest, CaStatus, Reissued};
 use crate::call::table::{ClientCall, calls};
 use crate::client::{ClientRequest, ClientResponse};
 use crate::read::info::GroupInfo;
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
-use dfs_core::types::{DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, SecretKey, Uid};
+use bytes::Bytes;
+use dfs_core::types::{
+    CaGeneration, DfsPath, Gid, GroupId, Name, NodeId, QuotaChange, SecretKey, Uid,
+};
 
 calls! {
     impl ClientCall;
@@ -60,7 +65,9 @@ calls! {
     CreateToken { role: TokenRole, ttl_ms: u64 } -> (String, Vec<String>) {
         Token { token, addresses } => (token, addresses),
     }
+    Ca(request: CaRequest) -> CaStatus { Ca(status) => *status }
     Tokens -> Vec<TokenInfo> { Tokens(tokens) => tokens }
+    AddJoinSecret(key: crate::cluster::join_secret::ProofKey) -> String { Done(text) => text }
     RemoveToken(id: u64) -> String { Done(text) => text }
 
     Users -> Vec<UserInfo> { Users(users) => users }
@@ -87,6 +94,8 @@ calls! {
     SetSetting { name: String, value: Option<String>, dry_run: bool } -> SettingsInfo {
         Settings(before) => before,
     }
+    Top(query: TopQuery) -> Busiest { Top(busiest) => *busiest }
+    LoadHistory -> load::LoadHistory { LoadHistory(history) => history }
 }
 
 calls! {
@@ -99,6 +108,8 @@ calls! {
     Keys { user: Option<String> } -> Vec<KeyInfo> { Keys(keys) => keys }
     CreateKey(key: NewKey) -> (KeyInfo, SecretKey) { KeyCreated(key, secret) => (*key, secret) }
     ImportKey(key: Box<ImportedKey>) -> KeyInfo { KeyImported(key) => *key }
+    CurrentCa -> CaGeneration { CurrentCa(generation) => generation }
+    Reissue(request: Bytes) -> Reissued { Reissued(reissued) => reissued }
     RemoveKey(id: String) -> () { KeyRemoved => () }
     CheckKey { id: String, secret: SecretKey } -> CallerInfo { Caller(caller) => *caller }
 }

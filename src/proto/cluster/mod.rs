@@ -2,4 +2,5 @@
 
 pub(crate) mod heartbeat;
 pub(crate) mod join;
+pub mod join_secret;
 pub(crate) mod view;

@@ -77,3 +77,14 @@ pub enum ChunkCheck {
     /// Like [`ChunkCheck::Present`], for a caller that only counts copies: the chunk is not pinned.
     CountOnly,
 }
+
+/// One frame of the response to `PeerRequest::RelayFragment`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RelayReport {
+    /// The relay has received all bytes. This report comes first.
+    Received,
+    /// The relay's copy is verified and durable.
+    Stored,
+    /// The next node's copy is verified and durable. If that write fails, this report is left out.
+    NextStored,
+}

@@ -378,6 +378,7 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
     let to = vec![node];
     let requests = [
         A::CreateToken { role, ttl_ms },
+        A::AddJoinSecret(dfs_proto::join_secret::ProofKey([1; 32])),
         A::Nodes,
         A::Drain(node),
         A::Undrain(node),

@@ -48,7 +48,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let endpoint = Endpoint::bind(&cx.env, (Ipv6Addr::UNSPECIFIED, 0).into(), None).await?;
-    let (mut findings, visits) = match identity(cx) {
+    let (mut findings, visits) = match identity(cx).await {
         Ok((found, options)) => {
             let day_ms = Box::pin(survey::lifecycle_day_ms(cx, options.clone()));
             let (day_ms, visits) = tokio::join!(day_ms, survey::visit_all(cx, &endpoint, options));
@@ -105,8 +105,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 /// Loads and evaluates the identity.
-fn identity(cx: &Context) -> Result<(Finding, ConnectOptions)> {
-    let (identity, _) = cx.identity()?;
+async fn identity(cx: &Context) -> Result<(Finding, ConnectOptions)> {
+    let (identity, _) = cx.identity_or_local_admin().await?;
     let info = identity.credentials.certificate_info()?;
     let period = (info.not_before, info.not_after);
     let found = machine::identity(&identity.user()?, period, cx.env.clock.wall());

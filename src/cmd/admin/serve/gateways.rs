@@ -1,5 +1,6 @@
 //! Runs the S3 gateway and the HTTP API inside `dfs serve`.
 
+use super::first_start::create_buckets;
 use dfs_client::{CallerInfo, Client, ClientTls, ConnectOptions, MemoryPool};
 use dfs_core::config::cluster::Setting;
 use dfs_core::config::{Congestion, GatewayConfig, Memory, ServerConfig};
@@ -15,14 +16,12 @@ use dfs_node::NodeHandle;
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use tokio::sync::watch;
 
 /// The connections of one gateway, if the limit on open files allows. Each may buffer 64 KiB.
 const CONNECTIONS_MAX: u64 = 4_096;
 /// With fewer, one S3 client could fill them all.
 const CONNECTIONS_MIN: u64 = 64;
-/// Interval between checks whether the node has renewed its certificate.
-const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The gateways of a node, bound but not yet serving.
 pub(super) struct Gateways {
@@ -72,6 +71,29 @@ impl Gateways {
         })
     }
 
+    /// Creates a new cluster's buckets. Returns the client of the gateways; `None` if there are none.
+    async fn prepare(
+        &self,
+        env: &Env,
+        node: &NodeHandle,
+        memory: &MemoryPool,
+        directory: &DfsPath,
+    ) -> Result<Option<Client>> {
+        let has_gateway = self.http.is_some() || self.s3.is_some();
+        if !has_gateway && node.first_buckets()?.is_empty() {
+            return Ok(None);
+        }
+        let tls = ClientTls::new(&node.credentials())?;
+        let local = node.local_endpoint()?;
+        let mut options = ConnectOptions::new(vec![local.address().to_string()], tls);
+        options.local_node = Some(local);
+        options.memory = memory.clone();
+        options.congestion = self.congestion;
+        let client = Client::connect(env.clone(), options).await?;
+        create_buckets(node, &client, directory).await?;
+        Ok(has_gateway.then_some(client))
+    }
+
     /// Calls `ready` once requests can be served. Serves them until `stop` completes, and then waits
     /// for those in flight.
     pub(super) async fn serve(
@@ -81,27 +103,22 @@ impl Gateways {
         ready: impl FnOnce(),
         stop: impl Future<Output = ()>,
     ) -> Result<()> {
-        if self.http.is_none() && self.s3.is_none() {
+        tokio::pin!(stop);
+        let changes = node.credential_changes();
+        let transfer_bytes = self.memory.gateway_transfer_bytes();
+        let memory = MemoryPool::new(transfer_bytes, transfer_bytes);
+        let directory = match self.config.s3_directory.clone() {
+            Some(directory) => directory,
+            None => DfsPath::parse(DIRECTORY_DEFAULT)?,
+        };
+        let client = tokio::select! {
+            prepared = self.prepare(env, &node, &memory, &directory) => prepared?,
+            () = &mut stop => return Ok(()),
+        };
+        let Some(client) = client else {
             ready();
             stop.await;
             return Ok(());
-        }
-        tokio::pin!(stop);
-        let tls = ClientTls::new(&node.credentials())?;
-        let transfer_bytes = self.memory.gateway_transfer_bytes();
-        let memory = MemoryPool::new(transfer_bytes, transfer_bytes);
-        let local = node.local_endpoint()?;
-        let mut options = ConnectOptions::new(vec![local.address().to_string()], tls);
-        options.local_node = Some(local);
-        options.memory = memory.clone();
-        options.congestion = self.congestion;
-        let client = tokio::select! {
-            connected = Client::connect(env.clone(), options) => connected?,
-            () = &mut stop => return Ok(()),
-        };
-        let directory = match self.config.s3_directory {
-            Some(directory) => directory,
-            None => DfsPath::parse(DIRECTORY_DEFAULT)?,
         };
         let gateway = Gateway::new(
             env.clone(),
@@ -137,7 +154,7 @@ impl Gateways {
         ready();
         let until_stop = async {
             let reloading = OptionFuture::from(self.tls.map(|tls| tls.watch(env.clone())));
-            let renewing = follow_renewals(env, &node, &client);
+            let renewing = follow_renewals(&node, &client, changes);
             tokio::select! {
                 () = stop => {}
                 _ = futures::future::join3(reloading, renewing, run_on_schedule(&gateway)) => {}
@@ -149,19 +166,22 @@ impl Gateways {
     }
 }
 
+/// Implements `--health-check`.
+pub(super) async fn check_health(config: &GatewayConfig) -> Result<()> {
+    let Some(address) = config.http else {
+        let error = Error::usage("the health check needs the address of the node's HTTP API");
+        return Err(error.hint("give --http, or set DFS_HTTP"));
+    };
+    dfs_gateway_server::check_health(address, config.tls_cert.is_some()).await
+}
+
 /// Gives the client each new certificate of the node. Never returns.
-async fn follow_renewals(env: &Env, node: &NodeHandle, client: &Client) {
-    let mut known = None;
-    loop {
-        let credentials = node.credentials();
-        if known.as_ref() != Some(&credentials.chain) {
-            match ClientTls::new(&credentials) {
-                Ok(tls) => client.set_tls(tls),
-                Err(error) => tracing::warn!(%error, "the gateways cannot use the new certificate"),
-            }
-            known = Some(credentials.chain.clone());
+async fn follow_renewals(node: &NodeHandle, client: &Client, mut changes: watch::Receiver<()>) {
+    while changes.changed().await.is_ok() {
+        match ClientTls::new(&node.credentials()) {
+            Ok(tls) => client.set_tls(tls),
+            Err(error) => tracing::warn!(%error, "the gateways cannot use the new certificate"),
         }
-        env.wait_for_tick(RENEWAL_CHECK_INTERVAL).await;
     }
 }
 

@@ -1,6 +1,7 @@
 //! `dfs serve`: runs a node with the given settings, prints the ready line, and stops the node on a
 //! signal.
 
+mod first_start;
 mod gateways;
 mod systemd;
 
@@ -27,6 +28,9 @@ dfs serve --data /var/lib/dfs
 # Add a node on another machine, with a token from `dfs token create`
 dfs serve --data /var/lib/dfs --join 10.0.0.1:7440 --token \"$TOKEN\"
 
+# Start one of three nodes that share DFS_JOIN_SECRET; the other two omit --founder
+dfs serve --data /var/lib/dfs --join dfs1,dfs2,dfs3 --founder
+
 # Keep metadata on an SSD and chunks on two other disks
 dfs serve --data /var/lib/dfs --chunks /mnt/disk1/dfs --chunks /mnt/disk2/dfs
 
@@ -43,6 +47,11 @@ dfs serve --data /tmp/dfs-test --listen 127.0.0.1:0";
 /// standard output: `ready node=ID listen=ADDR:PORT cluster=ID`, followed by `http=ADDR:PORT` and
 /// `s3=ADDR:PORT` if it serves those. SIGTERM or Ctrl-C shuts it down gracefully. More settings are
 /// in the settings file; for chunk size and retention see `dfs policy`.
+///
+/// A first start can run unattended. DFS_JOIN_SECRET, at least 32 random characters that all nodes
+/// share, replaces --token, and makes the node wait for its cluster. A new cluster gets an
+/// administrator's key from DFS_BOOTSTRAP_ACCESS_KEY and DFS_BOOTSTRAP_SECRET_KEY, and buckets from
+/// DFS_BOOTSTRAP_BUCKETS. Append _FILE to the name of a key or secret to read it from a file.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -106,8 +115,16 @@ pub struct Args {
     /// give some of the new ones
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
     join: Vec<String>,
+    /// Create the cluster once every node of --join has proved the join secret and has no cluster.
+    /// If one has a cluster, join it. Give this flag to one node only
+    #[arg(long)]
+    founder: bool,
     #[command(flatten)]
     token: TokenFlags,
+    /// Start no node, but ask the running one with the same --http and --tls-cert whether it is
+    /// ready. Exits with 0 if so, and otherwise with 6
+    #[arg(long)]
+    health_check: bool,
 }
 
 impl Args {
@@ -124,13 +141,18 @@ impl Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    if args.token.is_given() && args.join.is_empty() {
+    if args.health_check {
+        let config = apply_flags(args, cx.config.server.clone());
+        return Ok(gateways::check_health(&config.gateway).await?);
+    }
+    let is_alone = args.join.is_empty() && cx.config.server.join.is_empty();
+    if args.token.is_given() && is_alone {
         return Err(Error::usage("--token was given without a node to join")
             .hint("add --join HOST:PORT")
             .into());
     }
     // DFS_TOKEN may be meant for another command.
-    let token = if args.join.is_empty() {
+    let token = if is_alone {
         None
     } else {
         args.token.read(cx).await?
@@ -143,6 +165,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let gateways = Gateways::bind(&config)?;
     let mut settings = config.settings(&env_var)?;
     settings.default_name = node_name(&rustix::system::uname().nodename().to_string_lossy()).ok();
+    settings.first_start = first_start::read(cx, &settings).await?;
     if has_default_dir {
         let dir = settings.data.display();
         tracing::warn!("using the default data directory {dir}; choose another with --data");
@@ -209,7 +232,12 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
             tls_key: args.tls_key.or(settings.gateway.tls_key),
             ..settings.gateway
         },
-        join: args.join,
+        join: if args.join.is_empty() {
+            settings.join
+        } else {
+            args.join
+        },
+        founder: args.founder || settings.founder,
         accept_lost_tail: args.accept_lost_tail,
         ..settings
     }

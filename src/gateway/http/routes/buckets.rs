@@ -3,19 +3,17 @@
 use crate::problem::Reply;
 use crate::request::body::{Content, JsonBody, NoBody};
 use crate::request::caller::Caller;
-use crate::request::conditions::NoConditions;
-use crate::request::headers;
+use crate::request::conditions::NoChangeHeaders;
 use crate::request::url::{NoQuery, Params, TreePath};
 use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use dfs_client::types::{DfsPath, Xattrs};
 use dfs_client::{Error, Result};
-use dfs_gateway_server::bucket::Document;
+use dfs_gateway_server::bucket::{Document, check_name};
 use dfs_gateway_server::{Gateway, Peer};
 use dfs_json::{BucketDocumentJson, BucketsJson};
-use http::{HeaderMap, StatusCode};
-use std::net::IpAddr;
+use http::StatusCode;
 
 const DOCUMENTS: [Document; 5] = [
     Document::Policy,
@@ -24,7 +22,6 @@ const DOCUMENTS: [Document; 5] = [
     Document::Lifecycle,
     Document::Tags,
 ];
-const UNSUPPORTED_HEADERS: [&str; 2] = ["Idempotency-Key", "Lock-Token"];
 
 /// Find the buckets
 ///
@@ -54,15 +51,10 @@ pub(super) async fn create_bucket(
     caller: Caller,
     State(gateway): State<Gateway>,
     TreePath(names): TreePath,
-    request_headers: HeaderMap,
-    _: (Params<NoQuery>, NoConditions, NoBody),
+    _: (Params<NoQuery>, NoChangeHeaders, NoBody),
 ) -> Reply {
-    headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
     let name = &names.as_str()[1..];
-    if !is_bucket_name(name) {
-        let why = "a bucket name has 3 to 63 lowercase letters, digits, hyphens and dots, like a host name";
-        return Err(Error::usage(why).hint("choose another").into());
-    }
+    check_name(name)?;
     let buckets = gateway.buckets();
     buckets
         .create(&caller.key, &buckets.path(name)?, Xattrs::default(), None)
@@ -117,11 +109,9 @@ pub(super) async fn put_bucket_document(
     State(gateway): State<Gateway>,
     Extension(peer): Extension<Peer>,
     TreePath(names): TreePath,
-    request_headers: HeaderMap,
-    _: (Params<NoQuery>, NoConditions),
+    _: (Params<NoQuery>, NoChangeHeaders),
     content: Content,
 ) -> Reply {
-    headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
     let (bucket, document) = locate(&gateway, &names)?;
     let body = JsonBody::<BucketDocumentJson>::read(content, &caller.key).await?;
     let text = body.value.text.as_deref();
@@ -144,16 +134,4 @@ fn locate(gateway: &Gateway, names: &DfsPath) -> Result<(DfsPath, Document)> {
         return Err(Error::usage("a bucket has no such document").hint(hint));
     };
     Ok((gateway.buckets().path(bucket)?, document))
-}
-
-/// Returns whether S3 can address a bucket with this name.
-fn is_bucket_name(name: &str) -> bool {
-    let is_label = |label: &str| {
-        let is_valid = |c| matches!(c, 'a'..='z' | '0'..='9' | '-');
-        !label.is_empty() && label.chars().all(is_valid) && label.trim_matches('-') == label
-    };
-    (3..=63).contains(&name.len())
-        && name.split('.').all(is_label)
-        && !name.starts_with("xn--")
-        && name.parse::<IpAddr>().is_err()
 }

@@ -10,6 +10,7 @@ mod config;
 pub mod cors;
 mod document;
 pub mod lifecycle;
+mod name;
 mod store;
 pub mod tags;
 
@@ -17,4 +18,5 @@ pub use config::{BucketConfig, PublicAccessBlock};
 pub use cors::Cors;
 pub use document::Document;
 pub(crate) use document::LIFECYCLE_RUN_XATTR;
+pub use name::check_name;
 pub use store::{Buckets, DIRECTORY_DEFAULT};

@@ -9,6 +9,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::{DfsPath, Policy, QuotaChange, VersionId};
 use dfs_identity::{JoinToken, access_key_id};
+use dfs_proto::ca::CaRequest;
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
     AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FindItem, LeaseOp,
@@ -231,6 +232,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
             named("lock").at(op.path())
         }
         R::Lock(LockQuery::Below { top, .. }) => named("lock").at(top),
+        R::Lock(LockQuery::List { top, .. }) => named("lock ls").at(top),
         R::Lock(LockQuery::Locate { .. }) | R::Locks { .. } => named("lock"),
         R::Accounts => named("user ls"),
         R::OpStatus { .. } => named("op status"),
@@ -337,6 +339,8 @@ fn snapshot(step: &SnapshotStep) -> Action {
 fn account(request: &AccountRequest) -> Action {
     match request {
         AccountRequest::WhoAmI => Action::new("whoami"),
+        AccountRequest::CurrentCa => Action::new("certificate renew"),
+        AccountRequest::Reissue(_) => Action::act("certificate reissue", json!({})),
         AccountRequest::Groups => Action::new("group ls"),
         AccountRequest::Keys { user } => Action::new("key ls").with(json!({"user": user})),
         AccountRequest::CreateKey(new) => new_key("key create", &access_key_id(&new.nonce), new),
@@ -363,6 +367,8 @@ fn control(request: &dfs_proto::ControlRequest) -> Action {
         R::Names => Action::new("node ls"),
         R::Impact(_) => Action::new("node ok-to-stop"),
         R::DrainProgress(_) => Action::new("node drain"),
+        R::Top(_) => Action::new("top"),
+        R::LoadHistory => Action::new("status"),
         R::Settings => Action::new("config show"),
         R::SetSetting { dry_run: true, .. } => Action::new("config set"),
         R::SetSetting { name, value, .. } => match value {
@@ -405,6 +411,10 @@ fn administration(request: &AdminRequest) -> Action {
         R::SetUserQuota { user, change } => quota_change(json!({"user": user}), change),
         R::AddGroup { name, gid } => act("group add", json!({"group": name, "gid": gid})),
         R::RemoveGroup(gid) => act("group rm", json!({"gid": gid})),
+        R::AddJoinSecret(key) => {
+            let id = token_id(dfs_identity::JoinSecret::from_key(key.0).id());
+            act("token create", json!({"reusable": true, "token_id": id}))
+        }
         R::RemoveToken(id) => act("token rm", json!({"token_id": token_id(*id)})),
         R::Drain(node) => act("node drain", json!({"node": node})),
         R::Undrain(node) => act("node undrain", json!({"node": node})),
@@ -425,6 +435,12 @@ fn administration(request: &AdminRequest) -> Action {
         R::Scrub { now: false } => named("scrub"),
         R::Events(_) => named("events"),
         R::Nodes => named("node ls"),
+        R::Ca(CaRequest::Show) => named("ca show"),
+        R::Ca(CaRequest::Rotate) => act("ca rotate", json!({"compromised": false})),
+        R::Ca(CaRequest::RotateCompromised { .. }) => {
+            act("ca rotate", json!({"compromised": true}))
+        }
+        R::Ca(CaRequest::Finish) => act("ca rotate", json!({"finish": true})),
         R::Control(request) => control(request),
         R::CheckRemove { .. } => named("node remove"),
         R::Users | R::RateLimits => named("user ls"),

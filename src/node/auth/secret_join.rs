@@ -1,0 +1,109 @@
+//! The cluster's side of joining with a join secret. Any node accepts a request. Only the root
+//! leader checks and makes proofs, so a revocation takes effect everywhere at once.
+
+use crate::auth::component::Auth;
+use crate::peers::reply_frame;
+use dfs_core::codec;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::REQUEST_TIMEOUT;
+use dfs_core::types::{FeatureLevel, GroupId};
+use dfs_identity::{JoinSecret, Prover};
+use dfs_net::Stream;
+use dfs_proto::join_secret::{Answer, ProofKey, Request, Response};
+use dfs_proto::{AdminResponse, JoinResponse, call};
+use dfs_root::{Role, RootCommand};
+use std::net::SocketAddr;
+
+impl Auth {
+    /// Registers a join secret.
+    ///
+    /// # Errors
+    /// `conflict` while a node is too old; the root group's rejection.
+    pub(crate) async fn add_join_secret(&self, key: ProofKey) -> Result<AdminResponse> {
+        self.cluster.catch_up_with_root().await?;
+        self.cluster
+            .ensure_feature_level(FeatureLevel::V0_31, "register a join secret")?;
+        let id = JoinSecret::from_key(key.0).id();
+        let command = RootCommand::AddToken {
+            id,
+            secret: key.0,
+            role: Role::JoinSecret,
+            ttl_ms: 0,
+        };
+        self.cluster.root_command(command).await?;
+        Ok(AdminResponse::Done(format!(
+            "registered join secret {id:016x}"
+        )))
+    }
+
+    /// Responds to an unauthenticated peer.
+    pub(super) async fn serve_secret_request(
+        &self,
+        request: Request,
+        remote: SocketAddr,
+        stream: &mut Stream,
+    ) -> Result<()> {
+        let id = request.id;
+        let forwarded = self.forward_secret_request(request, stream.channel_binding()?);
+        let response = forwarded
+            .await
+            .unwrap_or_else(|error| Response::Failed(self.cluster.peers().error_for_caller(error)));
+        match response.clone() {
+            Response::Failed(error) => self.audit_join(remote, id, &JoinResponse::Failed(error)),
+            Response::Proved(_, Answer::Joined(joined)) => {
+                self.audit_join(remote, id, &JoinResponse::Joined(joined));
+            }
+            Response::Proved(..) => {}
+        }
+        let too_long = |error| codec::encode(&Response::Failed(error));
+        reply_frame(stream, codec::encode(&response), too_long).await
+    }
+
+    async fn forward_secret_request(
+        &self,
+        request: Request,
+        binding: [u8; 32],
+    ) -> Result<Response> {
+        if self.replicas.leading_root().is_some() {
+            return self.answer_secret_request(request, binding).await;
+        }
+        self.cluster.ensure_quorum(GroupId::ROOT)?;
+        self.cluster
+            .ensure_feature_level(FeatureLevel::V0_31, "use a join secret")?;
+        let request = Box::new(request);
+        let call = call::JoinWithSecret { request, binding };
+        self.cluster.call_root_leader(call, REQUEST_TIMEOUT).await
+    }
+
+    /// Answers on the root leader. `binding` is that of the joiner's connection.
+    ///
+    /// # Errors
+    /// This node does not lead the root group, or cannot read its records.
+    pub(crate) async fn answer_secret_request(
+        &self,
+        request: Request,
+        binding: [u8; 32],
+    ) -> Result<Response> {
+        let root = self.replicas.ensure_root_leader()?;
+        root.raft.read_barrier().await?;
+        let secret = root
+            .read(|view| dfs_root::token(view, request.id))?
+            .filter(|token| token.role == Role::JoinSecret)
+            .map(|token| JoinSecret::from_key(token.secret))
+            .filter(|secret| secret.accepts(Prover::Client, &binding, &request.proof));
+        let Some(secret) = secret else {
+            let why = "the cluster does not accept the join secret (it is wrong or was revoked)";
+            let hint = "correct it, or register it with `dfs token create --secret-file FILE`";
+            return Ok(Response::Failed(Error::new(Code::Denied, why).hint(hint)));
+        };
+        let answer = match request.enrollment {
+            None => Answer::Member,
+            Some(joiner) => match self.admit_joiner(request.id, secret.key(), joiner).await {
+                Ok(joined) => Answer::Joined(joined),
+                Err(error) => return Ok(Response::Failed(error)),
+            },
+        };
+        let proof = secret.prove(Prover::Server, &binding);
+        Ok(Response::Proved(proof, answer))
+    }
+}

@@ -1,0 +1,123 @@
+//! The messages of a node that has a join secret instead of a token, accepted only on `dfs-join/2`.
+//! Since version 0.31. docs/design/security/join-secret.md describes the protocol.
+
+use crate::cluster::join::{JoinKind, Joined, REQUEST_BYTES_MAX};
+use dfs_core::codec;
+use dfs_core::error::Error;
+use dfs_core::types::Extension;
+use serde::{Deserialize, Serialize};
+
+/// Precedes a [`Request`] in its frame. No `JoinRequest` starts like this, because its first
+/// number would overflow.
+const PREFIX: [u8; 10] = [0xff; 10];
+
+/// Asks whether the receiver is in a cluster, or asks to join that cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Request {
+    /// The id of the join secret.
+    pub id: u64,
+    /// The client's proof of it on this connection.
+    pub proof: [u8; 32],
+    /// `None`: only report the state.
+    pub enrollment: Option<Enrollment>,
+}
+
+impl Request {
+    /// Encodes the request for `dfs-join/2`.
+    pub fn to_frame(&self) -> Vec<u8> {
+        codec::encode(&(PREFIX, self))
+    }
+
+    /// The inverse of [`Request::to_frame`]; `None` for any other frame.
+    pub fn from_frame(frame: &[u8]) -> Option<Request> {
+        codec::decode(frame.strip_prefix(&PREFIX)?).ok()
+    }
+}
+
+/// What a joiner asks a certificate for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Enrollment {
+    /// Certificate signing request in DER.
+    #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_BYTES_MAX>")]
+    pub request: Vec<u8>,
+    pub kind: JoinKind,
+}
+
+/// The response to a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Response {
+    /// Not authenticated. It has the encoding of `JoinResponse::Failed`, which older nodes send.
+    Failed(Error),
+    /// An answer with the server's proof of the secret on this connection.
+    Proved([u8; 32], Answer),
+}
+
+/// What a node tells a client that has proved the secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// It has no cluster, and has never found one.
+    NoCluster {
+        /// Random; identifies the process.
+        instance: [u8; 16],
+        /// It would create a cluster itself.
+        is_founder: bool,
+    },
+    /// It has found a cluster, and has not finished joining.
+    Joining,
+    /// It is in a cluster that accepts the secret.
+    Member,
+    /// Its cluster has admitted the client.
+    Joined(Joined),
+}
+
+/// The key that is derived from a join secret. Its `Debug` shows nothing.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProofKey(pub [u8; 32]);
+
+impl std::fmt::Debug for ProofKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ProofKey(..)")
+    }
+}
+
+/// In the `NodeInfo` of a node that a join secret has admitted, until its first start: the hash of
+/// its public key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinerKey(pub [u8; 32]);
+
+impl Extension for JoinerKey {
+    const TAG: u16 = 240;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::join::{JoinRequest, JoinResponse};
+    use dfs_core::codec::golden;
+
+    #[test]
+    fn the_messages_are_stable_and_an_older_node_can_reject_them() {
+        let request = Request {
+            id: 5,
+            proof: [6; 32],
+            enrollment: Some(Enrollment {
+                request: vec![1, 2],
+                kind: JoinKind::User,
+            }),
+        };
+        let frame = request.to_frame();
+        golden::bytes("join-secret-request", &frame);
+        assert_eq!(Request::from_frame(&frame), Some(request));
+        let empty = Answer::NoCluster {
+            instance: [7; 16],
+            is_founder: true,
+        };
+        let answers = [empty, Answer::Joining, Answer::Member];
+        let responses = answers.map(|answer| Response::Proved([8; 32], answer));
+        golden::value("join-secret-responses", &responses);
+
+        let error = codec::decode::<JoinRequest>(&frame).unwrap_err();
+        let rejection = codec::encode(&JoinResponse::Failed(error));
+        assert!(matches!(codec::decode(&rejection), Ok(Response::Failed(_))));
+    }
+}
