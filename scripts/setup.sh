@@ -131,9 +131,84 @@ need_postgres() {
     PATH=${found[-1]%/*}:$PATH
 }
 
+need_podman() {
+    local name
+    for name in runc buildah podman podman-compose iptables; do need "$name" "$name"; done
+    for name in netavark aardvark-dns; do
+        compgen -G "/usr/lib*/podman/$name" >/dev/null || install_package "$name" "podman's networks"
+    done
+    need ip iproute2
+}
+
 need_pgbackrest() {
     need pgbackrest pgbackrest
     need_postgres
+}
+
+# unpack_packages SOURCES PACKAGE...: unpacks Debian packages, also those for arm64, into $prefix.
+# SOURCES is empty or a further line of sources.list. The machine's own package lists do not change.
+unpack_packages() (
+    local apt=$prefix/apt package
+    local options=(-qq -o "Dir::State::lists=$apt/lists" -o "Dir::Cache=$apt" -o APT::Sandbox::User=root
+        -o "APT::Architectures=$(dpkg --print-architecture),arm64" -o "Dir::Etc::sourcelist=$apt/sources.list")
+    mkdir -p "$apt/lists/partial" "$prefix/bin"
+    cd "$apt"
+    { echo "$1" && { cat /etc/apt/sources.list 2>/dev/null || true; }; } >sources.list
+    apt-get "${options[@]}" update
+    apt-get "${options[@]}" download "${@:2}"
+    for package in *.deb; do dpkg --extract "$package" "$prefix"; done
+    rm -r "$apt"
+)
+
+# dependency_of PACKAGE PREFIX: prints the dependency whose name starts like that.
+dependency_of() { apt-cache depends "$1" | sed -n "s/^ *Depends: \($2.*\)/\1/p"; }
+
+# Unpacks Debian's compiler as the command `rustc-web`, so that it never replaces `rustc`.
+install_rustc_web() {
+    local std llvm
+    [ "$EUID" != 0 ] || apt-get update -qq
+    if ! std=$(dependency_of libstd-rust-web-dev libstd-rust); then
+        echo "setup: install Rust's standard library for arm64: rustup target add $1" >&2
+        return 1
+    fi
+    llvm=$(dependency_of "$std" libllvm)
+    unpack_packages "" rustc-web {libstd-rust-web-dev,"$std"}{,:arm64} "$llvm" libz3-4 libedit2 libxml2
+    cat >"$prefix/bin/rustc-web" <<EOF
+#!/bin/sh
+LD_LIBRARY_PATH="$prefix/usr/lib/$(cc -dumpmachine)" exec "$prefix/usr/bin/rustc" --sysroot "$prefix/usr" "\$@"
+EOF
+    chmod +x "$prefix/bin/rustc-web"
+}
+
+# Lets cargo build for arm64 on another machine: with rustup's target, or else with Debian's compiler.
+need_arm64_toolchain() {
+    local target=aarch64-unknown-linux-gnu
+    need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu
+    [ -e /usr/aarch64-linux-gnu/lib/libc.a ] || install_package libc6-dev-arm64-cross "the arm64 build"
+    export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+    if [ ! -d "$(rustc --print target-libdir --target $target)" ] && ! rustup target add $target 2>/dev/null; then
+        install_once rustc-web install_rustc_web $target "$(grep ^rust-version Cargo.toml)"
+        export RUSTC=$prefix/bin/rustc-web
+    fi
+}
+
+install_qemu_backport() {
+    local mirror
+    [ "$EUID" != 0 ] || apt-get update -qq
+    # shellcheck disable=SC2016 # apt expands it.
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' "Release: $1" "Origin: Debian" | sed -n 1p)
+    unpack_packages "deb $mirror $1-backports main" "qemu-user/$1-backports"
+    mv "$prefix/usr/bin/qemu-aarch64" "$prefix/bin/"
+    rm -r "${prefix:?}/usr"
+}
+
+# QEMU 7 of Debian 12 keeps a record for each mapped page, and a node maps terabytes.
+need_qemu_aarch64() {
+    if grep -qx VERSION_CODENAME=bookworm /etc/os-release; then
+        install_once qemu install_qemu_backport bookworm
+    else
+        need qemu-aarch64 qemu-user
+    fi
 }
 
 install_old_dfs() {

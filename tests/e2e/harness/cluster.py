@@ -33,6 +33,12 @@ def _session():
     return boto3.Session()
 
 
+def is_healthy(status):
+    """Returns whether the health is green. Ignores disk usage warnings, which add one reason per node."""
+    full = [node for node in status["nodes"] if node["state"] in ("warning", "critical")]
+    return len(status["reasons"]) == len(full)
+
+
 @dataclass(frozen=True)
 class Key:
     access_key: str
@@ -167,12 +173,6 @@ class Cluster:
         self.wait_for_status(is_purged, "the removed trees are purged", seconds)
 
     def wait_until_healthy(self, seconds=60):
-        """Waits for green health. Ignores disk usage warnings, which add one reason per node."""
-
-        def is_healthy(status):
-            full = [node for node in status["nodes"] if node["state"] in ("warning", "critical")]
-            return len(status["reasons"]) == len(full)
-
         self.wait_for_status(is_healthy, "the cluster is healthy", seconds)
 
     def leader(self):
