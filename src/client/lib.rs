@@ -17,7 +17,8 @@
 //! # }
 //! ```
 //!
-//! A program that runs for months also spawns [`Client::keep_renewed`].
+//! A program that must outlast its certificate or a rotation of the CA also
+//! spawns [`Client::keep_renewed`].
 //!
 //! # The API
 //! | part | subject | start with |
@@ -174,6 +175,7 @@ pub use local::{names, remove_part_files};
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
 pub use object::{KeyPage, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
+pub use options::configured::load_identity;
 pub use options::in_flight::{InFlightChanges, PendingChange};
 pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds, ScanOptions};
 pub use report::{ChangeReport, Listing, OpState, Page};
@@ -210,7 +212,7 @@ pub use dfs_env::real::env as real_env;
 pub use dfs_env::{Env, ScanThrottle};
 #[doc(hidden)]
 pub use dfs_env::{metrics, real::procfs};
-pub use dfs_identity::{Identity, default_identity_path};
+pub use dfs_identity::{Identity, JoinToken, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::quota::{QuotaInfo, QuotaSubject};
 pub use dfs_proto::space::{Detail, SpaceReport, UnfinishedUpload};

@@ -6,7 +6,12 @@ use dfs_core::types::{ETag, FileVersion, Gid, ReadLevel, Uid};
 use dfs_proto::Removal;
 use serde::Serializer;
 
-pub use dfs_core::config::units::{parse_duration, parse_mode};
+pub use dfs_core::config::units::{parse_duration, parse_mode, parse_size};
+
+/// Parses a duration into milliseconds.
+pub fn parse_ms(text: &str) -> Result<u64> {
+    Ok(u64::try_from(parse_duration(text)?.as_millis()).unwrap_or(u64::MAX))
+}
 
 /// Parses an ETag.
 ///

@@ -81,15 +81,7 @@ async fn add(client: &Client, name: String, gid: Option<Gid>, cx: &Context) -> O
 }
 
 fn list(groups: Vec<GroupMembers>, cx: &Context) -> Outcome {
-    let rows = groups.into_iter().map(|group| {
-        let mut members = [group.primary, group.supplementary].concat();
-        members.sort_unstable();
-        GroupJson {
-            name: group.name,
-            gid: group.gid,
-            members: Some(members),
-        }
-    });
+    let rows = groups.into_iter().map(GroupJson::from);
     if cx.json() {
         return cx.out.json(&rows.collect::<Vec<_>>());
     }
@@ -107,11 +99,7 @@ async fn remove(client: &Client, name: &str, confirm: &ConfirmFlags, cx: &Contex
         let error = Error::new(Code::Denied, "only an administrator may remove a group");
         return Err(error.hint("use an administrator's identity").into());
     }
-    let groups = client.admin().call(admin::Groups).await?;
-    let Some(group) = groups.into_iter().find(|it| it.name == name) else {
-        let error = Error::not_found(format!("there is no group {name}"));
-        return Err(error.hint("`dfs group ls` lists them").into());
-    };
+    let group = client.admin().group(name).await?;
     if let Some(user) = group.primary.first() {
         let why = format!("{name} is the primary group of {user}");
         let hint = format!("give the user another with `dfs user set {user} --group GROUP`");

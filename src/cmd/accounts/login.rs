@@ -125,7 +125,7 @@ async fn find_home(cx: &Context, identity: &Identity) -> Result<Option<DfsPath>>
     options.timeout = HOME_TIMEOUT;
     let client = Client::connect(cx.env.clone(), options).await?;
     let (uid, user) = client.who_am_i().user;
-    home::find(&client, &user, uid).await
+    client.fs().home(&user, uid).await
 }
 
 async fn redeem(cx: &Context, nodes: &[String], token: &JoinToken) -> Outcome<Identity> {

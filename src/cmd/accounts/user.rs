@@ -5,14 +5,12 @@ use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use crate::support::home;
 use dfs_client::{Client, admin};
 use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::{DfsPath, Uid};
-use dfs_json::admin::{AddedUserJson, ListedUserJson, RateLimitsJson, UserJson};
+use dfs_json::admin::{AddedUserJson, ListedUserJson, UserJson};
 use dfs_proto::{NewUser, RateLimits, UserChange, UserInfo};
-use std::collections::BTreeMap;
 
 const ADD_EXAMPLES: &str = "\
 # Add bob with the directory /home/bob, and create a token for the login
@@ -158,26 +156,13 @@ async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
     let name = args.name;
     let uid = args.uid.map(Uid);
     let groups = args.groups;
-    // An existing user gets a home whatever the user's groups are.
-    let mut known = None;
-    if args.home && uid.is_none() && groups.is_empty() {
-        let mut users = client.admin().call(admin::Users).await?.into_iter();
-        known = users.find(|user| user.name == name && !user.revoked);
-    }
-    let request = admin::AddUser(NewUser { name, uid, groups });
-    let user = match known {
-        Some(user) => user,
-        None => client.admin().call(request).await?,
-    };
-    let home = if args.home {
-        Some(home::create(client, &user).await?)
-    } else {
-        None
-    };
+    let (user, home) = client
+        .add_user(NewUser { name, uid, groups }, args.home)
+        .await?;
     let home = home.as_ref().map(DfsPath::to_string);
     if cx.json() {
         return cx.out.json(&AddedUserJson {
-            user: UserJson(&user),
+            user: UserJson::new(&user),
             home,
         });
     }
@@ -188,17 +173,12 @@ async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
 }
 
 async fn list(client: &Client, cx: &Context) -> Outcome {
-    let users = client.admin().call(admin::Users).await?;
-    let limits = BTreeMap::from_iter(client.admin().call(admin::RateLimits).await?);
-    let unlimited = RateLimits::default();
-    let rows = users.iter().map(|user| ListedUserJson {
-        user: UserJson(user),
-        limits: RateLimitsJson(limits.get(&user.uid).unwrap_or(&unlimited)),
-    });
+    let users = client.admin().users().await?;
     if cx.json() {
-        cx.out.json(&rows.collect::<Vec<_>>())
+        cx.out
+            .json(&Vec::from_iter(users.iter().map(ListedUserJson::new)))
     } else {
-        cx.out.text(table(rows))
+        cx.out.text(table(users))
     }
 }
 
@@ -210,7 +190,7 @@ pub(crate) fn limits_text(limits: RateLimits) -> [String; 2] {
     texts.map(|(limit, text)| if limit == 0 { "unlimited".into() } else { text })
 }
 
-fn table<'a>(rows: impl Iterator<Item = ListedUserJson<'a>>) -> Table {
+fn table(users: Vec<(UserInfo, RateLimits)>) -> Table {
     let mut table = Table::new(&[
         "USER",
         "UID",
@@ -222,9 +202,8 @@ fn table<'a>(rows: impl Iterator<Item = ListedUserJson<'a>>) -> Table {
         "REQUESTS/S",
         "BYTES/S",
     ]);
-    for row in rows {
-        let user = row.user.0.clone();
-        let [requests, bytes] = limits_text(*row.limits.0);
+    for (user, limits) in users {
+        let [requests, bytes] = limits_text(limits);
         table.row(vec![
             user.name,
             user.uid.to_string(),

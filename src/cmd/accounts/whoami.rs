@@ -20,7 +20,7 @@ pub async fn run(_: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     let me = client.admin().call(admin::WhoAmI).await?;
     // The identity matters most when something is wrong, so an unavailable shard is no failure.
-    let found = home::find(&client, &me.user, me.uid).await;
+    let found = client.fs().home(&me.user, me.uid).await;
     if let Err(error) = &found {
         print_note(format_args!(
             "cannot look for your home directory ({})",

@@ -1,15 +1,14 @@
 //! `dfs config`: shows and changes the settings of the cluster.
 
 use crate::admin::node::show_done;
-use crate::output::config::{SettingRow, render_settings};
+use crate::output::config::render_settings;
 use crate::output::error::Outcome;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use dfs_client::{Client, OpIds, admin};
+use dfs_client::admin;
 use dfs_core::config::cluster::Setting;
-use dfs_core::types::{DfsPath, Policy, ReadLevel};
-use dfs_json::admin::SettingsJson;
-use dfs_proto::SettingsInfo;
+use dfs_core::types::Policy;
+use dfs_json::admin::{SettingRow, SettingsJson};
 
 const SHOW_EXAMPLES: &str = "\
 # Show all settings, and where each value comes from
@@ -86,7 +85,7 @@ async fn show(only: Option<Setting>, cx: &Context) -> Outcome {
     let chosen = Setting::ALL.into_iter();
     let chosen = chosen.filter(|setting| only.is_none_or(|only| only == *setting));
     let policy = if chosen.clone().any(Setting::is_policy) {
-        root_policy(&client).await?
+        client.fs().root_policy().await?
     } else {
         Policy::default()
     };
@@ -110,45 +109,15 @@ async fn change(
     let client = cx.connect().await?;
     let name = setting.name();
     let text = value.map(|value| setting.format(value));
-    let request = |dry_run| admin::SetSetting {
-        name: name.into(),
-        value: text.clone(),
-        dry_run,
-    };
-    let (info, policy) = if setting.is_policy() {
-        (SettingsInfo::default(), root_policy(&client).await?)
-    } else {
-        (client.admin().call(request(true)).await?, Policy::default())
-    };
+    let (info, policy) = client.check_setting(setting, value).await?;
     let (action, has_consequence) = SettingRow::new(setting, &info, &policy).describe_change(value);
     if (confirm.dry_run || has_consequence) && !confirm.allow(cx, &action).await? {
         return Ok(());
     }
-    if setting.is_policy() {
-        // Only a whole policy can be replaced by one that lacks a field.
-        let reset = value.is_none();
-        let mut set = setting.with_value(if reset { policy } else { Policy::default() }, value);
-        // A reset keeps it, and repeating it could undo a concurrent change.
-        set.versioning = None;
-        let root = DfsPath::root();
-        let ids = OpIds::from_flag(None);
-        // At most this repeats the redundancy that `/` has.
-        client
-            .fs()
-            .set_policy_allowing_lower_tolerance(&root, set, reset, &ids)
-            .await?;
-    } else {
-        client.admin().call(request(false)).await?;
-    }
+    client.set_setting(setting, value).await?;
     let done = match &text {
         Some(text) => format!("{name} is now {text}"),
         None => format!("the cluster no longer sets {name}"),
     };
     show_done(cx, &done)
-}
-
-async fn root_policy(client: &Client) -> Outcome<Policy> {
-    let root = DfsPath::root();
-    let policies = client.fs().policies(&root, ReadLevel::Linearizable).await?;
-    Ok(policies.first().map(|it| it.1).unwrap_or_default())
 }

@@ -3,20 +3,22 @@
 use crate::args::globals::{OpFlag, ReadFlag};
 use crate::attrs::policy_apply;
 use crate::output::error::{Outcome, print_note};
-use crate::output::policy::{describe_change, effective_settings, is_versioned, render_policy};
+use crate::output::policy::render_policy;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::operands::items::show_changed;
 use clap::builder::RangedI64ValueParser;
 use clap::{Subcommand, value_parser};
 use dfs_client::Client;
-use dfs_core::config::units::{exact_size, parse_duration, parse_size};
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, INLINE_BYTES_MAX, VERSIONS_MAX};
+use dfs_core::limits::VERSIONS_MAX;
 use dfs_core::types::{Compression, DfsPath, Policy, ReadLevel, Redundancy};
 use dfs_json::VersioningChange;
-use dfs_json::admin::PolicyJson;
-use std::ops::RangeInclusive;
+use dfs_json::admin::policy::{
+    PolicyJson, describe_change, effective_settings, is_versioned, never_coded,
+};
+use dfs_json::admin::policy_change::{parse_chunk_size, parse_inline_size, parse_upload_ttl};
+use dfs_json::values::parse_ms;
 
 const SET_EXAMPLES: &str = "\
 # Keep no old versions and no trash in a scratch directory
@@ -253,14 +255,9 @@ async fn warn_if_never_coded(client: &Client, dir: &DfsPath) {
     let Ok(policies) = client.fs().policies(dir, ReadLevel::Linearizable).await else {
         return;
     };
-    let settings = Policy::inherited(policies.into_iter().map(|(_, own)| own)).settings();
-    let code = settings.redundancy;
-    let stored = code.for_chunk(settings.chunk_bytes as u32);
-    if stored != code {
-        let size = exact_size(settings.chunk_bytes);
-        print_note(format_args!(
-            "{dir}: chunks of {size} are too small for {code}, and are stored as {stored}; raise --chunk-size"
-        ));
+    if let Some(warning) = never_coded(Policy::inherited(policies.into_iter().map(|(_, own)| own)))
+    {
+        print_note(format_args!("{dir}: {warning}; raise --chunk-size"));
     }
 }
 
@@ -278,34 +275,4 @@ fn parse_code(text: &str) -> Result<Redundancy> {
 
 fn version_count() -> RangedI64ValueParser<u32> {
     value_parser!(u32).range(0..=i64::from(VERSIONS_MAX))
-}
-
-fn parse_ms(text: &str) -> Result<u64> {
-    Ok(u64::try_from(parse_duration(text)?.as_millis()).unwrap_or(u64::MAX))
-}
-
-fn parse_upload_ttl(text: &str) -> Result<u64> {
-    match parse_ms(text)? {
-        0 => Err(Error::usage("the duration must be positive")),
-        ms => Ok(ms),
-    }
-}
-
-fn parse_chunk_size(text: &str) -> Result<u64> {
-    parse_size_in(text, CHUNK_BYTES_MIN..=CHUNK_BYTES_MAX)
-}
-
-fn parse_inline_size(text: &str) -> Result<u64> {
-    parse_size_in(text, 0..=INLINE_BYTES_MAX)
-}
-
-fn parse_size_in(text: &str, range: RangeInclusive<u64>) -> Result<u64> {
-    let size = parse_size(text)?;
-    let least = exact_size(*range.start());
-    let most = exact_size(*range.end());
-    if range.contains(&size) {
-        Ok(size)
-    } else {
-        Err(Error::usage(format!("the size must be {least} to {most}")))
-    }
 }

@@ -10,7 +10,7 @@ use dfs_client::{Client, RewriteOptions, RewriteReport};
 use dfs_core::config::units::{human_size, parse_duration};
 use dfs_core::error::Code;
 use dfs_core::types::DfsPath;
-use dfs_json::admin::PolicyApplyJson;
+use dfs_json::admin::policy::PolicyApplyJson;
 use std::time::Duration;
 
 const EXAMPLES: &str = "\

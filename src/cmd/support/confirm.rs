@@ -5,7 +5,7 @@ use crate::output::impact::render_impact;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
 use dfs_core::error::Error;
-use dfs_json::admin::{DryRunJson, ImpactJson};
+use dfs_json::admin::DryRunJson;
 use dfs_proto::Impact;
 use std::io::{IsTerminal, Write};
 
@@ -48,11 +48,7 @@ impl ConfirmFlags {
         if self.dry_run {
             let action_text = Escaped::always(action);
             if cx.json() {
-                cx.out.json(&DryRunJson {
-                    dry_run: true,
-                    would: action,
-                    impact: impact.map(ImpactJson),
-                })?
+                cx.out.json(&DryRunJson::new(action, impact))?
             } else {
                 (cx.out).write(|out| write!(out, "dry run: would {action_text}\n{details}"))?
             }

@@ -1,36 +1,42 @@
 //! The documents of the administrative verbs.
 //!
 //! - `accounts`: users, groups, tokens and logins
+//! - `ca`: the CAs and their rotation
 //! - `nodes`: nodes, their workers and the findings of `dfs doctor`
 //! - `impact`: what an administrative request has done, or would do
 //! - `shards`: shards, their checks and their recovery
 //! - `chunks`: the ring, repair, scrub, garbage collection and unfinished uploads
-//! - `settings`: cluster settings and directory policies
+//! - `settings`: cluster settings
+//! - [`policy`], [`policy_change`]: directory policies, and the changes that users write
+//! - `top`: the busiest users and directories
 //! - `measurements`: the results of benchmarks and of the capacity planner
 
 mod accounts;
+mod ca;
 mod chunks;
 mod impact;
 mod measurements;
 mod nodes;
+pub mod policy;
+pub mod policy_change;
 mod settings;
 mod shards;
+mod top;
 
 pub use accounts::{
-    AddedUserJson, GroupJson, ListedTokenJson, ListedUserJson, LoginJson, RateLimitsJson,
-    TokenJson, UserJson, WhoAmIJson,
+    AddedUserJson, GroupJson, ListedTokenJson, ListedUserJson, LoginJson, TokenJson, UserJson,
+    WhoAmIJson, parse_token_id, token_id_text,
 };
+pub use ca::CaJson;
 pub use chunks::{
     AbortedJson, GcJson, LocatedChunkJson, RepairJson, RingJson, RingPlanJson, ScrubJson,
     UploadJson,
 };
-pub use impact::{DoneJson, DryRunJson, ImpactJson, OkToStopJson};
+pub use impact::{DoneJson, DrainJson, DryRunJson, ImpactJson, OkToStopJson};
 pub use measurements::{Figure, Measurement, Percentiles};
 pub use nodes::{
     DoctorJson, FindingJson, ListedNodeJson, MemberJson, StatusWithWorkers, WorkerJson,
 };
-pub use settings::{
-    PolicyApplyJson, PolicyJson, PolicySetting, PolicyValue, SettingJson, SettingOrigin,
-    SettingValue, SettingsJson,
-};
+pub use settings::{SettingJson, SettingOrigin, SettingRow, SettingValue, SettingsJson};
 pub use shards::{ExplainJson, FsckJson, ListedShardJson, RecoveryJson, SplitJson};
+pub use top::{BusyDirJson, BusyUserJson, RatesJson, TopJson};

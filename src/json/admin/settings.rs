@@ -1,38 +1,45 @@
-//! Pure: the JSON forms of cluster settings and directory policies.
+//! Pure: the settings of the cluster with their origins, and what a change of one does.
 
-use crate::view::json_view;
-use dfs_client::RewriteReport;
-use dfs_core::config::cluster::Unit;
-use dfs_core::types::{DfsPath, NodeId};
+use dfs_core::config::cluster::{Setting, Unit};
+use dfs_core::types::{NodeId, Policy};
+use dfs_proto::SettingsInfo;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use utoipa::ToSchema;
 
 /// The settings of the cluster.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Settings)]
 pub struct SettingsJson<'a> {
     pub settings: Vec<SettingJson<'a>>,
 }
 
 /// One setting of the cluster.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = Setting)]
 pub struct SettingJson<'a> {
     pub key: &'static str,
+    /// `count`, `bytes`, `milliseconds` or `boolean`.
+    #[schema(value_type = String)]
     pub unit: Unit,
+    #[schema(value_type = Vec<SettingValue>)]
     pub values: &'a [SettingValue],
+    #[schema(value_type = Vec<SettingValue>)]
     pub overridden: &'a [SettingValue],
 }
 
 /// A value of a setting.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 pub struct SettingValue {
     pub value: u64,
     pub origin: SettingOrigin,
     /// The nodes that have it as their own; empty for another origin.
+    #[schema(value_type = Vec<u64>)]
     pub nodes: Vec<NodeId>,
 }
 
 /// Where a value is set.
-#[derive(Clone, Copy, PartialEq, Serialize)]
+#[derive(Clone, Copy, PartialEq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SettingOrigin {
     Default,
@@ -41,62 +48,77 @@ pub enum SettingOrigin {
     Cluster,
 }
 
-/// One setting in effect.
-#[derive(Serialize)]
-pub struct PolicySetting<'a> {
-    /// Its name; for a number, its flag in `policy set`.
-    #[serde(skip)]
-    pub flag: &'static str,
-    pub value: PolicyValue,
-    /// The directory that sets it; null for the built-in default.
-    pub from: Option<&'a DfsPath>,
+/// One setting, with all values that bear on it.
+pub struct SettingRow {
+    pub setting: Setting,
+    /// The values in effect. There are several only if the nodes' own differ.
+    pub values: Vec<SettingValue>,
+    /// The nodes' own values that the cluster's overrides.
+    pub overridden: Vec<SettingValue>,
+    /// The values that apply without the cluster's.
+    fallback: Vec<u64>,
 }
 
-/// The value of a [`PolicySetting`].
-#[derive(PartialEq, PartialOrd, Serialize)]
-#[serde(untagged)]
-pub enum PolicyValue {
-    Count(u64),
-    Bytes(u64),
-    Milliseconds(u64),
-    Text(String),
-    Flag(bool),
-    /// One of a few names; null if none applies.
-    Choice(Option<&'static str>),
-}
-
-json_view! {
-    /// The result of `policy apply`. `snapshots` counts those that may keep the replaced chunks.
-    pub struct PolicyApplyJson(path: DfsPath, it: RewriteReport, snapshots: u64) {
-        "path": path,
-        "rewritten": it.rewritten,
-        "unchanged": it.unchanged,
-        "skipped": it.skipped,
-        "conflicts": it.conflicts,
-        "failed": it.failed,
-        "bytes": it.bytes,
-        "old_versions": it.old_versions,
-        "snapshots": snapshots,
-    }
-}
-
-/// The document of `policy get`. Its keys are the flags in snake case; durations end in `_ms`.
-#[derive(Serialize)]
-pub struct PolicyJson<'a> {
-    path: &'a DfsPath,
-    policy: BTreeMap<String, &'a PolicySetting<'a>>,
-}
-
-impl<'a> PolicyJson<'a> {
-    pub fn new(path: &'a DfsPath, settings: &'a [PolicySetting<'a>]) -> Self {
-        let keyed = settings.iter().map(|setting| {
-            let suffix = match setting.value {
-                PolicyValue::Milliseconds(_) => "_ms",
-                _ => "",
-            };
-            (setting.flag.replace('-', "_") + suffix, setting)
+impl SettingRow {
+    /// Collects the values of a setting. `policy` is that of `/`.
+    pub fn new(setting: Setting, info: &SettingsInfo, policy: &Policy) -> SettingRow {
+        let mut by_value: BTreeMap<Option<u64>, Vec<NodeId>> = BTreeMap::new();
+        for (node, own) in &info.nodes {
+            let own = own.as_ref().and_then(|own| own.get(setting));
+            by_value.entry(own).or_default().push(*node);
+        }
+        if by_value.is_empty() {
+            by_value.insert(None, Vec::new());
+        }
+        let new = |value, origin, nodes| SettingValue {
+            value,
+            origin,
+            nodes,
+        };
+        let own = by_value.into_iter().map(|(value, nodes)| match value {
+            Some(value) => new(value, SettingOrigin::Node, nodes),
+            None => new(setting.default_value(), SettingOrigin::Default, Vec::new()),
         });
-        let policy = keyed.collect();
-        PolicyJson { path, policy }
+        let mut own: Vec<SettingValue> = own.collect();
+        let fallback = own.iter().map(|it| it.value).collect();
+        let set = info.cluster.get(setting).or(setting.value_in(policy));
+        let (values, overridden) = match set {
+            Some(value) => {
+                own.retain(|it| it.origin == SettingOrigin::Node);
+                (vec![new(value, SettingOrigin::Cluster, Vec::new())], own)
+            }
+            None => (own, Vec::new()),
+        };
+        SettingRow {
+            setting,
+            values,
+            overridden,
+            fallback,
+        }
+    }
+
+    pub fn json(&self) -> SettingJson<'_> {
+        SettingJson {
+            key: self.setting.name(),
+            unit: self.setting.unit(),
+            values: &self.values,
+            overridden: &self.overridden,
+        }
+    }
+
+    /// Describes setting the cluster's value, or removing it. Also returns whether that drops or
+    /// moves data.
+    pub fn describe_change(&self, value: Option<u64>) -> (String, bool) {
+        let before: Vec<u64> = self.values.iter().map(|it| it.value).collect();
+        let after = value.map_or(self.fallback.clone(), |value| vec![value]);
+        let mut pairs = (before.iter()).flat_map(|from| after.iter().map(move |to| (*from, *to)));
+        let consequence = pairs.find_map(|(from, to)| self.setting.consequence(from, to));
+        let [from, to] = [&before, &after].map(|values| {
+            let texts = values.iter().map(|value| self.setting.format(*value));
+            Vec::from_iter(texts).join(" or ")
+        });
+        let effect = consequence.map(|it| format!(" ({it})")).unwrap_or_default();
+        let action = format!("change {} from {from} to {to}{effect}", self.setting.name());
+        (action, consequence.is_some())
     }
 }

@@ -1,8 +1,8 @@
 //! Pure: the JSON forms of versioning and Object Lock, and the changes that users write.
 
 use crate::timestamp::time;
+use crate::values::parse_ms;
 use dfs_client::RetentionEnd;
-use dfs_core::config::units::parse_duration;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
     DefaultRetention, DfsPath, FileInfo, FileVersion, RetentionMode, Versioning, WallTime,
@@ -174,10 +174,6 @@ fn parse_mode(text: &str) -> Result<RetentionMode> {
     let mut modes = [RetentionMode::Governance, RetentionMode::Compliance].into_iter();
     let unknown = || Error::usage("unknown retention mode").hint("choose governance or compliance");
     modes.find(|mode| mode.name() == text).ok_or_else(unknown)
-}
-
-fn parse_ms(text: &str) -> Result<u64> {
-    Ok(u64::try_from(parse_duration(text)?.as_millis()).unwrap_or(u64::MAX))
 }
 
 fn parse_time(text: &str) -> Result<WallTime> {

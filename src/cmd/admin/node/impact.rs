@@ -36,7 +36,7 @@ pub async fn ok_to_stop(args: StopArgs, client: &Client, cx: &Context) -> Outcom
     if cx.json() {
         cx.out.json(&OkToStopJson {
             ok_to_stop,
-            impact: ImpactJson(impact),
+            impact: ImpactJson::new(impact),
         })?;
     } else {
         let ids: Vec<String> = impact.nodes.iter().map(ToString::to_string).collect();
