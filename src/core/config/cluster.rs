@@ -75,6 +75,7 @@ settings! {
     S3SignatureV2: "s3_signature_v2", Boolean, 1;
     LifecycleDay: "lifecycle_day", Milliseconds, DAY;
     Delegations: "delegations", Boolean, 1;
+    HttpEnrollment: "http_enrollment", Boolean, 0;
 }
 
 /// What a setting's number counts.
@@ -144,6 +145,7 @@ impl Setting {
             Setting::EncryptedDisks
             | Setting::S3PublicWrites
             | Setting::S3SignatureV2
+            | Setting::HttpEnrollment
             | Setting::Delegations => (0..=1, LIMIT),
         }
     }
@@ -252,6 +254,10 @@ impl Setting {
             Setting::EncryptedDisks if to < from => "S3 rejects uploads that need encryption",
             Setting::S3PublicWrites if to > from => {
                 "the owner of a bucket can let requests without a signature write to it"
+            }
+            Setting::HttpEnrollment if to > from => {
+                "an administrator's access key can give ordinary users keys and login tokens, which \
+                 outlive it"
             }
             Setting::LifecycleDay if to < from => {
                 "the lifecycle rules of all buckets delete objects and versions that much sooner"

@@ -65,6 +65,9 @@ impl Cluster {
         if setting == Setting::LifecycleDay {
             self.ensure_feature_level(FeatureLevel::V0_29, &format!("change `{name}`"))?;
         }
+        if setting == Setting::HttpEnrollment {
+            self.ensure_feature_level(FeatureLevel::V0_31, &format!("change `{name}`"))?;
+        }
         let mut new = before.cluster.clone();
         new.set(setting, value);
         for own in before.nodes.iter().filter_map(|(_, own)| own.as_ref()) {
