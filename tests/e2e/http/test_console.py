@@ -30,9 +30,9 @@ def test_a_key_creates_no_wider_key(cluster, directory):
     assert (me["user"], me["admin"], me["key"]["prefix"]) == ("http-narrow", False, directory)
     assert "secret_key" not in me["key"]
     narrower = {"prefix": f"{directory}/in", "read_only": True, "ttl": "1h"}
-    for wider in ({"prefix": None}, {"ttl": None}, {"ttl": "3h"}):
+    for wider in ({"prefix": None}, {"ttl": None}, {"ttl": "3h"}, {"user": "admin"}):
         assert cluster.api("POST", "/v1/keys", narrower | wider, key=key).status == 403, wider
-    for bad in ({"user": "admin"}, {"admin": True}, {"ttl": "soon"}, {"prefix": "/a/../b"}):
+    for bad in ({"admin": True}, {"ttl": "soon"}, {"prefix": "/a/../b"}):
         assert cluster.api("POST", "/v1/keys", narrower | bad, key=key).status == 400, bad
     created = cluster.api("POST", "/v1/keys", narrower, key=key)
     assert created.status == 201

@@ -98,11 +98,21 @@ def test_successful_responses_fit_their_schemas(cluster, directory):
         ("get", "/v1/whoami", "", b""),
         ("post", "/v1/keys", "", {"read_only": True}),
         ("get", "/v1/keys", "", b""),
+        ("post", "/v1/users", "", {"name": "schema"}),
+        ("get", "/v1/users", "", b""),
+        ("post", "/v1/groups", "", {"name": "schema"}),
+        ("get", "/v1/groups", "", b""),
+        ("get", "/v1/tokens", "", b""),
+        ("get", "/v1/settings", "", b""),
+        ("get", "/v1/policies/{path}", directory, b""),
+        ("patch", "/v1/policies/{path}", f"{directory}?dry_run=true", {"keep_for": "1h"}),
+        ("get", "/v1/drains/{node}", "", b""),
         ("get", "/v1/status", "", b""),
+        ("get", "/v1/status/history", "", b""),
         ("get", "/v1/df", "", b""),
         ("get", "/v1/events", "", b""),
     ]:
-        response = cluster.api(method.upper(), template.format(path=rest[1:]), body)
+        response = cluster.api(method.upper(), template.format(path=rest[1:], node=1), body)
         operation = document["paths"][template][method]
         described = [(operation["responses"][str(response.status)], response.json())]
         if isinstance(body, dict):

@@ -49,6 +49,19 @@ impl FromRequestParts<Gateway> for NoConditions {
     }
 }
 
+/// Rejects all headers of a change to files. They would have no effect on a user, a key or a node.
+pub(crate) struct NoChangeHeaders;
+
+impl FromRequestParts<Gateway> for NoChangeHeaders {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, gateway: &Gateway) -> Reply<NoChangeHeaders> {
+        NoConditions::from_request_parts(parts, gateway).await?;
+        headers::reject(&parts.headers, &["Idempotency-Key", "Lock-Token"])?;
+        Ok(NoChangeHeaders)
+    }
+}
+
 impl Conditions {
     /// Returns whether a read of this version gets 304, or fails with 412.
     pub(crate) fn is_not_modified(&self, path: &DfsPath, current: ETag) -> Reply<bool> {

@@ -154,6 +154,21 @@ impl Policies {
         Ok(())
     }
 
+    /// Checks a change of a directory's policy, which decides when versions expire.
+    pub(crate) async fn check_directory_policy(
+        &self,
+        path: &DfsPath,
+        keeps_less: bool,
+    ) -> Result<()> {
+        self.check(Action::PutLifecycleConfiguration, Reach::Buckets, path)
+            .await?;
+        if keeps_less {
+            self.check(Action::DeleteObjectVersion, Reach::Tree, path)
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Checks an action on a bucket itself.
     pub(crate) async fn check_bucket(&self, action: Action, bucket: &DfsPath) -> Result<()> {
         if self

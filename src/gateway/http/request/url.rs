@@ -26,6 +26,20 @@ impl FromRequestParts<Gateway> for TreePath {
     }
 }
 
+/// The NAME of `/v1/RESOURCE/NAME`.
+pub(crate) struct Named(pub(crate) String);
+
+impl FromRequestParts<Gateway> for Named {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Gateway) -> Reply<Named> {
+        let encoded = parts.uri.path().rsplit('/').next().unwrap_or_default();
+        Ok(Named(
+            percent_decode_str(encoded).decode_utf8_lossy().into(),
+        ))
+    }
+}
+
 fn tree_path(url_path: &str) -> Result<DfsPath> {
     let encoded = url_path.splitn(4, '/').nth(3).unwrap_or_default();
     let Ok(text) = percent_decode_str(encoded).decode_utf8() else {
@@ -64,6 +78,16 @@ impl<T: DeserializeOwned> FromRequestParts<Gateway> for Params<T> {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NoQuery {}
+
+/// The query of a change that can be tried first.
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DryRunQuery {
+    /// Says what would be done, and changes nothing.
+    #[serde(default)]
+    pub(crate) dry_run: bool,
+}
 
 /// The query of a read without other options.
 #[derive(Deserialize, IntoParams)]

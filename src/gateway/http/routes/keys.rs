@@ -4,24 +4,19 @@
 use crate::problem::Reply;
 use crate::request::body::{Content, JsonBody, NoBody};
 use crate::request::caller::Caller;
-use crate::request::conditions::NoConditions;
-use crate::request::headers;
-use crate::request::url::{NoQuery, Params};
+use crate::request::conditions::NoChangeHeaders;
+use crate::request::url::{Named, NoQuery, Params};
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::types::DfsPath;
 use dfs_client::{Error, NewKey, admin};
 use dfs_gateway_server::Gateway;
-use dfs_json::values::parse_duration;
+use dfs_json::values::parse_ms;
 use dfs_json::{CallerJson, KeyJson, KeysJson};
-use http::{HeaderMap, StatusCode, Uri};
-use percent_encoding::percent_decode_str;
+use http::StatusCode;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
-
-/// Headers of a change to files. They would have no effect on a key.
-const UNSUPPORTED_HEADERS: [&str; 2] = ["Idempotency-Key", "Lock-Token"];
 
 /// Describe the key of this request, and its user
 ///
@@ -82,6 +77,8 @@ pub(super) async fn list_keys(
 #[serde(deny_unknown_fields)]
 #[schema(as = NewKey)]
 pub(super) struct NewKeyJson {
+    /// Default: the user of the request's key.
+    user: Option<String>,
     /// Limits the key to this path and everything below it. Default: `/`.
     prefix: Option<String>,
     #[serde(default)]
@@ -92,8 +89,9 @@ pub(super) struct NewKeyJson {
 
 /// Create an access key
 ///
-/// The new key belongs to the same user as the request's key, may neither do more nor last longer,
-/// and is removed with it. Only this response has the secret.
+/// A key for the same user may neither do more nor last longer than the request's key, and is removed
+/// with it. A key for another user stands alone, and has the same conditions as a login token.
+/// Only this response has the secret.
 #[utoipa::path(
     post, path = "/v1/keys", tag = "keys",
     request_body = NewKeyJson,
@@ -103,19 +101,16 @@ pub(super) async fn create_key(
     caller: Caller,
     State(gateway): State<Gateway>,
     _: Params<NoQuery>,
-    _: NoConditions,
-    request_headers: HeaderMap,
+    _: NoChangeHeaders,
     content: Content,
 ) -> Reply {
-    headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
     let body = JsonBody::<NewKeyJson>::read(content, &caller.key).await?;
-    let ttl = body.value.ttl.as_deref().map(parse_duration).transpose()?;
     let request = admin::CreateKey(NewKey {
         nonce: gateway.env().rng.bytes16(),
-        user: None,
+        user: body.value.user,
         prefix: DfsPath::parse(body.value.prefix.as_deref().unwrap_or("/"))?,
         read_only: body.value.read_only,
-        ttl_ms: ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+        ttl_ms: body.value.ttl.as_deref().map(parse_ms).transpose()?,
     });
     let (key, secret) = caller.client().admin().call(request).await?;
     let document = KeyJson::with_secret(&key, &secret);
@@ -133,15 +128,11 @@ pub(super) async fn create_key(
 )]
 pub(super) async fn remove_key(
     caller: Caller,
-    url: Uri,
+    Named(id): Named,
     _: Params<NoQuery>,
-    _: NoConditions,
-    request_headers: HeaderMap,
+    _: NoChangeHeaders,
     _: NoBody,
 ) -> Reply {
-    headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
-    let id = url.path().rsplit('/').next().unwrap_or_default();
-    let id = percent_decode_str(id).decode_utf8_lossy();
     let request = admin::Keys { user: None };
     let keys = caller.client().admin().call(request).await?;
     let Some(key) = keys.into_iter().find(|key| key.id == id) else {

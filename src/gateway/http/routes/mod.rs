@@ -6,6 +6,7 @@
 //! - `history`: versions and the trash; `versioning`: versioned trees, erasures and Object Lock
 //! - `snapshots`: snapshots and their schedules
 //! - `buckets`: S3 buckets and their documents
+//! - `admin/`: users, groups, tokens, directory policies, settings and drains
 //! - `events`: the cluster's event log
 //! - `batch`, `locks`, `watch`: as the verbs of the command line
 //! - `space`: capacity and its use; `quotas`: the limits on that
@@ -13,6 +14,7 @@
 //!
 //! `Caller` is the first extractor of a handler, so nothing else is parsed for an unknown client.
 
+mod admin;
 mod batch;
 mod buckets;
 mod dirs;
@@ -37,7 +39,7 @@ use utoipa_axum::routes;
 
 /// Returns each handler with its description.
 pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
-    vec![
+    let mut all = vec![
         routes!(files::get_file),
         routes!(files::head_file),
         routes!(files::put_file),
@@ -82,11 +84,14 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Gateway>> {
         routes!(keys::create_key),
         routes!(keys::remove_key),
         routes!(node::status),
+        routes!(node::load_history),
         routes!(events::list_events),
         routes!(space::df),
         routes!(quotas::get_quotas),
         routes!(node::healthz),
         routes!(node::readyz),
         routes!(node::metrics),
-    ]
+    ];
+    all.extend(admin::all());
+    all
 }
