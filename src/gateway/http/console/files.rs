@@ -8,6 +8,11 @@ macro_rules! embedded {
 
 /// The name of each file below `assets/`, and its content.
 pub(super) const ALL: &[(&str, &str)] = embedded![
+    "admin/drain.js",
+    "admin/policies.js",
+    "admin/settings.js",
+    "admin/user-dialogs.js",
+    "admin/users.js",
     "files/details.js",
     "files/dialogs.js",
     "files/list.js",
@@ -74,8 +79,8 @@ mod tests {
     }
 
     #[test]
-    fn all_files_together_take_at_most_220_kib() {
+    fn all_files_together_take_at_most_280_kib() {
         let bytes: usize = ALL.iter().map(|(_, content)| content.len()).sum();
-        assert!(bytes <= 220 * 1024, "{bytes} bytes");
+        assert!(bytes <= 280 * 1024, "{bytes} bytes");
     }
 }

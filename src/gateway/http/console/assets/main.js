@@ -1,5 +1,8 @@
 // Shows the sign-in form, or the view that the URL names.
 
+import { Policies } from "./admin/policies.js";
+import { Settings } from "./admin/settings.js";
+import { Users } from "./admin/users.js";
 import { Files } from "./files/view.js";
 import { resume, session } from "./lib/session.js";
 import { route } from "./lib/route.js";
@@ -16,13 +19,14 @@ import { Shards } from "./views/shards.js";
 import { SignIn } from "./views/sign-in.js";
 
 const CLUSTER_VIEWS = { Overview, Nodes, Shards, Repair, Events };
-const OWN_VIEWS = { Files, Buckets, Quotas, Keys };
+const OWN_VIEWS = { Files, Buckets, Policies, Quotas, Keys };
+const ADMIN_VIEWS = { Users, Settings };
 
 function App() {
   const { me, isResuming } = useStore(session);
   const { view, path } = useStore(route);
   if (!me) return isResuming ? null : html`<${SignIn} />`;
-  const views = me.isOperator ? { ...CLUSTER_VIEWS, ...OWN_VIEWS } : OWN_VIEWS;
+  const views = { ...(me.isOperator && CLUSTER_VIEWS), ...OWN_VIEWS, ...(me.mayAdminister && ADMIN_VIEWS) };
   const titles = Object.keys(views);
   const title = titles.find((it) => it.toLowerCase() === view) ?? titles[0];
   return html`<${Shell} me=${me} titles=${titles} title=${title}>

@@ -2,6 +2,7 @@
 
 import { download, get, request, snapshotOf, url } from "../lib/api.js";
 import { bytes, count, date } from "../lib/format.js";
+import { policyLink } from "../lib/route.js";
 import { html, useEffect, useLoad, useRef, useState } from "../lib/ui.js";
 import { Dialog, Field, report } from "../parts/dialog.js";
 import { Badge, Button, Facts, IconButton, Loaded, Name } from "../parts/widgets.js";
@@ -69,6 +70,7 @@ export function Details({ entry, mayWrite, mayRestore, onAction, onClose }) {
   useEffect(() => ref.current.focus(), []);
   const [isFile, shown] = [entry.kind === "file", old ?? entry];
   const hasVersions = isFile && !snapshotOf(entry.path);
+  const hasPolicy = entry.kind === "dir" && !snapshotOf(entry.path);
   const facts = {
     Size: sizeOf(entry),
     ...(entry.kind === "dir" && { "Entries below": count(entry.entries) }),
@@ -91,6 +93,7 @@ export function Details({ entry, mayWrite, mayRestore, onAction, onClose }) {
         onClick=${() => report(download(entry.path))}>Download<//>`
       }
       ${isFile && html`<${Button} onClick=${() => setSharing(true)}>Share<//>`}
+      ${hasPolicy && html`<${Button} icon="policies" onClick=${() => (location.hash = policyLink(entry.path))}>Policy<//>`}
       ${mayWrite && [action("rename", "rename", "Rename"), action("remove", "trash", "Delete")]}
       ${isFile && mayRestore && action("restore", "repair", "Restore")}
     </div>

@@ -12,6 +12,7 @@ export class ApiError extends Error {
   constructor(status, problem) {
     super(problem?.message ?? (status ? `HTTP status ${status}` : "the node does not respond"));
     this.status = status;
+    this.path = problem?.path;
     this.hint = problem?.hint;
     this.mayHaveHappened = problem?.may_have_happened;
     this.isTransient = [0, 429, 502, 503, 504].includes(status);

@@ -28,6 +28,19 @@ export const duration = known((ms) => {
   return `${Math.max(0, Math.round(ms / size))} ${name}`;
 });
 
+const UNITS = {
+  bytes: { GiB: 2 ** 30, MiB: 2 ** 20, KiB: 1024, B: 1 },
+  milliseconds: { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1000, ms: 1 },
+};
+
+/** Returns a value of a setting as the API accepts it. */
+export function exact(value, unit) {
+  if (unit === "boolean") return value ? "yes" : "no";
+  if (!UNITS[unit] || !value) return String(value ?? "none");
+  const [name, size] = Object.entries(UNITS[unit]).find(([, size]) => value % size === 0);
+  return value / size + name;
+}
+
 const timeFormat = (options) => {
   const format = new Intl.DateTimeFormat("en-GB", options);
   return known((time) => format.format(new Date(time)));
@@ -51,4 +64,5 @@ export const visible = (name) =>
     (it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, "0")}`,
   );
 
-export const nodeName = (node) => visible(node.name ?? `node ${node.node}`);
+/** Calls a node of the status as the checks and events do. */
+export const nodeName = (node) => visible(node.label ?? `node ${node.node}`);

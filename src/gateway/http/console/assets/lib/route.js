@@ -19,3 +19,5 @@ export const route = new Store(parse());
 addEventListener("hashchange", () => route.set(parse()));
 
 export const filesLink = (path) => `#/files${encodePath(path)}`;
+
+export const policyLink = (path) => `#/policies${encodePath(path)}`;

@@ -14,7 +14,8 @@ export async function signIn(token) {
   auth.token = token;
   sessionStorage.setItem(STORED, token);
   const isOperator = me.admin && me.key.prefix === "/";
-  session.set({ me: { ...me, isOperator, mayWrite: !me.key.read_only }, notice: null });
+  const mayWrite = !me.key.read_only;
+  session.set({ me: { ...me, isOperator, mayWrite, mayAdminister: isOperator && mayWrite }, notice: null });
 }
 
 /** Loads the page again, so that nothing of this user stays in memory. */

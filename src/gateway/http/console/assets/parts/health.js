@@ -16,10 +16,10 @@ export const HEALTH = {
 const VERSION_STATES = { current: "current", old: "old version", removed: "in the trash" };
 
 /** Makes a view of the status. Old figures are greyed out; the shell says why. */
-export const withStatus = (View) => () => {
+export const withStatus = (View) => (props) => {
   const state = useStore(cluster);
   if (state.status) {
-    return html`<div class="stack ${state.isStale ? "stale" : ""}"><${View} ...${state} /></div>`;
+    return html`<div class="stack ${state.isStale ? "stale" : ""}"><${View} ...${props} ...${state} /></div>`;
   }
   if (!state.error) return html`<${Loading} />`;
   return html`<${Empty} icon="warning" title="No status yet">The console keeps trying.<//>`;

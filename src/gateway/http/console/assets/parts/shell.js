@@ -54,6 +54,8 @@ export function Shell({ me, titles, title, children }) {
   useEffect(() => {
     document.title = `${title} · dfs`;
     main.current.scrollTo(0, 0);
+    const link = document.querySelector("nav [aria-current=page]");
+    link.parentNode.scrollLeft = link.offsetLeft - (innerWidth - link.offsetWidth) / 2;
   }, [title]);
   const link = (it) => html`<a href="#/${it.toLowerCase()}" aria-current=${it === title && "page"}>
     <${Icon} name=${it.toLowerCase()} />${it}

@@ -74,10 +74,11 @@ export const Notice = ({ tone, title, children }) =>
     <${Icon} name=${tone} /><p>${title && html`<strong>${title}</strong> `}${children}</p>
   </div>`;
 
-export const Failure = ({ title, error }) =>
+export const Failure = ({ title, error, showsHint }) =>
   error &&
   html`<${Notice} tone="critical" title=${title}>
     <${Prose} of=${error.message} />.
+    ${showsHint && error.hint && html` <${Prose} of=${error.hint} />.`}
     ${error.mayHaveHappened && " The change may have been applied all the same."}
   <//>`;
 

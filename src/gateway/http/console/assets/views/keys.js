@@ -3,7 +3,7 @@
 import { auth, get, request, url } from "../lib/api.js";
 import { date } from "../lib/format.js";
 import { html, useLoad, useState } from "../lib/ui.js";
-import { Dialog, Field, show } from "../parts/dialog.js";
+import { Check, Dialog, Field, Secret, show } from "../parts/dialog.js";
 import { Badge, Button, Card, IconButton, Loaded, Name, Notice, Table } from "../parts/widgets.js";
 
 const HOUR_MS = 3_600_000;
@@ -28,20 +28,15 @@ function Create({ own, onCreated, onClose }) {
         ${lifetimes.map(([label, hours]) => html`<option value=${hours}>In ${label}</option>`)}
       </select>
     </label>
-    <label class="check"><input type="checkbox" name="read_only" />Read-only</label>
+    <${Check} label="Read-only" name="read_only" />
     <small>The new key acts as <${Name} of=${own.user} />,
       and is removed with the key of this session.</small>
   <//>`;
 }
 
-function Secret({ created, onClose }) {
-  const field = (label, value) =>
-    html`<${Field} label=${label} value=${value} readonly onFocus=${(event) => event.target.select()} />`;
-  return html`<${Dialog} title="Your new key" action="Done" onClose=${onClose}>
-    ${field("Access key", created.access_key)}${field("Secret key", created.secret_key)}
-    <${Notice} tone="warning" title="Save the secret now.">It is not shown again.<//>
-  <//>`;
-}
+export const NewKey = ({ created, title = "Your new key", ...rest }) =>
+  html`<${Secret} title=${title} ...${rest}
+    fields=${{ "Access key": created.access_key, "Secret key": created.secret_key }} />`;
 
 function Remove({ target, isOwn, onRemoved, onClose }) {
   async function remove() {
@@ -115,7 +110,7 @@ export function Keys({ me }) {
       html`<${Create} own=${me.key} onClose=${() => setCreating(false)}
       onCreated=${(key) => (setCreated(key), result.reload())} />`
     }
-    ${created && !isCreating && html`<${Secret} created=${created} onClose=${() => setCreated(null)} />`}
+    ${created && !isCreating && html`<${NewKey} created=${created} onClose=${() => setCreated(null)} />`}
     ${
       removing &&
       html`<${Remove} target=${removing} isOwn=${isOwn(removing)} onRemoved=${result.reload}

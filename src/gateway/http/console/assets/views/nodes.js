@@ -1,5 +1,6 @@
 // The nodes by zone and rack, with their disks.
 
+import { Drain } from "../admin/drain.js";
 import { isDown } from "../lib/cluster.js";
 import { bytes, count, duration, latency, nodeName, plural } from "../lib/format.js";
 import { html } from "../lib/ui.js";
@@ -26,7 +27,7 @@ function Disk({ disk: { path, state, total, available }, nodeState }) {
   </div>`;
 }
 
-function Node({ node, checks }) {
+function Node({ node, checks, me }) {
   const { traffic, reported_ms_ago: age } = node;
   // A node of an earlier version reports only the sum of its disks.
   const sum = {
@@ -47,7 +48,7 @@ function Node({ node, checks }) {
     <header>
       <div>
         <h4>${nodeName(node)}</h4>
-        <small>${node.name && `node ${node.node} · `}${node.address} · ${node.version}</small>
+        <small>${node.name && html`<${Name} of=${node.name} /> · `}${node.address} · ${node.version}</small>
       </div>
       <${Badge} tone=${toneOf(node.state)}>${node.state}<//>
     </header>
@@ -62,18 +63,19 @@ function Node({ node, checks }) {
           )}`
     }
     <${Checks} checks=${checks.filter((it) => it.subject === `node ${node.node}`)} />
+    ${me.mayAdminister && html`<${Drain} node=${node} />`}
   </article>`;
 }
 
 /** Zones and racks share a row if they fit, each as wide as its nodes. */
 const widthOf = (nodes) => ({ "--nodes": nodes.length });
 
-function Zone({ name, nodes, checks }) {
+function Zone({ name, nodes, checks, me }) {
   const up = nodes.filter((it) => !isDown(it)).length;
   const rack = ([name, members]) => html`<div key=${name} class="rack" style=${widthOf(members)}>
     <h3>${name ? html`Rack <${Name} of=${name} />` : "No rack"}</h3>
     <div class="nodes">
-      ${members.map((it) => html`<${Node} key=${it.node} node=${it} checks=${checks} />`)}
+      ${members.map((it) => html`<${Node} key=${it.node} node=${it} checks=${checks} me=${me} />`)}
     </div>
   </div>`;
   return html`<section class="zone" style=${widthOf(nodes)}>
@@ -85,8 +87,8 @@ function Zone({ name, nodes, checks }) {
   </section>`;
 }
 
-export const Nodes = withStatus(({ status }) => {
+export const Nodes = withStatus(({ status, me }) => {
   const zone = ([name, nodes]) =>
-    html`<${Zone} key=${name} name=${name} nodes=${nodes} checks=${status.checks} />`;
+    html`<${Zone} key=${name} name=${name} nodes=${nodes} checks=${status.checks} me=${me} />`;
   return html`<div class="groups">${grouped(status.nodes, "zone").map(zone)}</div>`;
 });

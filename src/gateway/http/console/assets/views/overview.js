@@ -3,11 +3,11 @@
 import { get, url } from "../lib/api.js";
 import { isDown, ringCount, shardsOf } from "../lib/cluster.js";
 import { byteRate, bytes, clock, count, latency, plural, shortCount } from "../lib/format.js";
-import { html, useLoad } from "../lib/ui.js";
+import { html, useLoad, useState } from "../lib/ui.js";
 import { Chart, COLOURS } from "../parts/chart.js";
 import { Checks, HEALTH, LostFiles, withStatus } from "../parts/health.js";
 import { Icon } from "../parts/icon.js";
-import { Card, Figure, Loaded, Prose, Table } from "../parts/widgets.js";
+import { Card, Choice, Figure, Loaded, Prose, Table } from "../parts/widgets.js";
 
 /** Each request may start a count of all shards, so only the result of one is awaited eagerly. */
 const spaceIntervalMs = (space) => (space?.counting ? 2000 : 30_000);
@@ -74,17 +74,34 @@ const Redundancies = ({ rows }) => html`<${Table} label="Redundancies"
   </tr>`)}
 <//>`;
 
+const OTHER_COLOUR = "var(--edge)";
+
+/**
+ * Divides the capacity. Content takes less or more of it than its size if it is compressed or has
+ * another redundancy, so its parts are scaled to what is on the disks.
+ */
+function sharesOf(space) {
+  const used = Math.max(0, space.capacity - space.available);
+  const content = space.stored ? Math.min(used, space.raw_chunks / space.copies + space.inline) : 0;
+  const parts = USES.map(([name, , colour]) => [(content * space[name]) / space.stored, colour]);
+  const other = used - content;
+  return { used, other, parts: [...parts, [other, OTHER_COLOUR]].filter(([size]) => size > 0) };
+}
+
 function Space({ space }) {
-  const parts = USES.filter(([name]) => space[name] > 0);
+  const { used, other, parts = [] } = space.capacity && space.available !== null ? sharesOf(space) : {};
+  const part = ([size, background]) => html`<i style=${{ width: `${(100 * size) / space.capacity}%`, background }} />`;
   const entry = (label, value, colour) => html`<div>
     <dt>${colour && html`<i class="swatch" style=${{ background: colour }} />`}${label}</dt>
     <dd>${value}</dd>
   </div>`;
-  return html`<div class="shares" aria-hidden="true">
-      ${parts.map(([name, , colour]) => html`<i style=${{ flexGrow: space[name], background: colour }} />`)}
+  return html`<div class="shares" role="img" aria-label="${bytes(used)} of ${bytes(space.capacity)} used">
+      ${parts.map(part)}
     </div>
     <dl class="readings spread">
       ${USES.map(([name, label, colour]) => entry(label, bytes(space[name]), colour))}
+      ${entry("Other use of disks", bytes(space.stored === null ? null : other), OTHER_COLOUR)}
+      ${entry("Free", bytes(space.available), "var(--sunken)")}
       ${entry("Deduplication saves", bytes(space.dedup_saved))}
       ${space.compression_saved > 0 && entry("Compression saves", bytes(space.compression_saved))}
       ${entry("Metadata", bytes(space.metadata))}
@@ -101,6 +118,25 @@ function countNote(space) {
   return stored === null ? how : `${bytes(stored)}${kept} · ${how}`;
 }
 
+const PERIODS_MS = { "Last hour": 3_600_000, "Last 5 minutes": 300_000 };
+
+function Charts({ history }) {
+  const [period, setPeriod] = useState("Last hour");
+  const samples = history.filter((it) => it.time > history.at(-1).time - PERIODS_MS[period]);
+  return html`<div class="toolbar">
+      <${Choice} label="Period" options=${Object.keys(PERIODS_MS)} value=${period} onChange=${setPeriod} />
+    </div>
+    <div class="charts">
+      <${Chart} title="Requests" note="per second" samples=${samples} format=${shortCount}
+        lines=${[line("requests", "Served", "blue"), line("errors", "Failed", "red")]} />
+      <${Chart} title="Latency" note="of the slowest node" samples=${samples} format=${latency}
+        absent=${(sample) => (sample.requests == null ? "unknown" : "idle")}
+        lines=${[line("p50", "Median", "blue"), line("p99", "99th percentile", "amber")]} />
+      <${Chart} title="Throughput" note="of clients" samples=${samples} format=${byteRate} isBytes
+        lines=${[line("read", "Read", "blue"), line("written", "Written", "teal")]} />
+    </div>`;
+}
+
 const loadSpace = async (signal) => ({ ...(await get(url("df"), signal)), received: Date.now() });
 
 export const Overview = withStatus(({ status, samples, isStale }) => {
@@ -108,15 +144,7 @@ export const Overview = withStatus(({ status, samples, isStale }) => {
   return html`<${Summary} status=${status} isStale=${isStale} />
     <${LostFiles} files=${status.lost_files} />
     <${Figures} status=${status} space=${space.error ? null : space.data} />
-    <div class="charts">
-      <${Chart} title="Requests" note="per second" samples=${samples} format=${shortCount}
-        lines=${[line("requests", "Served", "blue"), line("errors", "Failed", "red")]} />
-      <${Chart} title="Latency" note="of the slowest node" samples=${samples} format=${latency}
-        absent=${samples.at(-1).requests === null ? "unknown" : "idle"}
-        lines=${[line("p50", "Median", "blue"), line("p99", "99th percentile", "amber")]} />
-      <${Chart} title="Throughput" note="of clients" samples=${samples} format=${byteRate} isBytes
-        lines=${[line("read", "Read", "blue"), line("written", "Written", "teal")]} />
-    </div>
+    <${Charts} history=${samples} />
     <${Card} title="Stored data" aside=${space.data && html`<small>${countNote(space.data)}</small>`}>
       <${Loaded} result=${space} what="the use of space">${(data) => html`<${Space} space=${data} />`}<//>
     <//>`;

@@ -1,4 +1,4 @@
-// Edits the versioning, Object Lock and default retention of a bucket.
+// Edits the versioning, Object Lock and default retention of a bucket or another directory.
 
 import { request, url } from "../lib/api.js";
 import { html, useState } from "../lib/ui.js";
@@ -26,7 +26,7 @@ const Select = ({ label, options, value, allows = () => true, onChange }) =>
     <small>${options[value][1]}</small>
   </label>`;
 
-export function Versioning({ name, path, stored, onClose }) {
+export function Versioning({ name, path, stored, what = "bucket", onClose }) {
   const before = stored.object_lock ? "locked" : stored.versioning;
   const [state, setState] = useState(before);
   const [mode, setMode] = useState(stored.retention_mode ?? "none");
@@ -34,7 +34,7 @@ export function Versioning({ name, path, stored, onClose }) {
   const isPermanent = isLocked && (before !== "locked" || mode === "compliance");
   async function save({ days = 0, confirmation }) {
     if (state === "off") return;
-    if (isPermanent && confirmation !== name) throw new Error("enter the name of the bucket to confirm");
+    if (isPermanent && confirmation !== name) throw new Error(`enter the name of the ${what} to confirm: ${name}`);
     const lock = { object_lock: true, retain_for: `${Math.round(days * DAY_MS)}ms` };
     if (mode !== "none") lock.retention_mode = mode;
     await request("PUT", url("versioning", path), { json: isLocked ? lock : { versioning: state } });
@@ -44,12 +44,12 @@ export function Versioning({ name, path, stored, onClose }) {
     ${
       mode !== "none" &&
       html`<${Field} label="Days" name="days" type="number" step="any" min="1e-8" required
-        defaultValue=${stored.retain_for_ms / DAY_MS || ""} note="Mounts can then only read this bucket." />`
+        defaultValue=${stored.retain_for_ms / DAY_MS || ""} note="Mounts can then only read this ${what}." />`
     }`;
   const warning = html`<${Notice} tone="warning" title="This is permanent.">
-      Object Lock cannot be turned off, and a bucket with locked versions cannot be deleted.
+      Object Lock cannot be turned off, and a ${what} with locked versions cannot be deleted.
     <//>
-    <${Field} label="Name of the bucket, to confirm" name="confirmation" />`;
+    <${Field} label="Name of the ${what}, to confirm" name="confirmation" />`;
   return html`<${Dialog} title="Versioning of ${name}" action="Save" kind=${isPermanent ? "danger" : "primary"}
     onSubmit=${save} onClose=${onClose}>
     <${Select} label="State" options=${STATES} value=${state} onChange=${setState}
