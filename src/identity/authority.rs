@@ -5,7 +5,7 @@ use crate::files::{pem_of, pem_to_der};
 use crate::keys::{key_pair, new_key};
 use crate::request::RequestedKey;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ClusterId, Credentials, Subject, WallTime, cluster_of};
+use dfs_core::types::{CaGeneration, ClusterId, Credentials, Subject, WallTime, cluster_of};
 use dfs_env::Rng;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -15,7 +15,7 @@ use std::net::IpAddr;
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
-/// Lifetime of a CA in days: longer than any cluster's hardware. A CA cannot be replaced.
+/// Lifetime of a CA in days: longer than any cluster's hardware.
 pub const CA_DAYS: u32 = 20 * 365;
 /// Lifetime of a node certificate in days. It can be long because the node list, not expiry, keeps
 /// removed nodes out. It must be long because a cluster that was switched off for years has to form
@@ -68,6 +68,7 @@ pub(crate) fn expires_soon(not_after: WallTime, now: WallTime, days: u32) -> boo
 #[derive(Clone)]
 pub struct Authority {
     cluster: ClusterId,
+    generation: CaGeneration,
     /// DER.
     certificate: Vec<u8>,
     /// DER, PKCS #8.
@@ -80,8 +81,38 @@ impl Authority {
     /// # Errors
     /// `failed` if a certificate cannot represent the validity period.
     pub fn create(rng: &dyn Rng, cluster: ClusterId, validity: Validity) -> Result<Authority> {
+        Self::create_generation(rng, cluster, CaGeneration::FIRST, validity)
+    }
+
+    /// Creates the CA that replaces this one. Also returns its cross-certificate (DER), through which
+    /// a client that trusts only this CA accepts the certificates of the new one.
+    ///
+    /// # Errors
+    /// As [`Authority::create`].
+    pub fn create_successor(
+        &self,
+        rng: &dyn Rng,
+        generation: CaGeneration,
+        validity: Validity,
+    ) -> Result<(Authority, Vec<u8>)> {
+        let next = Self::create_generation(rng, self.cluster, generation, validity)?;
+        let mut params = ca_params(self.cluster, generation);
+        // A rotation that starts again puts another cross-certificate below this one.
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        set_validity(&mut params, validity)?;
+        params.serial_number = Some(SerialNumber::from(rng.u64() >> 1 | 1));
+        let cross = self.sign(&params, &key_pair(&next.key)?)?;
+        Ok((next, cross))
+    }
+
+    fn create_generation(
+        rng: &dyn Rng,
+        cluster: ClusterId,
+        generation: CaGeneration,
+        validity: Validity,
+    ) -> Result<Authority> {
         let key = new_key(rng);
-        let mut params = ca_params(cluster);
+        let mut params = ca_params(cluster, generation);
         set_validity(&mut params, validity)?;
         params.serial_number = Some(SerialNumber::from(rng.u64() >> 1 | 1));
         let certificate = params
@@ -89,6 +120,7 @@ impl Authority {
             .map_err(|e| failed("make the CA's certificate", &e))?;
         Ok(Authority {
             cluster,
+            generation,
             certificate: certificate.der().to_vec(),
             key,
         })
@@ -97,6 +129,11 @@ impl Authority {
     /// Returns the cluster that this CA belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
+    }
+
+    /// Returns the position of this CA among those of its cluster.
+    pub fn generation(&self) -> CaGeneration {
+        self.generation
     }
 
     /// Returns the CA certificate (DER).
@@ -123,6 +160,7 @@ impl Authority {
         };
         let authority = Authority {
             cluster: cluster_of(&certificate)?,
+            generation: CaGeneration::of_issuer(&certificate)?,
             certificate: certificate.to_vec(),
             key,
         };
@@ -149,11 +187,7 @@ impl Authority {
         let key = new_key(rng);
         let pair = key_pair(&key)?;
         let certificate = self.certify(&pair, subject, serial, validity, addresses)?;
-        Ok(Credentials {
-            chain: vec![certificate],
-            key,
-            ca: self.certificate.clone(),
-        })
+        Ok(Credentials::new(certificate, key, self.certificate.clone()))
     }
 
     /// Issues a certificate (DER) for the key in an untrusted PKCS #10 request (DER). Everything
@@ -189,7 +223,11 @@ impl Authority {
         let mut params = leaf_params(subject, self.cluster, addresses)?;
         set_validity(&mut params, validity)?;
         params.serial_number = Some(SerialNumber::from(serial));
-        let ca = ca_params(self.cluster);
+        self.sign(&params, key)
+    }
+
+    fn sign(&self, params: &CertificateParams, key: &impl PublicKeyData) -> Result<Vec<u8>> {
+        let ca = ca_params(self.cluster, self.generation);
         let issuer = Issuer::from_params(&ca, key_pair(&self.key)?);
         let certificate = params
             .signed_by(key, &issuer)
@@ -249,9 +287,18 @@ impl std::fmt::Debug for Authority {
     }
 }
 
-fn ca_params(cluster: ClusterId) -> CertificateParams {
+/// Returns the SHA-256 hash of a DER certificate in hexadecimal form, as other tools show it.
+pub fn fingerprint(certificate: &[u8]) -> String {
+    let hash = ring::digest::digest(&ring::digest::SHA256, certificate);
+    hash.as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
+}
+
+fn ca_params(cluster: ClusterId, generation: CaGeneration) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.distinguished_name = distinguished_name("dfs cluster CA", cluster);
+    params.distinguished_name = distinguished_name(&generation.name(), cluster);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

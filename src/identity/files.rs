@@ -209,19 +209,27 @@ pub(crate) fn pem_to_der(tag: &str, text: &str) -> Result<Vec<Zeroizing<Vec<u8>>
         .collect())
 }
 
-/// The file representation of credentials: three PEM strings.
+/// The file representation of credentials: PEM strings.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CredentialsText {
     ca: String,
     certificate: String,
     key: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    reset_secret: String,
 }
 
 impl CredentialsText {
     pub(crate) fn new(credentials: &Credentials) -> CredentialsText {
         let chain = credentials.chain.iter();
         CredentialsText {
-            ca: pem_of("CERTIFICATE", &credentials.ca).to_string(),
+            ca: credentials
+                .trusted_cas()
+                .map(|der| pem_of("CERTIFICATE", der).to_string())
+                .collect(),
+            reset_secret: (credentials.first_reset_secret.iter())
+                .map(|secret| pem_of("SECRET", secret).to_string())
+                .collect(),
             certificate: chain
                 .map(|der| pem_of("CERTIFICATE", der).to_string())
                 .collect(),
@@ -244,10 +252,13 @@ impl CredentialsText {
         let mut ca = part("ca", "CERTIFICATE", &self.ca)?;
         let mut key = part("key", "PRIVATE KEY", &self.key)?;
         let chain = part("certificate", "CERTIFICATE", &self.certificate)?;
+        let secret = pem_to_der("SECRET", &self.reset_secret).unwrap_or_default();
         let credentials = Credentials {
             chain: chain.iter().map(|der| der.to_vec()).collect(),
             key: key.swap_remove(0),
-            ca: ca.swap_remove(0).to_vec(),
+            ca: ca.remove(0).to_vec(),
+            other_cas: ca.iter().map(|der| der.to_vec()).collect(),
+            first_reset_secret: secret.first().and_then(|it| it[..].try_into().ok()),
         };
         let info = credentials
             .certificate_info()
@@ -320,7 +331,7 @@ mod tests {
         fn arbitrary_text_does_not_panic(text in ".*") {
             let path = Path::new("x");
             let _ = from_text::<Sample>(path, "it", &text);
-            let text = CredentialsText { ca: text.clone(), certificate: text.clone(), key: text };
+            let text = CredentialsText { reset_secret: String::new(), ca: text.clone(), certificate: text.clone(), key: text };
             prop_assert!(text.read(path).is_err());
         }
     }

@@ -7,7 +7,7 @@ use crate::files::{
     CredentialsText, FORMAT, from_text, malformed, parent_of, read_text, to_text, write_private,
 };
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ClusterId, Credentials, Subject, WallTime};
+use dfs_core::types::{CaGeneration, ClusterId, Credentials, Subject, WallTime};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
@@ -123,9 +123,21 @@ impl Identity {
     pub fn is_same_user(&self, old: &Identity) -> Result<bool> {
         let existing = old.credentials.certificate_info()?;
         let new = self.credentials.certificate_info()?;
-        // Cluster ids are random, but only the CA proves that two clusters are the same.
-        let same_ca = old.credentials.ca == self.credentials.ca;
+        // Cluster ids are random, but only the CA proves that two clusters are the same. Across a
+        // rotation, the id has to do.
+        let same_ca = old.credentials.ca == self.credentials.ca || existing.issuer != new.issuer;
         Ok(existing.cluster == new.cluster && existing.subject == new.subject && same_ca)
+    }
+
+    /// Returns the CA that has signed the certificate.
+    pub fn issuer(&self) -> Result<CaGeneration> {
+        Ok(self.credentials.certificate_info()?.issuer)
+    }
+
+    /// Returns whether the certificate is from a newer CA than that of `other`, or from the same CA
+    /// and expires later.
+    pub fn is_newer_than(&self, other: &Identity) -> Result<bool> {
+        Ok((self.issuer()?, self.expires()?) > (other.issuer()?, other.expires()?))
     }
 
     /// Returns the time at which the certificate expires.
@@ -163,7 +175,7 @@ pub fn default_identity_path() -> Result<PathBuf> {
 }
 
 /// Saves an identity at the default path, unless that would replace the identity of another user or
-/// cluster. Of two certificates for the same user, keeps the one that expires later.
+/// cluster. Of two certificates for the same user, keeps the newer one.
 pub fn install_for_user(identity: &Identity) -> Result<Installed> {
     install_at(&default_identity_path()?, identity)
 }
@@ -187,7 +199,7 @@ fn install_at(path: &Path, identity: &Identity) -> Result<Installed> {
     }
     let mut identity = identity.clone();
     if let Some(existing) = &existing
-        && existing.expires()? > identity.expires()?
+        && existing.is_newer_than(&identity)?
     {
         // The user's client has renewed the certificate.
         identity.credentials = existing.credentials.clone();

@@ -39,6 +39,9 @@ struct KekText {
     format: i64,
     /// 32 bytes in hexadecimal form.
     key: String,
+    /// The keys of further CAs, during a rotation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    others: Vec<String>,
 }
 
 impl KeyEncryptionKey {
@@ -61,32 +64,44 @@ impl KeyEncryptionKey {
         &self.key
     }
 
-    /// Reads `DIR/ca.seal`; returns `None` if it does not exist.
+    /// Reads the keys in `DIR/ca.seal`; returns none if it does not exist.
     ///
     /// # Errors
     /// `corrupt` if the file is malformed, `failed` if a newer dfs wrote it.
-    pub fn load(dir: &Path) -> Result<Option<KeyEncryptionKey>> {
+    pub fn load(dir: &Path) -> Result<Vec<KeyEncryptionKey>> {
         let path = dir.join(FILE);
         let Some(text) = read_text(&path)? else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
         let read: KekText = from_text(&path, "the data directory", &text)?;
-        let key =
-            parse_hex_key(&read.key).ok_or_else(|| malformed(&path, "`key` is not 32 bytes"))?;
-        Ok(Some(KeyEncryptionKey { key }))
+        let parse = |text: &String| {
+            let key =
+                parse_hex_key(text).ok_or_else(|| malformed(&path, "`key` is not 32 bytes"))?;
+            Ok(KeyEncryptionKey { key })
+        };
+        std::iter::once(&read.key)
+            .chain(&read.others)
+            .map(parse)
+            .collect()
     }
 
-    /// Durably writes `DIR/ca.seal` with mode 0600, replacing any existing file.
-    pub fn save(&self, dir: &Path) -> Result<()> {
+    /// Durably replaces `DIR/ca.seal` with a file of mode 0600. Removes it if there are no keys.
+    pub fn save(keys: &[KeyEncryptionKey], dir: &Path) -> Result<()> {
+        let hex =
+            |kek: &Self| -> String { kek.key.iter().map(|byte| format!("{byte:02x}")).collect() };
+        let Some((first, others)) = keys.split_first() else {
+            return Self::remove(dir);
+        };
         let text = KekText {
             format: FORMAT,
-            key: self.key.iter().map(|byte| format!("{byte:02x}")).collect(),
+            key: hex(first),
+            others: others.iter().map(hex).collect(),
         };
         write_private(&dir.join(FILE), &to_text(&text))
     }
 
     /// Removes `DIR/ca.seal` if it exists.
-    pub fn remove(dir: &Path) -> Result<()> {
+    fn remove(dir: &Path) -> Result<()> {
         let path = dir.join(FILE);
         match std::fs::remove_file(&path) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
@@ -255,14 +270,15 @@ mod tests {
     #[test]
     fn key_file_round_trips_and_has_mode_0600() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(KeyEncryptionKey::load(dir.path()).unwrap().is_none());
+        assert!(KeyEncryptionKey::load(dir.path()).unwrap().is_empty());
         let seal = KeyEncryptionKey::create(&test_rng(2));
-        seal.save(dir.path()).unwrap();
+        let next = KeyEncryptionKey::create(&test_rng(3));
+        KeyEncryptionKey::save(&[seal.clone(), next.clone()], dir.path()).unwrap();
         let path = dir.path().join(FILE);
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let again = KeyEncryptionKey::load(dir.path()).unwrap().unwrap();
-        assert_eq!(again.key(), seal.key());
+        let again = KeyEncryptionKey::load(dir.path()).unwrap();
+        assert_eq!([again[0].key(), again[1].key()], [seal.key(), next.key()]);
         let text = std::fs::read_to_string(&path).unwrap();
         for bad in [
             "",

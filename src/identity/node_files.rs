@@ -48,8 +48,8 @@ pub struct NodeMeta {
 pub struct NodeFiles {
     pub meta: NodeMeta,
     pub credentials: Credentials,
-    /// The key that decrypts the CA stored in the cluster; `None` if this node has not received it.
-    pub kek: Option<KeyEncryptionKey>,
+    /// The keys that decrypt the CAs stored in the cluster, as far as this node has received them.
+    pub keks: Vec<KeyEncryptionKey>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -153,11 +153,8 @@ impl NodeFiles {
             .at(dir.display())
             .hint("use another directory with --data"));
         }
-        match &self.kek {
-            Some(kek) => kek.save(dir)?,
-            // A leftover key belongs to the cluster that an interrupted first start was creating.
-            None => KeyEncryptionKey::remove(dir)?,
-        }
+        // A leftover key belongs to the cluster that an interrupted first start was creating.
+        KeyEncryptionKey::save(&self.keks, dir)?;
         self.write_credentials(dir)?;
         self.write_meta(dir)
     }
@@ -172,10 +169,10 @@ impl NodeFiles {
         write_private(&dir.join(CREDENTIALS), &text)
     }
 
-    /// Saves a key-encryption key received from another node.
-    pub fn save_kek(&mut self, dir: &Path, kek: KeyEncryptionKey) -> Result<()> {
-        kek.save(dir)?;
-        self.kek = Some(kek);
+    /// Replaces the key-encryption keys.
+    pub fn save_keks(&mut self, dir: &Path, keks: Vec<KeyEncryptionKey>) -> Result<()> {
+        KeyEncryptionKey::save(&keks, dir)?;
+        self.keks = keks;
         Ok(())
     }
 
@@ -205,7 +202,7 @@ impl NodeFiles {
         let files = NodeFiles {
             meta,
             credentials: node.credentials.read(&path)?,
-            kek: KeyEncryptionKey::load(dir)?,
+            keks: KeyEncryptionKey::load(dir)?,
         };
         files.check(dir)?;
         Ok(Some(files))
@@ -293,7 +290,7 @@ mod tests {
                 rack: String::new(),
             },
             credentials,
-            kek: None,
+            keks: Vec::new(),
         }
     }
 
@@ -319,18 +316,18 @@ mod tests {
         let mut joined = files(1);
         joined.create(dir).unwrap();
         let mut again = NodeFiles::load(dir).unwrap().unwrap();
-        assert!(again.kek.is_none());
+        assert!(again.keks.is_empty());
         let kek = KeyEncryptionKey::create(&test_rng(7));
-        again.save_kek(dir, kek.clone()).unwrap();
+        again.save_keks(dir, vec![kek.clone()]).unwrap();
         let again = NodeFiles::load(dir).unwrap().unwrap();
-        assert_eq!(again.kek.unwrap().key(), kek.key());
+        assert_eq!(again.keks[0].key(), kek.key());
         // A first start that was interrupted after writing the key is redone with a new key.
         std::fs::remove_file(dir.join(META)).unwrap();
         assert!(NodeFiles::load(dir).unwrap().is_none());
-        joined.kek = Some(KeyEncryptionKey::create(&test_rng(8)));
+        joined.keks = vec![KeyEncryptionKey::create(&test_rng(8))];
         joined.create(dir).unwrap();
         let again = NodeFiles::load(dir).unwrap().unwrap();
-        assert_eq!(again.kek.unwrap().key(), joined.kek.unwrap().key());
+        assert_eq!(again.keks[0].key(), joined.keks[0].key());
     }
 
     #[test]

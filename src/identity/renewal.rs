@@ -1,16 +1,20 @@
 //! Renews the certificate in an identity file: builds the request and saves the new certificate.
 //! Called by `client` and `node`, which have the cluster sign the request between the two steps.
 
-use crate::files::{PendingFile, parent_of};
+use crate::files::{
+    PendingFile, parent_of, pem_of, pem_to_der, read_text, with_suffix, write_private,
+};
 use crate::identity::Identity;
-use crate::request::KeyRequest;
+use crate::keys::new_key;
+use crate::request::{KeyRequest, request_key_hash};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{SubjectKind, WallTime};
+use dfs_env::Rng;
 use rustix::fs::Access;
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// A certificate renewal in progress, for the same key. Dropping it changes nothing.
+/// A certificate renewal in progress. Dropping it changes nothing.
 pub struct IdentityRenewal {
     old: Identity,
     /// The identity file, with symlinks resolved.
@@ -19,7 +23,8 @@ pub struct IdentityRenewal {
 }
 
 impl IdentityRenewal {
-    /// Starts renewing `old`, which was read from `path`. Returns `None` if renewal is not due.
+    /// Starts renewing `old`, which was read from `path`, for the same key.
+    /// Returns `None` if renewal is not due.
     ///
     /// # Errors
     /// Fails if the file cannot be replaced, since a new certificate could not be saved.
@@ -27,12 +32,43 @@ impl IdentityRenewal {
         if !old.expires_soon(now)? {
             return Ok(None);
         }
-        let path = path
-            .canonicalize()
-            .map_err(|e| Error::io("find", path, &e))?;
-        ensure_replaceable(&path)?;
+        let path = replaceable(path)?;
         let request = KeyRequest::for_renewal(&old.credentials)?;
         Ok(Some(IdentityRenewal { old, path, request }))
+    }
+
+    /// Starts replacing `old` with a certificate from a new CA. That is for a new key, because the
+    /// disk of a removed node may have the old one: the [`ReservedKey`], if there is one.
+    ///
+    /// # Errors
+    /// As [`IdentityRenewal::prepare`].
+    pub fn for_new_ca(rng: &dyn Rng, old: Identity, path: &Path) -> Result<IdentityRenewal> {
+        let reserved = ReservedKey::of(path)?.load()?;
+        let request = KeyRequest::from_key(reserved.unwrap_or_else(|| new_key(rng)))?;
+        let path = replaceable(path)?;
+        Ok(IdentityRenewal { old, path, request })
+    }
+
+    /// Like [`IdentityRenewal::commit`], for a certificate from the new CA `ca` (DER), which the
+    /// identity then trusts alone. The identity of a node becomes that of the first administrator.
+    ///
+    /// # Errors
+    /// `corrupt` if the certificate has a different user or key, or its CA is not newer.
+    pub fn commit_with_ca(self, certificate: &[u8], ca: &[u8]) -> Result<Identity> {
+        let IdentityRenewal { old, path, request } = self;
+        let new = Identity {
+            credentials: request.into_credentials(certificate, ca, SubjectKind::User)?,
+            addresses: old.addresses.clone(),
+        };
+        let was_node = old.credentials.certificate_info()?.subject.kind() == SubjectKind::Node;
+        if new.issuer()? <= old.issuer()? || !(was_node || new.is_same_user(&old)?) {
+            return Err(Error::corrupt(
+                "the certificate is from an old CA, or for another user",
+            ));
+        }
+        replace(&path, &old, &new)?;
+        ReservedKey::of(&path)?.remove();
+        Ok(new)
     }
 
     /// Returns the request for the cluster to sign (DER, PKCS #10).
@@ -61,24 +97,77 @@ impl IdentityRenewal {
             let error = Error::corrupt("the new certificate expires before the old one");
             return Err(error.hint("check the clocks of the nodes"));
         }
-        if !file_matches(&path, &old) {
-            return Ok(new);
-        }
-        let existing = path
-            .metadata()
-            .map_err(|e| Error::io("inspect", &path, &e))?;
-        // The pid keeps concurrent commands from sharing a temporary file.
-        let file = PendingFile::create(&path, &format!(".{}.tmp", std::process::id()))?;
-        file.copy_owner_and_mode(&existing)?;
-        file.commit(&new.to_text()?)?;
+        replace(&path, &old, &new)?;
         Ok(new)
     }
 }
 
-/// Returns whether the file at `path` still contains this identity.
+/// The next private key of the administrator who reports a compromise, in a file beside the identity.
+/// The cluster notes its hash, and certifies no other key for the holder of an old certificate.
+pub struct ReservedKey(PathBuf);
+
+impl ReservedKey {
+    /// Locates the key of an identity file.
+    ///
+    /// # Errors
+    /// Fails if the identity file cannot be replaced.
+    pub fn of(identity: &Path) -> Result<ReservedKey> {
+        Ok(ReservedKey(with_suffix(
+            &replaceable(identity)?,
+            ".next-key",
+        )))
+    }
+
+    /// Durably saves a new key, and returns its [`request_key_hash`].
+    pub fn create(&self, rng: &dyn Rng) -> Result<[u8; 32]> {
+        let key = new_key(rng);
+        write_private(&self.0, &pem_of("PRIVATE KEY", &key))?;
+        request_key_hash(KeyRequest::from_key(key)?.request_der())
+    }
+
+    /// Removes the key, if there is one.
+    pub fn remove(&self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+
+    fn load(&self) -> Result<Option<Zeroizing<Vec<u8>>>> {
+        let text = read_text(&self.0)?.unwrap_or_default();
+        Ok(pem_to_der("PRIVATE KEY", &text)?.pop())
+    }
+}
+
+/// Saves `new` at `path`, unless the file no longer contains `old`.
+fn replace(path: &Path, old: &Identity, new: &Identity) -> Result<()> {
+    /// The clients of one process would share the temporary file.
+    static REPLACING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _replacing = REPLACING.lock();
+    if !file_matches(path, old) {
+        return Ok(());
+    }
+    let existing = path
+        .metadata()
+        .map_err(|e| Error::io("inspect", path, &e))?;
+    // The pid keeps concurrent commands from sharing a temporary file.
+    let file = PendingFile::create(path, &format!(".{}.tmp", std::process::id()))?;
+    file.copy_owner_and_mode(&existing)?;
+    file.commit(&new.to_text()?)
+}
+
+/// Returns whether the file at `path` still contains the credentials of this identity.
 fn file_matches(path: &Path, identity: &Identity) -> bool {
     let text = std::fs::read_to_string(path).map(Zeroizing::new);
-    text.is_ok_and(|text| Identity::parse(path, &text).is_ok_and(|existing| existing == *identity))
+    text.is_ok_and(|text| {
+        Identity::parse(path, &text).is_ok_and(|it| it.credentials == identity.credentials)
+    })
+}
+
+/// Resolves the symlinks in the path of a file that can be replaced.
+fn replaceable(path: &Path) -> Result<PathBuf> {
+    let path = path
+        .canonicalize()
+        .map_err(|e| Error::io("find", path, &e))?;
+    ensure_replaceable(&path)?;
+    Ok(path)
 }
 
 fn ensure_replaceable(path: &Path) -> Result<()> {

@@ -38,7 +38,7 @@ impl KeyRequest {
         Self::from_key(old.key.clone())
     }
 
-    fn from_key(key: Zeroizing<Vec<u8>>) -> Result<KeyRequest> {
+    pub(crate) fn from_key(key: Zeroizing<Vec<u8>>) -> Result<KeyRequest> {
         let mut params = CertificateParams::default();
         // The CA chooses the subject, not the requester.
         params.distinguished_name = DistinguishedName::new();
@@ -98,11 +98,11 @@ impl KeyRequest {
         if info.subject.kind() != kind || cluster_of(ca)? != info.cluster {
             return reject("it is for another kind of subject or another cluster");
         }
-        Ok(Credentials {
-            chain: vec![certificate.to_vec()],
-            key: self.key,
-            ca: ca.to_vec(),
-        })
+        Ok(Credentials::new(
+            certificate.to_vec(),
+            self.key,
+            ca.to_vec(),
+        ))
     }
 }
 

@@ -3,11 +3,12 @@
 
 use crate::congestion::{delivered, round_trip};
 use crate::error::{self, close};
-use crate::peer::Peer;
+use crate::peer::{Peer, issuer_of};
 use crate::stall::{ActivityMeter, Awaited, StallDetector};
 use crate::stream::Stream;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
+use dfs_core::types::CaGeneration;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,6 +83,11 @@ impl Connection {
             .skip(1)
             .find(|der| dfs_core::types::CaPin::of(der) == pin)?;
         Some(found.to_vec())
+    }
+
+    /// Returns the CA that the node's certificate names as its issuer.
+    pub fn issuer(&self) -> CaGeneration {
+        issuer_of(&self.inner).unwrap_or_default()
     }
 
     /// Returns the address that was dialed.

@@ -12,6 +12,7 @@ use crate::resolve::resolve_all;
 use crate::runtime::YieldingRuntime;
 use crate::server::accept::Server;
 use crate::server::account::Account;
+use crate::server::admission::OldestCas;
 use crate::server::local::LocalEndpoint;
 use crate::server::service::ServerParts;
 use crate::settings::{BULK_CONNECTIONS_MAX, INCOMING_MAX, LINGER_TIMEOUT, Role, transport};
@@ -234,6 +235,16 @@ impl Endpoint {
             socket.set_server_config(Some(config.clone()));
         }
         Ok(())
+    }
+
+    /// Rejects the certificates of older CAs from now on. [`Endpoint::recheck`] closes their
+    /// connections.
+    pub fn set_oldest_cas(&self, oldest: OldestCas) {
+        if let Some(listener) = &self.listener {
+            let mut known = listener.server.oldest_cas.lock();
+            known.nodes = known.nodes.max(oldest.nodes);
+            known.clients = known.clients.max(oldest.clients);
+        }
     }
 
     /// Repeats the admission check for every open inbound connection, closes the denied ones and

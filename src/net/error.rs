@@ -33,6 +33,10 @@ pub(crate) mod close {
 /// Maximum length of a close reason, sent or shown: one sentence that fits in a packet.
 const REASON_BYTES_MAX: usize = 256;
 
+/// An identity from a retired CA looks like one of another cluster.
+const WRONG_IDENTITY_HINT: &str = "check the address, or name the right identity with --identity; \
+                                   if the cluster's CA was rotated, get a new token";
+
 /// Stream reset and stop codes.
 pub(crate) mod abort {
     use quinn::VarInt;
@@ -171,11 +175,11 @@ fn from_alert(alert: u64, remote: SocketAddr, side: Side) -> Error {
             "{remote} is not trusted (the node belongs to another cluster than this identity)"
         ))
         .because(Reason::OtherCluster)
-        .hint("check the address, or name the right identity with --identity"),
+        .hint(WRONG_IDENTITY_HINT),
         (alert, Side::Local) if alert::CERTIFICATE_ALERTS.contains(&alert) => denied(format!(
             "{remote} does not trust this identity (the identity is not of this cluster)"
         ))
-        .hint("check the address, or name the right identity with --identity"),
+        .hint(WRONG_IDENTITY_HINT),
         _ => Error::unavailable(format!("cannot reach {remote} (TLS failed, alert {alert})")),
     }
 }

@@ -67,14 +67,12 @@
 //! **Several sockets.** A node with many workers listens on several sockets with one port, so that no
 //! task receives all packets. They share the admission check, the registry and all budgets.
 //!
-//! **Restarts.** The stateless reset key is derived from the private key that the node binds its
-//! endpoint with. A restarted node therefore responds to packets for its previous incarnation with
+//! **Restarts.** The stateless reset key is derived from the first private key that the node
+//! has had. A restarted node therefore responds to packets for its previous incarnation with
 //! a reset, and clients reconnect immediately instead of waiting for the idle timeout.
 //!
 //! **Renewal.** [`Endpoint::renew`] changes the certificate for new connections and leaves open
 //! ones alone. The reset key does not change, because open connections hold tokens derived from it.
-//! If the node later restarts with a different private key, it cannot reset its old connections,
-//! and that one time they wait for the idle timeout.
 
 mod batch;
 mod budget;
@@ -111,7 +109,7 @@ pub use resolve::{resolve, resolve_all};
 #[cfg(any(test, feature = "testing"))]
 pub use runtime::YieldingRuntime;
 pub use server::account::Account;
-pub use server::admission::{AdmissionCheck, AdmissionError};
+pub use server::admission::{AdmissionCheck, AdmissionError, OldestCas};
 pub use server::local::{LocalConnection, LocalEndpoint};
 pub use server::service::{Incoming, ServerParts, Service};
 pub use settings::SOCKET_BUFFER_BYTES;

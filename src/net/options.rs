@@ -16,7 +16,7 @@ pub struct EndpointOptions {
     /// Number of accounts at which those without a connection are evicted. Default 1,024.
     pub cached_accounts_max: usize,
     /// A user connection that has been idle this long may be evicted when the per-user or overall
-    /// limit is reached. The client reconnects when it needs to. Default 10 s.
+    /// limit is reached. The client reconnects when it needs to. Default 3 s.
     pub evict_idle_after: Duration,
     /// Memory in KiB for the frames of all user requests that are arriving or being served, and for
     /// their responses. Other nodes have a separate budget of the same size. A decoded request
@@ -82,7 +82,8 @@ impl Default for EndpointOptions {
             user_connections_max: 10_000,
             reserved_connections: 4_000,
             cached_accounts_max: 1_024,
-            evict_idle_after: Duration::from_secs(10),
+            // Less than the five seconds after which an idle client asks for the current CA.
+            evict_idle_after: Duration::from_secs(3),
             frames_kib_max: 512 * 1_024,
             stall_timeout: Duration::from_secs(30),
             congestion: Congestion::LossTolerant,

@@ -1,7 +1,7 @@
 //! The identity of the other end of a connection, and the application protocols that it may use.
 //! Called by `Endpoint` and `Server` after the TLS handshake.
 
-use dfs_core::types::{CertificateInfo, NodeId, Subject};
+use dfs_core::types::{CaGeneration, CertificateInfo, NodeId, Subject};
 use quinn::crypto::rustls::HandshakeData;
 use rustls_pki_types::CertificateDer;
 use std::fmt;
@@ -100,4 +100,9 @@ pub(crate) fn peer_of(connection: &quinn::Connection) -> Option<Peer> {
     };
     let info = CertificateInfo::read(chain.first()?).ok()?;
     Some(info.into())
+}
+
+/// Returns the CA that has signed the peer's certificate, if it has presented one.
+pub(crate) fn issuer_of(connection: &quinn::Connection) -> Option<CaGeneration> {
+    CaGeneration::of_issuer(chain_of(connection)?.first()?).ok()
 }

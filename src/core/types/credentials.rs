@@ -5,6 +5,7 @@
 use crate::error::{Code, Error, Result};
 use crate::types::subject::Subject;
 use crate::values::{ClusterId, WallTime};
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
@@ -16,11 +17,40 @@ pub struct Credentials {
     pub chain: Vec<Vec<u8>>,
     /// Private key of `chain[0]`: DER, PKCS #8. Wiped when dropped.
     pub key: Zeroizing<Vec<u8>>,
-    /// The cluster's CA certificate (DER), the only trusted root.
+    /// The certificate (DER) of the CA that has signed the leaf.
     pub ca: Vec<u8>,
+    /// The other CAs that a node trusts during a rotation.
+    pub other_cas: Vec<Vec<u8>>,
+    /// See [`Credentials::reset_secret`]; `None`: the node still has its first key.
+    pub first_reset_secret: Option<[u8; 32]>,
 }
 
 impl Credentials {
+    /// Returns credentials that trust only the CA which has signed them.
+    pub fn new(certificate: Vec<u8>, key: Zeroizing<Vec<u8>>, ca: Vec<u8>) -> Credentials {
+        Credentials {
+            chain: vec![certificate],
+            key,
+            ca,
+            other_cas: Vec::new(),
+            first_reset_secret: None,
+        }
+    }
+
+    /// Returns the certificates of all trusted CAs, starting with `ca`.
+    pub fn trusted_cas(&self) -> impl Iterator<Item = &[u8]> {
+        std::iter::once(&self.ca)
+            .chain(&self.other_cas)
+            .map(Vec::as_slice)
+    }
+
+    /// Returns the secret with which a restarted node resets its earlier connections. It outlasts
+    /// renewals, or the peers of a node that has crashed would wait for their idle timeout.
+    pub fn reset_secret(&self) -> [u8; 32] {
+        let derive = || blake3::derive_key("dfs 1 quic endpoint", &self.key);
+        self.first_reset_secret.unwrap_or_else(derive)
+    }
+
     /// Parses the leaf certificate.
     ///
     /// # Errors
@@ -50,6 +80,39 @@ impl fmt::Debug for Credentials {
     }
 }
 
+/// Numbers the CAs of a cluster: 0 is the first, and each new one has a higher number. It is part of
+/// the CA's name, so a certificate shows which CA has signed it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CaGeneration(pub u32);
+
+impl CaGeneration {
+    /// The CA that the cluster was created with.
+    pub const FIRST: CaGeneration = CaGeneration(0);
+    const NAME: &str = "dfs cluster CA";
+
+    /// Returns the common name of the CA.
+    pub fn name(self) -> String {
+        match self.0 {
+            0 => Self::NAME.to_owned(),
+            number => format!("{} {number}", Self::NAME),
+        }
+    }
+
+    /// Returns the generation that a DER certificate names as its issuer. Safe on untrusted input.
+    ///
+    /// # Errors
+    /// `corrupt` if it cannot be parsed.
+    pub fn of_issuer(der: &[u8]) -> Result<CaGeneration> {
+        Ok(Self::named_in(&parse(der)?))
+    }
+
+    fn named_in(certificate: &X509Certificate<'_>) -> CaGeneration {
+        let name = single(certificate.issuer().iter_common_name()).ok();
+        let number = name.and_then(|name| name.strip_prefix(Self::NAME)?.trim().parse().ok());
+        CaGeneration(number.unwrap_or(0))
+    }
+}
+
 /// The fields of a node or user certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateInfo {
@@ -57,6 +120,7 @@ pub struct CertificateInfo {
     /// From the subject's organisation.
     pub cluster: ClusterId,
     pub serial: u64,
+    pub issuer: CaGeneration,
     /// Start of the validity period, with a resolution of one second.
     pub not_before: WallTime,
     /// End of the validity period, with a resolution of one second.
@@ -78,6 +142,7 @@ impl CertificateInfo {
             subject,
             cluster: organisation(&certificate)?,
             serial: serial(certificate.raw_serial())?,
+            issuer: CaGeneration::named_in(&certificate),
             not_before: wall_time(validity.not_before.timestamp())?,
             not_after: wall_time(validity.not_after.timestamp())?,
         })
@@ -159,11 +224,7 @@ mod tests {
 
     #[test]
     fn debug_hides_the_key() {
-        let credentials = Credentials {
-            chain: vec![vec![1]],
-            key: Zeroizing::new(vec![42; 32]),
-            ca: vec![],
-        };
+        let credentials = Credentials::new(vec![1], Zeroizing::new(vec![42; 32]), vec![]);
         let shown = format!("{credentials:?}");
         assert!(shown.contains("hidden") && !shown.contains("42"), "{shown}");
     }

@@ -16,7 +16,7 @@ mod snapshot;
 mod subject;
 
 pub use crate::values::*;
-pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_until};
+pub use credentials::{CaGeneration, CertificateInfo, Credentials, cluster_of, valid_until};
 pub use dir::{DirOrigin, DirTag, RecursiveStats};
 pub use encryption::Encryption;
 pub use path::{DfsPath, Name, SnapshotPath};

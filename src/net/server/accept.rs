@@ -5,9 +5,9 @@ use crate::budget::{Budget, Permit};
 use crate::error::{abort, close};
 use crate::greeting::{GREETING_BYTES_MAX, respond_to_greeting};
 use crate::options::EndpointOptions;
-use crate::peer::{ALPN_JOIN, ALPN_NODE, Peer, authorize_protocol};
+use crate::peer::{ALPN_JOIN, ALPN_NODE, Peer, authorize_protocol, issuer_of};
 use crate::server::account::{Accounts, Budgets};
-use crate::server::admission::{AdmissionCheck, AdmissionError};
+use crate::server::admission::{AdmissionCheck, AdmissionError, OldestCas};
 use crate::server::registry::{AdmittedPeer, Registry, Usage};
 use crate::server::service::{Incoming, Service};
 use crate::settings::{
@@ -55,6 +55,7 @@ pub(crate) struct Server {
     pub(super) options: EndpointOptions,
     service: Arc<dyn Service>,
     pub(super) admission: Arc<dyn AdmissionCheck>,
+    pub(crate) oldest_cas: Mutex<OldestCas>,
     /// Limited by the permits of `connections`.
     open: Arc<Registry>,
     /// Rate limit on join requests across all connections.
@@ -122,6 +123,7 @@ impl Server {
             options,
             service,
             admission,
+            oldest_cas: Mutex::default(),
             open: Arc::default(),
             joins: Mutex::new(TokenBucket::per_second(JOINS_PER_SECOND_MAX)),
             connections: permits(options.connections_max()),
@@ -153,15 +155,20 @@ impl Server {
     pub(crate) fn recheck(&self) -> usize {
         let mut closed = 0;
         for (connection, admitted) in self.open.all() {
-            let verdict = self.admission.admits(&admitted.peer);
-            if let Err(rejection) = verdict
-                && !matches!(rejection, AdmissionError::Unavailable(_))
-            {
+            let verdict = match self.admission.admits(&admitted.peer) {
+                Ok(()) | Err(AdmissionError::Unavailable(_)) => self.check_issuer(&admitted),
+                denied => denied,
+            };
+            if let Err(rejection) = verdict {
                 reject(&connection, &admitted, &rejection);
                 closed += 1;
             }
         }
         closed
+    }
+
+    fn check_issuer(&self, admitted: &AdmittedPeer) -> Result<(), AdmissionError> {
+        self.oldest_cas.lock().check(admitted.alpn, admitted.issuer)
     }
 
     /// Accepts connections until the endpoint is closed.
@@ -236,12 +243,14 @@ impl Server {
         let admitted = AdmittedPeer {
             account: self.accounts.for_peer(&peer),
             peer,
+            issuer: issuer_of(&connection),
             remote,
             alpn,
             version: Arc::default(),
         };
         let registration = self.open.register(&connection, &admitted);
-        if let Err(rejection) = self.admission.admits(&admitted.peer) {
+        let verdict = self.admission.admits(&admitted.peer);
+        if let Err(rejection) = verdict.and_then(|()| self.check_issuer(&admitted)) {
             return reject(&connection, &admitted, &rejection);
         }
         let Ok(_kind_permit) = self.acquire_connection_permit(&admitted).await else {
@@ -454,6 +463,7 @@ async fn serve_stream(service: Arc<dyn Service>, admitted: AdmittedPeer, mut str
     }
     let incoming = Incoming {
         peer: admitted.peer,
+        issuer: admitted.issuer,
         remote: admitted.remote,
         alpn: admitted.alpn,
         stream,

@@ -3,7 +3,8 @@
 //! cluster's records show whether that node or user has since been removed.
 
 use crate::error::{close, reason_bytes};
-use crate::peer::Peer;
+use crate::peer::{ALPN_NODE, Peer};
+use dfs_core::types::CaGeneration;
 use quinn::VarInt;
 
 /// Called for each connection after its handshake, and for all open connections on
@@ -40,6 +41,35 @@ impl AdmissionError {
             AdmissionError::Unavailable(why) => (close::UNAVAILABLE, why.as_str()),
         };
         (code, reason_bytes(why))
+    }
+}
+
+/// The oldest CAs whose certificates an endpoint accepts, also on open connections.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OldestCas {
+    /// On the protocol between nodes.
+    pub nodes: CaGeneration,
+    /// On the other protocols.
+    pub clients: CaGeneration,
+}
+
+impl OldestCas {
+    /// Rejects an older issuer as `Unavailable`, because the peer may have a new certificate by now.
+    pub(super) fn check(
+        self,
+        alpn: &[u8],
+        issuer: Option<CaGeneration>,
+    ) -> Result<(), AdmissionError> {
+        let oldest = if alpn == ALPN_NODE {
+            self.nodes
+        } else {
+            self.clients
+        };
+        if issuer.is_some_and(|issuer| issuer < oldest) {
+            let why = "the certificate is from a CA that was replaced";
+            return Err(AdmissionError::Unavailable(why.into()));
+        }
+        Ok(())
     }
 }
 

@@ -47,6 +47,7 @@ impl LocalEndpoint {
         let admitted = AdmittedPeer {
             account: self.server.accounts.for_peer(&self.peer),
             peer: self.peer.clone(),
+            issuer: None,
             remote: self.address,
             alpn: ALPN_CLIENT,
             version: Arc::default(),

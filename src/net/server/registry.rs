@@ -3,7 +3,7 @@
 
 use crate::peer::Peer;
 use crate::server::account::Account;
-use dfs_core::types::FeatureLevel;
+use dfs_core::types::{CaGeneration, FeatureLevel};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,6 +14,8 @@ use tokio::time::Instant;
 #[derive(Clone)]
 pub(crate) struct AdmittedPeer {
     pub(super) peer: Peer,
+    /// See `Incoming::issuer`.
+    pub(super) issuer: Option<CaGeneration>,
     pub(super) remote: SocketAddr,
     pub(super) alpn: &'static [u8],
     /// Set for ordinary users only.

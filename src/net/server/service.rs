@@ -6,7 +6,7 @@ use crate::server::account::Account;
 use crate::server::admission::{AdmissionCheck, AdmitAll};
 use crate::stream::Stream;
 use crate::tls::config::ServerTls;
-use dfs_core::types::FeatureLevel;
+use dfs_core::types::{CaGeneration, FeatureLevel};
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -15,6 +15,8 @@ use std::sync::{Arc, OnceLock};
 pub struct Incoming {
     /// The sender, as identified by its certificate.
     pub peer: Peer,
+    /// The CA that has signed its certificate; `None`: it has none, or is in this process.
+    pub issuer: Option<CaGeneration>,
     pub remote: SocketAddr,
     /// One of the `ALPN_*` constants; `peer` is allowed to use it.
     pub alpn: &'static [u8],

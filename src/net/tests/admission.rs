@@ -2,14 +2,14 @@
 //! connection limits.
 
 use crate::peer::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, Peer};
-use crate::server::admission::{AdmissionCheck, AdmissionError};
+use crate::server::admission::{AdmissionCheck, AdmissionError, OldestCas};
 use crate::tests::support::{
     Ca, OPTIONS, SERIAL, VALID, WAIT, client, connect, node_peer, pair, server,
     server_with_admission,
 };
 use crate::tls::config::{ClientTls, ServerTls};
 use dfs_core::error::{Code, Reason};
-use dfs_core::types::NodeId;
+use dfs_core::types::{CaGeneration, NodeId};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -287,4 +287,47 @@ async fn users_cannot_exhaust_the_connections_of_nodes_and_admins() {
         }
     };
     tokio::time::timeout(WAIT, again).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_old_ca_loses_its_connections_and_cannot_pass_for_the_new_one() {
+    let second = CaGeneration(1);
+    let old = Ca::new(1);
+    let new = Ca::named(1, &second.name());
+    let mut own = new.node(1);
+    own.chain.push(old.cross_sign(&new));
+    own.other_cas.push(old.der().to_vec());
+    let server = server(&own).await;
+    let old_node = ClientTls::new(&old.node(2)).unwrap();
+    let as_node = connect(&server, ALPN_NODE, &old_node).await.unwrap();
+    let as_client = connect(&server, ALPN_CLIENT, &old_node).await.unwrap();
+    let renewed = connect(&server, ALPN_NODE, &ClientTls::new(&new.node(2)).unwrap())
+        .await
+        .unwrap();
+
+    for (clients, alpn, connection) in [
+        (CaGeneration::FIRST, ALPN_NODE, as_node),
+        (second, ALPN_CLIENT, as_client),
+    ] {
+        connection.call(b"x", WAIT).await.unwrap();
+        server.set_oldest_cas(OldestCas {
+            nodes: second,
+            clients,
+        });
+        server.recheck();
+        let closed = tokio::time::timeout(WAIT, connection.closed())
+            .await
+            .unwrap();
+        assert_eq!(closed.code, Code::Unavailable);
+        connect(&server, alpn, &old_node).await.unwrap_err();
+    }
+    renewed.call(b"x", WAIT).await.unwrap();
+
+    let imitation = Ca::named(1, &second.name());
+    let mut forged = imitation.node(2);
+    forged.chain.push(old.cross_sign(&imitation));
+    forged.ca = new.der().to_vec();
+    connect(&server, ALPN_NODE, &ClientTls::new(&forged).unwrap())
+        .await
+        .unwrap_err();
 }

@@ -67,9 +67,24 @@ pub const VALID: (i64, i64) = (-1, 30);
 
 impl Ca {
     pub fn new(cluster: u8) -> Ca {
+        Ca::named(cluster, "dfs cluster CA")
+    }
+
+    /// Returns a certificate for the name and key of another CA.
+    pub fn cross_sign(&self, other: &Ca) -> Vec<u8> {
+        let issuer = Issuer::from_params(&self.params, &self.key);
+        other
+            .params
+            .signed_by(&other.key, &issuer)
+            .unwrap()
+            .der()
+            .to_vec()
+    }
+
+    pub fn named(cluster: u8, name: &str) -> Ca {
         let cluster = ClusterId([cluster; 16]);
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-        let mut params = params("dfs cluster CA", cluster, VALID);
+        let mut params = params(name, cluster, VALID);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         let der = params.self_signed(&key).unwrap().der().to_vec();
         Ca {
@@ -116,11 +131,8 @@ impl Ca {
         params.serial_number = Some(serial.into());
         let issuer = Issuer::from_params(&self.params, &self.key);
         let certificate = params.signed_by(&key, &issuer).unwrap();
-        Credentials {
-            chain: vec![certificate.der().to_vec()],
-            key: Zeroizing::new(key.serialize_der()),
-            ca: self.der.clone(),
-        }
+        let key = Zeroizing::new(key.serialize_der());
+        Credentials::new(certificate.der().to_vec(), key, self.der.clone())
     }
 
     pub fn node(&self, id: u64) -> Credentials {
