@@ -1,8 +1,9 @@
 //! Users, groups and access keys: the requests that manage them, and the fields that the root group
 //! stores in a user's extensions. Append variants, never reorder: the position is the wire format.
 
+use crate::ca::Reissued;
 use bytes::Bytes;
-use dfs_core::types::{DfsPath, Extension, Gid, SecretKey, Uid, WallTime};
+use dfs_core::types::{CaGeneration, DfsPath, Extension, Gid, SecretKey, Uid, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// The rates that each node allows one user.
@@ -88,6 +89,10 @@ pub enum AccountRequest {
     },
     /// Only for administrators. From 0.28.
     ImportKey(Box<ImportedKey>),
+    /// Returns the CA from which clients should have their certificates. From 0.31.
+    CurrentCa,
+    /// Has that CA certify the caller's new key, given as a request (DER, PKCS #10). From 0.31.
+    Reissue(Bytes),
 }
 
 impl AccountRequest {
@@ -146,6 +151,8 @@ pub enum AccountResponse {
     KeyCreated(Box<KeyInfo>, SecretKey),
     KeyRemoved,
     KeyImported(Box<KeyInfo>),
+    CurrentCa(CaGeneration),
+    Reissued(Reissued),
 }
 
 /// The user behind a certificate or an access key.

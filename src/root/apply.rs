@@ -7,6 +7,7 @@ use crate::read::{self, cluster};
 use crate::records::{CLUSTER, ClusterRecord, encoded, singleton_key};
 use dfs_core::codec;
 use dfs_core::error::Result;
+use dfs_core::types::CaGeneration;
 use dfs_store::{KeyspaceRead, RecordChange};
 
 /// Applies one log entry and returns the record changes and the reply.
@@ -46,6 +47,9 @@ pub fn apply(view: &dyn KeyspaceRead, entry: &[u8]) -> Result<(Vec<RecordChange>
 
 impl RootBatch<'_> {
     fn run(&mut self, command: RootCommand) -> CommandResult {
+        if let Err(rejection) = self.check_during_compromise(&command)? {
+            return Ok(Err(rejection));
+        }
         match command {
             RootCommand::NodeStarted(info) => self.node_started(info),
             RootCommand::AddTicketKey(new) => self.add_ticket_key(new),
@@ -78,7 +82,13 @@ impl RootBatch<'_> {
             RootCommand::AddGroup { name, gid } => self.add_group(&name, gid),
             RootCommand::RemoveGroup(gid) => self.remove_group(gid),
             RootCommand::RemoveToken(id) => self.remove_token(id),
-            RootCommand::AddAccessKey { user, key } => self.add_access_key(&user, *key),
+            RootCommand::AddAccessKey { user, key } => {
+                self.add_access_key(CaGeneration::FIRST, &user, *key)
+            }
+            RootCommand::AddAccessKeyUnder { ca, user, key } => {
+                self.add_access_key(ca, &user, *key)
+            }
+            RootCommand::Ca { change, node, time } => self.change_ca(*change, node, time),
             RootCommand::RemoveAccessKey { id, owner } => {
                 self.remove_access_key(&id, owner.as_deref())
             }

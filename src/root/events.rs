@@ -68,6 +68,6 @@ pub fn facts(view: &dyn KeyspaceRead) -> Result<BTreeMap<FactKey, Fact>> {
     Ok(rows.into_iter().collect())
 }
 
-fn last_id(view: &dyn KeyspaceRead) -> Result<u64> {
+pub(crate) fn last_id(view: &dyn KeyspaceRead) -> Result<u64> {
     Ok(get_record(view, &singleton_key(LAST_EVENT_ID))?.unwrap_or(0))
 }

@@ -7,11 +7,24 @@ use crate::limits::{ACCESS_KEYS_MAX, KEY_PREFIX_BYTES_MAX, USER_ACCESS_KEYS_MAX}
 use crate::read;
 use crate::records::{UserRecord, encoded, user_key};
 use dfs_core::error::Code;
+use dfs_core::types::CaGeneration;
 use dfs_proto::{AccessKey, AccessKeys};
 
 impl RootBatch<'_> {
     /// Gives a user another key. A retry gets the stored key, with the first attempt's secret.
-    pub(crate) fn add_access_key(&mut self, name: &str, key: AccessKey) -> CommandResult {
+    pub(crate) fn add_access_key(
+        &mut self,
+        sealed_under: CaGeneration,
+        name: &str,
+        key: AccessKey,
+    ) -> CommandResult {
+        if sealed_under != self.ca_state().signer {
+            return reject(
+                Code::Busy,
+                "the CA has been replaced meanwhile",
+                "try again",
+            );
+        }
         let Some(user) = read::user(self.view, name)?.filter(|user| !user.account.revoked) else {
             let hint = "`dfs user ls` lists them";
             return reject(Code::NotFound, format!("there is no user {name}"), hint);
@@ -86,7 +99,7 @@ impl RootBatch<'_> {
         Ok(Ok(RootOutput::Nothing))
     }
 
-    fn store_access_keys(&mut self, mut user: UserRecord, keys: Vec<AccessKey>) {
+    pub(crate) fn store_access_keys(&mut self, mut user: UserRecord, keys: Vec<AccessKey>) {
         user.account.extensions.set_or_remove(&AccessKeys(keys));
         self.put_and_bump_view(user_key(&user.account.name), encoded(&user));
     }

@@ -93,6 +93,9 @@ impl RootBatch<'_> {
         if let Some(rejection) = self.reject_if_view_changed(view_version) {
             return rejection;
         }
+        if state == NodeState::Removed {
+            self.note_removal(&info);
+        }
         info.state = state;
         self.put_and_bump_view(key(NODES, id.0), encoded(&info));
         Ok(Ok(RootOutput::Nothing))

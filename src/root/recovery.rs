@@ -5,10 +5,11 @@ use crate::command::{Rollback, RootOutput};
 use crate::limits::{ID_RANGE_LEN, NODES_MAX, USER_GROUPS_MAX};
 use crate::read;
 use crate::records::{
-    EPOCHS, NODES, TICKET_KEYS, TOKENS, TicketKey, USER_GROUPS, UserRecord, encoded, key, user_key,
+    EPOCHS, NODES, TICKET_KEYS, TicketKey, USER_GROUPS, UserRecord, encoded, key, user_key,
 };
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{ClusterIncarnation, NodeId};
+use dfs_proto::ca::CaState;
 use dfs_proto::{ClusterView, NodeState};
 
 /// The gap that a recovery leaves in the ids that people type, and in the ranges of ids. It is more
@@ -33,14 +34,13 @@ impl RootBatch<'_> {
             }
             self.raise_counters(rollback, gaps);
             // A token may have been spent in an entry that is lost.
-            for token in read::tokens(self.view)? {
-                self.put(key(TOKENS, token.id), None);
-            }
+            self.remove_all_tokens()?;
         } else if incarnation <= self.cluster.incarnation {
             return Ok(Ok(RootOutput::Nothing));
         }
         for mut info in nodes {
             if lost.contains(&info.node) {
+                self.note_removal(&info);
                 info.state = NodeState::Removed;
                 self.put(key(NODES, info.node.0), encoded(&info));
             }
@@ -75,6 +75,9 @@ impl RootBatch<'_> {
         cluster.time = cluster.time.max(view.time);
         cluster.recovery = view.recovery.clone();
         cluster.extensions = view.extensions.clone();
+        if view.extensions.contains::<CaState>() {
+            self.set_signer(view.ca.clone(), view.sealed_ca.clone());
+        }
         for info in &view.nodes {
             self.cluster.next_node = self.cluster.next_node.max(info.node);
             self.put(key(NODES, info.node.0), encoded(info));

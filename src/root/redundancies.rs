@@ -5,6 +5,7 @@ use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
 use dfs_core::error::Code;
 use dfs_core::types::FeatureLevel;
+use dfs_proto::ca::CaState;
 use dfs_proto::{NodeInfo, RedundanciesInUse};
 
 impl RootBatch<'_> {
@@ -25,8 +26,21 @@ impl RootBatch<'_> {
         Ok(Ok(RootOutput::Nothing))
     }
 
-    /// Returns a rejection if a node could not read the chunks that the cluster may store.
+    /// Returns a rejection if a node could not read the chunks that the cluster may store, or
+    /// would not know its CAs.
     pub(crate) fn reject_if_too_old(&self, info: &NodeInfo) -> Option<CommandResult> {
+        let has_rotated = self.cluster.extensions.contains::<CaState>();
+        if has_rotated && FeatureLevel::of(&info.version) < FeatureLevel::V0_31 {
+            let why = format!(
+                "dfs {} is too old for this cluster, which has rotated its CA",
+                info.version
+            );
+            return Some(reject(
+                Code::Denied,
+                why,
+                "run dfs 0.31 or newer on this node",
+            ));
+        }
         let is_needed = self.cluster.extensions.contains::<RedundanciesInUse>();
         if !is_needed || FeatureLevel::of(&info.version) >= FeatureLevel::V0_25 {
             return None;

@@ -80,6 +80,7 @@ impl RootBatch<'_> {
         admin: bool,
     ) -> CommandResult {
         let admitted = self.edit_accounts()?.admit(name, group, admin);
+        self.set_user_issuer(name, self.ca_state().signer)?;
         Ok(admitted.map(|user| RootOutput::User(UserInfo { admin, ..user })))
     }
 

@@ -1,5 +1,6 @@
 //! The kinds of client requests that the metrics of nodes and mounts distinguish.
 
+use crate::accounts::AccountRequest;
 use crate::client::ClientRequest;
 use crate::read::lock_query::LockQuery;
 
@@ -59,7 +60,9 @@ impl CallKind {
             R::GetChunk { .. } | R::GetChunkUnverified { .. } | R::GetRanges(_) => {
                 CallKind::GetChunk
             }
-            R::Hello { .. } | R::Routes(_) => CallKind::Hello,
+            R::Hello { .. } | R::Routes(_) | R::Account(AccountRequest::CurrentCa) => {
+                CallKind::Hello
+            }
             R::Delegation(_) => CallKind::Delegation,
             R::Watch(_) => CallKind::Watch,
             R::Lock(LockQuery::Wait { .. }) => CallKind::LockWait,

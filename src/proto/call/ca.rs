@@ -1,0 +1,20 @@
+//! The calls between nodes that rotate the CA. They need feature level 0.31.
+
+use crate::ca::{CaPeerRequest, CaPeerResponse, CaRequest, CaStatus, Reissued};
+use crate::call::table::{PeerCall, calls};
+use crate::peer::{PeerRequest, PeerResponse};
+use bytes::Bytes;
+use dfs_core::types::CaGeneration;
+
+calls! {
+    impl PeerCall;
+    CaPeerRequest in PeerRequest: inner => PeerRequest::Ca(inner);
+    CaPeerResponse in PeerResponse: PeerResponse::Ca(inner) => inner;
+
+    ManageCa { request: CaRequest, issuer: CaGeneration } -> CaStatus { Status(status) => *status }
+    ReissueUser { subject: String, request: Bytes, issuer: CaGeneration }
+        -> Reissued { Reissued(reissued) => reissued }
+    StoreCaStep { view: u64, kek: Option<[u8; 32]>, certificate: Option<Bytes> }
+        -> Option<Bytes> { Stored(request) => request }
+    CipherOfCa(generation: CaGeneration) -> [u8; 32] { Cipher(key) => key }
+}
