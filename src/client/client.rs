@@ -214,9 +214,9 @@ impl Client {
         }
     }
 
-    /// Sets the certificate for future connections, of all clients that share them.
+    /// Sets the certificate for further requests, of all clients that share the connections.
     pub fn set_tls(&self, tls: ClientTls) {
-        self.rpc.pool().dialer.set_tls(tls);
+        self.rpc.pool().set_tls(tls);
     }
 
     pub(crate) fn env(&self) -> &Env {

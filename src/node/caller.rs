@@ -1,7 +1,7 @@
 //! The user behind a client request, and how errors are presented to that user.
 
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, FeatureLevel, Gid, Uid};
+use dfs_core::types::{CaGeneration, DfsPath, FeatureLevel, Gid, Uid};
 use dfs_net::Account;
 use dfs_proto::delegation::HolderId;
 use dfs_proto::{AccessKey, RateLimits};
@@ -31,6 +31,8 @@ pub(crate) struct Caller {
     pub admin: bool,
     /// The group that the certificate names. A renewal keeps it, but it confers nothing.
     pub certificate_group: String,
+    /// The CA of the connection's certificate; `None`: the request comes from this process.
+    pub issuer: Option<CaGeneration>,
     /// The user's resource account on this node; `None`: per-user limits do not apply.
     pub account: Option<Arc<Account>>,
     /// The user's rate limits.
@@ -90,6 +92,7 @@ impl Caller {
             cancellation: Cancellation::default(),
             level: None,
             holder: None,
+            issuer: None,
         }
     }
 

@@ -6,7 +6,7 @@ use crate::conn::load::Load;
 use crate::conn::transport::{BulkStream, Dialer, Transport};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{GroupId, NodeId};
+use dfs_core::types::{CaGeneration, GroupId, NodeId};
 use dfs_env::Clock;
 use parking_lot::Mutex;
 use std::net::SocketAddr;
@@ -144,6 +144,11 @@ impl NodeConnection {
     /// Returns the bytes of bulk data that the node has acknowledged; `None` without a network.
     pub(crate) fn delivered_bytes(&self) -> Option<u64> {
         self.transport.delivered_bytes()
+    }
+
+    /// Returns the CA that the node's certificate names.
+    pub(crate) fn issuer(&self) -> CaGeneration {
+        self.transport.issuer()
     }
 
     /// Returns whether the node runs in this process.

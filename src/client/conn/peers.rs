@@ -173,6 +173,14 @@ impl Peers {
         }
     }
 
+    /// Stops using all network connections. Each ends after its last request.
+    pub(crate) fn release_connections(&mut self) {
+        for peer in self.peers.values_mut() {
+            peer.conn.take_if(|conn| !conn.is_local());
+            peer.last_failure = None;
+        }
+    }
+
     pub(crate) fn open_count(&self) -> usize {
         let peers = self.peers.values();
         peers.filter(|peer| peer.open_conn().is_some()).count()

@@ -19,6 +19,7 @@
 //! At most `PEERS_MAX` known nodes and `CONNECTIONS_MAX` pooled connections.
 
 use crate::conn::address_cache::AddressCache;
+use dfs_net::ClientTls;
 
 use crate::conn::endpoints::HostPort;
 use crate::conn::first_reads::FirstReads;
@@ -113,6 +114,12 @@ impl ConnectionPool {
         let mut state = self.state.lock();
         state.peers.set_advertised(&nodes);
         state.saved = nodes;
+    }
+
+    /// Sends all further requests on new connections with this certificate.
+    pub(crate) fn set_tls(&self, tls: ClientTls) {
+        self.dialer.set_tls(tls);
+        self.state.lock().peers.release_connections();
     }
 
     /// Reads from the last hello response; `None` before the first connection.

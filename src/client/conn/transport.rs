@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use dfs_core::config::Congestion;
 use dfs_core::error::Result;
+use dfs_core::types::CaGeneration;
 use dfs_env::Env;
 use dfs_net::{ALPN_CLIENT, ClientTls, Connection, Endpoint, EndpointOptions, Stream};
 use dfs_net::{LocalConnection, LocalEndpoint};
@@ -55,6 +56,10 @@ pub(crate) trait Transport: Send + Sync {
     /// Returns the bytes of bulk data that the node has acknowledged; `None` without a network.
     fn delivered_bytes(&self) -> Option<u64> {
         None
+    }
+    /// Returns the CA that the node's certificate names.
+    fn issuer(&self) -> CaGeneration {
+        CaGeneration::FIRST
     }
     /// Returns whether the node runs in this process.
     fn is_local(&self) -> bool {
@@ -168,6 +173,10 @@ impl Transport for Connection {
 
     fn is_closed(&self) -> bool {
         Connection::is_closed(self)
+    }
+
+    fn issuer(&self) -> CaGeneration {
+        Connection::issuer(self)
     }
 
     fn received(&self) -> u64 {

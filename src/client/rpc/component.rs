@@ -222,6 +222,17 @@ impl Rpc {
         )
     }
 
+    /// Returns an `Rpc` for the user of a pool's certificate.
+    pub(crate) fn on_pool(pool: Arc<ConnectionPool>, timeout: Duration) -> Rpc {
+        Rpc::new(
+            pool.env.clone(),
+            pool,
+            timeout,
+            InFlightChanges::default(),
+            None,
+        )
+    }
+
     /// Returns the `Rpc` of an access key. Keys share only the connections, which hold no user's
     /// requests, responses or errors.
     pub(crate) fn for_key(&self, id: &str, caller: &CallerInfo) -> Rpc {

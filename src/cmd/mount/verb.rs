@@ -163,7 +163,7 @@ async fn prepare(path: &Path, options: MountOptions, cx: &Context) -> Result<(Mo
     connect.wait_for_quorum = true;
     let client = Client::connect(cx.env.clone(), connect).await?;
     let renewal = client.clone().keep_renewed(identity, file);
-    cx.env.spawn.spawn("certificate renewal", Box::pin(renewal));
+    cx.env.spawn.spawn("certificate renewal", renewal);
     let mount = Mount::new(client, cx.env.clone(), options).await;
     let mount = mount.map_err(|error| match error.code {
         // The usual hint names a read level, which a mount cannot choose.

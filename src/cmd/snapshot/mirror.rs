@@ -150,7 +150,7 @@ async fn connect(args: &Args, cx: &Context) -> Outcome<[Client; 2]> {
         .iter()
         .zip([(own, own_file), (other, args.to.clone())])
     {
-        let renewal = Box::pin(client.clone().keep_renewed(identity, file));
+        let renewal = client.clone().keep_renewed(identity, file);
         cx.env.spawn.spawn("certificate renewal", renewal);
     }
     Ok(clients)

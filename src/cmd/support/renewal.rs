@@ -1,10 +1,11 @@
-//! Renews the client certificate in the background if it expires soon. `Context` starts the renewal
-//! with the first connection, and the command waits briefly for it before it exits.
+//! Renews the client certificate in the background if it expires soon or its CA is being replaced.
+//! `Context` starts that with each connection, and the command waits briefly for it before it exits.
 
-use dfs_client::Client;
-use dfs_core::error::{Error, Result};
+use dfs_client::{Client, ClientTls};
+use dfs_core::error::{Code, Error, Result};
 use dfs_env::Env;
 use dfs_identity::Identity;
+use dfs_proto::ca::CLIENT_POLL_INTERVAL;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -30,15 +31,17 @@ struct StartedRenewal {
     running: watch::Receiver<()>,
 }
 
-/// An identity that expires soon.
+/// An identity that may need a renewal.
 #[derive(Clone)]
 struct ExpiringIdentity {
     path: PathBuf,
     days_left: i64,
+    /// If not, a node has shown a new CA.
+    expires_soon: bool,
 }
 
 impl Renewal {
-    /// Starts to renew the identity that `client` connected with, if it expires soon. `path` is the
+    /// Keeps the identity that `client` connected with renewed while it is used. `path` is the
     /// identity file.
     ///
     /// # Errors
@@ -51,27 +54,36 @@ impl Renewal {
         path: PathBuf,
     ) -> Result<()> {
         let now = env.clock.wall();
-        if !identity.expires_soon(now)? {
+        if self.started.get().is_some() || !client.may_need_renewal(&identity) {
+            env.spawn.spawn(
+                "certificate renewal",
+                client.clone().keep_renewed(identity, path),
+            );
             return Ok(());
         }
         let left_ms = identity.expires()?.0.saturating_sub(now.0);
         let days_left = left_ms.max(0) / DAY_MS;
-        let expiring = ExpiringIdentity { path, days_left };
+        let expiring = ExpiringIdentity {
+            path,
+            days_left,
+            expires_soon: identity.expires_soon(now)?,
+        };
         let (done, running) = watch::channel(());
         let started = StartedRenewal {
             expiring: expiring.clone(),
             running,
         };
-        if self.started.set(started).is_err() {
-            // Another connection of this command has already started the renewal.
-            return Ok(());
-        }
+        // The command waits only for the renewal of its first connection.
+        let _ = self.started.set(started);
         let client = client.clone();
         let renew = async move {
-            if let Err(error) = client.renew(&identity, &expiring.path).await {
-                expiring.log_failure(&error);
-            }
+            let renewed = client.renew(&identity, &expiring.path).await;
+            let renewed = renewed.inspect_err(|error| expiring.log_failure(error));
             drop(done);
+            let identity = renewed.ok().flatten().unwrap_or(identity);
+            let keeping = client.keep_renewed(identity, expiring.path);
+            tokio::time::sleep(FINISH_TIMEOUT).await;
+            keeping.await;
         };
         env.spawn.spawn("certificate renewal", Box::pin(renew));
         Ok(())
@@ -89,6 +101,21 @@ impl Renewal {
     }
 }
 
+/// Gives a client that has its identity from a data directory a new one whenever the node has another
+/// CA. Never returns.
+pub async fn follow_data_dir(env: Env, client: Client, mut identity: Identity, dir: PathBuf) {
+    loop {
+        tokio::time::sleep(CLIENT_POLL_INTERVAL).await;
+        if let Ok(new) = dfs_node::identity_from_data_dir(&env, &dir).await
+            && new.credentials.ca != identity.credentials.ca
+            && let Ok(tls) = ClientTls::new(&new.credentials)
+        {
+            client.set_tls(tls);
+            identity = new;
+        }
+    }
+}
+
 impl ExpiringIdentity {
     /// Logs a failed renewal. The next command tries again.
     fn log_failure(&self, error: &Error) {
@@ -99,6 +126,14 @@ impl ExpiringIdentity {
             tracing::warn!(
                 "{path}: this identity expires in {days_left} days and could not be renewed \
                  ({why}); after it expires you need `dfs login` with a new token"
+            )
+        } else if !self.expires_soon
+            && error.code != Code::Unavailable
+            && !error.code.is_retryable()
+        {
+            tracing::warn!(
+                "{path}: the cluster is replacing its CA, and this identity could not be renewed \
+                 ({why}); you need `dfs login` with a new token"
             )
         } else {
             tracing::debug!("{path}: not renewed ({why})")

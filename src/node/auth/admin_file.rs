@@ -6,7 +6,7 @@ use crate::auth::ca::serial;
 use crate::auth::component::Auth;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Credentials, Subject};
+use dfs_core::types::{CaGeneration, Credentials, Subject};
 use dfs_identity::{ADMIN_DAYS, Identity, IdentityRenewal, Installed};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -49,13 +49,52 @@ impl Auth {
     ///
     /// # Errors
     /// Those of [`Auth::refresh_admin_file`], or the reason why the renewal failed.
-    pub(super) async fn maintain_admin_file(self: &Arc<Self>) -> Result<()> {
-        let signed = self.renew_admin_via_leader().await;
-        let is_renewed = matches!(signed, Ok(true));
+    pub(super) async fn maintain_admin_file(self: &Arc<Self>, has_new_ca: bool) -> Result<()> {
+        let signed = match self.reissue_admin().await {
+            Ok(false) => self.renew_admin_via_leader().await,
+            reissued => reissued,
+        };
+        // A command may have replaced the file first, but not the local user's copy.
+        let is_renewed = has_new_ca || matches!(signed, Ok(true));
         self.with_files(move |auth| auth.refresh_admin_file(is_renewed))
             .await?;
         signed?;
         Ok(())
+    }
+
+    /// Returns the oldest CA that the file should be from, as far as this node can replace it now.
+    pub(super) fn ca_for_admin_file(&self) -> CaGeneration {
+        let state = self.cluster.ca_state();
+        state
+            .ensure_contained()
+            .map_or(CaGeneration::FIRST, |()| state.issued)
+    }
+
+    /// Replaces the key and the certificate if they are from an old CA. Returns true if it has.
+    async fn reissue_admin(self: &Arc<Self>) -> Result<bool> {
+        let Some((subject, renewal)) = self.with_files(Auth::prepare_admin_reissue).await? else {
+            return Ok(false);
+        };
+        let request = Bytes::copy_from_slice(renewal.request_der());
+        let new = self
+            .reissue_user(&subject, request, self.own_issuer()?)
+            .await?;
+        self.with_files(move |_| renewal.commit_with_ca(&new.certificate, &new.ca))
+            .await?;
+        Ok(true)
+    }
+
+    fn prepare_admin_reissue(&self) -> Result<Option<(Subject, IdentityRenewal)>> {
+        let Some(path) = self.admin_file() else {
+            return Ok(None);
+        };
+        let stored = Identity::load(&path)?;
+        let info = stored.credentials.certificate_info()?;
+        if info.issuer >= self.ca_for_admin_file() || self.is_user_revoked(&info.subject) {
+            return Ok(None);
+        }
+        let renewal = IdentityRenewal::for_new_ca(&*self.env.rng, stored, &path)?;
+        Ok(Some((info.subject, renewal)))
     }
 
     /// Has the root leader renew the certificate if it is due and this node cannot sign. Returns

@@ -16,12 +16,17 @@ use crate::worker::{Errors, Worker};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{CertificateInfo, GroupId, NodeId, Subject, SubjectKind, WallTime};
+use dfs_core::types::{
+    CaGeneration, CertificateInfo, Credentials, GroupId, NodeId, Subject, SubjectKind, WallTime,
+};
 use dfs_env::Env;
 use dfs_identity::{Authority, KeyEncryptionKey, KeyRequest, NODE_DAYS, Validity};
 use dfs_net::{ClientTls, ServerTls};
+use dfs_proto::ca::CaState;
 use dfs_proto::{NodeState, call};
+use dfs_root::CaRecord;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Interval between checks for a missing KEK or a due renewal.
@@ -48,6 +53,8 @@ pub(crate) struct IdentityWorker {
     /// When the certificates were last checked. Wall time, so that a jump causes a check at once.
     checked_at: Option<WallTime>,
     started_at: Duration,
+    /// The CA from which `admin.dfs` should have been at that check.
+    checked_ca: CaGeneration,
 }
 
 impl Worker for IdentityWorker {
@@ -56,6 +63,7 @@ impl Worker for IdentityWorker {
 
     async fn start(&mut self, auth: &Arc<Auth>) {
         self.started_at = auth.env.clock.now();
+        self.checked_ca = auth.ca_for_admin_file();
     }
 
     async fn wait(&mut self, auth: &Arc<Auth>) {
@@ -84,13 +92,16 @@ impl Worker for IdentityWorker {
             Some(at) => at.0.abs_diff(now.0) >= RENEW_CHECK_INTERVAL_MS,
             None => auth.env.clock.now() >= self.started_at + POLL_INTERVAL,
         };
-        if is_due {
+        let ca = auth.ca_for_admin_file();
+        let has_new_ca = ca > self.checked_ca;
+        if is_due || has_new_ca {
+            self.checked_ca = ca;
             self.checked_at = Some(now);
             if let Err(error) = auth.renew_node_certificate().await {
                 tracing::warn!(%error, "cannot renew the node's certificate; will retry");
                 errors.record(&error);
             }
-            if let Err(error) = auth.maintain_admin_file().await {
+            if let Err(error) = auth.maintain_admin_file(has_new_ca).await {
                 tracing::warn!(%error, "cannot update the administrator's identity file");
                 errors.record(&error);
             }
@@ -111,8 +122,39 @@ impl Auth {
             .call_leader(GroupId::ROOT, call::CaKek, REQUEST_TIMEOUT)
             .await?;
         let kek = KeyEncryptionKey::from_key(&key);
-        self.open_authority(&kek)?;
-        self.with_files(move |auth| auth.identity.store_kek(kek))
+        let _changing = self.changing.lock().await;
+        kek.open(self.local.cluster, &self.newest_ca().0.encrypted)?;
+        self.update_keks(Some(kek)).await?;
+        self.authority().map(drop)
+    }
+
+    /// Stores a further KEK, and drops those that decrypt neither the signing CA of the view nor the
+    /// next one. The caller holds `changing`.
+    pub(super) async fn update_keks(self: &Arc<Self>, new: Option<KeyEncryptionKey>) -> Result<()> {
+        let view = self.cluster.view();
+        let next = CaState::of(&view.cluster.extensions)
+            .rotation
+            .map(|it| it.sealed_target);
+        let sealed = next.iter().chain([&view.cluster.sealed_ca]);
+        let needed = sealed
+            .filter_map(|sealed| self.unseal(sealed).ok())
+            .map(|(_, kek)| kek);
+        let mut keks: Vec<_> = needed.chain(new).collect();
+        keks.sort_by_key(|kek| *kek.key());
+        keks.dedup_by_key(|kek| *kek.key());
+        let stored = self.identity.keks.lock().clone();
+        if stored
+            .iter()
+            .map(KeyEncryptionKey::key)
+            .eq(keks.iter().map(KeyEncryptionKey::key))
+        {
+            return Ok(());
+        }
+        if !stored.is_empty() {
+            // A recovery from an older view would need a key that is dropped here.
+            self.cluster.views().save_now(&self.env).await?;
+        }
+        self.with_files(move |auth| auth.identity.store_keks(keks))
             .await
     }
 
@@ -128,45 +170,104 @@ impl Auth {
             let why = format!("node {to} is not a member of the root group");
             return Err(Error::new(Code::Denied, why));
         }
-        let kek = self.identity.kek.lock();
-        let kek = kek.as_ref().ok_or_else(|| {
+        let (_, kek) = self.signer().map_err(|_| {
             Error::unavailable("this node does not have the CA's key-encryption key yet")
         })?;
+        self.ensure_may_share_secrets()?;
         Ok(*kek.key())
     }
 
-    fn open_authority(&self, kek: &KeyEncryptionKey) -> Result<Authority> {
-        let root = self.replicas.root().ok_or_else(|| {
-            Error::new(
-                Code::Redirect,
-                "this node is not a member of the root group",
-            )
-        })?;
-        let sealed = root.read(|view| dfs_root::ca(view))?.encrypted;
-        kek.open(self.local.cluster, &sealed)
+    /// Checks that a forged node would gain nothing from the keys of the signing CA.
+    pub(super) fn ensure_may_share_secrets(&self) -> Result<()> {
+        let (_, state) = self.newest_ca();
+        if state.is_compromised(state.signer) {
+            return Ok(());
+        }
+        state.ensure_contained()
     }
 
-    /// Returns the CA. Works only on a member of the root group.
+    /// Returns the signing CA and the state of all CAs, from the view or from the local root replica.
+    /// Either may be ahead of the other.
+    pub(super) fn newest_ca(&self) -> (CaRecord, CaState) {
+        let view = &self.cluster.view().cluster;
+        let replicated = self.replicas.initialized_root().and_then(|root| {
+            root.read(|view| Ok((dfs_root::ca(view)?, dfs_root::cluster(view)?)))
+                .ok()
+        });
+        if let Some((ca, cluster)) = replicated.filter(|(_, it)| it.view > view.version) {
+            return (ca, CaState::of(&cluster.extensions));
+        }
+        let ca = CaRecord {
+            certificate: view.ca.clone(),
+            encrypted: view.sealed_ca.clone(),
+        };
+        (ca, CaState::of(&view.extensions))
+    }
+
+    /// Decrypts a CA, and returns it with the KEK that fits.
+    ///
+    /// # Errors
+    /// `unavailable` if this node has no KEK; `denied` if none fits.
+    pub(super) fn unseal(&self, sealed: &[u8]) -> Result<(Authority, KeyEncryptionKey)> {
+        let why = "this node cannot sign: it lacks the file `ca.seal`, see `dfs status`";
+        let mut failure = Error::unavailable(why).hint("try again in a moment");
+        for kek in self.identity.keks.lock().iter() {
+            match kek.open(self.local.cluster, sealed) {
+                Ok(authority) => return Ok((authority, kek.clone())),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Returns the CA that signs. Works only on a node that has its KEK.
     pub(crate) fn authority(&self) -> Result<Authority> {
-        if let Some(authority) = &*self.identity.authority.lock() {
-            return Ok(authority.clone());
+        Ok(self.signer()?.0)
+    }
+
+    /// Like [`Auth::authority`], with the KEK.
+    pub(super) fn signer(&self) -> Result<(Authority, KeyEncryptionKey)> {
+        let (ca, _) = self.newest_ca();
+        let mut cached = self.identity.authority.lock();
+        if let Some(signer) = cached
+            .as_ref()
+            .filter(|it| ca.certificate == it.0.certificate())
+        {
+            return Ok(signer.clone());
         }
-        let kek = self.identity.kek.lock().clone();
-        let kek = kek.ok_or_else(|| {
-            Error::unavailable(
-                "this node cannot sign: it lacks the file `ca.seal`, see `dfs status`",
-            )
-            .hint("try again in a moment")
-        })?;
-        let opened = self.open_authority(&kek);
-        if matches!(&opened, Err(error) if error.code == Code::Denied) {
-            // The KEK is corrupt or belongs to another cluster: fetch the right one from another
-            // member.
-            *self.identity.kek.lock() = None;
+        let opened = self.unseal(&ca.encrypted);
+        // The KEK is corrupt, or belongs to another CA: fetch the right one from another member.
+        let is_wrong = matches!(&opened, Err(error) if error.code == Code::Denied);
+        self.identity
+            .are_keks_wrong
+            .store(is_wrong, Ordering::Relaxed);
+        *cached = opened.as_ref().ok().cloned();
+        opened.map_err(|error| Error {
+            code: Code::Unavailable,
+            ..error
+        })
+    }
+
+    /// Returns the certificate of the CA that has just signed this one.
+    pub(super) fn issuer_of(&self, certificate: &[u8]) -> Result<Bytes> {
+        let (ca, state) = self.newest_ca();
+        if CaGeneration::of_issuer(certificate)? != state.signer {
+            return Err(Error::new(Code::Busy, "the CA has been replaced meanwhile"));
         }
-        let authority = opened?;
-        *self.identity.authority.lock() = Some(authority.clone());
-        Ok(authority)
+        Ok(ca.certificate)
+    }
+
+    /// Returns the time from which the lifetime of a node certificate or a CA counts: no earlier than
+    /// that of this node's own certificate. Otherwise a clock that is far behind could issue one that
+    /// has expired once the clock is corrected, and its node could no longer connect to renew it.
+    pub(super) fn node_issue_time(&self) -> Result<WallTime> {
+        let own = self.identity.credentials().certificate_info()?;
+        let lifetime_ms = i64::from(NODE_DAYS).saturating_mul(DAY_MS);
+        Ok(self
+            .env
+            .clock
+            .wall()
+            .max(WallTime(own.not_after.0.saturating_sub(lifetime_ms))))
     }
 
     /// Returns true if this node has the KEK and it has not failed to decrypt the CA.
@@ -174,9 +275,7 @@ impl Auth {
         self.authority().is_ok() || self.identity.has_ca_kek()
     }
 
-    /// Signs a certificate that is valid for `days`. A node certificate is dated no earlier than
-    /// this node's own. Otherwise a clock that is far behind could issue one that has expired once
-    /// the clock is corrected, and that node could no longer connect to renew it.
+    /// Signs a certificate that is valid for `days`.
     pub(crate) fn sign_certificate(
         &self,
         request: &[u8],
@@ -185,12 +284,10 @@ impl Auth {
         addresses: &[String],
     ) -> Result<Vec<u8>> {
         let authority = self.authority()?;
-        let mut now = self.env.clock.wall();
-        if let Subject::Node(_) = subject {
-            let own = self.identity.credentials().certificate_info()?;
-            let lifetime_ms = i64::from(NODE_DAYS).saturating_mul(DAY_MS);
-            now = now.max(WallTime(own.not_after.0.saturating_sub(lifetime_ms)));
-        }
+        let now = match subject {
+            Subject::Node(_) => self.node_issue_time()?,
+            Subject::User { .. } => self.env.clock.wall(),
+        };
         let validity = Validity::until(now, days);
         let serial = serial(&self.env);
         authority.sign_request(request, subject, serial, validity, addresses)
@@ -198,6 +295,12 @@ impl Auth {
 
     /// Signs a new certificate for a node that requests its own renewal.
     pub(crate) fn sign_node_renewal(&self, node: NodeId, request: &[u8]) -> Result<Vec<u8>> {
+        self.newest_ca().1.ensure_contained()?;
+        self.sign_for_node(node, request)
+    }
+
+    /// Signs a certificate for a node that has not been removed.
+    pub(super) fn sign_for_node(&self, node: NodeId, request: &[u8]) -> Result<Vec<u8>> {
         let view = self.cluster.view();
         let known = view.node(node);
         if known.is_none_or(|info| info.state == NodeState::Removed) {
@@ -218,6 +321,10 @@ impl Auth {
         if has_started && left >= i64::from(NODE_DAYS - RENEWED_AFTER_DAYS).saturating_mul(DAY_MS) {
             return Ok(());
         }
+        let _changing = self.changing.lock().await;
+        if self.newest_ca().1.rotation.is_some() {
+            return Ok(());
+        }
         let request = KeyRequest::new(&*self.env.rng)?;
         let certificate = match self.authority() {
             Ok(_) => self.sign_node_renewal(self.local.id, request.request_der())?,
@@ -233,14 +340,25 @@ impl Auth {
         let ca = self.identity.credentials().ca;
         let credentials = request.into_credentials(&certificate, &ca, SubjectKind::Node)?;
         ensure_extends_validity(&credentials.certificate_info()?, &current, now)?;
-        self.cluster.peers().set_tls(ClientTls::new(&credentials)?);
-        if let Some(endpoint) = self.cluster.endpoint() {
-            endpoint.renew(&ServerTls::new(&credentials)?)?;
-        }
-        self.with_files(move |auth| auth.identity.replace(credentials))
-            .await?;
+        self.use_credentials(credentials).await?;
         tracing::info!("the node's certificate was renewed");
         Ok(())
+    }
+
+    /// Stores credentials, and then uses them for new connections. The caller holds `changing`.
+    pub(super) async fn use_credentials(
+        self: &Arc<Self>,
+        mut credentials: Credentials,
+    ) -> Result<()> {
+        credentials.first_reset_secret = Some(self.identity.credentials().reset_secret());
+        let client = ClientTls::new(&credentials)?;
+        let server = ServerTls::new(&credentials)?;
+        self.with_files(move |auth| auth.identity.replace(credentials))
+            .await?;
+        self.cluster.peers().set_tls(client);
+        self.cluster
+            .endpoint()
+            .map_or(Ok(()), |endpoint| endpoint.renew(&server))
     }
 }
 

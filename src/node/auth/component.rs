@@ -3,12 +3,15 @@
 use crate::auth::audit::log::AuditLog;
 use crate::auth::identity::Identity;
 use crate::auth::key_index::KeyIndex;
+use crate::auth::step_progress::StepProgress;
 use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::replica::manager::Replicas;
+use bytes::Bytes;
 use dfs_env::Env;
-use dfs_identity::AccessKeyCipher;
-use std::sync::{Arc, OnceLock};
+use dfs_identity::{AccessKeyCipher, KeyRequest};
+use parking_lot::{Mutex, RwLock};
+use std::sync::Arc;
 
 /// Holds this node's credentials, and signs certificates if it is a member of the root group.
 pub(crate) struct Auth {
@@ -18,8 +21,12 @@ pub(crate) struct Auth {
     pub(super) cluster: Arc<Cluster>,
     pub(super) identity: Identity,
     pub(super) key_index: KeyIndex,
-    /// Decrypts the secrets of access keys; set on first use.
-    pub(super) key_cipher: OnceLock<AccessKeyCipher>,
+    /// The cipher of access keys that was last used, with the certificate of its CA.
+    pub(super) key_cipher: RwLock<Option<(Bytes, AccessKeyCipher)>>,
+    /// Held while the credentials or the KEKs change. Holds the key that waits for a certificate from
+    /// a new CA.
+    pub(super) changing: tokio::sync::Mutex<Option<KeyRequest>>,
+    pub(super) step_progress: Mutex<StepProgress>,
     audit: Arc<AuditLog>,
 }
 
@@ -38,7 +45,9 @@ impl Auth {
             cluster,
             identity,
             key_index: KeyIndex::default(),
-            key_cipher: OnceLock::new(),
+            key_cipher: RwLock::default(),
+            changing: tokio::sync::Mutex::default(),
+            step_progress: Mutex::default(),
         })
     }
 

@@ -85,12 +85,7 @@ async fn redeem_token(
             };
             match send_join_request(endpoint, address, token.pin(), &frame, within).await {
                 Ok(joined) => {
-                    if CaPin::of(&joined.ca) != token.pin() {
-                        return Err(Error::new(
-                            Code::Denied,
-                            "the cluster's CA does not match the token",
-                        ));
-                    }
+                    // The pin has authenticated the node. During a rotation, another CA may sign.
                     let credentials =
                         key.into_credentials(&joined.certificate, &joined.ca, kind)?;
                     return Ok((credentials, joined));

@@ -1,4 +1,4 @@
-//! This node's credentials and the CA's key-encryption key, in files or in memory.
+//! This node's credentials and the key-encryption keys of its CAs, in files or in memory.
 
 use dfs_core::error::Result;
 use dfs_core::types::Credentials;
@@ -6,42 +6,47 @@ use dfs_identity::{Authority, KeyEncryptionKey, NodeFiles};
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::watch;
 
-/// This node's credentials and its access to the CA.
+/// This node's credentials and its access to the CA. The credentials and the keys are shared, so that
+/// a simulated node without files can keep them across restarts.
 pub struct Identity {
-    credentials: Mutex<Credentials>,
-    /// The CA's key-encryption key. Shared, so that a simulated node without files can keep it
-    /// across restarts.
-    pub(super) kek: Arc<Mutex<Option<KeyEncryptionKey>>>,
-    /// The CA, decrypted on first use.
-    pub(super) authority: Mutex<Option<Authority>>,
+    credentials: Arc<Mutex<Credentials>>,
+    /// The key-encryption key (KEK) of the CA that signs, and during a rotation that of the next.
+    pub(super) keks: Arc<Mutex<Vec<KeyEncryptionKey>>>,
+    /// None of them has decrypted the CA at the last attempt.
+    pub(super) are_keks_wrong: AtomicBool,
+    /// The CA that was last decrypted, and its KEK.
+    pub(super) authority: Mutex<Option<(Authority, KeyEncryptionKey)>>,
     /// The identity files and their directory; `None`: in memory only.
     files: Mutex<Option<(NodeFiles, PathBuf)>>,
+    changed: watch::Sender<()>,
 }
 
 impl Identity {
     /// Creates an identity that is stored in a data directory.
     pub fn in_files(files: NodeFiles, dir: PathBuf) -> Identity {
+        let credentials = Arc::new(Mutex::new(files.credentials.clone()));
+        let keks = Arc::new(Mutex::new(files.keks.clone()));
         Identity {
-            credentials: Mutex::new(files.credentials.clone()),
-            kek: Arc::new(Mutex::new(files.kek.clone())),
-            authority: Mutex::default(),
             files: Mutex::new(Some((files, dir))),
+            ..Identity::in_memory(credentials, keks)
         }
     }
 
-    /// Creates an identity without files. The KEK is stored in the given cell, which may outlive
-    /// this incarnation.
-    #[cfg(any(test, feature = "testing"))]
+    /// Creates an identity without files, in cells that may outlive this incarnation.
     pub fn in_memory(
-        credentials: Credentials,
-        kek: Arc<Mutex<Option<KeyEncryptionKey>>>,
+        credentials: Arc<Mutex<Credentials>>,
+        keks: Arc<Mutex<Vec<KeyEncryptionKey>>>,
     ) -> Identity {
         Identity {
-            credentials: Mutex::new(credentials),
-            kek,
+            credentials,
+            keks,
+            are_keks_wrong: AtomicBool::new(false),
             authority: Mutex::default(),
             files: Mutex::default(),
+            changed: watch::Sender::new(()),
         }
     }
 
@@ -51,33 +56,39 @@ impl Identity {
         files.as_ref().map(|(_, dir)| dir.clone())
     }
 
-    /// Returns the current certificate, key and CA certificate.
+    /// Returns the current certificate, key and CA certificates.
     pub fn credentials(&self) -> Credentials {
         self.credentials.lock().clone()
+    }
+
+    /// Returns a receiver that is notified of each later change of the credentials.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
     }
 
     /// Returns true if the KEK is stored durably. A KEK that failed to decrypt the CA does not
     /// count.
     pub fn has_ca_kek(&self) -> bool {
-        self.kek.lock().is_some()
+        !self.keks.lock().is_empty() && !self.are_keks_wrong.load(Ordering::Relaxed)
     }
 
-    /// Stores the KEK durably.
-    pub(super) fn store_kek(&self, kek: KeyEncryptionKey) -> Result<()> {
+    /// Durably replaces the KEKs.
+    pub(super) fn store_keks(&self, keks: Vec<KeyEncryptionKey>) -> Result<()> {
         if let Some((files, dir)) = &mut *self.files.lock() {
-            files.save_kek(dir, kek.clone())?;
+            files.save_keks(dir, keks.clone())?;
         }
-        *self.kek.lock() = Some(kek);
+        *self.keks.lock() = keks;
         Ok(())
     }
 
-    /// Stores renewed credentials and starts using them.
+    /// Durably replaces the credentials.
     pub(crate) fn replace(&self, credentials: Credentials) -> Result<()> {
         if let Some((files, dir)) = &mut *self.files.lock() {
             files.credentials = credentials.clone();
             files.write_credentials(dir)?;
         }
         *self.credentials.lock() = credentials;
+        self.changed.send_replace(());
         Ok(())
     }
 }

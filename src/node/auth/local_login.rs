@@ -35,8 +35,8 @@ pub async fn identity_from_data_dir(env: &Env, dir: &Path) -> Result<Identity> {
     let mut nodes: Vec<_> = view.iter().flat_map(|view| &view.nodes).collect();
     nodes.retain(|info| info.state.is_in_cluster() && !info.address.is_empty());
     nodes.sort_by_key(|info| info.node != files.meta.node);
-    let signed = match (&files.kek, &view) {
-        (Some(kek), Some(view)) if view.version > 0 => sign(env, kek, view, now)?,
+    let signed = match &view {
+        Some(view) if view.version > 0 => sign(env, &files.keks, view, now)?,
         _ => None,
     };
     Ok(Identity {
@@ -47,14 +47,17 @@ pub async fn identity_from_data_dir(env: &Env, dir: &Path) -> Result<Identity> {
 
 fn sign(
     env: &Env,
-    kek: &KeyEncryptionKey,
+    keks: &[KeyEncryptionKey],
     view: &ClusterView,
     now: WallTime,
 ) -> Result<Option<Credentials>> {
     let Some(admin) = view.accounts.first_administrator() else {
         return Ok(None);
     };
-    let authority = kek.open(view.cluster, &view.sealed_ca)?;
+    let open = |kek: &KeyEncryptionKey| kek.open(view.cluster, &view.sealed_ca).ok();
+    let Some(authority) = keks.iter().find_map(open) else {
+        return Ok(None);
+    };
     let subject = Subject::user(&admin.name, &view.accounts.group_name(admin.gid), true)?;
     let validity = Validity::until(now, ADMIN_DAYS);
     let issued = authority.issue(&*env.rng, &subject, serial(env), validity, &[]);

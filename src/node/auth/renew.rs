@@ -18,6 +18,14 @@ impl Auth {
         caller: &Caller,
         request: Bytes,
     ) -> Result<ClientResponse> {
+        // The key of an old certificate may be on the disk of a removed node.
+        if caller
+            .issuer
+            .is_some_and(|issuer| issuer != self.newest_ca().1.signer)
+        {
+            let error = Error::new(Code::Conflict, "the cluster's CA is being replaced");
+            return Err(error.hint("run a command with dfs 0.31 or newer"));
+        }
         let subject = Subject::user(&caller.user, &caller.certificate_group, caller.admin)?;
         let certificate = self.renew_user_certificate(&subject, request).await?;
         Ok(ClientResponse::Renewed(certificate.into()))
@@ -48,13 +56,20 @@ impl Auth {
         subject: &Subject,
         request: &[u8],
     ) -> Result<Vec<u8>> {
+        self.ensure_active_user(subject).await?;
+        self.newest_ca().1.ensure_contained()?;
+        self.sign_certificate(request, subject, ADMIN_DAYS, &[])
+    }
+
+    /// Checks on the root leader that a user has these rights now.
+    pub(super) async fn ensure_active_user(&self, subject: &Subject) -> Result<()> {
         let root = self.replicas.ensure_root_leader()?;
         root.raft.read_barrier().await?;
         if !root.read(|view| is_active_user(view, subject))? {
             let why = format!("{subject} is not a user of the cluster");
             return Err(Error::new(Code::Denied, why));
         }
-        self.sign_certificate(request, subject, ADMIN_DAYS, &[])
+        Ok(())
     }
 }
 

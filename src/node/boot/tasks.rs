@@ -5,6 +5,7 @@
 
 use crate::auth::audit::log::AuditWorker;
 use crate::auth::ca::IdentityWorker;
+use crate::auth::rotation::worker::RotationWorker;
 use crate::auth::unfinished_joins::UnfinishedJoinWorker;
 use crate::cluster::discovery::RootViewWorker;
 use crate::cluster::faults::links::LinkWorker;
@@ -87,6 +88,7 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn::<SnapshotWorker>(spawn, &node.coordinator);
     runner.spawn::<UsageWorker>(spawn, &node.cluster);
     runner.spawn::<OwnerCountWorker>(spawn, &node.cluster);
+    runner.spawn::<RotationWorker>(spawn, &node.auth);
     if node.storage.chunk_store().has_chunk_dirs() {
         runner.spawn::<DiskCheckWorker>(spawn, &node.repair);
         runner.spawn::<DiskDrainWorker>(spawn, &node.repair);

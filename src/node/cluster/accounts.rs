@@ -134,6 +134,7 @@ impl Cluster {
             cancellation: Cancellation::default(),
             level: None,
             holder: None,
+            issuer: None,
         })
     }
 

@@ -17,7 +17,8 @@ use dfs_core::types::{
     ClusterIncarnation, FeatureLevel, GroupId, NodeId, ReplicaId, ShardTime, Uid,
 };
 use dfs_env::Env;
-use dfs_net::Endpoint;
+use dfs_net::{Endpoint, OldestCas};
+use dfs_proto::ca::CaState;
 use dfs_proto::{ClusterView, FaultReport, GroupLocation, NodeAddress};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,6 +105,11 @@ impl Cluster {
         self.views.current()
     }
 
+    /// Returns the state of the CAs in the current view.
+    pub(crate) fn ca_state(&self) -> CaState {
+        CaState::of(&self.view().cluster.extensions)
+    }
+
     /// Returns how often the cluster has been recovered from a lost quorum.
     pub(crate) fn incarnation(&self) -> ClusterIncarnation {
         self.view().cluster.incarnation
@@ -179,6 +185,7 @@ impl Cluster {
         self.peers.set_endpoint(endpoint.clone());
         // Set only once, at startup.
         let _ = self.endpoint.set(endpoint);
+        self.recheck_connections();
     }
 
     /// Returns cluster time, against which tickets and chunk proofs expire.
@@ -227,7 +234,17 @@ impl Cluster {
         addresses.retain(|known| known.node != self.local.id && !known.address.is_empty());
         addresses.retain(|known| !ban.lost.contains(&known.node));
         self.peers.set_addresses(&addresses);
+        self.recheck_connections();
+    }
+
+    /// Closes the connections that the current view no longer admits.
+    fn recheck_connections(&self) {
         if let Some(endpoint) = self.endpoint.get() {
+            let state = self.ca_state();
+            endpoint.set_oldest_cas(OldestCas {
+                nodes: state.issued,
+                clients: state.oldest(),
+            });
             endpoint.recheck();
         }
     }

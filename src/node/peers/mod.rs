@@ -151,9 +151,10 @@ impl Peers {
         let _ = self.endpoint.set(endpoint);
     }
 
-    /// Sets the certificate that new connections present.
+    /// Sets the certificate for all further requests. Open connections end after their last one.
     pub fn set_tls(&self, tls: ClientTls) {
         *self.tls.write() = tls;
+        self.connections.lock().clear();
     }
 
     pub fn incarnation(&self) -> Incarnation {

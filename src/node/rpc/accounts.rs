@@ -21,7 +21,17 @@ impl Node {
         caller: &Caller,
         request: AccountRequest,
     ) -> Result<AccountResponse> {
+        if request.is_change() {
+            self.auth.ensure_not_compromised(caller)?;
+        }
         match request {
+            AccountRequest::CurrentCa => {
+                Ok(AccountResponse::CurrentCa(self.cluster.ca_state().issued))
+            }
+            AccountRequest::Reissue(request) => {
+                let reissued = Box::pin(self.auth.reissue_caller(caller, request)).await?;
+                Ok(AccountResponse::Reissued(reissued))
+            }
             AccountRequest::WhoAmI => Ok(AccountResponse::Caller(self.describe(caller).into())),
             AccountRequest::Groups => {
                 self.cluster.catch_up_with_root().await?;

@@ -9,6 +9,7 @@ use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::group::Group;
 use crate::rpc::cancel;
+use crate::rpc::labels::label_nodes;
 use crate::status::metrics::Sample;
 use crate::user_limits::rates::Bill;
 use bytes::Bytes;
@@ -69,6 +70,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     };
     caller.level = incoming.version.get().copied();
     caller.holder = holder;
+    caller.issuer = incoming.issuer;
     if matches!(call, ClientRequest::Mutate { .. }) {
         caller.cancellation = Cancellation::armed();
     }
@@ -82,11 +84,15 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     // Capture the replica now: if it is replaced meanwhile, it is unknown which one served the read.
     let replica = call.since().map(|since| node.replicas.shard(since.shard));
     let content = requested_content(&call);
+    let targets = node.status.samplers().targets(&call);
     let response = match path_in_range(&node.cluster, &call, &incoming.version) {
         Some(path) => ClientResponse::Failed(too_old_for_ranges().at(path)),
         None => node.execute(&caller, call, &mut bill, stream).await,
     };
     node.audit(peer, remote, Some(&caller), audited, &response);
+    node.status
+        .samplers()
+        .record(caller.uid, sample, targets, &response);
     let mut failure = failure_of(&response);
     if let (Some(content), None) = (content, failure) {
         failure = Box::pin(node.send_content(response, content, bill, incoming.stream)).await?;
@@ -402,7 +408,11 @@ impl Node {
             }
             _ => Box::pin(self.handle_client_request(caller, call)).await,
         };
-        self.response_of(response, bill, is_admin_request)
+        let mut response = self.response_of(response, bill, is_admin_request);
+        if is_admin_request || matches!(response, ClientResponse::ClusterStatus(_)) {
+            label_nodes(&self.cluster.view(), &mut response);
+        }
+        response
     }
 
     /// Turns the error of an executed request into the response for its caller.

@@ -52,6 +52,7 @@ impl Cost {
         let (requests, bytes, renewals) = match request {
             // Clients use it to find leaders and to tell whether a node is alive.
             ClientRequest::Hello { .. } | ClientRequest::Routes(_) => (0, 0, 0),
+            ClientRequest::Account(dfs_proto::AccountRequest::CurrentCa) => (0, 0, 0),
             // An idle watcher keeps polling. The number of its requests is limited instead.
             ClientRequest::Watch(_) => (0, 0, 0),
             ClientRequest::ForShard { request, .. } if is_hello(request) => (0, 0, 0),
@@ -114,7 +115,8 @@ fn is_renewal(op: &Op) -> bool {
     }
 }
 
-fn embedded_bytes(op: &Op) -> u64 {
+/// Returns the bytes of content that an operation carries.
+pub(crate) fn embedded_bytes(op: &Op) -> u64 {
     let bytes = op.extents().into_iter().map(|extent| match extent {
         Extent::Inline(bytes) => bytes.len() as u64,
         _ => 0,

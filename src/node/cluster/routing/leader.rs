@@ -196,6 +196,12 @@ impl Cluster {
     ) -> Result<RootReply> {
         let command: RootCommand = codec::decode(command)?;
         let root = self.replicas.ensure_root_leader()?;
+        if matches!(command, RootCommand::Ca { .. }) {
+            return Err(Error::new(
+                Code::Denied,
+                "only the root leader changes the CA",
+            ));
+        }
         if let RootCommand::NodeStarted(info) = &command {
             if info.node != from {
                 let error = format!("node {from} cannot act for node {}", info.node);

@@ -3,11 +3,13 @@
 //! responses and from the root group's records.
 //!
 //! - `acting_set`: maps chunks to nodes.
+//! - `durable`: waits until the view is saved.
 //! - `epochs`: builds the rings.
 //! - `locations`: distributes the locations of groups as deltas.
 //! - `reports`: the locations that nodes report while the root group is unreachable.
 
 mod acting_set;
+mod durable;
 pub(crate) mod epochs;
 pub(crate) mod locations;
 pub(crate) mod reports;
@@ -162,6 +164,8 @@ struct PendingSave {
     /// A writer task is running and will pick up `next`. There is one file, so only one task may
     /// write.
     is_writing: bool,
+    /// The version that this incarnation has last saved.
+    saved: u64,
 }
 
 impl PendingSave {
@@ -331,12 +335,14 @@ impl ViewCache {
         let env = env.clone();
         let path = self.path.clone();
         let pending_save = self.pending_save.clone();
-        let next = move || pending_save.lock().take();
         let task = async move {
+            let next = || pending_save.lock().take();
             while let Some((view, times)) = next() {
                 let bytes = encode_with_checksum(&view.cluster, times);
                 if let Err(error) = replace(env.disk.as_ref(), &path, bytes).await {
                     tracing::warn!(%error, "cannot save the cluster view for the next start");
+                } else {
+                    pending_save.lock().saved = view.cluster.version;
                 }
             }
         };

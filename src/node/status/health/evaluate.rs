@@ -5,7 +5,8 @@ use crate::status::health::links::Links;
 use crate::status::health::{copies, groups, nodes};
 use crate::status::redundancy::Resilience;
 use dfs_core::types::Extensions;
-use dfs_proto::ClusterStatus;
+use dfs_proto::ca::{CaState, Step};
+use dfs_proto::{ClusterStatus, HealthCheck};
 use std::borrow::Cow;
 
 pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
@@ -25,6 +26,7 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
                     then run `dfs recover --finish`";
         checks.push(warning("recovery_open", "", what, hint));
     }
+    checks.extend(ca_rotation(facts));
     let nodes = nodes::summarize(facts, &mut checks);
     let groups = groups::summarize(facts, &mut checks);
     let (ring, lost_files) = copies::summarize(facts, &mut checks);
@@ -67,4 +69,19 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
         lost_files,
         extensions,
     }
+}
+
+fn ca_rotation(facts: &Facts<'_>) -> Option<HealthCheck> {
+    let rotation = CaState::of(&facts.view.cluster.extensions).rotation?;
+    let old = if rotation.compromise.is_some() {
+        "compromised"
+    } else {
+        "old"
+    };
+    let what = format!("a CA rotation is unfinished, so the {old} CA is still trusted");
+    let hint = match rotation.step {
+        Step::Ready => "check the users in `dfs ca show`, then run `dfs ca rotate --finish`",
+        _ => "`dfs ca show` names the nodes that it waits for",
+    };
+    Some(warning("ca_rotation", "", what, hint))
 }

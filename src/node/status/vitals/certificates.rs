@@ -6,7 +6,7 @@ use dfs_proto::{HealthCheck, Severity};
 const DAY_MS: i64 = 24 * 3_600 * 1_000;
 /// A node renews its certificate years before it expires, so less than this means that it fails to.
 const NODE_WARNING_DAYS: i64 = 90;
-/// A CA cannot be replaced, so the data must move to a new cluster in this time.
+/// Time for a rotation in which every user renews.
 const CA_WARNING_DAYS: i64 = 365;
 const CRITICAL_DAYS: i64 = 14;
 
@@ -30,7 +30,7 @@ pub(crate) fn check_ca(expires: WallTime, now: WallTime) -> Option<HealthCheck> 
         subject: String::new(),
         severity,
         message: format!("the certificate of the cluster's CA {when}"),
-        hint: "check the nodes' clocks; if they are right, copy the files to a new cluster".into(),
+        hint: "check the nodes' clocks; if they are right, run `dfs ca rotate`".into(),
     })
 }
 
