@@ -4,23 +4,25 @@ use crate::samples::{USER, etag, path, time};
 use bytes::Bytes;
 use dfs_core::error::{Reason, WatchEnd};
 use dfs_core::types::{
-    DfsPath, DirTag, DirVersion, FileId, FileVersion, Gid, GroupId, Kind, LeaseId, LogIndex,
-    NodeId, ReadLevel, Revision, SecretKey, ShardIndex, TxnId, WallTime,
+    CaGeneration, DfsPath, DirTag, DirVersion, FileId, FileVersion, Gid, GroupId, Kind, LeaseId,
+    LogIndex, NodeId, ReadLevel, Revision, SecretKey, ShardIndex, TxnId, WallTime,
 };
+use dfs_proto::ca::{CaRequest, TrustedCa};
 use dfs_proto::delegation::{
     DelegationMode, DelegationRequest, DelegationResponse, HolderId, TreeValidator,
 };
+use dfs_proto::load::TopQuery;
 use dfs_proto::watch::{
     Boundary, ChangePage, EntryChange, EventKind, Item, Pairing, Point, Position, Role, WatchQuery,
     WatchRequest, WatchResponse, WatchScope,
 };
 use dfs_proto::{
     AccessKey, AccountRequest, AccountResponse, AdminRequest, AdminResponse, ByteRange,
-    ClientRequest, ClientResponse, FileLocation, Held, KeyInfo, KeyScope, LeaseOp, LeaseTarget,
-    LockInfo, LockQuery, LockResponse, LockScope, LockToken, NewKey, NodeAddress, Op, RangeMode,
-    RateLimits, StatTag, TokenInfo, TokenRole, UserChange,
+    ClientRequest, ClientResponse, ControlRequest, FileLocation, Held, KeyInfo, KeyScope, LeaseOp,
+    LeaseTarget, LockInfo, LockPage, LockQuery, LockResponse, LockScope, LockToken, NewKey,
+    NodeAddress, Op, RangeMode, RateLimits, StatTag, TokenInfo, TokenRole, UserChange,
 };
-use dfs_root::RootCommand;
+use dfs_root::{CaChange, RootCommand};
 
 const LEASE: LeaseId = LeaseId([5; 16]);
 const TTL_MS: u64 = 60_000;
@@ -139,7 +141,23 @@ pub(crate) fn account_commands() -> Vec<RootCommand> {
     let key = Box::new(access_key());
     let id = key.id.clone();
     let owner = Some(user.clone());
+    let start = CaChange::Start {
+        target: TrustedCa {
+            generation: CaGeneration(1),
+            certificate: Bytes::from_static(b"ca"),
+            cross_certificate: Bytes::from_static(b"cross"),
+        },
+        sealed_target: Bytes::from_static(b"sealed"),
+        signer: CaGeneration::FIRST,
+        is_compromised: true,
+        operator_key: Some([4; 32]),
+    };
     vec![
+        RootCommand::Ca {
+            change: Box::new(start),
+            node: NodeId(1),
+            time: WallTime(5),
+        },
         RootCommand::SetUser(user_change()),
         RootCommand::AddGroup { name, gid },
         RootCommand::RemoveGroup(Gid(0)),
@@ -302,6 +320,19 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
             paths: vec![(path("/locked"), scope)],
             level,
         },
+        ClientRequest::Lock(LockQuery::List {
+            shard: GroupId::FIRST,
+            top: path("/"),
+            from: Some(vec![0x50, 1].into()),
+        }),
+        ClientRequest::Admin(AdminRequest::Control(ControlRequest::Top(TopQuery {
+            window_ms: 100,
+            depth: Some(1),
+        }))),
+        ClientRequest::Admin(AdminRequest::Ca(CaRequest::RotateCompromised {
+            operator_key: Some([4; 32]),
+        })),
+        ClientRequest::Account(AccountRequest::Reissue(Bytes::from_static(b"request"))),
         ClientRequest::Lock(LockQuery::Wait {
             op: acquire("/f", scope),
             waited_ms: 3,
@@ -385,6 +416,10 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
             validator: dir,
         },
         ClientResponse::Locks(vec![None, Some(lock)]),
+        ClientResponse::Lock(LockResponse::List(LockPage {
+            leases: vec![(path("/f"), Vec::new())],
+            ..LockPage::default()
+        })),
         ClientResponse::Lock(LockResponse::Blocked(Reason::NoSuchLease)),
         ClientResponse::Lock(LockResponse::Location(Some(FileLocation::Renamed(path(
             "/g",

@@ -100,8 +100,8 @@ impl SimCluster {
         };
         let kek = KeyEncryptionKey::create(&rng);
         let first = NodeCredentials {
-            credentials: issue(Subject::Node(NodeId(1)), NODE_DAYS),
-            kek: Arc::new(Mutex::new(Some(kek.clone()))),
+            credentials: Arc::new(Mutex::new(issue(Subject::Node(NodeId(1)), NODE_DAYS))),
+            keks: Arc::new(Mutex::new(vec![kek.clone()])),
             nodes: Vec::new(),
         };
         let nodes = (0..node_hosts)
@@ -154,7 +154,12 @@ impl SimCluster {
     /// Returns the id of the node on a host, or `None` if it has not joined yet.
     pub fn id_of(&self, number: usize) -> Option<NodeId> {
         let credentials = self.nodes[number].credentials.lock();
-        let info = credentials.as_ref()?.credentials.certificate_info().ok()?;
+        let info = credentials
+            .as_ref()?
+            .credentials
+            .lock()
+            .certificate_info()
+            .ok()?;
         match info.subject {
             Subject::Node(node) => Some(node),
             Subject::User { .. } => None,
@@ -311,7 +316,7 @@ impl SimCluster {
     pub fn node_tls(&self) -> Option<ClientTls> {
         let mut used = self.nodes.iter().filter(|node| node.in_use);
         let node = used.find_map(|node| node.credentials.lock().clone())?;
-        Some(ClientTls::new(&node.credentials).unwrap())
+        Some(ClientTls::new(&node.credentials.lock()).unwrap())
     }
 
     pub fn stop_client(&mut self, number: usize) {
