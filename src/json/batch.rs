@@ -309,7 +309,7 @@ pub fn replacement(if_match: Text, overwrite: bool) -> Result<Replacement> {
     Ok(match condition(if_match, overwrite)? {
         Overwrite::IfAbsent => Replacement::Never,
         Overwrite::IfMatch(etag) => Replacement::Matching(etag),
-        Overwrite::Current => Replacement::Posix,
+        Overwrite::Current | Overwrite::Supersede => Replacement::Posix,
     })
 }
 

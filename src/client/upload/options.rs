@@ -17,6 +17,8 @@ pub enum Overwrite {
     /// The target must be in the same state at the commit as when the write started: the same
     /// version of the same file, or absent. If it already has the content, it gets no new version.
     Current,
+    /// The target may be in any state: the last writer wins, as in S3. The replaced version is kept.
+    Supersede,
 }
 
 /// Options for uploads, appends and copies.

@@ -17,7 +17,7 @@ use crate::upload::write::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkId, DfsPath, Precondition};
+use dfs_core::types::{ChunkId, DfsPath, ETag, Precondition};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::path::Path;
@@ -75,6 +75,27 @@ impl Files<'_> {
         self.put(Input::Bytes(data), to, options, &NoProgress).await
     }
 
+    /// Like [`put`](Self::put), for a caller that writes many files at once: those of up to 256 KiB
+    /// share requests, always under an automatic id and with the default `ack`.
+    #[doc(hidden)]
+    pub async fn put_shared(
+        self,
+        input: Input<'_>,
+        to: &DfsPath,
+        options: &PutOptions,
+    ) -> Result<ETag> {
+        let writer = Writer::new(self.client, options, &NoProgress);
+        let (mut source, attrs) = writer.open_input(input).await?;
+        let target = writer.replacing(to, attrs);
+        let small = source.read_if_small(self.client.env(), self.client.embedded_bytes_max());
+        let Some(bytes) = small.await? else {
+            return Ok(writer.put_single(target, source).await?.etag);
+        };
+        let precondition = self.precondition(&target).await?;
+        let op = PendingWrite::embedded(target, precondition, bytes).op_by_path();
+        Ok(self.rpc.change_shared(op).await?.etag)
+    }
+
     /// Adds `input` to the end of the file `to` as a new version, or creates the file. The bytes
     /// appear atomically and exactly once, and concurrent appends never conflict. Up to 256 KiB take
     /// one request.
@@ -110,17 +131,19 @@ impl Writer<'_> {
         input: Input<'_>,
         target: impl FnOnce(CopiedAttrs) -> WriteTarget,
     ) -> Result<PutReport> {
+        let (source, attrs) = self.open_input(input).await?;
+        self.put_single(target(attrs), source).await
+    }
+
+    /// Returns the source of `input`, and the attributes for its copy.
+    async fn open_input<'s>(&self, input: Input<'s>) -> Result<(UploadSource<'s>, CopiedAttrs)> {
         let source = match input {
-            Input::File(local) => {
-                let (source, attrs) = self.open(local).await?;
-                return self.put_single(target(attrs), source).await;
-            }
+            Input::File(local) => return self.open(local).await,
             Input::Bytes(data) => UploadSource::Memory(data),
             Input::Reader(reader) => UploadSource::pipe(reader, self.may_replay()),
             Input::Body(body, size) => UploadSource::body(body, size, self.may_replay()),
         };
-        let target = target(self.fidelity.of_stream());
-        self.put_single(target, source).await
+        Ok((source, self.fidelity.of_stream()))
     }
 
     /// Opens a local path that the user has named.

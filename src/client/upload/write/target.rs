@@ -114,6 +114,7 @@ impl Placement {
             Placement::Replace(Overwrite::IfAbsent) => Some(Precondition::Absent),
             Placement::Replace(Overwrite::IfMatch(etag)) => Some(Precondition::Matches(etag)),
             Placement::Replace(Overwrite::Current) => None,
+            Placement::Replace(Overwrite::Supersede) => Some(Precondition::Supersede),
             Placement::Append => Some(Precondition::Any),
         }
     }

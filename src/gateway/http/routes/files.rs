@@ -268,7 +268,7 @@ pub(super) async fn put_file(
     let file = written.map_err(|error| content.explain(conditions.write_problem(error)))?;
     let status = match options.overwrite {
         Overwrite::IfAbsent => StatusCode::CREATED,
-        Overwrite::IfMatch(_) | Overwrite::Current => StatusCode::OK,
+        Overwrite::IfMatch(_) | Overwrite::Current | Overwrite::Supersede => StatusCode::OK,
     };
     let etag = [(ETAG, quoted(file.etag))];
     Ok((status, etag, Json(PutJson::new(&file))).into_response())
