@@ -1,0 +1,220 @@
+"""Collects the changes of one thread, and commits them as one atomic batch."""
+
+import os
+import shutil
+import tempfile
+import threading
+
+import fsspec.transaction
+
+from .. import _native, errors
+from .._batch import as_bytes
+from .._channel import checked, target_of
+from ._paths import ancestors
+
+
+class _Active(threading.local):
+    def __init__(self):
+        self.transactions = {}
+
+
+_active = _Active()
+
+
+def active_transaction(channel):
+    """Returns this thread's transaction. File systems with equal options share it, as URLs make new ones."""
+    return _active.transactions.get((os.getpid(), channel.key))
+
+
+class Transaction(fsspec.transaction.Transaction):
+    """A batch may change each path only once, so later changes of a path are merged with earlier ones."""
+
+    def __init__(self, fs):
+        super().__init__(fs)
+        self._channel = fs._channel
+        self._key = os.getpid(), self._channel.key
+        self._spool = None  # The local directory with the content of large files.
+        self._open_files = set()
+        self._writes = {}  # The changes that give a path its content, by that path.
+        self._sources = set()  # Of copies and renames.
+        self._removals = {}
+        self._dirs = set()
+        self._has_ended = False
+
+    def start(self):
+        if self._has_ended or self._key in _active.transactions:
+            raise RuntimeError("a transaction cannot be nested or used again")
+        _active.transactions[self._key] = self
+
+    def __exit__(self, kind, *exception):
+        self.complete(commit=kind is None)
+
+    def complete(self, commit=True):
+        if self._has_ended or self._key[0] != os.getpid():
+            return
+        self._has_ended = True
+        _active.transactions.pop(self._key, None)
+        try:
+            if commit:
+                self._commit()
+        finally:
+            if self._spool:
+                shutil.rmtree(self._spool)
+
+    def add(self, operation, data=None):
+        if operation["op"] == "put" and "from" in operation:
+            # The caller may change or remove the file before the commit.
+            with self._new_file() as file:
+                shutil.copy2(operation["from"], file.name)
+            self._record(operation | {"from": file.name}, ())
+        elif "data" in operation:
+            Spool(self, operation).commit(as_bytes(data))
+        else:
+            self._record(operation, ())
+
+    def frees(self, path):
+        """Returns whether the transaction removes this path."""
+        return any(it in self._removals for it in [path, *ancestors(path)])
+
+    def _new_file(self):
+        self._spool = self._spool or tempfile.mkdtemp(prefix="dfs-transaction-")
+        return tempfile.NamedTemporaryFile(dir=self._spool, delete=False)
+
+    def _record(self, operation, contents):
+        path = target_of(operation)
+        if operation["op"] == "mkdir":
+            self._dirs.add(path)
+        elif operation["op"] in ("rm", "rmdir"):
+            self._remove(path, operation)
+        elif operation["op"] == "mv" and self._is_plain_put(source := operation["from"]):
+            self._ensure_replaceable(source)
+            put, contents = self._writes[source]
+            self._write(path, put | {"path": path}, contents)
+            self._remove(source, {"op": "rm", "path": source})
+        elif operation["op"] in ("cp", "mv"):
+            if self.frees(source := operation["from"]) and source not in self._writes:
+                raise errors._new("not_found", "the transaction has removed it", source)
+            self._write(path, operation, contents)
+            self._sources.add(source)
+        else:
+            self._write(path, operation, contents)
+
+    def _is_plain_put(self, path):
+        return (
+            path in self._writes
+            and self._writes[path][0]["op"] == "put"
+            and self._writes[path][0]["overwrite"]
+        )
+
+    def _ensure_replaceable(self, path):
+        """Only an unconditional write that no copy has read can be left out of the batch."""
+        if path in self._writes and (path in self._sources or not self._is_plain_put(path)):
+            raise _changed_twice(path)
+
+    def _write(self, path, operation, contents):
+        self._ensure_replaceable(path)
+        if path in self._writes and not operation.get("overwrite"):
+            raise _changed_twice(path)
+        if self.frees(path):
+            if operation["op"] == "append" or operation.get("if_match"):
+                raise _changed_twice(path)
+            operation = operation | {"overwrite": True}
+        self._writes.pop(path, None)  # The order matters to copies.
+        self._writes[path] = operation, contents
+
+    def _remove(self, path, operation):
+        below = f"{path}/"
+        own = [it for it in [*self._writes, *self._dirs] if it == path or it.startswith(below)]
+        if not operation.get("recursive") and any(it != path for it in own):
+            raise errors._new("not_empty", "the transaction writes below it; use recursive=True", path)
+        for it in own:
+            self._ensure_replaceable(it)
+        found = self._channel.lstat(path)
+        if not (own and isinstance(found, errors.NotFoundError)):
+            checked(found)
+            self._removals[path] = operation
+        for it in own:
+            self._writes.pop(it, None)
+            self._dirs.discard(it)
+
+    def _commit(self):
+        if self._open_files:
+            path = next(iter(self._open_files)).path
+            raise errors._new("usage", "the transaction is discarded (this file is still open)", path)
+        writes = list(self._writes.values())
+        # The upload of a large file needs its directory.
+        self._channel.make_parents(it["path"] for it, _ in writes if _is_large(it))
+        needed = self._dirs.union(*map(ancestors, [*self._writes, *self._dirs]))
+        dirs = sorted(needed)
+        operations = [
+            {"op": "mkdir", "path": path, "parents": True}
+            for path, found in zip(dirs, self._channel.lstat_many(dirs))
+            if isinstance(found, errors.NotFoundError) or checked(found)["kind"] != "dir"
+        ]
+        operations += [operation for operation, _ in writes]
+        for path, removal in self._removals.items():
+            if not any(self._removals.get(it, {}).get("recursive") for it in ancestors(path)):
+                operations += self._removals_around(removal, needed)
+        if operations:
+            contents = [data for _, own in writes for data in own]
+            self._channel.call({"batch": {"operations": operations}}, contents)
+
+    def _removals_around(self, removal, needed):
+        """Yields the operations that remove an entry, except for what the transaction has written since."""
+        path = removal["path"]
+        if path in needed:
+            for entry in self._channel.walk(path, 1):
+                if not removal.get("recursive"):
+                    raise errors._new("not_empty", "the directory is not empty; use recursive=True", path)
+                yield from self._removals_around(removal | {"path": entry["path"]}, needed)
+        elif path not in self._writes:
+            yield removal
+
+
+class Spool:
+    """The sink of a file in a transaction. It keeps a large file on the local disk until the commit."""
+
+    def __init__(self, transaction, operation):
+        self.path = operation["path"]
+        self._transaction = transaction
+        self._operation = operation
+        self._local = None
+        transaction._open_files.add(self)
+
+    def write(self, data):
+        self._ensure_active()
+        if not self._local:
+            with self._transaction._new_file() as file:
+                self._local = file.name
+        with open(self._local, "ab") as file:
+            file.write(data)
+
+    def commit(self, rest):
+        self._ensure_active()
+        self.discard()
+        if not self._local and len(rest) <= _native.EMBEDDED_BYTES_MAX:
+            return self._transaction._record(self._operation, [rest])
+        self.write(rest)
+        operation = self._operation | {"data": None, "from": self._local}
+        if operation["op"] == "put":
+            # Otherwise it would get the mode of the local file.
+            found = self._transaction._channel.lstat(self.path)
+            is_new = isinstance(found, errors.ABSENT) or checked(found)["kind"] != "file"
+            operation["mode"] = "644" if is_new else found["mode"]
+        self._transaction._record(operation, ())
+
+    def discard(self):
+        self._transaction._open_files.discard(self)
+
+    def _ensure_active(self):
+        if self._transaction._has_ended:
+            raise errors._new("usage", "the file's transaction has ended", self.path)
+
+
+def _is_large(operation):
+    is_local = operation["op"] in ("put", "append") and "from" in operation
+    return is_local and os.path.getsize(operation["from"]) > _native.EMBEDDED_BYTES_MAX
+
+
+def _changed_twice(path):
+    return errors._new("usage", "the transaction has changed it already; combine the two changes", path)
