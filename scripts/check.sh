@@ -34,7 +34,7 @@ check_sources() {
     step ruff check --quiet
     step ruff format --quiet --diff
     if need shellcheck shellcheck; then
-        step shellcheck .ci/* {scripts,packaging,fuzz,tests/*}/*.sh
+        step shellcheck .ci/* {scripts,packaging,packaging/ansible,fuzz,tests/*}/*.sh packaging/debian/p*
     else
         skip "the lints of shell scripts: shellcheck is missing"
     fi
@@ -76,6 +76,9 @@ RUSTDOCFLAGS="-D warnings" step cargo doc --locked --profile ci --workspace --no
 finish_sources
 step rust_tests short
 step cargo test --locked --profile ci --workspace --doc
+# Adds the Python extension. Naming a test gives the dependencies the features that they were built with.
+step cargo build --locked --profile ci --workspace --lib --test tidy
+export PYTHON_EXTENSION=${CARGO_TARGET_DIR:-target}/ci/libdfs_python.so
 # The integration tests have built this binary. Each of the three workers has one shared cluster.
 DFS=${CARGO_TARGET_DIR:-target}/ci/dfs step tests/e2e/run.sh --quick -q -n 3 --dist loadfile --no-loadscope-reorder
 if [ $# -gt 0 ] || [ "$SECONDS" -le "$LONG_TESTS_START_SECONDS_MAX" ]; then

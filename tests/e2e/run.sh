@@ -5,9 +5,10 @@
 # Usage: tests/e2e/run.sh [--quick] [PATH...] [PYTEST-OPTION...]
 #
 #   --quick   leave out the tests marked `slow`. Without it, all but console need micromamba
-#   PATH      s3, http, mount, console, ops, or a file or test in one of them (default: all)
+#   PATH      s3, http, mount, console, python, ops, or a file or test in one of them (default: all)
 #
 # DFS names a dfs binary to use instead of a build (debug with --quick, otherwise release).
+# PYTHON_EXTENSION likewise names a libdfs_python.so.
 # MOUNT_FLAGS=--write-behind runs the mounts in that mode.
 # FAIL_ON_SKIP=1 fails the run if a test is skipped, for example without root, FUSE or a browser.
 #
@@ -52,6 +53,22 @@ share_fuse_device() {
     mount --bind "$work/dev/fuse" /dev/fuse
 }
 
+# Lays out the Python package as its wheel does. maturin would compile the dependencies again.
+stage_python_package() {
+    local extension=${PYTHON_EXTENSION:-} site=$work/site
+    if [ -z "$extension" ]; then
+        cargo build --locked --profile "$profile" -p dfs-python
+        extension=${CARGO_TARGET_DIR:-target}/${profile/#dev/debug}/libdfs_python.so
+    fi
+    mkdir -p "$site/dfs_client-0.dist-info"
+    cp -r python/dfs "$site/"
+    cp "$extension" "$site/dfs/_native.abi3.so"
+    printf 'Name: dfs-client\nVersion: 0\n' >"$site/dfs_client-0.dist-info/METADATA"
+    sed -n '/^\[project.entry-points/,/^$/ { s/project.entry-points.//; s/"//g; p }' python/pyproject.toml \
+        >"$site/dfs_client-0.dist-info/entry_points.txt"
+    export PYTHONPATH=$site
+}
+
 is_selected() { [[ ${#paths[@]} == 0 || " ${paths[*]}" == *" $1"* ]]; }
 
 profile=release options=() paths=() groups=()
@@ -74,15 +91,21 @@ if [ "$profile" = release ]; then
         need_conda awscli=2.36.47 litestream=0.5.10 python=3.12 rclone=1.73.3 restic=0.18.1 s5cmd=2.3.0
         groups+=(clients)
     fi
+    if is_selected python; then
+        need_conda python=3.12
+        groups+=(dataframes)
+    fi
 fi
 if is_selected console; then want_browser; fi
 need_e2e_tools "${groups[@]}"
 
 set_up "$profile"
+if is_selected python; then stage_python_package; fi
 # Other users must be able to reach the mount points.
 chmod 711 "$work"
 if [[ -n ${E2E_UNSHARED:-} && -c /dev/fuse ]]; then share_fuse_device; fi
 if [ -n "${OLD_DFS:-}" ]; then OLD_DFS=$(realpath -e "$OLD_DFS"); fi
+if [ -n "${ARM64_DFS:-}" ]; then ARM64_DFS=$(realpath -e "$ARM64_DFS"); fi
 # Keep the clients away from the user's own account, and loopback requests away from a proxy.
 for name in $(compgen -e AWS_); do unset "$name"; done
 export no_proxy=127.0.0.1,localhost,.test${no_proxy:+,$no_proxy}
