@@ -28,6 +28,7 @@ _NAMES = [
     "buckets",
     "versioning",
     "migration",
+    "python",
     "namespace",
     "directory",
     "upload_memory",
