@@ -14,9 +14,9 @@ check:
 demo *args:
     scripts/demo.sh "$@"
 
-# Build the static binary and its tarball
-release:
-    scripts/release.sh
+# Build the static binary, its tarball and its Debian package
+release *ARCHITECTURES:
+    scripts/release.sh "$@"
 
 # Render the documents into target/book
 book:

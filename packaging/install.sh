@@ -10,6 +10,11 @@
 #   --token-file FILE    read the token from this file; `-` is standard input
 #   --token TOKEN        the token itself. Without both: $DFS_TOKEN, or a question on the terminal
 #
+# Or start all machines at once with a join secret. Each waits until the cluster exists:
+#   --join HOST,HOST,...      all nodes, this one included
+#   --join-secret-file FILE   read the secret from this file; `-` is standard input. Or $DFS_JOIN_SECRET
+#   --founder                 on exactly one machine, which creates the cluster if no node has one
+#
 # Settings of a new node, saved in /etc/dfs/dfs.toml; `dfs help serve` explains them:
 #   --name NAME  --zone ZONE  --rack RACK  --capacity SIZE  --listen ADDR:PORT
 #   --advertise HOST:PORT  --http ADDR:PORT  --s3 ADDR:PORT  --chunks DIR (once for each disk)
@@ -20,6 +25,7 @@
 #   --uninstall    stop the service and remove the program; keeps the data, settings and user
 #
 # With $DESTDIR set, it only copies the files below that directory, and needs no root.
+# The Debian package's copy of this script installs no files; it only sets up or restarts the node.
 set -euo pipefail
 umask 022
 
@@ -30,6 +36,8 @@ readonly JOINED=/etc/dfs/joined
 readonly SOCKET_BUFFER_BYTES=8388608
 # The unit of version 0.18, which was installed by hand.
 readonly OLD_UNIT_SHA256=d84924ec65b4b602343877fdd028afd3c58c558960df4eb1a3b4f998b5056d08
+# scripts/release.sh changes this in the Debian package.
+readonly IS_PACKAGED=no
 
 script=$(realpath "$0")
 source_dir=$(dirname "$script")
@@ -37,6 +45,7 @@ root=${DESTDIR:-}
 prefix=/usr/local
 join='' token_file='' start=yes uninstall=no
 token=${DFS_TOKEN:-}
+secret=${DFS_JOIN_SECRET:-} secret_file=${DFS_JOIN_SECRET_FILE:-} founder=''
 settings=() chunks=() installed=()
 needs_restart=no has_written_config=no
 
@@ -74,9 +83,10 @@ parse_arguments() {
         -h | --help) awk 'NR > 1 { if (!sub(/^# ?/, "")) exit; print }' "$script" && exit ;;
         --no-start) start=no ;;
         --uninstall) uninstall=yes ;;
+        --founder) founder=yes ;;
         --*=*) set -- "${option%%=*}" "${option#*=}" "$@" && continue ;;
         --join | --token | --token-file | --prefix | --chunks | --name | --zone | --rack | \
-            --capacity | --listen | --advertise | --http | --s3)
+            --capacity | --listen | --advertise | --http | --s3 | --join-secret-file)
             [[ -n ${1:-} && $1 != --* ]] || usage_error "$option needs a value"
             value=$1
             shift
@@ -86,10 +96,11 @@ parse_arguments() {
         *) usage_error "unknown option $option" ;;
         esac
         case $option in
-        --no-start | --uninstall) ;;
+        --no-start | --uninstall | --founder) ;;
         --token) token=$value has_token=yes && continue ;;
         --join) join=$value ;;
         --token-file) token_file=$value ;;
+        --join-secret-file) secret_file=$value ;;
         --prefix | --chunks)
             # Both go into units, where other characters have a meaning.
             [[ $value =~ ^/[A-Za-z0-9_./+-]+$ ]] ||
@@ -102,25 +113,35 @@ parse_arguments() {
     done
     [[ -n $join || ($has_token = no && -z $token_file) ]] || usage_error "a token needs --join"
     [[ -n $join || -z $token ]] || has_node || usage_error "\$DFS_TOKEN needs --join"
+    [[ -n $join || -z $secret$secret_file ]] || has_node || usage_error "a join secret needs --join"
+    [[ -z $founder || -n $secret$secret_file ]] || usage_error "--founder needs --join-secret-file"
     [[ -z $join || -z $root ]] || usage_error "--join does not work with DESTDIR"
     # Every user can see the arguments of a process, but not its environment.
     if [ $has_token = yes ]; then DFS_TOKEN=$token exec bash "$script" "${without_token[@]}"; fi
-    unset DFS_TOKEN
+    unset DFS_TOKEN DFS_JOIN_SECRET
 }
 
-read_token() {
+read_credentials() {
     if [ -n "$token_file" ]; then
         token=$(cat -- "$token_file") || fail "cannot read the token" 2
-    elif [ -z "$token" ] && [ -t 0 ]; then
+    elif [ -n "$secret_file" ]; then
+        secret=$(cat -- "$secret_file") || fail "cannot read the join secret" 2
+    elif [ -z "$token$secret" ] && [ -t 0 ]; then
         read -rsp "Token from \`dfs token create\`: " token && echo
     fi
-    [ -n "$token" ] || has_node || usage_error "--join needs --token-file or --token"
+    [ -n "$token$secret" ] || has_node ||
+        usage_error "--join needs --token-file, --token or --join-secret-file"
 }
 
-verify_checksums() {
+check_tarball() {
     [ -f "$source_dir/SHA256SUMS" ] || fail "SHA256SUMS is missing; run the script of a tarball"
     (cd "$source_dir" && sha256sum --check --quiet --strict SHA256SUMS) ||
         fail "some files are corrupt, so nothing was installed; unpack the tarball again"
+    [ -z "$root" ] || return 0
+    "$source_dir/dfs" --version >/dev/null ||
+        fail "the binary does not run here, so nothing was installed; use the tarball for $(uname -m)"
+    ! grep -qsx 'readonly IS_PACKAGED=yes' /usr/share/dfs/install.sh ||
+        fail "dfs is installed as a Debian package; upgrade that, or first run \`apt remove dfs\`" 2
 }
 
 # put MODE TARGET: replaces a file atomically with standard input. Returns 1 if it is unchanged.
@@ -228,14 +249,18 @@ check_cluster() {
 }
 
 write_config() {
+    local line
     if [[ ! -e $root$CONFIG && $((${#settings[@]} + ${#chunks[@]})) -gt 0 ]]; then
         put 644 $CONFIG < <(render_config)
         has_written_config=yes needs_restart=yes
     fi
     if [ ${#chunks[@]} -gt 0 ]; then
-        # `-` lets the node start without a disk that has failed.
-        put 644 $CHUNKS_DROP_IN < <(echo "[Service]" && printf 'ReadWritePaths=-%s\n' "${chunks[@]}") ||
-            true
+        # `-` lets the node start without a disk that has failed. A directory that has left the list
+        # stays writable, so that the node can empty it.
+        [ -e "$root$CHUNKS_DROP_IN" ] || put 644 $CHUNKS_DROP_IN <<<"[Service]"
+        for line in "${chunks[@]/#/ReadWritePaths=-}"; do
+            grep -qxF "$line" "$root$CHUNKS_DROP_IN" || echo "$line" >>"$root$CHUNKS_DROP_IN"
+        done
     fi
 }
 
@@ -271,17 +296,19 @@ create_user_and_directories() {
     done
 }
 
-# Runs the node until it has joined. The token reaches it through a pipe, and the service needs none.
+# Runs the node until it has joined. The token reaches it through a pipe and the secret through its
+# environment, which other users cannot read. The service needs neither.
 join_cluster() {
-    local line='' pid
+    local line='' pid name
     say "joining the cluster at $join"
     put 644 $JOINED <<<"$join" || true
     exec 3< <(
         cd /
-        exec env -i HOME=$DATA "$(command -v setpriv)" --reuid dfs --regid dfs --init-groups \
+        for name in $(compgen -e); do export -n "${name?}"; done
+        HOME=$DATA DFS_JOIN_SECRET=$secret exec setpriv --reuid dfs --regid dfs --init-groups \
             --inh-caps +net_bind_service --ambient-caps +net_bind_service \
             "$prefix/bin/dfs" serve --data $DATA --join "$join" ${token:+--token-file -} \
-            < <(printf %s "$token")
+            ${founder:+--founder} < <(printf %s "$token")
     )
     pid=$!
     # shellcheck disable=SC2064 # The variable is local.
@@ -308,7 +335,8 @@ start_service() {
         if ! has_node; then systemctl stop dfs && undo_config; fi
         fail "the node did not start; see \`journalctl -u dfs\`"
     fi
-    systemctl enable --quiet dfs
+    # `enable` would keep a link to the unit of a package that was removed.
+    systemctl reenable --quiet dfs
     say "$(systemctl show --property StatusText --value dfs)"
     [ $is_new = no ] || cat <<EOF
 
@@ -337,17 +365,19 @@ main() {
     parse_arguments "$@"
     readonly manifest=$prefix/share/dfs/installed-files stock_unit=$prefix/share/dfs/dfs.service
     [[ -n $root || $EUID = 0 ]] || fail "run this as root, or set DESTDIR to only copy the files"
+    [[ $IS_PACKAGED = no || ($uninstall = no && $prefix = /usr) ]] ||
+        fail "the files belong to a Debian package, so --prefix and --uninstall do not apply; use apt" 2
     if [ $uninstall = yes ]; then
         remove_program
         exit
     fi
     if [ -n "$root" ]; then root=$(realpath -m "$root"); fi
-    verify_checksums
+    [ $IS_PACKAGED = yes ] || check_tarball
     check_config
     [ -n "$root" ] || check_cluster
-    if [ -n "$join" ]; then read_token; fi
+    if [ -n "$join" ]; then read_credentials; fi
 
-    install_files
+    [ $IS_PACKAGED = yes ] || install_files
     write_config
     raise_socket_buffers
     [ -z "$root" ] || exit 0

@@ -3,13 +3,15 @@
 import json
 import os
 import re
+import secrets
 import shutil
 
 import pytest
 
-from e2e.harness import MIB, REPOSITORY, provide, run, sh, until, write_random
+from e2e.harness import MIB, REPOSITORY, background, provide, run, until, write_random
 
-from .container import booted
+from . import releases
+from .container import booted, booted_rack
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -25,11 +27,10 @@ UNIT = "etc/systemd/system/dfs.service"
 @pytest.fixture(scope="module")
 def release(tmp_path_factory):
     """The unpacked tarball."""
-    provide("need", "systemd-nspawn", "systemd-container")
-    dist = tmp_path_factory.mktemp("dist")
-    run(REPOSITORY / "scripts/release.sh", env={"DFS": os.environ["DFS"], "DIST": str(dist)})
-    sh("sha256sum --check *.sha256; mkdir tree; tar -C tree --strip-components 1 -xzf *.tar.gz", dist)
-    return dist / "tree"
+    provide("need", "systemd-analyze", "systemd")
+    tree = tmp_path_factory.mktemp("tree")
+    run("tar", "-C", tree, "--strip-components", "1", "-xzf", releases.current().tarball)
+    return tree
 
 
 @pytest.fixture
@@ -102,6 +103,64 @@ def test_a_corrupt_tarball_installs_nothing(host):
     host.run("echo >>/opt/dfs/dfs.service")
     host.run(INSTALL, status=1)
     assert os.listdir(host.local) == []
+
+
+def test_a_binary_that_does_not_run_is_not_installed(host):
+    host.run("cd /opt/dfs && truncate --size 40 dfs && sha256sum dfs >SHA256SUMS")
+    assert "use the tarball for" in host.run(INSTALL, status=1).stderr
+    assert os.listdir(host.local) == []
+
+
+def test_without_a_terminal_a_missing_token_is_an_error(host):
+    assert "--token-file" in host.run(f"setsid --wait {INSTALL} --join 10.0.0.1 <&-", status=2).stderr
+    host.run(f"{INSTALL} --join 10.0.0.1 --founder", status=2)
+    host.run(f"DFS_JOIN_SECRET=x {INSTALL}", status=2)
+    assert os.listdir(host.local) == []
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/guide/operate/install.md"])
+def test_two_machines_are_installed_as_the_page_says(page, tmp_path):
+    blocks = re.findall(r"```sh\n(.*?)```", (REPOSITORY / page).read_text(), re.DOTALL)
+    lines = "".join(block for block in blocks if "./install.sh" in block).splitlines()
+    first, join = (
+        next(n for n, line in enumerate(lines) if word in line) for word in ["./install", "--join"]
+    )
+    with booted_rack(tmp_path, 2) as hosts:
+        for host in hosts:
+            run("cp", *releases.current().tarball.parent.glob("*.tar.gz*"), host.root / "root")
+        hosts[0].run("\n".join(["set -e; cd", *lines[:join]]))
+        # `script` provides the terminal on which the installer asks for the token.
+        (hosts[1].root / "root/join").write_text("\n".join(["cd", *lines[:first], lines[join]]))
+        token = hosts[0].run(f"{ADMIN} token create -q").stdout
+        hosts[1].run("script --quiet --return --command 'bash -e /root/join' /dev/null", input=token)
+        until(lambda: hosts[0].run(f"{ADMIN} node ls").stdout.count(" online ") == 2, "both are online")
+
+
+def test_three_machines_start_at_once_from_a_join_secret(release, tmp_path):
+    guide = (REPOSITORY / "docs/guide/operate/install.md").read_text().partition("## Without a terminal")[2]
+    founder, other = re.search(r"```sh\n(.*?)```", guide, re.DOTALL)[1].splitlines()
+    secret = secrets.token_hex(32)
+
+    def install(host, command):
+        result = host.run(f"cd /opt/dfs && setsid --wait {command}")
+        assert secret not in result.stdout + result.stderr
+
+    with booted_rack(tmp_path, 3) as hosts:
+        for host in hosts:
+            shutil.copytree(release, host.root / "opt/dfs")
+            (host.root / "root/secret").write_text(f"{secret}\n")
+        waiting = [background(install, host, other) for host in hosts[1:]]
+        until(lambda: hosts[1].run("pgrep -x dfs -u dfs", status=None).stdout, "a node waits")
+        assert secret not in hosts[1].run("ps axww").stdout
+        install(hosts[0], founder)
+        for result in waiting:
+            result.result()
+        until(lambda: hosts[0].run(f"{ADMIN} node ls").stdout.count(" online ") == 3, "all are online")
+        for host, command in zip(hosts, [founder, other, other]):
+            pid = host.service("MainPID")
+            install(host, command)
+            assert host.service("MainPID") == pid
+            host.run(f"grep -rlaF {secret} /etc /var/log /run/log", status=1)
 
 
 def test_a_repeated_installation_changes_nothing(host):
