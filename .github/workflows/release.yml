@@ -14,7 +14,8 @@ jobs:
   publish:
     needs: check
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    # Two optimised builds, and the tests of what they pack.
+    timeout-minutes: 180
     permissions:
       contents: write
     steps:
