@@ -134,7 +134,7 @@ fn start(cli: Cli, log: Log, workers: Option<u32>) -> Outcome {
             // The benchmark handles signals itself, because it must remove its files first.
             Verb::Bench(args) => admin::bench::run(args, &cx).await,
             // It leaves the queue after a signal, or passes the signal on to its COMMAND.
-            Verb::Lock(args) => lock::acquire::run(args, &cx).await,
+            Verb::Lock(args) if args.handles_signals() => lock::acquire::run(args, &cx).await,
             // A signal is the regular end of a continuous mirror.
             Verb::Mirror(args) if args.every.is_some() => snapshot::mirror::run(args, &cx).await,
             // A backup removes its temporary snapshot after a signal.

@@ -5,7 +5,8 @@ use crate::timestamp::{Time, time};
 use dfs_client::{AccountNames, Client, HeldLock};
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, ReadLevel, Uid, WallTime};
-use dfs_proto::{Held, LockInfo, LockScope};
+use dfs_proto::delegation::DelegationMode;
+use dfs_proto::{Held, ListedKind, ListedLease, LockInfo, LockScope, RangeMode};
 use serde::Serialize;
 use std::fmt;
 use utoipa::ToSchema;
@@ -117,4 +118,66 @@ pub async fn locks_on(
 #[derive(Serialize, ToSchema)]
 pub struct Unlocked<'a> {
     pub path: &'a str,
+}
+
+/// The document of `dfs lock ls`.
+#[derive(Serialize)]
+pub struct LocksJson<'a> {
+    pub path: &'a DfsPath,
+    pub locks: Vec<ListedLockJson<'a>>,
+    /// There are more than the limit.
+    pub truncated: bool,
+}
+
+/// A lock, a locked range or a delegation, without its token.
+#[derive(Serialize)]
+pub struct ListedLockJson<'a> {
+    pub path: &'a DfsPath,
+    /// `name`, `entries`, `range` or `delegation`.
+    pub kind: &'static str,
+    /// `exclusive` or `shared`; of a delegation, `read` or `write`.
+    pub mode: &'static str,
+    /// The first byte of a range.
+    pub start: Option<u64>,
+    /// The last byte of a range; `null` if it has no end.
+    pub end: Option<u64>,
+    pub holder: String,
+    uid: Uid,
+    fence: u64,
+    #[serde(serialize_with = "time")]
+    expires: WallTime,
+}
+
+impl<'a> ListedLockJson<'a> {
+    pub fn new(
+        path: &'a DfsPath,
+        lease: &ListedLease,
+        names: &AccountNames,
+        now: WallTime,
+    ) -> Self {
+        /// The highest offset in a file, with which `fcntl` means "to the end".
+        const OFFSET_MAX: u64 = u64::MAX / 2;
+        let (kind, mode, range) = match lease.kind {
+            ListedKind::Lock(Held::Lock(LockScope::Name)) => ("name", "exclusive", None),
+            ListedKind::Lock(Held::Lock(LockScope::Entries)) => ("entries", "exclusive", None),
+            ListedKind::Lock(Held::Range(it, RangeMode::Shared)) => ("range", "shared", Some(it)),
+            ListedKind::Lock(Held::Range(it, RangeMode::Exclusive)) => {
+                ("range", "exclusive", Some(it))
+            }
+            ListedKind::Delegation(DelegationMode::Read) => ("delegation", "read", None),
+            ListedKind::Delegation(DelegationMode::Write) => ("delegation", "write", None),
+        };
+        let last = range.map(|it| it.end.saturating_sub(1));
+        ListedLockJson {
+            path,
+            kind,
+            mode,
+            start: range.map(|it| it.start),
+            end: last.filter(|last| *last < OFFSET_MAX),
+            holder: names.user(lease.holder).into_owned(),
+            uid: lease.holder,
+            fence: lease.fence,
+            expires: WallTime(now.0.saturating_add_unsigned(lease.remaining_ms)),
+        }
+    }
 }

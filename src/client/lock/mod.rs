@@ -6,12 +6,14 @@
 //! - `expansion`: lets a busy owner set those without requests
 //! - `lease`: renews a lease in the background, and says when it is lost
 //! - `wait`: takes a lock, in turn with other waiters
+//! - `list`: lists the leases of all shards below a path
 //! - `send`: sends one operation or query, and follows a renamed file
 
 mod expansion;
 mod guard;
 mod held;
 mod lease;
+mod list;
 mod ranges;
 mod send;
 mod wait;

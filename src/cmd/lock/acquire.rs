@@ -1,6 +1,6 @@
 //! `dfs lock`: takes or renews a lock, and prints its token or runs a command under it.
 
-use crate::lock::command;
+use crate::lock::{command, ls};
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::Context;
 use crate::support::runtime::signals::Signals;
@@ -18,6 +18,10 @@ use tokio::time::timeout;
 /// After a signal: the time to leave the queue, or to release a lock that was just granted.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(2);
 
+const USAGE: &str = "\
+dfs lock [OPTIONS] <PATH> [-- <COMMAND>...]
+       dfs lock ls [OPTIONS] [PATH]";
+
 const EXAMPLES: &str = "\
 # Run a job on one machine at a time
 dfs lock /jobs/nightly --wait 10m -- ./nightly.sh
@@ -25,7 +29,7 @@ dfs lock /jobs/nightly --wait 10m -- ./nightly.sh
 # Lock a file for five minutes, and keep the token for put and unlock
 dfs lock /app/config.toml --ttl 5m > token";
 
-/// Lock a path against changes by others
+/// Lock a path against changes by others, or list locks
 ///
 /// PATH need not exist. If it is a directory, the names in it are locked too, but not those further
 /// down. While the lock is held, a change without its token fails with exit status 7. Reads are not
@@ -39,8 +43,10 @@ dfs lock /app/config.toml --ttl 5m > token";
 /// be renewed, COMMAND and all its children get SIGTERM, and SIGKILL before the lock can have
 /// expired; the exit status is then 7. Children that COMMAND leaves behind are ended likewise.
 #[derive(clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, override_usage = USAGE, subcommand_negates_reqs = true)]
 pub struct Args {
+    #[command(subcommand)]
+    verb: Option<Verb>,
     /// How long the lock lasts without a renewal, from 1s to 24h
     #[arg(long, value_name = "DUR", default_value = "60s", value_parser = parse_duration)]
     ttl: Duration,
@@ -51,15 +57,37 @@ pub struct Args {
     #[arg(long, value_name = "TOKEN", conflicts_with = "wait")]
     renew: Option<String>,
     /// Remote name, file or directory
-    #[arg(value_name = "PATH")]
-    path: String,
+    #[arg(value_name = "PATH", required = true)]
+    path: Option<String>,
     /// Local command to run while the lock is held
     #[arg(value_name = "COMMAND", last = true)]
     command: Vec<OsString>,
 }
 
+// A remote path starts with `/`, so none is taken for a verb.
+#[derive(clap::Subcommand)]
+enum Verb {
+    Ls(ls::Args),
+}
+
+impl Args {
+    /// Returns whether the command handles signals itself.
+    pub fn handles_signals(&self) -> bool {
+        self.verb.is_none()
+    }
+}
+
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let path = DfsPath::parse(&args.path)?;
+    let path = match (&args.verb, &args.path) {
+        (None, Some(path)) => DfsPath::parse(path)?,
+        (Some(Verb::Ls(list)), None) if args.wait.is_none() && args.renew.is_none() => {
+            return ls::run(list, cx).await;
+        }
+        _ => {
+            let hint = "list locks with `dfs lock ls PATH`, or put `--` before a command";
+            return Err(Error::usage("unexpected argument 'ls'").hint(hint).into());
+        }
+    };
     let signals = Signals::listen();
     let mut signals = signals.map_err(|e| Error::failed(format!("cannot handle signals ({e})")))?;
     let interrupt = Notify::new();

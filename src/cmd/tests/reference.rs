@@ -62,8 +62,10 @@ fn generate() -> String {
 
 fn section(level: &str, verb: &Command) -> String {
     let mut text = format!("\n{level} {}\n", verb.get_bin_name().unwrap());
-    if !verb.has_subcommands() {
+    let runs_alone = !verb.is_subcommand_required_set();
+    if runs_alone {
         let usage = verb.clone().render_usage().to_string();
+        let usage = usage.lines().next().unwrap();
         text += &format!("\n`{}`\n", usage.trim_start_matches("Usage: "));
     }
     for paragraph in paragraphs(verb) {
@@ -73,12 +75,9 @@ fn section(level: &str, verb: &Command) -> String {
             format!("\n{}\n", escape(&paragraph))
         };
     }
-    if verb.has_subcommands() {
-        text.extend(
-            verb.get_subcommands()
-                .map(|sub_verb| section("####", sub_verb)),
-        );
-        return text;
+    let sub_verbs = String::from_iter(verb.get_subcommands().map(|it| section("####", it)));
+    if !runs_alone {
+        return text + &sub_verbs;
     }
     let is_own = |arg: &&Arg| !arg.is_global_set() && arg.get_id() != "help";
     text += &arguments(
@@ -86,7 +85,7 @@ fn section(level: &str, verb: &Command) -> String {
             .filter(is_own)
             .filter(|arg| !arg.is_hide_set()),
     );
-    text + &format!("\n```sh\n{}\n```\n", examples(verb))
+    text + &format!("\n```sh\n{}\n```\n{sub_verbs}", examples(verb))
 }
 
 /// Returns a table of arguments, with the positional ones first.

@@ -17,7 +17,7 @@ use crate::read::info::{
     self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, Page, Resolved,
 };
 use crate::read::lifecycle::LifecycleInfo;
-use crate::read::lock_query::{LockInfo, LockQuery, LockResponse};
+use crate::read::lock_query::{LockInfo, LockPage, LockQuery, LockResponse};
 use crate::read::scan::{ScanPage, ScanRequest};
 use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
 use crate::read::validator::StatTag;
@@ -144,6 +144,8 @@ calls! {
         -> Option<FileLocation> { Location(location) => location }
     LockBelow { dir: DfsPath, top: DfsPath } as Below { dir, top }
         -> Option<(DfsPath, LockInfo)> { Below(lock) => lock }
+    ListLocks { shard: GroupId, top: DfsPath, from: Option<Bytes> } as List { shard, top, from }
+        -> LockPage { List(page) => page }
 }
 
 calls! {

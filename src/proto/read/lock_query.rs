@@ -2,6 +2,8 @@
 //! holds it. Append variants, never reorder.
 
 use crate::change::lease::{FileLocation, Held, LeaseOp, LockScope};
+use crate::delegation::DelegationMode;
+use bytes::Bytes;
 use dfs_core::error::Reason;
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, RouteKey, Uid};
 use serde::{Deserialize, Serialize};
@@ -28,6 +30,13 @@ pub enum LockQuery {
     },
     /// Asks the shard that has the entries of `dir` for one of its locks in or below `top`.
     Below { dir: DfsPath, top: DfsPath },
+    /// Returns a page of a shard's leases at or below `top`. From 0.31 on.
+    List {
+        shard: GroupId,
+        top: DfsPath,
+        /// The `next` of the previous page.
+        from: Option<Bytes>,
+    },
 }
 
 /// The response to a [`LockQuery`].
@@ -41,6 +50,34 @@ pub enum LockResponse {
     Blocker(Option<LockInfo>),
     Location(Option<FileLocation>),
     Below(Option<(DfsPath, LockInfo)>),
+    List(LockPage),
+}
+
+/// Some of the leases of one shard. A page may be empty although more follow.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockPage {
+    pub leases: Vec<(DfsPath, Vec<ListedLease>)>,
+    /// `None`: this is the shard's last page.
+    pub next: Option<Bytes>,
+    /// On the last page: the child shards that may have more.
+    pub child_shards: Vec<GroupId>,
+}
+
+/// A lock, a locked range or a delegation, without the id that its token needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedLease {
+    pub holder: Uid,
+    pub fence: u64,
+    /// As in [`LockInfo`]. 0 for an expired write delegation, which lasts until it is revoked.
+    pub remaining_ms: u64,
+    pub kind: ListedKind,
+}
+
+/// What the holder of a [`ListedLease`] holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ListedKind {
+    Lock(Held),
+    Delegation(DelegationMode),
 }
 
 /// A lock as other users see it. It does not reveal the token.
@@ -82,6 +119,31 @@ impl LeaseOp {
 mod tests {
     use super::*;
     use dfs_core::codec::encode;
+
+    #[test]
+    fn golden_bytes_of_a_listing() {
+        let query = LockQuery::List {
+            shard: GroupId(3),
+            top: DfsPath::root(),
+            from: None,
+        };
+        assert_eq!(encode(&query), [2, 5, 3, 1, b'/', 0]);
+        let lease = ListedLease {
+            holder: Uid(5),
+            fence: 6,
+            remaining_ms: 7,
+            kind: ListedKind::Delegation(DelegationMode::Read),
+        };
+        let page = LockPage {
+            leases: vec![(DfsPath::root(), vec![lease])],
+            next: None,
+            child_shards: vec![GroupId(4)],
+        };
+        assert_eq!(
+            encode(&LockResponse::List(page)),
+            [2, 6, 1, 1, b'/', 1, 5, 6, 7, 1, 0, 0, 1, 4]
+        );
+    }
 
     #[test]
     fn golden_bytes_of_the_queries_and_their_responses() {

@@ -13,7 +13,7 @@ use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::MULTIPART_TTL_MS;
-use dfs_core::types::{DfsPath, NameRange, ShardTime, Uid, UploadId};
+use dfs_core::types::{DfsPath, ShardTime, Uid, UploadId};
 use dfs_proto::space::{UnfinishedUpload, UploadPage};
 use dfs_proto::{EntryRef, UploadRef};
 use dfs_store::KeyspaceRead;
@@ -70,13 +70,8 @@ pub fn unfinished_uploads(
         })?;
     }
     if page.next.is_none() {
-        for child in junctions::attached_children(&mut WriteBatch::new(view)?)? {
-            let range = NameRange::of_prefix(&child.prefix);
-            let root = DfsPath::parse(&format!("{}/", range.map_or(&*child.prefix, |it| it.0)))?;
-            if root.is_at_or_below(&filter.under) || filter.under.is_at_or_below(&root) {
-                page.child_shards.push(child.shard);
-            }
-        }
+        page.child_shards =
+            junctions::children_towards(&mut WriteBatch::new(view)?, &filter.under)?;
     }
     Ok(page)
 }

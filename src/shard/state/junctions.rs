@@ -18,7 +18,7 @@ use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result, VersioningReason};
 use dfs_core::limits::SESSION_HORIZON_MS;
-use dfs_core::types::{GroupId, Inode, Name, NameRange};
+use dfs_core::types::{DfsPath, GroupId, Inode, Name, NameRange};
 use dfs_store::KeyspaceRead;
 
 /// Announces that an entry is about to be renamed, replaced, removed or undeleted. Rejects a
@@ -131,6 +131,19 @@ pub(crate) fn attached_children(batch: &mut WriteBatch<'_>) -> Result<Vec<Former
         }));
     }
     Ok(children)
+}
+
+/// Returns the attached child shards through which a path at or below `top` may lead.
+pub(crate) fn children_towards(batch: &mut WriteBatch<'_>, top: &DfsPath) -> Result<Vec<GroupId>> {
+    let mut shards = Vec::new();
+    for child in attached_children(batch)? {
+        let range = NameRange::of_prefix(&child.prefix);
+        let root = DfsPath::parse(&format!("{}/", range.map_or(&*child.prefix, |it| it.0)))?;
+        if root.is_at_or_below(top) || top.is_at_or_below(&root) {
+            shards.push(child.shard);
+        }
+    }
+    Ok(shards)
 }
 
 /// Returns the changes that the current request has made to the links of child shards, in the order

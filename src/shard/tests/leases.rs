@@ -1,6 +1,6 @@
 //! Tests locks within one shard.
 
-use crate::ops::leases::{blocker, lock_below, lock_on};
+use crate::ops::leases::{blocker, list, lock_below, lock_on};
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
 use crate::schema::records::encode;
@@ -373,4 +373,33 @@ fn a_lock_below_a_directory_is_shown_to_those_who_could_list_it() {
         assert_eq!(shown(&shard, bob(), "/d/e", 0), from_below);
         assert_eq!(shown(&shard, admin(), "/d", 0), locked);
     }
+}
+
+#[test]
+fn a_listing_is_paged_and_its_cursor_reveals_no_hidden_name() {
+    let mut shard = tree();
+    shard.mkdir("/e");
+    shard.hold(acquire("/d/hidden", NAME, 1));
+    shard.op(set_attrs("/d", AttrChanges::mode(0o711)));
+    let names = Vec::from_iter((1_000..1_600).map(|it| path(&format!("/e/{it}"))));
+    for name in &names {
+        shard.hold(acquire(name.as_str(), NAME, 1));
+    }
+    let page = |top, from: Option<bytes::Bytes>, after| {
+        let now = ShardTime(shard.time + after);
+        list(&shard.keyspace, &bob(), &path(top), from.as_ref(), now).unwrap()
+    };
+    let first = page("/", None, 0);
+    let second = page("/", first.next, 0);
+    assert_eq!(second.next, None);
+    let listed = first.leases.into_iter().chain(second.leases);
+    assert_eq!(Vec::from_iter(listed.map(|it| it.0)), names);
+    assert_eq!(page("/d/hidden", None, 0).leases.len(), 1);
+    assert_eq!(page("/", None, TTL).leases, []);
+
+    let [before, after] = ["a", "z"].map(|guess| {
+        let forged = keys::lock(shard.inode("/d"), Name::parse(guess).ok().as_ref());
+        page("/", Some(forged), 0).next.unwrap()
+    });
+    assert_eq!(before, after);
 }

@@ -273,3 +273,23 @@ def test_a_change_that_could_exceed_a_quota_at_once_is_not_queued(cluster, new_m
     delegate(mount, "write")
     assert "quota" in run("sh", "-c", script, cwd=mount.path, status=1).stderr
     assert mount.stop() == 0
+
+
+def test_lock_ls_shows_ranges_and_delegations_only_to_those_concerned(cluster, new_mount):
+    cluster.dfs("put", "-", "/secret")
+    cluster.dfs("chmod", 600, "/secret")
+    mount, ann = new_mount(cluster=cluster), cluster.login("ann")
+
+    def listed(*user):
+        locks = cluster.json("lock", "ls", *user)["locks"]
+        return [(it["path"], it["kind"], it["mode"], it["start"], it["end"]) for it in locks]
+
+    with opened(mount.path / "f", os.O_RDWR | os.O_CREAT) as fd, opened(mount.path / "secret", 0) as secret:
+        fcntl.lockf(fd, fcntl.LOCK_SH, 10, 5)
+        fcntl.lockf(fd, fcntl.LOCK_EX, 0, 100)
+        fcntl.flock(secret, fcntl.LOCK_SH)
+        (mount.path / "f").rename(mount.path / "g")
+        public = [("/g", "range", "shared", 5, 14), ("/g", "range", "exclusive", 100, None)]
+        assert listed()[-3:] == [*public, ("/secret", "range", "shared", 0, None)]
+        until(lambda: delegate(mount) or listed()[0][:3] == ("/", "delegation", "read"), "it is listed")
+        assert listed(*ann) == public

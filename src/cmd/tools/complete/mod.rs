@@ -74,10 +74,13 @@ fn complete(dfs: Command, line: &Line) -> Option<Vec<Candidate>> {
     let mut marked = operand::mark_paths(dfs.clone());
     let found = clap_complete::engine::complete(&mut marked, args, line.cursor, None);
     let mut found = found.unwrap_or_default();
+    // `dfs lock` takes a path or a verb.
+    let is_verb = word.starts_with(char::is_alphabetic)
+        && found.iter().any(|it| operand::kind_of(it).is_none());
     let Some(kind) = found
         .iter()
         .find_map(operand::kind_of)
-        .filter(|_| is_value(word))
+        .filter(|_| is_value(word) && !is_verb)
     else {
         // Flags are offered only once a dash is typed.
         found.retain(|it| {

@@ -4,9 +4,10 @@ use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::read::paths_in_one_read;
 use crate::replica::group::Group;
+use bytes::Bytes;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, ReadLevel, ShardTime};
-use dfs_proto::{ClientResponse, FileLocation, LeaseInfo, LeaseOp, LockInfo, LockScope};
+use dfs_proto::{ClientResponse, FileLocation, LeaseInfo, LeaseOp, LockInfo, LockPage, LockScope};
 use dfs_shard::ops::leases;
 use dfs_shard::schema::delegations::Depth;
 use dfs_shard::schema::steps::Access;
@@ -95,6 +96,24 @@ impl Meta {
             pending.extend(reader.children(part).await?);
         }
         Ok(None)
+    }
+
+    /// Returns a page of a shard's leases. It recalls no delegation, so that it can show them.
+    pub(super) async fn list_locks(
+        &self,
+        caller: &Caller,
+        shard: GroupId,
+        top: DfsPath,
+        from: Option<Bytes>,
+    ) -> Result<LockPage> {
+        self.cluster.ensure_quorum(shard)?;
+        let _permit = caller.acquire_read_permit().await;
+        let shard = self.replicas.shard(shard)?;
+        let user = caller.principal();
+        let now = shard_time(&shard);
+        let read =
+            move |view: &dyn KeyspaceRead| leases::list(view, &user, &top, from.as_ref(), now);
+        shard.read_names(ReadLevel::Linearizable, read).await
     }
 
     /// Returns where a shard has last seen a file with one of the caller's advisory locks.

@@ -70,6 +70,10 @@ impl Meta {
                 let found = self.locate_file(caller, shard, file, id);
                 found.await.map(LockResponse::Location)
             }
+            LockQuery::List { shard, top, from } => {
+                let page = self.list_locks(caller, shard, top, from);
+                page.await.map(LockResponse::List)
+            }
             LockQuery::Below { dir, top } => {
                 let found = self.lock_below(caller, &dir, top);
                 found.await.map(LockResponse::Below)

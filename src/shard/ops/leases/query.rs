@@ -101,7 +101,8 @@ pub fn lock_below(
             if !lease.is_live(now) || passed == Some(dir) {
                 continue;
             }
-            let Some(path) = listable_path(batch, user, top, dir)? else {
+            let path = permitted_path(batch, user, top, dir)?;
+            let Some(path) = path.filter(|path| path.is_at_or_below(top)) else {
                 passed = Some(dir);
                 continue;
             };
@@ -116,8 +117,9 @@ pub fn lock_below(
     })
 }
 
-/// Returns the path of a directory, if it is at or below `top` and the user may list all the way.
-fn listable_path(
+/// Returns the path of a directory, if the user may search it and its ancestors, and list those of
+/// them that are at least as deep as `top`.
+pub(super) fn permitted_path(
     batch: &mut WriteBatch<'_>,
     user: &Principal,
     top: &DfsPath,
@@ -134,7 +136,7 @@ fn listable_path(
         let read = if *depth < top.depth() { 0 } else { READ };
         user.may(*permissions, SEARCH | read)
     });
-    Ok((may_list && path.is_at_or_below(top)).then_some(path))
+    Ok(may_list.then_some(path))
 }
 
 fn read_at<T>(
