@@ -5,9 +5,10 @@ pub mod name_range;
 use crate::status::name_range::{NamesJson, dir_of, names_of};
 use crate::values::text;
 use dfs_core::types::{ClusterId, GroupId, NodeId};
+use dfs_proto::load::LoadHistory;
 use dfs_proto::{
-    CheckRole, ClusterStatus, DiskStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, RingHealth,
-    ToleratedFailures, Traffic,
+    CheckRole, ClusterStatus, DiskStatus, GroupInfo, HealthCheck, LostFile, NodeLabels, NodeStatus,
+    RingHealth, ToleratedFailures, Traffic,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -55,6 +56,8 @@ struct RedundancyStatusJson {
 
 impl<'a> StatusJson<'a> {
     pub fn new(status: &'a ClusterStatus) -> Self {
+        let names = status.nodes.iter().map(|it| (it.node, it.name.clone()));
+        let labels = NodeLabels::new(names.collect());
         let ToleratedFailures(in_use) = status.extensions.get().unwrap_or_default();
         let by_redundancy = in_use
             .iter()
@@ -71,7 +74,11 @@ impl<'a> StatusJson<'a> {
             lost_files: status.lost_files.iter().map(lost_file_json).collect(),
             notes: &status.notes,
             failures_tolerated: status.failures_tolerated,
-            nodes: status.nodes.iter().map(node_json).collect(),
+            nodes: status
+                .nodes
+                .iter()
+                .map(|it| node_json(it, labels.of(it.node)))
+                .collect(),
             shards: status
                 .groups
                 .iter()
@@ -135,6 +142,8 @@ struct NodeJson<'a> {
     #[schema(value_type = u64)]
     node: NodeId,
     name: Option<&'a str>,
+    /// How messages call the node: `node 3`, or `node 3 (store-3)` if the name tells it from the others.
+    label: String,
     address: &'a str,
     /// `healthy`, `warning`, `critical`, `draining`, `unreachable`, `silent` or `offline`.
     state: &'a str,
@@ -184,6 +193,44 @@ struct TrafficJson {
     written_bytes_per_second: u64,
 }
 
+/// The load of the whole cluster in the last hour.
+#[derive(Serialize, ToSchema)]
+#[schema(as = LoadHistory)]
+pub struct LoadHistoryJson {
+    /// The time that one point stands for.
+    interval_ms: u64,
+    /// Oldest first. An interval is absent if the node was down, or had no contact with a quorum.
+    points: Vec<LoadPointJson>,
+}
+
+/// One interval. Its rates are means, and its latencies the highest that any node has reported.
+#[derive(Serialize, ToSchema)]
+#[schema(as = LoadPoint)]
+struct LoadPointJson {
+    /// The time since the interval started.
+    ms_ago: u64,
+    traffic: TrafficJson,
+    /// Missing copies of chunks at its end; `null` if unknown.
+    under_replicated: Option<u64>,
+    /// Excess copies of chunks at its end; `null` if unknown.
+    moving: Option<u64>,
+}
+
+impl LoadHistoryJson {
+    pub fn new(history: &LoadHistory) -> Self {
+        let points = history.points.iter().map(|&(ms_ago, load)| LoadPointJson {
+            ms_ago,
+            traffic: traffic_json(load.traffic),
+            under_replicated: load.under_replicated,
+            moving: load.moving,
+        });
+        LoadHistoryJson {
+            interval_ms: history.interval_ms,
+            points: points.collect(),
+        }
+    }
+}
+
 /// A shard, or the root group. Its figures are `null` until a leader has reported them.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Shard)]
@@ -227,11 +274,12 @@ fn lost_file_json(file: &LostFile) -> LostFileJson<'_> {
     }
 }
 
-fn node_json(node: &NodeStatus) -> NodeJson<'_> {
+fn node_json(node: &NodeStatus, label: String) -> NodeJson<'_> {
     let usage = node.current_usage();
     NodeJson {
         node: node.node,
         name: node.name.as_deref(),
+        label,
         address: &node.address,
         state: &node.state,
         zone: &node.zone,

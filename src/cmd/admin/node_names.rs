@@ -1,9 +1,10 @@
-//! Finds the nodes that an operator names by id or by name.
+//! Finds the nodes that an operator names by id, by name or by label.
 
 use crate::output::error::Outcome;
 use dfs_client::{Client, admin};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::NodeId;
+use dfs_proto::NodeLabels;
 
 /// Each node that has a name, and whether it was removed.
 type Names = Vec<(NodeId, String, bool)>;
@@ -29,6 +30,16 @@ pub async fn resolve(client: &Client, node: String) -> Outcome<NodeId> {
 fn find(names: &Names, node: &str) -> Result<NodeId> {
     if let Ok(id) = node.parse() {
         return Ok(NodeId(id));
+    }
+    if let Some((id, name)) = NodeLabels::parse(node) {
+        // The wrong node must never be removed because of a confusing name.
+        if let Some((other, ..)) = names.iter().find(|it| it.0 != id && it.1 == node && !it.2) {
+            let why = format!("`{node}` is also the name of node {other}");
+            return Err(Error::usage(why).hint("give only the id"));
+        }
+        if name.is_none_or(|name| names.iter().any(|it| it.0 == id && it.1 == name)) {
+            return Ok(id);
+        }
     }
     let named = names.iter().filter(|(_, name, _)| name == node);
     let (removed, present): (Vec<_>, Vec<_>) = named.partition(|(_, _, removed)| *removed);
@@ -58,10 +69,17 @@ mod tests {
             ("b", false),
             ("b", false),
             ("c", true),
+            ("node 1", false),
         ];
         let named = |((name, removed), id): ((&str, bool), u64)| (NodeId(id), name.into(), removed);
         let names: Names = nodes.into_iter().zip(1..).map(named).collect();
-        for (text, id) in [("a", 2), ("c", 5), ("7", 7)] {
+        for (text, id) in [
+            ("a", 2),
+            ("c", 5),
+            ("7", 7),
+            ("node 3", 3),
+            ("node 2 (a)", 2),
+        ] {
             assert_eq!(find(&names, text).unwrap(), NodeId(id));
         }
         assert!(
@@ -70,6 +88,8 @@ mod tests {
                 .message
                 .contains("nodes 3, 4")
         );
-        assert!(find(&names, "d").is_err());
+        for text in ["d", "node 2 (b)", "node 1"] {
+            assert!(find(&names, text).is_err(), "{text}");
+        }
     }
 }

@@ -7,6 +7,7 @@
 //! - `control`: those about node names, dry runs, drains and the cluster's settings.
 //! - `accounts`: those about users, groups, tokens and keys; `key_scope`: the limits of a key.
 //! - `doctor`: the measurements for `dfs doctor`.
+//! - `labels`: adds the names of nodes to the messages for operators.
 //! - `locate`: the holders of a file's chunks.
 //! - `space`: those about space and unfinished uploads.
 //! - `peer`: the requests of other nodes.
@@ -20,6 +21,7 @@ mod control;
 pub(crate) mod doctor;
 pub(crate) mod exchange;
 mod key_scope;
+mod labels;
 mod locate;
 pub(crate) mod mutate_many;
 mod peer;
