@@ -1,5 +1,6 @@
 //! `dfs status`: prints the cluster overview as one screen of text or as JSON.
 
+pub(crate) mod top;
 mod workers;
 
 use crate::output::error::{Failure, Outcome};

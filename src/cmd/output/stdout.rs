@@ -72,6 +72,17 @@ impl Output {
         self.write(|out| write!(out, "{text}"))
     }
 
+    /// Replaces what a terminal shows. Lines that are too long are cut.
+    pub fn redraw(&self, text: &str) -> Outcome {
+        const CLEAR_AND_STOP_WRAPPING: &str = "\x1b[H\x1b[J\x1b[?7l";
+        const RESUME_WRAPPING: &str = "\x1b[?7h";
+        let text = escape_document(text);
+        let mut writer = self.writer.lock();
+        write!(writer, "{CLEAR_AND_STOP_WRAPPING}{text}{RESUME_WRAPPING}")
+            .and_then(|()| writer.flush())
+            .map_err(Failure::output)
+    }
+
     /// Flushes the buffer.
     pub fn flush(&self) -> Outcome {
         self.writer.lock().flush().map_err(Failure::output)

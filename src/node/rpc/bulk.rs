@@ -41,6 +41,9 @@ impl Node {
                 root.raft.read_barrier().await?;
                 BulkResponse::Locations(self.cluster.location_delta(&root, term, cursor)?)
             }
+            BulkRequest::SampleLoad(query) => {
+                BulkResponse::Load(Box::new(Box::pin(self.status.sample_node(query)).await?))
+            }
             BulkRequest::HeartbeatsFrom { first } => {
                 let root = self.replicas.ensure_root_leader()?;
                 root.raft.read_barrier().await?;

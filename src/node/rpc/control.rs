@@ -1,4 +1,4 @@
-//! Handles the administrative requests about node names, dry runs, drains and settings.
+//! Handles the administrative requests about node names, dry runs, drains, settings and load.
 
 use crate::node::Node;
 use dfs_core::error::Result;
@@ -31,6 +31,10 @@ impl Node {
             ControlRequest::DrainProgress(node) => {
                 ControlResponse::DrainProgress(self.placement.drain_progress(node).await?)
             }
+            ControlRequest::Top(query) => {
+                ControlResponse::Top(Box::new(self.status.sample_cluster(query).await?))
+            }
+            ControlRequest::LoadHistory => ControlResponse::LoadHistory(self.status.load_history()),
             ControlRequest::Settings => {
                 ControlResponse::Settings(self.cluster.settings_info().await?)
             }

@@ -112,11 +112,11 @@ impl Node {
             Ok(decoded) => decoded,
             Err(error) => return Served::rejected(error, None),
         };
-        let sample = Some(Sample::of(&call));
+        let sample = Sample::of(&call);
         // This bounds the work and the response, and the memory of the decoded requests.
         if !matches!(&call, ClientRequest::Mutate { mutation, .. } if mutation.ops.len() == 1) {
             let error = Error::usage("only changes of one operation can share a request");
-            return Served::rejected(error, sample);
+            return Served::rejected(error, Some(sample));
         }
         let caller: &'a Caller = match self.identify(peer, sender.account.clone(), key).await {
             Ok(mut identified) => {
@@ -124,21 +124,24 @@ impl Node {
                 caller.insert(identified)
             }
             Err(error) => {
-                let served = Served::rejected(error, sample);
+                let served = Served::rejected(error, Some(sample));
                 self.audit(peer, sender.remote, None, audited, &served.response);
                 return served;
             }
         };
         let mut bill = match self.admit(caller, &call) {
             Ok(bill) => bill,
-            Err(error) => return Served::rejected(error, sample),
+            Err(error) => return Served::rejected(error, Some(sample)),
         };
+        let samplers = self.status.samplers();
+        let targets = samplers.targets(&call);
         let result = self.handle_client_request(caller, call).await;
         let response = self.response_of(result, &mut bill, false);
         self.audit(peer, sender.remote, Some(caller), audited, &response);
+        samplers.record(caller.uid, sample, targets, &response);
         Served {
             response,
-            sample,
+            sample: Some(sample),
             bill,
         }
     }

@@ -9,6 +9,7 @@ use crate::repair::component::{Repair, UnreadableChunks};
 use crate::replica::activity::Visits;
 use crate::replica::manager::Replicas;
 use crate::status::metrics::Metrics;
+use crate::status::top::samplers::Samplers;
 use crate::status::vitals::Vitals;
 use crate::status::vitals::snapshots::SnapshotVitals;
 use crate::storage::Storage;
@@ -48,6 +49,7 @@ pub(crate) struct Status {
     /// The chunks whose files were looked up last, and those files.
     pub(super) lost_files: Mutex<(Arc<UnreadableChunks>, dfs_proto::LostFiles)>,
     pub(super) metrics: Metrics,
+    pub(super) samplers: Samplers,
     pub(super) runner: Runner,
     /// The monitor's latest evaluation, and the monotonic time at which it expires.
     pub(super) latest_health: Mutex<Option<(Duration, Arc<dfs_proto::ClusterStatus>)>>,
@@ -86,6 +88,7 @@ impl Status {
             snapshots: Mutex::default(),
             lost_files: Mutex::default(),
             metrics: Metrics::default(),
+            samplers: Samplers::default(),
             runner: Runner::default(),
             latest_health: Mutex::default(),
             pending_events: Mutex::default(),
@@ -95,6 +98,11 @@ impl Status {
     /// Returns the counters of client requests.
     pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+
+    /// Returns the running samples of `dfs top`.
+    pub(crate) fn samplers(&self) -> &Samplers {
+        &self.samplers
     }
 
     /// Returns the runner whose workers appear in the metrics.

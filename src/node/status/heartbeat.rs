@@ -172,6 +172,7 @@ impl Status {
     pub(crate) async fn send_heartbeat(&self) -> Result<()> {
         let (sent, response) = self.exchange_heartbeat().await?;
         self.cluster.peers().clock().advance_to(response.time);
+        self.record_load(&response);
         self.replicas.remove_destroyed(response.destroyed);
         let now = self.env.clock.now();
         if !response.groups.is_complete {

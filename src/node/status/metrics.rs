@@ -13,7 +13,7 @@ use std::time::Duration;
 /// What is counted of one request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
-    call: CallKind,
+    pub call: CallKind,
     /// File content that the request reads or writes.
     pub bytes: u64,
 }

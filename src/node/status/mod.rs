@@ -11,6 +11,7 @@
 //! - `redundancy`: how many failures the cluster survives now.
 //! - `fsck`: checks a shard's records and chunks; `chunk_files` names the files of its findings.
 //! - `fsck_snapshots`: finds corrupt snapshots.
+//! - `load`: samples the cluster for `dfs top`, and shares its traffic; `top` does the counting.
 //! - `metrics`: counts the requests of clients; `export` renders all metrics for Prometheus.
 
 mod chunk_files;
@@ -21,6 +22,7 @@ mod fsck;
 mod fsck_snapshots;
 mod health;
 pub(crate) mod heartbeat;
+mod load;
 pub(crate) mod lost_files;
 mod members;
 pub(crate) mod metrics;
@@ -30,4 +32,5 @@ mod own_checks;
 pub(crate) mod redundancy;
 mod report;
 pub(crate) mod snapshots;
+mod top;
 mod vitals;

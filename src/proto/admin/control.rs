@@ -1,6 +1,7 @@
 //! The requests with which an operator plans and follows changes of the nodes, and changes the
-//! cluster's settings. Append variants, never reorder.
+//! cluster's settings or looks at its load. Append variants, never reorder.
 
+use crate::admin::load::{Busiest, LoadHistory, TopQuery};
 use dfs_core::config::cluster::Values;
 use dfs_core::types::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,10 @@ pub enum ControlRequest {
         /// Only check the change.
         dry_run: bool,
     },
+    /// Has every member count its requests for a while. Needs no quorum. From 0.31 on, like the next.
+    Top(TopQuery),
+    /// Returns the receiver's history of the cluster's load. Needs no quorum.
+    LoadHistory,
 }
 
 impl ControlRequest {
@@ -39,6 +44,8 @@ pub enum ControlResponse {
     Impact(Box<Impact>),
     DrainProgress(DrainProgress),
     Settings(SettingsInfo),
+    Top(Box<Busiest>),
+    LoadHistory(LoadHistory),
 }
 
 /// Something that may happen to nodes.

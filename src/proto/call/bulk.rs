@@ -1,5 +1,6 @@
 //! The calls that concern many shards or many nodes at once. They need feature level 0.27.
 
+use crate::admin::load::{Busiest, TopQuery};
 use crate::call::table::{PeerCall, calls};
 use crate::cluster::heartbeat::{LocationCursor, LocationDelta, NodeHeartbeat};
 use crate::peer::bulk::{BulkRequest, BulkResponse, ShardReferences};
@@ -20,6 +21,8 @@ calls! {
     HeartbeatsFrom { first: NodeId } -> (Vec<(NodeId, u64, NodeHeartbeat)>, Option<NodeId>) {
         Heartbeats(page, next) => (page, next),
     }
+    /// Needs feature level 0.31.
+    SampleLoad(query: TopQuery) -> Busiest { Load(busiest) => *busiest }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The messages between nodes that concern many shards or many nodes at once. Append variants, never
 //! reorder.
 
+use crate::admin::load::{Busiest, TopQuery};
 use crate::cluster::heartbeat::{LocationCursor, LocationDelta, NodeHeartbeat};
 use crate::peer::results::ReferencePage;
 use dfs_core::codec;
@@ -37,6 +38,8 @@ pub enum BulkRequest {
     LocationsSince { cursor: LocationCursor },
     /// Returns a page of `ListHeartbeats`, from this node on. Sent to the root leader.
     HeartbeatsFrom { first: NodeId },
+    /// Counts the requests of the receiver's clients for a while. From 0.31 on.
+    SampleLoad(TopQuery),
 }
 
 /// The response to a [`BulkRequest`].
@@ -49,6 +52,7 @@ pub enum BulkResponse {
     Locations(LocationDelta),
     /// The heartbeats with their ages in milliseconds, and the first node of the next page.
     Heartbeats(Vec<(NodeId, u64, NodeHeartbeat)>, Option<NodeId>),
+    Load(Box<Busiest>),
 }
 
 /// What some shards have responded to a query of garbage collection.

@@ -3,18 +3,21 @@
 //! or a restart does not turn the cluster yellow.
 //!
 //! - `rates`: traffic, errors and disk latency, from counters.
+//! - `history`: the last hour of the cluster's load.
 //! - `lag`: the followers that fall behind this node's leaders.
 //! - `certificates`: certificates that expire soon.
 //! - `snapshots`: overdue schedules and corrupt directory snapshots.
 
 pub(super) mod certificates;
+pub(super) mod history;
 pub(super) mod lag;
 pub(super) mod rates;
 pub(super) mod snapshots;
 
-/// The history that the checks need.
+/// The history that the checks and the charts need.
 #[derive(Default)]
 pub(crate) struct Vitals {
     pub(super) rates: rates::Rates,
     pub(super) lag: lag::Lag,
+    pub(super) history: history::History,
 }
