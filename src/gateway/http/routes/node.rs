@@ -6,9 +6,9 @@ use crate::request::url::{NoQuery, Params};
 use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
-use dfs_client::Error;
+use dfs_client::{Error, admin};
 use dfs_gateway_server::Gateway;
-use dfs_json::StatusJson;
+use dfs_json::{LoadHistoryJson, StatusJson};
 use http::header::CONTENT_TYPE;
 
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -23,6 +23,18 @@ const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub(super) async fn status(caller: Caller, _: Params<NoQuery>) -> Reply {
     let status = caller.client().admin().status().await?;
     Ok(Json(StatusJson::new(&status)).into_response())
+}
+
+/// Get the load of the cluster in the last hour
+///
+/// Needs an administrator's key without a prefix. Each node keeps the history in memory, from its start.
+#[utoipa::path(
+    get, path = "/v1/status/history", tag = "cluster",
+    responses((status = 200, description = "The history.", body = LoadHistoryJson)),
+)]
+pub(super) async fn load_history(caller: Caller, _: Params<NoQuery>) -> Reply {
+    let history = caller.client().admin().call(admin::LoadHistory).await?;
+    Ok(Json(LoadHistoryJson::new(&history)).into_response())
 }
 
 /// Check that this node runs

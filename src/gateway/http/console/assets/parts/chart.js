@@ -18,6 +18,12 @@ const AXIS = {
 const POWERS_OF_TWO = Array.from({ length: 50 }, (_, exponent) => 2 ** exponent);
 const STEPS = [1, 10, 100, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8].flatMap((it) => [it, 2 * it, 5 * it]);
 
+/** Returns the indices of the figures between two gaps, which no line would show. */
+const isolated = (plot, series) =>
+  plot.data[series].flatMap((it, at, all) =>
+    it != null && all[at - 1] == null && all[at + 1] == null ? [at] : [],
+  );
+
 function options(lines, format, isBytes, onCursor) {
   // A label at the right edge would be cut off.
   const times = (plot, values) =>
@@ -28,7 +34,7 @@ function options(lines, format, isBytes, onCursor) {
     stroke: colour,
     fill: `${colour}18`,
     width: 1.75,
-    points: { show: false },
+    points: { show: false, size: 4, fill: colour, filter: isolated },
   });
   return {
     width: 0,
@@ -47,7 +53,7 @@ function options(lines, format, isBytes, onCursor) {
         size: 24,
         space: 80,
         grid: { show: false },
-        incrs: [15e3, 3e4, 6e4, 12e4, 3e5],
+        incrs: [15e3, 3e4, 6e4, 12e4, 3e5, 6e5, 9e5, 12e5, 18e5, 36e5],
         values: times,
       },
       {
@@ -64,7 +70,7 @@ function options(lines, format, isBytes, onCursor) {
 }
 
 /** Each of `lines` has the `name` of a figure of the samples, a `label` and a `colour`. */
-export function Chart({ title, note, samples, lines, format, isBytes, absent = "unknown" }) {
+export function Chart({ title, note, samples, lines, format, isBytes, absent = () => "unknown" }) {
   const [ref, { width }] = useSize();
   const plot = useRef();
   const [cursor, setCursor] = useState(null);
@@ -84,7 +90,7 @@ export function Chart({ title, note, samples, lines, format, isBytes, absent = "
       ${lines.map(
         ({ name, label, colour }) => html`<div>
           <dt><i class="swatch" style=${{ background: colour }} />${label}</dt>
-          <dd>${shown[name] == null ? absent : format(shown[name])}</dd>
+          <dd>${shown[name] == null ? absent(shown) : format(shown[name])}</dd>
         </div>`,
       )}
     </dl>

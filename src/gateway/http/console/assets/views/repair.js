@@ -36,7 +36,7 @@ function Progress({ samples }) {
       ${
         left
           ? `${count(done)} made in the last ${duration(now.time - peak.time)}; about ${left} left.`
-          : "The count has not fallen since this page has been watching it."
+          : "The count has not fallen yet."
       }
     </p>
     <${Meter} label="Repair" fraction=${done / peak.missing} />`;
