@@ -79,6 +79,14 @@ impl ServerTls {
         Ok(ServerTls { config, secret })
     }
 
+    /// Limits the configuration to `dfs-join/2`. Other handshakes fail as `unavailable`, before the
+    /// peer has seen the certificate.
+    #[must_use]
+    pub fn only_for_joining(mut self) -> ServerTls {
+        self.config.alpn_protocols = vec![ALPN_JOIN.to_vec()];
+        self
+    }
+
     pub(crate) fn secret(&self) -> &[u8; 32] {
         &self.secret
     }

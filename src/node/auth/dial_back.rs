@@ -42,7 +42,9 @@ pub(crate) fn answer_with(
     let authority = Authority::create(&*env.rng, cluster, validity)?;
     let subject = Subject::Node(NodeId(1));
     let credentials = authority.issue(&*env.rng, &subject, serial(env), validity, &[])?;
-    let parts = ServerParts::new(ServerTls::new(&credentials)?, service);
+    // A member that saw this certificate would take it for another cluster's, and refuse to restart.
+    let tls = ServerTls::new(&credentials)?.only_for_joining();
+    let parts = ServerParts::new(tls, service);
     let endpoint = Endpoint::serve(env, socket, parts)?;
     Ok((endpoint, CaPin::of(&credentials.ca)))
 }

@@ -8,6 +8,7 @@ use dfs_core::types::{Credentials, Subject, WallTime};
 use dfs_env::Env;
 use dfs_identity::{ADMIN_DAYS, Identity, KeyEncryptionKey, NodeFiles, NodeMeta, Validity};
 use dfs_proto::ClusterView;
+use dfs_proto::ca::CaState;
 use std::path::Path;
 
 /// Returns an identity with an administrator's rights, and the addresses of the nodes, this one
@@ -54,6 +55,11 @@ fn sign(
     let Some(admin) = view.accounts.first_administrator() else {
         return Ok(None);
     };
+    let state = CaState::of(&view.extensions);
+    if state.issued != state.signer {
+        // The identity would trust only the new CA, which has not certified all nodes yet.
+        return Ok(None);
+    }
     let open = |kek: &KeyEncryptionKey| kek.open(view.cluster, &view.sealed_ca).ok();
     let Some(authority) = keks.iter().find_map(open) else {
         return Ok(None);

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from e2e.harness import Cluster, Key, error_of, until
+from e2e.harness import Cluster, Key, Repeater, error_of, until
 from e2e.harness.node import Node
 
 SECRET = "5b1f0c7e9a3d48f2b6c1e07d94a8f3c2"
@@ -177,6 +177,37 @@ def test_a_wiped_founder_creates_nothing_while_the_others_are_down_or_reject_it(
     site.dfs("node", "remove", 1, "--force")
     site.wait_until_healthy(180)
     assert buckets(site) == ["one", "two"]
+
+
+@pytest.mark.slow
+def test_members_restart_while_only_a_wiped_node_answers(site):
+    founder, second, third = plan_peers(site, 3)
+    start_all(founder, second, third)
+    site.wait_until_healthy()
+    second.kill()
+    third.kill()
+    wipe(founder)
+    start_waiting(founder, "looking for a cluster")
+    start_all(second, third, founder)
+    assert (founder.id, clusters_created(site)) == (4, 1)
+
+
+@pytest.mark.slow
+def test_a_rotation_revokes_the_secret_but_no_client_of_the_data_directory(site):
+    first = plan(site, DFS_JOIN_SECRET=SECRET)
+    first.start()
+    site.env |= {"HOME": str(site.dir / "empty"), "DFS_DATA": str(first.data)}
+    with Repeater(lambda: site.dfs("ls", "/")):
+        site.dfs("ca", "rotate")
+    site.dfs("ca", "rotate", "--finish")
+
+    second = plan(site, DFS_JOIN=first.listen, DFS_JOIN_SECRET=SECRET)
+    start_failing(second, 5, "wrong or was revoked")
+    site.dfs("token", "create", "--secret-file", "-", input=OTHER_SECRET.encode())
+    second.env["DFS_JOIN_SECRET"] = OTHER_SECRET
+    second.start()
+    site.dfs("ca", "rotate", "--compromised")
+    assert site.json("ca", "rotate", "--finish")["phase"] == "stable"
 
 
 @pytest.mark.slow
