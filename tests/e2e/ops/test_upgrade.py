@@ -21,6 +21,7 @@ OLDEST_COMMIT = "8d095333b52885e783fd812146905e0d06c5a483"
 ROUNDS = int(os.environ.get("UPGRADE_ROUNDS", "10"))
 # Inline, in a pack, and in a chunk file.
 SIZES = [100, 100_000, 3_000_000]
+JOIN_SECRET = "5b1f0c7e9a3d48f2b6c1e07d94a8f3c2"
 
 
 @pytest.fixture
@@ -95,6 +96,40 @@ def check_new_features_are_refused(cluster, old):
             assert re.search(rb"node \d runs dfs", refused.stderr)
 
 
+def check_new_administration_is_refused(cluster, old):
+    """An old node does not know the request, and an upgraded one knows of the old node."""
+    if version_of(old) >= (0, 31):
+        return
+    verbs = ["ca rotate", "top", "lock ls", "token create --secret-file -"]
+    for node, verb in itertools.product(cluster.nodes, verbs):
+        refused = cluster.dfs("--cluster", node.listen, *verb.split(), input=JOIN_SECRET.encode(), status=4)
+        assert re.search(rb"node \d.* runs dfs", refused.stderr)
+
+
+def check_new_administration(cluster):
+    """The old client shares its identity file with the new one, which renews it."""
+
+    def has_join_secret():
+        return any(token["kind"] == "secret" for token in cluster.json("token", "ls"))
+
+    def busy_directories():
+        return {row["path"] for row in cluster.json("top", "--depth", 1)["directories"]}
+
+    until(lambda: busy_directories() >= {"/old", "/new"}, "both clients are counted")
+    token = cluster.json("lock", "/new/locked", "--ttl", "1h")["token"]
+    assert [lock["path"] for lock in cluster.json("lock", "ls")["locks"]] == ["/new/locked"]
+    cluster.dfs("unlock", "/new/locked", "--token", token)
+    cluster.dfs("token", "create", "--secret-file", "-", input=JOIN_SECRET.encode())
+    assert has_join_secret()
+
+    _, new_ca = cluster.json("ca", "rotate")["authorities"]
+    finished = cluster.json("ca", "rotate", "--finish")
+    assert (finished["phase"], finished["authorities"]) == ("stable", [new_ca])
+    assert not has_join_secret()
+    # Their key was created by the old version, and has been sealed again.
+    check_gateways(cluster)
+
+
 def check_conversion_of_old_data(cluster, old, local):
     """A client before 0.25 writes three replicas whatever the policy, and reads every redundancy."""
 
@@ -152,12 +187,15 @@ def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(clus
         wait_for_rounds(clients)
         for node in cluster.nodes:
             check_new_features_are_refused(cluster, old)
+            check_new_administration_is_refused(cluster, old)
             assert node.stop() == 0
             wait_for_rounds(clients)
             node.start()
             cluster.wait_until_healthy(180)
             check_gateways(cluster)
             wait_for_rounds(clients)
+        check_new_administration(cluster)
+        wait_for_rounds(clients)
 
     version = run(new, "--version").stdout.split()[-1]
     assert {node["version"] for node in cluster.json("status")["nodes"]} == {version}
