@@ -56,9 +56,13 @@ def test_a_warm_git_status_reads_nothing_from_the_cluster_even_after_a_pause(new
         assert sh("git --no-optional-locks status -s", mount.path) == ""
         return requests(mount, "stat", "list", "resolve", "other") - before
 
-    until(lambda: reads_of_status() == 0, "a status without reads")
-    until(lambda: mount.metric("dfs_mount_delegations") == 0, "the return of an idle delegation")
-    assert reads_of_status() == 0
+    def reads_after_a_pause():
+        until(lambda: reads_of_status() == 0, "a status without reads")
+        until(lambda: mount.metric("dfs_mount_delegations") == 0, "the return of an idle delegation")
+        return reads_of_status()
+
+    # A read waits only one second for the new grant. Without revalidation, every round would read.
+    until(lambda: reads_after_a_pause() == 0, "a status without reads after a pause")
 
 
 @pytest.mark.parametrize("is_in_order", [True, False])
