@@ -30,7 +30,8 @@ impl Request {
 
     /// The inverse of [`Request::to_frame`]; `None` for any other frame.
     pub fn from_frame(frame: &[u8]) -> Option<Request> {
-        codec::decode(frame.strip_prefix(&PREFIX)?).ok()
+        let (prefix, request): ([u8; PREFIX.len()], _) = codec::decode(frame).ok()?;
+        (prefix == PREFIX).then_some(request)
     }
 }
 
