@@ -5,11 +5,12 @@ import json
 import logging
 import operator
 import os
+import posixpath
 import sys
 from typing import Any, Protocol
 
 from . import _native, errors
-from ._channel import Channel, Document
+from ._channel import Channel, Document, checked
 
 _log = logging.getLogger("dfs")
 
@@ -204,7 +205,9 @@ def write_operation(path: str, access: str, if_match: str | None) -> Document:
 def check_target(channel: Channel, path: str, access: str, parents: bool) -> int:
     """Fails early if a file cannot be written; its commit checks again. Returns the first position."""
     found = channel.lstat(path)
-    if isinstance(found, errors.NotFoundError) and (parents or found._kind != "no_parent"):
+    if isinstance(found, errors.NotFoundError):
+        if not parents:
+            checked(channel.lstat(posixpath.dirname(path)))
         return 0
     if isinstance(found, errors.Error):
         raise found

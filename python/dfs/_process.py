@@ -1,5 +1,6 @@
 """The connections of this process. A forked child starts without any."""
 
+import ctypes
 import dataclasses
 import importlib.machinery
 import importlib.util
@@ -13,6 +14,8 @@ from . import _native, errors
 
 # The oldest further connection is closed once no object uses it.
 _CONNECTIONS_MAX = 16
+# From <linux/memfd.h>.
+_MFD_CLOEXEC = 1
 # The variables that can select another cluster or user, or change what its calls do.
 _VARIABLES = (
     "HOME",
@@ -70,13 +73,21 @@ def current() -> Process:
     return _processes.get(pid) or _processes.setdefault(pid, Process(len(_processes)))
 
 
+def _memfd_create() -> int:
+    # conda-forge builds Python for an old glibc, so it has no `os.memfd_create`.
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"dfs", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
+
+
 def _load_copy(generation: int) -> ModuleType:
     """Loads the extension again, with new global variables.
 
     Those that a child inherits refer to threads that it lacks, and may be locked by them forever.
     """
     try:
-        with open(_native.__file__, "rb") as library, open(os.memfd_create("dfs"), "wb") as copy:
+        with open(_native.__file__, "rb") as library, open(_memfd_create(), "wb") as copy:
             shutil.copyfileobj(library, copy)
             copy.flush()
             # The dynamic linker would return an ancestor's copy for a path that it has seen.

@@ -46,7 +46,7 @@ def in_fork(function):
     except AssertionError:
         os.kill(pid, signal.SIGKILL)
         raise
-    assert ended.si_status == 0
+    assert ended.si_status == 0, ended
 
 
 def served_bytes(cluster):

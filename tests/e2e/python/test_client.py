@@ -247,7 +247,7 @@ def test_a_versioned_tree_and_a_quota(client, fs, cluster, d):
     cluster.dfs("policy", "set", f"{d}/v", "--versioning", "enabled")
     fs.mv(f"{d}/outside", f"{d}/v/f")
     fs.rm(f"{d}/v/f")
-    assert [it.kind for it in client.versions(f"{d}/v/f")] == ["delete_marker", "file", "file"]
+    assert [it.kind for it in client.versions(f"{d}/v/f")] == ["delete_marker", "file"] * 2
     assert fs.find(d) == [] and not fs.exists(f"{d}/v/f")
     with pytest.raises(FileNotFoundError):
         fs.cat(f"{d}/v/f")
