@@ -28,7 +28,7 @@ from ._paths import (
     plan_copy,
     topmost,
 )
-from ._transaction import Spool, Transaction, active_transaction
+from ._transaction import Spool, Transaction, active_transaction, ensure_kept
 
 _TYPES = {"file": "file", "dir": "directory"}
 # The options that fsspec and its users give to every file system. Nothing is cached here.
@@ -40,6 +40,13 @@ _IGNORED_OPTIONS = {
     "listings_expiry_time",
     "max_paths",
 }
+
+
+def _reject_unsupported(options):
+    """Libraries pass unknown keywords, but ignoring one of these would silently do something else."""
+    for name in ("version", "if_match", "mode"):
+        if options.get(name) not in (None, "overwrite", "rb"):
+            raise TypeError(f"this call takes no `{name}`; use `fs.client`")
 
 
 class DfsFileSystem(StrictPaths):
@@ -96,17 +103,28 @@ class DfsFileSystem(StrictPaths):
         if transaction := active_transaction(self._channel):
             transaction.add(operation, data)
         else:
-            self.client._apply(operation, data, parents)
+            self.client._apply(ensure_kept(self._channel, operation), data, parents)
 
     def _change_many(self, changes, parents=False, callback=DEFAULT_CALLBACK, ignored=()):
         if transaction := active_transaction(self._channel):
             results = (transaction.add(operation, *contents) for operation, contents in changes)
         else:
-            results = self._channel.change_many(changes, parents)
+            kept = ((ensure_kept(self._channel, operation), contents) for operation, contents in changes)
+            results = self._channel.change_many(kept, parents)
         for result in results:
             if not isinstance(result, ignored):
                 checked(result)
             callback.relative_update(1)
+
+    def _planned_type(self, path):
+        transaction = active_transaction(self._channel)
+        return transaction.planned_type(self._strip_protocol(path)) if transaction else self._type(path)
+
+    def _is_name(self, path):
+        return self.lexists(path) or (active_transaction(self._channel) and self._planned_type(path))
+
+    def _is_target_dir(self, path):
+        return self._planned_type(path) == "directory"
 
     # --- Metadata ---
 
@@ -115,10 +133,12 @@ class DfsFileSystem(StrictPaths):
         path = self._strip_protocol(path)
         entry = self._channel.lstat(path)
         if isinstance(entry, errors.SymlinkError):
-            entry = self._channel.stat(path) | {"path": path}
-        return self._details(checked(entry))
+            parent, name = posixpath.split(path)
+            real = posixpath.join(self._channel.stat(parent)["path"], name)
+            entry = checked(self._channel.lstat(real)) | {"path": path}
+        return self._details(checked(entry), is_listed=False)
 
-    def _details(self, entry):
+    def _details(self, entry, is_listed=True):
         name = entry["path"]
         is_link = entry["kind"] == "symlink"
         if is_link:
@@ -126,6 +146,10 @@ class DfsFileSystem(StrictPaths):
                 entry = self._channel.stat(name)
             except errors.UnavailableError:
                 raise
+            except errors.DeniedError:
+                if not is_listed:
+                    raise
+                entry = entry | {"kind": "file"}  # pyarrow would skip the type "other" without an error.
             except errors.Error:
                 pass  # A broken link is listed with the type "other". Reading it raises the reason.
         details = entry | {"name": name, "type": _TYPES.get(entry["kind"], "other"), "islink": is_link}
@@ -166,6 +190,14 @@ class DfsFileSystem(StrictPaths):
             entries = [self.info(path)]
         return entries if detail else [it["name"] for it in entries]
 
+    def walk(self, path, *args, **kwargs):
+        """Like `StrictPaths.walk`, without entering the symbolic links that it finds."""
+        if "_on_error" in kwargs:  # Only the calls for subdirectories have it.
+            with contextlib.suppress(*ABSENT, PermissionError):  # The listing reports them.
+                if self.info(path)["islink"]:
+                    return iter(())
+        return super().walk(path, *args, **kwargs)
+
     def find(self, path, maxdepth=None, withdirs=False, detail=False, **kwargs):
         """Lists a tree, without entering the symbolic links in it. Raises if a part cannot be listed."""
         if maxdepth is not None and maxdepth < 1:
@@ -201,6 +233,7 @@ class DfsFileSystem(StrictPaths):
     # --- Names ---
 
     def mkdir(self, path, create_parents=True, **kwargs):
+        _reject_unsupported(kwargs)
         self._change({"op": "mkdir", "path": self._strip_protocol(path)}, parents=create_parents)
 
     def makedirs(self, path, exist_ok=False):
@@ -234,6 +267,7 @@ class DfsFileSystem(StrictPaths):
 
     def mv(self, path1, path2, recursive=False, maxdepth=None, **kwargs):
         """Renames each file or tree atomically, like mv(1): it replaces a file, or moves into a directory."""
+        _reject_unsupported(kwargs)
         if maxdepth is not None:
             raise ValueError("a rename moves a whole tree, and takes no maxdepth")
         if is_single(path2):
@@ -248,7 +282,11 @@ class DfsFileSystem(StrictPaths):
             sources = self.expand_path(path1) if is_single(path1) else self._strip_protocol(list(path1))
             pairs = list(zip(sources, self._strip_protocol(list(path2)), strict=True))
         ensure_distinct_targets(pairs)
+        waiting = {source for source, _ in pairs}
         for source, target in pairs:
+            waiting.discard(source)
+            if target in waiting:
+                raise errors._new("usage", "it would be replaced before it is moved", target)
             if target.startswith(f"{source}/"):
                 raise errors._new("usage", f"cannot move it into itself ({target})", source)
         for source, target in pairs:
@@ -256,10 +294,14 @@ class DfsFileSystem(StrictPaths):
                 self._change({"op": "mv", "from": source, "to": target, "overwrite": True}, parents=True)
 
     def cp_file(self, path1, path2, **kwargs):
-        self.copy([path1], [path2])
+        self.copy([path1], [path2], **kwargs)
 
     def copy(self, path1, path2, recursive=False, maxdepth=None, on_error=None, **kwargs):
         """Copies files without moving their data."""
+        _reject_unsupported(kwargs)
+        if recursive and (transaction := active_transaction(self._channel)):
+            for source in filter(transaction.writes_below, self.expand_path(path1)):
+                raise errors._new("usage", "the transaction writes below it; copy each file", source)
         dirs, files = plan_copy(self, path1, self, path2, recursive, maxdepth)
         self._make_dirs(dirs)
         changes = (({"op": "cp", "from": path, "to": to, "overwrite": True}, ()) for path, to in files)
@@ -276,6 +318,7 @@ class DfsFileSystem(StrictPaths):
         paths = self.expand_path(path, recursive=recursive)
         if is_single(path) and paths == [self._strip_protocol(path)]:
             return self.cat_file(path, start, end, **kwargs)
+        _reject_unsupported(kwargs)
         contents = {}
         for name, result in zip(paths, self._channel.read_many([(it, start, end) for it in paths])):
             if recursive and isinstance(result, IsADirectoryError):
@@ -287,6 +330,7 @@ class DfsFileSystem(StrictPaths):
         return contents
 
     def cat_ranges(self, paths, starts, ends, max_gap=None, on_error="return", **kwargs):
+        _reject_unsupported(kwargs)
         if is_single(paths):
             raise TypeError("paths must be a list")
         bounds = [it if isinstance(it, list | tuple) else [it] * len(paths) for it in (starts, ends)]
@@ -294,6 +338,7 @@ class DfsFileSystem(StrictPaths):
         return list(results if on_error == "return" else map(checked, results))
 
     def get_file(self, rpath, lpath=None, callback=DEFAULT_CALLBACK, outfile=None, **kwargs):
+        _reject_unsupported(kwargs)
         [content] = self._channel.fetch_many([(self._strip_protocol(rpath), None, None)])
         if outfile is not None or isfilelike(lpath):
             self._copy_out(checked(content), lpath if outfile is None else outfile, callback)
@@ -304,6 +349,7 @@ class DfsFileSystem(StrictPaths):
 
     def get(self, rpath, lpath, recursive=False, callback=DEFAULT_CALLBACK, maxdepth=None, **kwargs):
         """Downloads files. Each appears only when it is complete."""
+        _reject_unsupported(kwargs)
         dirs, files = plan_copy(self, rpath, LocalFiles(), lpath, recursive, maxdepth)
         for local in dirs:
             os.makedirs(local, exist_ok=True)
@@ -393,7 +439,7 @@ class DfsFileSystem(StrictPaths):
         """Creates an empty file. Without `truncate`, it leaves an existing one as it is."""
         if truncate:
             self.pipe_file(path, b"")
-        elif not self.exists(path):
+        elif not self._planned_type(path):
             with contextlib.suppress(FileExistsError):
                 self.pipe_file(path, b"", mode="create")
 
@@ -411,6 +457,8 @@ class DfsFileSystem(StrictPaths):
             transaction = active_transaction(self._channel)
             if not transaction and not kwargs.get("autocommit", True):
                 raise ValueError("autocommit=False needs `with fs.transaction`")
+            if not transaction:
+                ensure_kept(self._channel, operation)
             is_free = transaction and transaction.frees(path)
             position = 0 if is_free else check_target(self._channel, path, access, parents=True)
             sink = Spool(transaction, operation) if transaction else Upload(self._channel, operation, True)

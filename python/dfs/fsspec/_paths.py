@@ -30,7 +30,7 @@ class StrictPaths(AbstractFileSystem):
     def _pattern_of(self, path):
         """Returns the glob pattern that a path is, or None. The part of it that exists is literal."""
         prefix = path
-        while glob.has_magic(prefix) and not self.lexists(prefix):
+        while glob.has_magic(prefix) and not self._is_name(prefix):
             prefix = posixpath.dirname(prefix)
         rest = path[len(prefix) :]
         return glob.escape(prefix) + rest if glob.has_magic(rest) else None
@@ -54,6 +54,12 @@ class StrictPaths(AbstractFileSystem):
         if not found and is_single(path):
             raise FileNotFoundError(f"nothing matches {path}")
         return sorted(found)
+
+    def _is_name(self, path):
+        return self.lexists(path)
+
+    def _is_target_dir(self, path):
+        return self.isdir(path)
 
     def _are_dirs(self, paths):
         return map(self.isdir, paths)
@@ -91,7 +97,7 @@ def plan_copy(source_fs, source, target_fs, target, recursive, maxdepth):
 
 
 def means_directory(fs, target):
-    return os.fspath(target).endswith("/") or fs.isdir(target)
+    return os.fspath(target).endswith("/") or fs._is_target_dir(target)
 
 
 def ensure_distinct_targets(pairs):

@@ -4,6 +4,7 @@ import os
 import shutil
 import tempfile
 import threading
+import weakref
 
 import fsspec.transaction
 
@@ -19,11 +20,24 @@ class _Active(threading.local):
 
 
 _active = _Active()
+# The transactions of all threads.
+_running = weakref.WeakValueDictionary()
 
 
 def active_transaction(channel):
     """Returns this thread's transaction. File systems with equal options share it, as URLs make new ones."""
     return _active.transactions.get((os.getpid(), channel.key))
+
+
+def ensure_kept(channel, operation):
+    """Returns a change outside a transaction, unless the commit of one would remove its result."""
+    if operation["op"] not in ("rm", "rmdir"):
+        path = target_of(operation)
+        for reference in _running.valuerefs():
+            if (other := reference()) and other._key == (os.getpid(), channel.key) and other.frees(path):
+                text = "another thread's transaction removes it; write elsewhere, and use `client.exchange`"
+                raise errors._new("conflict", text, path)
+    return operation
 
 
 class Transaction(fsspec.transaction.Transaction):
@@ -37,6 +51,7 @@ class Transaction(fsspec.transaction.Transaction):
         self._open_files = set()
         self._writes = {}  # The changes that give a path its content, by that path.
         self._sources = set()  # Of copies and renames.
+        self._moved = set()
         self._removals = {}
         self._dirs = set()
         self._has_ended = False
@@ -45,6 +60,7 @@ class Transaction(fsspec.transaction.Transaction):
         if self._has_ended or self._key in _active.transactions:
             raise RuntimeError("a transaction cannot be nested or used again")
         _active.transactions[self._key] = self
+        _running[id(self)] = self
 
     def __exit__(self, kind, *exception):
         self.complete(commit=kind is None)
@@ -58,6 +74,7 @@ class Transaction(fsspec.transaction.Transaction):
             if commit:
                 self._commit()
         finally:
+            _running.pop(id(self), None)
             if self._spool:
                 shutil.rmtree(self._spool)
 
@@ -76,6 +93,22 @@ class Transaction(fsspec.transaction.Transaction):
         """Returns whether the transaction removes this path."""
         return any(it in self._removals for it in [path, *ancestors(path)])
 
+    def writes_below(self, path):
+        below = f"{path.rstrip('/')}/"
+        return any(it.startswith(below) for it in [*self._writes, *self._dirs])
+
+    def planned_type(self, path):
+        """Returns the type that a path has after the changes so far, or None if it is absent."""
+        if path in self._writes:
+            operation, _ = self._writes[path]
+            return self.fs._type(operation["from"]) if operation["op"] == "mv" else "file"
+        if path in self._dirs or self.writes_below(path):
+            return "directory"
+        return None if self.frees(path) or self._moves(path) else self.fs._type(path)
+
+    def _moves(self, path):
+        return not self._moved.isdisjoint([path, *ancestors(path)])
+
     def _new_file(self):
         self._spool = self._spool or tempfile.mkdtemp(prefix="dfs-transaction-")
         return tempfile.NamedTemporaryFile(dir=self._spool, delete=False)
@@ -83,7 +116,13 @@ class Transaction(fsspec.transaction.Transaction):
     def _record(self, operation, contents):
         path = target_of(operation)
         if operation["op"] == "mkdir":
+            if self._moves(path):
+                raise _changed_twice(path)
+            if not operation.get("parents") and self.planned_type(path):
+                raise errors._new("exists", "it exists already", path)
             self._dirs.add(path)
+        elif operation["op"] == "rmdir" and self.planned_type(path) == "file":
+            raise errors._new("not_dir", "it is a file (not a directory)", path)
         elif operation["op"] in ("rm", "rmdir"):
             self._remove(path, operation)
         elif operation["op"] == "mv" and self._is_plain_put(source := operation["from"]):
@@ -94,8 +133,12 @@ class Transaction(fsspec.transaction.Transaction):
         elif operation["op"] in ("cp", "mv"):
             if self.frees(source := operation["from"]) and source not in self._writes:
                 raise errors._new("not_found", "the transaction has removed it", source)
+            if source == path and path in self._writes:
+                raise _changed_twice(path)
             self._write(path, operation, contents)
             self._sources.add(source)
+            if operation["op"] == "mv":
+                self._moved.add(source)
         else:
             self._write(path, operation, contents)
 
@@ -118,6 +161,8 @@ class Transaction(fsspec.transaction.Transaction):
         if self.frees(path):
             if operation["op"] == "append" or operation.get("if_match"):
                 raise _changed_twice(path)
+            if operation["op"] == "mv" and self.fs.isdir(path) and not self.fs.info(path)["islink"]:
+                raise errors._new("usage", "a move cannot replace a directory; use `client.exchange`", path)
             operation = operation | {"overwrite": True}
         self._writes.pop(path, None)  # The order matters to copies.
         self._writes[path] = operation, contents

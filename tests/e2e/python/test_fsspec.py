@@ -257,3 +257,90 @@ def test_a_host_or_an_unknown_option_is_rejected(fs):
         fs.ls("dfs://other/")
     with pytest.raises(TypeError):
         fsspec.filesystem("dfs", clutser="other")
+
+
+@pytest.mark.slow
+def test_no_other_thread_writes_what_a_transaction_will_remove(fs, d):
+    fs.pipe(f"{d}/out/old", b"old")
+    new = f"{d}/out/new"
+    for write in [lambda: fs.pipe(new, b""), lambda: fs.pipe({new: b""}), lambda: fs.open(new, "wb").close()]:
+        with pytest.raises(dfs.ConflictError, match="thread"), fs.transaction, ThreadPoolExecutor() as pool:
+            fs.rm(f"{d}/out", recursive=True)
+            pool.submit(write).result()
+    fs.pipe(new, b"new")
+    assert tree(fs, d) == {"out/old": b"old", "out/new": b"new"}
+
+
+@pytest.mark.slow
+def test_a_change_in_a_transaction_respects_the_earlier_ones(fs, d):
+    fs.pipe({f"{d}/{name}": b"old" for name in ("out/stale", "in/f", "a1", "flag")})
+    with fs.transaction:
+        fs.rm([f"{d}/out", f"{d}/flag"], recursive=True)
+        fs.copy(f"{d}/in", f"{d}/out", recursive=True)
+        fs.touch(f"{d}/flag", truncate=False)
+        fs.pipe(f"{d}/a[1]", b"new")
+        fs.mkdir(f"{d}/made")
+        fs.mv(f"{d}/a[1]", f"{d}/made")
+    assert tree(fs, d) == {"out/f": b"old", "in/f": b"old", "a1": b"old", "flag": b"", "made/a[1]": b"new"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "steps, error",
+    [
+        (lambda fs, a, b: (fs.rm(a, recursive=True), fs.mv(b, a)), "exchange"),
+        (lambda fs, a, b: (fs.touch(f"{a}/new"), fs.copy(a, b, recursive=True)), "writes below"),
+        (lambda fs, a, b: (fs.mv(a, b), fs.makedirs(a, exist_ok=True)), "changed it already"),
+        (lambda fs, a, b: (fs.rmdir(f"{a}/f"), fs.touch(f"{a}/f")), "not a directory"),
+        (lambda fs, a, b: (fs.touch(f"{a}/f"), fs.copy(f"{a}/f", a)), "changed it already"),
+        (lambda fs, a, b: fs.mkdir(a), "exists"),
+    ],
+)
+def test_a_transaction_rejects_what_it_cannot_do_in_order(fs, d, steps, error):
+    fs.pipe({f"{d}/a/f": b"a", f"{d}/b/f": b"b"})
+    with pytest.raises(dfs.Error, match=error), fs.transaction:
+        steps(fs, f"{d}/a", f"{d}/b")
+    assert tree(fs, d) == {"a/f": b"a", "b/f": b"b"}
+
+
+@pytest.mark.slow
+def test_mv_replaces_no_file_that_it_has_yet_to_move(fs, d):
+    fs.pipe({f"{d}/1": b"1", f"{d}/2": b"2"})
+    with pytest.raises(ValueError, match="before it is moved"):
+        fs.mv([f"{d}/1", f"{d}/2"], [f"{d}/2", f"{d}/3"])
+    fs.mv([f"{d}/2", f"{d}/1"], [f"{d}/3", f"{d}/2"])
+    assert tree(fs, d) == {"2": b"1", "3": b"2"}
+
+
+@pytest.mark.slow
+def test_a_walk_enters_no_link_that_it_finds(fs, d):
+    fs.client.symlink(".", f"{d}/loop")
+    for top in (d, f"{d}/loop"):
+        assert list(fs.walk(top)) == [(top, ["loop"], [])]
+
+
+@pytest.mark.slow
+def test_a_link_that_the_user_cannot_follow_is_not_taken_for_broken(fs, user, d):
+    fs.pipe(f"{d}/secret/f", b"")
+    fs.client.chmod(f"{d}/secret", 0o700)
+    fs.client.symlink("secret/f", f"{d}/link")
+    other = fsspec.filesystem("dfs", **user)
+    with pytest.raises(PermissionError):
+        other.isfile(f"{d}/link")
+    assert other.ls(d)[0]["type"] == "file"
+
+
+@pytest.mark.slow
+def test_a_version_or_a_condition_is_never_ignored(fs, d, tmp_path):
+    f, g = f"{d}/f", f"{d}/g"
+    fs.pipe({f: b"f", g: b"g"})
+    for call in [
+        lambda: fs.cat([f], version=1),
+        lambda: fs.cat_ranges([f], 0, 1, version=1),
+        lambda: fs.get(f, str(tmp_path), version=1),
+        lambda: fs.get_file(f, tmp_path / "f", version=1),
+        lambda: fs.cp_file(f, g, mode="create"),
+        lambda: fs.mv(f, g, if_match=fs.ukey(f)),
+    ]:
+        with pytest.raises(TypeError, match="fs.client"):
+            call()
