@@ -196,6 +196,24 @@ def test_a_deny_overrides_the_mode_in_both_gateways(cluster, s3, bob, shared):
         assert response.status == 403 and b"bucket policy" in response.body, (method, target, body)
 
 
+def test_the_http_api_obeys_a_deny_at_the_root_of_the_bucket(cluster, owner):
+    bucket = new_bucket(cluster, owner, "k")
+    top = f"/s3/{bucket}"
+    put_policy(cluster.s3(0, owner), bucket, rule("Deny", "*", "*", "*"))
+    for method, target, body in [
+        *[("GET", f"{route}{top}", b"") for route in ["dirs", "find", "trash", "versioning", "policies"]],
+        ("PUT", f"versioning{top}", {"versioning": "enabled"}),
+        ("PATCH", f"policies{top}", {"max_versions": "0"}),
+        ("POST", "rename", {"from": top, "to": f"{top}-moved"}),
+        ("POST", "batch", {"operations": [{"op": "rm", "path": top, "recursive": True}]}),
+        ("DELETE", f"dirs{top}?recursive=true", b""),
+    ]:
+        response = cluster.api(method, f"/v1/{target}", body, key=owner)
+        assert response.status == 403 and b"bucket policy" in response.body, (method, target, body)
+    assert cluster.api("PUT", f"/v1/buckets/{bucket}/policy", {"text": None}, key=owner).status == 204
+    assert cluster.api("GET", f"/v1/dirs{top}", key=owner).status == 200
+
+
 def test_a_rename_gains_no_access_to_old_versions(cluster, bob, private, shared):
     for bucket, name in [(shared, "unread"), (shared, "kept"), (private, "current")]:
         cluster.s3(0, bob).put_object(Bucket=bucket, Key=f"{name}-a")

@@ -207,7 +207,8 @@ impl Policies {
             .deny(Some(&self.key), &self.peer, action, path)
     }
 
-    /// Returns the bucket and the key of a path. One in a snapshot has those of the live path.
+    /// Returns the bucket and the key of a path. A bucket's own key is empty. A path in a snapshot has
+    /// those of the live path.
     fn bucket_of(&self, path: &DfsPath) -> Result<Option<(DfsPath, String)>> {
         let live = path
             .split_snapshot()
@@ -218,10 +219,10 @@ impl Policies {
         if path == directory || !path.is_at_or_below(directory) {
             return Ok(None);
         }
-        Ok(path.ancestor(directory.depth() + 1).map(|bucket| {
-            let key = path.as_str()[bucket.as_str().len()..].trim_start_matches('/');
-            (bucket, key.to_owned())
-        }))
+        let above = path.ancestor(directory.depth() + 1);
+        let bucket = above.unwrap_or_else(|| path.clone());
+        let key = path.as_str()[bucket.as_str().len()..].trim_start_matches('/');
+        Ok(Some((bucket, key.to_owned())))
     }
 
     async fn check_in(
