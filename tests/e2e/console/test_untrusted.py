@@ -37,7 +37,7 @@ def test_markup_in_any_name_or_message_of_the_cluster_is_text(cluster, console):
             return {name: marked(it, name) for name, it in value.items()}
         if isinstance(value, list):
             return [marked(it) for it in value]
-        names = ("user", "owner", "name", "zone", "rack", "address", "message", "hint")
+        names = ("user", "owner", "name", "label", "zone", "rack", "address", "message", "hint")
         return MARKUP if field in names else value
 
     page = console.page

@@ -39,7 +39,7 @@ export function AddUser({ users, groups, open, onClose }) {
     show({ text: `User ${name} was added.` });
     open(GiveAccess, { user });
   }
-  const primaries = [["", "One of the user's name"], ...groups.map((it) => [it.name, it.name])];
+  const primaries = [["", "Named after the user"], ...groups.map((it) => [it.name, it.name])];
   return html`<${Dialog} title="New user" action="Add user" showsHint onSubmit=${add} onClose=${onClose}>
     <div class="fields">
       <${Field} label="Name" name="name" required note="It cannot be changed or reused." />
