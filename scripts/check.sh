@@ -4,14 +4,17 @@
 #
 # Usage: scripts/check.sh [--all]
 #
-#   --all   runs the long tests (.config/nextest.toml) even if the checks then take over 40 minutes
+#   --all   runs rustdoc and the long tests (.config/nextest.toml) even if the checks then take over 40 minutes
 . "$(dirname "$0")/lib.sh"
 . scripts/setup.sh
 [ "${1:---all}" = --all ] || usage_error
 create_work_dir
+mode=${1:-}
 
-# The long tests take about half as long as all steps before them.
-LONG_TESTS_START_SECONDS_MAX=1500
+# The latest times at which the last two steps can start and still end within 40 minutes. Rustdoc takes
+# about a tenth as long as all steps before it, and the long tests two thirds.
+RUSTDOC_START_SECONDS_MAX=2100
+LONG_TESTS_START_SECONDS_MAX=1400
 
 need_tools() {
     need_cargo_tool cargo-deny 0.19.0
@@ -23,6 +26,15 @@ step() {
     echo "== $*"
     "$@"
     echo "== done in $((SECONDS - started)) s"
+}
+
+# step_if_time_allows SECONDS WHAT COMMAND...
+step_if_time_allows() {
+    if [ "$mode" = --all ] || [ "$SECONDS" -le "$1" ]; then
+        step "${@:3}"
+    else
+        skip "$2: this machine would need over 40 minutes in all; run scripts/check.sh --all"
+    fi
 }
 
 # Installs the tools and runs the checks that need no compiler.
@@ -72,7 +84,6 @@ sources_job=$!
 
 step cargo fmt --all --check
 step cargo clippy --locked --profile ci --workspace --all-targets -- -D warnings
-RUSTDOCFLAGS="-D warnings" step cargo doc --locked --profile ci --workspace --no-deps --document-private-items --lib
 finish_sources
 step rust_tests short
 step cargo test --locked --profile ci --workspace --doc
@@ -81,9 +92,7 @@ step cargo build --locked --profile ci --workspace --lib --test tidy
 export PYTHON_EXTENSION=${CARGO_TARGET_DIR:-target}/ci/libdfs_python.so
 # The integration tests have built this binary. Each of the three workers has one shared cluster.
 DFS=${CARGO_TARGET_DIR:-target}/ci/dfs step tests/e2e/run.sh --quick -q -n 3 --dist loadfile --no-loadscope-reorder
-if [ $# -gt 0 ] || [ "$SECONDS" -le "$LONG_TESTS_START_SECONDS_MAX" ]; then
-    step rust_tests long
-else
-    skip "the long tests: this machine would need over 40 minutes in all; run scripts/check.sh --all"
-fi
+RUSTDOCFLAGS="-D warnings" step_if_time_allows "$RUSTDOC_START_SECONDS_MAX" "the lints of rustdoc" \
+    cargo doc --locked --profile ci --workspace --no-deps --document-private-items --lib
+step_if_time_allows "$LONG_TESTS_START_SECONDS_MAX" "the long tests" rust_tests long
 report_skips
