@@ -126,9 +126,19 @@ pub enum AdminRequest {
         at: Name,
     },
     /// Registers a join secret. Succeeds if it is registered. From 0.31 on.
-    AddJoinSecret(crate::cluster::join_secret::ProofKey),
+    AddJoinSecret(ProofKey),
     /// Shows or rotates the CA. From 0.31 on.
     Ca(CaRequest),
+}
+
+/// The key that is derived from a join secret. Its `Debug` shows nothing.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProofKey(pub [u8; 32]);
+
+impl std::fmt::Debug for ProofKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ProofKey(..)")
+    }
 }
 
 /// The kind of member that a join token admits.

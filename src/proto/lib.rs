@@ -79,8 +79,8 @@ pub use admin::status::{
     Severity, Traffic, UnavailableChunks, VersionState,
 };
 pub use admin::{
-    AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, RepairInfo,
-    RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
+    AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, ProofKey,
+    RepairInfo, RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
 };
 pub use call::kind::CallKind;
 pub use change::data::{Data, Staged};

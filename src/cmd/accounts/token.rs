@@ -13,8 +13,7 @@ use dfs_core::types::Subject;
 use dfs_identity::JoinSecret;
 use dfs_json::Time;
 use dfs_json::admin::{ListedTokenJson, TokenJson, parse_token_id, token_id_text};
-use dfs_proto::join_secret::ProofKey;
-use dfs_proto::{TokenInfo, TokenRole};
+use dfs_proto::{ProofKey, TokenInfo, TokenRole};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -5,10 +5,9 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use dfs_core::error::Error;
 use std::ffi::OsString;
 
-/// Planned commands and options that this version does not implement, as a user would type them.
+/// Planned options that this version does not implement, as a user would type them.
 /// Remove an entry when you implement it.
 pub const UNIMPLEMENTED: &[&str] = &[
-    "ca",
     "gc --op-id",
     "node drain --op-id",
     "node remove --op-id",

@@ -133,7 +133,7 @@ fn an_argument_that_is_not_utf8_is_named() {
 }
 
 #[test]
-fn unimplemented_commands_are_unrecognized() {
+fn a_path_is_no_subcommand() {
     for verb in ["ca", "node", "token"] {
         let error = rejects(&format!("{verb} /a"));
         assert_eq!(error.code, Code::Usage);

@@ -9,8 +9,8 @@ use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{FeatureLevel, GroupId};
 use dfs_identity::{JoinSecret, Prover};
 use dfs_net::Stream;
-use dfs_proto::join_secret::{Answer, ProofKey, Request, Response};
-use dfs_proto::{AdminResponse, JoinResponse, call};
+use dfs_proto::join_secret::{Answer, Request, Response};
+use dfs_proto::{AdminResponse, JoinResponse, ProofKey, call};
 use dfs_root::{Role, RootCommand};
 use std::net::SocketAddr;
 

@@ -67,7 +67,7 @@ calls! {
     }
     Ca(request: CaRequest) -> CaStatus { Ca(status) => *status }
     Tokens -> Vec<TokenInfo> { Tokens(tokens) => tokens }
-    AddJoinSecret(key: crate::cluster::join_secret::ProofKey) -> String { Done(text) => text }
+    AddJoinSecret(key: crate::admin::ProofKey) -> String { Done(text) => text }
     RemoveToken(id: u64) -> String { Done(text) => text }
 
     Users -> Vec<UserInfo> { Users(users) => users }

@@ -71,16 +71,6 @@ pub enum Answer {
     Joined(Joined),
 }
 
-/// The key that is derived from a join secret. Its `Debug` shows nothing.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProofKey(pub [u8; 32]);
-
-impl std::fmt::Debug for ProofKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ProofKey(..)")
-    }
-}
-
 /// In the `NodeInfo` of a node that a join secret has admitted, until its first start: the hash of
 /// its public key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

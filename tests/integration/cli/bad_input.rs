@@ -195,7 +195,7 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
             ),
             (&["chmod", "999", "/f"], 2, "usage", "bad mode `999`"),
             (&["frob"], 2, "usage", "unrecognized subcommand"),
-            (&["ca", "/f"], 2, "usage", "not implemented in this version"),
+            (&["gc", "--op-id", "x"], 2, "usage", "not implemented"),
             (
                 &["put", "--ec", "4+2", "f", "/x"],
                 2,

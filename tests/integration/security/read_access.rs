@@ -11,6 +11,7 @@ use dfs_core::types::{
     ReadLevel, Revision, SessionId, SessionSlot, ShardTime, Uid,
 };
 use dfs_net::{ALPN_CLIENT, ALPN_NODE};
+use dfs_proto::ca::CaRequest;
 use dfs_proto::{
     AdminRequest, AttrChanges, Body, ClientRequest, ClientResponse, Data, LocatedExtent, Mutation,
     NewUser, Op, Origin, PeerRequest, Proof, RecoveryRequest, RenewalTicket, Resolved, TokenRole,
@@ -378,7 +379,10 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
     let to = vec![node];
     let requests = [
         A::CreateToken { role, ttl_ms },
-        A::AddJoinSecret(dfs_proto::join_secret::ProofKey([1; 32])),
+        A::AddJoinSecret(dfs_proto::ProofKey([1; 32])),
+        A::Ca(CaRequest::Rotate),
+        A::Ca(CaRequest::RotateCompromised { operator_key: None }),
+        A::Ca(CaRequest::Finish),
         A::Nodes,
         A::Drain(node),
         A::Undrain(node),

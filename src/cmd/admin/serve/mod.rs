@@ -28,7 +28,7 @@ dfs serve --data /var/lib/dfs
 # Add a node on another machine, with a token from `dfs token create`
 dfs serve --data /var/lib/dfs --join 10.0.0.1:7440 --token \"$TOKEN\"
 
-# Start one of three nodes that share DFS_JOIN_SECRET; the other two omit --founder
+# Start three nodes that share DFS_JOIN_SECRET; only one has --founder
 dfs serve --data /var/lib/dfs --join dfs1,dfs2,dfs3 --founder
 
 # Keep metadata on an SSD and chunks on two other disks
