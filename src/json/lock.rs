@@ -172,7 +172,8 @@ impl<'a> ListedLockJson<'a> {
             path,
             kind,
             mode,
-            start: range.map(|it| it.start),
+            // A mount keeps an `flock`, which covers the whole file, beyond the highest offset.
+            start: range.map(|it| if it.start > OFFSET_MAX { 0 } else { it.start }),
             end: last.filter(|last| *last < OFFSET_MAX),
             holder: names.user(lease.holder).into_owned(),
             uid: lease.holder,

@@ -1,5 +1,7 @@
 """Who may do what through the HTTP API, and what a browser may do with its responses."""
 
+import re
+
 import pytest
 
 from e2e.harness import Key
@@ -11,11 +13,7 @@ def test_only_the_probes_and_the_document_need_no_key(cluster):
     assert "/v1/files/{path}" in paths
     for template, methods in paths.items():
         for method in methods:
-            response = cluster.api(
-                method.upper(),
-                template.format(path="x", access_key="x", bucket="x", document="x"),
-                headers=anonymous,
-            )
+            response = cluster.api(method.upper(), re.sub(r"{\w+}", "1", template), headers=anonymous)
             assert response.status == (200 if template in ("/healthz", "/readyz") else 401), template
 
 
