@@ -1,5 +1,5 @@
 //! Keeps withdrawn terms out of names, comments, messages and documents. docs/glossary.md defines
-//! the terms to use.
+//! the terms to use. A word with an ordinary technical meaning, such as "image", is not listed.
 
 use crate::sources::{read, report};
 
@@ -9,16 +9,10 @@ const WITHDRAWN: &[(&str, &str)] = &[
     ("beat, signs of life, sign of life", "heartbeat"),
     ("the lead, leads move", "leadership"),
     ("asleep, sleeper", "quiesced"),
-    ("let go, lets go, letting go", "purge, release"),
-    ("overtaken", "superseded"),
-    ("image", "Raft snapshot"),
     ("lane", "session slot"),
-    ("fold, unfolded", "flush"),
-    ("overlay", "memtable"),
     ("wish", "relocation request"),
     ("unfit", "excluded"),
     ("birth, born, unborn", "split, uninitialized replica"),
-    ("heat", "load"),
     (
         "hangs in, hang in, hangs on, hang on, hung in",
         "attached to",
@@ -30,34 +24,19 @@ const WITHDRAWN: &[(&str, &str)] = &[
     ),
     ("slow line, far line, fast line", "link"),
     ("nested shard", "child shard"),
-    ("border", "shard boundary"),
-    ("half done", "in doubt"),
     ("chore", "maintenance task"),
-    ("refusal", "rejection"),
     ("stand in for, stand ins, a stand in", "handoff node"),
     ("census", "GC cycle"),
-    ("urgent", "repair queue"),
-    ("surplus", "excess replica"),
-    ("doubt, doubtful", "suspect, torn tail"),
-    ("mend, heal", "repair"),
-    ("damage, undamaged", "corrupt, corruption"),
-    ("room", "free space"),
+    ("mend", "repair"),
     ("roster", "replica list"),
     ("patience", "I/O retry"),
     ("bury, buried, buries", "tombstone"),
     ("papers", "credentials"),
-    ("guest, stranger", "admitted or unauthenticated peer"),
     ("pulse", "liveness"),
-    ("scatter", "fan-out"),
     ("desk", "request batcher"),
-    ("under way, underway", "in flight"),
-    ("begun", "started, reservation"),
-    ("ledger", "progress"),
     ("judge, tend", "validate, check"),
     ("anew", "again"),
-    ("trouble, weather", "fault"),
     ("dice", "seeded RNG"),
-    ("oracle", "checker"),
     ("traveller", "cross-shard-rename workload"),
     ("keeper", "admin workload"),
     (
@@ -69,41 +48,8 @@ const WITHDRAWN: &[(&str, &str)] = &[
 /// Endings that a withdrawn word may have.
 const ENDINGS: &[&str] = &["", "s", "es", "d", "ed", "ing"];
 
-/// Text that may contain a withdrawn word.
-const ALLOWED: &[&str] = &[
-    // Standard terms.
-    "in doubt",
-    "in-doubt",
-    "in_doubt",
-    "InDoubt",
-    "IN_DOUBT",
-    "In doubt",
-    "In-doubt",
-    ".fold(",
-    // The type of a file system.
-    "\"overlay\"",
-    "try_fold(",
-    "ontainer image",
-    "image: ${DFS_IMAGE",
-    // A media type.
-    "image/",
-    // Names that are stored on disk, or hashed into stored values.
-    "dfsimage",
-    "\"images\"",
-    "images/",
-    "\"damaged\"",
-    "damaged/",
-    "meta.damaged",
-    "damaged-chunks",
-    "#begun",
-    "\"lane\"",
-    "chore-forget-nested",
-    "\"/room",
-    // JSON output and settings, which scripts and configuration files rely on.
-    "\"begun\"",
-    "\"surplus\"",
-    "`surplus`",
-];
+/// Names with a withdrawn word that are hashed into stored values.
+const ALLOWED: &[&str] = &["\"lane\"", "chore-forget-nested"];
 
 /// Splits text and identifiers into lower-case words: `ReadView::is_empty` gives four.
 fn words(line: &str) -> Vec<String> {
@@ -209,8 +155,8 @@ fn the_word_check_sees_identifiers_and_inflections() {
     let vocabulary = Vocabulary::new();
     for line in [
         "let lanes = 1;",
-        "struct FoldOptions;",
-        "const HEAT_MAX",
+        "struct CensusOptions;",
+        "const ROSTER_MAX",
         "// judging",
         "gives the lead away",
     ] {
@@ -219,8 +165,8 @@ fn the_word_check_sees_identifiers_and_inflections() {
     for line in [
         "the leader's heartbeat",
         "data plane",
-        "healthy",
-        "in doubt",
+        "mendable",
+        "a disk image",
     ] {
         assert_eq!(vocabulary.check(line), [""; 0], "{line}");
     }
