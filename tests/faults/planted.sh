@@ -1,107 +1,78 @@
 #!/usr/bin/env bash
-# Checks that the tests can fail: plants known defects in a copy of the committed tree and runs, for
-# each defect, the test or the simulation seed that must detect it.
+# Checks that the tests can fail: plants known defects in a copy of the working tree and runs, for
+# each defect, the test that must detect it.
 #
-#   tests/faults/planted.sh [--sim | --mount | --apply] [NAME...]    all defects, or those named (without .patch)
+# Usage: tests/faults/planted.sh [--sim | --check] [NAME...]
 #
-# --sim     runs simulation seeds instead of unit tests. A code change alters what a seed does, so
-#           if the recorded seed misses its defect, seeds 1 to 100 are tried. Record the seed that
-#           is printed in the patch.
-# --mount   runs end-to-end tests instead of unit tests. Their paths start at tests/e2e/mount.
-# --apply   only checks that all patches still apply, to the working tree.
+#   NAME      a defect in testdata/planted/, without .patch (default: all)
+#   --sim     run the simulation instead, for the defects that name a seed. A code change alters what a
+#             seed does, so if it misses its defect, seeds 1 to 100 are tried. Record the printed seed
+#   --check   only check that the patches apply and compile, and that their tests exist
 #
-# Each testdata/planted/NAME.patch starts with `# defect: TEXT`, followed by one or more of
-# `# test: CRATE::TEST`, `# seed: N` and `# mount: FILE::TEST`. The patch named `switch` lets
-# DFS_PLANTED select the defect at run time, so one build serves for all. CRATE may be `integration`.
+# Each patch starts with `# invariant: TEXT` and `# defect: TEXT`. Then follows `# test: CRATE::TEST`,
+# where CRATE may be `integration`, or `# e2e: FILE::TEST`, and optionally `# seed: N`. The patch named
+# `switch` lets DFS_PLANTED select the defect at run time, so one build serves for all.
 #
-# Exits with 1 if a defect is not detected, or if a test or seed fails without a defect.
-set -euo pipefail
-cd "$(dirname "$0")/../.."
+# Exits with 1 if a defect is not detected, or if its test fails without it.
+. "$(dirname "$0")/../../scripts/lib.sh"
 . scripts/setup.sh
-planted=$PWD/testdata/planted
-export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 
-mode="test"
-profile=dev
+mode="test" field='\(test\|e2e\)' profile=ci
 case ${1:-} in
---sim) mode=seed profile=sim && shift ;;
---mount) mode=mount && shift ;;
---apply) mode=defect && shift ;;
--*) sed -n '2,/^set /s/^# \{0,1\}//p' "$0" && exit 2 ;;
+    --sim) mode=seed field=seed profile=sim && shift ;;
+    --check) mode=check && shift ;;
+    -*) usage_error ;;
 esac
 
-work=$(mktemp -d)
+create_work_dir
+planted=$PWD/testdata/planted
 tree=$work/tree
-trap 'rm -rf "$work"' EXIT
-mkdir "$tree"
-if [ "$mode" = defect ]; then
-    cp -r src "$tree"
-else
-    git archive HEAD | tar -xm -C "$tree"
-fi
+CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# With a wrapper, Cargo keeps the patched crates apart from the real ones, but shares their dependencies.
+export CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER=env
 
-# detector DEFECT: prints the test or seed that detects it; nothing if it has none in this mode.
-detector() { sed -n "s/^# $mode: \([^ ]*\).*/\1/p" "$planted/$1.patch"; }
+# detector DEFECT: prints the test or the seed that detects it, if it has one.
+detector() { sed -n "s/^# $field: //p" "$planted/$1.patch"; }
 
-names=("$@")
-if [ ${#names[@]} -eq 0 ]; then
-    for patch in "$planted"/*.patch; do
-        name=$(basename "$patch" .patch)
-        if [ -n "$(detector "$name")" ]; then names+=("$name"); fi
+plant() {
+    local patch stale=()
+    mkdir "$tree"
+    git ls-files -z --cached --others --exclude-standard | tar -c --null --ignore-failed-read -T - | tar -xm -C "$tree"
+    for patch in switch "${names[@]/%/.patch}"; do
+        git -C "$tree" apply -C1 "$planted/$patch" 2>/dev/null || stale+=("$patch")
     done
-fi
-mapfile -t detectors < <(for name in "${names[@]}"; do detector "$name"; done | sort -u)
+    [ ${#stale[@]} = 0 ] || fail "these patches in testdata/planted/ do not apply: ${stale[*]}"
+}
 
-stale=()
-for patch in switch "${names[@]/%/.patch}"; do
-    git -C "$tree" apply -C1 "$planted/$patch" 2>/dev/null || stale+=("$patch")
-done
-if [ ${#stale[@]} -gt 0 ]; then
-    printf 'planted: testdata/planted/%s does not apply\n' "${stale[@]}" >&2
-    exit 1
-fi
-if [ "$mode" = defect ]; then
-    echo "${#names[@]} patches apply"
-    exit 0
-fi
-
-# Builds the binary, or the unit tests of the crates that are needed. Copies the programs to $work/dfs
-# or $work/dfs_CRATE, because another build may replace them in the target directory.
-case $mode in
-seed) build=(test --lib --no-run --package=dfs-sim) ;;
-mount) build=(build --bin dfs) ;;
-test)
-    mapfile -t packages < <(printf -- '--package=dfs-%s\n' "${detectors[@]%%::*}" | sort -u)
-    build=(test --lib --no-run "${packages[@]/dfs-integration/dfs-core}")
-    if [[ ${packages[*]} == *dfs-integration* ]]; then build+=(--package=dfs --test=integration); fi
-    ;;
-esac
-(cd "$tree" && cargo "${build[@]}" --locked --quiet --profile "$profile" \
-    --message-format=json-render-diagnostics) >"$work/build.json"
-sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' "$work/build.json" | while read -r program; do
-    name=${program##*/}
-    cp "$program" "$work/${name%-*}"
-done
+# Builds the programs that the detectors need, and copies them to $work under their names.
+build() {
+    local targets=(--workspace --lib --test integration) program name
+    [ "$mode" != seed ] || targets=(--package dfs-sim --lib)
+    env -C "$tree" cargo test --locked --quiet --no-run --profile "$profile" "${targets[@]}" \
+        --message-format=json-render-diagnostics >"$work/build.json"
+    sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' "$work/build.json" | while read -r program; do
+        name=${program##*/}
+        cp "$program" "$work/${name%-*}"
+    done
+}
 
 # run DEFECT DETECTOR: succeeds if the test or seed passes. The output goes to $work/log.
 run() {
-    if [ "$mode" = mount ]; then
+    if [[ $2 == *.py::* ]]; then
         # The tests pass none of their environment on to dfs.
         printf '#!/bin/sh\nDFS_PLANTED=%s exec "%s" "$@"\n' "$1" "$work/dfs" >"$work/planted-dfs"
         chmod +x "$work/planted-dfs"
-        DFS=$work/planted-dfs "$tree/tests/e2e/run.sh" --quick "mount/$2" -m '' -q >"$work/log" 2>&1
+        DFS=$work/planted-dfs "$tree/tests/e2e/run.sh" --quick "$2" -m '' -q &>"$work/log"
         return
     fi
     local crate=${2%%::*} test=("${2#*::}")
-    if [ "$mode" = seed ]; then
-        crate=sim
-        test=(tests::the_seed_of_this_process --ignored)
-    fi
+    if [ "$mode" = seed ]; then crate=sim test=(tests::the_seed_of_this_process --ignored); fi
     local dir=src/${crate//-//} program=dfs_${crate//-/_}
     if [ "$crate" = integration ]; then dir=. program=integration; fi
-    (cd "$tree/$dir" &&
-        DFS_PLANTED=$1 DFS_SIM_SEED=$2 timeout 900 "$work/$program" --exact "${test[@]}") \
-        >"$work/log" 2>&1
+    # A failing case need not be shrunk, and must not be saved for the next test to replay.
+    PROPTEST_MAX_SHRINK_ITERS=0 PROPTEST_DISABLE_FAILURE_PERSISTENCE=1 \
+        DFS_PLANTED=$1 DFS_SIM_SEED=$2 DFS_TEST_BINARY=$work/dfs \
+        env -C "$tree/$dir" timeout 900 "$work/$program" --exact "${test[@]}" &>"$work/log"
 }
 
 # passes_without_defect DETECTOR
@@ -118,6 +89,29 @@ search() {
     done
     return 1
 }
+
+names=("$@")
+if [ ${#names[@]} = 0 ]; then
+    for patch in "$planted"/*.patch; do
+        name=$(basename "$patch" .patch)
+        if [[ $mode != seed || -n $(detector "$name") ]]; then names+=("$name"); fi
+    done
+fi
+mapfile -t detectors < <(for name in "${names[@]}"; do detector "$name"; done | sort -u)
+
+plant
+if [ "$mode" = check ]; then
+    for name in "${names[@]}"; do
+        detector=$(detector "$name")
+        git grep --quiet --untracked -E "(fn|def) ${detector##*::}\(" -- src tests ||
+            fail "$name names a test that does not exist: $detector"
+    done
+    # Naming a test gives the dependencies the features that they have for clippy.
+    env -C "$tree" cargo check --locked --quiet --profile "$profile" --workspace --test tidy
+    echo "${#names[@]} planted defects compile"
+    exit
+fi
+build
 
 status=0
 for detector in "${detectors[@]}"; do
