@@ -6,6 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Lines of a file, not counting its tests.
 const FILE_LINES_MAX: usize = 500;
 
+/// Files that read better in one piece, with their own limits.
+const LONG_FILES: &[(&str, usize)] = &[
+    // All messages between nodes, each beside its response.
+    ("src/proto/peer.rs", 600),
+    // The steps of one write, in order.
+    ("src/shard/ops/write.rs", 700),
+];
+
 /// Modules in one folder. `x.rs` and `x/` are one module; `lib.rs` and `mod.rs` are none.
 const FOLDER_MODULES_MAX: usize = 22;
 
@@ -47,7 +55,9 @@ fn lines_with(patterns: &[&str], select: impl Fn(&str, &str) -> bool) -> Vec<Str
 fn files_stay_small() {
     report(rust_files().iter().filter_map(|(path, text)| {
         let lines = without_tests(text).lines().count();
-        (lines > FILE_LINES_MAX && !is_test(path)).then(|| format!("{path}: {lines} lines"))
+        let exception = LONG_FILES.iter().find(|(long, _)| long == path);
+        let lines_max = exception.map_or(FILE_LINES_MAX, |(_, lines)| *lines);
+        (lines > lines_max && !is_test(path)).then(|| format!("{path}: {lines} lines"))
     }));
 }
 
