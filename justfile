@@ -6,9 +6,17 @@ set positional-arguments
 default:
     @just --list --unsorted
 
+# Run the basic tests
+test:
+    scripts/test.sh
+
 # Run everything that CI runs
 check:
     scripts/check.sh
+
+# Run the slow suite: [rust [NAME] | e2e [PATH]]
+slow *args:
+    scripts/slow.sh "$@"
 
 # Store a tree on three nodes while the leader is killed
 demo *args:
@@ -46,7 +54,7 @@ torture *args:
 powercut *args:
     tests/faults/powercut.py "$@"
 
-# Check that the tests find planted defects: [--sim|--mount] [NAME]
+# Check that the tests find planted defects: [--sim|--check] [NAME]
 planted *args:
     tests/faults/planted.sh "$@"
 

@@ -26,7 +26,7 @@ tree=$(cd "$tree" && pwd)
 export TMPDIR=${TMPDIR:-/var/tmp}
 set_up demo
 
-step() { printf '\n== %s\n' "$*"; }
+heading() { printf '\n== %s\n' "$*"; }
 
 run() {
     echo "+ dfs $*"
@@ -40,7 +40,7 @@ demo_is_ready() {
     grep -qx ready "$work/demo.out"
 }
 
-step "Starting three nodes"
+heading "Starting three nodes"
 echo "+ dfs demo"
 : >"$work/demo.out"
 TMPDIR=$work "$dfs" demo --restart-after 24h >"$work/demo.out" 2>"$work/logs/demo" &
@@ -51,7 +51,7 @@ eval "$(grep '^  export DFS_' "$work/demo.out")"
 
 read -r files bytes < <(find "$tree" -type f -printf '%s\n' | awk '{ sum += $1 } END { printf "%d %.0f\n", NR, sum }')
 [ "$bytes" -ge $((1 << 20)) ] || fail "$tree holds less than 1 MiB, too little to interrupt its upload"
-step "Storing $files files with $((bytes >> 20)) MiB, at a rate that takes $UPLOAD_SECONDS seconds"
+heading "Storing $files files with $((bytes >> 20)) MiB, at a rate that takes $UPLOAD_SECONDS seconds"
 run put -r --no-progress --bwlimit "$((bytes / UPLOAD_SECONDS >> 10))KiB" "$tree" /tree &
 upload=$!
 sleep $((UPLOAD_SECONDS * 3 / 8))
@@ -60,7 +60,7 @@ stored=$("$dfs" find /tree --type f | wc -l)
 [[ $("$dfs" --json status) =~ \"prefix\":\"/\",[^}]*\"leader\":([0-9]+) ]] || fail "/ has no leader"
 leader=${BASH_REMATCH[1]}
 pid=$(awk -v node="$leader" '$1 == node { print $4 }' "$work/demo.out")
-step "$stored of $files files are stored. Killing node $leader, the leader"
+heading "$stored of $files files are stored. Killing node $leader, the leader"
 echo "+ kill -9 $pid"
 kill -9 "$pid"
 if [ "$stored" -ge "$files" ] || ! kill -0 "$upload" 2>/dev/null; then
@@ -68,14 +68,14 @@ if [ "$stored" -ge "$files" ] || ! kill -0 "$upload" 2>/dev/null; then
 fi
 wait "$upload" || fail "the upload failed"
 
-step "The upload has finished without node $leader"
+heading "The upload has finished without node $leader"
 run status
 
-step "Reading everything back from the two other nodes"
+heading "Reading everything back from the two other nodes"
 run get -r /tree "$work/download"
 diff <(checksums "$tree") <(checksums "$work/download") || fail "the files differ"
 
 kill "$demo"
 wait "$demo"
-step "All $files files are identical, although the leader was killed during the upload"
+heading "All $files files are identical, although the leader was killed during the upload"
 echo "To try it yourself, with the web console: $dfs demo"

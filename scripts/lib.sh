@@ -60,6 +60,27 @@ report_skips() {
     [ "${FAIL_ON_SKIP:-}" != 1 ] || fail "FAIL_ON_SKIP=1 allows no skipped check"
 }
 
+# --- Running tests ---
+
+# Property tests try the same cases in every run. .ci/nightly varies the seed.
+export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
+
+# step COMMAND...: prints the command, runs it, and prints how long it took.
+step() {
+    local started=$SECONDS
+    echo "== $*"
+    "$@"
+    echo "== done in $((SECONDS - started)) s"
+}
+
+# nextest OPTION...: runs Rust tests. One that this machine cannot run prints `SKIPPED: REASON` and passes.
+nextest() {
+    need_nextest
+    cargo nextest run --locked --cargo-profile ci --workspace "$@"
+    awk -F '"' '/<testcase name=/ { test = $2 } sub(/.*SKIPPED: /, "") { print test ": " $0 }' \
+        target/nextest/default/junit.xml >>"$SKIPS_FILE"
+}
+
 # --- Set-up and clean-up ---
 
 # set_up PROFILE [BINARY]: sets $dfs, creates $work, registers the clean-up and isolates the script

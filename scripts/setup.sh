@@ -67,6 +67,8 @@ install_cargo_tool() { install_conda "$1=$2" 2>/dev/null || install_crate --debu
 # build if micromamba is there; building from source takes several minutes.
 need_cargo_tool() { command -v "$1" >/dev/null || install_once "$1" install_cargo_tool "$@"; }
 
+need_nextest() { need_cargo_tool cargo-nextest 0.9.132; }
+
 need_mdbook() { need_cargo_tool mdbook 0.5.2; }
 
 need_pip() {

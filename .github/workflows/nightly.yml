@@ -19,18 +19,19 @@ jobs:
         # .ci/nightly describes them.
         suite:
           - check
-          - ignored
+          - slow
+          - crash
           - sim
           - torture
           - fuzz
           - gateways
           - mount
           - console
+          - python
           - upgrade
           - ops
           - planted
           - planted-sim
-          - planted-mount
           - advisories
           - workflows
           - benchmarks

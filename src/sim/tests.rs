@@ -18,6 +18,8 @@ const SEED_VAR: &str = "DFS_SIM_SEED";
 const JOBS_VAR: &str = "DFS_SIM_JOBS";
 /// So many seeds are certain to use delegations, whatever their faults.
 const SERIES_SEEDS_MIN: usize = 16;
+/// A short run with shards.
+const BASIC_SEED: u64 = 30;
 
 /// The result of one child process.
 struct SeedResult {
@@ -132,6 +134,12 @@ fn regression_seeds() -> impl Iterator<Item = (u64, bool)> {
         let seed = words.next()?.parse().expect("a seed");
         Some((seed, words.next() == Some("twice")))
     })
+}
+
+/// The one seed that `scripts/test.sh` runs.
+#[test]
+fn a_cluster_keeps_its_invariants_under_faults() {
+    assert_seeds_pass(&[BASIC_SEED]);
 }
 
 /// Runs the seeds that once found a real or planted defect. Some run twice and must produce

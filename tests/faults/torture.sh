@@ -12,7 +12,7 @@
 #   --seed S      repeat the faults of an earlier run; the timing of real processes still varies
 #   --clients N   number of clients (default: 4)
 #   --release     use a release build (default: a debug build, with all assertions)
-#   --quick       skip the other slow tests that only this script runs
+#   --quick       skip the two other tests that need these namespaces and disks
 #
 # DFS or DFS_TEST_BINARY names another dfs binary to test. Name a copy if you build during the run,
 # because a restarted node executes whatever file is at that path.
@@ -22,7 +22,7 @@
 
 . "$(dirname "$0")/../../scripts/lib.sh"
 
-minutes=10 seed='' clients='' quick='' cargo_flags=()
+minutes=10 seed='' clients='' quick='' cargo_flags=(--profile ci)
 while [ $# -gt 0 ]; do
     case $1 in
         --minutes) minutes=${2:?--minutes N}; shift 2 ;;
@@ -117,9 +117,7 @@ if [ -n "${DFS_TORTURE_DISKS:-}" ] && [ -z "$quick" ]; then
     run_test "$torture_tests" without_syncs_a_power_cut_loses_data
 fi
 run_test "$torture_tests" torture
-if [ -z "$quick" ]; then
-    filter=()
-    [ -n "${DFS_TORTURE_NETWORK:-}" ] || filter=(--skip doctor_finds_lost_packets_and_a_small_mtu)
-    "$integration_tests" --ignored --nocapture --test-threads 1 "${filter[@]}"
+if [ -n "${DFS_TORTURE_NETWORK:-}" ] && [ -z "$quick" ]; then
+    run_test "$integration_tests" cli::doctor::doctor_finds_lost_packets_and_a_small_mtu
 fi
 report_skips

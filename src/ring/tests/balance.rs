@@ -72,23 +72,10 @@ fn equal_nodes_in_three_zones_are_balanced_within_5_percent() {
 }
 
 #[test]
-#[ignore = "takes about ten seconds in a debug build; run with --release --ignored"]
-fn a_thousand_equal_nodes_are_balanced_within_5_percent() {
-    assert_balanced(1_000, 0, 3);
-    assert_balanced(999, 3, 3);
-}
-
-#[test]
 fn joining_node_gains_its_share_and_no_other_node_gains() {
     assert_minimal_movement(10, 0, 1);
     assert_minimal_movement(10, 0, 3);
     assert_minimal_movement(100, 0, 3);
-}
-
-#[test]
-#[ignore = "takes about ten seconds in a debug build; run with --release --ignored"]
-fn node_joining_a_thousand_gains_its_share_and_no_other_node_gains() {
-    assert_minimal_movement(1_000, 0, 3);
 }
 
 #[test]
@@ -194,4 +181,19 @@ fn the_first_nodes_of_a_cluster_get_copies_until_there_are_enough() {
     assert_eq!(movement.copied, 0.5);
     assert_eq!(movement.nodes.len(), 1);
     assert_eq!(movement.nodes[0].lost, 0.0);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_thousand_equal_nodes_are_balanced_within_5_percent() {
+        assert_balanced(1_000, 0, 3);
+        assert_balanced(999, 3, 3);
+    }
+
+    #[test]
+    fn node_joining_a_thousand_gains_its_share_and_no_other_node_gains() {
+        assert_minimal_movement(1_000, 0, 3);
+    }
 }

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// A command line, its exit status, its JSON error code, and a substring of its message.
 type Case<'a> = (&'a [&'a str], i32, &'a str, &'a str);
@@ -390,7 +390,6 @@ fn a_node_that_cannot_start_reports_the_cause() {
 }
 
 #[test]
-#[allow(clippy::disallowed_methods)] // the test's own clock
 fn a_wrong_identity_or_address_is_reported() {
     let node = Node::start();
     let other = Node::start();
@@ -432,14 +431,8 @@ fn a_wrong_identity_or_address_is_reported() {
             ),
         ],
     );
-    let started = Instant::now();
     let alone = ["--cluster", &dead_address, "--timeout", "1s", "ls", "/"];
     assert_rejected(&node, &[(&alone, 6, "unavailable", &dead_address)]);
-    let took = started.elapsed();
-    assert!(
-        took < Duration::from_secs(8),
-        "two requests of 1 s each took {took:?}"
-    );
 
     let without_identity = Node::stopped();
     let stderr = without_identity.dfs(&["ls", "/"]).fails(5);

@@ -82,19 +82,6 @@ fn the_leader_and_another_node_may_fail_together() {
     assert_survives(&mut cluster, [leader, (leader + 1) % 5]);
 }
 
-#[test]
-#[ignore = "starts ten clusters: see tests/faults/torture.sh"]
-fn each_of_the_ten_pairs_may_be_lost() {
-    for first in 0..5 {
-        for second in first + 1..5 {
-            eprintln!("losing {first} and {second}");
-            let mut cluster = Cluster::start_with(5, &SETTINGS);
-            put_tree(&cluster, "old", 0);
-            assert_survives(&mut cluster, [first, second]);
-        }
-    }
-}
-
 /// With two acknowledged copies, the chunks of the node that was down and the two that are lost
 /// would be on no node.
 #[test]
@@ -172,4 +159,20 @@ fn max_failures_applies_once_all_nodes_have_it() {
     let index = cluster.add("n5", &free_address(), &[("DFS_MAX_FAILURES", "2")]);
     cluster.first_start(index);
     until_voters(&cluster, 5);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn each_of_the_ten_pairs_may_be_lost() {
+        for first in 0..5 {
+            for second in first + 1..5 {
+                eprintln!("losing {first} and {second}");
+                let mut cluster = Cluster::start_with(5, &SETTINGS);
+                put_tree(&cluster, "old", 0);
+                assert_survives(&mut cluster, [first, second]);
+            }
+        }
+    }
 }

@@ -298,34 +298,6 @@ fn rm_and_undelete_of_a_directory_include_its_child_shards() {
     assert_eq!(cluster.dfs(&["ls", "/"]).ok(), "a/\n");
 }
 
-/// A purged shard is destroyed on all nodes, including one that was down.
-#[test]
-#[ignore = "waits for two minutes: see tests/faults/torture.sh"]
-fn removed_shards_end_on_all_nodes() {
-    let mut cluster = Cluster::start(3);
-    put_tree(&cluster);
-    cluster.dfs(&["mkdir", "-p", "/z/empty"]).ok();
-    for at in ["/a", "/a/b", "/z", "/z/empty"] {
-        cluster.dfs(&["shard", "split", at]).ok();
-    }
-    cluster.dfs(&["rm", "-r", "/z"]).ok();
-    cluster.dfs(&["rm", "-r", "/a"]).ok();
-    cluster.kill(2);
-    cluster.dfs(&["gc", "--now"]).ok();
-    until(DESTROYED_WITHIN, "the removed shards are destroyed", || {
-        shards(&cluster) == ["/"]
-    });
-    cluster.run_all(&[2]);
-    let removed = |index| {
-        let log = cluster.log(index);
-        log.matches("a replica was removed from this node").count()
-    };
-    until(HEALTHY_WITHIN, "their replicas are gone", || {
-        (0..3).map(removed).collect::<Vec<_>>() == [4, 4, 4]
-    });
-    assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
-}
-
 #[test]
 fn every_node_lists_a_shard_as_soon_as_its_split_is_acknowledged() {
     let cluster = Cluster::start(3);
@@ -1065,5 +1037,36 @@ fn a_leader_without_the_first_shard_follows_the_policy_of_the_root() {
     assert!(shown.contains("8KiB"), "{shown}");
     for index in 0..4 {
         assert_eq!(cluster.dfs_at(index, &["policy", "get", "/a"]).ok(), shown);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    /// A purged shard is destroyed on all nodes, including one that was down.
+    #[test]
+    fn removed_shards_end_on_all_nodes() {
+        let mut cluster = Cluster::start(3);
+        put_tree(&cluster);
+        cluster.dfs(&["mkdir", "-p", "/z/empty"]).ok();
+        for at in ["/a", "/a/b", "/z", "/z/empty"] {
+            cluster.dfs(&["shard", "split", at]).ok();
+        }
+        cluster.dfs(&["rm", "-r", "/z"]).ok();
+        cluster.dfs(&["rm", "-r", "/a"]).ok();
+        cluster.kill(2);
+        cluster.dfs(&["gc", "--now"]).ok();
+        until(DESTROYED_WITHIN, "the removed shards are destroyed", || {
+            shards(&cluster) == ["/"]
+        });
+        cluster.run_all(&[2]);
+        let removed = |index| {
+            let log = cluster.log(index);
+            log.matches("a replica was removed from this node").count()
+        };
+        until(HEALTHY_WITHIN, "their replicas are gone", || {
+            (0..3).map(removed).collect::<Vec<_>>() == [4, 4, 4]
+        });
+        assert_eq!(cluster.dfs(&["fsck"]).ok().lines().count(), 1);
     }
 }

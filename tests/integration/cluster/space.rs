@@ -310,20 +310,23 @@ fn uploads_are_listed_and_aborted_by_their_owners_and_administrators() {
     dfs(&cluster, "fsck").ok();
 }
 
-#[test]
-#[ignore = "waits for a grace period of one minute; tests/faults/torture.sh runs it"]
-fn an_abandoned_upload_holds_up_no_other_garbage() {
-    let cluster = start(1);
-    abandon_upload(&cluster, "/shard/native");
-    start_multipart(&cluster, "/shard/parts");
-    dfs(&cluster, "upload abort /shard/parts").ok();
-    let mut freed = 0;
-    until(Duration::from_secs(180), "the garbage is freed", || {
-        let gc = dfs(&cluster, "--json gc --now").json();
-        freed += gc["freed"].as_u64().unwrap();
-        gc["released"] == 0 && gc["unreferenced"] == 0
-    });
-    assert_eq!(freed, PART_BYTES);
-    let expected = json!({"uploads": NATIVE_BYTES, "raw_chunks": NATIVE_BYTES});
-    until_df(&cluster, &expected);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn an_abandoned_upload_holds_up_no_other_garbage() {
+        let cluster = start(1);
+        abandon_upload(&cluster, "/shard/native");
+        start_multipart(&cluster, "/shard/parts");
+        dfs(&cluster, "upload abort /shard/parts").ok();
+        let mut freed = 0;
+        until(Duration::from_secs(180), "the garbage is freed", || {
+            let gc = dfs(&cluster, "--json gc --now").json();
+            freed += gc["freed"].as_u64().unwrap();
+            gc["released"] == 0 && gc["unreferenced"] == 0
+        });
+        assert_eq!(freed, PART_BYTES);
+        let expected = json!({"uploads": NATIVE_BYTES, "raw_chunks": NATIVE_BYTES});
+        until_df(&cluster, &expected);
+    }
 }

@@ -115,18 +115,6 @@ fn two_plus_one_survives_an_erased_node() {
     survive_erasure(&mut cluster, &[1]);
 }
 
-#[test]
-#[ignore = "takes more than a minute; tests/faults/torture.sh runs it"]
-fn four_plus_two_on_seven_nodes_survives_two_erased_nodes() {
-    let mut cluster = coded_cluster(7, "4+2");
-    write_boundary_files(&cluster, 4);
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    copy_dir(&sources, &cluster.path("tree/src"));
-    let binary = std::fs::read(program()).unwrap();
-    cluster.write("tree/dfs", &binary[..binary.len().min(40 * MIB)]);
-    survive_erasure(&mut cluster, &[1, 2]);
-}
-
 /// One node is down, and a fragment on another is corrupt.
 #[test]
 fn a_file_with_too_few_fragments_is_named_and_returns_with_a_node() {
@@ -162,4 +150,19 @@ fn a_file_with_too_few_fragments_is_named_and_returns_with_a_node() {
     cluster.assert_same_tree(0, "tree", "/coded/tree");
     until_fsck_is_clean(&cluster);
     assert!(std::fs::read(&fragments[0]).unwrap() == intact);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn four_plus_two_on_seven_nodes_survives_two_erased_nodes() {
+        let mut cluster = coded_cluster(7, "4+2");
+        write_boundary_files(&cluster, 4);
+        let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+        copy_dir(&sources, &cluster.path("tree/src"));
+        let binary = std::fs::read(program()).unwrap();
+        cluster.write("tree/dfs", &binary[..binary.len().min(40 * MIB)]);
+        survive_erasure(&mut cluster, &[1, 2]);
+    }
 }

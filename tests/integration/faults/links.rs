@@ -98,32 +98,6 @@ fn small_files_cross_a_slow_link_between_the_nodes_once() {
     cluster.assert_same_tree(0, "tree", "/tree");
 }
 
-#[test]
-#[ignore = "takes more than a minute: see tests/faults/torture.sh"]
-fn a_new_node_gets_its_replicas_and_chunks_over_a_slow_link() {
-    let link = Link::of_nodes(Shape::default());
-    let mut cluster = Cluster::empty(&[]);
-    cluster.join_behind(&link);
-    cluster.join_behind(&link);
-    cluster.write("tree/large", &bytes(0, 4 * MIB));
-    for number in 1..=640 {
-        cluster.write(&format!("tree/{number}"), &bytes(number, 16 << 10));
-    }
-    cluster
-        .dfs(&["put", "-r", "--ack=all", "tree", "/tree"])
-        .ok();
-    link.set(Shape::megabits(1));
-    link.carried();
-    let new = cluster.join_behind(&link);
-    cluster.until_health("green", Duration::from_secs(300));
-    let carried = link.carried();
-    // The heartbeats of two minutes are counted too.
-    let carried = carried.up + carried.down;
-    let payload = 14 * MIB as u64;
-    assert!((payload..payload * 3 / 2).contains(&carried), "{carried}");
-    assert!(cluster.log(new).contains("installed a Raft snapshot"));
-}
-
 /// With quinn's congestion control, the large file alone would take two minutes each way.
 #[test]
 fn a_far_client_on_a_lossy_link_puts_and_gets() {
@@ -172,5 +146,34 @@ fn reads_prefer_a_near_copy() {
             carried < MIB as u64 / 2,
             "{carried} bytes from the far node"
         );
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_new_node_gets_its_replicas_and_chunks_over_a_slow_link() {
+        let link = Link::of_nodes(Shape::default());
+        let mut cluster = Cluster::empty(&[]);
+        cluster.join_behind(&link);
+        cluster.join_behind(&link);
+        cluster.write("tree/large", &bytes(0, 4 * MIB));
+        for number in 1..=640 {
+            cluster.write(&format!("tree/{number}"), &bytes(number, 16 << 10));
+        }
+        cluster
+            .dfs(&["put", "-r", "--ack=all", "tree", "/tree"])
+            .ok();
+        link.set(Shape::megabits(1));
+        link.carried();
+        let new = cluster.join_behind(&link);
+        cluster.until_health("green", Duration::from_secs(300));
+        let carried = link.carried();
+        // The heartbeats of two minutes are counted too.
+        let carried = carried.up + carried.down;
+        let payload = 14 * MIB as u64;
+        assert!((payload..payload * 3 / 2).contains(&carried), "{carried}");
+        assert!(cluster.log(new).contains("installed a Raft snapshot"));
     }
 }

@@ -123,30 +123,33 @@ fn files_without_the_chunk(node: &mut Node) -> Vec<String> {
         .collect()
 }
 
-/// GC deletes the chunks of removed files and no others. Slow, because a chunk is kept for at least
-/// a minute.
-#[test]
-#[ignore = "takes more than a minute; tests/faults/torture.sh runs it"]
-fn chunks_of_removed_files_go_after_gc_now() {
-    let node = Node::start();
-    node.write("a", &bytes(1, 2_000_000));
-    node.write("b", &bytes(2, 100_000));
-    node.write("c", &bytes(3, 100_000));
-    node.dfs(&["put", "a", "b", "c", "/"]).ok();
-    let chunks = || {
-        let status = node.dfs(&["--json", "status"]).json();
-        status["nodes"][0]["chunks"].as_u64().unwrap()
-    };
-    assert_eq!(chunks(), 3);
-    node.dfs(&["rm", "/a", "/b"]).ok();
-    node.dfs(&["gc", "--now"]).ok();
-    assert_eq!(chunks(), 3, "the chunks are too new to be deleted");
-    until(
-        Duration::from_secs(120),
-        "the chunks of /a and /b are deleted",
-        || chunks() == 1,
-    );
-    node.dfs(&["get", "/c", "back"]).ok();
-    assert!(std::fs::read(node.path("back")).unwrap() == bytes(3, 100_000));
-    node.dfs(&["fsck"]).ok();
+mod slow {
+    use super::*;
+
+    /// GC deletes the chunks of removed files and no others. Slow, because a chunk is kept for at least
+    /// a minute.
+    #[test]
+    fn chunks_of_removed_files_go_after_gc_now() {
+        let node = Node::start();
+        node.write("a", &bytes(1, 2_000_000));
+        node.write("b", &bytes(2, 100_000));
+        node.write("c", &bytes(3, 100_000));
+        node.dfs(&["put", "a", "b", "c", "/"]).ok();
+        let chunks = || {
+            let status = node.dfs(&["--json", "status"]).json();
+            status["nodes"][0]["chunks"].as_u64().unwrap()
+        };
+        assert_eq!(chunks(), 3);
+        node.dfs(&["rm", "/a", "/b"]).ok();
+        node.dfs(&["gc", "--now"]).ok();
+        assert_eq!(chunks(), 3, "the chunks are too new to be deleted");
+        until(
+            Duration::from_secs(120),
+            "the chunks of /a and /b are deleted",
+            || chunks() == 1,
+        );
+        node.dfs(&["get", "/c", "back"]).ok();
+        assert!(std::fs::read(node.path("back")).unwrap() == bytes(3, 100_000));
+        node.dfs(&["fsck"]).ok();
+    }
 }

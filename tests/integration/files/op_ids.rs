@@ -242,17 +242,20 @@ fn a_conditional_chmod_gets_its_first_result_or_an_unknown_one() {
     assert_eq!(again.error(2)["may_have_happened"], true);
 }
 
-#[test]
-#[ignore = "waits for two minutes: see tests/faults/torture.sh"]
-fn commands_are_not_executed_again_after_their_shard_was_destroyed() {
-    let node = start();
-    let case = Case::start(&node, 0);
-    let first = case.run_commands();
-    case.run("mv @/p/b @/c; rm -r @/p @/c; put -r start @");
-    until(DESTROYED_WITHIN, "the removed shards are destroyed", || {
-        case.run("gc --now");
-        let shards = node.dfs(&["--json", "shard", "ls"]).json();
-        shards.as_array().unwrap().len() == 1
-    });
-    case.assert_repeats(&first);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn commands_are_not_executed_again_after_their_shard_was_destroyed() {
+        let node = start();
+        let case = Case::start(&node, 0);
+        let first = case.run_commands();
+        case.run("mv @/p/b @/c; rm -r @/p @/c; put -r start @");
+        until(DESTROYED_WITHIN, "the removed shards are destroyed", || {
+            case.run("gc --now");
+            let shards = node.dfs(&["--json", "shard", "ls"]).json();
+            shards.as_array().unwrap().len() == 1
+        });
+        case.assert_repeats(&first);
+    }
 }

@@ -1,7 +1,7 @@
 //! `dfs serve --s3 --http`, and what a client may do when it acts for an access key. The gateways'
 //! protocols are tested in tests/e2e/.
 
-use crate::support::{Node, bytes, until};
+use crate::support::{Node, bytes, command_result, until};
 use dfs_client::types::{DfsPath, ReadLevel};
 use dfs_client::{
     CallerInfo, Client, ClientTls, Code, ConnectOptions, GetOptions, Identity, admin,
@@ -112,13 +112,57 @@ async fn only_a_node_acts_for_a_key_and_then_has_no_more_than_the_keys_rights() 
     }
 }
 
+/// Returns the address that follows `name`, such as `s3=`, in the node's ready line.
+fn gateway_address(node: &Node, name: &str) -> String {
+    let mut words = node.ready_line.split_whitespace();
+    let address = words.find_map(|word| word.strip_prefix(name)).unwrap();
+    address.replace("0.0.0.0", "127.0.0.1")
+}
+
+/// The S3 client is the crate `object_store`, which `dfs sync` and `dfs backup` use.
+#[test]
+fn files_pass_between_http_s3_and_the_command_line() {
+    let node = Node::start_with(&["--http", "127.0.0.1:0", "--s3", "127.0.0.1:0"]);
+    let key = node.dfs(&["--json", "key", "create"]).json();
+    let id = key["access_key"].as_str().unwrap();
+    let secret = key["secret_key"].as_str().unwrap();
+    let http = |method: &str, path: &str, body: &[u8]| {
+        let mut socket = TcpStream::connect(gateway_address(&node, "http=")).unwrap();
+        let head = format!(
+            "{method} /v1/files{path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+             authorization: Bearer {id}:{secret}\r\ncontent-length: {}\r\n\r\n",
+            body.len()
+        );
+        socket.write_all(&[head.as_bytes(), body].concat()).unwrap();
+        let mut response = Vec::new();
+        socket.read_to_end(&mut response).unwrap();
+        let text = String::from_utf8_lossy(&response).into_owned();
+        assert!(text.starts_with("HTTP/1.1 20"), "{text}");
+        response.split_off(text.find("\r\n\r\n").unwrap() + 4)
+    };
+    let endpoint = format!("http://{}", gateway_address(&node, "s3="));
+    let through_s3 = |args: &[&str]| {
+        let mut command = node.command(args);
+        command.env("AWS_ENDPOINT_URL", &endpoint);
+        command.env("AWS_ACCESS_KEY_ID", id);
+        command.env("AWS_SECRET_ACCESS_KEY", secret);
+        command_result(command.output().unwrap()).ok();
+    };
+
+    let content = bytes(1, 1 << 20);
+    node.dfs(&["mkdir", "-p", "/s3/inbox", "/s3/backups"]).ok();
+    http("PUT", "/s3/inbox/file", &content);
+    through_s3(&["sync", "s3://inbox", "dfs:/imported"]);
+    through_s3(&["backup", "create", "/imported", "s3://backups/r"]);
+    through_s3(&["backup", "restore", "s3://backups/r", "latest", "dfs:/back"]);
+    assert!(http("GET", "/back/file", b"") == content);
+}
+
 #[test]
 fn the_gateways_serve_once_the_node_is_ready_and_do_not_delay_its_stop() {
     let mut node = Node::start_with(&["--http", "127.0.0.1:0", "--s3", "0.0.0.0:0"]);
     let send = |name: &str, target: &str| {
-        let mut words = node.ready_line.split_whitespace();
-        let address = words.find_map(|word| word.strip_prefix(name)).unwrap();
-        let mut socket = TcpStream::connect(address.replace("0.0.0.0", "127.0.0.1")).unwrap();
+        let mut socket = TcpStream::connect(gateway_address(&node, name)).unwrap();
         write!(socket, "GET {target} HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
         let mut start = [0; 12];
         socket.read_exact(&mut start).unwrap();
