@@ -1,6 +1,7 @@
 //! Background workers, and the runner that drives them and records what they do.
 
 pub(crate) mod detach;
+pub(crate) mod requests;
 
 use dfs_env::Spawn;
 use futures::future::BoxFuture;

@@ -1,7 +1,7 @@
 //! Persists scrub progress across restarts. Used by the scrubber in `node`.
 //!
-//! `DIR/scrubbed` is a state file whose body is milliseconds (u64, little-endian), an in-progress
-//! flag (u8, 0 or 1) and a hash (32 bytes).
+//! `DIR/scrubbed` is a state file whose body is milliseconds (u64, little-endian), flags (u8;
+//! 1: in progress, 2: requested) and a hash (32 bytes).
 //!
 //! The time is the accumulated uptime of the processes on this directory, by their monotonic
 //! clocks. No wall clock is compared.
@@ -21,6 +21,9 @@ const FILE: StateFile<ScrubCheckpoint> = StateFile {
     decode,
 };
 
+const IN_PROGRESS: u8 = 1;
+const REQUESTED: u8 = 2;
+
 /// The saved progress of the scrub.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubCheckpoint {
@@ -29,6 +32,8 @@ pub struct ScrubCheckpoint {
     pub since_ms: u64,
     /// The first chunk that the running scrub has not verified; `None` if no scrub is running.
     pub next_chunk: Option<ChunkHash>,
+    /// An operator has requested the running scrub or, if none is running, the next one.
+    pub is_requested: bool,
 }
 
 /// Reads the saved progress. Returns the default if the file is missing or corrupt.
@@ -56,18 +61,26 @@ pub async fn write(disk: &dyn Disk, dir: &Path, checkpoint: ScrubCheckpoint) -> 
 
 fn encode(checkpoint: &ScrubCheckpoint) -> Vec<u8> {
     let mut bytes = checkpoint.since_ms.to_le_bytes().to_vec();
-    bytes.push(u8::from(checkpoint.next_chunk.is_some()));
+    let mut flags = 0;
+    if checkpoint.next_chunk.is_some() {
+        flags |= IN_PROGRESS;
+    }
+    if checkpoint.is_requested {
+        flags |= REQUESTED;
+    }
+    bytes.push(flags);
     bytes.extend_from_slice(&checkpoint.next_chunk.map_or([0; 32], |hash| hash.0));
     bytes
 }
 
 fn decode(body: &[u8]) -> Option<ScrubCheckpoint> {
     let (since, rest) = body.split_first_chunk::<8>()?;
-    let (in_progress, hash) = rest.split_first()?;
+    let (flags, hash) = rest.split_first()?;
     let hash = ChunkHash(hash.try_into().ok()?);
     Some(ScrubCheckpoint {
         since_ms: u64::from_le_bytes(*since),
-        next_chunk: (*in_progress == 1).then_some(hash),
+        next_chunk: (flags & IN_PROGRESS != 0).then_some(hash),
+        is_requested: flags & REQUESTED != 0,
     })
 }
 
@@ -83,6 +96,7 @@ mod tests {
             ScrubCheckpoint {
                 since_ms: 1 << 40,
                 next_chunk: at,
+                is_requested: true,
             },
         ] {
             FILE.assert_detects_corruption(checkpoint);

@@ -8,6 +8,7 @@ use crate::repair::shared_pages::SharedPages;
 use crate::repair::stall::GcFailures;
 use crate::replica::manager::Replicas;
 use crate::storage::Storage;
+use crate::worker::requests::RunRequests;
 use dfs_core::error::Error;
 use dfs_core::types::{ChunkHash, Epoch, Extensions, FragmentId};
 use dfs_env::{Env, ScanThrottle};
@@ -193,12 +194,13 @@ pub(super) struct ScrubProgress {
     pub verified: u64,
     pub corrupt: u64,
     pub running: bool,
-    pub requested: bool,
 }
 
 /// The scrubber's state on one node.
 #[derive(Default)]
 pub(super) struct Scrub {
     pub progress: Mutex<ScrubProgress>,
-    pub wake: Notify,
+    pub requests: RunRequests,
+    /// Held while the checkpoint is written.
+    pub saving: tokio::sync::Mutex<()>,
 }

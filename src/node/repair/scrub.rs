@@ -5,9 +5,13 @@
 //! A run over many chunks takes weeks, so record checks are interleaved with it.
 //!
 //! The scan position and the uptime since the last run are persisted in the data directory, so a
-//! run survives restarts.
+//! run survives restarts. So does a request for a run.
+//!
+//! A request preempts a scheduled run. During a requested run it adds another one, because
+//! frequent requests must not keep the scrubber from reaching the last chunks.
 
 use crate::repair::component::Repair;
+use crate::worker::requests::RunRequests;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::MIB;
@@ -48,11 +52,7 @@ struct Checkpoint {
 
 impl Checkpoint {
     async fn open(repair: &Repair) -> Checkpoint {
-        let checkpoint = scrub_checkpoint::read(&*repair.env.disk, &repair.local.data).await;
-        let state = checkpoint.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot read the scrub checkpoint; starting over");
-            ScrubCheckpoint::default()
-        });
+        let state = repair.read_scrub_checkpoint().await;
         let now = repair.env.clock.now();
         Checkpoint {
             state,
@@ -76,15 +76,18 @@ impl Checkpoint {
 
     async fn write(&mut self, repair: &Repair) {
         self.written_at = repair.env.clock.now();
-        if let Err(error) =
-            scrub_checkpoint::write(&*repair.env.disk, &repair.local.data, self.state).await
-        {
-            tracing::warn!(%error, "cannot write the scrub checkpoint");
-        }
+        let _saving = repair.scrub.saving.lock().await;
+        let state = if repair.scrub.requests.needs_run() {
+            before_requested_run(self.state)
+        } else {
+            self.state
+        };
+        repair.write_scrub_checkpoint(state).await;
     }
 
     fn is_due(&self) -> bool {
-        self.state.next_chunk.is_some()
+        self.state.is_requested
+            || self.state.next_chunk.is_some()
             || Duration::from_millis(self.state.since_ms) >= SCRUB_INTERVAL
     }
 
@@ -94,8 +97,18 @@ impl Checkpoint {
         self.state = ScrubCheckpoint {
             since_ms: u64::try_from(since.as_millis()).unwrap_or(u64::MAX),
             next_chunk: None,
+            is_requested: false,
         };
         self.records_at_ms = next_record_check_ms(self.state.since_ms);
+    }
+}
+
+/// Returns the state in which a requested run begins. It covers all chunks.
+fn before_requested_run(state: ScrubCheckpoint) -> ScrubCheckpoint {
+    ScrubCheckpoint {
+        next_chunk: None,
+        is_requested: true,
+        ..state
     }
 }
 
@@ -116,33 +129,33 @@ fn rate(stored: u64) -> u64 {
 #[derive(Default)]
 pub(crate) struct ScrubWorker {
     checkpoint: Checkpoint,
-    /// No scheduled run starts before this time.
+    /// A failed run does not resume before this time.
     not_before: Duration,
 }
 
 impl Worker for ScrubWorker {
     type Component = Repair;
     const NAME: &'static str = "scrub";
+    const WORKS_FIRST: bool = true;
 
     async fn start(&mut self, repair: &Arc<Repair>) {
         self.checkpoint = Checkpoint::open(repair).await;
     }
 
     async fn wait(&mut self, repair: &Arc<Repair>) {
-        let _ = tokio::time::timeout(POLL_INTERVAL, repair.scrub.wake.notified()).await;
+        let requested = repair.scrub.requests.wait_until(RunRequests::needs_run);
+        let _ = tokio::time::timeout(POLL_INTERVAL, requested).await;
     }
 
     async fn work(&mut self, repair: &Arc<Repair>, errors: &Errors) {
         let scrub = &repair.scrub;
         self.checkpoint.tick(repair).await;
         repair.scrub_records_if_due(&mut self.checkpoint).await;
-        let requested = scrub.progress.lock().requested;
-        if !requested && (repair.env.clock.now() < self.not_before || !self.checkpoint.is_due()) {
+        if scrub.requests.needs_run() {
+            scrub.requests.start_run();
+            self.checkpoint.state = before_requested_run(self.checkpoint.state);
+        } else if repair.env.clock.now() < self.not_before || !self.checkpoint.is_due() {
             return;
-        }
-        if requested {
-            // A requested run covers all chunks.
-            self.checkpoint.state.next_chunk = None;
         }
         {
             let mut progress = scrub.progress.lock();
@@ -152,21 +165,21 @@ impl Worker for ScrubWorker {
                 progress.corrupt = 0;
             }
         }
-        match repair.scrub_all(&mut self.checkpoint, requested).await {
+        match repair.scrub_all(&mut self.checkpoint).await {
+            Ok(true) => {}
             Ok(false) => return,
-            Ok(true) => {
-                self.checkpoint.finish_run();
-                self.checkpoint.write(repair).await;
-            }
             Err(error) => {
                 tracing::warn!(%error, "scrub failed; resuming later");
                 errors.record(&error);
                 self.not_before = repair.env.clock.now() + RETRY_DELAY;
+                return;
             }
         }
+        self.checkpoint.finish_run();
+        self.checkpoint.write(repair).await;
+        scrub.requests.finish_run();
         let mut progress = scrub.progress.lock();
         progress.running = false;
-        progress.requested = false;
         tracing::info!(
             verified = progress.verified,
             corrupt = progress.corrupt,
@@ -176,25 +189,47 @@ impl Worker for ScrubWorker {
 }
 
 impl Repair {
-    /// Returns the local scrub progress. With `now`, starts a run immediately.
-    pub(crate) fn local_scrub_status(&self, now: bool) -> ScrubInfo {
-        let mut progress = self.scrub.progress.lock();
-        if now && !progress.requested {
-            progress.requested = true;
-            progress.running = true;
-            self.scrub.wake.notify_one();
-        }
+    /// Has this node verify all that it stores, in a run that begins after this call.
+    pub(crate) async fn request_scrub(&self) {
+        let _saving = self.scrub.saving.lock().await;
+        self.scrub.requests.request();
+        let saved = self.read_scrub_checkpoint().await;
+        self.write_scrub_checkpoint(before_requested_run(saved))
+            .await;
+    }
+
+    /// Returns the local scrub progress. A scrub counts as running until it is complete, also while
+    /// it waits to begin or to resume after a failure.
+    pub(crate) fn local_scrub_status(&self) -> ScrubInfo {
+        let progress = self.scrub.progress.lock();
         ScrubInfo {
             node: self.local.id,
             verified: progress.verified,
             chunks: self.storage.chunk_store().totals().0,
             corrupt: progress.corrupt,
-            running: progress.running,
+            running: progress.running || self.scrub.requests.is_pending(),
+        }
+    }
+
+    async fn read_scrub_checkpoint(&self) -> ScrubCheckpoint {
+        let saved = scrub_checkpoint::read(&*self.env.disk, &self.local.data).await;
+        saved.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the scrub checkpoint; starting over");
+            ScrubCheckpoint::default()
+        })
+    }
+
+    /// Only logs a failure, because a full or failing disk needs its scrub too.
+    async fn write_scrub_checkpoint(&self, state: ScrubCheckpoint) {
+        let written = scrub_checkpoint::write(&*self.env.disk, &self.local.data, state).await;
+        if let Err(error) = written {
+            tracing::warn!(%error, "cannot write the scrub checkpoint");
         }
     }
 
     /// Runs or resumes a scrub. Returns false if a requested run has preempted it.
-    async fn scrub_all(&self, checkpoint: &mut Checkpoint, requested: bool) -> Result<bool> {
+    async fn scrub_all(&self, checkpoint: &mut Checkpoint) -> Result<bool> {
+        let requested = checkpoint.state.is_requested;
         let mut from = Some(checkpoint.state.next_chunk.unwrap_or(ChunkHash([0; 32])));
         while let Some(start) = from {
             let page = self
@@ -208,14 +243,14 @@ impl Repair {
                 checkpoint.state.next_chunk = Some(fragment.chunk.hash);
                 checkpoint.tick(self).await;
                 self.scrub_records_if_due(checkpoint).await;
-                self.scrub_chunk(fragment, len).await?;
-                if self.scrub.progress.lock().requested != requested {
+                self.scrub_chunk(fragment, len, requested).await?;
+                if !requested && self.scrub.requests.needs_run() {
                     return Ok(false);
                 }
             }
         }
         self.scrub_records().await?;
-        Ok(self.scrub.progress.lock().requested == requested)
+        Ok(true)
     }
 
     async fn scrub_records_if_due(&self, checkpoint: &mut Checkpoint) {
@@ -228,10 +263,15 @@ impl Repair {
         }
     }
 
-    async fn scrub_chunk(&self, fragment: FragmentId, chunk_len: u64) -> Result<()> {
+    async fn scrub_chunk(
+        &self,
+        fragment: FragmentId,
+        chunk_len: u64,
+        requested: bool,
+    ) -> Result<()> {
         let began = self.env.clock.now();
         let verified = self.storage.chunk_store().verify(fragment).await;
-        let requested = {
+        {
             let mut progress = self.scrub.progress.lock();
             progress.verified += 1;
             self.totals().scrubbed.inc();
@@ -254,8 +294,7 @@ impl Repair {
                 }
                 Err(error) => return Err(error),
             }
-            progress.requested
-        };
+        }
         let mut pause = self.throttle.pause_since(began);
         if !requested {
             // A periodic scrub is also limited to the rate that finishes it in time.

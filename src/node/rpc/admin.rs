@@ -279,7 +279,10 @@ impl Node {
     }
 
     async fn collect_scrub_status(&self, now: bool) -> Result<AdminResponse> {
-        let own = self.repair.local_scrub_status(now);
+        if now {
+            self.repair.request_scrub().await;
+        }
+        let own = self.repair.local_scrub_status();
         let all = self.call_all_members(own, call::Scrub { now });
         Ok(AdminResponse::Scrub(all.await))
     }

@@ -305,7 +305,10 @@ impl Node {
                 Ok(PeerResponse::Done)
             }
             PeerRequest::Scrub { now } => {
-                Ok(PeerResponse::Scrub(self.repair.local_scrub_status(now)))
+                if now {
+                    self.repair.request_scrub().await;
+                }
+                Ok(PeerResponse::Scrub(self.repair.local_scrub_status()))
             }
             PeerRequest::Gc => {
                 let node = self.clone();

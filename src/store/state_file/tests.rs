@@ -78,6 +78,7 @@ async fn scrub_checkpoint_has_its_pinned_bytes_and_is_reset_if_corrupt() {
         let checkpoint = ScrubCheckpoint {
             since_ms: NUMBER,
             next_chunk,
+            is_requested: false,
         };
         scrub_checkpoint::write(&disk, dir, checkpoint)
             .await
