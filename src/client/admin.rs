@@ -284,7 +284,8 @@ impl<'a> Admin<'a> {
     /// client's timeout.
     ///
     /// # Errors
-    /// `unavailable`, with `may_have_happened` set if a purge may have run.
+    /// `unavailable`, with `may_have_happened` set if a purge may have run. `partial` if the purge
+    /// is done, but a node could not be told to delete its unreferenced chunks.
     pub async fn gc(self, now: bool) -> Result<u64> {
         let first = GroupId::FIRST;
         let mut counts = Vec::new();

@@ -11,7 +11,7 @@ use crate::task::TIMEOUT;
 use crate::workload::redundancies::Redundancies;
 use crate::workload::witnesses::{self, Issued};
 use dfs_client::{Client, admin};
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::RecoveryRequest;
@@ -75,7 +75,11 @@ impl Run {
         self.replace(&lost);
         self.task("finishing the recovery", |client| async move {
             repeat(&client, RecoveryRequest::Finish).await?;
-            client.admin().gc(true).await
+            match client.admin().gc(true).await {
+                // Only the purge matters here, and a node may just have joined or left.
+                Err(error) if error.code == Code::Partial => Ok(()),
+                purged => purged.map(drop),
+            }
         })?;
         if !may_be_lost {
             invariants::health::check(self);

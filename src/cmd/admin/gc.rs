@@ -7,6 +7,7 @@ use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use dfs_client::Client;
 use dfs_core::config::units::{human_duration, human_size};
+use dfs_core::error::Code;
 use dfs_json::DfJson;
 use dfs_json::admin::GcJson;
 use dfs_proto::space::{Detail, SpaceReport};
@@ -30,7 +31,7 @@ const AGE_SHOWN_MS_MIN: u64 = 10_000;
 ///
 /// Garbage collection runs by itself. Even with --now, content stays for a minute after it was last
 /// written or purged, so that running reads and writes do not lose it. Sizes count each byte once,
-/// however many copies it has.
+/// however many copies it has. With --now, exits with status 10 if a node did not respond.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -55,8 +56,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             return Ok(());
         }
     }
-    let left = client.admin().gc(args.now).await?;
-    let freed = if args.now {
+    let (left, unreached) = match client.admin().gc(args.now).await {
+        // The purge is done, so the figures are still worth showing.
+        Err(error) if error.code == Code::Partial => (client.admin().gc(false).await?, Some(error)),
+        left => (left?, None),
+    };
+    let freed = if unreached.is_some() {
+        None
+    } else if args.now {
         client.admin().freed_by_gc().await.ok().flatten()
     } else {
         Some(0)
@@ -74,14 +81,16 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         counted_ms_ago: df.counted_ms_ago,
     };
     if cx.json() {
-        return cx.out.json(&gc);
+        cx.out.json(&gc)?;
+    } else {
+        cx.out.write(|out| write_text(out, &gc, args.now))?;
+        cx.out.flush()?;
+        for problem in &df.problems {
+            print_note(problem);
+        }
     }
-    cx.out.write(|out| write_text(out, &gc, args.now))?;
     cx.out.flush()?;
-    for problem in &df.problems {
-        print_note(problem);
-    }
-    Ok(())
+    unreached.map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Counts the space. A failure only makes the sizes unknown, because a purge does not need them.

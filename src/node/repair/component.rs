@@ -9,7 +9,7 @@ use crate::repair::stall::GcFailures;
 use crate::replica::manager::Replicas;
 use crate::storage::Storage;
 use crate::worker::requests::RunRequests;
-use dfs_core::error::Error;
+use dfs_core::error::{Error, Result};
 use dfs_core::types::{ChunkHash, Epoch, Extensions, FragmentId};
 use dfs_env::{Env, ScanThrottle};
 use dfs_proto::RepairInfo;
@@ -141,8 +141,10 @@ pub(super) struct GcState {
     pub cursor: tokio::sync::Mutex<ChunkHash>,
     /// Due times, in order, of the cycles that follow `dfs gc --now`.
     pub follow_ups: Mutex<Vec<Duration>>,
-    /// The bytes that the latest cycle has freed; `None`: it has failed, or there was none.
-    pub freed_bytes: Mutex<Option<u64>>,
+    /// Its runs are the cycles that `dfs gc --now` starts at once.
+    pub requests: RunRequests,
+    /// The bytes that the latest of those has freed; `None`: there was none.
+    pub freed_bytes: Mutex<Option<Result<u64>>>,
     pub failures: Mutex<GcFailures>,
 }
 
@@ -151,6 +153,7 @@ impl GcState {
         GcState {
             cursor: tokio::sync::Mutex::new(ChunkHash([0; 32])),
             follow_ups: Mutex::default(),
+            requests: RunRequests::default(),
             freed_bytes: Mutex::default(),
             failures: Mutex::default(),
         }

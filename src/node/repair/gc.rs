@@ -56,7 +56,7 @@ use crate::chunk::pins::Pins;
 use crate::peers::ensure_result_count;
 use crate::repair::all_shards::{ShardQueries, query_all_shards};
 use crate::repair::component::Repair;
-use crate::worker::detach::detach;
+use crate::worker::requests::RunRequest;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{HAVE_HASHES_MAX, RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS, REQUEST_TIMEOUT};
@@ -377,7 +377,9 @@ impl Worker for GcWorker {
         if !again && now.saturating_sub(self.ended) < pause {
             return;
         }
-        let done = repair.run_gc_cycle(mode).await;
+        let done = repair
+            .run_gc_cycle(mode, &mut *repair.gc.cursor.lock().await)
+            .await;
         self.ended = repair.env.clock.now();
         self.took = self.ended.saturating_sub(now);
         self.interrupted = done.is_err();
@@ -394,59 +396,57 @@ impl Worker for GcWorker {
 }
 
 impl Repair {
-    /// Runs one GC cycle, which deletes unreferenced chunks.
-    async fn run_gc_cycle(self: &Arc<Self>, mode: GcMode) -> Result<GcStats> {
-        let this = self.clone();
-        // Use a separate task, so that cancelling the caller cannot release a delete lock before
-        // its deletion ends.
-        let task = async move {
-            let mut from = this.gc.cursor.lock().await;
-            let cycle = GcCycle {
-                chunks: this.storage.chunk_store(),
-                pins: this.chunks.pins(),
-                references: &*this,
-                clock: &*this.env.clock,
-                throttle: &this.throttle,
-                grace: mode.grace(),
-            };
-            let first = *from;
-            let stats = cycle.run(&mut from).await;
-            let now = this.env.clock.now();
-            (this.gc.failures.lock()).record(stats.as_ref().err(), *from != first, now);
-            log_cycle(mode, &stats);
-            *this.gc.freed_bytes.lock() = stats.as_ref().ok().map(|stats| stats.bytes);
-            if let Ok(stats) = &stats {
-                this.totals().collected.inc_by(stats.removed);
-                this.totals().collected_bytes.inc_by(stats.bytes);
-            }
-            stats
+    /// Runs one GC cycle from the locked cursor. The caller must be a task that is never cancelled,
+    /// or a delete lock could be released before its deletion ends.
+    async fn run_gc_cycle(&self, mode: GcMode, from: &mut ChunkHash) -> Result<GcStats> {
+        let cycle = GcCycle {
+            chunks: self.storage.chunk_store(),
+            pins: self.chunks.pins(),
+            references: self,
+            clock: &*self.env.clock,
+            throttle: &self.throttle,
+            grace: mode.grace(),
         };
-        detach(&self.env, "gc cycle", Box::pin(task)).await
+        let first = *from;
+        let stats = cycle.run(from).await;
+        let now = self.env.clock.now();
+        (self.gc.failures.lock()).record(stats.as_ref().err(), *from != first, now);
+        log_cycle(mode, &stats);
+        if let Ok(stats) = &stats {
+            self.totals().collected.inc_by(stats.removed);
+            self.totals().collected_bytes.inc_by(stats.bytes);
+        }
+        stats
     }
 
-    /// Deletes unreferenced chunks now, and schedules follow-up cycles for those that are still too
-    /// recent.
-    pub(crate) async fn run_gc_now(self: &Arc<Self>) -> Result<()> {
+    /// Starts a cycle as soon as none is running. Schedules follow-up cycles for the chunks that are
+    /// still too recent, or that a failure leaves.
+    pub(crate) fn request_gc(self: &Arc<Self>) -> RunRequest {
         let now = self.env.clock.now();
         *self.gc.follow_ups.lock() = FOLLOW_UPS.map(|after| now + after).into();
-        self.run_gc_cycle(GcMode::Immediate).await.map(|_| ())
+        let request = self.gc.requests.request();
+        if request.is_first {
+            let task = Box::pin(self.clone().run_requested_gc_cycle());
+            self.env.spawn.spawn("requested GC cycle", task);
+        }
+        request
     }
 
-    /// Runs [`Repair::run_gc_now`] on every node that responds.
-    pub(crate) async fn run_gc_on_all_nodes(self: &Arc<Self>) -> Result<()> {
-        let view = self.cluster.view();
-        for node in view.members().map(|info| info.node) {
-            if node != self.local.id
-                && let Err(error) = self
-                    .cluster
-                    .peers()
-                    .call(node, call::Gc, REQUEST_TIMEOUT)
-                    .await
-            {
-                tracing::warn!(%node, %error, "cannot start garbage collection on a node");
-            }
-        }
-        self.run_gc_now().await
+    async fn run_requested_gc_cycle(self: Arc<Self>) {
+        let mut from = self.gc.cursor.lock().await;
+        self.gc.requests.start_run();
+        let stats = self.run_gc_cycle(GcMode::Immediate, &mut from).await;
+        *self.gc.freed_bytes.lock() = Some(stats.map(|stats| stats.bytes));
+        self.gc.requests.finish_run();
+    }
+
+    /// Waits for the cycle of a request, and returns its error.
+    pub(crate) async fn wait_for_gc(&self, request: RunRequest) -> Result<()> {
+        self.gc
+            .requests
+            .wait_until(|it| it.is_served(request))
+            .await;
+        self.gc.freed_bytes.lock().clone().transpose().map(drop)
     }
 
     /// Returns whether any shard references a chunk, or will once its current log is applied.

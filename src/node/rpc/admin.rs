@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::placement::decommission::{Decommission, weight_changed_message};
 use crate::replica::group::RootGroup;
 use crate::storage::GroupView;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
 use dfs_identity::JoinToken;
@@ -364,12 +364,34 @@ impl Node {
         purge_deletions(&self.cluster.scan_throttle(), &shard, now).await?;
         // The client calls this for every shard, and one GC cycle covers all shards.
         if now && shard.id == GroupId::FIRST {
-            self.repair.run_gc_on_all_nodes().await?;
+            cleaned = cleaned.and(self.run_gc_on_all_nodes().await);
         }
         cleaned?;
         let left = |view: &GroupView| dfs_shard::read::deletions(view);
         let left = shard.read(ReadLevel::Linearizable, left).await?;
         Ok(ClientResponse::Gc { left })
+    }
+
+    /// Requests a GC cycle on every node, and waits for this node's.
+    ///
+    /// # Errors
+    /// Those of that cycle; `partial` if the request has not reached all nodes.
+    async fn run_gc_on_all_nodes(&self) -> Result<()> {
+        let own = self.repair.request_gc();
+        let unresponsive = self.call_all_members((), call::Gc).await.unresponsive;
+        self.repair.wait_for_gc(own).await?;
+        let Some(((node, error), others)) = unresponsive.split_first() else {
+            return Ok(());
+        };
+        let mut why = format!(
+            "cannot start garbage collection on node {node} ({})",
+            error.message
+        );
+        if !others.is_empty() {
+            why = format!("{why} and on {} more", others.len());
+        }
+        let hint = "the trash is purged, and each node deletes its garbage by itself later";
+        Err(Error::new(Code::Partial, why).hint(hint))
     }
 }
 

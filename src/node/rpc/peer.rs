@@ -311,15 +311,7 @@ impl Node {
                 Ok(PeerResponse::Scrub(self.repair.local_scrub_status()))
             }
             PeerRequest::Gc => {
-                let node = self.clone();
-                let gc_cycle = async move {
-                    if let Err(error) = node.repair.run_gc_now().await {
-                        tracing::warn!(%error, "the chunk GC cycle failed");
-                    }
-                };
-                self.env
-                    .spawn
-                    .spawn("requested GC cycle", Box::pin(gc_cycle));
+                self.repair.request_gc();
                 Ok(PeerResponse::Done)
             }
             PeerRequest::Space(SpaceQuery::Usage(report)) => {

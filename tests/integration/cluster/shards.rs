@@ -1055,7 +1055,7 @@ mod slow {
         cluster.dfs(&["rm", "-r", "/z"]).ok();
         cluster.dfs(&["rm", "-r", "/a"]).ok();
         cluster.kill(2);
-        cluster.dfs(&["gc", "--now"]).ok();
+        cluster.dfs(&["gc", "--now"]).fails(10);
         until(DESTROYED_WITHIN, "the removed shards are destroyed", || {
             shards(&cluster) == ["/"]
         });

@@ -215,6 +215,13 @@ fn cluster_wide_commands_name_the_unresponsive_nodes() {
             assert_eq!(error["path"], name.as_str());
             assert_eq!(error["code"], "unavailable");
         }
+        let gc = cluster.dfs(&["gc", "--now"]);
+        assert!(gc.stdout.contains("0 deletions left to purge"), "{gc:?}");
+        let stderr = gc.fails(10);
+        assert!(
+            stderr.contains(&format!("collection on {name} ")),
+            "{stderr}"
+        );
     };
     incomplete(&cluster);
     until(HEALTHY_WITHIN, "the node is offline", || {

@@ -41,8 +41,11 @@ impl Repair {
             SpaceQuery::Chunks { from, sampling } => self.list_sampled(from, sampling).await,
             SpaceQuery::Stored => Ok(SpaceAnswer::Stored(self.storage.stored_chunks())),
             SpaceQuery::Freed => {
-                let ended = tokio::time::timeout(CYCLE_WAIT_MAX, self.gc.cursor.lock()).await;
-                let freed = ended.ok().and_then(|_cursor| *self.gc.freed_bytes.lock());
+                let ended = self.gc.requests.wait_until(|it| !it.is_pending());
+                let ended = tokio::time::timeout(CYCLE_WAIT_MAX, ended).await;
+                let freed = ended
+                    .ok()
+                    .and_then(|()| self.gc.freed_bytes.lock().clone()?.ok());
                 Ok(SpaceAnswer::Freed(freed))
             }
             SpaceQuery::Count { .. } | SpaceQuery::Usage(_) => {

@@ -91,7 +91,7 @@ impl Repair {
         all
     }
 
-    /// Returns the bytes that the latest GC cycles of all nodes have freed, if all are known.
+    /// Returns the bytes that the requested GC cycles of all nodes have freed, if all are known.
     pub(crate) async fn freed_by_all_nodes(&self) -> Option<u64> {
         let timeout = CYCLE_WAIT_MAX + PAGE_TIMEOUT;
         let nodes = self.member_ids().into_iter();

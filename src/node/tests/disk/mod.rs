@@ -5,6 +5,7 @@ mod crash;
 mod failed_sync;
 mod faults;
 mod flush_order;
+mod gc_requests;
 mod log_corruption;
 mod old_versions;
 mod recovery;
