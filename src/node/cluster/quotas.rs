@@ -10,7 +10,6 @@ use dfs_core::types::{
     FeatureLevel, GroupId, NodeId, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, ReadLevel, Uid,
     Usage,
 };
-use dfs_env::wait_until;
 use dfs_proto::quota::{QuotaInfo, QuotaSubject, UsageReport, UsageTotals};
 use dfs_proto::{Op, call};
 use dfs_root::RootCommand;
@@ -19,7 +18,6 @@ use dfs_shard::schema::command::{MaintenanceTask, Principal};
 use dfs_shard::schema::quotas::QuotaTask;
 use parking_lot::MutexGuard;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Interval between rounds: that of node heartbeats.
@@ -47,7 +45,7 @@ impl Worker for UsageWorker {
     async fn wait(&mut self, cluster: &Arc<Cluster>) {
         let earliest = tokio::time::Instant::now() + ROUND_PAUSE_MIN + 2 * self.last_round;
         let wanted = async {
-            cluster.usage.round_wanted.notified().await;
+            cluster.usage.rounds.wait_until(|it| it.needs_run()).await;
             tokio::time::sleep_until(earliest).await;
         };
         tokio::select! {
@@ -59,14 +57,13 @@ impl Worker for UsageWorker {
 
     async fn work(&mut self, cluster: &Arc<Cluster>, errors: &Errors) {
         let began = cluster.env.clock.now();
-        cluster.usage.round_marks.fetch_add(1, Ordering::SeqCst);
+        cluster.usage.rounds.start_run();
         self.is_enabled = self.is_enabled || cluster.has_reached(FeatureLevel::V0_27);
         if self.is_enabled {
             cluster.survey_shards(errors).await;
             note_failure(cluster.exchange_usage().await, errors);
         }
-        cluster.usage.round_marks.fetch_add(1, Ordering::SeqCst);
-        cluster.usage.round_ended.notify_waiters();
+        cluster.usage.rounds.finish_run();
         self.last_round = cluster.env.clock.now().saturating_sub(began);
     }
 }
@@ -199,7 +196,7 @@ impl Cluster {
         if let Some(task) = counted.map_err(|error| shard.handle_read_error(error))? {
             propose(&shard, task).await?;
         }
-        self.usage.round_wanted.notify_one();
+        self.usage.rounds.request();
         Ok(())
     }
 
@@ -249,16 +246,12 @@ impl Cluster {
     /// Waits briefly for a round that starts after this call, and for the counts that it calls for.
     /// The totals then include all that this node's shards have applied.
     pub(crate) async fn refresh_usage(&self) {
-        let marks = || self.usage.round_marks.load(Ordering::SeqCst);
-        let wanted = marks().next_multiple_of(2) + 2;
-        self.usage.round_wanted.notify_one();
-        let is_fresh = || marks() >= wanted && self.usage_cache().uncounted_shards().is_empty();
+        let rounds = &self.usage.rounds;
+        let request = rounds.request();
+        let is_counted = || self.usage_cache().uncounted_shards().is_empty();
+        let fresh = rounds.wait_until(|it| it.is_served(request) && is_counted());
         // After the timeout, the caller uses older figures.
-        let _ = tokio::time::timeout(
-            REFRESH_WAIT_MAX,
-            wait_until(&self.usage.round_ended, is_fresh),
-        )
-        .await;
+        let _ = tokio::time::timeout(REFRESH_WAIT_MAX, fresh).await;
     }
 
     /// Gives the quotas that were read from a shard the latest usage elsewhere. Only the shard's leader

@@ -8,11 +8,11 @@ pub(super) mod sums;
 #[cfg(test)]
 mod tests;
 
+use crate::worker::requests::RunRequests;
 use dfs_core::types::GroupId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use tokio::sync::Notify;
 
 /// The part of the `Cluster` component that concerns quotas.
@@ -22,11 +22,8 @@ pub(super) struct UsageState {
     pub sums: Mutex<sums::UsageSums>,
     /// Held while the leader of a shard logs its updates.
     pub logging: Mutex<BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
-    /// Starts the next round of the exchange early.
-    pub round_wanted: Notify,
-    /// Raised at the start and at the end of each round, so it is odd during one.
-    pub round_marks: AtomicU64,
-    pub round_ended: Notify,
+    /// A request starts the next round of the exchange early.
+    pub rounds: RunRequests,
     /// A shard needs its owners counted.
     pub count_wanted: Notify,
 }
