@@ -10,6 +10,7 @@
 //! - [`metrics`]: instruments for Prometheus.
 //! - `throttle`: [`ScanThrottle`], which paces background scans.
 //! - `wait`: [`wait_until`], which waits for a condition without polling.
+//! - [`worker`]: recurring background jobs, and their runner.
 //!
 //! Threads exist only inside the production implementations. Higher layers may not call
 //! `Instant::now`, spawn a bare task or open a file directly (`clippy.toml` and the tidy test
@@ -30,6 +31,7 @@ pub mod sim;
 mod spawn;
 mod throttle;
 mod wait;
+pub mod worker;
 
 pub use clock::{Clock, until_next_tick};
 pub use disk::{Disk, DiskFile, OpenMode, Space, WRITE_ALIGN};

@@ -32,8 +32,8 @@
 //! describe the user behind a request.
 //!
 //! Each background job is a `Worker`, defined in the folder of its component. The runner in
-//! `worker` drives them all and records their activity, which `Status` exports as metrics.
-//! `worker::throttle` paces their scans.
+//! `dfs_env::worker` drives them all and records their activity, which `Status` exports as metrics.
+//! A `ScanThrottle` paces their scans.
 //!
 //! No component calls a higher one. It signals instead: `Chunks` fills a queue that `Repair`
 //! drains, and `Local::heartbeat_now` makes `Status` send a heartbeat.
@@ -64,7 +64,6 @@ mod tests;
 mod txn;
 mod user_limits;
 mod work_limits;
-mod worker;
 
 pub use auth::enroll::enroll;
 pub use auth::local_login::identity_from_data_dir;

@@ -2,9 +2,9 @@
 //! free space of their disk. It knows nothing about groups or other nodes.
 
 use crate::local::Local;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
+use dfs_env::worker::{Errors, Worker};
 use dfs_env::{Env, Space};
 use dfs_proto::{RedundancyUsage, StoredChunks};
 use dfs_shard::schema::keys;

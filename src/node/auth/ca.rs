@@ -12,7 +12,6 @@
 //! impossible for good.
 
 use crate::auth::component::Auth;
-use crate::worker::{Errors, Worker};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
@@ -20,6 +19,7 @@ use dfs_core::types::{
     CaGeneration, CertificateInfo, Credentials, GroupId, NodeId, Subject, SubjectKind, WallTime,
 };
 use dfs_env::Env;
+use dfs_env::worker::{Errors, Worker};
 use dfs_identity::{Authority, KeyEncryptionKey, KeyRequest, NODE_DAYS, Validity};
 use dfs_net::{ClientTls, ServerTls};
 use dfs_proto::ca::CaState;

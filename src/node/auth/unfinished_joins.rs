@@ -2,8 +2,8 @@
 //! Such a node counts for nothing, but its certificate is accepted until it is removed.
 
 use crate::auth::component::Auth;
-use crate::worker::{Errors, Worker};
 use dfs_core::types::NodeId;
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::NodeState;
 use dfs_root::RootCommand;
 use std::collections::BTreeMap;

@@ -5,9 +5,9 @@
 use crate::chunk::component::Chunks;
 use crate::chunk::quorum::{Holder, Quorum};
 use crate::chunk::write::ensure_valid;
-use crate::worker::detach::detach;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{FragmentId, NodeId};
+use dfs_env::worker::detach;
 use dfs_proto::{ChunkCheck, call};
 use dfs_ring::Placement;
 use std::sync::Arc;

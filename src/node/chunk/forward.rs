@@ -4,13 +4,13 @@
 use crate::chunk::quorum::{Holder, Quorum};
 use crate::chunk::slices::SLICE_BYTES;
 use crate::peers::Peers;
-use crate::worker::detach::detach;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::with_round_trips;
 use dfs_core::types::{FragmentId, FragmentLayout, NodeId};
 use dfs_env::Env;
+use dfs_env::worker::detach;
 use dfs_net::Stream;
 use dfs_proto::PeerResponse;
 use dfs_proto::call::{self, PeerCall};

@@ -14,13 +14,13 @@ use crate::chunk::handoff::{ChunkContent, ChunkWrites, ReplicaSource};
 use crate::chunk::pins::ChunkPin;
 use crate::chunk::quorum::{Holder, Quorum};
 use crate::chunk::slices::SliceReader;
-use crate::worker::detach::detach;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
 use dfs_core::types::{
     Ack, ChunkId, Compression, FeatureLevel, FragmentId, FragmentLayout, NodeId,
 };
+use dfs_env::worker::detach;
 use dfs_net::Stream;
 use dfs_proto::{ChunkCheck, call};
 use dfs_store::chunks::{DiskWriter, FragmentTrailer};

@@ -2,9 +2,9 @@
 //! unreachable, `probe` gets them from any peer.
 
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
-use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
 use dfs_core::types::GroupId;
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::call;
 use futures::future::join_all;
 use std::sync::Arc;

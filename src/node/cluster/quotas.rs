@@ -4,12 +4,12 @@
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
 use crate::cluster::usage::cache::UsageCache;
 use crate::replica::group::Group;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{
     FeatureLevel, GroupId, NodeId, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, ReadLevel, Uid,
     Usage,
 };
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::quota::{QuotaInfo, QuotaSubject, UsageReport, UsageTotals};
 use dfs_proto::{Op, call};
 use dfs_root::RootCommand;

@@ -7,9 +7,9 @@
 use crate::caller::ADMIN_UID;
 use crate::placement::component::{Placement, SplitThresholds};
 use crate::replica::group::Group;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId, NameRange, Revision};
+use dfs_env::worker::{Errors, Worker};
 use dfs_shard::read;
 use dfs_shard::state::snapshots::home;
 use dfs_shard::txn::{merge_range, split};

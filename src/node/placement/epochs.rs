@@ -8,9 +8,9 @@ use crate::placement::eviction::{
     RingCandidate, add_vacancies, members_after_eviction, members_of_last_epoch,
 };
 use crate::replica::group::RootGroup;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{Epoch, NodeId, Redundancy};
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{NodeHeartbeat, NodeInfo, NodeState, RedundanciesInUse, RingEpoch, RingMember};
 use dfs_root::{RootCommand, TicketKey};
 use std::collections::BTreeSet;

@@ -9,9 +9,9 @@ use crate::placement::member_plan::{
     MemberChange, MemberPlanner, MemberState, has_quorum_without, tie_breaker,
 };
 use crate::replica::activity::Visits;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::call;
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput};

@@ -13,10 +13,10 @@
 use crate::placement::component::Placement;
 use crate::replica::group::RootGroup;
 use crate::storage::GroupView;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{GroupId, Inode, ReadLevel, Redundancy};
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{RedundanciesInUse, StoredChunks, call};
 use dfs_root::RootCommand;
 use dfs_shard::read;

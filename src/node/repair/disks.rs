@@ -2,7 +2,7 @@
 //! held.
 
 use crate::repair::component::Repair;
-use crate::worker::{Errors, Worker};
+use dfs_env::worker::{Errors, Worker};
 use std::sync::Arc;
 use std::time::Duration;
 

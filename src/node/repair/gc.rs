@@ -56,13 +56,12 @@ use crate::chunk::pins::Pins;
 use crate::peers::ensure_result_count;
 use crate::repair::all_shards::{ShardQueries, query_all_shards};
 use crate::repair::component::Repair;
-use crate::worker::requests::RunRequest;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{HAVE_HASHES_MAX, RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS, REQUEST_TIMEOUT};
 use dfs_core::types::{
     ChunkHash, ChunkId, FeatureLevel, FragmentId, FragmentLayout, GroupId, NodeId,
 };
+use dfs_env::worker::{Errors, RunRequest, Worker};
 use dfs_env::{Clock, ScanThrottle};
 use dfs_proto::{GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences, call};
 use dfs_shard::schema::command::CHUNK_PIN_MS;

@@ -11,11 +11,10 @@
 //! frequent requests must not keep the scrubber from reaching the last chunks.
 
 use crate::repair::component::Repair;
-use crate::worker::requests::RunRequests;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, FragmentId, FragmentLayout};
+use dfs_env::worker::{Errors, RunRequests, Worker};
 use dfs_proto::ScrubInfo;
 use dfs_store::chunks;
 use dfs_store::scrub_checkpoint::{self, ScrubCheckpoint};

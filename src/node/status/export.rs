@@ -13,9 +13,9 @@ mod quotas;
 mod snapshots;
 
 use crate::status::component::Status;
-use crate::worker::{WorkerState, WorkerStats};
 use dfs_core::types::valid_until;
 use dfs_env::metrics::RegisterValues;
+use dfs_env::worker::{WorkerState, WorkerStats};
 use dfs_proto::{ClusterStatus, Health, ToleratedFailures};
 use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::registry::Registry;

@@ -10,9 +10,9 @@ use crate::cluster::liveness::ONLINE_WITHIN;
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::view::ClusterState;
 use crate::status::component::Status;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{FeatureLevel, GroupId, NodeId};
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{
     GroupLocation, HeartbeatResponse, LocationCursor, NodeHeartbeat, ReplicasRecorded, call,
 };

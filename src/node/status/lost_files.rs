@@ -5,9 +5,9 @@
 use crate::cluster::view::locations::all_locations_known;
 use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkId, GroupId};
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{LOST_CHUNKS_MAX, LostFile, LostFiles, call};
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,10 +7,10 @@ use crate::repair::backfill;
 use crate::tests::support::ops::{extents_of, replace};
 use crate::tests::support::script_client::{Client, put_chunk, send};
 use crate::tests::{TestProcess, ann, run, sample};
-use crate::worker::Runner;
 use dfs_core::error::Code;
 use dfs_core::types::{Ack, ChunkHash, ChunkRange, NodeId};
 use dfs_env::sim::SimDisk;
+use dfs_env::worker::Runner;
 use dfs_proto::{ClientResponse, LocationCursor, LocationDelta, NodeInfo, RingMember};
 use std::time::Duration;
 

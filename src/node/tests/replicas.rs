@@ -2,10 +2,10 @@
 
 use crate::replica::lifecycle::new_shard::SplitReplicaWorker;
 use crate::tests::{TestProcess, run};
-use crate::worker::Runner;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_env::sim::{Fault, FaultError, OpKind, SimDisk};
+use dfs_env::worker::Runner;
 use dfs_proto::{GroupLocation, LocationCursor, LocationDelta, NodeInfo, PeerRequest};
 use std::collections::BTreeSet;
 use std::time::Duration;

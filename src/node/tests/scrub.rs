@@ -3,10 +3,10 @@
 
 use crate::repair::scrub;
 use crate::tests::{DIR, TestProcess, run, sample};
-use crate::worker::Runner;
 use bytes::Bytes;
 use dfs_core::types::{ChunkHash, Compression};
 use dfs_env::sim::{Fault, OpKind, SimDisk};
+use dfs_env::worker::Runner;
 use dfs_store::scrub_checkpoint::{self, ScrubCheckpoint};
 use futures::future::BoxFuture;
 use std::path::Path;

@@ -2,9 +2,9 @@
 
 use crate::cluster::discovery;
 use crate::tests::{LEADER_TIMEOUT, TestProcess, run};
-use crate::worker::Runner;
 use dfs_core::types::NodeId;
 use dfs_env::sim::SimDisk;
+use dfs_env::worker::Runner;
 use dfs_root::RootCommand;
 use std::time::Duration;
 

@@ -6,9 +6,9 @@
 use crate::auth::audit::event::{Event, Outcome};
 use crate::auth::audit::file;
 use crate::auth::audit::queue::Queue;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Error, Result};
 use dfs_env::Env;
+use dfs_env::worker::{Errors, Worker};
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

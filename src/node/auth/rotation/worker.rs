@@ -4,11 +4,11 @@
 use crate::auth::component::Auth;
 use crate::auth::step_progress::Receiver;
 use crate::replica::group::RootGroup;
-use crate::worker::{Errors, Worker};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::TICKET_TTL_MS;
 use dfs_core::types::{CaGeneration, NodeId};
+use dfs_env::worker::{Errors, Worker};
 use dfs_identity::{AccessKeyCipher, CA_DAYS, KeyEncryptionKey, Validity};
 use dfs_proto::ca::{CaRequest, CaState, Rotation, Step, TrustedCa};
 use dfs_proto::call::StoreCaStep;

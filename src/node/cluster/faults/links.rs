@@ -3,8 +3,8 @@
 //! is down. If they do not, but the node keeps dialling, it is deaf: it sends and does not receive.
 
 use crate::cluster::component::Cluster;
-use crate::worker::{Errors, Worker};
 use dfs_core::types::NodeId;
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::PINGED_NODES_MAX;
 use futures::future::join_all;
 use parking_lot::Mutex;

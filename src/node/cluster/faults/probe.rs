@@ -5,9 +5,9 @@
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
 use crate::cluster::faults::quorum::count_voters;
 use crate::cluster::liveness::{REMOVED_PREFIX, has_hung_disk, unknown_location};
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId};
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{GroupLocation, NodeReport, call};
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,9 +7,9 @@
 
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
 use crate::replica::group::RootGroup;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::NodeId;
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::call;
 use futures::future::join_all;
 use std::sync::Arc;

@@ -8,8 +8,8 @@ pub(super) mod sums;
 #[cfg(test)]
 mod tests;
 
-use crate::worker::requests::RunRequests;
 use dfs_core::types::GroupId;
+use dfs_env::worker::RunRequests;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

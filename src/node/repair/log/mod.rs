@@ -28,9 +28,9 @@ mod tail;
 
 use crate::cluster::component::Cluster;
 use crate::repair::component::Repair;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{LogEnd, PeerResponse, call};
 use dfs_raft::{members_in_log, members_of, term_of_vote};
 use dfs_store::meta::{MetaStore, ReplicaApplyState};

@@ -1,10 +1,10 @@
 //! Background tasks that flush the metadata and then purge the logs.
 
 use crate::replica::manager::{Replicas, RunningReplica};
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::GIB;
 use dfs_core::types::{GroupId, LogIndex};
+use dfs_env::worker::{Errors, Worker};
 use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

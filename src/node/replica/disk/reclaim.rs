@@ -2,10 +2,10 @@
 //! and returns them to the file system.
 
 use crate::replica::manager::Replicas;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
 use dfs_env::KvEngine;
+use dfs_env::worker::{Errors, Worker};
 use dfs_store::reserve::LOW_SPACE_BYTES;
 use std::sync::Arc;
 use std::time::Duration;

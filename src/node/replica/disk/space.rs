@@ -2,8 +2,8 @@
 //! check that a leader makes before it accepts new data.
 
 use crate::replica::manager::Replicas;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
+use dfs_env::worker::{Errors, Worker};
 use dfs_raft::RaftGroup;
 use dfs_store::reserve::{LOW_SPACE_BYTES, SCARCE_SPACE_BYTES};
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //! node will never apply the split.
 
 use crate::replica::manager::{AwaitedReplica, Replicas};
-use crate::worker::{Errors, Worker};
 use dfs_core::types::{GroupId, ReplicaId};
+use dfs_env::worker::{Errors, Worker};
 use dfs_shard::read;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Delivers the Raft messages of other nodes to the local replicas.
 
 use crate::replica::manager::Replicas;
-use crate::worker::detach::detach;
 use bytes::Bytes;
 use dfs_core::error::Result;
+use dfs_env::worker::detach;
 use dfs_proto::{PeerResponse, RaftMessage};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;

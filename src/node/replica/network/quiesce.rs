@@ -5,10 +5,10 @@
 
 use crate::replica::activity::Visits;
 use crate::replica::manager::Replicas;
-use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
 use dfs_core::limits::RAFT_MESSAGES_MAX;
 use dfs_core::types::{GroupId, NodeId};
+use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{PeerResponse, call};
 use dfs_raft::{COALESCED_HEARTBEAT_INTERVAL, ELECTION_TIMEOUT_MIN};
 use futures::future::join_all;

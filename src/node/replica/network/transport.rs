@@ -4,13 +4,13 @@
 
 use crate::peers::{Peers, ensure_result_count};
 use crate::replica::network::snapshot_transfer;
-use crate::worker::detach::detach;
 use bytes::Bytes;
 use dfs_core::codec::segments::Segments;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{MIB, RAFT_MESSAGES_MAX};
 use dfs_core::types::NodeId;
 use dfs_env::Env;
+use dfs_env::worker::detach;
 use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{OutgoingRaftMessage, PeerRequest};
 use dfs_raft::{BuiltRaftSnapshot, PeerTransport, Route, SendMode};

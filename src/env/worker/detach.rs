@@ -1,13 +1,13 @@
 //! Runs work that must not end when its caller is dropped, or that belongs on another runtime.
 
+use crate::environment::Env;
 use dfs_core::error::{Error, Result};
-use dfs_env::Env;
 use futures::future::BoxFuture;
 use tracing::Instrument;
 
 /// Starts `work` in a task of its own, in the caller's tracing span. The returned future yields its
 /// result, or `unavailable` if the node stops first. The work goes on if that future is dropped.
-pub(crate) fn detach<T: Send + 'static>(
+pub fn detach<T: Send + 'static>(
     env: &Env,
     name: &'static str,
     work: BoxFuture<'static, Result<T>>,

@@ -1,9 +1,15 @@
 //! Background workers, and the runner that drives them and records what they do.
+//!
+//! - `requests`: [`RunRequests`], by which a caller gets a run that begins after its request.
+//! - `detach`: work that must outlive its caller.
 
-pub(crate) mod detach;
-pub(crate) mod requests;
+mod detach;
+mod requests;
 
-use dfs_env::Spawn;
+pub use detach::detach;
+pub use requests::{RunRequest, RunRequests};
+
+use crate::spawn::Spawn;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::fmt::Display;
@@ -13,7 +19,7 @@ use std::sync::Arc;
 ///
 /// The runner calls `start` once, and then `wait` and `work` in turn until the worker is done or
 /// the process exits.
-pub(crate) trait Worker: Default + Send + 'static {
+pub trait Worker: Default + Send + 'static {
     /// The component that it works on.
     type Component: Send + Sync + 'static;
 
@@ -47,7 +53,7 @@ pub(crate) trait Worker: Default + Send + 'static {
 
 /// What a worker is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum WorkerState {
+pub enum WorkerState {
     #[default]
     Idle,
     Busy,
@@ -55,9 +61,9 @@ pub(crate) enum WorkerState {
 }
 
 impl WorkerState {
-    pub(crate) const ALL: [Self; 3] = [Self::Idle, Self::Busy, Self::Done];
+    pub const ALL: [Self; 3] = [Self::Idle, Self::Busy, Self::Done];
 
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Idle => "idle",
             Self::Busy => "busy",
@@ -68,7 +74,7 @@ impl WorkerState {
 
 /// The activity of one worker since the node started.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct WorkerStats {
+pub struct WorkerStats {
     pub name: &'static str,
     pub state: WorkerState,
     /// Completed runs, including those that found nothing to do.
@@ -79,11 +85,11 @@ pub(crate) struct WorkerStats {
 
 /// Records the failures of one worker. A task that the worker spawns takes a clone.
 #[derive(Clone)]
-pub(crate) struct Errors(Arc<Mutex<WorkerStats>>);
+pub struct Errors(Arc<Mutex<WorkerStats>>);
 
 impl Errors {
     /// Counts a failure and keeps its message. Does not log it.
-    pub(crate) fn record(&self, error: &impl Display) {
+    pub fn record(&self, error: &impl Display) {
         let message = error.to_string();
         let mut stats = self.0.lock();
         stats.errors += 1;
@@ -93,18 +99,18 @@ impl Errors {
 
 /// Runs the workers of a node and keeps their statistics.
 #[derive(Default)]
-pub(crate) struct Runner {
+pub struct Runner {
     stats: Mutex<Vec<Arc<Mutex<WorkerStats>>>>,
 }
 
 impl Runner {
     /// Runs a worker in its own task.
-    pub(crate) fn spawn<W: Worker>(&self, spawn: &dyn Spawn, component: &Arc<W::Component>) {
+    pub fn spawn<W: Worker>(&self, spawn: &dyn Spawn, component: &Arc<W::Component>) {
         spawn.spawn(W::NAME, self.run::<W>(component));
     }
 
     /// Registers a worker and returns its loop.
-    pub(crate) fn run<W: Worker>(&self, component: &Arc<W::Component>) -> BoxFuture<'static, ()> {
+    pub fn run<W: Worker>(&self, component: &Arc<W::Component>) -> BoxFuture<'static, ()> {
         let stats = Arc::new(Mutex::new(WorkerStats {
             name: W::NAME,
             ..WorkerStats::default()
@@ -133,7 +139,7 @@ impl Runner {
     }
 
     /// Returns the statistics of all workers, in the order in which they were registered.
-    pub(crate) fn stats(&self) -> Vec<WorkerStats> {
+    pub fn stats(&self) -> Vec<WorkerStats> {
         let all = self.stats.lock();
         all.iter().map(|stats| stats.lock().clone()).collect()
     }

@@ -1,6 +1,6 @@
 //! Matches requests for background work with the runs that serve them.
 
-use dfs_env::wait_until;
+use crate::wait::wait_until;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 /// 2. All requests between the beginnings of two runs share the second, so no backlog builds up.
 /// 3. A request stays pending until its run, or a later one, has finished.
 #[derive(Default)]
-pub(crate) struct RunRequests {
+pub struct RunRequests {
     runs: Mutex<Runs>,
     changed: Notify,
 }
@@ -26,7 +26,7 @@ struct Runs {
 
 /// One request for a run.
 #[derive(Clone, Copy)]
-pub(crate) struct RunRequest {
+pub struct RunRequest {
     run: u64,
     /// No earlier request has asked for the same run.
     pub is_first: bool,
@@ -34,7 +34,7 @@ pub(crate) struct RunRequest {
 
 impl RunRequests {
     /// Asks for a run that begins after this call.
-    pub(crate) fn request(&self) -> RunRequest {
+    pub fn request(&self) -> RunRequest {
         let mut runs = self.runs.lock();
         let run = runs.started + 1;
         let is_first = runs.requested < run;
@@ -44,36 +44,36 @@ impl RunRequests {
     }
 
     /// Records that a run begins. A job does not call this when it resumes a run.
-    pub(crate) fn start_run(&self) {
+    pub fn start_run(&self) {
         self.runs.lock().started += 1;
     }
 
     /// Records the end of the latest run. A job does not call this for a run that it will resume.
-    pub(crate) fn finish_run(&self) {
+    pub fn finish_run(&self) {
         let mut runs = self.runs.lock();
         runs.finished = runs.started;
         self.changed.notify_waiters();
     }
 
     /// Returns whether a request waits for its run to begin.
-    pub(crate) fn needs_run(&self) -> bool {
+    pub fn needs_run(&self) -> bool {
         let runs = self.runs.lock();
         runs.requested > runs.started
     }
 
     /// Returns whether any request has not been served.
-    pub(crate) fn is_pending(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         let runs = self.runs.lock();
         runs.requested > runs.finished
     }
 
     /// Returns whether a run that began after the request has finished.
-    pub(crate) fn is_served(&self, request: RunRequest) -> bool {
+    pub fn is_served(&self, request: RunRequest) -> bool {
         self.runs.lock().finished >= request.run
     }
 
     /// Waits until `condition` holds. It is checked after each request and each run.
-    pub(crate) async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {
+    pub async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {
         wait_until(&self.changed, || condition(self)).await;
     }
 }
