@@ -49,6 +49,32 @@ pub trait Worker: Default + Send + 'static {
     fn is_done(&self) -> bool {
         false
     }
+
+    /// Returns how far the current run is, if there is one and its size is known. Called at any
+    /// time, so it reads only memory.
+    fn progress(_: &Self::Component) -> Option<Progress> {
+        None
+    }
+
+    /// Returns the items that wait for the worker, if it has a queue. Reads only memory too.
+    fn queue_length(_: &Self::Component) -> Option<u64> {
+        None
+    }
+}
+
+/// How far a run is, in the items that it visits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    pub done: u64,
+    /// An estimate, because items come and go during a run.
+    pub total: u64,
+}
+
+impl Progress {
+    /// Returns the share that is done, from 0 to 100.
+    pub fn percent(self) -> u64 {
+        (self.done.saturating_mul(100) / self.total.max(1)).min(100)
+    }
 }
 
 /// What a worker is doing.
@@ -81,6 +107,8 @@ pub struct WorkerStats {
     pub runs: u64,
     pub errors: u64,
     pub last_error: Option<String>,
+    pub progress: Option<Progress>,
+    pub queue_length: Option<u64>,
 }
 
 /// Records the failures of one worker. A task that the worker spawns takes a clone.
@@ -97,10 +125,13 @@ impl Errors {
     }
 }
 
+/// Returns the current statistics of one worker.
+type ReadStats = Box<dyn Fn() -> WorkerStats + Send>;
+
 /// Runs the workers of a node and keeps their statistics.
 #[derive(Default)]
 pub struct Runner {
-    stats: Mutex<Vec<Arc<Mutex<WorkerStats>>>>,
+    stats: Mutex<Vec<ReadStats>>,
 }
 
 impl Runner {
@@ -115,7 +146,17 @@ impl Runner {
             name: W::NAME,
             ..WorkerStats::default()
         }));
-        self.stats.lock().push(stats.clone());
+        let recorded = stats.clone();
+        // Weak, because the component may own this runner.
+        let observed = Arc::downgrade(component);
+        self.stats.lock().push(Box::new(move || {
+            let mut stats = recorded.lock().clone();
+            if let Some(component) = observed.upgrade() {
+                stats.progress = W::progress(&component);
+                stats.queue_length = W::queue_length(&component);
+            }
+            stats
+        }));
         let errors = Errors(stats.clone());
         let component = component.clone();
         Box::pin(async move {
@@ -141,7 +182,7 @@ impl Runner {
     /// Returns the statistics of all workers, in the order in which they were registered.
     pub fn stats(&self) -> Vec<WorkerStats> {
         let all = self.stats.lock();
-        all.iter().map(|stats| stats.lock().clone()).collect()
+        all.iter().map(|read| read()).collect()
     }
 }
 
@@ -177,12 +218,35 @@ mod tests {
         fn is_done(&self) -> bool {
             self.0 == 3
         }
+
+        fn progress(_: &()) -> Option<Progress> {
+            Some(Progress { done: 1, total: 4 })
+        }
+
+        fn queue_length(_: &()) -> Option<u64> {
+            Some(7)
+        }
     }
 
     async fn after(runner: &Runner, seconds: u64) -> (WorkerState, u64, u64) {
         sleep(Duration::from_secs(seconds)).await;
         let stats = runner.stats().remove(0);
         (stats.state, stats.runs, stats.errors)
+    }
+
+    #[test]
+    fn progress_and_queue_length_are_read_from_the_component() {
+        let runner = Runner::default();
+        let _worker = runner.run::<Sample<false>>(&Arc::default());
+        let stats = runner.stats().remove(0);
+        assert_eq!(stats.progress.map(Progress::percent), Some(25));
+        assert_eq!(stats.queue_length, Some(7));
+    }
+
+    #[test]
+    fn a_wrong_estimate_gives_a_valid_percentage() {
+        assert_eq!(Progress { done: 0, total: 0 }.percent(), 0);
+        assert_eq!(Progress { done: 9, total: 4 }.percent(), 100);
     }
 
     #[tokio::test(start_paused = true)]

@@ -49,6 +49,10 @@ pub struct WorkerJson {
     pub name: String,
     /// `idle`, `busy` or `done`.
     pub state: String,
+    /// How much of the current run is done; `null` if there is none, or its size is unknown.
+    pub progress_percent: Option<u64>,
+    /// The items that wait for the worker; `null` if it has no queue.
+    pub queue_length: Option<u64>,
     pub runs: u64,
     pub errors: u64,
     /// `null` if there was no error, or if the caller is not an administrator.

@@ -95,6 +95,11 @@ impl RepairQueue {
         last.is_some_and(|at| now.saturating_sub(at) < UNREACHABLE_BACKOFF)
     }
 
+    /// Returns the number of queued fragments.
+    pub fn pending_count(&self) -> u64 {
+        self.pending.lock().len() as u64
+    }
+
     /// Requests a backfill scan soon.
     pub fn request_scan(&self) {
         self.scan_requested.store(true, Ordering::Relaxed);

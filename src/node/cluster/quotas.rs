@@ -90,6 +90,10 @@ impl Worker for OwnerCountWorker {
             throttle.pause(began).await;
         }
     }
+
+    fn queue_length(cluster: &Cluster) -> Option<u64> {
+        Some(cluster.usage_cache().uncounted_shards().len() as u64)
+    }
 }
 
 /// Records a failure, unless it only means that some group has no leader.

@@ -146,6 +146,11 @@ impl Worker for BackfillWorker {
         self.next = repair.env.clock.now() + pause;
         self.done = Some(topology);
     }
+
+    fn queue_length(repair: &Repair) -> Option<u64> {
+        let queued = repair.chunks.repair_queue().pending_count();
+        Some(queued + repair.backfill.lock().missing)
+    }
 }
 
 /// What the last scan left missing, used to detect when an early rescan is worthwhile.

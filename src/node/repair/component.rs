@@ -10,7 +10,7 @@ use crate::replica::manager::Replicas;
 use crate::storage::Storage;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{ChunkHash, Epoch, Extensions, FragmentId};
-use dfs_env::worker::RunRequests;
+use dfs_env::worker::{Progress, RunRequests};
 use dfs_env::{Env, ScanThrottle};
 use dfs_proto::RepairInfo;
 use dfs_proto::space::SpaceCount;
@@ -145,6 +145,8 @@ pub(super) struct GcState {
     pub requests: RunRequests,
     /// The bytes that the latest of those has freed; `None`: there was none.
     pub freed_bytes: Mutex<Option<Result<u64>>>,
+    /// The chunks that the running cycle has scanned.
+    pub progress: Mutex<Option<Progress>>,
     pub failures: Mutex<GcFailures>,
 }
 
@@ -155,6 +157,7 @@ impl GcState {
             follow_ups: Mutex::default(),
             requests: RunRequests::default(),
             freed_bytes: Mutex::default(),
+            progress: Mutex::default(),
             failures: Mutex::default(),
         }
     }
@@ -197,6 +200,8 @@ pub(super) struct ScrubProgress {
     pub verified: u64,
     pub corrupt: u64,
     pub running: bool,
+    /// The chunk that the current run has verified last.
+    pub position: Option<ChunkHash>,
 }
 
 /// The scrubber's state on one node.

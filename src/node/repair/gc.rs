@@ -61,7 +61,7 @@ use dfs_core::limits::{HAVE_HASHES_MAX, RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS, 
 use dfs_core::types::{
     ChunkHash, ChunkId, FeatureLevel, FragmentId, FragmentLayout, GroupId, NodeId,
 };
-use dfs_env::worker::{Errors, RunRequest, Worker};
+use dfs_env::worker::{Errors, Progress, RunRequest, Worker};
 use dfs_env::{Clock, ScanThrottle};
 use dfs_proto::{GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences, call};
 use dfs_shard::schema::command::CHUNK_PIN_MS;
@@ -69,6 +69,7 @@ use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_store::chunks::{self, ChunkDisks};
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::{self, StreamExt};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -238,6 +239,7 @@ struct GcCycle<'a> {
     clock: &'a dyn Clock,
     throttle: &'a ScanThrottle,
     grace: Duration,
+    progress: &'a Mutex<Option<Progress>>,
 }
 
 impl GcCycle<'_> {
@@ -248,7 +250,10 @@ impl GcCycle<'_> {
         let mut end = None;
         let mut stats = GcStats::default();
         let mut next = Some(first);
+        let total = self.chunks.totals().0;
         while let Some(start) = next {
+            let done = stats.scanned;
+            *self.progress.lock() = Some(Progress { done, total });
             *from = start;
             let began = self.clock.now();
             let page = self.chunks.list(start, end, PAGE_CHUNKS).await?;
@@ -392,6 +397,10 @@ impl Worker for GcWorker {
             }
         }
     }
+
+    fn progress(repair: &Repair) -> Option<Progress> {
+        *repair.gc.progress.lock()
+    }
 }
 
 impl Repair {
@@ -405,9 +414,11 @@ impl Repair {
             clock: &*self.env.clock,
             throttle: &self.throttle,
             grace: mode.grace(),
+            progress: &self.gc.progress,
         };
         let first = *from;
         let stats = cycle.run(from).await;
+        *self.gc.progress.lock() = None;
         let now = self.env.clock.now();
         (self.gc.failures.lock()).record(stats.as_ref().err(), *from != first, now);
         log_cycle(mode, &stats);

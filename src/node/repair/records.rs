@@ -80,6 +80,10 @@ impl Worker for RecordRepairWorker {
                 .defer(group, repair.env.clock.now() + RECHECK_AFTER);
         }
     }
+
+    fn queue_length(repair: &Repair) -> Option<u64> {
+        Some(repair.replicas.suspects().count())
+    }
 }
 
 impl Repair {

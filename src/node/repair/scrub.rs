@@ -14,7 +14,7 @@ use crate::repair::component::Repair;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, FragmentId, FragmentLayout};
-use dfs_env::worker::{Errors, RunRequests, Worker};
+use dfs_env::worker::{Errors, Progress, RunRequests, Worker};
 use dfs_proto::ScrubInfo;
 use dfs_store::chunks;
 use dfs_store::scrub_checkpoint::{self, ScrubCheckpoint};
@@ -179,11 +179,21 @@ impl Worker for ScrubWorker {
         scrub.requests.finish_run();
         let mut progress = scrub.progress.lock();
         progress.running = false;
+        progress.position = None;
         tracing::info!(
             verified = progress.verified,
             corrupt = progress.corrupt,
             "scrub ended"
         );
+    }
+
+    /// Follows the position among the hashes, which unlike the counters survives a restart.
+    fn progress(repair: &Repair) -> Option<Progress> {
+        let position = repair.scrub.progress.lock().position?;
+        Some(Progress {
+            done: position.0[0].into(),
+            total: u8::MAX.into(),
+        })
     }
 }
 
@@ -273,6 +283,7 @@ impl Repair {
         {
             let mut progress = self.scrub.progress.lock();
             progress.verified += 1;
+            progress.position = Some(fragment.chunk.hash);
             self.totals().scrubbed.inc();
             match verified {
                 Ok(_) => {}

@@ -123,6 +123,16 @@ fn register_workers(registry: &mut Registry, workers: &[WorkerStats], with_messa
     registry.counters("dfs_worker_runs", "Completed runs of a worker", runs);
     let errors = workers.iter().map(|it| ([name(it)], it.errors));
     registry.counters("dfs_worker_errors", "Failures of a worker", errors);
+    let progress = workers
+        .iter()
+        .filter_map(|it| Some(([name(it)], it.progress?.percent())));
+    let help = "How much of its current run a worker has done";
+    registry.gauges("dfs_worker_progress_percent", help, progress);
+    let queues = workers
+        .iter()
+        .filter_map(|it| Some(([name(it)], it.queue_length?)));
+    let help = "Items that wait for a worker";
+    registry.gauges("dfs_worker_queue_length", help, queues);
     if with_messages {
         let latest = workers
             .iter()

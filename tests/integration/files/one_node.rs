@@ -34,6 +34,8 @@ fn a_tree_round_trips_through_put_and_get() {
             .any(|one| one["name"] == name && one["runs"].as_u64() > Some(0))
     };
     assert!(has_run("keyspace gc"), "{status}");
+    let backfill = workers.iter().find(|one| one["name"] == "backfill");
+    assert!(backfill.unwrap()["queue_length"].is_u64(), "{status}");
 }
 
 #[test]

@@ -171,12 +171,15 @@ dfs_node_id 3
 dfs_call_failures_total{call="stat"} 4
 dfs_worker_state{worker="chunk gc",state="busy"} 1
 dfs_worker_state{worker="chunk gc",state="idle"} 0
+dfs_worker_progress_percent{worker="chunk gc"} 40
+dfs_worker_queue_length{worker="chunk gc"} 0
 dfs_worker_runs_total{worker="chunk gc"} 7
 dfs_worker_errors_total{worker="chunk gc"} 2
 dfs_worker_last_error{worker="chunk gc",error="\"a\\b\"} 5\n"} 1
 "#;
     let expected = serde_json::json!([{
         "node": 3, "name": "chunk gc", "state": "busy", "runs": 7, "errors": 2,
+        "progress_percent": 40, "queue_length": 0,
         "last_error": "\"a\\b\"} 5\n",
     }]);
     assert_eq!(serde_json::json!(workers::parse(metrics)), expected);

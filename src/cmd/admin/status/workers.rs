@@ -23,6 +23,8 @@ pub(super) fn parse(metrics: &str) -> Vec<WorkerJson> {
             "dfs_worker_state" if value == 1 => {
                 worker.state = labels.remove("state").unwrap_or_default();
             }
+            "dfs_worker_progress_percent" => worker.progress_percent = Some(value),
+            "dfs_worker_queue_length" => worker.queue_length = Some(value),
             "dfs_worker_runs_total" => worker.runs = value,
             "dfs_worker_errors_total" => worker.errors = value,
             "dfs_worker_last_error" => worker.last_error = labels.remove("error"),
@@ -61,12 +63,25 @@ fn parse_sample(line: &str) -> Option<(&str, BTreeMap<&str, String>, u64)> {
 /// Renders one row per worker. All text comes from the node, so it is escaped.
 pub(super) fn render(workers: &[WorkerJson]) -> String {
     let safe = |text: &str| Escaped::always(text).to_string();
-    let mut table = Table::new(&["NODE", "WORKER", "STATE", "RUNS", "ERRORS", "LAST ERROR"]);
+    let mut table = Table::new(&[
+        "NODE",
+        "WORKER",
+        "STATE",
+        "PROGRESS",
+        "QUEUE",
+        "RUNS",
+        "ERRORS",
+        "LAST ERROR",
+    ]);
     for worker in workers {
         table.row(vec![
             worker.node.to_string(),
             safe(&worker.name),
             safe(&worker.state),
+            worker
+                .progress_percent
+                .map_or("-".into(), |it| format!("{it}%")),
+            worker.queue_length.map_or("-".into(), |it| it.to_string()),
             worker.runs.to_string(),
             worker.errors.to_string(),
             safe(worker.last_error.as_deref().unwrap_or("-")),

@@ -87,6 +87,7 @@ impl Fixture {
             clock: &*self.clock,
             throttle: &ScanThrottle::new(self.clock.clone(), || 100),
             grace,
+            progress: &Mutex::default(),
         };
         cycle.run(from).await
     }

@@ -83,6 +83,11 @@ impl SuspectGroups {
         })
     }
 
+    /// Returns the number of suspect groups, including those whose repair is deferred.
+    pub fn count(&self) -> u64 {
+        self.groups.lock().len() as u64
+    }
+
     /// Returns true while a repair of the group is pending or running.
     pub fn is_repair_pending(&self, group: GroupId) -> bool {
         let groups = self.groups.lock();
