@@ -8,6 +8,7 @@ use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{ClusterId, Credentials, DfsPath, NodeId, SecretKey};
 use dfs_env::Env;
+use dfs_env::worker::Runner;
 use dfs_net::{Endpoint, LocalEndpoint};
 use dfs_proto::CallerInfo;
 use prometheus_client::registry::Registry;
@@ -138,6 +139,11 @@ impl NodeHandle {
     /// Has every later scrape call `register`, which adds metrics from outside the node.
     pub fn add_metrics(&self, register: impl Fn(&mut Registry) + Send + Sync + 'static) {
         self.node.status.metrics().add_source(Box::new(register));
+    }
+
+    /// Returns the runner whose workers `dfs status --workers` shows.
+    pub fn runner(&self) -> &Runner {
+        self.node.status.runner()
     }
 
     /// Checks that this node can serve a gateway: it has no fault that hinders one, and the root

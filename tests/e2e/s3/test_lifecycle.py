@@ -232,6 +232,14 @@ def test_a_run_spares_what_changes_meanwhile_and_stops_with_its_rules(
     assert keys_of(s3, bucket) == keys[497:]
 
 
+def test_the_schedule_is_listed_as_a_worker(cluster):
+    def has_run():
+        workers = cluster.json("status", "--workers")["workers"]
+        return any(it["name"] == "lifecycle" and it["runs"] and it["queue_length"] == 0 for it in workers)
+
+    until(has_run, "the worker has polled the buckets")
+
+
 @pytest.mark.slow
 def test_a_gateway_empties_a_bucket_whose_leader_has_none(new_cluster):
     cluster = new_cluster(1, gateways=False)

@@ -151,13 +151,14 @@ impl Gateways {
             let meter = gateway.metrics().meter(name);
             serving.push(listener.serve(env, handler, meter, gateway.stopping()));
         }
+        let expiring = run_on_schedule(&gateway, node.runner());
         ready();
         let until_stop = async {
             let reloading = OptionFuture::from(self.tls.map(|tls| tls.watch(env.clone())));
             let renewing = follow_renewals(&node, &client, changes);
             tokio::select! {
                 () = stop => {}
-                _ = futures::future::join3(reloading, renewing, run_on_schedule(&gateway)) => {}
+                _ = futures::future::join3(reloading, renewing, expiring) => {}
             }
             gateway.stopping().cancel();
         };

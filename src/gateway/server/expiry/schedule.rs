@@ -6,10 +6,13 @@ use super::report::Report;
 use super::run::Run;
 use crate::gateway::Gateway;
 use dfs_client::types::{Attrs, DfsPath, Kind, Precondition};
+use dfs_client::worker::{Errors, Runner, Worker};
 use dfs_client::{AttrChanges, Code, EntryInfo, LifecycleInfo, ListOptions, Op, OpIds};
 use dfs_client::{Reason, Result, ScanThrottle, Setting, XattrChange};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 const RUNS_PER_DAY: u32 = 24;
@@ -27,51 +30,78 @@ const TURN_MAX: Duration = Duration::from_secs(30 * 60);
 const CONCURRENT_BUCKETS: usize = 4;
 
 /// Applies the rules of the gateway's buckets until the future is dropped, which is safe at any time.
-pub fn run_on_schedule(gateway: &Gateway) -> BoxFuture<'_, ()> {
-    Box::pin(async move {
-        let scheduler = Scheduler(gateway);
-        let env = gateway.env();
-        gateway
-            .metrics()
-            .record_lifecycle(Report::default().counts());
-        loop {
-            while gateway.node().ensure_ready().is_err() {
-                env.wait_for_tick(TICK).await;
-            }
-            let began = env.clock.now();
-            match scheduler.poll().await {
-                // No bucket was created yet.
-                Err(error) if error.code == Code::NotFound => {}
-                Err(error) => {
-                    tracing::warn!(%error, "cannot list the buckets for their lifecycle rules")
-                }
-                Ok(()) => {}
-            }
+pub fn run_on_schedule(gateway: &Gateway, runner: &Runner) -> BoxFuture<'static, ()> {
+    gateway
+        .metrics()
+        .record_lifecycle(Report::default().counts());
+    runner.run::<LifecycleWorker>(&Arc::new(Scheduler {
+        gateway: gateway.clone(),
+        buckets_left: AtomicU64::new(0),
+    }))
+}
+
+/// Polls all buckets, and applies the rules of those that are due.
+#[derive(Default)]
+struct LifecycleWorker {
+    /// The start of the latest poll.
+    polled_at: Option<Duration>,
+}
+
+impl Worker for LifecycleWorker {
+    type Component = Scheduler;
+    const NAME: &'static str = "lifecycle";
+
+    async fn wait(&mut self, scheduler: &Arc<Scheduler>) {
+        let env = scheduler.gateway.env();
+        if let Some(polled_at) = self.polled_at {
             env.wait_for_tick(TICK).await;
-            while env.clock.now() < began + scheduler.interval() / POLLS_PER_RUN {
+            while env.clock.now() < polled_at + scheduler.interval() / POLLS_PER_RUN {
                 env.wait_for_tick(TICK).await;
             }
         }
-    })
-}
-
-#[derive(Clone, Copy)]
-struct Scheduler<'a>(&'a Gateway);
-
-impl Scheduler<'_> {
-    fn interval(self) -> Duration {
-        Duration::from_millis(self.0.node().setting(Setting::LifecycleDay)) / RUNS_PER_DAY
+        while scheduler.gateway.node().ensure_ready().is_err() {
+            env.wait_for_tick(TICK).await;
+        }
     }
 
-    fn lease(self) -> Duration {
+    async fn work(&mut self, scheduler: &Arc<Scheduler>, errors: &Errors) {
+        self.polled_at = Some(scheduler.gateway.env().clock.now());
+        match scheduler.poll(errors).await {
+            // No bucket was created yet.
+            Err(error) if error.code == Code::NotFound => {}
+            Err(error) => {
+                tracing::warn!(%error, "cannot list the buckets for their lifecycle rules");
+                errors.record(&error);
+            }
+            Ok(()) => {}
+        }
+    }
+
+    fn queue_length(scheduler: &Scheduler) -> Option<u64> {
+        Some(scheduler.buckets_left.load(Ordering::Relaxed))
+    }
+}
+
+struct Scheduler {
+    gateway: Gateway,
+    /// The buckets that the running poll has listed and not finished.
+    buckets_left: AtomicU64,
+}
+
+impl Scheduler {
+    fn interval(&self) -> Duration {
+        Duration::from_millis(self.gateway.node().setting(Setting::LifecycleDay)) / RUNS_PER_DAY
+    }
+
+    fn lease(&self) -> Duration {
         LEASE_MIN.max(self.interval() / POLLS_PER_RUN / 2)
     }
 
-    async fn poll(self) -> Result<()> {
-        let directory = self.0.buckets().directory();
+    async fn poll(&self, errors: &Errors) -> Result<()> {
+        let directory = self.gateway.buckets().directory();
         // With attributes, one unavailable shard would delay the whole page.
         let mut pages = self
-            .0
+            .gateway
             .node_client()
             .fs()
             .list(directory, ListOptions::default());
@@ -82,29 +112,33 @@ impl Scheduler<'_> {
                     buckets.push(directory.join(&name)?);
                 }
             }
+            self.buckets_left
+                .store(buckets.len() as u64, Ordering::Relaxed);
             stream::iter(buckets)
-                .for_each_concurrent(CONCURRENT_BUCKETS, |bucket| self.visit(bucket))
+                .for_each_concurrent(CONCURRENT_BUCKETS, |bucket| self.visit(bucket, errors))
                 .await;
         }
         Ok(())
     }
 
-    async fn visit(self, bucket: DfsPath) {
-        match self.run_if_due(&bucket).await {
+    async fn visit(&self, bucket: DfsPath, errors: &Errors) {
+        match self.run_if_due(&bucket, errors).await {
             // The bucket or its rules were deleted meanwhile.
             Err(error) if error.code == Code::NotFound => {}
             Err(error) => {
-                self.0.metrics().record_lifecycle([("failed", 1)]);
+                self.gateway.metrics().record_lifecycle([("failed", 1)]);
                 tracing::warn!(%bucket, %error, "a run of lifecycle rules has failed");
+                errors.record(&format!("{bucket}: {}", error.message));
             }
             Ok(()) => {}
         }
+        self.buckets_left.fetch_sub(1, Ordering::Relaxed);
     }
 
-    async fn run_if_due(self, bucket: &DfsPath) -> Result<()> {
-        let node = self.0.node_client();
+    async fn run_if_due(&self, bucket: &DfsPath, errors: &Errors) -> Result<()> {
+        let node = self.gateway.node_client();
         let xattrs = node.fs().xattrs_with_documents(bucket).await?;
-        let now = self.0.env().clock.wall();
+        let now = self.gateway.env().clock.wall();
         let found = Claim::find(&xattrs);
         let is_free = found
             .as_ref()
@@ -120,27 +154,27 @@ impl Scheduler<'_> {
             return self.save(bucket, &dir.attrs, &Claim::idle(now)).await;
         };
         let owner = self
-            .0
+            .gateway
             .grant(None, bucket, dir.attrs.uid)
             .ok_or(Reason::NotOwner)?;
         let mut run = Run::start(owner.client(), bucket, false).await?;
         run.set_upload_client(node);
         run.skip_to(&found.position);
         let result = self.take_turn(bucket, &dir.attrs, found, &mut run).await;
-        self.record(bucket, run.report());
+        self.record(bucket, run.report(), errors);
         result
     }
 
     /// Takes steps for as long as the bucket has the record `claim`, or one that this call has saved.
     async fn take_turn(
-        self,
+        &self,
         bucket: &DfsPath,
         attrs: &Attrs,
         mut claim: Claim,
         run: &mut Run,
     ) -> Result<()> {
-        let env = self.0.env();
-        let gateway = self.0.clone();
+        let env = self.gateway.env();
+        let gateway = self.gateway.clone();
         let throttle = ScanThrottle::new(env.clock.clone(), move || {
             gateway.node().setting(Setting::ScanPause)
         });
@@ -148,7 +182,7 @@ impl Scheduler<'_> {
         let started = env.clock.now();
         let mut next_save = started;
         let mut has_more = true;
-        let fs = self.0.node_client().fs();
+        let fs = self.gateway.node_client().fs();
         while Claim::find(&fs.xattrs_with_documents(bucket).await?).as_ref() == Some(&claim) {
             let began = env.clock.now();
             if !has_more {
@@ -174,7 +208,7 @@ impl Scheduler<'_> {
         Ok(())
     }
 
-    async fn save(self, bucket: &DfsPath, attrs: &Attrs, claim: &Claim) -> Result<()> {
+    async fn save(&self, bucket: &DfsPath, attrs: &Attrs, claim: &Claim) -> Result<()> {
         let change = XattrChange::Set {
             name: claim::XATTR.to_owned(),
             value: claim.encode(),
@@ -187,7 +221,7 @@ impl Scheduler<'_> {
                 ..AttrChanges::default()
             },
         };
-        self.0
+        self.gateway
             .node_client()
             .fs()
             .change(op, &OpIds::Automatic)
@@ -195,10 +229,11 @@ impl Scheduler<'_> {
             .map(drop)
     }
 
-    fn record(self, bucket: &DfsPath, report: &Report) {
-        self.0.metrics().record_lifecycle(report.counts());
+    fn record(&self, bucket: &DfsPath, report: &Report, errors: &Errors) {
+        self.gateway.metrics().record_lifecycle(report.counts());
         for error in &report.errors {
             tracing::warn!(%bucket, %error, "a lifecycle rule was not applied");
+            errors.record(error);
         }
         if *report != Report::default() {
             let Report {
