@@ -47,7 +47,7 @@ pub use ca::{CipherOfCa, ManageCa, ReissueUser, StoreCaStep};
 pub use chunk_read::{FragmentHead, GetChunk, WrongParity};
 pub use chunk_repair::{ListAssigned, Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};
-pub use table::{ClientCall, PeerCall};
+pub use table::{ClientCall, PeerCall, wrong_kind};
 
 calls! {
     impl PeerCall;

@@ -21,7 +21,8 @@ use dfs_proto::{
 use dfs_shard::read::{self, Metered};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Entry, decode};
-use dfs_shard::txn::query::{Query, Response, SETTINGS_READS_MAX};
+use dfs_shard::txn::call;
+use dfs_shard::txn::query::SETTINGS_READS_MAX;
 use dfs_store::KeyspaceRead;
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -71,16 +72,13 @@ impl Meta {
         let mut queries = Vec::new();
         // A batch with more shards is rejected later.
         for (shard, dirs) in by_shard.iter().take(ATOMIC_BATCH_SHARDS_MAX) {
-            let query = Query::Settings(dirs.iter().cloned().collect());
+            let query = call::Settings(dirs.iter().cloned().collect());
             queries.push(self.coordinator.send_query(*shard, query));
         }
         let responses = try_join_all(queries).await?;
         let mut foreign = ForeignSettings::new();
         for (dirs, response) in by_shard.into_values().zip(responses) {
-            let mut settings = match response {
-                Ok(Response::Settings(settings)) => settings.into_iter(),
-                _ => Vec::new().into_iter(),
-            };
+            let mut settings = response.unwrap_or_default().into_iter();
             foreign.extend(dirs.into_iter().map(|dir| (dir, settings.next())));
         }
         Ok(Some(foreign))

@@ -5,12 +5,13 @@ use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::origin::SHARD_TIMEOUT;
 use crate::meta::write::user_scoped_session;
+use crate::txn::step::unexpected_rejection;
 use dfs_core::codec;
-use dfs_core::error::{Error, Reason, Result};
+use dfs_core::error::{Reason, Result};
 use dfs_core::types::GroupId;
 use dfs_proto::{ClientResponse, Recollection, RequestId, Scope};
+use dfs_shard::txn::call;
 use dfs_shard::txn::lookup::{Lookup, ShardLookup};
-use dfs_shard::txn::query::{Query, Response};
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
 
@@ -63,11 +64,11 @@ impl Meta {
 
     /// `None`: the shard is destroyed.
     async fn look_up_in(&self, shard: GroupId, lookup: &Lookup) -> Result<Option<ShardLookup>> {
-        let query = Query::Lookup(lookup.clone());
+        let query = call::Lookup(lookup.clone());
         let sent = self.coordinator.send_query(shard, query);
         match tokio::time::timeout(SHARD_TIMEOUT, sent).await {
-            Ok(Ok(Ok(Response::Lookup(found)))) => Ok(Some(found)),
-            Ok(Ok(_)) => Err(Error::failed("unexpected response to a lookup of replies")),
+            Ok(Ok(Ok(found))) => Ok(Some(found)),
+            Ok(Ok(Err(why))) => Err(unexpected_rejection(why)),
             _ if self.is_destroyed(shard).await => Ok(None),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(Reason::ShardUnreachable { shard }.into()),

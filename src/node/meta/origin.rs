@@ -20,7 +20,7 @@ use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{ClientResponse, Origin, SearchStep};
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call as shard_call;
 use dfs_store::KeyspaceRead;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -73,8 +73,8 @@ impl Meta {
         let (shard, path) = search(origin, ask).await?.ok_or(Reason::DirRemoved)?;
         if !caller.admin {
             let user = caller.principal();
-            let query = Query::MayFindDir { user, dir };
-            if self.coordinator.send_query(shard, query).await? != Ok(Response::MayFindDir(true)) {
+            let query = shard_call::MayFindDir { user, dir };
+            if self.coordinator.send_query(shard, query).await? != Ok(true) {
                 return Err(Reason::DirRemoved.into());
             }
         }

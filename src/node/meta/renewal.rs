@@ -5,13 +5,14 @@ use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::origin::SHARD_TIMEOUT;
 use crate::storage::GroupView;
+use crate::txn::step::unexpected_rejection;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, ReadLevel};
 use dfs_proto::{ClientResponse, OpenFile, ReadTicket, RenewalTicket};
 use dfs_shard::read::as_of::{ReadProgress, SnapshotAnswer};
 use dfs_shard::read::{self, Trace, Traced};
 use dfs_shard::schema::command::Principal;
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use std::collections::BTreeSet;
 
 /// Steps of one trace. They cover some millions of changes between two renewals.
@@ -130,10 +131,10 @@ impl Meta {
         trace: Trace,
     ) -> Result<Traced> {
         let user = user.clone();
-        let sent = (self.coordinator).send_query(shard, Query::Trace { user, trace });
+        let sent = (self.coordinator).send_query(shard, call::Trace { user, trace });
         match tokio::time::timeout(SHARD_TIMEOUT, sent).await {
-            Ok(Ok(Ok(Response::Trace(traced)))) => Ok(traced),
-            Ok(Ok(_)) => Err(Error::failed("unexpected response to a search for a file")),
+            Ok(Ok(Ok(traced))) => Ok(traced),
+            Ok(Ok(Err(why))) => Err(unexpected_rejection(why)),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(Reason::ShardUnreachable { shard }.into()),
         }

@@ -3,12 +3,13 @@
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
-use dfs_core::error::{Error, Result};
+use crate::txn::step::unexpected_rejection;
+use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, FileId};
 use dfs_proto::{ClientResponse, Located};
 use dfs_shard::read::Search;
 use dfs_shard::schema::delegations::Depth;
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 
 impl Meta {
     /// Returns where an entry is now.
@@ -50,11 +51,9 @@ impl Meta {
             let by_path = || self.cluster.shard_id_for_path(probe.path());
             let shard = probe.shard().unwrap_or_else(by_path);
             let user = caller.principal();
-            let query = Query::Locate { user, probe };
-            match self.coordinator.send_query(shard, query).await? {
-                Ok(Response::Locate(probed)) => search.record(probed),
-                _ => return Err(Error::failed("unexpected response to a search for a file")),
-            }
+            let query = call::Locate { user, probe };
+            let probed = self.coordinator.send_query(shard, query).await?;
+            search.record(probed.map_err(unexpected_rejection)?);
         }
         Ok(search.finish())
     }

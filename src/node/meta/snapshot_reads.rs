@@ -8,6 +8,7 @@ use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::origin::SHARD_TIMEOUT;
 use crate::storage::GroupView;
+use crate::txn::step::unexpected_rejection;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::PAGE_BYTES_MAX;
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, SnapshotId};
@@ -16,7 +17,7 @@ use dfs_shard::read::as_of::{
     self, PendingRead, ReadProgress, ResumedReads, SnapshotAnswer, SnapshotQuery,
 };
 use dfs_shard::schema::command::Principal;
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use dfs_store::KeyspaceRead;
 use futures::future::BoxFuture;
 use std::collections::{BTreeSet, VecDeque};
@@ -204,15 +205,15 @@ impl Meta {
         snapshot: SnapshotId,
         reads: &[PendingRead],
     ) -> Result<Option<ResumedReads>> {
-        let query = Query::ResumeReads {
+        let query = call::ResumeReads {
             user: user.clone(),
             snapshot,
             reads: reads.to_vec(),
         };
         let sent = self.coordinator.send_query(shard, query);
         let error = match tokio::time::timeout(SHARD_TIMEOUT, sent).await {
-            Ok(Ok(Ok(Response::ResumeReads(resumed)))) => return Ok(resumed),
-            Ok(Ok(_)) => unexpected_answer(),
+            Ok(Ok(Ok(resumed))) => return Ok(resumed),
+            Ok(Ok(Err(why))) => unexpected_rejection(why),
             Ok(Err(error)) => error,
             Err(_) => Reason::ShardUnreachable { shard }.into(),
         };

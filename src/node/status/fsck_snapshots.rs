@@ -5,12 +5,13 @@
 
 use crate::status::component::Status;
 use crate::storage::GroupView;
+use crate::txn::step::unexpected_rejection;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{GroupId, Name, ReadLevel, SnapshotId};
 use dfs_proto::FsckPart;
 use dfs_shard::read::as_of::{Coverage, SnapshotPart, snapshot_names};
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -103,10 +104,8 @@ impl Status {
     }
 
     async fn coverage_of(&self, shard: GroupId, home: GroupId) -> Result<Coverage> {
-        let query = Query::Coverage { home };
-        match self.coordinator.send_query(shard, query).await? {
-            Ok(Response::Coverage(coverage)) => Ok(coverage),
-            _ => Err(Error::failed("unexpected response to a check of snapshots")),
-        }
+        let query = call::Coverage { home };
+        let coverage = self.coordinator.send_query(shard, query).await?;
+        coverage.map_err(unexpected_rejection)
     }
 }

@@ -6,7 +6,7 @@
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::{Denials, Obstacle, first_denial};
-use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
+use crate::txn::step::{STEP_TIMEOUT, must_retry};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Inode, QuotaExcess, Replacement, Uid, Usage};
 use dfs_proto::Op;
@@ -15,7 +15,7 @@ use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::quotas::DirQuota;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::TxnStep;
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use std::collections::BTreeMap;
 
 impl Coordinator {
@@ -52,16 +52,14 @@ impl Coordinator {
     ) -> Result<Option<(QuotaExcess, &'a ParentLink)>> {
         let mut queries = Vec::new();
         for child in moved {
-            queries.push(self.send_query(child.shard, Query::Usage));
+            queries.push(self.send_query(child.shard, call::Usage));
         }
         let mut changes = BTreeMap::<Inode, Usage>::new();
         let mut entered = BTreeMap::new();
         let mut usages = Vec::new();
         let mut owners = BTreeMap::<Uid, (Usage, &ParentLink)>::new();
         for (child, response) in moved.iter().zip(join_bounded(queries).await) {
-            let Response::Usage(totals) = response?.map_err(must_retry)? else {
-                return Err(unexpected_response());
-            };
+            let totals = response?.map_err(must_retry)?;
             usages.push(totals.usage);
             for quota in only_in(&child.from, &child.to) {
                 *changes.entry(quota.inode).or_default() += -totals.usage;
@@ -87,12 +85,11 @@ impl Coordinator {
                 continue;
             }
             let response = self
-                .send_query(link.parent, Query::QuotaUsage(inode))
+                .send_query(link.parent, call::QuotaUsage(inode))
                 .await?;
-            let Response::QuotaUsage(before) = response.map_err(must_retry)? else {
-                return Err(unexpected_response());
+            let Some(before) = response.map_err(must_retry)? else {
+                continue;
             };
-            let Some(before) = before else { continue };
             if let Some(excess) = quota.limits.excess(quota.holder(), before, changes[&inode]) {
                 return Ok(Some((excess, link)));
             }

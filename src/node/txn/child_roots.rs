@@ -8,13 +8,13 @@ use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::{Denials, Obstacle, first_denial};
-use crate::txn::step::{must_retry, unexpected_response};
+use crate::txn::step::must_retry;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, DirOrigin, GroupId};
 use dfs_proto::{ObjectStep, Op, Rejection};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::Reattachment;
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use dfs_shard::txn::trial::cleared_path;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,13 +78,11 @@ impl Coordinator {
             let queries = Vec::from_iter(queries)
                 .into_iter()
                 .map(|(shard, is_top)| async move {
-                    (is_top, self.send_query(shard, Query::Root).await)
+                    (is_top, self.send_query(shard, call::Root).await)
                 });
             let mut entries = 0;
             for (is_top, response) in join_bounded(queries.collect()).await {
-                let Response::Root(origin, stats) = response?.map_err(must_retry)? else {
-                    return Err(unexpected_response());
-                };
+                let (origin, stats) = response?.map_err(must_retry)?;
                 let is_in_use = if is_bucket {
                     !is_top && origin != DirOrigin::Implicit
                 } else {
@@ -115,7 +113,7 @@ impl Coordinator {
         let queries = unlinked.into_iter().map(|reattachment| async move {
             let child = reattachment.shard;
             let root = reattachment.from.as_ref().map(|it| it.prefix());
-            let query = Query::MayReattach {
+            let query = call::MayReattach {
                 user: request.user.clone(),
                 is_purge: purges && reattachment.to.is_none(),
                 reattachment: Box::new(reattachment),

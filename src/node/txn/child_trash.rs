@@ -5,13 +5,13 @@ use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::Obstacle;
-use crate::txn::step::{must_retry, unexpected_response};
+use crate::txn::step::must_retry;
 use dfs_core::types::{DfsPath, GroupId, Policy};
 use dfs_proto::Op;
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::ChildTrash;
 use dfs_shard::schema::records::ParentLink;
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use std::collections::BTreeMap;
 
 impl Coordinator {
@@ -31,14 +31,12 @@ impl Coordinator {
         }
         let mut queries = Vec::new();
         for child in removed.keys() {
-            queries.push(self.send_query(*child, Query::TrashLeft));
+            queries.push(self.send_query(*child, call::TrashLeft));
         }
         let responses = join_bounded(queries).await;
         let mut trash = ChildTrash::default();
         for ((child, link), response) in removed.iter().zip(responses) {
-            let Response::TrashLeft(left_ms) = response?.map_err(must_retry)? else {
-                return Err(unexpected_response().into());
-            };
+            let left_ms = response?.map_err(must_retry)?;
             let mut top = *child;
             while removed.contains_key(&removed[&top].parent) {
                 top = removed[&top].parent;

@@ -26,7 +26,7 @@ use dfs_shard::schema::snapshot_home::SnapshotTask;
 use dfs_shard::schema::steps::TxnStep;
 use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_shard::state::junctions::is_child_reconciled;
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use std::time::Duration;
 
 /// Interval between the attempts to destroy a shard that stays for snapshots, perhaps for years.
@@ -100,7 +100,7 @@ impl Coordinator {
         let mut all = vec![shard];
         let mut visited = 0;
         while let Some(child) = all.get(visited).copied() {
-            if self.send_query(child, Query::HasPins).await? != Ok(Response::HasPins(false)) {
+            if self.send_query(child, call::HasPins).await? != Ok(false) {
                 self.purge_if_kept_for_snapshots(shard, child).await?;
                 return Ok(false);
             }
@@ -140,8 +140,8 @@ impl Coordinator {
     async fn hand_over_slots(&self, shard: GroupId) -> Result<bool> {
         let mut from = None;
         loop {
-            let response = self.send_query(shard, Query::LastSlots { from }).await?;
-            let Ok(Response::LastSlots { slots, next }) = response else {
+            let response = self.send_query(shard, call::LastSlots { from }).await?;
+            let Ok((slots, next)) = response else {
                 return Ok(false);
             };
             let adopt = TxnStep::AdoptSlots(Box::new(slots));

@@ -5,7 +5,7 @@ use crate::replica::group::Group;
 use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, StagedTree};
-use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
+use crate::txn::step::{STEP_TIMEOUT, must_retry};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, Revision, TxnId, Uid};
 use dfs_shard::schema::command::Command;
@@ -13,8 +13,8 @@ use dfs_shard::schema::cross_shard::{Participant, Staging};
 use dfs_shard::schema::steps::{Merge, TxnStep};
 use dfs_shard::transfer::export::Cursor;
 use dfs_shard::transfer::renumber::Renumbering;
+use dfs_shard::txn::call;
 use dfs_shard::txn::merge;
-use dfs_shard::txn::query::{Query, Response};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,15 +96,12 @@ impl Coordinator {
         let mut cursor = Cursor::default();
         let names_max = self.limits.merged_names_max as u64;
         let copied = loop {
-            let query = Query::MergeTree {
+            let query = call::MergeTree {
                 txn,
                 cursor,
                 names_max,
             };
-            let response = self.send_query(child, query).await?.map_err(must_retry)?;
-            let Response::MergeTree { piece, next, last } = response else {
-                return Err(unexpected_response());
-            };
+            let (piece, next, last) = self.send_query(child, query).await?.map_err(must_retry)?;
             let staging = self.stage_piece(shard.id, renumbering, piece).await?;
             match next {
                 Some(next) => cursor = next,
@@ -125,11 +122,9 @@ impl Coordinator {
         let mut from = None;
         loop {
             let response = self
-                .send_query(child, Query::MergeSlots { txn, from })
+                .send_query(child, call::MergeSlots { txn, from })
                 .await?;
-            let Response::MergeSlots { slots, next } = response.map_err(must_retry)? else {
-                return Err(unexpected_response());
-            };
+            let (slots, next) = response.map_err(must_retry)?;
             let filter = move |view: &GroupView| merge::new_slots(view, slots);
             let step = TxnStep::AdoptSlots(Box::new(shard.read(ReadLevel::Stale, filter).await?));
             let adopted = self.send_before_decision(shard.id, step, STEP_TIMEOUT);

@@ -34,6 +34,6 @@ pub(crate) mod recovery;
 mod request;
 pub(crate) mod snapshots;
 pub(crate) mod split;
-mod step;
+pub(crate) mod step;
 mod transfer;
 mod write_barrier;

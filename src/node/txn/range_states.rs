@@ -2,11 +2,11 @@
 
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::join_bounded;
-use crate::txn::step::{must_retry, unexpected_response};
+use crate::txn::step::must_retry;
 use dfs_core::error::Result;
 use dfs_core::types::{FeatureLevel, GroupId};
 use dfs_shard::schema::steps::RangeState;
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,14 +24,8 @@ impl Coordinator {
             return;
         }
         let read = |shard| async move {
-            match self
-                .send_query(shard, Query::RangeState(None))
-                .await?
-                .map_err(must_retry)?
-            {
-                Response::RangeState(state) => Ok(state.map(|it| *it)),
-                _ => Err(unexpected_response()),
-            }
+            let state = self.send_query(shard, call::RangeState(None)).await?;
+            state.map_err(must_retry)
         };
         let mut counts = Vec::new();
         for (top, entries) in not_empty {

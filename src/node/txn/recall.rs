@@ -12,7 +12,7 @@ use dfs_proto::delegation::DelegationRequest;
 use dfs_shard::delegations;
 use dfs_shard::schema::delegations::RECALL_GRACE_MS;
 use dfs_shard::schema::steps::{Access, DelegationStep};
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,10 +53,8 @@ impl Coordinator {
                 .0
                 .get_or_insert_with(|| Instant::now() + RECALL_WAIT_MAX);
             while Instant::now() < deadline && !is_cancelled() {
-                let response = self
-                    .send_query(shard, Query::DelegationEnded(fence))
-                    .await?;
-                if response != Ok(Response::DelegationEnded(false)) {
+                let response = self.send_query(shard, call::DelegationEnded(fence)).await?;
+                if response != Ok(false) {
                     return Ok(());
                 }
             }

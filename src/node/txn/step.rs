@@ -11,6 +11,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, ReadLevel, TxnId};
 use dfs_proto::{Rejection, call};
 use dfs_shard::schema::steps::{Decision, TxnStep};
+use dfs_shard::txn::call::QueryCall;
 use dfs_shard::txn::query::{Query, Response, respond};
 use dfs_shard::txn::range_read::RangeAnswer;
 use std::time::Duration;
@@ -75,7 +76,23 @@ impl Coordinator {
     }
 
     /// Has a group's leader serve a query.
-    pub(crate) async fn send_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
+    pub(crate) async fn send_query<Q: QueryCall>(
+        &self,
+        group: GroupId,
+        query: Q,
+    ) -> Result<Result<Q::Response, Rejection>> {
+        match self.send_untyped_query(group, query.into_request()).await? {
+            Ok(response) => Q::response(response).map(Ok),
+            Err(rejection) => Ok(Err(rejection)),
+        }
+    }
+
+    /// The part of [`Self::send_query`] that is not generic.
+    pub(crate) async fn send_untyped_query(
+        &self,
+        group: GroupId,
+        query: Query,
+    ) -> Result<QueryResult> {
         let sent = async {
             self.cluster.ensure_quorum(group)?;
             if self.replicas.leads(group) {
@@ -254,6 +271,12 @@ pub(super) fn must_retry(rejection: Rejection) -> Error {
         Reason::WrongShard => Reason::PreparationOutdated.into(),
         reason => reason.into(),
     }
+}
+
+/// Returns the error for the rejection of a query that a shard serves in any state.
+pub(crate) fn unexpected_rejection(rejection: Rejection) -> Error {
+    let why = Error::from(rejection.reason).message;
+    Error::failed(format!("another shard has rejected a query ({why})"))
 }
 
 pub(super) fn unexpected_response() -> Error {

@@ -17,7 +17,8 @@ use dfs_shard::schema::payload::Piece;
 use dfs_shard::schema::steps::{TxnOutput, TxnStep};
 use dfs_shard::transfer::export::Cursor;
 use dfs_shard::transfer::renumber::Renumbering;
-use dfs_shard::txn::query::{Export, Exported, Query, Response};
+use dfs_shard::txn::call;
+use dfs_shard::txn::query::{Export, Exported};
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -247,13 +248,12 @@ impl Transfers<'_> {
         path: &DfsPath,
         resume: Option<(u64, Cursor)>,
     ) -> Result<Option<Export>> {
-        let query = Query::Export {
+        let query = call::Export {
             path: path.clone(),
             resume,
         };
         match self.coordinator.send_query(owner, query).await? {
-            Ok(Response::Export(export)) => Ok(Some(export)),
-            Ok(_) => Err(unexpected_response()),
+            Ok(export) => Ok(Some(export)),
             Err(why) if why.reason.code() == Code::Busy => Err(why.reason.at(path)),
             Err(_) => Ok(None),
         }
@@ -278,7 +278,7 @@ impl Transfers<'_> {
             return Ok(None);
         };
         let from = path.clone();
-        let response = (self.coordinator).send_query(owner, Query::MayMove { user, from });
+        let response = (self.coordinator).send_query(owner, call::MayMove { user, from });
         let reason = response.await?.err().map(|why| why.reason);
         Ok(reason.filter(|reason| reason.code() == Code::Denied))
     }
@@ -289,19 +289,14 @@ impl Transfers<'_> {
         if self.atomic && rename.index > 0 {
             return Ok(None);
         }
-        let to = rename.to.clone();
-        let replace = rename.replace;
-        let query = match self.restricted.cloned() {
-            None => Query::Accepts { kind, to, replace },
-            Some(user) => Query::AcceptsFrom {
-                user,
-                kind,
-                to,
-                replace,
-            },
+        let query = call::Accepts {
+            user: self.restricted.cloned(),
+            kind,
+            to: rename.to.clone(),
+            replace: rename.replace,
         };
         match self.coordinator.send_query(rename.target, query).await? {
-            Ok(_) => Ok(None),
+            Ok(()) => Ok(None),
             Err(why) if why.reason.code().is_retryable() => Err(must_retry(why)),
             Err(why) => Ok(Some(why)),
         }

@@ -8,7 +8,7 @@ use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, GroupId, Replacement};
 use dfs_proto::Op;
 use dfs_shard::schema::command::{Principal, Request};
-use dfs_shard::txn::query::Query;
+use dfs_shard::txn::call;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ impl Coordinator {
             let user = request.user.clone();
             // Without the barrier the rename may still succeed.
             let _ = self
-                .send_query(owner, Query::WriteBarrier { id, user, paths })
+                .send_query(owner, call::WriteBarrier { id, user, paths })
                 .await?;
         }
         Ok(barriers)
@@ -73,7 +73,7 @@ impl Drop for WriteBarrier {
     fn drop(&mut self) {
         let coordinator = self.coordinator.clone();
         let shard = self.shard;
-        let query = Query::WriteBarrier {
+        let query = call::WriteBarrier {
             id: self.id,
             user: Principal::default(),
             paths: Vec::new(),

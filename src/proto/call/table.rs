@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 /// Declares the trait of the calls of one protocol.
 macro_rules! protocol {
-    ($(#[$doc:meta])* $call:ident: $request:ty => $response:ty) => {
+    ($(#[$doc:meta])* $call:ident: $request:ty => $response:ident) => {
         $(#[$doc])*
         pub trait $call: Sized {
             /// What a successful call returns.
@@ -22,6 +22,14 @@ macro_rules! protocol {
             /// # Errors
             /// The node's error; `failed` if the response is of the wrong kind.
             fn response(response: $response) -> Result<Self::Response>;
+
+            /// Returns the node's error if the response carries one.
+            fn unless_failed(response: $response) -> Result<$response> {
+                match response {
+                    $response::Failed(error) => Err(error),
+                    response => Ok(response),
+                }
+            }
 
             /// Returns the request frame.
             fn encode(self) -> Vec<u8> {
@@ -63,6 +71,7 @@ protocol! {
 /// fields of a request variant, the type of the result, and an arm for each response variant that
 /// the request may get. `as Variant(fields)` before the arrow names a request variant whose name or
 /// shape differs from the struct's.
+#[macro_export]
 macro_rules! calls {
     (
         impl $call:ident;
@@ -99,13 +108,12 @@ macro_rules! calls {
 
             #[allow(unreachable_patterns, reason = "not all responses are nested")]
             fn response(response: $outer_response) -> dfs_core::error::Result<$result> {
-                match response {
-                    $outer_response::Failed(error) => Err(error),
+                match Self::unless_failed(response)? {
                     $wrapper => match $response {
                         $($responses::$arm $(($($items)*))? $({ $($fields)* })? => Ok($value),)+
-                        other => Err($crate::call::table::wrong_kind(stringify!($name), &other)),
+                        other => Err($crate::call::wrong_kind(stringify!($name), &other)),
                     },
-                    other => Err($crate::call::table::wrong_kind(stringify!($name), &other)),
+                    other => Err($crate::call::wrong_kind(stringify!($name), &other)),
                 }
             }
         }
@@ -126,7 +134,7 @@ macro_rules! calls {
 pub(super) use calls;
 
 /// Returns the error for a response that `call` does not expect.
-pub(super) fn wrong_kind(call: &str, response: &dyn Debug) -> Error {
+pub fn wrong_kind(call: &str, response: &dyn Debug) -> Error {
     // Only the variant's name: its contents may be large or secret.
     let text = format!("{response:?}");
     let kind: String = text.chars().take_while(|c| c.is_alphanumeric()).collect();

@@ -28,12 +28,14 @@
 //!    chunk references in at least one. The same holds for a junction and its shard.
 //!
 //! [`split`] and [`merge`] create and remove shard boundaries, and [`query`] serves the reads of a
-//! coordinator. [`lookup`] finds the replies to earlier requests, wherever their shards are by now.
+//! coordinator, which sends them as the types of [`call`].
+//! [`lookup`] finds the replies to earlier requests, wherever their shards are by now.
 //! [`split_range`] and [`merge_range`] divide a directory by name range, with `range_rows`.
 //! [`range_read`] serves the reads that span its shards.
 //! [`snapshot`] freezes shards for a directory snapshot.
 //! After a lost quorum, [`survey`] reports what shards must agree on, and [`recovery`] repairs it.
 
+pub mod call;
 mod decision;
 mod freeze;
 pub mod lookup;

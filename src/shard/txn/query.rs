@@ -50,6 +50,8 @@ pub enum Query {
     },
     /// Whether a rename of an entry of this kind to `to` would be accepted.
     Accepts {
+        /// `None`: permissions do not restrict the user.
+        user: Option<Principal>,
         kind: Kind,
         to: DfsPath,
         replace: Replacement,
@@ -74,15 +76,8 @@ pub enum Query {
     /// Whether a user may learn the path of a directory.
     MayFindDir { user: Principal, dir: Inode },
     /// Whether a user may move an entry to another directory, as far as its source decides. The
-    /// response to this and the next two is `Accepts`.
+    /// response to this and the next is `Accepts`.
     MayMove { user: Principal, from: DfsPath },
-    /// Like `Accepts`, for a user whom permissions restrict.
-    AcceptsFrom {
-        user: Principal,
-        kind: Kind,
-        to: DfsPath,
-        replace: Replacement,
-    },
     /// Whether a user may rename or remove the root of a shard that is frozen for this reattachment.
     MayReattach {
         user: Principal,
@@ -142,14 +137,16 @@ impl Query {
     pub fn access(&self) -> Option<Access> {
         let (path, depth) = match self {
             Query::Export { path, .. } => (path, Depth::Tree),
-            Query::Accepts { to: path, .. }
-            | Query::AcceptsFrom { to: path, .. }
-            | Query::MayMove { from: path, .. } => (path, Depth::Entry),
+            Query::Accepts { to: path, .. } | Query::MayMove { from: path, .. } => {
+                (path, Depth::Entry)
+            }
             Query::InRange { dir, read, .. } => (dir, read.depth()),
             _ => return None,
         };
         let kind = match self {
-            Query::AcceptsFrom { user, .. }
+            Query::Accepts {
+                user: Some(user), ..
+            }
             | Query::MayMove { user, .. }
             | Query::InRange { user, .. } => AccessKind::ReadFor(user.clone()),
             _ => AccessKind::Read,
@@ -243,19 +240,17 @@ pub fn respond(
             batch.advance_time(now);
             export(view, batch, &path, resume, piece_bytes).map(Response::Export)
         }
-        Query::Accepts { kind, to, replace } => {
-            let user = Principal::default();
-            let caller = Caller::new(&user, Timestamp::default());
-            ensure_attached(batch)?;
-            validate_target(batch, &caller, kind, &to, replace).map(|_| Response::Accepts)
-        }
-        Query::AcceptsFrom {
+        Query::Accepts {
             user,
             kind,
             to,
             replace,
         } => {
-            let caller = Caller::new(&user, Timestamp::default()).checked();
+            let unrestricted = Principal::default();
+            let caller = match &user {
+                Some(user) => Caller::new(user, Timestamp::default()).checked(),
+                None => Caller::new(&unrestricted, Timestamp::default()),
+            };
             ensure_attached(batch)?;
             validate_target(batch, &caller, kind, &to, replace).map(|_| Response::Accepts)
         }

@@ -21,7 +21,8 @@ use dfs_shard::read::{self, ListQuery, Listing, TrashListing};
 use dfs_shard::schema::command::Principal;
 use dfs_shard::schema::steps::{Access, AccessKind, RangeState};
 use dfs_shard::state::intents::WithoutIntents;
-use dfs_shard::txn::query::{Query, Response, respond};
+use dfs_shard::txn::call::{self, QueryCall};
+use dfs_shard::txn::query::respond;
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -104,14 +105,8 @@ impl RangeReader<'_> {
                 .read_committed(self.local, self.level, access, run)
                 .await;
         }
-        match self
-            .meta
-            .ask_range(shard, Query::InRange { user, dir, read }, self.level)
-            .await?
-        {
-            Response::InRange(answer) => Ok(answer),
-            _ => Err(unexpected_answer()),
-        }
+        let query = call::InRange { user, dir, read };
+        self.meta.ask_range(shard, query, self.level).await
     }
 
     /// Returns the ranges that were split off a shard. Call it after reading that shard, so that no
@@ -150,8 +145,15 @@ impl Meta {
     }
 
     /// Asks the leader of a shard. Without one, a read that may be stale takes the local replica.
-    async fn ask_range(&self, shard: GroupId, query: Query, level: ReadLevel) -> Result<Response> {
-        let mut response = Box::pin(self.coordinator.send_query(shard, query.clone())).await;
+    async fn ask_range<Q: QueryCall>(
+        &self,
+        shard: GroupId,
+        query: Q,
+        level: ReadLevel,
+    ) -> Result<Q::Response> {
+        let query = query.into_request();
+        let mut response =
+            Box::pin(self.coordinator.send_untyped_query(shard, query.clone())).await;
         let mut wait = RecallWait::default();
         while let Err(error) = &response
             && is_delegated(error)
@@ -159,7 +161,7 @@ impl Meta {
             self.coordinator
                 .await_recall(error.clone(), &mut wait, &|| false)
                 .await?;
-            response = Box::pin(self.coordinator.send_query(shard, query.clone())).await;
+            response = Box::pin(self.coordinator.send_untyped_query(shard, query.clone())).await;
         }
         if let (Err(_), ReadLevel::Stale | ReadLevel::Since(_)) = (&response, level)
             && let Some(local) = self
@@ -172,10 +174,13 @@ impl Meta {
             response = local.read(ReadLevel::Stale, read).await;
         }
         // The client must not follow a redirect that was meant for this node.
-        response?.map_err(|why| match why.reason.code() {
-            Code::Redirect => Reason::PreparationOutdated.into(),
-            _ => why.reason.into(),
-        })
+        match response? {
+            Ok(response) => Q::response(response),
+            Err(why) if why.reason.code() == Code::Redirect => {
+                Err(Reason::PreparationOutdated.into())
+            }
+            Err(why) => Err(why.reason.into()),
+        }
     }
 
     async fn range_state(
@@ -184,13 +189,8 @@ impl Meta {
         snapshot: Option<SnapshotId>,
         level: ReadLevel,
     ) -> Result<Option<RangeState>> {
-        match self
-            .ask_range(shard, Query::RangeState(snapshot), level)
-            .await?
-        {
-            Response::RangeState(state) => Ok(state.map(|it| *it)),
-            _ => Err(unexpected_answer()),
-        }
+        self.ask_range(shard, call::RangeState(snapshot), level)
+            .await
     }
 
     /// Returns the states of a directory's shard and of all its ranges, from the top down.

@@ -8,13 +8,13 @@
 use crate::replica::group::Group;
 use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
-use crate::txn::step::unexpected_response;
+use crate::txn::step::unexpected_rejection;
 use dfs_core::error::Result;
 use dfs_core::limits::ENTRY_ITEMS_MAX;
 use dfs_core::types::{GroupId, ReadLevel, SnapshotId};
 use dfs_shard::schema::snapshot_home::SnapshotTask;
 use dfs_shard::state::snapshots::{self, home};
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 
@@ -49,11 +49,10 @@ impl Coordinator {
     async fn drop_removed(&self, shard: &Group, home: GroupId, ids: &[SnapshotId]) -> Result<()> {
         for asked in ids.chunks(IDS_PER_QUERY) {
             let removed = match self
-                .send_query(home, Query::RemovedSnapshots(asked.to_vec()))
+                .send_query(home, call::RemovedSnapshots(asked.to_vec()))
                 .await
             {
-                Ok(Ok(Response::RemovedSnapshots(removed))) => removed,
-                Ok(_) => return Err(unexpected_response()),
+                Ok(removed) => removed.map_err(unexpected_rejection)?,
                 Err(_) if self.is_shard_destroyed(home).await? => asked.to_vec(),
                 Err(error) => return Err(error),
             };

@@ -18,7 +18,7 @@ use dfs_shard::schema::command::Request;
 use dfs_shard::schema::keys;
 use dfs_shard::schema::snapshot_home::{SnapshotFreeze, SnapshotTask, SnapshotTotals};
 use dfs_shard::schema::steps::{Access, AccessKind, TxnOutput, TxnStep};
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call;
 use dfs_shard::txn::snapshot::{self, SnapshotPlan, SnapshotState};
 use dfs_shard::txn::split::ensure_splittable;
 use futures::future::BoxFuture;
@@ -216,13 +216,7 @@ impl Coordinator {
 
     /// Asks a shard's leader for its state. Needs feature level 0.24.
     pub(crate) async fn snapshot_state(&self, shard: GroupId) -> Result<SnapshotState> {
-        match self
-            .send_query(shard, Query::SnapshotState)
-            .await?
-            .map_err(must_retry)?
-        {
-            Response::SnapshotState(state) => Ok(state),
-            _ => Err(unexpected_response()),
-        }
+        let state = self.send_query(shard, call::SnapshotState).await?;
+        state.map_err(must_retry)
     }
 }

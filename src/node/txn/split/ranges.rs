@@ -13,7 +13,7 @@ use dfs_proto::{RangeChange, call};
 use dfs_shard::schema::command::Command;
 use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::steps::{Access, AccessKind, MergeRange, RangeState, TxnStep};
-use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::call::{self as shard_call, QueryCall};
 use dfs_shard::txn::{merge_range, split_range};
 use std::sync::Arc;
 
@@ -90,7 +90,9 @@ impl Coordinator {
         user: Uid,
     ) -> Result<GroupId> {
         self.retry_boundary_change(|| async move {
-            let state = self.state_of_range(range, Query::RangeState(None)).await?;
+            let state = self
+                .state_of_range(range, shard_call::RangeState(None))
+                .await?;
             let parent = state.parent.ok_or_else(unexpected_response)?;
             self.change_range(parent, RangeChange::Merge(range), user)
                 .await
@@ -98,14 +100,17 @@ impl Coordinator {
         .await
     }
 
-    async fn state_of_range(&self, range: GroupId, query: Query) -> Result<RangeState> {
+    async fn state_of_range(
+        &self,
+        range: GroupId,
+        query: impl QueryCall<Response = Option<RangeState>>,
+    ) -> Result<RangeState> {
         match self.send_query(range, query).await? {
-            Ok(Response::RangeState(Some(state))) => Ok(*state),
+            Ok(state) => state.ok_or_else(unexpected_response),
             Err(why) if why.reason == Reason::WrongShard => {
                 Err(Error::not_found("the range has been removed or merged"))
             }
             Err(why) => Err(must_retry(why)),
-            Ok(_) => Err(unexpected_response()),
         }
     }
 
@@ -197,7 +202,9 @@ impl Coordinator {
             frozen.await.map_err(Obstacle::into_error)?;
             self.adopt_slots(shard, range, txn).await?;
             let command = Command::MergeRange(Box::new(MergeRange {
-                range: self.state_of_range(range, Query::MergeRange(txn)).await?,
+                range: self
+                    .state_of_range(range, shard_call::MergeRange(txn))
+                    .await?,
                 time: shard.proposer.time(),
                 wall: self.env.clock.wall().into(),
                 user,
