@@ -116,6 +116,7 @@ fn put(number: u64) -> Vec<Op> {
         body: Body::Replace {
             hash: Some(ChunkHash::of(&data)),
             data: data.into(),
+            checksum: None,
         },
         skip_if_equal: false,
     }))]

@@ -38,10 +38,9 @@ pub(crate) fn ops() -> Vec<Op> {
         precondition: Precondition::Supersede,
         xattrs: Xattrs::default(),
     };
-    let locked = MultipartStep::CompleteLocked(completion.clone(), NewLock::default());
-    let complete = MultipartStep::Complete(completion);
+    let complete = MultipartStep::Complete(completion, NewLock::default());
     let reserve = MultipartStep::ReservePart { reservation };
-    let later = [reserve, complete, MultipartStep::Abort, locked].map(op);
+    let later = [reserve, complete, MultipartStep::Abort].map(op);
     sample_upload().into_iter().chain(later).collect()
 }
 

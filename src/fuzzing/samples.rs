@@ -75,6 +75,7 @@ pub(crate) fn put(at: &str, text: &str, precondition: Precondition) -> Op {
     let body = Body::Replace {
         data: Bytes::copy_from_slice(text.as_bytes()).into(),
         hash: Some(ChunkHash::of(text.as_bytes())),
+        checksum: None,
     };
     write(at, body, precondition)
 }
@@ -117,6 +118,7 @@ fn content_ops() -> Vec<Op> {
                 extents: vec![Extent::Hole(9)],
             },
             hash: None,
+            checksum: None,
         },
         skip_if_equal: true,
     };

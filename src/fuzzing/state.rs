@@ -89,6 +89,7 @@ fn sample_ops() -> Vec<Op> {
     let chunked = |chunks| Body::Replace {
         data: data(vec![Extent::Chunk(chunk(2)); chunks]),
         hash: None,
+        checksum: None,
     };
     vec![
         write("/f", chunked(2), absent),

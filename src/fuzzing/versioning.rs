@@ -109,12 +109,13 @@ fn put_locked(mode: RetentionMode) -> Op {
         hash: None,
         xattrs: xattrs(),
         checksum: None,
+        lock: NewLock {
+            retention: Some(retention(mode)),
+            legal_hold: false,
+        },
+        imported_from: None,
     };
-    let lock = NewLock {
-        retention: Some(retention(mode)),
-        legal_hold: false,
-    };
-    on_key(ObjectStep::PutLocked(object, lock))
+    on_key(ObjectStep::Put(object))
 }
 
 pub(crate) fn inputs() -> Vec<Vec<u8>> {

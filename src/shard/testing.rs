@@ -381,6 +381,7 @@ pub fn put(at: &str, text: &str, precondition: Precondition) -> Op {
     let body = Body::Replace {
         data: Bytes::copy_from_slice(text.as_bytes()).into(),
         hash: Some(ChunkHash::of(text.as_bytes())),
+        checksum: None,
     };
     write(at, body, precondition)
 }

@@ -125,7 +125,12 @@ pub(super) fn content_after(tree: &Tree, op: &Op) -> Option<Bytes> {
             ..
         } => return None,
         Write {
-            body: Body::Replace { data, .. },
+            body:
+                Body::Replace {
+                    data,
+                    checksum: None,
+                    ..
+                },
             ..
         } => (Bytes::new(), data),
         Write {

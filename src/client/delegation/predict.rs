@@ -96,7 +96,7 @@ impl Predictor<'_> {
     fn create(&self, parent: &Attrs, write: &Write) -> Option<OpOutput> {
         require(write.precondition == Precondition::Absent)?;
         let (size, mode) = match &write.body {
-            Body::Replace { .. } => (self.content?.len(), 0o644),
+            Body::Replace { checksum: None, .. } => (self.content?.len(), 0o644),
             Body::Special(Special::Symlink(target)) => {
                 require(
                     (1..=LINK_TARGET_BYTES_MAX).contains(&target.len()) && !target.contains(&0),

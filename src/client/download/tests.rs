@@ -90,6 +90,7 @@ async fn every_read_of_an_entire_file_detects_chunks_in_the_wrong_order() {
             extents,
         },
         hash: Some(ChunkHash::of(&content)),
+        checksum: None,
     };
     let write = dfs_shard::testing::write("/d/g", body, Precondition::Absent);
     cluster.state().shard.op(write);
@@ -165,7 +166,11 @@ async fn a_read_of_many_bytes_or_pages_pins_at_once() {
             staged: None,
             extents: vec![Extent::Chunk(range); count],
         };
-        let body = Body::Replace { data, hash: None };
+        let body = Body::Replace {
+            data,
+            hash: None,
+            checksum: None,
+        };
         let write = dfs_shard::testing::write("/d/g", body, Precondition::Absent);
         cluster.state().shard.op(write);
         let version = client

@@ -77,7 +77,11 @@ impl Planner<'_> {
                 (None, [Extent::Chunk(only)]) if only.is_entire() => Some(only.chunk.hash),
                 _ => None,
             };
-            Body::Replace { data, hash }
+            Body::Replace {
+                data,
+                hash,
+                checksum: None,
+            }
         })
         .await
     }

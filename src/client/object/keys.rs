@@ -158,8 +158,7 @@ impl Objects<'_> {
         Ok((output.effect != Effect::Unchanged).then_some(output))
     }
 
-    /// Creates the key `path/`, which stays while objects come and go below it. A shard keeps the
-    /// `xattrs` only once all nodes run version 0.22.
+    /// Creates the key `path/`, which stays while objects come and go below it.
     ///
     /// # Errors
     /// [`Reason::NotDir`] if `path` is a file.
@@ -174,18 +173,11 @@ impl Objects<'_> {
             let bytes = xattrs.bytes() as u64;
             return Err(Reason::XattrsTooLarge { bytes }.at(path));
         }
-        if !xattrs.0.is_empty() {
-            let step = ObjectStep::PutDirMarkerWith {
-                precondition,
-                xattrs,
-            };
-            let op = ObjectOp::new(bucket, path, step);
-            match self.rpc.change_shared(op.into()).await {
-                Err(error) if error.is_unknown_request() => {}
-                result => return result.map(drop),
-            }
-        }
-        let op = ObjectOp::new(bucket, path, ObjectStep::PutDirMarker { precondition });
+        let step = ObjectStep::PutDirMarker {
+            precondition,
+            xattrs,
+        };
+        let op = ObjectOp::new(bucket, path, step);
         self.rpc.change_shared(op.into()).await.map(drop)
     }
 

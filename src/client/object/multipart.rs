@@ -115,11 +115,7 @@ impl Objects<'_> {
         completion: Completion,
         lock: NewLock,
     ) -> Result<OpOutput> {
-        let complete = upload.op(if lock == NewLock::default() {
-            MultipartStep::Complete(completion)
-        } else {
-            MultipartStep::CompleteLocked(completion, lock)
-        });
+        let complete = upload.op(MultipartStep::Complete(completion, lock));
         // This may use up the work limit of a request, and so must not share one.
         self.rpc.send_one(complete).await
     }

@@ -11,7 +11,7 @@ use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::pipeline::uploader::Uploader;
 use crate::upload::source::UploadSource;
 use bytes::Bytes;
-use dfs_core::error::{Error, Reason, Result};
+use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     ChunkHash, DfsPath, ETag, FeatureLevel, ImportedFrom, Precondition, S3Checksum, UploadId,
     Xattrs,
@@ -86,12 +86,9 @@ impl<'a> Objects<'a> {
         Box::pin(async move {
             let reserve = |upload| target.reserve(upload);
             let import = |data, hash| {
-                let attrs = finish()?;
-                if attrs.lock != NewLock::default() {
-                    return Err(Error::usage("an import cannot set a lock"));
-                }
-                let object = target.object(data, hash, attrs);
-                Ok(target.op(ObjectStep::Import(object, source)))
+                let mut object = target.object(data, hash, finish()?);
+                object.imported_from = Some(source);
+                Ok(target.op(ObjectStep::Put(object)))
             };
             let body = UploadSource::body(body, Some(size), false);
             let options = StoreOptions::default();
@@ -194,13 +191,7 @@ impl ObjectTarget {
     }
 
     fn put(&self, data: Data, hash: Option<ChunkHash>, attrs: ObjectAttrs) -> Op {
-        let lock = attrs.lock;
-        let object = self.object(data, hash, attrs);
-        self.op(if lock == NewLock::default() {
-            ObjectStep::Put(object)
-        } else {
-            ObjectStep::PutLocked(object, lock)
-        })
+        self.op(ObjectStep::Put(self.object(data, hash, attrs)))
     }
 
     fn object(&self, data: Data, hash: Option<ChunkHash>, attrs: ObjectAttrs) -> PutObject {
@@ -210,6 +201,8 @@ impl ObjectTarget {
             hash,
             xattrs: attrs.xattrs,
             checksum: attrs.checksum,
+            lock: attrs.lock,
+            imported_from: None,
         }
     }
 

@@ -151,9 +151,7 @@ impl State {
             Op::Posix { op, .. } => return self.store_embedded(op),
             Op::Stage { extents, .. } => vec![extents],
             Op::Write(write) => match &mut write.body {
-                Body::Replace { data, .. }
-                | Body::Object { data, .. }
-                | Body::Rewrite { data, .. } => vec![&mut data.extents],
+                Body::Replace { data, .. } | Body::Rewrite { data, .. } => vec![&mut data.extents],
                 Body::Edit(edits) => {
                     Vec::from_iter(edits.iter_mut().filter_map(|edit| match edit {
                         Edit::Write { data, .. } | Edit::Append(data) => Some(&mut data.extents),
@@ -163,7 +161,7 @@ impl State {
                 Body::Special(_) => Vec::new(),
             },
             Op::Object(op) => match &mut op.step {
-                dfs_proto::ObjectStep::Put(put) | dfs_proto::ObjectStep::PutLocked(put, _) => {
+                dfs_proto::ObjectStep::Put(put) => {
                     vec![&mut put.data.extents]
                 }
                 _ => Vec::new(),

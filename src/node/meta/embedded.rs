@@ -170,10 +170,7 @@ impl Cutter<'_> {
             Op::Write(write) => self.cut_write(write),
             Op::Posix { op, .. } => self.cut_op(op),
             Op::Object(op) => {
-                let (ObjectStep::Put(put)
-                | ObjectStep::Import(put, _)
-                | ObjectStep::PutLocked(put, _)) = &mut op.step
-                else {
+                let ObjectStep::Put(put) = &mut op.step else {
                     return Ok(());
                 };
                 let Some(settings) = self.settings_of(&Target::Path(op.path.clone()))? else {
@@ -218,9 +215,7 @@ impl Cutter<'_> {
             return Ok(());
         };
         let size = match &write.body {
-            Body::Replace { data, .. } | Body::Object { data, .. } | Body::Rewrite { data, .. } => {
-                size_of_data(data)
-            }
+            Body::Replace { data, .. } | Body::Rewrite { data, .. } => size_of_data(data),
             Body::Edit(edits) => edits.iter().fold(self.size_of(&write.target)?, size_after),
             Body::Special(_) => 0,
         };
@@ -228,7 +223,7 @@ impl Cutter<'_> {
             return Ok(());
         }
         match &mut write.body {
-            Body::Replace { data, hash } | Body::Object { data, hash, .. } => {
+            Body::Replace { data, hash, .. } => {
                 if !self.cut_whole(data, *hash, &settings) {
                     return Err(match &write.target {
                         Target::Path(path) => Reason::HashMismatch.at(path),

@@ -22,12 +22,8 @@ pub(super) fn needs_space(op: &Op) -> bool {
     let op = op.plain();
     if let Op::Object(op) = op {
         return match &op.step {
-            ObjectStep::Reserve { .. }
-            | ObjectStep::PutDirMarker { .. }
-            | ObjectStep::PutDirMarkerWith { .. } => true,
-            ObjectStep::Put(put) | ObjectStep::Import(put, _) | ObjectStep::PutLocked(put, _) => {
-                put.data.staged.is_none()
-            }
+            ObjectStep::Reserve { .. } | ObjectStep::PutDirMarker { .. } => true,
+            ObjectStep::Put(put) => put.data.staged.is_none(),
             ObjectStep::Delete { .. }
             | ObjectStep::Version(..)
             | ObjectStep::DeleteDirMarker
@@ -38,9 +34,7 @@ pub(super) fn needs_space(op: &Op) -> bool {
         return match &op.step {
             MultipartStep::Create { .. } | MultipartStep::ReservePart { .. } => true,
             MultipartStep::PutPart { data, .. } => data.staged.is_none(),
-            MultipartStep::Complete(_)
-            | MultipartStep::CompleteLocked(..)
-            | MultipartStep::Abort => false,
+            MultipartStep::Complete(..) | MultipartStep::Abort => false,
         };
     }
     matches!(op, Op::Mkdir { .. } | Op::Reserve { .. } | Op::Stage { .. })

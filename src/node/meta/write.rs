@@ -387,11 +387,11 @@ impl Meta {
 
 /// Returns whether an operation has the body that came with state machine version 7.
 fn sets_s3_etag(op: &Op) -> bool {
-    matches!(op.plain(), Op::Write(write) if matches!(write.body, Body::Object { .. }))
+    matches!(op.plain(), Op::Write(write) if matches!(write.body, Body::Replace { checksum: Some(_), .. }))
 }
 
 fn is_import(op: &Op) -> bool {
-    matches!(op.plain(), Op::Object(op) if matches!(op.step, ObjectStep::Import(..)))
+    matches!(op.plain(), Op::Object(op) if matches!(&op.step, ObjectStep::Put(put) if put.imported_from.is_some()))
 }
 
 /// Returns the name of the extended attribute that an operation sets.
@@ -409,7 +409,7 @@ fn xattr_set_by(op: &Op) -> Option<&str> {
 /// replica that cannot decode it.
 async fn ensure_marker_metadata_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
     let has_metadata = |op: &Op| match op.plain() {
-        Op::Object(op) => matches!(op.step, ObjectStep::PutDirMarkerWith { .. }),
+        Op::Object(op) => matches!(op.step, ObjectStep::PutDirMarker { .. }),
         _ => false,
     };
     if !mutation.ops.iter().any(has_metadata) || shard.applied_header()?.has_isolation() {

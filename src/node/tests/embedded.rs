@@ -140,6 +140,7 @@ fn content_with_a_wrong_hash_creates_no_file() {
             let body = Body::Replace {
                 data: sample(1, len).into(),
                 hash: Some(ChunkHash::of(b"other")),
+                checksum: None,
             };
             let rejected = ann
                 .try_change(write("/f", Precondition::Absent, body))
@@ -168,7 +169,11 @@ fn a_request_with_too_many_extents_after_cutting_is_not_proposed() {
         let op = write(
             "/f",
             Precondition::Absent,
-            Body::Replace { data, hash: None },
+            Body::Replace {
+                data,
+                hash: None,
+                checksum: None,
+            },
         );
         let rejected = ann.try_change(op).await.unwrap_err();
         assert_eq!(rejected.code, Code::Usage, "{rejected}");

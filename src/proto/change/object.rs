@@ -40,22 +40,15 @@ pub enum ObjectStep {
         version: Option<ETag>,
     },
     /// Creates the key `path/`: makes a directory, or marks the one that is there.
-    PutDirMarker { precondition: Precondition },
-    /// Removes the key `path/`: makes the directory implicit. Succeeds if there is none.
-    DeleteDirMarker,
-    /// Moves the directory at `path` to the trash, if it holds nothing but hidden directories.
-    DeleteBucket,
-    /// Like `PutDirMarker`, with the key's metadata. Needs state machine version 6.
-    PutDirMarkerWith {
+    PutDirMarker {
         precondition: Precondition,
         /// Replaces the directory's attributes `user.mime_type` and `user.s3.*`.
         xattrs: Xattrs,
     },
-    /// Like `Put`. The version records its source, and gets that object's time as its mtime. Needs
-    /// state machine version 10.
-    Import(PutObject, ImportedFrom),
-    /// Like `Put`, in a tree with Object Lock. This and the next need state machine version 11.
-    PutLocked(PutObject, NewLock),
+    /// Removes the key `path/`: makes the directory implicit. Succeeds if there is none.
+    DeleteDirMarker,
+    /// Moves the directory at `path` to the trash, if it holds nothing but hidden directories.
+    DeleteBucket,
     /// Changes one version of a file of any kind, also behind a delete marker; `None`: the latest.
     /// Outside a bucket, `bucket_depth` is 0.
     Version(Option<VersionId>, VersionStep),
@@ -73,6 +66,10 @@ pub struct PutObject {
     pub xattrs: Xattrs,
     /// The writer's claim; the shard does not verify it.
     pub checksum: Option<S3Checksum>,
+    /// Any but the default needs a tree with Object Lock.
+    pub lock: NewLock,
+    /// The version records this source, and gets that object's time as its mtime.
+    pub imported_from: Option<ImportedFrom>,
 }
 
 impl ObjectOp {
@@ -90,9 +87,7 @@ impl ObjectOp {
     pub fn enters_dir(&self) -> bool {
         matches!(
             self.step,
-            ObjectStep::PutDirMarker { .. }
-                | ObjectStep::PutDirMarkerWith { .. }
-                | ObjectStep::DeleteDirMarker
+            ObjectStep::PutDirMarker { .. } | ObjectStep::DeleteDirMarker
         )
     }
 }

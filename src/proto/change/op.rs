@@ -241,14 +241,11 @@ impl Op {
             Op::Stage { extents, .. } => extents.iter().collect(),
             Op::Posix { op, .. } => op.extents(),
             Op::Object(op) => match &op.step {
-                ObjectStep::Put(put)
-                | ObjectStep::Import(put, _)
-                | ObjectStep::PutLocked(put, _) => put.data.extents.iter().collect(),
+                ObjectStep::Put(put) => put.data.extents.iter().collect(),
                 ObjectStep::Reserve { .. }
                 | ObjectStep::Delete { .. }
                 | ObjectStep::Version(..)
                 | ObjectStep::PutDirMarker { .. }
-                | ObjectStep::PutDirMarkerWith { .. }
                 | ObjectStep::DeleteDirMarker
                 | ObjectStep::DeleteBucket => Vec::new(),
             },
@@ -256,8 +253,7 @@ impl Op {
                 MultipartStep::PutPart { data, .. } => data.extents.iter().collect(),
                 MultipartStep::Create { .. }
                 | MultipartStep::ReservePart { .. }
-                | MultipartStep::Complete(_)
-                | MultipartStep::CompleteLocked(..)
+                | MultipartStep::Complete(..)
                 | MultipartStep::Abort => Vec::new(),
             },
             Op::Mkdir { .. }
@@ -359,18 +355,14 @@ pub enum Body {
         data: Data,
         /// See [`FileInfo::hash`](dfs_core::types::FileInfo::hash).
         hash: Option<ChunkHash>,
+        /// The S3 ETag, for the copy of an object. It is the writer's claim; the shard does not
+        /// verify it.
+        checksum: Option<S3Checksum>,
     },
     /// The current content of a regular file, or none if it is absent, changed by each edit in
     /// turn.
     Edit(#[serde(deserialize_with = "codec::at_most::<_, _, BATCH_ITEMS_MAX>")] Vec<Edit>),
     Special(Special),
-    /// Like `Replace`, for the copy of an S3 object. Needs state machine version 7.
-    Object {
-        data: Data,
-        hash: Option<ChunkHash>,
-        /// The S3 ETag. It is the writer's claim; the shard does not verify it.
-        checksum: S3Checksum,
-    },
     /// The same bytes in other chunks, for `dfs policy apply`. The new version keeps all attributes
     /// and erases the one that `Precondition::Matches` names. Needs state machine version 8.
     Rewrite {
@@ -384,7 +376,7 @@ impl Body {
     /// Returns all data that the body writes.
     pub fn data(&self) -> Vec<&Data> {
         match self {
-            Body::Replace { data, .. } | Body::Object { data, .. } | Body::Rewrite { data, .. } => {
+            Body::Replace { data, .. } | Body::Rewrite { data, .. } => {
                 vec![data]
             }
             Body::Edit(edits) => {
@@ -442,11 +434,10 @@ pub enum MultipartStep {
         digests: PartDigests,
     },
     /// Writes the object from some of the parts, and drops the others with the upload.
-    Complete(Completion),
+    /// Any lock but the default needs a tree with Object Lock.
+    Complete(Completion, NewLock),
     /// Drops the upload with its parts. An administrator may abort the upload of any user.
     Abort,
-    /// Like `Complete`, in a tree with Object Lock. Needs state machine version 11.
-    CompleteLocked(Completion, NewLock),
 }
 
 /// The object that a multipart upload becomes.
@@ -517,6 +508,7 @@ mod tests {
             write(Body::Replace {
                 data: data(0),
                 hash: None,
+                checksum: None,
             })
             .posix(PosixOptions::default()),
             write(Body::Edit(vec![

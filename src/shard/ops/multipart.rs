@@ -66,18 +66,7 @@ pub(crate) fn apply(
             put_part(batch, caller, &mut found, *number, data, digests)?;
             extend(batch, found.stored)?;
         }
-        MultipartStep::Complete(completion) => {
-            let found = find(batch, caller, op)?;
-            return complete(
-                batch,
-                caller,
-                found,
-                op.upload,
-                completion,
-                NewLock::default(),
-            );
-        }
-        MultipartStep::CompleteLocked(completion, lock) => {
+        MultipartStep::Complete(completion, lock) => {
             let found = find(batch, caller, op)?;
             return complete(batch, caller, found, op.upload, completion, *lock);
         }

@@ -72,12 +72,18 @@ pub(crate) fn write(
         _ => Kind::File,
     };
     let keeps_generation = match &write.body {
-        Body::Replace { .. } => caller.posix.is_some_and(|options| options.keeps_generation),
+        Body::Replace { checksum: None, .. } => {
+            caller.posix.is_some_and(|options| options.keeps_generation)
+        }
         Body::Edit(_) | Body::Rewrite { .. } => true,
-        Body::Special(_) | Body::Object { .. } => false,
+        Body::Special(_) | Body::Replace { .. } => false,
     };
     let mut object = None;
-    if let Body::Object { checksum, .. } = &write.body {
+    if let Body::Replace {
+        checksum: Some(checksum),
+        ..
+    } = &write.body
+    {
         object.insert(Extensions::default()).set(checksum);
     }
     let mut writer = Writer {
@@ -261,7 +267,7 @@ impl Writer<'_> {
                 validate_special(self.caller, special)?;
                 Ok(NewContent::Special(special.clone()))
             }
-            Body::Replace { data, hash } | Body::Object { data, hash, .. } => {
+            Body::Replace { data, hash, .. } => {
                 let draft = self.data(batch, records, data)?;
                 whole_content(batch, draft, *hash)
             }

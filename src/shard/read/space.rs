@@ -289,7 +289,11 @@ mod tests {
         let data = Data { staged, extents };
         shard.op(write(
             at,
-            Body::Replace { data, hash },
+            Body::Replace {
+                data,
+                hash,
+                checksum: None,
+            },
             Precondition::Supersede,
         ));
     }

@@ -40,7 +40,15 @@ pub fn data(extents: Vec<Extent>) -> Data {
 }
 
 pub fn replace(at: &str, data: Data, precondition: Precondition) -> Op {
-    write(at, Body::Replace { data, hash: None }, precondition)
+    write(
+        at,
+        Body::Replace {
+            data,
+            hash: None,
+            checksum: None,
+        },
+        precondition,
+    )
 }
 
 pub fn append(at: &str, data: Data) -> Op {

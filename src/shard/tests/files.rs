@@ -122,7 +122,15 @@ fn hash_is_verified_up_to_one_chunk_and_dropped_for_holes_and_edits() {
     let mut shard = TestShard::default();
     let claim = |at, data, hash| {
         let hash = Some(hash);
-        write(at, Body::Replace { data, hash }, Precondition::Absent)
+        write(
+            at,
+            Body::Replace {
+                data,
+                hash,
+                checksum: None,
+            },
+            Precondition::Absent,
+        )
     };
     let embedded = "x".repeat(EMBEDDED_BYTES_MAX as usize);
     for wrong in [text(""), text("x"), text(&embedded), data(chunks(1..2))] {

@@ -32,7 +32,11 @@ fn commit(upload: &UploadRef, data: Data) -> Write {
         target: Target::Entry(upload.entry.clone()),
         precondition: Precondition::Absent,
         attrs: Default::default(),
-        body: Body::Replace { data, hash: None },
+        body: Body::Replace {
+            data,
+            hash: None,
+            checksum: None,
+        },
         skip_if_equal: false,
     }
 }
@@ -120,7 +124,15 @@ fn hash_of_a_single_staged_chunk_is_verified() {
     let claim = |number| {
         let data = staged(&upload, 1);
         let hash = Some(hash(number));
-        write("/f", Body::Replace { data, hash }, Precondition::Absent)
+        write(
+            "/f",
+            Body::Replace {
+                data,
+                hash,
+                checksum: None,
+            },
+            Precondition::Absent,
+        )
     };
     shard.rejected_with(claim(1), Reason::HashMismatch);
     shard.op(claim(0));

@@ -187,21 +187,16 @@ pub fn cleared_path(op: &Op) -> Option<&DfsPath> {
             ..
         } => Some(to),
         Op::Object(op) => match op.step {
-            ObjectStep::Reserve { .. }
-            | ObjectStep::Put(_)
-            | ObjectStep::Import(..)
-            | ObjectStep::PutLocked(..)
-            | ObjectStep::DeleteBucket => Some(&op.path),
+            ObjectStep::Reserve { .. } | ObjectStep::Put(_) | ObjectStep::DeleteBucket => {
+                Some(&op.path)
+            }
             ObjectStep::Delete { .. }
             | ObjectStep::Version(..)
             | ObjectStep::PutDirMarker { .. }
-            | ObjectStep::PutDirMarkerWith { .. }
             | ObjectStep::DeleteDirMarker => None,
         },
         Op::Multipart(op) => match op.step {
-            MultipartStep::Create { .. }
-            | MultipartStep::Complete(_)
-            | MultipartStep::CompleteLocked(..) => Some(&op.path),
+            MultipartStep::Create { .. } | MultipartStep::Complete(..) => Some(&op.path),
             _ => None,
         },
         _ => None,

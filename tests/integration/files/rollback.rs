@@ -95,10 +95,10 @@ pub async fn put_tree(node: &Node, client: &Client) {
         target: Target::Path(path("/t/gone/object")),
         precondition: Precondition::Absent,
         attrs: AttrChanges::default(),
-        body: Body::Object {
+        body: Body::Replace {
             data: Data::default(),
             hash: None,
-            checksum: S3_ETAG,
+            checksum: Some(S3_ETAG),
         },
         skip_if_equal: false,
     };

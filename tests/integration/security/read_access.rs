@@ -276,7 +276,15 @@ fn a_client_gains_nothing_by_lying() {
         let extents = vec![Extent::Chunk(range)];
         let hash = None;
         let data = Data { staged, extents };
-        dfs_shard::testing::write("/bob/f", Body::Replace { data, hash }, Precondition::Absent)
+        dfs_shard::testing::write(
+            "/bob/f",
+            Body::Replace {
+                data,
+                hash,
+                checksum: None,
+            },
+            Precondition::Absent,
+        )
     };
     let forged = Proof {
         right: range,

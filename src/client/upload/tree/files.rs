@@ -155,9 +155,7 @@ impl TreeWriter<'_> {
 fn kind_of(write: &PendingWrite) -> Kind {
     match &write.body {
         Body::Special(special) => special.kind(),
-        Body::Replace { .. } | Body::Object { .. } | Body::Rewrite { .. } | Body::Edit(_) => {
-            Kind::File
-        }
+        Body::Replace { .. } | Body::Rewrite { .. } | Body::Edit(_) => Kind::File,
     }
 }
 

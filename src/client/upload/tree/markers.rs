@@ -11,7 +11,7 @@ pub(crate) fn put_marker(dir: &DfsPath, attrs: &AttrChanges) -> Option<Op> {
         Some(XattrChange::Replace(xattrs)) => xattrs.clone(),
         _ => Xattrs::default(),
     };
-    let step = ObjectStep::PutDirMarkerWith {
+    let step = ObjectStep::PutDirMarker {
         precondition: Precondition::Supersede,
         xattrs,
     };

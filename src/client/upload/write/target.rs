@@ -94,13 +94,10 @@ impl WriteTarget {
     /// Returns the body that writes `data`, which has this hash.
     pub(crate) fn body(&self, data: Data, hash: Option<ChunkHash>) -> Body {
         match self.placement {
-            Placement::Replace(_) => match self.attrs.s3_checksum {
-                Some(checksum) => Body::Object {
-                    data,
-                    hash,
-                    checksum,
-                },
-                None => Body::Replace { data, hash },
+            Placement::Replace(_) => Body::Replace {
+                data,
+                hash,
+                checksum: self.attrs.s3_checksum,
             },
             Placement::Append => Body::Edit(vec![Edit::Append(data)]),
         }

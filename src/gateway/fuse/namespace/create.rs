@@ -34,6 +34,7 @@ impl New {
             New::EmptyFile => Body::Replace {
                 data: Data::default(),
                 hash: None,
+                checksum: None,
             },
             New::Special(special) => Body::Special(special.clone()),
         };

@@ -250,17 +250,15 @@ fn change(op: &Op) -> Action {
         Op::Write(_) => named("write"),
         Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) => named("upload"),
         Op::Multipart(op) => match op.step {
-            MultipartStep::Complete(_) | MultipartStep::CompleteLocked(..) => named("write"),
+            MultipartStep::Complete(..) => named("write"),
             _ => named("upload"),
         },
         Op::Remove { purge: true, .. } => Action::act("remove", json!({"purge": true})),
         Op::Remove { .. } => named("remove"),
         Op::Object(op) => match op.step {
             ObjectStep::Reserve { .. } => named("upload"),
-            ObjectStep::Put(_) | ObjectStep::Import(..) | ObjectStep::PutLocked(..) => {
-                named("write")
-            }
-            ObjectStep::PutDirMarker { .. } | ObjectStep::PutDirMarkerWith { .. } => named("mkdir"),
+            ObjectStep::Put(_) => named("write"),
+            ObjectStep::PutDirMarker { .. } => named("mkdir"),
             ObjectStep::Version(id, ref step) => versioning::of_step(id, step),
             ObjectStep::Delete {
                 version: Some(etag),

@@ -14,8 +14,8 @@ const OBJECT_LOCK_GROUP: &str = "object-lock";
 pub(super) fn needs_versioning(op: &Op) -> bool {
     match op.plain() {
         Op::SetPolicy { set, .. } => set.versioning.is_some(),
-        Op::Object(op) => matches!(op.step, ObjectStep::PutLocked(..) | ObjectStep::Version(..)),
-        Op::Multipart(op) => matches!(op.step, MultipartStep::CompleteLocked(..)),
+        Op::Object(op) => matches!(op.step, ObjectStep::Version(..)),
+        Op::Multipart(op) => matches!(op.step, MultipartStep::Complete(..)),
         _ => false,
     }
 }

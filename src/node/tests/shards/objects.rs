@@ -7,7 +7,7 @@ use dfs_core::error::{Code, Reason};
 use dfs_core::types::Precondition::{self, Absent, Any, Supersede};
 use dfs_core::types::{DirOrigin, Replacement, Xattrs};
 use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker};
-use dfs_proto::{AttrChanges, ObjectOp, ObjectStep, Op, PutObject, Removal};
+use dfs_proto::{AttrChanges, NewLock, ObjectOp, ObjectStep, Op, PutObject, Removal};
 use dfs_shard::read::{self, LookupResult};
 use dfs_shard::testing::{mkdir, path, remove, rename, set_attrs, undelete};
 
@@ -22,6 +22,8 @@ fn put(at: &str) -> Op {
         hash: None,
         xattrs: Xattrs::default(),
         checksum: None,
+        lock: NewLock::default(),
+        imported_from: None,
     };
     on_key(at, ObjectStep::Put(object))
 }
@@ -83,6 +85,7 @@ fn a_directory_is_replaced_only_if_its_shards_hold_no_keys() {
             user.change(delete("/b/d/e/g/f")).await;
             let marker = ObjectStep::PutDirMarker {
                 precondition: Absent,
+                xattrs: Xattrs::default(),
             };
             user.change(on_key("/b/d/e/g", marker)).await;
             assert_eq!(rejection(&mut user, put("/b/d")).await, Some(Reason::IsDir));

@@ -47,7 +47,11 @@ pub fn replace(at: &str, extents: Vec<Extent>) -> Op {
     write(
         at,
         Precondition::Supersede,
-        Body::Replace { data, hash: None },
+        Body::Replace {
+            data,
+            hash: None,
+            checksum: None,
+        },
     )
 }
 
@@ -55,7 +59,15 @@ pub fn replace(at: &str, extents: Vec<Extent>) -> Op {
 pub fn embedded(at: &str, content: &Bytes) -> Op {
     let data = content.clone().into();
     let hash = Some(ChunkHash::of(content));
-    write(at, Precondition::Supersede, Body::Replace { data, hash })
+    write(
+        at,
+        Precondition::Supersede,
+        Body::Replace {
+            data,
+            hash,
+            checksum: None,
+        },
+    )
 }
 
 pub fn reserve(upload: u8, at: &str) -> Op {

@@ -67,7 +67,15 @@ fn commit(number: u8, at: &str, precondition: Precondition, staged: usize, tail:
         }),
         extents: extents_of(tail),
     };
-    one(write(at, precondition, Body::Replace { data, hash: None }))
+    one(write(
+        at,
+        precondition,
+        Body::Replace {
+            data,
+            hash: None,
+            checksum: None,
+        },
+    ))
 }
 
 /// Writes chunks that another file has, as a copy or a restored version does.
@@ -76,7 +84,15 @@ fn copy(to: &str, precondition: Precondition, chunks: &[Bytes]) -> Step {
         staged: None,
         extents: extents_of(chunks),
     };
-    one(write(to, precondition, Body::Replace { data, hash: None }))
+    one(write(
+        to,
+        precondition,
+        Body::Replace {
+            data,
+            hash: None,
+            checksum: None,
+        },
+    ))
 }
 
 fn long(salt: char) -> String {

@@ -132,10 +132,9 @@ fn check(
             check_attrs(batch, caller, path)
         }
         Op::Object(op) => match op.step {
-            ObjectStep::Reserve { .. }
-            | ObjectStep::Put(_)
-            | ObjectStep::Import(..)
-            | ObjectStep::PutLocked(..) => check_object(batch, caller, &op.path),
+            ObjectStep::Reserve { .. } | ObjectStep::Put(_) => {
+                check_object(batch, caller, &op.path)
+            }
             // The charged walk comes first, because it would cost less after the other. A marker
             // may need new ancestors.
             ObjectStep::Delete { .. } => match check_path(batch, caller, &op.path) {
@@ -145,21 +144,19 @@ fn check(
                 checked => checked.map(drop),
             },
             ObjectStep::Version(..) => check_path(batch, caller, &op.path).map(drop),
-            ObjectStep::PutDirMarker { .. } | ObjectStep::PutDirMarkerWith { .. } => {
-                match check_attrs(batch, caller, &op.path) {
-                    Err(OpError::Rejected(why)) if why.reason.code() == Code::NotFound => {
-                        check_mkdir_all(batch, caller, &op.path)
-                    }
-                    checked => checked,
+            ObjectStep::PutDirMarker { .. } => match check_attrs(batch, caller, &op.path) {
+                Err(OpError::Rejected(why)) if why.reason.code() == Code::NotFound => {
+                    check_mkdir_all(batch, caller, &op.path)
                 }
-            }
+                checked => checked,
+            },
             ObjectStep::DeleteDirMarker => check_attrs(batch, caller, &op.path),
             ObjectStep::DeleteBucket => check_tree(batch, caller, &op.path),
         },
         Op::Multipart(op) => match op.step {
-            MultipartStep::Create { .. }
-            | MultipartStep::Complete(_)
-            | MultipartStep::CompleteLocked(..) => check_object(batch, caller, &op.path),
+            MultipartStep::Create { .. } | MultipartStep::Complete(..) => {
+                check_object(batch, caller, &op.path)
+            }
             _ => Ok(()),
         },
         Op::Posix { op, .. } => check(batch, caller, op, half),

@@ -15,10 +15,8 @@ use crate::state::{junctions, precondition, trash};
 use crate::versioning::chain::{ChainRow, VersionChain};
 use crate::versioning::tree;
 use dfs_core::error::{Reason, VersioningReason};
-use dfs_core::types::{
-    DfsPath, ETag, Extensions, FileInfo, ImportedFrom, Kind, Precondition, VersionId, Xattrs,
-};
-use dfs_proto::{Effect, NewLock, ObjectOp, ObjectStep, OpOutput, PutObject, VersionStep};
+use dfs_core::types::{DfsPath, ETag, Extensions, FileInfo, Kind, Precondition, VersionId};
+use dfs_proto::{Effect, ObjectOp, ObjectStep, OpOutput, PutObject, VersionStep};
 
 /// Applies `Op::Object`.
 pub(crate) fn apply(
@@ -35,8 +33,7 @@ pub(crate) fn apply(
             uploads::find_writable(batch, caller, &location, *precondition, Kind::File)?;
             uploads::reserve_at(batch, caller, &location, *upload)
         }
-        ObjectStep::Put(object) => put(batch, caller, op, object, None, NewLock::default()),
-        ObjectStep::PutLocked(object, lock) => put(batch, caller, op, object, None, *lock),
+        ObjectStep::Put(object) => put(batch, caller, op, object),
         // Without versioning, S3 clients use this id for the object itself, which goes to the trash.
         ObjectStep::Version(Some(VersionId::Null), VersionStep::Erase { precondition, .. })
             if !paths::is_versioned(batch, &op.path)? =>
@@ -44,17 +41,11 @@ pub(crate) fn apply(
             delete(batch, caller, op, *precondition, None)
         }
         ObjectStep::Version(id, step) => versions::apply(batch, caller, op, *id, step),
-        ObjectStep::Import(object, source) => {
-            put(batch, caller, op, object, Some(source), NewLock::default())
-        }
         ObjectStep::Delete {
             precondition,
             version,
         } => delete(batch, caller, op, *precondition, *version),
-        ObjectStep::PutDirMarker { precondition } => {
-            markers::put(batch, caller, op, *precondition, &Xattrs::default())
-        }
-        ObjectStep::PutDirMarkerWith {
+        ObjectStep::PutDirMarker {
             precondition,
             xattrs,
         } => markers::put(batch, caller, op, *precondition, xattrs),
@@ -68,15 +59,13 @@ fn put(
     caller: &Caller<'_>,
     op: &ObjectOp,
     object: &PutObject,
-    source: Option<&ImportedFrom>,
-    lock: NewLock,
 ) -> StepResult<OpOutput> {
     let location = paths::target(batch, caller, &op.path, op.bucket_depth)?;
     let mut fields = Extensions::default();
     if let Some(checksum) = &object.checksum {
         fields.set(checksum);
     }
-    if let Some(source) = source {
+    if let Some(source) = &object.imported_from {
         fields.set(source);
     }
     let new = NewObject {
@@ -84,7 +73,7 @@ fn put(
         xattrs: &object.xattrs,
         fields,
         hash: object.hash,
-        lock,
+        lock: object.lock,
     };
     write::write_object(batch, caller, location, new, |batch, records, location| {
         write::draft_of(batch, caller, location, records, &object.data)

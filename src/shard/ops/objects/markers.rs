@@ -23,7 +23,7 @@ const MARKER_CHECKSUM: S3Checksum = S3Checksum {
     parts: 0,
 };
 
-/// Applies `ObjectStep::PutDirMarker` and `ObjectStep::PutDirMarkerWith`.
+/// Applies `ObjectStep::PutDirMarker`.
 pub(super) fn put(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,

@@ -30,7 +30,10 @@ pub(super) fn validate_special(caller: &Caller<'_>, special: &Special) -> StepRe
 /// Returns whether a file has the S3 ETag that the body sets, if it sets one.
 pub(super) fn has_checksum(current: &FileInfo, body: &Body) -> bool {
     match body {
-        Body::Object { checksum, .. } => current.attrs.extensions.get() == Some(*checksum),
+        Body::Replace {
+            checksum: Some(checksum),
+            ..
+        } => current.attrs.extensions.get() == Some(*checksum),
         _ => true,
     }
 }

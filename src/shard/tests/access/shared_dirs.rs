@@ -70,7 +70,7 @@ fn only_the_owner_changes_an_acl_or_the_settings_of_a_bucket() {
 #[test]
 fn only_the_owner_changes_the_acl_of_a_marker() {
     let marker = |at, name: &str| {
-        let step = ObjectStep::PutDirMarkerWith {
+        let step = ObjectStep::PutDirMarker {
             precondition: Supersede,
             xattrs: Xattrs([(name.into(), "1".into())].into()),
         };

@@ -1,7 +1,7 @@
 //! The operations and rows of multipart uploads.
 
 use super::values::{extents, name, time, xattrs};
-use super::{golden, golden_by_version};
+use super::{golden, golden_variants};
 use crate::schema::multipart::{MultipartKeys, PartDetails, UploadDetails};
 use crate::testing::path;
 use dfs_core::types::{Extensions, Inode, Precondition, UploadId};
@@ -38,11 +38,10 @@ fn multipart_operation_encoding_is_stable() {
             },
             digests: digests(),
         },
-        MultipartStep::Complete(completion.clone()),
+        MultipartStep::Complete(completion, super::versioning::lock()),
         MultipartStep::Abort,
-        MultipartStep::CompleteLocked(completion, super::versioning::lock()),
     ];
-    golden_by_version("multipart-steps", [5; 10], steps);
+    golden_variants("multipart-steps", steps);
     let op = MultipartOp {
         path: path("/a"),
         upload: UploadId([1; 16]),

@@ -1,7 +1,7 @@
 //! The operations on objects.
 
 use super::values::{ETAG, S3_CHECKSUM, extents, xattrs};
-use super::{golden, golden_by_version};
+use super::{golden, golden_variants};
 use crate::testing::path;
 use dfs_core::types::{
     ChunkHash, ErasedVersions, Extensions, ImportedFrom, Precondition, Timestamp, UploadId,
@@ -20,16 +20,6 @@ fn object_encoding_is_stable() {
         modified: Timestamp::new(1, 3).unwrap(),
         etag_hash: 4,
     };
-    let empty = PutObject {
-        precondition,
-        data: Data {
-            staged: None,
-            extents: Vec::new(),
-        },
-        hash: None,
-        xattrs: xattrs(),
-        checksum: None,
-    };
     let steps = vec![
         ObjectStep::Reserve {
             upload: UploadId([1; 16]),
@@ -44,23 +34,22 @@ fn object_encoding_is_stable() {
             hash: Some(ChunkHash::of(b"a")),
             xattrs: xattrs(),
             checksum: Some(S3_CHECKSUM),
+            lock: super::versioning::lock(),
+            imported_from: Some(source),
         }),
         ObjectStep::Delete {
             precondition,
             version: Some(ETAG),
         },
-        ObjectStep::PutDirMarker { precondition },
-        ObjectStep::DeleteDirMarker,
-        ObjectStep::DeleteBucket,
-        ObjectStep::PutDirMarkerWith {
+        ObjectStep::PutDirMarker {
             precondition,
             xattrs: xattrs(),
         },
-        ObjectStep::Import(empty.clone(), source),
-        ObjectStep::PutLocked(empty, super::versioning::lock()),
+        ObjectStep::DeleteDirMarker,
+        ObjectStep::DeleteBucket,
         ObjectStep::Version(Some(VersionId::Null), VersionStep::SetLegalHold(true)),
     ];
-    golden_by_version("object-steps", [6, 6, 6, 6, 6, 7, 7, 7, 7, 8], steps);
+    golden_variants("object-steps", steps);
     let mut extensions = Extensions::default();
     extensions.set(&source);
     golden("imported-from", &extensions);

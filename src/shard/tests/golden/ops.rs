@@ -167,20 +167,16 @@ fn argument_encoding_is_stable() {
         Body::Replace {
             data: data(),
             hash: Some(ChunkHash([6; 32])),
+            checksum: Some(S3_CHECKSUM),
         },
         Body::Edit(vec![Edit::Truncate(7)]),
         Body::Special(Special::Socket),
-        Body::Object {
-            data: Data::default(),
-            hash: None,
-            checksum: S3_CHECKSUM,
-        },
         Body::Rewrite {
             data: Data::default(),
             compression: Compression::Zstd,
         },
     ];
-    golden_by_version("bodies", [3, 3, 3, 3, 3, 3, 4], bodies);
+    golden_variants("bodies", bodies);
 }
 
 #[test]

@@ -220,7 +220,11 @@ impl Run {
             let data = Data { staged, extents };
             write(
                 at.as_str(),
-                Body::Replace { data, hash: None },
+                Body::Replace {
+                    data,
+                    hash: None,
+                    checksum: None,
+                },
                 precondition,
             )
         };

@@ -79,7 +79,7 @@ fn any_body() -> impl Strategy<Value = Body> {
         1 => (0..6u64).prop_map(Edit::Truncate),
     ];
     prop_oneof![
-        4 => any_data().prop_map(|data| Body::Replace { data, hash: None }),
+        4 => any_data().prop_map(|data| Body::Replace { data, hash: None, checksum: None }),
         4 => vec(edit, 1..3).prop_map(Body::Edit),
         1 => "[xy]".prop_map(|target| Body::Special(Special::Symlink(target.into()))),
     ]

@@ -293,9 +293,7 @@ impl Model {
         };
         let new = match (&write.body, versions.last()) {
             (Body::Special(special), _) => Version::Special(special.clone()),
-            (Body::Replace { data, .. } | Body::Object { data, .. }, _) => {
-                Version::Regular(bytes_of(&data.extents))
-            }
+            (Body::Replace { data, .. }, _) => Version::Regular(bytes_of(&data.extents)),
             (Body::Rewrite { .. }, _) => unreachable!("no step rewrites a file"),
             (Body::Edit(_), Some(Version::Special(_))) => return Err(Code::Conflict),
             (Body::Edit(edits), Some(Version::Regular(bytes))) => edited(bytes.clone(), edits)?,

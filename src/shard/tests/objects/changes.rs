@@ -13,7 +13,7 @@ use dfs_core::error::{Code, Invalid, Reason};
 use dfs_core::types::DirOrigin::{Implicit, Marker, Plain};
 use dfs_core::types::Precondition::{Absent, Any, Exists, Matches, MatchesS3, Supersede};
 use dfs_core::types::{Gid, Kind, OverwriteRule, Policy, Special, Xattrs};
-use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker, PutDirMarkerWith};
+use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker, PutDirMarker};
 use dfs_proto::{AttrChanges, Body, Effect, LockScope, Op, Removal, XattrChange};
 
 fn link(at: &str) -> Op {
@@ -374,7 +374,7 @@ fn a_marker_replaces_only_the_s3_attributes_of_its_directory() {
     let put_with = |name| {
         on_key(
             "/b/d",
-            PutDirMarkerWith {
+            PutDirMarker {
                 precondition: Supersede,
                 xattrs: one(name),
             },

@@ -14,7 +14,7 @@ use crate::schema::quotas::QuotaTask;
 use crate::testing::{TestShard, path, rename};
 use bytes::Bytes;
 use dfs_core::types::{DirOrigin, ETag, Precondition, Replacement, S3Checksum, UploadId, Xattrs};
-use dfs_proto::{ObjectOp, ObjectStep, Op, PutObject};
+use dfs_proto::{NewLock, ObjectOp, ObjectStep, Op, PutObject};
 
 /// Returns a shard with the empty bucket. It counts its owners, so that its checks cover the counters.
 fn bucket() -> TestShard {
@@ -43,6 +43,8 @@ pub fn put_object(at: &str, text: &str, precondition: Precondition) -> Op {
         data: bytes.into(),
         hash: None,
         checksum: Some(checksum(text)),
+        lock: NewLock::default(),
+        imported_from: None,
     };
     on_key(at, ObjectStep::Put(object))
 }
@@ -64,7 +66,13 @@ pub fn delete(at: &str, precondition: Precondition, version: Option<ETag>) -> Op
 }
 
 fn put_marker(at: &str, precondition: Precondition) -> Op {
-    on_key(at, ObjectStep::PutDirMarker { precondition })
+    on_key(
+        at,
+        ObjectStep::PutDirMarker {
+            precondition,
+            xattrs: Xattrs::default(),
+        },
+    )
 }
 
 pub fn rename_object(from: &str, to: &str, source: Precondition, target: Precondition) -> Op {

@@ -15,7 +15,7 @@ use crate::tests::objects::on_key;
 use dfs_core::error::Reason;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, REQUEST_EXTENTS_MAX, REQUEST_WORK_MAX};
 use dfs_core::types::Precondition::{Absent, Supersede};
-use dfs_core::types::{Inode, Name, SessionSlot, TxnId};
+use dfs_core::types::{Inode, Name, SessionSlot, TxnId, Xattrs};
 use dfs_proto::{
     AttrChanges, ObjectStep, Op, OpResult, RangeMode, Removal, is_deferred, is_rejected,
 };
@@ -140,7 +140,13 @@ fn deleting_a_deep_marker_costs_no_more_than_creating_it() {
     shard.mkdir("/b");
     let key = format!("/b{}", "/aaa".repeat(250));
     let precondition = Absent;
-    let put = on_key(&key, ObjectStep::PutDirMarker { precondition });
+    let put = on_key(
+        &key,
+        ObjectStep::PutDirMarker {
+            precondition,
+            xattrs: Xattrs::default(),
+        },
+    );
     let created = cost(&mut shard, vec![put]);
     let deleted = cost(&mut shard, vec![on_key(&key, ObjectStep::DeleteDirMarker)]);
     assert!(deleted <= created, "{deleted} and {created}");

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::Precondition::{self, Absent};
-use dfs_core::types::{DirOrigin, Replacement, RouteKey, Special};
+use dfs_core::types::{DirOrigin, Replacement, RouteKey, Special, Xattrs};
 use dfs_proto::{Body, ObjectOp, ObjectStep, Op, Removal, ScanEntry, ScanItem, ScanRequest};
 use dfs_store::{KeyspaceRead, VisitRecord};
 use proptest::prelude::*;
@@ -277,7 +277,10 @@ fn build(paths: Vec<(Vec<String>, Node)>) -> (ShardSet, BTreeSet<String>) {
         let key = format!("{key}/");
         let precondition = Precondition::Supersede;
         let step = match origin {
-            DirOrigin::Marker => Some(ObjectStep::PutDirMarker { precondition }),
+            DirOrigin::Marker => Some(ObjectStep::PutDirMarker {
+                precondition,
+                xattrs: Xattrs::default(),
+            }),
             DirOrigin::Implicit => Some(ObjectStep::DeleteDirMarker),
             DirOrigin::Plain => None,
         };

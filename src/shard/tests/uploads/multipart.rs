@@ -14,7 +14,7 @@ use dfs_core::types::{
 };
 use dfs_proto::{
     AttrChanges, Completion, Data, Effect, EntryRef, MultipartOp, MultipartQuery,
-    MultipartResponse, MultipartStep, Op, PartDigests, Removal, Staged, UploadRef,
+    MultipartResponse, MultipartStep, NewLock, Op, PartDigests, Removal, Staged, UploadRef,
 };
 
 const KEY: &str = "/b/d/k";
@@ -55,7 +55,7 @@ fn complete(parts: &[(u16, u8)], precondition: Precondition) -> Op {
         precondition,
         xattrs: Xattrs::default(),
     };
-    step_at(KEY, MultipartStep::Complete(completion))
+    step_at(KEY, MultipartStep::Complete(completion, NewLock::default()))
 }
 
 fn started() -> TestShard {

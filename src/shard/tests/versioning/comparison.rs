@@ -16,7 +16,7 @@ use crate::tests::shards::shard_set::ShardSet;
 use dfs_core::error::{Code, Reason, VersioningReason as V};
 use dfs_core::types::Precondition::{Any, Supersede};
 use dfs_core::types::Replacement::{Exchange, Never, Posix};
-use dfs_core::types::{ETag, Kind, Policy, RouteKey, VersionId, Versioning};
+use dfs_core::types::{ETag, Kind, Policy, RouteKey, VersionId, Versioning, Xattrs};
 use dfs_proto::{
     AttrChanges, Effect, ExpiryState, NewLock, ObjectStep, Op, OpOutput, PosixOptions, Removal,
     ScanEntry, ScanRequest, VersionStep,
@@ -258,6 +258,7 @@ impl Comparison {
                 at,
                 ObjectStep::PutDirMarker {
                     precondition: Supersede,
+                    xattrs: Xattrs::default(),
                 },
             ),
             Change::Write { appends, is_posix } => {

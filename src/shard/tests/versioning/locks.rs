@@ -285,7 +285,7 @@ fn a_multipart_upload_gets_its_lock_and_the_default_retention() {
         precondition: Supersede,
         xattrs: Xattrs::default(),
     };
-    let complete = op(MultipartStep::CompleteLocked(completion, HELD));
+    let complete = op(MultipartStep::Complete(completion, HELD));
     set.rejects(complete.clone(), V::NoObjectLock);
     set.op(set_versioning("/b", retaining(Compliance)));
     set.op(complete);

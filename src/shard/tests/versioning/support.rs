@@ -15,7 +15,7 @@ use dfs_core::types::{
     Compression, DefaultRetention, ETag, Extent, FileInfo, FileVersion, GroupId, Kind, Policy,
     RetentionMode, RouteKey, Timestamp, VersionId, Versioning,
 };
-use dfs_proto::{Body, NewLock, NewRetention, ObjectStep, Op, Removal, VersionStep};
+use dfs_proto::{Body, NewLock, NewRetention, ObjectStep, Op, PutObject, Removal, VersionStep};
 
 /// The duration of most retentions, in milliseconds.
 pub const PERIOD: u64 = 10_000;
@@ -59,7 +59,7 @@ pub fn put_locked(at: &str, text: &str, lock: NewLock) -> Op {
     let ObjectStep::Put(object) = op.step else {
         unreachable!()
     };
-    on_key(at, ObjectStep::PutLocked(object, lock))
+    on_key(at, ObjectStep::Put(PutObject { lock, ..object }))
 }
 
 pub fn on_version(at: &str, id: VersionId, step: VersionStep) -> Op {

@@ -87,7 +87,15 @@ pub fn write(file: DfsPath, precondition: Precondition, body: Body) -> Op {
 
 pub fn put(file: DfsPath, precondition: Precondition, content: Bytes) -> Op {
     let data = content.into();
-    write(file, precondition, Body::Replace { data, hash: None })
+    write(
+        file,
+        precondition,
+        Body::Replace {
+            data,
+            hash: None,
+            checksum: None,
+        },
+    )
 }
 
 pub fn append(file: DfsPath, precondition: Precondition, content: Bytes) -> Op {

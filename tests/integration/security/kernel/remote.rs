@@ -100,7 +100,14 @@ fn op(path: DfsPath, call: &Call) -> Op {
         Call::Create(mode) => {
             let data = Data::default();
             let hash = None;
-            return create(AttrChanges::mode(mode), Body::Replace { data, hash });
+            return create(
+                AttrChanges::mode(mode),
+                Body::Replace {
+                    data,
+                    hash,
+                    checksum: None,
+                },
+            );
         }
         Call::Symlink => {
             let link = types::Special::Symlink(LINK_TARGET.into());
