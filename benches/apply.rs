@@ -119,6 +119,7 @@ fn put(number: u64) -> Vec<Op> {
             checksum: None,
         },
         skip_if_equal: false,
+        posix: None,
     }))]
 }
 
@@ -128,6 +129,7 @@ fn mkdirs(_: u64) -> Vec<Op> {
         path: path(format!("/directory-{number}")),
         parents: false,
         attrs: AttrChanges::default(),
+        posix: None,
     };
     (0..1_000).map(mkdir).collect()
 }

@@ -92,9 +92,9 @@ pub async fn single(client: &Client, op: BatchOp) -> Result<ETag> {
         BatchOp::Restore { path, version } => {
             Ok(client.files().restore(path, *version, ids).await?.etag)
         }
-        BatchOp::Plain(Op::Rename { from, to, replace }) => {
-            Ok(fs.rename_or_copy(from, to, *replace, ids).await?.done.etag)
-        }
+        BatchOp::Plain(Op::Rename {
+            from, to, replace, ..
+        }) => Ok(fs.rename_or_copy(from, to, *replace, ids).await?.done.etag),
         BatchOp::Plain(Op::Remove {
             path,
             what: Removal::Tree,

@@ -68,6 +68,7 @@ pub(crate) fn write(at: &str, body: Body, precondition: Precondition) -> Op {
         attrs: AttrChanges::default(),
         body,
         skip_if_equal: false,
+        posix: None,
     }))
 }
 
@@ -93,6 +94,7 @@ pub(crate) fn remove(at: &str, what: Removal, purge: bool) -> Op {
         what,
         precondition: Precondition::Any,
         purge,
+        posix: None,
     }
 }
 
@@ -121,6 +123,7 @@ fn content_ops() -> Vec<Op> {
             checksum: None,
         },
         skip_if_equal: true,
+        posix: None,
     };
     let edits = vec![
         Edit::Write {
@@ -147,6 +150,7 @@ fn content_ops() -> Vec<Op> {
             path: path("/u"),
             upload: UploadId([3; 16]),
             precondition: absent,
+            posix: None,
         },
         Op::Stage {
             upload: upload(),
@@ -163,6 +167,7 @@ fn namespace_ops() -> Vec<Op> {
         from: path(from),
         to: path(to),
         replace,
+        posix: None,
     };
     let attrs = AttrChanges {
         gid: Some(Gid(50)),
@@ -181,11 +186,13 @@ fn namespace_ops() -> Vec<Op> {
             path: path("/d/e/f"),
             parents: true,
             attrs: attrs.clone(),
+            posix: None,
         },
         Op::SetAttrs {
             path: path("/f"),
             precondition: Precondition::Is(etag(2).id),
             attrs,
+            posix: None,
         },
         Op::SetQuota {
             path: path("/d"),
@@ -202,6 +209,7 @@ fn namespace_ops() -> Vec<Op> {
         Op::Check {
             path: path("/f"),
             precondition: Precondition::Any,
+            posix: None,
         },
         Op::Undelete {
             path: path("/gone"),

@@ -98,6 +98,7 @@ fn sample_ops() -> Vec<Op> {
             path: path("/d/e"),
             parents: true,
             attrs: AttrChanges::default(),
+            posix: None,
         },
         put("/d/h", "three", absent),
         put("/gone", "four", absent),
@@ -119,6 +120,7 @@ fn staged_upload() -> [Op; 2] {
             path: path("/open"),
             upload: upload().id,
             precondition: Precondition::Absent,
+            posix: None,
         },
         Op::Stage {
             upload: upload(),

@@ -177,6 +177,7 @@ pub(crate) fn inputs() -> Vec<Vec<u8>> {
             from: path(KEY),
             to: path("/b/f"),
             replace: Replacement::Posix,
+            posix: None,
         },
         remove(KEY, Removal::File, true),
     ];

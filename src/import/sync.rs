@@ -238,6 +238,7 @@ impl Run<'_> {
                 xattrs: Some(Box::new(XattrChange::Replace(xattrs))),
                 ..AttrChanges::default()
             },
+            posix: None,
         });
         self.change(SyncChange::Update, &object.key, update).await
     }

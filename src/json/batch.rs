@@ -218,6 +218,7 @@ impl Operation {
                 path: parsed(path)?,
                 parents,
                 attrs: AttrChanges::mode(mode.as_deref().map_or(Ok(0o755), parse_mode)?),
+                posix: None,
             }),
             O::Rm {
                 path,
@@ -316,7 +317,12 @@ pub fn replacement(if_match: Text, overwrite: bool) -> Result<Replacement> {
 fn rename(from: &str, to: &str, replace: Replacement) -> Result<BatchOp> {
     let from = DfsPath::parse(from)?;
     let to = DfsPath::parse(to)?;
-    Ok(BatchOp::Plain(Op::Rename { from, to, replace }))
+    Ok(BatchOp::Plain(Op::Rename {
+        from,
+        to,
+        replace,
+        posix: None,
+    }))
 }
 
 fn remove(path: DfsPath, what: Removal, etag: Option<ETag>, purge: bool) -> BatchOp {
@@ -325,6 +331,7 @@ fn remove(path: DfsPath, what: Removal, etag: Option<ETag>, purge: bool) -> Batc
         what,
         precondition: etag.map_or(Precondition::Any, Precondition::Matches),
         purge,
+        posix: None,
     })
 }
 
@@ -334,7 +341,11 @@ fn check(path: DfsPath, if_match: Text, if_absent: bool) -> Result<BatchOp> {
         None if if_absent => Precondition::Absent,
         None => Precondition::Any,
     };
-    Ok(BatchOp::Plain(Op::Check { path, precondition }))
+    Ok(BatchOp::Plain(Op::Check {
+        path,
+        precondition,
+        posix: None,
+    }))
 }
 
 fn set_attrs(path: DfsPath, attrs: AttrChanges) -> BatchOp {
@@ -342,6 +353,7 @@ fn set_attrs(path: DfsPath, attrs: AttrChanges) -> BatchOp {
         path,
         precondition: Precondition::Any,
         attrs,
+        posix: None,
     })
 }
 
@@ -362,12 +374,14 @@ mod tests {
         let check = BatchOp::Plain(Op::Check {
             path: path.clone(),
             precondition: Precondition::Absent,
+            posix: None,
         });
         let rm = BatchOp::Plain(Op::Remove {
             path,
             what: Removal::Tree,
             precondition: Precondition::Any,
             purge: false,
+            posix: None,
         });
         let mv = rename("/a", "/b", Replacement::Matching(etag)).unwrap();
         for (line, op) in [

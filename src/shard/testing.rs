@@ -364,6 +364,7 @@ pub fn mkdir(at: &str) -> Op {
         path: path(at),
         parents: false,
         attrs: AttrChanges::default(),
+        posix: None,
     }
 }
 
@@ -373,6 +374,7 @@ pub fn mkdir_all(at: &str) -> Op {
         path: path(at),
         parents: true,
         attrs: AttrChanges::default(),
+        posix: None,
     }
 }
 
@@ -394,6 +396,7 @@ pub fn write(at: &str, body: Body, precondition: Precondition) -> Op {
         attrs: AttrChanges::default(),
         body,
         skip_if_equal: false,
+        posix: None,
     }))
 }
 
@@ -404,6 +407,7 @@ pub fn remove(at: &str, what: Removal) -> Op {
         what,
         precondition: Precondition::Any,
         purge: false,
+        posix: None,
     }
 }
 
@@ -411,14 +415,23 @@ pub fn remove(at: &str, what: Removal) -> Op {
 pub fn rename(from: &str, to: &str, replace: Replacement) -> Op {
     let from = path(from);
     let to = path(to);
-    Op::Rename { from, to, replace }
+    Op::Rename {
+        from,
+        to,
+        replace,
+        posix: None,
+    }
 }
 
 /// Builds an `Op::Link`.
 pub fn hard_link(from: &str, to: &str) -> Op {
     let from = path(from);
     let to = path(to);
-    Op::Link { from, to }
+    Op::Link {
+        from,
+        to,
+        posix: None,
+    }
 }
 
 /// Builds an `Op::Undelete`.
@@ -432,6 +445,7 @@ pub fn set_attrs(at: &str, attrs: AttrChanges) -> Op {
         path: path(at),
         precondition: Precondition::Any,
         attrs,
+        posix: None,
     }
 }
 

@@ -84,6 +84,7 @@ impl Fs<'_> {
                 gid: Some(user.gid),
                 ..AttrChanges::default()
             },
+            posix: None,
         };
         self.change(mkdir, &OpIds::Automatic).await?;
         self.home(name, user.uid).await?.ok_or_else(|| {

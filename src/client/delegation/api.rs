@@ -26,7 +26,7 @@ pub struct Delegations<'a>(Option<&'a Holder>);
 impl Client {
     /// Returns a client for a mount, which takes delegations of the trees that it is busy in. They save
     /// the requests of `stat_shared`, `list_cached` and opening a file, and with `write_behind` also
-    /// those of small `Op::Posix` changes. Its file handles must have the option `posix` to write.
+    /// those of small changes with `PosixOptions`. Its file handles need the option `posix` to write.
     #[doc(hidden)]
     pub fn with_delegations(&self, options: DelegationOptions) -> Client {
         // A call that shared a request with the original client could bypass the holder.

@@ -35,7 +35,7 @@ pub(super) fn apply(
     content: Option<Bytes>,
 ) -> Option<()> {
     let path = op.path()?;
-    match (op.plain(), output.effect) {
+    match (op, output.effect) {
         (Op::Mkdir { attrs: changes, .. }, Effect::Attrs(reported)) => {
             let mut attrs = new_attrs(output.etag.id, &reported);
             set_attrs(&mut attrs, &reported, changes);
@@ -104,9 +104,15 @@ pub(super) fn apply(
             tree.remove(path);
             change_parent(tree, path, Some(time));
         }
-        (Op::Rename { from, to, replace }, Effect::ChangedAt(time))
-            if *replace != Replacement::Exchange =>
-        {
+        (
+            Op::Rename {
+                from,
+                to,
+                replace,
+                posix: None,
+            },
+            Effect::ChangedAt(time),
+        ) if *replace != Replacement::Exchange => {
             rename(tree, grant, from, to, time)?;
         }
         _ => return None,
@@ -116,7 +122,7 @@ pub(super) fn apply(
 
 /// Returns the entire content that a file will have after an operation, if that is small and known.
 pub(super) fn content_after(tree: &Tree, op: &Op) -> Option<Bytes> {
-    let Op::Write(write) = op.plain() else {
+    let Op::Write(write) = op else {
         return None;
     };
     let (kept, data) = match &**write {

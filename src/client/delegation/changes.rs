@@ -131,10 +131,10 @@ impl Holder {
 
 /// Returns the paths whose entries decide whether an operation succeeds; none if it is never queued.
 fn inputs(op: &Op) -> Vec<DfsPath> {
-    let Op::Posix { op, options } = op else {
+    let Some(options) = op.posix_options() else {
         return Vec::new();
     };
-    let names = match &**op {
+    let names = match op {
         Op::Rename { from, to, .. } => vec![from, to],
         Op::Mkdir { path, .. } | Op::Remove { path, .. } => vec![path],
         Op::Write(write) if write.precondition == Precondition::Absent => Vec::from_iter(op.path()),

@@ -15,15 +15,20 @@ impl Footprint {
     /// Returns those of an operation; `None` if the holder cannot tell what it changes. `is_file`
     /// says whether the entry with this path and id is known to be no directory.
     pub fn of(op: &Op, is_file: impl Fn(&DfsPath, FileId) -> bool) -> Option<Vec<Footprint>> {
-        let (paths, changes_dirs) = match op.plain() {
+        let (paths, changes_dirs) = match op {
             _ if op.is_for_objects() => return None,
             Op::Mkdir { path, parents, .. } if !parents => (vec![path], true),
             Op::Write(_) | Op::SetAttrs { .. } => (vec![op.path()?], false),
             Op::Remove { path, what, .. } => (vec![path], *what != Removal::File),
-            Op::Link { from, to } => (vec![from, to], false),
-            Op::Rename { from, to, replace } => {
-                let moves_file = matches!(op, Op::Posix { options, .. }
-                    if options.entry.is_some_and(|id| is_file(from, id)));
+            Op::Link { from, to, .. } => (vec![from, to], false),
+            Op::Rename {
+                from,
+                to,
+                replace,
+                posix,
+            } => {
+                let id = posix.as_ref().and_then(|options| options.entry);
+                let moves_file = id.is_some_and(|id| is_file(from, id));
                 (
                     vec![from, to],
                     !moves_file || *replace == Replacement::Exchange,

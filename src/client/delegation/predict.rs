@@ -34,12 +34,10 @@ pub(super) struct Predictor<'a> {
 impl Predictor<'_> {
     /// Returns `None` unless the operation is certain to succeed.
     pub fn predict(&self, op: &Op) -> Option<OpOutput> {
-        let Op::Posix { op, options } = op else {
-            return None;
-        };
+        let options = op.posix_options().filter(|_| op.has_posix_form())?;
         let path = op.path()?;
         let entry = self.entry(path, options.entry)?;
-        match &**op {
+        match op {
             Op::Mkdir { attrs: changes, .. } if entry.is_none() => {
                 let parent = self.parent(path, options.dir)?;
                 let mut attrs = self.changed(self.new_attrs(parent, 0o755), Kind::Dir, changes)?;
@@ -85,7 +83,9 @@ impl Predictor<'_> {
                 })?;
                 Some(output(etag_of(entry?), Effect::ChangedAt(self.time)))
             }
-            Op::Rename { from, to, replace } => {
+            Op::Rename {
+                from, to, replace, ..
+            } => {
                 self.check_rename(entry?, from, to, *replace, options)?;
                 Some(output(etag_of(entry?), Effect::ChangedAt(self.time)))
             }

@@ -124,7 +124,7 @@ impl Queue {
         } in self.changes.drain(..)
         {
             let id = output.etag.id;
-            match (op.plain(), op.path()) {
+            match (&op, op.path()) {
                 (Op::Rename { from, to, .. }, _) => {
                     files.retain(|file| file.path != *to);
                     files.iter_mut().for_each(|file| file.follow(from, to));

@@ -119,6 +119,7 @@ impl<'a> Fs<'a> {
         let check = Op::Check {
             path: path.clone(),
             precondition: Precondition::Any,
+            posix: None,
         };
         let op = if has_markers {
             check.clone()
@@ -266,5 +267,6 @@ fn remove(path: &DfsPath, what: Removal, purge: bool) -> Op {
         what,
         precondition: Precondition::Any,
         purge,
+        posix: None,
     }
 }

@@ -103,6 +103,7 @@ impl<'a> Fs<'a> {
             path: path.clone(),
             parents,
             attrs: AttrChanges::mode(mode),
+            posix: None,
         };
         self.change(op, ids).await
     }
@@ -116,6 +117,7 @@ impl<'a> Fs<'a> {
             attrs: AttrChanges::default(),
             body: Body::Special(Special::Symlink(target)),
             skip_if_equal: false,
+            posix: None,
         };
         self.change(Op::Write(Box::new(write)), ids).await
     }
@@ -135,6 +137,7 @@ impl<'a> Fs<'a> {
             what,
             precondition,
             purge: false,
+            posix: None,
         };
         self.change(op, ids).await
     }
@@ -151,7 +154,12 @@ impl<'a> Fs<'a> {
     ) -> Result<ChangeReport> {
         let from = from.clone();
         let to = to.clone();
-        let op = Op::Rename { from, to, replace };
+        let op = Op::Rename {
+            from,
+            to,
+            replace,
+            posix: None,
+        };
         self.change(op, ids).await
     }
 
@@ -167,6 +175,7 @@ impl<'a> Fs<'a> {
             path: path.clone(),
             precondition: Precondition::Any,
             attrs,
+            posix: None,
         };
         self.change(op, ids).await
     }

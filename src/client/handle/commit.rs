@@ -261,6 +261,7 @@ impl FileHandle {
                     path: self.place.path(),
                     precondition: Precondition::Is(base.id),
                     attrs: self.attrs.clone(),
+                    posix: None,
                 };
                 let options = PosixOptions::default();
                 self.start(op, options, Vec::new(), Vec::new(), Kind::Attrs, tokens);
@@ -336,6 +337,7 @@ impl FileHandle {
             attrs: self.attrs.clone(),
             body: plan.body,
             skip_if_equal: false,
+            posix: None,
         }));
         self.start(op, options, plan.proofs, plan.holders, kind, tokens);
     }

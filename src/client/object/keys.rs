@@ -44,6 +44,7 @@ impl Objects<'_> {
                 xattrs: Some(Box::new(XattrChange::Replace(xattrs))),
                 ..AttrChanges::mode(BUCKET_MODE)
             },
+            posix: None,
         };
         if versioning.is_none() {
             return self
@@ -208,7 +209,15 @@ impl Objects<'_> {
         let from = from.clone();
         let to = to.clone();
         // A rename between shards would delay the operations that shared its request.
-        let renamed = self.rpc.send_one(Op::Rename { from, to, replace }).await?;
+        let renamed = self
+            .rpc
+            .send_one(Op::Rename {
+                from,
+                to,
+                replace,
+                posix: None,
+            })
+            .await?;
         Ok(renamed.etag)
     }
 }

@@ -359,7 +359,7 @@ fn depends_on(ops: &[Op], these: &[usize], others: &[usize]) -> bool {
 
 /// Returns the paths that an operation accesses.
 fn op_paths(op: &Op) -> impl Iterator<Item = &DfsPath> {
-    let to = match op.plain() {
+    let to = match op {
         Op::Rename { to, .. } | Op::Link { to, .. } => Some(to),
         _ => None,
     };

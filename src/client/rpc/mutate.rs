@@ -446,7 +446,7 @@ pub fn op_status_hint(op_id: &str) -> String {
 fn pending_change(Request { change, id, .. }: Request<'_>) -> Option<PendingChange> {
     let is_hidden = |op: &&Op| {
         matches!(
-            op.plain(),
+            op,
             Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) | Op::Check { .. } | Op::Skip
         )
     };

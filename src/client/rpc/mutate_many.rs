@@ -24,7 +24,7 @@ impl Rpc {
             return false;
         };
         let is_quick = matches!(
-            op.plain(),
+            op,
             Op::Mkdir { .. } | Op::Write(_) | Op::Remove { .. } | Op::Rename { .. }
         );
         is_quick

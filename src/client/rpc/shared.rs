@@ -95,7 +95,7 @@ impl Rpc {
         // Tokens apply to an entire request.
         if self.lock_tokens().is_empty()
             && path.iter().all(|it| self.may_share(it))
-            && !matches!(change.ops[0].plain(), Op::Rename { to, .. } | Op::Link { to, .. } if !self.may_share(to))
+            && !matches!(&change.ops[0], Op::Rename { to, .. } | Op::Link { to, .. } if !self.may_share(to))
             && !self.involves_other_shards(&change.ops[0])
         {
             if let Some(path) = change.path_of(&change.ops[0]) {
@@ -136,7 +136,7 @@ impl Rpc {
     /// Returns whether the cached routes show that a rename or a removal needs a second shard. Its
     /// entire request would wait for that shard, and fail with it.
     pub(super) fn involves_other_shards(&self, op: &Op) -> bool {
-        let (from, to) = match op.plain() {
+        let (from, to) = match op {
             Op::Rename { from, to, .. } => (from, to),
             Op::Remove { path, .. } => (path, path),
             _ => return false,

@@ -75,6 +75,7 @@ impl Rpc {
             let op = Op::Check {
                 path: DfsPath::root(),
                 precondition: Precondition::Any,
+                posix: None,
             };
             let change = ChangeRequest {
                 digest,

@@ -1,4 +1,4 @@
-//! Pure: derives the attributes of an entry from the reply to an `Op::Posix`, which saves a stat.
+//! Pure: derives the attributes of an entry from the reply to a mount's change, which saves a stat.
 
 use dfs_core::types::{self, AccessTime, Attrs, BlobId, ETag, Extensions, FileId, FileInfo, Uid};
 use dfs_proto::{AttrChanges, PosixAttrs};

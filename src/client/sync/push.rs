@@ -106,6 +106,7 @@ impl<'a> Push<'a> {
                     precondition => precondition,
                 },
                 purge: false,
+                posix: None,
             })
         };
         let ops = items.iter().map(remove).collect::<Result<_>>()?;
@@ -128,6 +129,7 @@ impl<'a> Push<'a> {
             path: path.clone(),
             parents: false,
             attrs: AttrChanges::mode(mode & !SET_ID_BITS | OWNER_RIGHTS),
+            posix: None,
         };
         let id = match client.fs().change(mkdir, &self.writer.options.op).await {
             Ok(made) => made.done.etag.id,
@@ -185,6 +187,7 @@ fn set_attrs(item: &Item, fidelity: Fidelity, archive: bool) -> Result<(Op, NotK
         path: entry.remote,
         precondition: item.precondition(),
         attrs: copied.changes,
+        posix: None,
     };
     Ok((op, copied.not_kept))
 }

@@ -148,7 +148,6 @@ impl State {
     /// Turns the embedded content of an operation into chunks, unless it is small.
     pub(super) fn store_embedded(&mut self, op: &mut Op) {
         let lists = match op {
-            Op::Posix { op, .. } => return self.store_embedded(op),
             Op::Stage { extents, .. } => vec![extents],
             Op::Write(write) => match &mut write.body {
                 Body::Replace { data, .. } | Body::Rewrite { data, .. } => vec![&mut data.extents],

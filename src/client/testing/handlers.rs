@@ -366,7 +366,7 @@ impl State {
         let mut reserved = Vec::new();
         for (index, op) in mutation.ops.iter_mut().enumerate() {
             self.store_embedded(op);
-            if let Op::Reserve { upload, .. } = op.plain() {
+            if let Op::Reserve { upload, .. } = op {
                 reserved.push((index, *upload));
             }
             if let Op::Object(op) = op

@@ -184,12 +184,17 @@ impl CopyRename<'_> {
         let clear = |path: &DfsPath, precondition| {
             let path = path.clone();
             match precondition {
-                Precondition::Absent => Op::Check { path, precondition },
+                Precondition::Absent => Op::Check {
+                    path,
+                    precondition,
+                    posix: None,
+                },
                 _ => Op::Remove {
                     path,
                     what: Removal::File,
                     precondition,
                     purge: false,
+                    posix: None,
                 },
             }
         };

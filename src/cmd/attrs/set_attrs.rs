@@ -110,5 +110,6 @@ fn set_attrs(path: DfsPath, precondition: Precondition, attrs: AttrChanges) -> O
         path,
         precondition,
         attrs,
+        posix: None,
     }
 }

@@ -379,6 +379,7 @@ impl Context {
                 xattrs: Some(Box::new(change)),
                 ..AttrChanges::default()
             },
+            posix: None,
         };
         match self.fs().change(op, &OpIds::Automatic).await {
             Err(error) if error.is(Reason::NoSuchXattr) => Ok(()),

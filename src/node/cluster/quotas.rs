@@ -349,7 +349,7 @@ async fn propose(shard: &Group, task: QuotaTask) -> Result<()> {
 
 /// Returns the owner that an operation gives to an entry, if it names one.
 fn named_owner(op: &Op) -> Option<Uid> {
-    match op.plain() {
+    match op {
         Op::Mkdir { attrs, .. } | Op::SetAttrs { attrs, .. } => attrs.uid,
         Op::Write(write) => write.attrs.uid,
         _ => None,

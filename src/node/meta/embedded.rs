@@ -168,7 +168,6 @@ impl Cutter<'_> {
     fn cut_op(&mut self, op: &mut Op) -> Result<()> {
         match op {
             Op::Write(write) => self.cut_write(write),
-            Op::Posix { op, .. } => self.cut_op(op),
             Op::Object(op) => {
                 let ObjectStep::Put(put) = &mut op.step else {
                     return Ok(());

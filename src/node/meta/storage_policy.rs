@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// Returns whether an operation needs [`Meta::admit_storage_changes`].
 pub(super) fn changes_storage(op: &Op) -> bool {
-    match op.plain() {
+    match op {
         Op::SetPolicy { set, .. } => set.sets_storage(),
         Op::Write(write) => matches!(write.body, Body::Rewrite { .. }),
         _ => false,

@@ -19,7 +19,6 @@ const EXTENSIONS_BYTES_MAX: usize = 2 * REQUEST_TOKENS_MAX * PATH_BYTES_MAX;
 
 /// Returns whether an operation adds data. All other operations must work on a full disk.
 pub(super) fn needs_space(op: &Op) -> bool {
-    let op = op.plain();
     if let Op::Object(op) = op {
         return match &op.step {
             ObjectStep::Reserve { .. } | ObjectStep::PutDirMarker { .. } => true,
@@ -56,13 +55,12 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     if mutation.atomic && mutation.ops.iter().any(Op::is_on_object) {
         return Err(Reason::Invalid(Invalid::ObjectInBatch).into());
     }
+    let has_stray_options = |op: &Op| op.posix_options().is_some() && !op.has_posix_form();
+    if mutation.ops.iter().any(has_stray_options) {
+        return Err(Reason::Invalid(Invalid::Payload).into());
+    }
     let is_lone_snapshot_op = !mutation.atomic && matches!(mutation.ops[..], [Op::Snapshot(_)]);
-    if !is_lone_snapshot_op
-        && mutation
-            .ops
-            .iter()
-            .any(|op| matches!(op.plain(), Op::Snapshot(_)))
-    {
+    if !is_lone_snapshot_op && mutation.ops.iter().any(|op| matches!(op, Op::Snapshot(_))) {
         return Err(Reason::Invalid(Invalid::Snapshot).into());
     }
     if clears_after_move(&mutation.ops) {
@@ -85,8 +83,7 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
 
 /// Rejects what only a holder sends, in a shard whose state machine has no delegations yet.
 pub(super) async fn ensure_delegations_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
-    let shrinks =
-        |op: &Op| matches!(op.plain(), Op::Lease(op) if matches!(**op, LeaseOp::Shrink { .. }));
+    let shrinks = |op: &Op| matches!(op, Op::Lease(op) if matches!(**op, LeaseOp::Shrink { .. }));
     let needs_delegation =
         mutation.extensions.contains::<QueuedBatch>() || mutation.ops.iter().any(shrinks);
     if needs_delegation && !shard.applied_header()?.has_delegations() {
@@ -104,7 +101,7 @@ pub(super) async fn ensure_delegations_supported(shard: &Group, mutation: &Mutat
 fn ensure_live_paths(mutation: &Mutation) -> Result<()> {
     for op in &mutation.ops {
         op.path().map_or(Ok(()), DfsPath::ensure_live)?;
-        if let Op::Rename { to, .. } | Op::Link { to, .. } = op.plain() {
+        if let Op::Rename { to, .. } | Op::Link { to, .. } = op {
             to.ensure_live()?;
         }
     }
@@ -116,7 +113,7 @@ fn ensure_live_paths(mutation: &Mutation) -> Result<()> {
 /// directory. The leader finds the child shards to check for keys by their paths before the request,
 /// so it would miss one that the request has moved there.
 fn clears_after_move(ops: &[Op]) -> bool {
-    let may_move_dir = |op: &Op| match op.plain() {
+    let may_move_dir = |op: &Op| match op {
         Op::Rename { replace, .. } => !matches!(replace, Replacement::Object { .. }),
         _ => matches!(op, Op::Undelete { .. }),
     };

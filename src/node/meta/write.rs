@@ -80,7 +80,7 @@ impl Meta {
             let what = "copy an S3 ETag";
             Box::pin(self.cluster.ensure_snapshots_enabled(&shard, what)).await?;
         }
-        if (mutation.ops.iter()).any(|op| matches!(op.plain(), Op::Link { .. })) {
+        if (mutation.ops.iter()).any(|op| matches!(op, Op::Link { .. })) {
             Box::pin(self.cluster.ensure_links_enabled(&shard)).await?;
         }
         if mutation.ops.iter().any(is_import) {
@@ -387,16 +387,16 @@ impl Meta {
 
 /// Returns whether an operation has the body that came with state machine version 7.
 fn sets_s3_etag(op: &Op) -> bool {
-    matches!(op.plain(), Op::Write(write) if matches!(write.body, Body::Replace { checksum: Some(_), .. }))
+    matches!(op, Op::Write(write) if matches!(write.body, Body::Replace { checksum: Some(_), .. }))
 }
 
 fn is_import(op: &Op) -> bool {
-    matches!(op.plain(), Op::Object(op) if matches!(&op.step, ObjectStep::Put(put) if put.imported_from.is_some()))
+    matches!(op, Op::Object(op) if matches!(&op.step, ObjectStep::Put(put) if put.imported_from.is_some()))
 }
 
 /// Returns the name of the extended attribute that an operation sets.
 fn xattr_set_by(op: &Op) -> Option<&str> {
-    let Op::SetAttrs { attrs, .. } = op.plain() else {
+    let Op::SetAttrs { attrs, .. } = op else {
         return None;
     };
     match attrs.xattrs.as_deref()? {
@@ -408,7 +408,7 @@ fn xattr_set_by(op: &Op) -> Option<&str> {
 /// Rejects the metadata of a key `d/` before state machine version 6. The shard may have a
 /// replica that cannot decode it.
 async fn ensure_marker_metadata_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
-    let has_metadata = |op: &Op| match op.plain() {
+    let has_metadata = |op: &Op| match op {
         Op::Object(op) => matches!(op.step, ObjectStep::PutDirMarker { .. }),
         _ => false,
     };
@@ -469,7 +469,7 @@ fn has_lease_ops(mutation: &Mutation) -> bool {
 
 /// Returns the upload that an operation starts.
 fn upload_of(op: &Op) -> Option<UploadId> {
-    match op.plain() {
+    match op {
         Op::Reserve { upload, .. } => Some(*upload),
         Op::Object(op) => match op.step {
             ObjectStep::Reserve { upload, .. } => Some(upload),

@@ -123,7 +123,6 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
 }
 
 fn ensure_op_in_prefix(scope: &KeyScope, op: &Op) -> Result<()> {
-    let op = op.plain();
     if let Op::Rename { to, .. } | Op::Link { to, .. } = op {
         ensure_in_prefix(scope, to)?;
     }

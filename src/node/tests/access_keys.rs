@@ -146,11 +146,13 @@ fn the_holder_of_a_key_stays_within_its_scope() {
             path: path(at),
             parents: true,
             attrs: AttrChanges::default(),
+            posix: None,
         };
         let rename = Op::Rename {
             from: path("/a/b"),
             to: path("/b"),
             replace: Replacement::Never,
+            posix: None,
         };
         let resolve = ClientRequest::Resolve {
             files: vec![(path("/a/f"), None), (path("/f"), None)],

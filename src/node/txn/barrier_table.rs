@@ -27,7 +27,7 @@ impl BarrierTable {
 
     /// Returns whether an operation must wait. One on a lease never does: the lease could expire.
     pub fn delays(&self, op: &Op, now: Duration) -> bool {
-        match op.plain() {
+        match op {
             Op::Lease(_) => false,
             Op::Rename { from, to, .. } => self.covers(from, now) || self.covers(to, now),
             op => op.path().is_some_and(|path| self.covers(path, now)),

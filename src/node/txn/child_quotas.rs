@@ -140,7 +140,7 @@ fn only_in(link: &Option<ParentLink>, other: &Option<ParentLink>) -> Vec<DirQuot
 
 /// If an operation gives a shard the path `root`, returns whether that is at its target.
 fn attaches(op: &Op, root: &DfsPath) -> Option<bool> {
-    match op.plain() {
+    match op {
         Op::Rename { to, .. } if root.is_at_or_below(to) => Some(true),
         Op::Undelete { path }
         | Op::Rename {

@@ -109,7 +109,7 @@ impl Coordinator {
             return Ok(());
         }
         let ops = &request.mutation.ops;
-        let purges = (ops.iter()).any(|op| matches!(op.plain(), Op::Remove { purge: true, .. }));
+        let purges = (ops.iter()).any(|op| matches!(op, Op::Remove { purge: true, .. }));
         let queries = unlinked.into_iter().map(|reattachment| async move {
             let child = reattachment.shard;
             let root = reattachment.from.as_ref().map(|it| it.prefix());
@@ -160,7 +160,7 @@ fn removed_at_or_below<'a>(
 /// If an operation renames, replaces or removes the shard at `root`, returns whether that is at its
 /// target.
 fn detaches(op: &Op, root: &DfsPath) -> Option<bool> {
-    match op.plain() {
+    match op {
         Op::Remove { path, .. } | Op::Rename { from: path, .. } if root.is_at_or_below(path) => {
             Some(false)
         }

@@ -67,7 +67,7 @@ fn removed_shards(prepared: &PreparedTxns) -> BTreeMap<GroupId, &ParentLink> {
 
 /// Returns whether an operation puts the shard at `root` in a trash for less than `left_ms`.
 fn is_cut_short(ops: &[Op], root: &DfsPath, link: &ParentLink, left_ms: u64) -> bool {
-    ops.iter().any(|op| match op.plain() {
+    ops.iter().any(|op| match op {
         Op::Remove {
             path, purge: false, ..
         }

@@ -151,7 +151,10 @@ impl Plan {
         shard_of: &mut impl FnMut(RouteKey<'m>) -> GroupId,
         root_of: &impl Fn(GroupId) -> Option<DfsPath>,
     ) -> Option<CrossRename> {
-        let Op::Rename { from, to, replace } = op.plain() else {
+        let Op::Rename {
+            from, to, replace, ..
+        } = op
+        else {
             return None;
         };
         if from.is_root() || to.is_root() {
@@ -208,14 +211,14 @@ impl Plan {
         let mut seen = 0;
         for rename in &self.renames {
             for op in &ops[seen..rename.index] {
-                match op.plain() {
+                match op {
                     Op::Check { .. } => {}
                     Op::Lease(lease) if matches!(**lease, LeaseOp::Check(_)) => {}
                     Op::Rename { .. } | Op::Remove { .. } | Op::Undelete { .. } => {
                         moved.extend(reattached_paths(op).into_iter().map(DfsPath::as_str));
                         changed.extend(reattached_paths(op).into_iter().map(DfsPath::as_str));
                     }
-                    Op::Link { from, to } => changed.extend([from.as_str(), to.as_str()]),
+                    Op::Link { from, to, .. } => changed.extend([from.as_str(), to.as_str()]),
                     _ => changed.extend(op.path().map(DfsPath::as_str)),
                 }
             }

@@ -265,7 +265,7 @@ impl Transfers<'_> {
     async fn is_source_denied(&self, rename: &CrossRename) -> Result<bool> {
         let from = rename.from.clone();
         let may_grant =
-            |op: &Op| matches!(op.plain(), Op::SetAttrs { path, .. } if from.is_at_or_below(path));
+            |op: &Op| matches!(op, Op::SetAttrs { path, .. } if from.is_at_or_below(path));
         if !self.atomic || self.ops[..rename.index].iter().any(may_grant) {
             return Ok(false);
         }

@@ -20,7 +20,7 @@ use dfs_core::types::{
     Precondition, QuotaChange, Replacement, RouteKey, S3Checksum, SessionId, SessionSlot,
     ShardTime, Special, UploadId, Xattrs,
 };
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// The operations sent in one session slot under one sequence number. They are applied in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +54,10 @@ impl Mutation {
 }
 
 /// One change of the namespace.
+///
+/// With `posix`, an operation runs as a system call on a mount: the owner of a file may write it
+/// whatever its mode, and the result has the new attributes. It is rejected unless
+/// [`Op::has_posix_form`] holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     /// Creates a directory. The default mode is 0755.
@@ -63,6 +67,7 @@ pub enum Op {
         /// which stays unchanged.
         parents: bool,
         attrs: AttrChanges,
+        posix: Option<Box<PosixOptions>>,
     },
     /// Creates a file or its next version.
     Write(Box<Write>),
@@ -72,6 +77,7 @@ pub enum Op {
         upload: UploadId,
         /// Checked now only to fail early; the [`Write`] has its own.
         precondition: Precondition,
+        posix: Option<Box<PosixOptions>>,
     },
     /// Puts extents at an offset of an upload, in any order, and extends its reservation. Gaps are
     /// holes. Repeating it changes nothing. Rejected if a file that reaches the end of the extents
@@ -91,18 +97,21 @@ pub enum Op {
         precondition: Precondition,
         /// Erase it with its old versions instead, so that it cannot be undeleted.
         purge: bool,
+        posix: Option<Box<PosixOptions>>,
     },
     /// Renames an entry, or exchanges two.
     Rename {
         from: DfsPath,
         to: DfsPath,
         replace: Replacement,
+        posix: Option<Box<PosixOptions>>,
     },
     /// Changes the attributes of a directory or of a file's current version.
     SetAttrs {
         path: DfsPath,
         precondition: Precondition,
         attrs: AttrChanges,
+        posix: Option<Box<PosixOptions>>,
     },
     /// Changes the policy of a directory.
     SetPolicy {
@@ -118,6 +127,7 @@ pub enum Op {
     Check {
         path: DfsPath,
         precondition: Precondition,
+        posix: Option<Box<PosixOptions>>,
     },
     /// Holds the place of an operation that is sent to another shard under the same id, or that has
     /// its result already. Always redirected.
@@ -128,32 +138,17 @@ pub enum Op {
     Multipart(Box<MultipartOp>),
     /// Changes a key of a bucket.
     Object(Box<ObjectOp>),
-    /// Runs `op` as a system call on a mount: the owner of a file may write it whatever its mode,
-    /// and the result has the new attributes.
-    ///
-    /// Code that looks at the kind of an operation must match on [`Op::plain`].
-    Posix {
-        /// One for which [`Op::has_posix_form`] holds.
-        #[serde(deserialize_with = "wrapped_op")]
-        op: Box<Op>,
-        options: Box<PosixOptions>,
-    },
     /// Changes the snapshots or schedules of a directory. Since state machine version 7.
     Snapshot(Box<SnapshotOp>),
     /// Changes the quota of a directory. Since state machine version 9.
     SetQuota { path: DfsPath, change: QuotaChange },
     /// Gives the file at `from` the further name `to`, which must be free and in the same directory.
     /// Since state machine version 12.
-    Link { from: DfsPath, to: DfsPath },
-}
-
-/// The position of [`Op::Posix`], which must not nest: that could overflow the decoder's stack.
-const POSIX: u32 = 15;
-
-fn wrapped_op<'de, D: Deserializer<'de>>(input: D) -> Result<Box<Op>, D::Error> {
-    let op: Box<Op> = posix::decode_except(input, POSIX)?;
-    let invalid = || serde::de::Error::custom("no mount sends this operation");
-    op.has_posix_form().then_some(op).ok_or_else(invalid)
+    Link {
+        from: DfsPath,
+        to: DfsPath,
+        posix: Option<Box<PosixOptions>>,
+    },
 }
 
 impl From<ObjectOp> for Op {
@@ -166,7 +161,7 @@ impl Op {
     /// Returns what the operation is routed by, given its path. The attributes, policy and snapshots of a
     /// shard's root are in that shard; everything else is with the path's directory entry.
     pub fn route_key<'p>(&self, path: &'p DfsPath) -> RouteKey<'p> {
-        match self.plain() {
+        match self {
             Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::SetQuota { .. } | Op::Snapshot(_) => {
                 path.into()
             }
@@ -176,28 +171,48 @@ impl Op {
         }
     }
 
-    /// Wraps this operation in an [`Op::Posix`].
-    pub fn posix(self, options: PosixOptions) -> Op {
-        let op = Box::new(self);
-        let options = Box::new(options);
-        Op::Posix { op, options }
+    /// Returns this operation with its field `posix` set.
+    ///
+    /// # Panics
+    /// If it has no such field. To drop the options would drop their conditions.
+    pub fn posix(mut self, options: PosixOptions) -> Op {
+        let field = match &mut self {
+            Op::Write(write) => &mut write.posix,
+            Op::Mkdir { posix, .. }
+            | Op::Reserve { posix, .. }
+            | Op::Remove { posix, .. }
+            | Op::Rename { posix, .. }
+            | Op::SetAttrs { posix, .. }
+            | Op::Check { posix, .. }
+            | Op::Link { posix, .. } => posix,
+            _ => panic!("no system call has this operation"),
+        };
+        *field = Some(Box::new(options));
+        self
     }
 
-    /// Returns whether an [`Op::Posix`] may contain this operation.
+    /// Returns the field `posix`, if the operation has it.
+    pub fn posix_options(&self) -> Option<&PosixOptions> {
+        match self {
+            Op::Write(write) => write.posix.as_deref(),
+            Op::Mkdir { posix, .. }
+            | Op::Reserve { posix, .. }
+            | Op::Remove { posix, .. }
+            | Op::Rename { posix, .. }
+            | Op::SetAttrs { posix, .. }
+            | Op::Check { posix, .. }
+            | Op::Link { posix, .. } => posix.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the operation is valid with [`PosixOptions`].
     pub fn has_posix_form(&self) -> bool {
         match self {
             Op::Mkdir { parents, .. } => !parents,
             Op::Rename { .. } => !self.is_for_objects(),
             Op::Write(_) | Op::Reserve { .. } | Op::Remove { .. } | Op::Link { .. } => true,
             _ => matches!(self, Op::SetAttrs { .. } | Op::Check { .. }),
-        }
-    }
-
-    /// Returns the operation inside an [`Op::Posix`], and any other as it is.
-    pub fn plain(&self) -> &Op {
-        match self {
-            Op::Posix { op, .. } => op,
-            op => op,
         }
     }
 
@@ -223,7 +238,6 @@ impl Op {
             Op::Multipart(op) => Some(&op.path),
             Op::Object(op) => Some(&op.path),
             Op::Snapshot(op) => Some(&op.path),
-            Op::Posix { op, .. } => op.path(),
             Op::Stage { .. } | Op::Abort(_) | Op::Skip => None,
         }
     }
@@ -239,7 +253,6 @@ impl Op {
                 data.flat_map(|data| &data.extents).collect()
             }
             Op::Stage { extents, .. } => extents.iter().collect(),
-            Op::Posix { op, .. } => op.extents(),
             Op::Object(op) => match &op.step {
                 ObjectStep::Put(put) => put.data.extents.iter().collect(),
                 ObjectStep::Reserve { .. }
@@ -282,7 +295,6 @@ impl Op {
     pub fn is_for_objects(&self) -> bool {
         match self {
             Op::Object(_) | Op::Multipart(_) => true,
-            Op::Posix { op, .. } => op.is_for_objects(),
             Op::Rename { replace, .. } => matches!(replace, Replacement::Object { .. }),
             Op::Write(write) => write.precondition.is_for_objects(),
             Op::Reserve { precondition, .. }
@@ -345,6 +357,8 @@ pub struct Write {
     pub body: Body,
     /// If the file already has this content, only apply `attrs` and make no new version.
     pub skip_if_equal: bool,
+    /// See [`Op`].
+    pub posix: Option<Box<PosixOptions>>,
 }
 
 /// The new content of a [`Write`].
@@ -468,23 +482,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_operations_of_a_mount_are_wrapped_and_only_once() {
-        let wrap = |op: &Op| op.clone().posix(PosixOptions::default());
-        let decodes = |op: &Op| codec::decode::<Op>(&codec::encode(op)).is_ok();
-        let once = wrap(&Op::Check {
-            path: DfsPath::root(),
-            precondition: Precondition::Any,
-        });
-        assert!(!decodes(&wrap(&Op::Skip)) && !decodes(&wrap(&once)));
-        assert!(decodes(&once));
-        let mut nested = codec::encode(&once);
-        nested.resize(1 << 20, 0);
-        let variant = nested[1];
-        nested[1..].fill(variant);
-        assert!(codec::decode::<Op>(&nested).is_err());
-    }
-
-    #[test]
     fn every_operation_with_data_reports_its_chunks() {
         let range = |number| ChunkRange::entire(ChunkHash([number; 32]), 9);
         let data = |number| Data {
@@ -502,6 +499,7 @@ mod tests {
                 attrs: AttrChanges::default(),
                 body,
                 skip_if_equal: false,
+                posix: None,
             }))
         };
         let ops = [

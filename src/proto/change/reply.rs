@@ -68,10 +68,10 @@ pub enum Effect {
         /// The shard that has the lease now.
         shard: GroupId,
     },
-    /// The entry after a mkdir, link, write or change of attributes in an [`Op::Posix`].
+    /// The entry after a mkdir, link, write or change of attributes with `PosixOptions`.
     /// For a removal or a rename: the file that has lost its name, if it has other names.
     Attrs(PosixAttrs),
-    /// The time of a removal, or of a rename within one shard, in an [`Op::Posix`]. It is the new
+    /// The time of a removal, or of a rename within one shard, with `PosixOptions`. It is the new
     /// mtime and ctime of the directories.
     ChangedAt(Timestamp),
     /// The snapshot that was created or removed.
@@ -218,7 +218,7 @@ impl Rejection {
     /// Returns the error to show for this rejection of `op`. `fallback` is the path for an
     /// operation that has none.
     pub fn to_error(self, op: &Op, fallback: Option<&DfsPath>) -> Error {
-        let path = match op.plain() {
+        let path = match op {
             Op::Rename { to, .. } | Op::Link { to, .. } if self.at_target => Some(to),
             _ => op.path().or(fallback),
         };

@@ -156,7 +156,7 @@ impl<'a> Guard<'a> {
 
 /// Returns whether an operation may change which directories of a delegation have a policy or a quota.
 fn outdates_survey(op: &Op, row: &Delegation) -> bool {
-    match op.plain() {
+    match op {
         Op::SetPolicy { .. } | Op::SetQuota { .. } | Op::Undelete { .. } => true,
         Op::Rename { from, to, .. } => {
             from.is_at_or_below(&row.path) != to.is_at_or_below(&row.path)
@@ -167,7 +167,7 @@ fn outdates_survey(op: &Op, row: &Delegation) -> bool {
 
 /// Returns the paths that an operation names itself.
 pub(super) fn named_paths(op: &Op) -> impl Iterator<Item = &DfsPath> {
-    let target = match op.plain() {
+    let target = match op {
         Op::Rename { to, .. } | Op::Link { to, .. } => Some(to),
         _ => None,
     };
@@ -176,7 +176,7 @@ pub(super) fn named_paths(op: &Op) -> impl Iterator<Item = &DfsPath> {
 
 /// Returns the paths on whose entries the result of an operation depends.
 fn paths_of(batch: &mut WriteBatch<'_>, op: &Op) -> Result<Vec<String>> {
-    match op.plain() {
+    match op {
         // These use a lease that exists already.
         Op::Lease(op)
             if matches!(

@@ -60,8 +60,8 @@ pub(crate) fn admit(
 /// Returns whether an operation is a mount's, and stays in a delegated directory. Such an operation
 /// creates at most one entry.
 fn is_inside(op: &Op, dir: &DfsPath) -> bool {
-    let may_name_dir = matches!(op.plain(), Op::SetAttrs { .. } | Op::Check { .. });
-    matches!(op, Op::Posix { .. })
+    let may_name_dir = matches!(op, Op::SetAttrs { .. } | Op::Check { .. });
+    op.posix_options().is_some()
         && op.path().is_some()
         && named_paths(op).all(|path| path.is_at_or_below(dir) && (path != dir || may_name_dir))
 }

@@ -15,17 +15,40 @@ use dfs_proto::{Body, Op, OpOutput, OpResult};
 
 /// Runs one operation within this shard.
 pub(crate) fn run_op(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> Result<OpResult> {
-    let run = |batch: &mut WriteBatch<'_>| dispatch(batch, caller, op);
+    let run = |batch: &mut WriteBatch<'_>| run_with_options(batch, caller, op);
     batch.attempt(|batch| within_quotas(batch, caller, op, None, run))
 }
 
-fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepResult<OpOutput> {
+/// Runs an operation, as a system call if it has `PosixOptions`.
+fn run_with_options(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &Op,
+) -> StepResult<OpOutput> {
     ensure_attached(batch)?;
+    let Some(options) = op.posix_options() else {
+        return dispatch(batch, caller, op);
+    };
+    let caller = Caller {
+        posix: Some(options),
+        ..*caller
+    };
+    posix::check(batch, &caller, op, options, None)?;
+    let survivor = posix::survivor(batch, &caller, op)?;
+    let output = dispatch(batch, &caller, op)?;
+    match survivor {
+        Some(effect) => Ok(OpOutput { effect, ..output }),
+        None => posix::describe(batch, &caller, op, output),
+    }
+}
+
+fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepResult<OpOutput> {
     match op {
         Op::Mkdir {
             path,
             parents,
             attrs,
+            ..
         } => dirs::mkdir(batch, caller, path, *parents, attrs),
         Op::Write(op) => match &op.body {
             Body::Rewrite { data, compression } => {
@@ -37,6 +60,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             path,
             upload,
             precondition,
+            ..
         } => uploads::reserve(batch, caller, path, *upload, *precondition),
         Op::Stage {
             upload,
@@ -49,35 +73,28 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
             what,
             precondition,
             purge,
+            ..
         } => remove::remove(batch, caller, path, *what, *precondition, *purge),
-        Op::Rename { from, to, replace } => rename::rename(batch, caller, from, to, *replace),
-        Op::Link { from, to } => link::link(batch, caller, from, to),
+        Op::Rename {
+            from, to, replace, ..
+        } => rename::rename(batch, caller, from, to, *replace),
+        Op::Link { from, to, .. } => link::link(batch, caller, from, to),
         Op::SetAttrs {
             path,
             precondition,
             attrs,
+            ..
         } => attrs::set_attrs(batch, caller, path, *precondition, attrs),
         Op::SetPolicy { path, set, reset } => attrs::set_policy(batch, caller, path, set, *reset),
         Op::SetQuota { path, change } => attrs::set_quota(batch, caller, path, *change),
         Op::Undelete { path } => remove::undelete(batch, caller, path),
-        Op::Check { path, precondition } => check::check(batch, caller, path, *precondition),
+        Op::Check {
+            path, precondition, ..
+        } => check::check(batch, caller, path, *precondition),
         Op::Lease(op) => leases::apply(batch, caller, op),
         Op::Multipart(op) => multipart::apply(batch, caller, op),
         Op::Object(op) => objects::apply(batch, caller, op),
-        Op::Posix { op, options } => {
-            let caller = Caller {
-                posix: Some(options),
-                ..*caller
-            };
-            posix::check(batch, &caller, op, options, None)?;
-            let survivor = posix::survivor(batch, &caller, op)?;
-            let output = dispatch(batch, &caller, op)?;
-            match survivor {
-                Some(effect) => Ok(OpOutput { effect, ..output }),
-                None => posix::describe(batch, &caller, op, output),
-            }
-        }
-        // It needs its request, so `move_across::run_op` runs it. It cannot be wrapped or prepared.
+        // It needs its request, so `move_across::run_op` runs it. It cannot be prepared.
         Op::Snapshot(_) => reject(Reason::Invalid(Invalid::Snapshot)),
         Op::Skip => reject(Reason::WrongShard),
     }

@@ -133,7 +133,7 @@ fn run_half(
 ) -> Result<OpResult> {
     batch.attempt(|batch| {
         ensure_attached(batch)?;
-        if let (Some(copied), Op::Rename { from, to, .. }) = (half.outgoing, op.plain()) {
+        if let (Some(copied), Op::Rename { from, to, .. }) = (half.outgoing, op) {
             let (location, found) =
                 match resolve_source(batch, if half.is_target { to } else { from }) {
                     Err(OpError::Rejected(_)) => return reject(OUTDATED),
@@ -180,10 +180,13 @@ fn apply_half(
     op: &Op,
     half: &Move,
 ) -> StepResult<OpOutput> {
-    if let Op::Posix { op, options } = op {
+    if let Some(options) = op.posix_options() {
         posix::check(batch, caller, op, options, Some(half))?;
     }
-    let Op::Rename { from, to, replace } = op.plain() else {
+    let Op::Rename {
+        from, to, replace, ..
+    } = op
+    else {
         return reject(Reason::Invalid(Invalid::Payload));
     };
     validate_paths(from, to, *replace)?;

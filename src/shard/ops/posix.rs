@@ -1,4 +1,4 @@
-//! Pure: the parts of `Op::Posix` that all its operations share: the check that their paths lead to
+//! Pure: what all operations with `PosixOptions` share: the check that their paths lead to
 //! the expected ids, and the attributes in their results. The operations themselves find the other
 //! options in [`Caller::posix`].
 
@@ -27,7 +27,7 @@ struct AddressedEntry {
     entry: Option<Entry>,
 }
 
-/// Rejects unless the shard accepts `op` inside an `Op::Posix`, and its paths lead to the expected
+/// Rejects unless `op` is valid with `PosixOptions`, and its paths lead to the expected
 /// ids. Of a cross-shard rename, only the path of this shard's `half` is checked.
 pub(crate) fn check(
     batch: &mut WriteBatch<'_>,

@@ -232,7 +232,7 @@ impl Writer<'_> {
     /// Returns whether the write takes one of several names from a file. Only an edit and a mount
     /// write through a hard link.
     fn replaces_link(&self) -> bool {
-        let is_from_mount = self.caller.posix.is_some_and(|it| it.is_from_mount());
+        let is_from_mount = self.caller.posix.is_some_and(|it| !it.is_command);
         let writes_through = self.keeps_generation || is_from_mount && !self.takes_over();
         !writes_through && self.current().is_some_and(|file| file.links() > 1)
     }

@@ -27,7 +27,7 @@ pub(crate) fn within_quotas<T>(
 ) -> StepResult<T> {
     batch.usage_log.clear();
     let output = run(batch)?;
-    if let (Some(_), Op::Rename { from, to, .. }) = (half, op.plain()) {
+    if let (Some(_), Op::Rename { from, to, .. }) = (half, op) {
         let common = from
             .names()
             .zip(to.names())
@@ -58,7 +58,7 @@ fn is_checked(batch: &WriteBatch<'_>, caller: &Caller<'_>) -> bool {
 fn check(batch: &mut WriteBatch<'_>, op: &Op, half: Option<&Move>) -> StepResult<()> {
     while let Some((quota, change)) = batch.usage_log.dirs.pop() {
         if let Some(excess) = dir_excess(batch, &quota, change, change)? {
-            let at_target = match (half, op.plain()) {
+            let at_target = match (half, op) {
                 (Some(half), _) => half.is_target,
                 (None, Op::Rename { to, .. }) => {
                     resolve::locate(batch, to)?.is_some_and(|to| to.quotas().contains(&quota))

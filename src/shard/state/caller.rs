@@ -18,7 +18,7 @@ pub(crate) struct Caller<'a> {
     pub checked: bool,
     /// The lock tokens of the request.
     pub tokens: &'a [LockToken],
-    /// The options of the operation, if it is an `Op::Posix`.
+    /// The options of the operation, if it runs as a system call.
     pub posix: Option<&'a PosixOptions>,
     /// The id that the holder of a write delegation has chosen for the new entry.
     pub file_id: Option<FileId>,

@@ -27,6 +27,7 @@ pub(super) fn purge(at: &str) -> Op {
         what: Removal::Tree,
         precondition: Any,
         purge: true,
+        posix: None,
     }
 }
 
@@ -209,6 +210,7 @@ fn new_entries_get_the_group_of_a_set_group_id_directory() {
         path: path("/s/private"),
         parents: false,
         attrs: AttrChanges::mode(0o700),
+        posix: None,
     });
     let made = ["/s/a/b", "/s/a/b/f", "/s/private"].map(|at| shard.owner_and_mode(at));
     assert_eq!(made, [0o2755, 0o644, 0o2700].map(|it| (1_001, 1_000, it)));

@@ -60,6 +60,7 @@ pub fn reserve(at: &str, upload: u8, precondition: Precondition) -> Op {
         path: path(at),
         upload: UploadId([upload; 16]),
         precondition,
+        posix: None,
     }
 }
 

@@ -33,12 +33,17 @@ pub(super) fn remove_if(at: &str, precondition: Precondition) -> Op {
         what: Removal::Tree,
         precondition,
         purge: false,
+        posix: None,
     }
 }
 
 pub(super) fn check(at: &str, precondition: Precondition) -> Op {
     let path = path(at);
-    Op::Check { path, precondition }
+    Op::Check {
+        path,
+        precondition,
+        posix: None,
+    }
 }
 
 fn last_change(shard: &TestShard) -> ChangeRow {
@@ -69,6 +74,7 @@ fn mkdir_with_parents_creates_only_missing_directories() {
         path: path(at),
         parents: true,
         attrs: AttrChanges::mode(0o700),
+        posix: None,
     };
     let made = shard.op(private("/a/b/c"));
     let again = shard.op(private("/a/b/c"));
@@ -166,6 +172,7 @@ fn trash_is_listed_oldest_first_without_purged_entries() {
         what: Removal::File,
         precondition: Precondition::Any,
         purge: true,
+        posix: None,
     });
     assert_eq!(purged.effect, Effect::Removed { trash_ms: 0 });
     assert_eq!(trash(&shard), ["b", "c", "a"]);
@@ -331,6 +338,7 @@ fn condition_never_matches_another_file_at_the_same_path() {
             path: path("/f"),
             precondition: matches,
             attrs: AttrChanges::mode(0),
+            posix: None,
         };
         for op in [
             put("/f", "c", matches),

@@ -2,12 +2,14 @@
 //! Each step also checks all records.
 
 use crate::read::{self, UserView};
-use crate::testing::{TestShard, ann, bob, mkdir, path, put, remove, rename, set_attrs, write};
+use crate::testing::{
+    TestShard, ann, bob, mkdir, mkdir_all, path, put, remove, rename, set_attrs, write,
+};
 use crate::tests::content_support::{CHUNK, append, chunks, data, keeping, replace, reserve};
 use crate::tests::lease_support::set_range;
 use bytes::Bytes;
-use dfs_core::error::Reason;
-use dfs_core::types::Precondition::{Absent, Is, Supersede};
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::Precondition::{Absent, Any, Is, Supersede};
 use dfs_core::types::{ETag, FileId, Generation, Replacement, Special, Timestamp};
 use dfs_proto::{AttrChanges, Body, Edit, Effect, Op, PosixAttrs, PosixOptions};
 use dfs_proto::{RangeMode, Removal};
@@ -32,6 +34,22 @@ fn discarding(etag: ETag, op: Op) -> Op {
 
 fn add_line(at: &str) -> Op {
     append(at, Bytes::from_static(b"line\n").into())
+}
+
+#[test]
+fn options_are_rejected_where_no_system_call_has_them() {
+    let mut shard = TestShard::default();
+    shard.mkdir("/b");
+    shard.put("/b/f", "x", Absent);
+    let as_object = Replacement::Object {
+        bucket_depth: 1,
+        source: Any,
+        target: Supersede,
+    };
+    for op in [mkdir_all("/b/d/e"), rename("/b/f", "/b/g", as_object)] {
+        shard.rejected_with(posix(op.clone()), Reason::Invalid(Invalid::Payload));
+        shard.op(op);
+    }
 }
 
 #[test]

@@ -39,6 +39,7 @@ fn no_op() -> Op {
     Op::Check {
         path: path("/"),
         precondition: Precondition::Any,
+        posix: None,
     }
 }
 

@@ -38,6 +38,7 @@ fn commit(upload: &UploadRef, data: Data) -> Write {
             checksum: None,
         },
         skip_if_equal: false,
+        posix: None,
     }
 }
 

@@ -171,8 +171,8 @@ fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> Step
 
 /// Returns the paths of an operation that are in this shard.
 fn paths_of<'o>(op: &'o Op, half: Option<&Move>) -> StepResult<Vec<&'o DfsPath>> {
-    Ok(match (op.plain(), half) {
-        (Op::Rename { from, to, .. } | Op::Link { from, to }, None) => vec![from, to],
+    Ok(match (op, half) {
+        (Op::Rename { from, to, .. } | Op::Link { from, to, .. }, None) => vec![from, to],
         (Op::Rename { to, .. }, Some(half)) if half.is_target => vec![to],
         // An operation without a path always runs in the coordinator.
         _ => vec![op.path().ok_or(Reason::Invalid(Invalid::Payload))?],

@@ -162,7 +162,6 @@ pub fn reattached_paths(op: &Op) -> Vec<&DfsPath> {
         | Op::SetAttrs { path, .. }
         | Op::SetPolicy { path, .. }
         | Op::SetQuota { path, .. } => vec![path],
-        Op::Posix { op, .. } => reattached_paths(op),
         Op::Object(_) | Op::Multipart(_) => Vec::from_iter(cleared_path(op)),
         Op::Mkdir { .. }
         | Op::Write(_)

@@ -78,7 +78,7 @@ pub(crate) fn lacks_retention(
 
 /// Rejects a mount's change below a default retention, where each `fsync` would lock a version.
 pub(crate) fn ensure_writable(caller: &Caller<'_>, location: &EntryLocation) -> StepResult<()> {
-    if caller.posix.is_some_and(|options| options.is_from_mount())
+    if caller.posix.is_some_and(|options| !options.is_command)
         && default_retention(location).is_some()
     {
         return reject(VersioningReason::ReadOnlyMount);

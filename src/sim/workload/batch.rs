@@ -97,6 +97,7 @@ async fn write(client: &Client, recorder: &Recorder, rng: &mut StdRng) -> Result
         let check = Op::Check {
             path: missing,
             precondition: Precondition::Any,
+            posix: None,
         };
         ops.insert(rng.random_range(0..4), BatchOp::Plain(check));
     }

@@ -361,6 +361,7 @@ impl Worker {
                         what: Removal::File,
                         precondition: Precondition::Any,
                         purge: true,
+                        posix: None,
                     },
                     &OpIds::Automatic,
                 )

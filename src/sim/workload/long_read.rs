@@ -109,6 +109,7 @@ async fn destroy(
             what: Removal::Tree,
             precondition: Precondition::Any,
             purge: true,
+            posix: None,
         },
         &OpIds::Automatic,
     );

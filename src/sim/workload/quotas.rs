@@ -77,6 +77,7 @@ async fn work_on_tree(
                     from,
                     to,
                     replace: Replacement::Never,
+                    posix: None,
                 },
                 IDS,
             )
@@ -89,6 +90,7 @@ async fn work_on_tree(
                     what: Removal::Tree,
                     precondition,
                     purge: false,
+                    posix: None,
                 },
                 IDS,
             )

@@ -23,12 +23,14 @@ fn batch(number: u32) -> Vec<u8> {
     let check = Op::Check {
         path: DfsPath::parse("/load/absent").unwrap(),
         precondition: Precondition::Absent,
+        posix: None,
     };
     let mut ops = vec![check; BATCH_ITEMS_MAX];
     ops[0] = Op::Mkdir {
         path: DfsPath::parse(&format!("/load/{number}")).unwrap(),
         parents: false,
         attrs: AttrChanges::default(),
+        posix: None,
     };
     codec::encode(&ClientRequest::Mutate {
         shard: GroupId::FIRST,

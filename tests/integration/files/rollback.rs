@@ -101,6 +101,7 @@ pub async fn put_tree(node: &Node, client: &Client) {
             checksum: Some(S3_ETAG),
         },
         skip_if_equal: false,
+        posix: None,
     };
     client
         .fs()

@@ -166,6 +166,7 @@ fn mkdir_on_slot(slot: u16, path: &str) -> ClientRequest {
         path: DfsPath::parse(path).unwrap(),
         parents: false,
         attrs: AttrChanges::default(),
+        posix: None,
     };
     ClientRequest::Mutate {
         shard: GroupId::FIRST,

@@ -340,6 +340,7 @@ fn a_client_gains_nothing_by_lying() {
         path,
         parents,
         attrs,
+        posix: None,
     };
     assert_eq!(
         site.change(3, mkdir, Vec::new()).unwrap_err().code,

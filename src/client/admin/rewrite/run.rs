@@ -271,6 +271,7 @@ impl TreeRewrite<'_> {
                 path: path.clone(),
                 upload,
                 precondition,
+                posix: None,
             }
             .posix(PosixOptions::for_command(None))
         };
@@ -298,6 +299,7 @@ impl TreeRewrite<'_> {
                 compression,
             },
             skip_if_equal: false,
+            posix: None,
         };
         let change = ChangeRequest::new(vec![Op::Write(Box::new(write))]);
         content

@@ -304,6 +304,7 @@ impl TreeImport<'_> {
                             path: entry.path,
                             precondition: Precondition::Matches(file.etag()),
                             attrs: attrs.changes,
+                            posix: None,
                         });
                     }
                 }

@@ -251,9 +251,14 @@ impl<'a> Batch<'a> {
                     Some(_) => Precondition::Is(opened.file.attrs.id),
                 };
                 let path = source.0.clone();
-                guards
-                    .entry(source)
-                    .or_insert((copy.index, Op::Check { path, precondition }));
+                guards.entry(source).or_insert((
+                    copy.index,
+                    Op::Check {
+                        path,
+                        precondition,
+                        posix: None,
+                    },
+                ));
             }
         }
         self.guards = guards.into_values().collect();

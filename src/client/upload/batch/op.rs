@@ -232,6 +232,7 @@ impl<'a> Independent<'a> {
                 from: old,
                 to: new,
                 replace,
+                ..
             }) if path == *new || *replace == Replacement::Exchange => {
                 let before = if path == *new { old } else { new };
                 let rest = &from.as_str()[path.as_str().len()..];
@@ -336,7 +337,12 @@ mod tests {
     fn rename(from: &str, to: &str, replace: Replacement) -> BatchOp {
         let from = path(from);
         let to = path(to);
-        BatchOp::Plain(Op::Rename { from, to, replace })
+        BatchOp::Plain(Op::Rename {
+            from,
+            to,
+            replace,
+            posix: None,
+        })
     }
 
     fn mv(from: &str, to: &str) -> BatchOp {
@@ -348,6 +354,7 @@ mod tests {
             path: path(at),
             parents: false,
             attrs: AttrChanges::default(),
+            posix: None,
         })
     }
 
@@ -357,13 +364,18 @@ mod tests {
             what: Removal::Tree,
             precondition: Precondition::Any,
             purge: false,
+            posix: None,
         })
     }
 
     fn check(at: &str) -> BatchOp {
         let path = path(at);
         let precondition = Precondition::Any;
-        BatchOp::Plain(Op::Check { path, precondition })
+        BatchOp::Plain(Op::Check {
+            path,
+            precondition,
+            posix: None,
+        })
     }
 
     fn conflict(batch: &[BatchOp]) -> Option<(u32, u32)> {

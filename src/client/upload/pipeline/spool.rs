@@ -71,6 +71,7 @@ impl Spool {
                 path: path.clone(),
                 upload,
                 precondition: Precondition::Any,
+                posix: None,
             };
             if options.posix {
                 op.posix(PosixOptions::default())

@@ -29,6 +29,7 @@ pub(crate) fn chmod(path: DfsPath, precondition: Precondition, mode: ModeChange)
         path,
         precondition,
         attrs,
+        posix: None,
     }
 }
 

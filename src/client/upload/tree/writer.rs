@@ -128,6 +128,7 @@ impl<'a> TreeWriter<'a> {
             path: dir.path.clone(),
             parents: false,
             attrs: dir.writable_attrs(),
+            posix: None,
         };
         let ops = dirs.iter().map(mkdir).collect();
         let results = self.send_dir_ops("mkdir", ops).await?;
@@ -199,6 +200,7 @@ impl<'a> TreeWriter<'a> {
                 path: dir.path.clone(),
                 precondition,
                 attrs,
+                posix: None,
             });
         }
     }

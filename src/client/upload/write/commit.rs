@@ -84,6 +84,7 @@ impl PendingWrite {
             attrs: self.target.attrs.changes.clone(),
             body: self.body.clone(),
             skip_if_equal: self.target.skip_if_equal,
+            posix: None,
         };
         in_dir(Op::Write(Box::new(write)), self.target.dir)
     }

@@ -88,6 +88,7 @@ impl WriteTarget {
             path: self.path.clone(),
             upload,
             precondition,
+            posix: None,
         }
     }
 

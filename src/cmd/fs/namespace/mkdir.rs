@@ -40,6 +40,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         path,
         parents: args.parents,
         attrs: AttrChanges::mode(args.mode),
+        posix: None,
     });
     let mut sender = Sender::new(cx, &client, &args.op);
     sender.hint = hint;

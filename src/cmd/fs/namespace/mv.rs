@@ -97,13 +97,12 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     // The targets depend on what DST is, which may differ when the command is repeated.
     sender.command = Some(format!("mv {sources:?} {to:?} {replace:?} {is_exact}"));
     let mut moves = Vec::from_iter(sources.into_iter().zip(targets));
-    let changes =
-        Vec::from_iter(
-            moves
-                .iter()
-                .cloned()
-                .map(|(from, to)| Op::Rename { from, to, replace }),
-        );
+    let changes = Vec::from_iter(moves.iter().cloned().map(|(from, to)| Op::Rename {
+        from,
+        to,
+        replace,
+        posix: None,
+    }));
     let moved = sender.send_all(changes.into_iter()).await;
     if args.exchange {
         moves.extend(moves.first().cloned().map(|(from, to)| (to, from)));

@@ -97,6 +97,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         what: removal(args.recursive, etag),
         precondition: etag.map_or(Precondition::Any, Precondition::Matches),
         purge: args.purge,
+        posix: None,
     });
     let mut sender = Sender::new(cx, &client, &args.op);
     sender.ignore_missing = args.force;

@@ -31,6 +31,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         what: Removal::EmptyDir,
         precondition: Precondition::Any,
         purge: false,
+        posix: None,
     });
     Sender::new(cx, &client, &args.op).send_all(changes).await
 }

@@ -221,9 +221,12 @@ impl<'a> Sender<'a> {
                 }
                 Ok(removed)
             }
-            (Err(error), Op::Rename { from, to, replace })
-                if error.is(VersioningReason::MustCopy.into()) =>
-            {
+            (
+                Err(error),
+                Op::Rename {
+                    from, to, replace, ..
+                },
+            ) if error.is(VersioningReason::MustCopy.into()) => {
                 let rename = CopyRename {
                     from,
                     to,

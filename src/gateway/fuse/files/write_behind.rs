@@ -144,7 +144,7 @@ impl Files {
 }
 
 fn describe(op: &Op) -> String {
-    let verb = match op.plain() {
+    let verb = match op {
         Op::Rename { from, to, .. } => return format!("rename {from} to {to}"),
         Op::Mkdir { .. } => "mkdir",
         Op::Remove { .. } => "remove",

@@ -29,6 +29,7 @@ impl New {
                     path,
                     parents,
                     attrs,
+                    posix: None,
                 };
             }
             New::EmptyFile => Body::Replace {
@@ -44,6 +45,7 @@ impl New {
             attrs,
             body,
             skip_if_equal: false,
+            posix: None,
         }))
     }
 

@@ -72,7 +72,12 @@ impl Namespace {
                 return Err(Reason::CannotLink.at(&from));
             }
             let to = inodes.child_path(dir, name)?;
-            Ok(Op::Link { from, to }.posix(options))
+            Ok(Op::Link {
+                from,
+                to,
+                posix: None,
+            }
+            .posix(options))
         };
         // Only the outer error makes `with_entry` look for the file.
         let request = |_| {

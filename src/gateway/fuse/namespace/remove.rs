@@ -76,6 +76,7 @@ impl Namespace {
                     what,
                     precondition: Precondition::Any,
                     purge: false,
+                    posix: None,
                 };
                 let op = op.posix(PosixOptions {
                     dir: Some(entry.dir),
@@ -195,6 +196,7 @@ impl Namespace {
             from: self.path(from)?,
             to: self.path(to)?,
             replace,
+            posix: None,
         };
         let options = rename_options(from, to, replace);
         let output = inodes.client.fs().change_shared(op.posix(options)).await?;

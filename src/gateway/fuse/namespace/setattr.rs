@@ -74,6 +74,7 @@ impl Namespace {
                 path,
                 precondition: Precondition::Is(id),
                 attrs: changes.clone(),
+                posix: None,
             };
             let options = PosixOptions {
                 touch,

@@ -92,7 +92,9 @@ fn needs_of(op: &BatchOp) -> Vec<Need<'_>> {
             None => vec![write],
         },
         BatchOp::Restore { .. } => vec![read(path), write],
-        BatchOp::Plain(Op::Rename { from, to, replace }) => policy::of_rename(from, to, *replace),
+        BatchOp::Plain(Op::Rename {
+            from, to, replace, ..
+        }) => policy::of_rename(from, to, *replace),
         BatchOp::Plain(Op::Remove { what, purge, .. }) => match what {
             Removal::Tree => vec![(policy::removing(*purge), Reach::Tree, path)],
             _ => as_either(policy::removing(*purge)),

@@ -222,6 +222,7 @@ pub(super) async fn delete_dir(
             what: Removal::EmptyDir,
             precondition: Precondition::Any,
             purge,
+            posix: None,
         };
         client.fs().change(op, ids).await
     };

@@ -310,6 +310,7 @@ pub(super) async fn delete_file(
         what: Removal::File,
         precondition: conditions.for_removal(&path)?,
         purge: query.purge,
+        posix: None,
     };
     let client = caller.changing(&mut change, [&path])?;
     let removed = client.fs().change(op, &change.ids).await?;

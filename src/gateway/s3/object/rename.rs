@@ -68,6 +68,7 @@ pub(crate) async fn rename_object(
             from: from.path.clone(),
             to: to.path.clone(),
             replace,
+            posix: None,
         };
         let command = (&from.path, &to.path, conditions_in(headers));
         let results = cx.fs().change_many_for(&command, vec![rename], &ids).await;

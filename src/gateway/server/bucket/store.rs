@@ -331,6 +331,7 @@ impl Buckets {
                         xattrs: Some(Box::new(change)),
                         ..AttrChanges::default()
                     },
+                    posix: None,
                 }),
         );
         let results = self.client.fs().change_many(ops, &OpIds::Automatic).await?;

@@ -220,6 +220,7 @@ impl Scheduler {
                 xattrs: Some(Box::new(change)),
                 ..AttrChanges::default()
             },
+            posix: None,
         };
         self.gateway
             .node_client()

@@ -137,7 +137,6 @@ fn is_act(op: &Op) -> bool {
         // The policy of `/` holds settings of the cluster.
         Op::SetPolicy { path, set, .. } => path.is_root() || set.versioning.is_some(),
         Op::Remove { purge, .. } => *purge,
-        Op::Posix { op, .. } => is_act(op),
         Op::Object(op) => match &op.step {
             ObjectStep::Delete { version, .. } => version.is_some(),
             ObjectStep::Version(_, step) => !matches!(step, VersionStep::SetXattr { .. }),
@@ -245,7 +244,6 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
 fn change(op: &Op) -> Action {
     let named = Action::new;
     let action = match op {
-        Op::Posix { op, .. } => return change(op),
         Op::Mkdir { .. } => named("mkdir"),
         Op::Write(_) => named("write"),
         Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) => named("upload"),

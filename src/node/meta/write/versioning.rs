@@ -12,7 +12,7 @@ const OBJECT_LOCK_GROUP: &str = "object-lock";
 
 /// Returns whether a replica before state machine version 11 could not decode an operation.
 pub(super) fn needs_versioning(op: &Op) -> bool {
-    match op.plain() {
+    match op {
         Op::SetPolicy { set, .. } => set.versioning.is_some(),
         Op::Object(op) => matches!(op.step, ObjectStep::Version(..)),
         Op::Multipart(op) => matches!(op.step, MultipartStep::Complete(..)),
@@ -32,7 +32,7 @@ impl Meta {
         ops: &[Op],
     ) -> Result<()> {
         self.cluster.ensure_versioning_enabled(shard).await?;
-        let locked = ops.iter().find_map(|op| match op.plain() {
+        let locked = ops.iter().find_map(|op| match op {
             Op::SetPolicy { path, set, .. } => set
                 .versioning
                 .is_some_and(Versioning::has_object_lock)

@@ -70,7 +70,7 @@ fn parent_of(path: &DfsPath) -> DfsPath {
 }
 
 fn of_op(shard: GroupId, op: &Op) -> Target {
-    let dir = match op.plain() {
+    let dir = match op {
         Op::Stage { upload, .. } | Op::Abort(upload) => Some(Dir::Inode(shard, upload.entry.dir)),
         Op::Write(write) => Some(match &write.target {
             dfs_proto::Target::Path(path) => Dir::Path(parent_of(path)),

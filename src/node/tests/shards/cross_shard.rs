@@ -236,6 +236,7 @@ fn random_op(next: &mut impl FnMut(u64) -> u64) -> Op {
         10 => Op::Check {
             path: path(&at),
             precondition: Any,
+            posix: None,
         },
         _ => rename(&at, &to, [Never, Posix, Exchange][next(3) as usize]),
     }
@@ -262,6 +263,7 @@ fn shard_boundaries_are_invisible() {
                 let mut ops = vec![Op::Check {
                     path: path("/"),
                     precondition: Any,
+                    posix: None,
                 }];
                 let mut scratch = reference.clone();
                 while ops.len() < 2 || next(3) > 0 {

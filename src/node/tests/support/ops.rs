@@ -35,6 +35,7 @@ pub fn write(at: &str, precondition: Precondition, body: Body) -> Op {
         attrs: Default::default(),
         body,
         skip_if_equal: false,
+        posix: None,
     }))
 }
 
@@ -75,6 +76,7 @@ pub fn reserve(upload: u8, at: &str) -> Op {
         path: path(at),
         upload: UploadId([upload; 16]),
         precondition: Precondition::Any,
+        posix: None,
     }
 }
 
@@ -83,6 +85,7 @@ pub fn rename(from: &str, to: &str) -> Op {
         from: path(from),
         to: path(to),
         replace: Replacement::Never,
+        posix: None,
     }
 }
 
@@ -93,5 +96,6 @@ pub fn purge(at: &str) -> Op {
         what: Removal::Tree,
         precondition: Precondition::Any,
         purge: true,
+        posix: None,
     }
 }

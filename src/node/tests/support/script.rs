@@ -199,6 +199,7 @@ fn deletions() -> Vec<Step> {
             path: path("/a/f3"),
             precondition: Precondition::Any,
             attrs: AttrChanges::mode(0o600),
+            posix: None,
         }),
         one(remove("/a/b", Removal::EmptyDir)),
         one(Op::Undelete { path: path("/a/b") }),

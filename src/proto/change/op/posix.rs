@@ -1,12 +1,9 @@
 //! What a mount adds to an operation. `docs/design/interfaces/mount.md` has the rules.
 
 use dfs_core::types::{ETag, FileId};
-use serde::de::value::{EnumAccessDeserializer, U32Deserializer};
-use serde::de::{DeserializeSeed, EnumAccess, Error, VariantAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
-use std::marker::PhantomData;
+use serde::{Deserialize, Serialize};
 
-/// The conditions and choices of an [`Op::Posix`](crate::Op::Posix). The default has none.
+/// The conditions and choices of an operation that runs as a system call. The default has none.
 ///
 /// If the operation expects any id, here or in its precondition, and its path does not lead there,
 /// it is rejected with `Reason::StalePath`.
@@ -29,67 +26,17 @@ pub struct PosixOptions {
     /// The times to set are the present, as in `utimensat(2)` without times. Write permission then
     /// suffices, but a user who is not the owner gets the leader's time.
     pub touch: bool,
+    /// The sender is a command. Unlike a mount, it may write below a default retention.
+    pub is_command: bool,
 }
 
-/// The `to_entry` of a command. No file has this id, and only a rename checks that field.
-const NOT_A_MOUNT: Option<FileId> = Some(FileId(0));
-
 impl PosixOptions {
-    /// Returns the options for a command that borrows this form, for anything but a rename. Unlike a
-    /// mount, it may write below a default retention.
+    /// Returns the options for a command that expects a name to be in `dir`.
     pub fn for_command(dir: Option<FileId>) -> PosixOptions {
         PosixOptions {
             dir,
-            to_entry: NOT_A_MOUNT,
+            is_command: true,
             ..PosixOptions::default()
         }
-    }
-
-    /// Returns false for the options of [`for_command`](Self::for_command).
-    pub fn is_from_mount(&self) -> bool {
-        self.to_entry != NOT_A_MOUNT
-    }
-}
-
-/// Decodes an enum, but rejects the variant at position `excluded` before it decodes its fields.
-pub(super) fn decode_except<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    input: D,
-    excluded: u32,
-) -> Result<T, D::Error> {
-    input.deserialize_enum("Op", &[], Except(excluded, PhantomData))
-}
-
-/// The visitor of [`decode_except`].
-struct Except<T>(u32, PhantomData<T>);
-
-impl<'de, T: Deserialize<'de>> Visitor<'de> for Except<T> {
-    type Value = T;
-
-    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("an operation")
-    }
-
-    fn visit_enum<A: EnumAccess<'de>>(self, input: A) -> Result<T, A::Error> {
-        let (position, fields) = input.variant::<u32>()?;
-        if position == self.0 {
-            return Err(Error::custom("operations are nested"));
-        }
-        T::deserialize(EnumAccessDeserializer::new(Peeked { position, fields }))
-    }
-}
-
-/// An encoded enum whose position has already been read.
-struct Peeked<V> {
-    position: u32,
-    fields: V,
-}
-
-impl<'de, V: VariantAccess<'de>> EnumAccess<'de> for Peeked<V> {
-    type Error = V::Error;
-    type Variant = V;
-
-    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, V), V::Error> {
-        let variant = seed.deserialize(U32Deserializer::<V::Error>::new(self.position))?;
-        Ok((variant, self.fields))
     }
 }

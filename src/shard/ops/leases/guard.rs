@@ -109,13 +109,15 @@ fn check(
             }
         },
         Op::Remove { path, .. } | Op::Undelete { path } => check_tree(batch, caller, path),
-        Op::Link { from, to } => {
+        Op::Link { from, to, .. } => {
             check_path(batch, caller, from)?;
             let checked = check_path(batch, caller, to);
             checked.map(drop).map_err(OpError::at_target)
         }
         Op::Rename { from, to, .. } if from == to => check_path(batch, caller, from).map(drop),
-        Op::Rename { from, to, replace } => {
+        Op::Rename {
+            from, to, replace, ..
+        } => {
             if half.is_none_or(|half| !half.is_target) {
                 check_tree(batch, caller, from)?;
             }
@@ -159,7 +161,6 @@ fn check(
             }
             _ => Ok(()),
         },
-        Op::Posix { op, .. } => check(batch, caller, op, half),
         // An upload is invisible until its write.
         Op::Stage { .. }
         | Op::Abort(_)

@@ -45,18 +45,21 @@ fn operation_encoding_is_stable() {
         attrs: changes(),
         body: Body::Special(Special::Fifo),
         skip_if_equal: true,
+        posix: None,
     };
     let ops = vec![
         Op::Mkdir {
             path: at(),
             parents: true,
             attrs: changes(),
+            posix: None,
         },
         Op::Write(Box::new(write)),
         Op::Reserve {
             path: at(),
             upload: upload.id,
             precondition,
+            posix: None,
         },
         Op::Stage {
             upload: upload.clone(),
@@ -69,16 +72,19 @@ fn operation_encoding_is_stable() {
             what: Removal::Tree,
             precondition,
             purge: true,
+            posix: None,
         },
         Op::Rename {
             from: at(),
             to: path("/b"),
             replace: Replacement::Posix,
+            posix: None,
         },
         Op::SetAttrs {
             path: at(),
             precondition,
             attrs: changes(),
+            posix: None,
         },
         Op::SetPolicy {
             path: at(),
@@ -89,6 +95,7 @@ fn operation_encoding_is_stable() {
         Op::Check {
             path: at(),
             precondition,
+            posix: None,
         },
         Op::Skip,
         Op::Lease(Box::new(dfs_proto::LeaseOp::Check(leases::token()))),
@@ -98,12 +105,11 @@ fn operation_encoding_is_stable() {
             step: dfs_proto::MultipartStep::Abort,
         })),
         super::objects::op(),
-        posix::op(),
         snapshot_ops::op(),
         super::quotas::op(),
-        crate::testing::hard_link("/a", "/b"),
+        posix::op(),
     ];
-    golden_by_version("ops", [12, 13, 15, 16, 16, 16, 17, 17, 18, 18, 18], ops);
+    golden_variants("ops", ops);
 }
 
 #[test]

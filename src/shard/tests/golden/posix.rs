@@ -2,7 +2,7 @@
 
 use super::golden;
 use super::values::{ETAG, time};
-use crate::testing::mkdir;
+use crate::testing::hard_link;
 use dfs_core::types::{ClusterIncarnation, Extensions, FileId, FileVersion, Generation, Gid, Uid};
 use dfs_proto::{Effect, Op, PosixAttrs, PosixOptions};
 
@@ -12,7 +12,7 @@ const GENERATION: Generation = Generation {
 };
 
 pub fn op() -> Op {
-    mkdir("/a").posix(PosixOptions {
+    hard_link("/a", "/b").posix(PosixOptions {
         dir: Some(FileId(1)),
         to_dir: Some(FileId(2)),
         entry: Some(FileId(3)),
@@ -20,6 +20,7 @@ pub fn op() -> Op {
         keeps_generation: true,
         discards: Some(ETAG),
         touch: false,
+        is_command: true,
     })
 }
 

@@ -194,6 +194,7 @@ impl Run {
             path: at.clone(),
             upload: id,
             precondition,
+            posix: None,
         };
         let reserved = self.request(vec![reserve], false)[0];
         let Ok(Effect::Reserved { dir, .. }) = reserved.map(|output| output.effect) else {

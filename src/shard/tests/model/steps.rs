@@ -117,6 +117,7 @@ fn any_write() -> impl Strategy<Value = Op> {
             // Regular files count as equal by hash or by extents, and the model knows neither.
             skip_if_equal: skip && matches!(body, Body::Special(_)),
             body,
+            posix: None,
         }))
     })
 }
@@ -141,18 +142,18 @@ fn any_op() -> impl Strategy<Value = PlannedOp> {
     });
     let op = prop_oneof![
         5 => (any_path(), any::<bool>(), any_attrs())
-            .prop_map(|(path, parents, attrs)| Op::Mkdir { path, parents, attrs }),
+            .prop_map(|(path, parents, attrs)| Op::Mkdir { path, parents, attrs, posix: None }),
         10 => any_write(),
         5 => (conditional(), removal, prop::bool::weighted(0.2)).prop_map(
-            |((path, precondition), what, purge)| Op::Remove { path, what, precondition, purge }),
+            |((path, precondition), what, purge)| Op::Remove { path, what, precondition, purge, posix: None }),
         6 => (any_path(), any_path(), replacement)
-            .prop_map(|(from, to, replace)| Op::Rename { from, to, replace }),
+            .prop_map(|(from, to, replace)| Op::Rename { from, to, replace, posix: None }),
         3 => any_path().prop_map(|path| Op::Undelete { path }),
         3 => (conditional(), any_attrs())
-            .prop_map(|((path, precondition), attrs)| Op::SetAttrs { path, precondition, attrs }),
+            .prop_map(|((path, precondition), attrs)| Op::SetAttrs { path, precondition, attrs, posix: None }),
         2 => (any_path(), policy.prop_map(Box::new), any::<bool>())
             .prop_map(|(path, set, reset)| Op::SetPolicy { path, set, reset }),
-        1 => conditional().prop_map(|(path, precondition)| Op::Check { path, precondition }),
+        1 => conditional().prop_map(|(path, precondition)| Op::Check { path, precondition, posix: None }),
     ];
     let stale = prop::option::weighted(0.25, any::<Index>());
     (op, stale).prop_map(|(op, stale)| PlannedOp { op, stale })

@@ -183,6 +183,7 @@ impl Model {
                 path,
                 parents,
                 attrs,
+                ..
             } => self.mkdir(path, *parents, attrs),
             Op::Write(write) => self.write(write),
             Op::Reserve {
@@ -194,8 +195,7 @@ impl Model {
             | Op::Snapshot(_)
             | Op::Multipart(_)
             | Op::Lease(_)
-            | Op::Link { .. }
-            | Op::Posix { .. } => {
+            | Op::Link { .. } => {
                 unreachable!("no step has this operation")
             }
             Op::Remove {
@@ -203,12 +203,16 @@ impl Model {
                 what,
                 precondition,
                 purge,
+                ..
             } => self.remove(path, *what, *precondition, *purge),
-            Op::Rename { from, to, replace } => self.rename(from, to, *replace),
+            Op::Rename {
+                from, to, replace, ..
+            } => self.rename(from, to, *replace),
             Op::SetAttrs {
                 path,
                 precondition,
                 attrs,
+                ..
             } => existing(self.place(path)?.node(), *precondition)?.change(attrs),
             Op::SetPolicy { path, set, reset } => {
                 let mut place = self.place(path)?;
@@ -227,7 +231,9 @@ impl Model {
                 precondition: Precondition::Supersede,
                 ..
             } => Err(Code::Usage),
-            Op::Check { path, precondition } => match (self.place(path)?.node(), precondition) {
+            Op::Check {
+                path, precondition, ..
+            } => match (self.place(path)?.node(), precondition) {
                 (None, Precondition::Any) => Err(Code::NotFound),
                 (node, _) => holds(node.as_deref(), *precondition),
             },

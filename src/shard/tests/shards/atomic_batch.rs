@@ -19,7 +19,11 @@ use proptest::prelude::*;
 
 fn check(at: &str, precondition: Precondition) -> Op {
     let path = path(at);
-    Op::Check { path, precondition }
+    Op::Check {
+        path,
+        precondition,
+        posix: None,
+    }
 }
 
 proptest! {

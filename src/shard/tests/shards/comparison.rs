@@ -149,7 +149,7 @@ pub fn any_op() -> impl Strategy<Value = Op> {
         1 => (any_path(), 0o700u16..0o703).prop_map(|(at, it)| set_attrs(&at, AttrChanges::mode(it))),
         // These keep more than is ever written, since the reference runs no maintenance.
         1 => (any_path(), 100u32..103).prop_map(move |(at, it)| set_policy(&at, keep(it))),
-        1 => any_path().prop_map(|at| Op::Check { path: path(&at), precondition: Precondition::Any }),
+        1 => any_path().prop_map(|at| Op::Check { path: path(&at), precondition: Precondition::Any, posix: None }),
         6 => (any_path(), any_path(), replace).prop_map(|(from, to, how)| rename(&from, &to, how)),
     ]
 }

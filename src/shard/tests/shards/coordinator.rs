@@ -211,7 +211,10 @@ impl ShardSet {
         for (at, op) in ops.iter().enumerate() {
             let source = self.owner(key_of(op));
             let mut add = |shard, half| parts.entry(shard).or_default().push((at, half));
-            let Op::Rename { from, to, replace } = op.plain() else {
+            let Op::Rename {
+                from, to, replace, ..
+            } = op
+            else {
                 add(source, None);
                 continue;
             };

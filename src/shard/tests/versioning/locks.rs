@@ -14,10 +14,10 @@ use dfs_core::types::Precondition::{Absent, Any, Supersede};
 use dfs_core::types::Replacement::{Exchange, Never};
 use dfs_core::types::RetentionMode::{Compliance, Governance};
 use dfs_core::types::Versioning::{Enabled, Locked};
-use dfs_core::types::{UploadId, VersionId, Xattrs};
+use dfs_core::types::{ImportedFrom, Timestamp, UploadId, VersionId, Xattrs};
 use dfs_proto::{
-    Completion, MultipartOp, MultipartStep, NewLock, NewRetention, Op, PartDigests, PosixOptions,
-    Removal,
+    Completion, MultipartOp, MultipartStep, NewLock, NewRetention, ObjectStep, Op, PartDigests,
+    PosixOptions, Removal,
 };
 
 const F: &str = "/b/d/f";
@@ -258,6 +258,28 @@ fn equal_content_is_written_again_unless_it_is_retained() {
         set.client.time += wait;
         assert_eq!(set.op(Op::Write(write.clone())).etag.version.0, expected);
     }
+}
+
+#[test]
+fn an_import_is_retained_from_now_and_not_from_the_time_of_its_source() {
+    let mut import = put_locked(F, "x", HELD);
+    let modified = Timestamp::new(0, 1).unwrap();
+    if let Op::Object(op) = &mut import
+        && let ObjectStep::Put(put) = &mut op.step
+    {
+        put.imported_from = Some(ImportedFrom {
+            modified,
+            etag_hash: 1,
+        });
+    }
+    let mut set = tree(Enabled, &[]);
+    set.rejects(import.clone(), V::NoObjectLock);
+    set.op(set_versioning("/b", retaining(Compliance)));
+    set.op(import);
+    let file = set.stat_version(F, None).unwrap();
+    assert_eq!(file.attrs.mtime, modified);
+    assert!(file.has_legal_hold());
+    assert!(file.retention().unwrap().until > file.attrs.ctime);
 }
 
 #[test]

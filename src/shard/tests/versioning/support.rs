@@ -106,6 +106,7 @@ pub fn purge(at: &str) -> Op {
         what: Removal::Tree,
         precondition: Any,
         purge: true,
+        posix: None,
     }
 }
 

@@ -318,11 +318,13 @@ impl Test<'_> {
                 path,
                 parents: false,
                 attrs: self.attrs(6),
+                posix: None,
             },
             7 if creates => Op::Reserve {
                 path,
                 upload: UploadId(self.rng.random()),
                 precondition: Precondition::Absent,
+                posix: None,
             },
             _ if creates => self.write(path, Precondition::Absent),
             0..4 => calls::remove(
@@ -347,12 +349,17 @@ impl Test<'_> {
                     from: path,
                     to: to.path,
                     replace,
+                    posix: None,
                 }
             }
             9 => {
                 let to = path.parent().unwrap().join(&self.name()).unwrap();
                 self.touched.insert(to.clone());
-                Op::Link { from: path, to }
+                Op::Link {
+                    from: path,
+                    to,
+                    posix: None,
+                }
             }
             choice => {
                 options.dir = None;
@@ -364,6 +371,7 @@ impl Test<'_> {
                         path,
                         precondition,
                         attrs: self.attrs(3),
+                        posix: None,
                     }
                     .posix(options);
                 }

@@ -82,6 +82,7 @@ pub fn write(file: DfsPath, precondition: Precondition, body: Body) -> Op {
         attrs: AttrChanges::default(),
         body,
         skip_if_equal: false,
+        posix: None,
     }))
 }
 
@@ -111,6 +112,7 @@ pub fn mkdir(path: DfsPath) -> Op {
         path,
         parents: false,
         attrs: AttrChanges::default(),
+        posix: None,
     }
 }
 
@@ -120,6 +122,7 @@ pub fn remove(path: DfsPath, what: Removal) -> Op {
         what,
         precondition: Precondition::Any,
         purge: false,
+        posix: None,
     }
 }
 
@@ -128,5 +131,6 @@ pub fn rename(from: DfsPath, to: DfsPath) -> Op {
         from,
         to,
         replace: Replacement::Posix,
+        posix: None,
     }
 }

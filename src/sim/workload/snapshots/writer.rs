@@ -97,6 +97,7 @@ fn choose(rng: &mut StdRng, writer: usize, tree: &mut ModelTree) -> Option<TreeC
             path: at,
             precondition,
             attrs: change_attrs(rng, entry),
+            posix: None,
         },
         6..=7 => {
             tree.retain(|path, _| !path.is_at_or_below(&at));
@@ -105,6 +106,7 @@ fn choose(rng: &mut StdRng, writer: usize, tree: &mut ModelTree) -> Option<TreeC
                 what: Removal::Tree,
                 precondition,
                 purge: rng.random_ratio(2, 3),
+                posix: None,
             }
         }
         _ => rename(tree, at, target)?,
@@ -126,6 +128,7 @@ fn create(rng: &mut StdRng, tree: &mut ModelTree, at: DfsPath) -> TreeChange {
             path: at,
             parents: false,
             attrs: AttrChanges::default(),
+            posix: None,
         })),
     }
 }
@@ -155,7 +158,12 @@ fn rename(tree: &mut ModelTree, from: DfsPath, to: DfsPath) -> Option<Op> {
         tree.insert(at, entry);
     }
     let replace = Replacement::Posix;
-    Some(Op::Rename { from, to, replace })
+    Some(Op::Rename {
+        from,
+        to,
+        replace,
+        posix: None,
+    })
 }
 
 async fn send(client: &Client, change: TreeChange) -> Result<()> {

@@ -307,6 +307,7 @@ impl Versions {
             what: Removal::Tree,
             precondition: Precondition::Any,
             purge,
+            posix: None,
         };
         let op = match rng.random_range(0..8) {
             0 => remove(VAULT, false),
@@ -316,6 +317,7 @@ impl Versions {
                 from: path(from),
                 to: path(to),
                 replace: Replacement::Never,
+                posix: None,
             },
             6 => erasure(&path("/vault/d/f"), VersionId::Number(FIRST)),
             _ => Op::Write(Box::new(Write {
@@ -329,6 +331,7 @@ impl Versions {
                     compression: Compression::Off,
                 },
                 skip_if_equal: false,
+                posix: None,
             })),
         };
         match client.fs().change(op.clone(), IDS).await {

@@ -87,6 +87,7 @@ fn op(path: DfsPath, call: &Call) -> Op {
             attrs,
             body,
             skip_if_equal: false,
+            posix: None,
         }))
     };
     let remove = |what| Op::Remove {
@@ -94,6 +95,7 @@ fn op(path: DfsPath, call: &Call) -> Op {
         what,
         precondition: Precondition::Any,
         purge: false,
+        posix: None,
     };
     let mut attrs = AttrChanges::default();
     match call.clone() {
@@ -118,6 +120,7 @@ fn op(path: DfsPath, call: &Call) -> Op {
                 path,
                 parents: false,
                 attrs: AttrChanges::mode(mode),
+                posix: None,
             };
         }
         Call::Unlink => return remove(Removal::File),
@@ -125,7 +128,12 @@ fn op(path: DfsPath, call: &Call) -> Op {
         Call::Rename(to, replace) => {
             let from = path;
             let to = absolute(&to);
-            return Op::Rename { from, to, replace };
+            return Op::Rename {
+                from,
+                to,
+                replace,
+                posix: None,
+            };
         }
         Call::Chmod(mode) => attrs = AttrChanges::mode(mode),
         Call::Chown(uid, gid) => (attrs.uid, attrs.gid) = (uid.map(Uid), gid.map(Gid)),
@@ -142,6 +150,7 @@ fn op(path: DfsPath, call: &Call) -> Op {
         path,
         precondition: Precondition::Any,
         attrs,
+        posix: None,
     }
 }
 

@@ -90,6 +90,7 @@ impl Applier<'_> {
             what: Removal::EmptyDir,
             precondition,
             purge: false,
+            posix: None,
         };
         plan.end_with(&dir.path, Some(SyncChange::Delete), remove);
         Ok(())
@@ -120,6 +121,7 @@ impl Applier<'_> {
             path: path.clone(),
             precondition: old.map_or(Precondition::Any, |old| Precondition::Is(old.id)),
             attrs,
+            posix: None,
         };
         let mut last = AttrChanges {
             mode: ModeChange {
@@ -176,6 +178,7 @@ impl Applier<'_> {
                 path: path.clone(),
                 parents: false,
                 attrs: wanted,
+                posix: None,
             };
             plan.creations
                 .push(PlannedOp::new(&dir.path, Some(SyncChange::Mkdir), mkdir));

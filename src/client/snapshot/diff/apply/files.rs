@@ -147,6 +147,7 @@ impl Applier<'_> {
             path: self.job.target.path(&entry.path)?,
             precondition: precondition_of(entry),
             attrs,
+            posix: None,
         };
         Ok(Some(PlannedOp::new(
             &entry.path,

@@ -121,6 +121,7 @@ impl Applier<'_> {
                     what: Removal::File,
                     precondition: old.visible_etag().map_or(by_id, Precondition::Matches),
                     purge: false,
+                    posix: None,
                 };
                 removals.push(PlannedOp::new(&entry.path, Some(SyncChange::Delete), op));
             } else {
