@@ -232,7 +232,7 @@ fn malformed(mutation: &Mutation) -> Option<Invalid> {
         Some(Invalid::OpCount)
     } else if mutation.atomic && !mutation.ops.iter().all(leases::is_allowed_in_batch) {
         Some(Invalid::LeaseInBatch)
-    } else if mutation.atomic && mutation.ops.iter().any(Op::is_on_object) {
+    } else if mutation.atomic && mutation.ops.iter().any(|op| op.facts().is_on_object) {
         Some(Invalid::ObjectInBatch)
     } else {
         None

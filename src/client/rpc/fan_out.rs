@@ -30,7 +30,7 @@ use crate::rpc::component::Rpc;
 use crate::state::opid::OpId;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId, SessionId};
-use dfs_proto::{Op, OpOutput, WriteTicket};
+use dfs_proto::{Op, OpFacts, OpOutput, WriteTicket};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use std::borrow::Cow;
@@ -331,9 +331,11 @@ fn no_owner_error(change: &ChangeRequest, index: usize) -> Error {
 /// Removes and returns the shards that can be called now, because they depend on none of the
 /// others.
 fn take_ready(ops: &[Op], by_shard: &mut OpsByShard) -> Vec<(GroupId, Vec<usize>)> {
+    // All pairs of operations are compared, so each is described only once.
+    let facts = Vec::from_iter(ops.iter().map(Op::facts));
     let is_free = |(shard, own): &(&GroupId, &Vec<usize>)| {
         let mut others = by_shard.iter().filter(|(other, _)| other != shard);
-        !others.any(|(_, other)| depends_on(ops, own, other))
+        !others.any(|(_, other)| depends_on(&facts, own, other))
     };
     let free = by_shard.iter().filter(is_free);
     let mut first: Vec<GroupId> = free.map(|(shard, _)| *shard).collect();
@@ -347,23 +349,15 @@ fn take_ready(ops: &[Op], by_shard: &mut OpsByShard) -> Vec<(GroupId, Vec<usize>
 }
 
 /// Returns true if one of the operations at `these` may depend on an earlier one at `others`.
-fn depends_on(ops: &[Op], these: &[usize], others: &[usize]) -> bool {
+fn depends_on(ops: &[OpFacts<'_>], these: &[usize], others: &[usize]) -> bool {
     let overlap = |a: &DfsPath, b: &DfsPath| a.is_at_or_below(b) || b.is_at_or_below(a);
-    let concerns =
-        |op: &Op, other: &Op| op_paths(op).any(|a| op_paths(other).any(|b| overlap(a, b)));
+    let concerns = |op: &OpFacts<'_>, other: &OpFacts<'_>| {
+        op.paths().any(|a| other.paths().any(|b| overlap(a, b)))
+    };
     these.iter().any(|index| {
         let mut earlier = others.iter().filter(|other| *other < index);
         earlier.any(|other| concerns(&ops[*index], &ops[*other]))
     })
-}
-
-/// Returns the paths that an operation accesses.
-fn op_paths(op: &Op) -> impl Iterator<Item = &DfsPath> {
-    let to = match op {
-        Op::Rename { to, .. } | Op::Link { to, .. } => Some(to),
-        _ => None,
-    };
-    op.path().into_iter().chain(to)
 }
 
 #[cfg(test)]

@@ -94,8 +94,7 @@ impl Rpc {
         let change = change_of(vec![op]);
         // Tokens apply to an entire request.
         if self.lock_tokens().is_empty()
-            && path.iter().all(|it| self.may_share(it))
-            && !matches!(&change.ops[0], Op::Rename { to, .. } | Op::Link { to, .. } if !self.may_share(to))
+            && change.ops[0].facts().paths().all(|it| self.may_share(it))
             && !self.involves_other_shards(&change.ops[0])
         {
             if let Some(path) = change.path_of(&change.ops[0]) {
@@ -136,11 +135,11 @@ impl Rpc {
     /// Returns whether the cached routes show that a rename or a removal needs a second shard. Its
     /// entire request would wait for that shard, and fail with it.
     pub(super) fn involves_other_shards(&self, op: &Op) -> bool {
-        let (from, to) = match op {
-            Op::Rename { from, to, .. } => (from, to),
-            Op::Remove { path, .. } => (path, path),
-            _ => return false,
+        let facts = op.facts();
+        let Some(from) = facts.path().filter(|_| facts.role.detaches()) else {
+            return false;
         };
+        let to = facts.target_path().unwrap_or(from);
         self.pool().routes(|routes| {
             let own = routes.shard_of_entry(from);
             let others = [

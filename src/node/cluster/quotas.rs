@@ -220,7 +220,9 @@ impl Cluster {
         let updates = || {
             self.usage_cache().updates(
                 shard.id,
-                ops.iter().filter_map(named_owner).chain([user.uid]),
+                ops.iter()
+                    .filter_map(|op| op.facts().new_owner)
+                    .chain([user.uid]),
             )
         };
         if updates().is_empty() {
@@ -345,13 +347,4 @@ async fn propose(shard: &Group, task: QuotaTask) -> Result<()> {
         .propose_maintenance(MaintenanceTask::Quotas(task))
         .await
         .map(drop)
-}
-
-/// Returns the owner that an operation gives to an entry, if it names one.
-fn named_owner(op: &Op) -> Option<Uid> {
-    match op {
-        Op::Mkdir { attrs, .. } | Op::SetAttrs { attrs, .. } => attrs.uid,
-        Op::Write(write) => write.attrs.uid,
-        _ => None,
-    }
 }

@@ -165,12 +165,19 @@ struct Cutter<'v> {
 }
 
 impl Cutter<'_> {
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn cut_op(&mut self, op: &mut Op) -> Result<()> {
         match op {
             Op::Write(write) => self.cut_write(write),
             Op::Object(op) => {
-                let ObjectStep::Put(put) = &mut op.step else {
-                    return Ok(());
+                let put = match &mut op.step {
+                    ObjectStep::Put(put) => put,
+                    ObjectStep::Reserve { .. }
+                    | ObjectStep::Delete { .. }
+                    | ObjectStep::PutDirMarker { .. }
+                    | ObjectStep::DeleteDirMarker
+                    | ObjectStep::DeleteBucket
+                    | ObjectStep::Version(..) => return Ok(()),
                 };
                 let Some(settings) = self.settings_of(&Target::Path(op.path.clone()))? else {
                     return Ok(());
@@ -185,12 +192,17 @@ impl Cutter<'_> {
             }
             // A small part is nearly always all of its object.
             Op::Multipart(op) => {
+                let data = match &mut op.step {
+                    MultipartStep::PutPart { data, .. } => data,
+                    MultipartStep::Create { .. }
+                    | MultipartStep::ReservePart { .. }
+                    | MultipartStep::Complete(..)
+                    | MultipartStep::Abort => return Ok(()),
+                };
                 let Some(settings) = self.settings_of(&Target::Path(op.path.clone()))? else {
                     return Ok(());
                 };
-                if let MultipartStep::PutPart { data, .. } = &mut op.step
-                    && size_of_data(data) > settings.inline_bytes
-                {
+                if size_of_data(data) > settings.inline_bytes {
                     self.cut(&mut data.extents, &settings);
                 }
                 Ok(())
@@ -205,7 +217,20 @@ impl Cutter<'_> {
                 self.cut(extents, &settings);
                 Ok(())
             }
-            _ => Ok(()),
+            Op::Mkdir { .. }
+            | Op::Reserve { .. }
+            | Op::Abort(_)
+            | Op::Remove { .. }
+            | Op::Rename { .. }
+            | Op::SetAttrs { .. }
+            | Op::SetPolicy { .. }
+            | Op::SetQuota { .. }
+            | Op::Link { .. }
+            | Op::Undelete { .. }
+            | Op::Check { .. }
+            | Op::Lease(_)
+            | Op::Snapshot(_)
+            | Op::Skip => Ok(()),
         }
     }
 

@@ -9,37 +9,12 @@ use dfs_core::error::{Error, Invalid, Reason, Result};
 use dfs_core::limits::{
     MUTATION_BYTES_MAX, PATH_BYTES_MAX, REQUEST_EXTENTS_MAX, REQUEST_TOKENS_MAX, SESSION_SLOTS_MAX,
 };
-use dfs_core::types::{DfsPath, Replacement};
+use dfs_core::types::DfsPath;
 use dfs_proto::delegation::QueuedBatch;
-use dfs_proto::{LeaseOp, LockTokens, MultipartStep, Mutation, ObjectStep, Op, Proof};
-use dfs_shard::txn::trial::cleared_path;
+use dfs_proto::{LeaseOp, LockTokens, Mutation, Op, Proof};
 
 /// Encoded size of a mutation's optional fields: twice the most lock tokens with the longest paths.
 const EXTENSIONS_BYTES_MAX: usize = 2 * REQUEST_TOKENS_MAX * PATH_BYTES_MAX;
-
-/// Returns whether an operation adds data. All other operations must work on a full disk.
-pub(super) fn needs_space(op: &Op) -> bool {
-    if let Op::Object(op) = op {
-        return match &op.step {
-            ObjectStep::Reserve { .. } | ObjectStep::PutDirMarker { .. } => true,
-            ObjectStep::Put(put) => put.data.staged.is_none(),
-            ObjectStep::Delete { .. }
-            | ObjectStep::Version(..)
-            | ObjectStep::DeleteDirMarker
-            | ObjectStep::DeleteBucket => false,
-        };
-    }
-    if let Op::Multipart(op) = op {
-        return match &op.step {
-            MultipartStep::Create { .. } | MultipartStep::ReservePart { .. } => true,
-            MultipartStep::PutPart { data, .. } => data.staged.is_none(),
-            MultipartStep::Complete(..) | MultipartStep::Abort => false,
-        };
-    }
-    matches!(op, Op::Mkdir { .. } | Op::Reserve { .. } | Op::Stage { .. })
-        // A write that only commits an upload has its data stored already.
-        || matches!(op, Op::Write(write) if write.body.data().iter().all(|it| it.staged.is_none()))
-}
 
 /// Checks a mutation's limits before any work is done for it.
 ///
@@ -52,7 +27,7 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     if mutation.slot.0 >= SESSION_SLOTS_MAX {
         return Err(Reason::Invalid(Invalid::Slot).into());
     }
-    if mutation.atomic && mutation.ops.iter().any(Op::is_on_object) {
+    if mutation.atomic && mutation.ops.iter().any(|op| op.facts().is_on_object) {
         return Err(Reason::Invalid(Invalid::ObjectInBatch).into());
     }
     let has_stray_options = |op: &Op| op.posix_options().is_some() && !op.has_posix_form();
@@ -100,10 +75,7 @@ pub(super) async fn ensure_delegations_supported(shard: &Group, mutation: &Mutat
 /// could not decode the longest of them.
 fn ensure_live_paths(mutation: &Mutation) -> Result<()> {
     for op in &mutation.ops {
-        op.path().map_or(Ok(()), DfsPath::ensure_live)?;
-        if let Op::Rename { to, .. } | Op::Link { to, .. } = op {
-            to.ensure_live()?;
-        }
+        op.facts().paths().try_for_each(DfsPath::ensure_live)?;
     }
     let LockTokens(tokens) = mutation.extensions.get().unwrap_or_default();
     tokens.iter().try_for_each(|token| token.path.ensure_live())
@@ -113,12 +85,13 @@ fn ensure_live_paths(mutation: &Mutation) -> Result<()> {
 /// directory. The leader finds the child shards to check for keys by their paths before the request,
 /// so it would miss one that the request has moved there.
 fn clears_after_move(ops: &[Op]) -> bool {
-    let may_move_dir = |op: &Op| match op {
-        Op::Rename { replace, .. } => !matches!(replace, Replacement::Object { .. }),
-        _ => matches!(op, Op::Undelete { .. }),
+    let may_move_dir = |op: &Op| {
+        let facts = op.facts();
+        // The rename of an object moves only a file.
+        facts.cleared.is_none() && facts.roles().any(|(_, role)| role.attaches())
     };
     let mut rest = ops.iter().skip_while(|op| !may_move_dir(op));
-    rest.any(|op| cleared_path(op).is_some())
+    rest.any(|op| op.facts().cleared.is_some())
 }
 
 /// Counts the extents of a request. Call it after embedded content was cut into chunks: no replica

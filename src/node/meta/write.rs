@@ -11,7 +11,7 @@ use crate::meta::embedded::cut_embedded;
 use crate::meta::storage_policy::changes_storage;
 use crate::meta::turns::Turn;
 use crate::meta::validate::{
-    count_extents, ensure_delegations_supported, needs_space, validate_mutation, verify_proofs,
+    count_extents, ensure_delegations_supported, validate_mutation, verify_proofs,
 };
 use crate::replica::group::Group;
 use crate::replica::group::clock::Leadership;
@@ -19,11 +19,11 @@ use crate::txn::recall::{RecallWait, is_delegated};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
-    Ack, ChunkId, Epoch, FeatureLevel, GroupId, ReadLevel, SessionId, ShardTime, UploadId, Xattrs,
+    Ack, ChunkId, Epoch, FeatureLevel, GroupId, ReadLevel, SessionId, ShardTime, Xattrs,
 };
 use dfs_proto::{
-    Body, ClientResponse, LifecycleInfo, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof,
-    XattrChange, is_deferred, redirect_deferred,
+    Body, ClientResponse, LifecycleInfo, Mutation, ObjectStep, Op, OpResult, Proof, XattrChange,
+    is_deferred, redirect_deferred,
 };
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
 use dfs_shard::schema::cross_shard::{ChildTrash, CrossShard};
@@ -139,7 +139,7 @@ impl Meta {
         }
         let reserved = ops.iter().zip(&results);
         let tickets = reserved
-            .filter_map(|(op, result)| upload_of(op).filter(|_| result.is_ok()))
+            .filter_map(|(op, result)| op.facts().new_upload.filter(|_| result.is_ok()))
             .map(|upload| self.cluster.signer(caller.uid).sign(upload))
             .collect::<Result<_>>()
             .map_err(Error::unknown_outcome)?;
@@ -182,7 +182,7 @@ impl Meta {
         ack: Ack,
         mut turn: Option<Turn>,
     ) -> Result<Applied> {
-        if request.mutation.ops.iter().any(needs_space) {
+        if request.mutation.ops.iter().any(|op| op.facts().needs_space) {
             match self.replicas.ensure_leader_has_space(&shard.raft) {
                 Err(full) if full.code == Code::NoSpace => {
                     return Box::pin(cached_reply_or(shard, request, full)).await;
@@ -300,7 +300,7 @@ impl Meta {
         let request = &mut attempt.request;
         // An operation on an object rarely removes a child shard, so it is first proposed without
         // preparation. If it does remove one, the state machine has it retried.
-        let is_on_object = |op: &Op| op.is_on_object() || *op == Op::Skip;
+        let is_on_object = |op: &Op| op.facts().is_on_object || *op == Op::Skip;
         let preparation = if !is_retry && request.mutation.ops.iter().all(is_on_object) {
             Ok(None)
         } else {
@@ -465,20 +465,4 @@ pub(crate) fn user_scoped_session(caller: &Caller, session: SessionId) -> Sessio
 
 fn has_lease_ops(mutation: &Mutation) -> bool {
     mutation.ops.iter().any(|op| matches!(op, Op::Lease(_)))
-}
-
-/// Returns the upload that an operation starts.
-fn upload_of(op: &Op) -> Option<UploadId> {
-    match op {
-        Op::Reserve { upload, .. } => Some(*upload),
-        Op::Object(op) => match op.step {
-            ObjectStep::Reserve { upload, .. } => Some(upload),
-            _ => None,
-        },
-        Op::Multipart(op) => match op.step {
-            MultipartStep::ReservePart { reservation } => Some(reservation),
-            _ => None,
-        },
-        _ => None,
-    }
 }

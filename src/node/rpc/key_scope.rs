@@ -9,7 +9,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::DfsPath;
 use dfs_proto::ca::CaRequest;
 use dfs_proto::space::SpaceRequest;
-use dfs_proto::{AccountRequest, AdminRequest, ClientRequest, KeyScope, LockQuery, Op};
+use dfs_proto::{AccountRequest, Address, AdminRequest, ClientRequest, KeyScope, LockQuery, Op};
 use dfs_proto::{ControlRequest, TokenRole};
 
 /// Checks that a key may send a request. A kind of request that is not listed needs a key without
@@ -123,18 +123,14 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
 }
 
 fn ensure_op_in_prefix(scope: &KeyScope, op: &Op) -> Result<()> {
-    if let Op::Rename { to, .. } | Op::Link { to, .. } = op {
-        ensure_in_prefix(scope, to)?;
+    let facts = op.facts();
+    // An inode may be anywhere, but an upload was reserved by the path of the same name.
+    if matches!(facts.address, Some(Address::Entry(_))) && !facts.is_continuation {
+        ensure_no_prefix(scope)?;
     }
-    match (op.path(), op) {
-        (Some(path), _) => ensure_in_prefix(scope, path),
-        (None, Op::Stage { .. } | Op::Abort(_) | Op::Skip) => Ok(()),
-        // The upload was reserved for the same name.
-        (None, Op::Write(write)) if write.body.data().iter().any(|it| it.staged.is_some()) => {
-            Ok(())
-        }
-        (None, _) => ensure_no_prefix(scope),
-    }
+    facts
+        .paths()
+        .try_for_each(|path| ensure_in_prefix(scope, path))
 }
 
 fn ensure_in_prefix(scope: &KeyScope, path: &DfsPath) -> Result<()> {

@@ -27,11 +27,7 @@ impl BarrierTable {
 
     /// Returns whether an operation must wait. One on a lease never does: the lease could expire.
     pub fn delays(&self, op: &Op, now: Duration) -> bool {
-        match op {
-            Op::Lease(_) => false,
-            Op::Rename { from, to, .. } => self.covers(from, now) || self.covers(to, now),
-            op => op.path().is_some_and(|path| self.covers(path, now)),
-        }
+        !matches!(op, Op::Lease(_)) && op.facts().paths().any(|path| self.covers(path, now))
     }
 
     fn covers(&self, path: &DfsPath, now: Duration) -> bool {
@@ -46,7 +42,16 @@ impl BarrierTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_shard::testing::{mkdir, path};
+    use dfs_shard::testing::{hard_link, mkdir, path};
+
+    #[test]
+    fn a_barrier_covers_both_paths_of_a_link() {
+        let mut table = BarrierTable::default();
+        table.set(1, &[path("/a")], Duration::ZERO);
+        for op in [hard_link("/a", "/b"), hard_link("/b", "/a")] {
+            assert!(table.delays(&op, Duration::ZERO));
+        }
+    }
 
     #[test]
     fn a_barrier_covers_its_subtree_until_it_is_released_or_expires() {

@@ -8,8 +8,8 @@ use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::{Denials, Obstacle, first_denial};
 use crate::txn::step::{STEP_TIMEOUT, must_retry};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, Inode, QuotaExcess, Replacement, Uid, Usage};
-use dfs_proto::Op;
+use dfs_core::types::{DfsPath, Inode, QuotaExcess, Uid, Usage};
+use dfs_proto::{Op, PathRole};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::quotas::DirQuota;
@@ -140,14 +140,10 @@ fn only_in(link: &Option<ParentLink>, other: &Option<ParentLink>) -> Vec<DirQuot
 
 /// If an operation gives a shard the path `root`, returns whether that is at its target.
 fn attaches(op: &Op, root: &DfsPath) -> Option<bool> {
-    match op {
-        Op::Rename { to, .. } if root.is_at_or_below(to) => Some(true),
-        Op::Undelete { path }
-        | Op::Rename {
-            from: path,
-            replace: Replacement::Exchange,
-            ..
-        } if root.is_at_or_below(path) => Some(false),
-        _ => None,
-    }
+    let covers = |(path, role): (&DfsPath, PathRole)| role.attaches() && root.is_at_or_below(path);
+    let facts = op.facts();
+    facts
+        .roles()
+        .any(covers)
+        .then(|| facts.target.is_some_and(covers))
 }

@@ -11,11 +11,10 @@ use crate::txn::plan::{Denials, Obstacle, first_denial};
 use crate::txn::step::must_retry;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, DirOrigin, GroupId};
-use dfs_proto::{ObjectStep, Op, Rejection};
+use dfs_proto::{ObjectStep, Op, PathRole, Rejection};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::txn::call;
-use dfs_shard::txn::trial::cleared_path;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -64,7 +63,7 @@ impl Coordinator {
     ) -> Result<BTreeMap<GroupId, u64>> {
         let mut must_stay = BTreeMap::new();
         for op in &request.mutation.ops {
-            let Some(top) = cleared_path(op) else {
+            let Some(top) = op.facts().cleared else {
                 continue;
             };
             let is_bucket = matches!(op, Op::Object(op) if op.step == ObjectStep::DeleteBucket);
@@ -109,7 +108,7 @@ impl Coordinator {
             return Ok(());
         }
         let ops = &request.mutation.ops;
-        let purges = (ops.iter()).any(|op| matches!(op, Op::Remove { purge: true, .. }));
+        let purges = ops.iter().any(|op| op.facts().role == PathRole::Purged);
         let queries = unlinked.into_iter().map(|reattachment| async move {
             let child = reattachment.shard;
             let root = reattachment.from.as_ref().map(|it| it.prefix());
@@ -160,14 +159,11 @@ fn removed_at_or_below<'a>(
 /// If an operation renames, replaces or removes the shard at `root`, returns whether that is at its
 /// target.
 fn detaches(op: &Op, root: &DfsPath) -> Option<bool> {
-    match op {
-        Op::Remove { path, .. } | Op::Rename { from: path, .. } if root.is_at_or_below(path) => {
-            Some(false)
-        }
-        Op::Rename { to, .. } if root.is_at_or_below(to) => Some(true),
-        _ if cleared_path(op).is_some_and(|path| root.is_at_or_below(path)) => Some(false),
-        _ => None,
-    }
+    let facts = op.facts();
+    let position = facts.roles().position(|(path, role)| {
+        (role.detaches() || facts.cleared == Some(path)) && root.is_at_or_below(path)
+    })?;
+    Some(position > 0)
 }
 
 #[cfg(test)]

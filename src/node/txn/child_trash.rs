@@ -7,7 +7,7 @@ use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::Obstacle;
 use crate::txn::step::must_retry;
 use dfs_core::types::{DfsPath, GroupId, Policy};
-use dfs_proto::Op;
+use dfs_proto::{Op, PathRole};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::ChildTrash;
 use dfs_shard::schema::records::ParentLink;
@@ -67,17 +67,13 @@ fn removed_shards(prepared: &PreparedTxns) -> BTreeMap<GroupId, &ParentLink> {
 
 /// Returns whether an operation puts the shard at `root` in a trash for less than `left_ms`.
 fn is_cut_short(ops: &[Op], root: &DfsPath, link: &ParentLink, left_ms: u64) -> bool {
-    ops.iter().any(|op| match op {
-        Op::Remove {
-            path, purge: false, ..
-        }
-        | Op::Rename { to: path, .. }
-            if root.is_at_or_below(path) =>
-        {
+    ops.iter()
+        .flat_map(|op| op.facts().roles())
+        .filter(|(_, role)| matches!(role, PathRole::Removed | PathRole::Replaced))
+        .filter(|(path, _)| root.is_at_or_below(path))
+        .any(|(path, _)| {
             let above = link.dirs.iter().take(path.depth());
             let policy = above.fold(Policy::default(), |up, step| step.within.policy.or(&up));
             policy.settings().trash_ms < left_ms
-        }
-        _ => false,
-    })
+        })
 }

@@ -9,7 +9,6 @@ use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::Op;
 use dfs_shard::schema::snapshot_home::SnapshotTask;
 use dfs_shard::schema::steps::TxnStep;
-use dfs_shard::txn::trial::reattached_paths;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,8 +85,7 @@ fn takes_intent(step: &TxnStep, dir: Option<&DfsPath>) -> bool {
 }
 
 fn is_within(op: &Op, dir: &DfsPath) -> bool {
-    let mut paths = op.path().into_iter().chain(reattached_paths(op));
-    paths.any(|path| path.is_at_or_below(dir))
+    op.facts().paths().any(|path| path.is_at_or_below(dir))
 }
 
 /// Returns whether a step waits for the shard's intents: it freezes the shard for a snapshot or a

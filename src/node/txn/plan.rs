@@ -7,11 +7,10 @@
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::ATOMIC_BATCH_SHARDS_MAX;
 use dfs_core::types::{DfsPath, GroupId, Replacement, RouteKey};
-use dfs_proto::{LeaseOp, Mutation, Op, OpResult, Rejection};
+use dfs_proto::{Mutation, Op, OpResult, PathRole, Rejection};
 use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::txn::lookup::{self, has_at_or_below};
-use dfs_shard::txn::trial::reattached_paths;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The operations that the root of a child shard does not permit, by their index in the request.
@@ -210,16 +209,13 @@ impl Plan {
         let mut moved = BTreeSet::new();
         let mut seen = 0;
         for rename in &self.renames {
-            for op in &ops[seen..rename.index] {
-                match op {
-                    Op::Check { .. } => {}
-                    Op::Lease(lease) if matches!(**lease, LeaseOp::Check(_)) => {}
-                    Op::Rename { .. } | Op::Remove { .. } | Op::Undelete { .. } => {
-                        moved.extend(reattached_paths(op).into_iter().map(DfsPath::as_str));
-                        changed.extend(reattached_paths(op).into_iter().map(DfsPath::as_str));
-                    }
-                    Op::Link { from, to, .. } => changed.extend([from.as_str(), to.as_str()]),
-                    _ => changed.extend(op.path().map(DfsPath::as_str)),
+            let earlier = &ops[seen..rename.index];
+            for (path, role) in earlier.iter().flat_map(|op| op.facts().roles()) {
+                if role != PathRole::Unchanged {
+                    changed.insert(path.as_str());
+                }
+                if role.moves_subtree() {
+                    moved.insert(path.as_str());
                 }
             }
             seen = rename.index;
@@ -275,14 +271,13 @@ impl Plan {
             let busy = result.err().filter(|why| why.reason.code() == Code::Busy);
             return busy.map_or(Ok(()), |why| Err(why.to_error(op, None).into()));
         }
-        let paths: Vec<_> = op.path().into_iter().chain(reattached_paths(op)).collect();
         // Only a change of attributes enters a shard at its root, and it is redirected there.
         let enters = |path: &DfsPath, root: &DfsPath| {
             path.is_at_or_below(root) && (path != root || reason == Some(Reason::WrongShard))
         };
         let is_on_path = |reattachment: &&Reattachment| {
             let root = reattachment.to.as_ref().and_then(root_path);
-            root.is_some_and(|root| paths.iter().any(|path| enters(path, &root)))
+            root.is_some_and(|root| op.facts().paths().any(|path| enters(path, &root)))
         };
         Err(match reattachments.iter().find(is_on_path) {
             Some(reattachment) => match reattachment.from.as_ref().and_then(root_path) {

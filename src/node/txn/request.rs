@@ -13,8 +13,7 @@ use dfs_proto::{Mutation, Op, OpResult, is_rejected};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
 use dfs_shard::state::transactions::commits;
-use dfs_shard::txn::trial::cleared_path;
-use dfs_shard::txn::trial::{self, Trial, reattached_paths};
+use dfs_shard::txn::trial::{self, Trial};
 use std::sync::Arc;
 
 impl Coordinator {
@@ -51,7 +50,7 @@ impl Coordinator {
                         .mutation
                         .ops
                         .iter()
-                        .all(|op| cleared_path(op).is_none())
+                        .all(|op| op.facts().cleared.is_none())
                     {
                         Box::pin(self.count_all_ranges(&mut found)).await;
                     }
@@ -98,7 +97,7 @@ impl Coordinator {
         let may_reattach = mutation
             .ops
             .iter()
-            .any(|op| !reattached_paths(op).is_empty());
+            .any(|op| op.facts().reattached_paths().next().is_some());
         // A delegated subtree is within one shard.
         let is_queued = mutation.extensions.contains::<QueuedBatch>();
         if is_queued || !(may_reattach || mutation.atomic) || !self.has_child_shards() {

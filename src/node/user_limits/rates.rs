@@ -14,7 +14,7 @@ use dfs_core::token_bucket::TokenBucket;
 use dfs_core::types::Extent;
 use dfs_net::Stream;
 use dfs_proto::delegation::DelegationRequest;
-use dfs_proto::{ClientRequest, LeaseOp, Op, RateLimits};
+use dfs_proto::{ClientRequest, Op, RateLimits};
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -64,7 +64,7 @@ impl Cost {
             ClientRequest::Mutate { mutation, .. } => {
                 let ops = &mutation.ops;
                 let count = mutation.ops.len().max(1) as u64;
-                if ops.iter().all(is_renewal) {
+                if ops.iter().all(|op| op.facts().is_renewal) {
                     (0, 0, count)
                 } else {
                     (count, ops.iter().map(embedded_bytes).sum(), 0)
@@ -99,20 +99,6 @@ impl Cost {
 fn is_hello(request: &[u8]) -> bool {
     request.len() <= HELLO_BYTES_MAX
         && matches!(codec::decode(request), Ok(ClientRequest::Hello { .. }))
-}
-
-fn is_renewal(op: &Op) -> bool {
-    match op {
-        Op::Stage { extents, .. } => extents.is_empty(),
-        Op::Lease(lease) => matches!(
-            **lease,
-            LeaseOp::Renew { .. }
-                | LeaseOp::Release(_)
-                | LeaseOp::Shrink { .. }
-                | LeaseOp::SetRange { mode: None, .. }
-        ),
-        _ => false,
-    }
 }
 
 /// Returns the bytes of content that an operation carries.
@@ -297,7 +283,7 @@ mod tests {
         Ack, DfsPath, Extensions, FileId, GroupId, LeaseId, OpSeq, SessionId, SessionSlot,
         ShardTime,
     };
-    use dfs_proto::{LeaseTarget, LockScope, LockToken, Mutation};
+    use dfs_proto::{LeaseOp, LeaseTarget, LockScope, LockToken, Mutation};
     use futures::future::join_all;
 
     const LIMITS: RateLimits = RateLimits {

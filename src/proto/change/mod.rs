@@ -1,6 +1,7 @@
 //! The operations that change the namespace, and their results.
 
 pub(crate) mod data;
+pub(crate) mod facts;
 pub(crate) mod lease;
 pub(crate) mod lookup;
 pub(crate) mod multipart;

@@ -82,12 +82,4 @@ impl ObjectOp {
             step,
         }
     }
-
-    /// Returns whether the shard of the directory at `path` executes it, not that of its parent.
-    pub fn enters_dir(&self) -> bool {
-        matches!(
-            self.step,
-            ObjectStep::PutDirMarker { .. } | ObjectStep::DeleteDirMarker
-        )
-    }
 }

@@ -10,15 +10,15 @@ pub use posix::PosixOptions;
 use crate::change::data::Data;
 use crate::change::lease::LeaseOp;
 use crate::change::multipart::PartDigests;
-use crate::change::object::{ObjectOp, ObjectStep};
+use crate::change::object::ObjectOp;
 use crate::change::snapshot::SnapshotOp;
 use crate::change::version::NewLock;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
 use dfs_core::types::{
-    ChunkHash, ChunkRange, Compression, DfsPath, Extensions, Extent, Inode, Name, OpSeq, Policy,
-    Precondition, QuotaChange, Replacement, RouteKey, S3Checksum, SessionId, SessionSlot,
-    ShardTime, Special, UploadId, Xattrs,
+    ChunkHash, Compression, DfsPath, Extensions, Extent, Inode, Name, OpSeq, Policy, Precondition,
+    QuotaChange, Replacement, S3Checksum, SessionId, SessionSlot, ShardTime, Special, UploadId,
+    Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -158,19 +158,6 @@ impl From<ObjectOp> for Op {
 }
 
 impl Op {
-    /// Returns what the operation is routed by, given its path. The attributes, policy and snapshots of a
-    /// shard's root are in that shard; everything else is with the path's directory entry.
-    pub fn route_key<'p>(&self, path: &'p DfsPath) -> RouteKey<'p> {
-        match self {
-            Op::SetAttrs { .. } | Op::SetPolicy { .. } | Op::SetQuota { .. } | Op::Snapshot(_) => {
-                path.into()
-            }
-            Op::Lease(lease) if lease.enters_dir() => path.into(),
-            Op::Object(op) if op.enters_dir() => path.into(),
-            _ => RouteKey::entry(path),
-        }
-    }
-
     /// Returns this operation with its field `posix` set.
     ///
     /// # Panics
@@ -210,113 +197,10 @@ impl Op {
     pub fn has_posix_form(&self) -> bool {
         match self {
             Op::Mkdir { parents, .. } => !parents,
-            Op::Rename { .. } => !self.is_for_objects(),
+            Op::Rename { replace, .. } => !matches!(replace, Replacement::Object { .. }),
             Op::Write(_) | Op::Reserve { .. } | Op::Remove { .. } | Op::Link { .. } => true,
             _ => matches!(self, Op::SetAttrs { .. } | Op::Check { .. }),
         }
-    }
-
-    /// Returns the path that routes the operation; of two paths, the source. `None`: the operation
-    /// names its directory by inode.
-    pub fn path(&self) -> Option<&DfsPath> {
-        match self {
-            Op::Mkdir { path, .. }
-            | Op::Reserve { path, .. }
-            | Op::Remove { path, .. }
-            | Op::Rename { from: path, .. }
-            | Op::Link { from: path, .. }
-            | Op::SetAttrs { path, .. }
-            | Op::SetPolicy { path, .. }
-            | Op::SetQuota { path, .. }
-            | Op::Undelete { path }
-            | Op::Check { path, .. } => Some(path),
-            Op::Write(write) => match &write.target {
-                Target::Path(path) => Some(path),
-                Target::Entry(_) => None,
-            },
-            Op::Lease(lease) => Some(lease.path()),
-            Op::Multipart(op) => Some(&op.path),
-            Op::Object(op) => Some(&op.path),
-            Op::Snapshot(op) => Some(&op.path),
-            Op::Stage { .. } | Op::Abort(_) | Op::Skip => None,
-        }
-    }
-
-    /// Returns every extent that the operation names.
-    ///
-    /// Chunk proofs, the confirmation before a commit, and GC all rely on this function. It must
-    /// never have a wildcard arm, or the chunks of a new operation could be collected.
-    pub fn extents(&self) -> Vec<&Extent> {
-        match self {
-            Op::Write(write) => {
-                let data = write.body.data().into_iter();
-                data.flat_map(|data| &data.extents).collect()
-            }
-            Op::Stage { extents, .. } => extents.iter().collect(),
-            Op::Object(op) => match &op.step {
-                ObjectStep::Put(put) => put.data.extents.iter().collect(),
-                ObjectStep::Reserve { .. }
-                | ObjectStep::Delete { .. }
-                | ObjectStep::Version(..)
-                | ObjectStep::PutDirMarker { .. }
-                | ObjectStep::DeleteDirMarker
-                | ObjectStep::DeleteBucket => Vec::new(),
-            },
-            Op::Multipart(op) => match &op.step {
-                MultipartStep::PutPart { data, .. } => data.extents.iter().collect(),
-                MultipartStep::Create { .. }
-                | MultipartStep::ReservePart { .. }
-                | MultipartStep::Complete(..)
-                | MultipartStep::Abort => Vec::new(),
-            },
-            Op::Mkdir { .. }
-            | Op::Reserve { .. }
-            | Op::Abort(_)
-            | Op::Remove { .. }
-            | Op::Rename { .. }
-            | Op::SetAttrs { .. }
-            | Op::SetPolicy { .. }
-            | Op::SetQuota { .. }
-            | Op::Link { .. }
-            | Op::Undelete { .. }
-            | Op::Check { .. }
-            | Op::Lease(_)
-            | Op::Snapshot(_)
-            | Op::Skip => Vec::new(),
-        }
-    }
-
-    /// Returns whether this is an [`Op::Object`] or an [`Op::Multipart`]. An atomic batch has none.
-    pub fn is_on_object(&self) -> bool {
-        matches!(self, Op::Object(_) | Op::Multipart(_))
-    }
-
-    /// Returns whether the operation or its precondition is one that only S3 uses.
-    pub fn is_for_objects(&self) -> bool {
-        match self {
-            Op::Object(_) | Op::Multipart(_) => true,
-            Op::Rename { replace, .. } => matches!(replace, Replacement::Object { .. }),
-            Op::Write(write) => write.precondition.is_for_objects(),
-            Op::Reserve { precondition, .. }
-            | Op::Remove { precondition, .. }
-            | Op::SetAttrs { precondition, .. }
-            | Op::Check { precondition, .. } => precondition.is_for_objects(),
-            Op::Mkdir { .. }
-            | Op::Stage { .. }
-            | Op::Abort(_)
-            | Op::SetPolicy { .. }
-            | Op::SetQuota { .. }
-            | Op::Link { .. }
-            | Op::Undelete { .. }
-            | Op::Skip
-            | Op::Snapshot(_)
-            | Op::Lease(_) => false,
-        }
-    }
-
-    /// Returns the ranges of chunks that the operation refers to, in order.
-    pub fn chunks(&self) -> impl Iterator<Item = &ChunkRange> {
-        self.extents().into_iter().filter_map(Extent::chunk)
     }
 }
 
@@ -388,20 +272,17 @@ pub enum Body {
 
 impl Body {
     /// Returns all data that the body writes.
-    pub fn data(&self) -> Vec<&Data> {
-        match self {
-            Body::Replace { data, .. } | Body::Rewrite { data, .. } => {
-                vec![data]
-            }
-            Body::Edit(edits) => {
-                let data = edits.iter().filter_map(|edit| match edit {
-                    Edit::Write { data, .. } | Edit::Append(data) => Some(data),
-                    Edit::Truncate(_) => None,
-                });
-                data.collect()
-            }
-            Body::Special(_) => Vec::new(),
-        }
+    pub fn data(&self) -> impl Iterator<Item = &Data> {
+        let (whole, edits) = match self {
+            Body::Replace { data, .. } | Body::Rewrite { data, .. } => (Some(data), &[][..]),
+            Body::Edit(edits) => (None, &edits[..]),
+            Body::Special(_) => (None, &[][..]),
+        };
+        let edited = edits.iter().filter_map(|edit| match edit {
+            Edit::Write { data, .. } | Edit::Append(data) => Some(data),
+            Edit::Truncate(_) => None,
+        });
+        whole.into_iter().chain(edited)
     }
 }
 
@@ -480,6 +361,7 @@ pub enum Removal {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::types::ChunkRange;
 
     #[test]
     fn every_operation_with_data_reports_its_chunks() {

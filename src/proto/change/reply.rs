@@ -218,10 +218,8 @@ impl Rejection {
     /// Returns the error to show for this rejection of `op`. `fallback` is the path for an
     /// operation that has none.
     pub fn to_error(self, op: &Op, fallback: Option<&DfsPath>) -> Error {
-        let path = match op {
-            Op::Rename { to, .. } | Op::Link { to, .. } if self.at_target => Some(to),
-            _ => op.path().or(fallback),
-        };
+        let target = op.facts().target_path().filter(|_| self.at_target);
+        let path = target.or(op.path()).or(fallback);
         path.map_or_else(|| self.reason.into(), |path| self.reason.at(path))
     }
 }

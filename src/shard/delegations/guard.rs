@@ -17,7 +17,7 @@ use crate::state::write_batch::WriteBatch;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Revision};
 use dfs_proto::delegation::{DelegationMode, HolderId};
-use dfs_proto::{LeaseOp, Op, Rejection, Target};
+use dfs_proto::{Address, Op, PathRole, Rejection};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Who makes a change.
@@ -156,49 +156,26 @@ impl<'a> Guard<'a> {
 
 /// Returns whether an operation may change which directories of a delegation have a policy or a quota.
 fn outdates_survey(op: &Op, row: &Delegation) -> bool {
-    match op {
-        Op::SetPolicy { .. } | Op::SetQuota { .. } | Op::Undelete { .. } => true,
-        Op::Rename { from, to, .. } => {
-            from.is_at_or_below(&row.path) != to.is_at_or_below(&row.path)
-        }
-        _ => false,
-    }
-}
-
-/// Returns the paths that an operation names itself.
-pub(super) fn named_paths(op: &Op) -> impl Iterator<Item = &DfsPath> {
-    let target = match op {
-        Op::Rename { to, .. } | Op::Link { to, .. } => Some(to),
-        _ => None,
-    };
-    op.path().into_iter().chain(target)
+    let facts = op.facts();
+    let is_inside = |path: &DfsPath| path.is_at_or_below(&row.path);
+    let crosses_boundary = facts.paths().any(is_inside) && !facts.paths().all(is_inside);
+    matches!(facts.role, PathRole::Settings | PathRole::Restored)
+        || facts.role.moves_subtree() && crosses_boundary
 }
 
 /// Returns the paths on whose entries the result of an operation depends.
 fn paths_of(batch: &mut WriteBatch<'_>, op: &Op) -> Result<Vec<String>> {
-    match op {
-        // These use a lease that exists already.
-        Op::Lease(op)
-            if matches!(
-                **op,
-                LeaseOp::Renew { .. }
-                    | LeaseOp::Release(_)
-                    | LeaseOp::Shrink { .. }
-                    | LeaseOp::Check(_)
-            ) =>
-        {
-            Ok(Vec::new())
-        }
-        Op::Write(write) => Ok(match &write.target {
-            Target::Path(path) => vec![path.as_str().to_owned()],
-            Target::Entry(entry) => {
-                let prefix = batch.prefix()?;
-                let location = batch.attempt(|batch| resolve::target_entry(batch, entry))?;
-                Vec::from_iter(location.map(|it| format!("{prefix}/{}", it.path())))
-            }
-        }),
-        _ => Ok(named_paths(op)
-            .map(|path| path.as_str().to_owned())
-            .collect()),
+    let facts = op.facts();
+    if facts.is_continuation && matches!(op, Op::Lease(_)) {
+        return Ok(Vec::new());
     }
+    let mut paths = Vec::from_iter(facts.paths().map(|path| path.as_str().to_owned()));
+    if let Some(Address::Entry(entry)) = facts.address
+        && facts.role != PathRole::Unchanged
+    {
+        let prefix = batch.prefix()?;
+        let location = batch.attempt(|batch| resolve::target_entry(batch, entry))?;
+        paths.extend(location.map(|it| format!("{prefix}/{}", it.path())));
+    }
+    Ok(paths)
 }

@@ -1,7 +1,6 @@
 //! Pure: admits a batch that was queued under a write delegation.
 
 use crate::delegations::grant::find_held;
-use crate::delegations::guard::named_paths;
 use crate::delegations::table;
 use crate::schema::command::Request;
 use crate::schema::cross_shard::CrossShard;
@@ -61,7 +60,6 @@ pub(crate) fn admit(
 /// creates at most one entry.
 fn is_inside(op: &Op, dir: &DfsPath) -> bool {
     let may_name_dir = matches!(op, Op::SetAttrs { .. } | Op::Check { .. });
-    op.posix_options().is_some()
-        && op.path().is_some()
-        && named_paths(op).all(|path| path.is_at_or_below(dir) && (path != dir || may_name_dir))
+    let may_name = |path: &DfsPath| path.is_at_or_below(dir) && (path != dir || may_name_dir);
+    op.posix_options().is_some() && op.path().is_some() && op.facts().paths().all(may_name)
 }

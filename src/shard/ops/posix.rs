@@ -10,15 +10,8 @@ use crate::state::caller::Caller;
 use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::{DfsPath, FileId, Generation, Precondition, Replacement};
-use dfs_proto::{Effect, EntryRef, Op, OpOutput, PosixAttrs, PosixOptions, Target};
-
-/// How an operation names an entry.
-#[derive(Clone, Copy)]
-enum Address<'a> {
-    Path(&'a DfsPath),
-    Entry(&'a EntryRef),
-}
+use dfs_core::types::{FileId, Generation, Precondition, Replacement};
+use dfs_proto::{Address, Effect, Op, OpOutput, PosixAttrs, PosixOptions};
 
 /// What an address leads to.
 struct AddressedEntry {
@@ -116,28 +109,13 @@ pub(crate) fn describe(
 }
 
 fn address_of(op: &Op) -> StepResult<Address<'_>> {
-    let address = match op {
-        _ if !op.has_posix_form() => None,
-        Op::Write(write) => Some(match &write.target {
-            Target::Path(path) => Address::Path(path),
-            Target::Entry(entry) => Address::Entry(entry),
-        }),
-        _ => op.path().map(Address::Path),
-    };
+    let address = op.facts().address.filter(|_| op.has_posix_form());
     Ok(address.ok_or(Reason::Invalid(Invalid::Payload))?)
 }
 
 /// Returns the id that an operation's precondition names.
 fn expected_id(op: &Op) -> Option<FileId> {
-    let precondition = match op {
-        Op::Write(write) => &write.precondition,
-        Op::Reserve { precondition, .. }
-        | Op::Remove { precondition, .. }
-        | Op::SetAttrs { precondition, .. }
-        | Op::Check { precondition, .. } => precondition,
-        _ => return None,
-    };
-    match precondition {
+    match op.facts().precondition? {
         Precondition::Is(id) => Some(*id),
         Precondition::Matches(etag) => Some(etag.id),
         _ => None,

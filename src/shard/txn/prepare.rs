@@ -57,7 +57,7 @@ pub(super) fn prepare(
     if !request.ops.iter().all(|(op, _)| is_allowed_in_batch(op)) {
         return reject(Reason::Invalid(Invalid::LeaseInBatch));
     }
-    if request.ops.iter().any(|(op, _)| op.is_on_object()) {
+    if request.ops.iter().any(|(op, _)| op.facts().is_on_object) {
         return reject(Reason::Invalid(Invalid::ObjectInBatch));
     }
     ensure_attached(batch)?;
@@ -138,7 +138,7 @@ fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> Step
                 // The checked lock must not pass to another holder before the decision.
                 None if matches!(op, Op::Lease(_)) => prepared.locks_root = true,
                 // Any other root must keep its path, even if the operation only looks at it.
-                None if path.is_root() && trial::reattached_paths(op).is_empty() => {}
+                None if path.is_root() && op.facts().reattached_paths().next().is_none() => {}
                 None => prepared.locks_root = true,
             }
         }
@@ -171,11 +171,13 @@ fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> Step
 
 /// Returns the paths of an operation that are in this shard.
 fn paths_of<'o>(op: &'o Op, half: Option<&Move>) -> StepResult<Vec<&'o DfsPath>> {
-    Ok(match (op, half) {
-        (Op::Rename { from, to, .. } | Op::Link { from, to, .. }, None) => vec![from, to],
-        (Op::Rename { to, .. }, Some(half)) if half.is_target => vec![to],
-        // An operation without a path always runs in the coordinator.
-        _ => vec![op.path().ok_or(Reason::Invalid(Invalid::Payload))?],
+    let facts = op.facts();
+    // An operation without a path always runs in the coordinator.
+    let source = facts.path().ok_or(Reason::Invalid(Invalid::Payload))?;
+    Ok(match half {
+        None => facts.paths().collect(),
+        Some(half) if half.is_target => vec![facts.target_path().unwrap_or(source)],
+        Some(_) => vec![source],
     })
 }
 

@@ -14,8 +14,8 @@ use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::reattachment_log::ReattachmentLog;
 use dfs_core::error::{Code, Reason, Result, VersioningReason};
-use dfs_core::types::{DfsPath, GroupId, Replacement, ShardTime, Timestamp};
-use dfs_proto::{LockToken, MultipartStep, ObjectStep, Op, OpResult, Rejection, is_rejected};
+use dfs_core::types::{DfsPath, GroupId, ShardTime, Timestamp};
+use dfs_proto::{LockToken, Op, OpResult, PathRole, Rejection, is_rejected};
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -153,55 +153,6 @@ fn caller_of<'a>(request: &'a Request, tokens: &'a [LockToken], wall: Timestamp)
     Caller { tokens, ..caller }
 }
 
-/// Returns the paths at which an operation may change the links of the shards at or below them.
-pub fn reattached_paths(op: &Op) -> Vec<&DfsPath> {
-    match op {
-        Op::Rename { from, to, .. } => vec![from, to],
-        Op::Remove { path, .. }
-        | Op::Undelete { path }
-        | Op::SetAttrs { path, .. }
-        | Op::SetPolicy { path, .. }
-        | Op::SetQuota { path, .. } => vec![path],
-        Op::Object(_) | Op::Multipart(_) => Vec::from_iter(cleared_path(op)),
-        Op::Mkdir { .. }
-        | Op::Write(_)
-        | Op::Link { .. }
-        | Op::Reserve { .. }
-        | Op::Stage { .. }
-        | Op::Abort(_)
-        | Op::Check { .. }
-        | Op::Lease(_)
-        | Op::Snapshot(_)
-        | Op::Skip => Vec::new(),
-    }
-}
-
-/// Returns the path at which an operation removes a directory, provided that it holds no keys. The
-/// leader must verify that for the shards at or below it.
-pub fn cleared_path(op: &Op) -> Option<&DfsPath> {
-    match op {
-        Op::Rename {
-            to,
-            replace: Replacement::Object { .. },
-            ..
-        } => Some(to),
-        Op::Object(op) => match op.step {
-            ObjectStep::Reserve { .. } | ObjectStep::Put(_) | ObjectStep::DeleteBucket => {
-                Some(&op.path)
-            }
-            ObjectStep::Delete { .. }
-            | ObjectStep::Version(..)
-            | ObjectStep::PutDirMarker { .. }
-            | ObjectStep::DeleteDirMarker => None,
-        },
-        Op::Multipart(op) => match op.step {
-            MultipartStep::Create { .. } | MultipartStep::Complete(..) => Some(&op.path),
-            _ => None,
-        },
-        _ => None,
-    }
-}
-
 /// The present state suffices for this: shards get below a path only through an operation that
 /// reattaches them, and the first such operation finds them where they are now.
 fn may_reattach(view: &dyn KeyspaceRead, request: &Request) -> Result<bool> {
@@ -221,9 +172,11 @@ fn may_reattach(view: &dyn KeyspaceRead, request: &Request) -> Result<bool> {
         Ok(LookupResult::File { .. }) | Err(_) => false,
     };
     let may_reattach = |op: &Op| {
-        matches!(op, Op::Undelete { .. }) || reattached_paths(op).into_iter().any(has_junctions)
+        let facts = op.facts();
+        facts.role == PathRole::Restored || facts.reattached_paths().any(has_junctions)
     };
     let ops = &request.mutation.ops;
-    let depths = ops.iter().flat_map(reattached_paths).map(DfsPath::depth);
+    let paths = ops.iter().flat_map(|op| op.facts().reattached_paths());
+    let depths = paths.map(DfsPath::depth);
     Ok(has_children && (depths.sum::<usize>() > LOOKUP_NAMES_MAX || ops.iter().any(may_reattach)))
 }

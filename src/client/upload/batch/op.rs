@@ -103,17 +103,16 @@ impl BatchOp {
     /// Returns the path that the operation is about: of two, the target. `None` is not valid.
     pub fn path(&self) -> Option<&DfsPath> {
         match self {
-            BatchOp::Plain(Op::Rename { to, .. }) => Some(to),
-            BatchOp::Plain(op) => op.path(),
+            BatchOp::Plain(op) => op.facts().paths().last(),
             BatchOp::Put { to, .. } | BatchOp::Append { to, .. } => Some(to),
             BatchOp::Restore { path, .. } => Some(path),
         }
     }
 
-    /// Returns the source of a rename or copy.
+    /// Returns the source of a rename, link or copy.
     pub fn from(&self) -> Option<&DfsPath> {
         match (self, self.content()) {
-            (BatchOp::Plain(Op::Rename { from, .. }), _) => Some(from),
+            (BatchOp::Plain(op), _) => op.facts().target.and(op.path()),
             (_, Some(BatchContent::Copy { from, .. })) => Some(from),
             _ => None,
         }
@@ -129,7 +128,11 @@ impl BatchOp {
     fn changed_paths(&self) -> Vec<&DfsPath> {
         match self {
             BatchOp::Plain(Op::Check { .. }) => Vec::new(),
-            BatchOp::Plain(Op::Rename { from, to, .. }) if from != to => vec![from, to],
+            BatchOp::Plain(op) => {
+                let mut paths = Vec::from_iter(op.facts().paths());
+                paths.dedup();
+                paths
+            }
             _ => self.path().into_iter().collect(),
         }
     }
@@ -381,6 +384,14 @@ mod tests {
     fn conflict(batch: &[BatchOp]) -> Option<(u32, u32)> {
         let rejected = Independent::new(batch).err()?;
         rejected.index.zip(rejected.conflicts_with)
+    }
+
+    #[test]
+    fn a_link_changes_both_of_its_paths() {
+        let link = BatchOp::Plain(dfs_shard::testing::hard_link("/a", "/b"));
+        for at in ["/a", "/b"] {
+            assert_eq!(conflict(&[link.clone(), text(at)]), Some((1, 0)));
+        }
     }
 
     #[test]

@@ -99,7 +99,7 @@ impl PendingWrite {
         let content = match &self.body {
             Body::Special(Special::Symlink(link)) => link.len() as u64,
             body => {
-                let extents = body.data().into_iter().flat_map(|data| &data.extents);
+                let extents = body.data().flat_map(|data| &data.extents);
                 let cost = |extent: &Extent| match extent {
                     Extent::Inline(bytes) => bytes.len() as u64,
                     Extent::Hole(_) | Extent::Chunk(_) => EXTENT_COST_BYTES,

@@ -256,8 +256,5 @@ fn is_unavailable(result: &Result<ChangeReport>) -> bool {
 
 /// Returns the path under which the result of a change is printed.
 fn target_of(change: &Op) -> Option<&DfsPath> {
-    match change {
-        Op::Rename { to, .. } => Some(to),
-        other => other.path(),
-    }
+    change.facts().paths().last()
 }

@@ -14,7 +14,7 @@ use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
     AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FindItem, LeaseOp,
     LockQuery, MultipartStep, NewKey, ObjectStep, Op, RecoveryRequest, SnapshotStep, TokenRole,
-    VersionStep, key_id,
+    key_id,
 };
 use serde_json::json;
 
@@ -126,30 +126,11 @@ fn may_be_act(request: &ClientRequest) -> bool {
         ClientRequest::Admin(_) | ClientRequest::Account(_) => true,
         ClientRequest::Gc { .. } | ClientRequest::ForShard { .. } => true,
         ClientRequest::Space(SpaceRequest::Abort { .. }) => true,
-        ClientRequest::Mutate { mutation, .. } => mutation.ops.iter().any(is_act),
+        ClientRequest::Mutate { mutation, .. } => {
+            mutation.ops.iter().any(|op| op.facts().is_audited)
+        }
         _ => false,
     }
-}
-
-/// Returns whether an operation is logged even if it succeeds.
-fn is_act(op: &Op) -> bool {
-    match op {
-        // The policy of `/` holds settings of the cluster.
-        Op::SetPolicy { path, set, .. } => path.is_root() || set.versioning.is_some(),
-        Op::Remove { purge, .. } => *purge,
-        Op::Object(op) => match &op.step {
-            ObjectStep::Delete { version, .. } => version.is_some(),
-            ObjectStep::Version(_, step) => !matches!(step, VersionStep::SetXattr { .. }),
-            _ => false,
-        },
-        Op::SetQuota { .. } => true,
-        Op::Snapshot(op) => !matches!(op.step, SnapshotStep::Renew { .. }),
-        _ => is_forced_unlock(op),
-    }
-}
-
-fn is_forced_unlock(op: &Op) -> bool {
-    matches!(op, Op::Lease(lease) if matches!(**lease, LeaseOp::ForceRelease { .. }))
 }
 
 /// Returns a token's id as `dfs token ls` shows it.
@@ -241,15 +222,20 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
     vec![action]
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn change(op: &Op) -> Action {
+    let facts = op.facts();
     let named = Action::new;
-    let action = match op {
+    let mut action = match op {
         Op::Mkdir { .. } => named("mkdir"),
         Op::Write(_) => named("write"),
         Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) => named("upload"),
         Op::Multipart(op) => match op.step {
             MultipartStep::Complete(..) => named("write"),
-            _ => named("upload"),
+            MultipartStep::Create { .. }
+            | MultipartStep::ReservePart { .. }
+            | MultipartStep::PutPart { .. }
+            | MultipartStep::Abort => named("upload"),
         },
         Op::Remove { purge: true, .. } => Action::act("remove", json!({"purge": true})),
         Op::Remove { .. } => named("remove"),
@@ -266,19 +252,32 @@ fn change(op: &Op) -> Action {
                 named("remove")
             }
         },
-        Op::Rename { to, .. } => named("rename").with(json!({"to": to})),
+        Op::Rename { .. } => named("rename"),
         Op::SetAttrs { .. } => named("attributes set"),
-        Op::SetPolicy { set, reset, .. } if is_act(op) => policy_change(set, *reset),
+        Op::SetPolicy { set, reset, .. } if facts.is_audited => policy_change(set, *reset),
         Op::SetPolicy { .. } => named("policy set"),
         Op::SetQuota { change, .. } => quota_change(json!({}), change),
-        Op::Link { to, .. } => named("link").with(json!({"to": to})),
+        Op::Link { .. } => named("link"),
         Op::Undelete { .. } => named("undelete"),
-        Op::Lease(_) if is_forced_unlock(op) => Action::act(FORCED_UNLOCK, json!(null)),
-        Op::Lease(_) => named("lock"),
+        Op::Lease(op) => match **op {
+            LeaseOp::ForceRelease { .. } => Action::act(FORCED_UNLOCK, json!(null)),
+            LeaseOp::Acquire { .. }
+            | LeaseOp::SetRange { .. }
+            | LeaseOp::Renew { .. }
+            | LeaseOp::Release(_)
+            | LeaseOp::Check(_)
+            | LeaseOp::Shrink { .. } => named("lock"),
+        },
         Op::Snapshot(op) => snapshot(&op.step),
         Op::Check { .. } | Op::Skip => named("check"),
     };
-    match op.path() {
+    debug_assert_eq!(action.is_act, facts.is_audited, "{}", action.name);
+    if let Some(to) = facts.target_path() {
+        let mut args = action.args.take();
+        args["to"] = json!(to);
+        action = action.with(args);
+    }
+    match facts.path() {
         Some(path) => action.at(path),
         None => action,
     }

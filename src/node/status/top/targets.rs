@@ -6,7 +6,8 @@ use dfs_core::error::{Error, Reason};
 use dfs_core::types::{DfsPath, GroupId, Inode};
 use dfs_proto::load::Load;
 use dfs_proto::{
-    CallKind, ClientRequest, ClientResponse, LocatedExtent, LockQuery, Op, OpResult, Resolved,
+    Address, CallKind, ClientRequest, ClientResponse, LocatedExtent, LockQuery, Op, OpResult,
+    Resolved,
 };
 
 /// A directory, as a request names it.
@@ -70,14 +71,10 @@ fn parent_of(path: &DfsPath) -> DfsPath {
 }
 
 fn of_op(shard: GroupId, op: &Op) -> Target {
-    let dir = match op {
-        Op::Stage { upload, .. } | Op::Abort(upload) => Some(Dir::Inode(shard, upload.entry.dir)),
-        Op::Write(write) => Some(match &write.target {
-            dfs_proto::Target::Path(path) => Dir::Path(parent_of(path)),
-            dfs_proto::Target::Entry(entry) => Dir::Inode(shard, entry.dir),
-        }),
-        op => op.path().map(parent_of).map(Dir::Path),
-    };
+    let dir = op.facts().address.map(|address| match address {
+        Address::Path(path) => Dir::Path(parent_of(path)),
+        Address::Entry(entry) => Dir::Inode(shard, entry.dir),
+    });
     let sent_bytes = embedded_bytes(op);
     Target {
         dir,

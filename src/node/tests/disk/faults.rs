@@ -13,7 +13,7 @@ use dfs_env::Disk;
 use dfs_env::kv::ModelEngine;
 use dfs_env::sim::{Fault, FaultError, OpKind, SimDisk};
 use dfs_proto::{ChunkCheck, Op, PeerRequest, PeerResponse, RaftMessage, Removal};
-use dfs_shard::testing::{mkdir, put, remove};
+use dfs_shard::testing::{hard_link, mkdir, put, remove};
 use dfs_store::reserve::LOW_SPACE_BYTES;
 use dfs_store::wal::{LogEntry, LogPosition};
 use std::path::Path;
@@ -149,6 +149,7 @@ fn a_full_disk_rejects_new_data_and_accepts_deletes() {
         let error = no_space(submit(&process, &mut rejected.clone(), create_file("/c")).await);
         assert!(error.hint.is_some() && !error.may_have_happened, "{error}");
         no_space(submit(&process, &mut rejected.clone(), mkdir("/d")).await);
+        no_space(submit(&process, &mut rejected.clone(), hard_link("/a", "/e")).await);
         submit(&process, &mut client, remove("/a", Removal::File))
             .await
             .unwrap();

@@ -81,9 +81,11 @@ impl User {
     pub async fn mutate(&self, mutation: &Mutation, proofs: &[Proof]) -> Result<Vec<OpResult>> {
         let dir = match &mutation.ops[0] {
             // The attributes of a shard's root are in that shard.
-            Op::SetAttrs { path, .. } => Some(path.clone()),
-            Op::Snapshot(op) => Some(op.path.clone()),
-            Op::Object(op) if op.enters_dir() => Some(op.path.clone()),
+            op @ (Op::SetAttrs { .. } | Op::Snapshot(_) | Op::Object(_))
+                if op.facts().enters_dir =>
+            {
+                op.path().cloned()
+            }
             op => op.path().and_then(DfsPath::parent),
         };
         let request = ClientRequest::Mutate {

@@ -85,6 +85,7 @@ fn precedes_locks(reason: Reason) -> bool {
 
 /// Rejects with a reason of code `locked` if a rule is broken. Any other rejection means that the
 /// operation cannot resolve that path either.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn check(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -122,9 +123,10 @@ fn check(
                 check_tree(batch, caller, from)?;
             }
             if half.is_none_or(|half| half.is_target) {
-                let checked = match replace {
-                    Replacement::Object { .. } => check_object(batch, caller, to),
-                    _ => check_tree(batch, caller, to),
+                let checked = if matches!(replace, Replacement::Object { .. }) {
+                    check_object(batch, caller, to)
+                } else {
+                    check_tree(batch, caller, to)
                 };
                 checked.map_err(OpError::at_target)?;
             }
@@ -159,7 +161,9 @@ fn check(
             MultipartStep::Create { .. } | MultipartStep::Complete(..) => {
                 check_object(batch, caller, &op.path)
             }
-            _ => Ok(()),
+            MultipartStep::ReservePart { .. }
+            | MultipartStep::PutPart { .. }
+            | MultipartStep::Abort => Ok(()),
         },
         // An upload is invisible until its write.
         Op::Stage { .. }
