@@ -61,6 +61,22 @@ pub(crate) fn upload() -> UploadRef {
     }
 }
 
+pub(crate) fn staged_upload() -> [Op; 2] {
+    [
+        Op::Reserve {
+            path: path("/open"),
+            upload: upload().id,
+            precondition: Precondition::Absent,
+            posix: None,
+        },
+        Op::Stage {
+            upload: upload(),
+            offset: 0,
+            extents: vec![Extent::Chunk(chunk(3))],
+        },
+    ]
+}
+
 pub(crate) fn write(at: &str, body: Body, precondition: Precondition) -> Op {
     Op::Write(Box::new(Write {
         target: Target::Path(path(at)),

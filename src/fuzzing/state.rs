@@ -4,8 +4,8 @@ use crate::keyspace::MemoryKeyspace;
 use crate::multipart;
 use crate::root::root_keyspace;
 use crate::samples::{
-    SESSION, USER, chunk, data, etag, file, name, ops, path, put, remove, request_of, time, upload,
-    write,
+    SESSION, USER, chunk, data, etag, file, name, ops, path, put, remove, request_of,
+    staged_upload, time, upload, write,
 };
 use crate::sharing::{access_key, lease_ops, lock_token, rate_limits, sample_leases};
 use crate::wire::round_trip;
@@ -112,22 +112,6 @@ fn sample_ops() -> Vec<Op> {
     .chain(sample_leases())
     .chain(multipart::sample_upload())
     .collect()
-}
-
-fn staged_upload() -> [Op; 2] {
-    [
-        Op::Reserve {
-            path: path("/open"),
-            upload: upload().id,
-            precondition: Precondition::Absent,
-            posix: None,
-        },
-        Op::Stage {
-            upload: upload(),
-            offset: 0,
-            extents: vec![Extent::Chunk(chunk(3))],
-        },
-    ]
 }
 
 fn pin() -> MaintenanceTask {
