@@ -329,7 +329,6 @@ async fn put_sample(store: &Arc<ChunkStore>, len: usize, compression: Compressio
 async fn sample_store_file(lengths: &[usize], compression: Compression) -> Vec<u8> {
     let (env, handles) = sim::env(1);
     let store = chunk_store(env, &handles).await.expect("a new store");
-    store.allow_pack_outboards(true);
     for (at, len) in lengths.iter().enumerate() {
         let id = put_sample(&store, *len, compression).await;
         if at > 0 {

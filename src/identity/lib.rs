@@ -66,7 +66,7 @@ pub use identity::{Identity, Installed, default_identity_path, install_for_user}
 pub use join_secret::{JoinSecret, Prover};
 pub use kek::{KeyEncryptionKey, SEALED_BYTES_MAX};
 pub use lock::DirLock;
-pub use node_files::{NodeFiles, NodeMeta, prepare_dir};
+pub use node_files::{NodeFiles, NodeMeta, ensure_dir_format, prepare_dir};
 pub use renewal::{IdentityRenewal, ReservedKey};
 pub use request::{KeyRequest, REQUEST_BYTES_MAX, request_key_hash};
 pub use token::{JoinToken, join_secret_hash};

@@ -12,12 +12,9 @@ use serde::{Deserialize, Serialize};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-/// The format of everything in a data directory, as recorded in `DIR/node`. Packs may have records
-/// with an outboard, which versions before 0.26 would take for a torn write and delete.
-const DIR_FORMAT: i64 = 3;
-/// The format without such records. A directory has it until [`NodeMeta::raise_format`], so that an
-/// unfinished upgrade can be rolled back.
-const DIR_FORMAT_OLDEST: i64 = 2;
+/// The format of everything in a data directory and on its chunk disks, as recorded in `DIR/node`.
+/// Raise it whenever a stored encoding changes. `scripts/release.sh` copies it into the installers.
+const DIR_FORMAT: i64 = 4;
 
 const META: &str = "node";
 const CREDENTIALS: &str = "node.dfs";
@@ -88,6 +85,20 @@ pub fn prepare_dir(dir: &Path) -> Result<()> {
     sync_dir(crate::files::parent_of(dir))
 }
 
+/// Refuses a data directory of another format. It only reads, and must precede any write to the
+/// directory. [`NodeMeta::load`] includes this check, and reports a `DIR/node` that cannot be read.
+///
+/// # Errors
+/// `failed`, with what to do.
+pub fn ensure_dir_format(dir: &Path) -> Result<()> {
+    let path = dir.join(META);
+    let text = read_text(&path).ok().flatten();
+    match text.and_then(|text| format_of(&path, &text).ok()) {
+        Some(format) if format != DIR_FORMAT => Err(other_format_error(dir, format)),
+        _ => Ok(()),
+    }
+}
+
 impl NodeMeta {
     /// Reads `DIR/node` and nothing else, so it needs no lock and changes nothing. Returns `None`
     /// if there is no such file.
@@ -95,46 +106,23 @@ impl NodeMeta {
     /// # Errors
     /// `failed` if the directory has another format, `corrupt` if the file is malformed.
     pub fn load(dir: &Path) -> Result<Option<NodeMeta>> {
-        let Some(meta) = MetaText::load(dir)? else {
+        let path = dir.join(META);
+        let Some(text) = read_text(&path)? else {
             return Ok(None);
         };
+        let format = format_of(&path, &text)?;
+        if format != DIR_FORMAT {
+            return Err(other_format_error(dir, format));
+        }
+        let meta: MetaText = from_text_in(DIR_FORMAT, &path, DESCRIPTION, &text)?;
         let cluster = ClusterId::parse(&meta.cluster)
-            .ok_or_else(|| malformed(&dir.join(META), "`cluster` is not a cluster id"))?;
+            .ok_or_else(|| malformed(&path, "`cluster` is not a cluster id"))?;
         Ok(Some(NodeMeta {
             cluster,
             node: NodeId(meta.node),
             zone: meta.zone,
             rack: meta.rack,
         }))
-    }
-
-    /// Durably gives a data directory the newest format, on which older versions refuse to start.
-    /// Calls must not overlap.
-    ///
-    /// # Errors
-    /// As [`NodeMeta::load`], and any error of the disk.
-    pub fn raise_format(dir: &Path) -> Result<()> {
-        let path = dir.join(META);
-        let mut meta = MetaText::load(dir)?.ok_or_else(|| missing(&path))?;
-        if meta.format == DIR_FORMAT {
-            return Ok(());
-        }
-        meta.format = DIR_FORMAT;
-        write_private(&path, &to_text(&meta))
-    }
-}
-
-impl MetaText {
-    fn load(dir: &Path) -> Result<Option<MetaText>> {
-        let path = dir.join(META);
-        let Some(text) = read_text(&path)? else {
-            return Ok(None);
-        };
-        let format = match format_of(&path, &text)? {
-            1 => return Err(format_1_error(dir)),
-            format => format.clamp(DIR_FORMAT_OLDEST, DIR_FORMAT),
-        };
-        from_text_in(format, &path, DESCRIPTION, &text).map(Some)
     }
 }
 
@@ -176,10 +164,10 @@ impl NodeFiles {
         Ok(())
     }
 
-    /// Replaces `DIR/node`, for example after a change of zone or rack. Keeps its format.
+    /// Replaces `DIR/node`, for example after a change of zone or rack.
     pub fn write_meta(&self, dir: &Path) -> Result<()> {
         let text = to_text(&MetaText {
-            format: MetaText::load(dir)?.map_or(DIR_FORMAT_OLDEST, |meta| meta.format),
+            format: DIR_FORMAT,
             cluster: self.meta.cluster.to_string(),
             node: self.meta.node.0,
             zone: self.meta.zone.clone(),
@@ -249,15 +237,21 @@ fn ensure_uninitialized(dir: &Path) -> Result<Option<NodeFiles>> {
     }
 }
 
-fn format_1_error(dir: &Path) -> Error {
+fn other_format_error(dir: &Path, format: i64) -> Error {
+    let (writer, hint) = if format > DIR_FORMAT {
+        ("a newer", "use the newer dfs")
+    } else {
+        (
+            "an older",
+            "start it with the old version and run its `dfs backup create`, then start this version \
+             on empty directories and run `dfs backup restore`; see docs/guide/operate/upgrade.md",
+        )
+    };
     let why = format!(
-        "the data directory has format 1 (dfs 0.14 or older), and this dfs needs at least \
-         format {DIR_FORMAT_OLDEST}; nothing in it was changed"
+        "{DESCRIPTION} was written by {writer} dfs (format {format}, this build reads \
+         {DIR_FORMAT}), and nothing in it was changed"
     );
-    Error::failed(why).at(dir.display()).hint(
-        "to migrate, run it with dfs 0.14 and copy the files out with `dfs get -r`, then start \
-         this dfs on an empty directory and copy them in with `dfs put -r`",
-    )
+    Error::failed(why).at(dir.display()).hint(hint)
 }
 
 fn missing(path: &Path) -> Error {
@@ -356,32 +350,18 @@ mod tests {
     }
 
     #[test]
-    fn a_raised_format_survives_a_change_of_the_rack() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path();
-        let format = || MetaText::load(dir).unwrap().unwrap().format;
-        let mut files = files(1);
-        files.create(dir).unwrap();
-        assert_eq!(format(), 2);
-        NodeMeta::raise_format(dir).unwrap();
-        files.meta.rack = "r2".into();
-        files.write_meta(dir).unwrap();
-        assert_eq!(format(), 3);
-        assert_eq!(NodeMeta::load(dir).unwrap(), Some(files.meta));
-    }
-
-    #[test]
-    fn newer_format_and_another_nodes_certificate_are_rejected() {
+    fn other_formats_and_another_nodes_certificate_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         files(1).create(dir.path()).unwrap();
         let path = dir.path().join(META);
         let text = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(&path, text.replace("format = 2", "format = 4")).unwrap();
-        let error = NodeFiles::load(dir.path()).unwrap_err().to_string();
-        assert!(
-            error.contains("written by a newer dfs (format 4"),
-            "{error}"
-        );
+        ensure_dir_format(dir.path()).unwrap();
+        for (format, writer) in [(DIR_FORMAT - 1, "an older"), (DIR_FORMAT + 1, "a newer")] {
+            std::fs::write(&path, format!("format = {format}")).unwrap();
+            let error = NodeFiles::load(dir.path()).unwrap_err();
+            assert!(error.message.contains(writer), "{error}");
+            assert_eq!(ensure_dir_format(dir.path()), Err(error));
+        }
         std::fs::write(&path, text.replace("node = 1", "node = 2")).unwrap();
         let error = NodeFiles::load(dir.path()).unwrap_err();
         assert!(error.message.contains("not this node's"), "{error}");

@@ -1,7 +1,7 @@
 //! What every component may know about its own node. It does not change while the node runs.
 
 use dfs_core::config::cluster::Values;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::Error;
 use dfs_core::types::{ClusterId, NodeId};
 use dfs_env::Env;
 use std::path::PathBuf;
@@ -10,9 +10,6 @@ use tokio::sync::Notify;
 
 /// Terminates the process; the argument is the cause.
 pub(crate) type OnExit = Arc<dyn Fn(&Error) + Send + Sync>;
-
-/// Durably marks the data directory as unreadable for versions before 0.26. Blocks.
-pub(crate) type RaiseFormat = Arc<dyn Fn() -> Result<()> + Send + Sync>;
 
 /// What a node tells operators about itself when it registers.
 #[derive(Clone, Default)]
@@ -43,7 +40,6 @@ pub(crate) struct Local {
     pub max_failures: u32,
     /// The data directory.
     pub data: PathBuf,
-    pub raise_format: RaiseFormat,
     /// Terminates the process after a fatal error.
     pub on_exit: OnExit,
     /// Triggers a node heartbeat ahead of schedule.

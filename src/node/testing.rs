@@ -245,7 +245,6 @@ impl Opened {
                 merge_entries: start.split_entries / 3,
                 merge_after: MERGE_AFTER,
             },
-            raise_format: Arc::new(|| Ok(())),
             on_exit: Arc::new(move |error| end(&error.to_string())),
         };
         ensure_not_a_clone(&env, &endpoint, &config).await?;

@@ -52,6 +52,10 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
+    if let Some(dir) = &args.data {
+        // Before the destination is prepared, because it may be in that directory.
+        dfs_identity::ensure_dir_format(dir)?;
+    }
     let token = match args.data {
         Some(_) => None,
         None => Some(JoinToken::parse(

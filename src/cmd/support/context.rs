@@ -208,10 +208,12 @@ impl Context {
         if let Some(dir) = &self.config.server.data
             && self.config.client.identity.is_none()
             && !dfs_identity::default_identity_path().is_ok_and(|path| path.exists())
-            && matches!(dfs_identity::NodeMeta::load(dir), Ok(Some(_)))
         {
-            let identity = Box::pin(dfs_node::identity_from_data_dir(&self.env, dir)).await?;
-            return Ok((identity, None));
+            dfs_identity::ensure_dir_format(dir)?;
+            if matches!(dfs_identity::NodeMeta::load(dir), Ok(Some(_))) {
+                let identity = Box::pin(dfs_node::identity_from_data_dir(&self.env, dir)).await?;
+                return Ok((identity, None));
+            }
         }
         let (identity, path) = self.identity()?;
         Ok((identity, Some(path)))

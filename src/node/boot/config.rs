@@ -1,7 +1,7 @@
 //! The configuration from which a node is assembled.
 
 use crate::auth::identity::Identity;
-use crate::local::{Description, Local, OnExit, RaiseFormat};
+use crate::local::{Description, Local, OnExit};
 use crate::placement::component::SplitThresholds;
 use crate::work_limits::WorkLimits;
 use dfs_core::types::{ClusterId, NodeId};
@@ -26,7 +26,6 @@ pub(crate) struct NodeConfig {
     pub weight: u32,
     pub max_failures: u32,
     pub data: PathBuf,
-    pub raise_format: RaiseFormat,
     pub identity: Identity,
     /// Peer addresses for a node that has no cluster view yet.
     pub nodes: Vec<NodeAddress>,
@@ -60,7 +59,6 @@ impl NodeConfig {
             weight: self.weight,
             max_failures: self.max_failures,
             data: self.data.clone(),
-            raise_format: self.raise_format.clone(),
             on_exit: self.on_exit.clone(),
             heartbeat_now: Arc::default(),
         }

@@ -5,13 +5,12 @@ use crate::auth::access_keys::ensure_importable;
 use crate::auth::ca::serial;
 use crate::boot::assemble::{Core, CoreOptions, FirstNodeParams, KvEngines};
 use crate::boot::first_start::{
-    mark_first_start, remove_incomplete_first_start, save_first_buckets, unmark_first_start,
+    is_first_start_marked, mark_first_start, remove_incomplete_first_start, save_first_buckets,
+    unmark_first_start,
 };
 use crate::boot::settings_check::{ensure_joined_cluster_is_own, update_failure_domains};
 use crate::boot::{chunk_disks, join, lost_db, preflight};
 use crate::caller::ADMIN;
-use crate::cluster::feature_level::ensure_nodes_supported;
-use crate::cluster::view;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ClusterId, DfsPath, NodeId, Subject, Uid, WallTime};
@@ -26,7 +25,6 @@ use dfs_proto::{AccessKey, KeyScope, NodeAddress};
 use dfs_ring::weight_of;
 use dfs_root::{CaRecord, FirstCredentials, TokenRecord};
 use dfs_store::reserve::Reserve;
-use std::path::Path;
 use std::sync::Arc;
 
 /// 2026-01-01, which is before this release. The CA and the first node's certificate are dated no
@@ -68,8 +66,10 @@ pub(crate) async fn open(
         }
         preflight::check_mount(&chunk_disks::resolved(dir)?)?;
         dfs_identity::prepare_dir(dir).map_err(with_access_hint)?;
-    } else {
-        ensure_upgradable(env, dir).await?;
+        if !is_first_start_marked(dir) {
+            // Locking writes, so first refuse what holds something else, such as a chunk disk.
+            NodeFiles::load(dir).map_err(with_access_hint)?;
+        }
     }
     let open = || open_once(env, raft_env, settings, socket);
     match open().await {
@@ -84,15 +84,6 @@ pub(crate) async fn open(
         }
         opened => opened.map_err(with_access_hint),
     }
-}
-
-/// Checks the versions that this node and its peers ran last, as the saved view has them. Writes
-/// nothing. Without a view, only the check of the shards in [`Core::open`] remains.
-pub(crate) async fn ensure_upgradable(env: &Env, dir: &Path) -> Result<()> {
-    let Ok(Some(saved)) = view::load(env, dir).await else {
-        return Ok(());
-    };
-    ensure_nodes_supported(&saved.nodes).map_err(|error| error.at(dir.display()))
 }
 
 /// Adds the remedy to a denied access to a local file.

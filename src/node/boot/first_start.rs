@@ -75,6 +75,11 @@ pub(super) async fn remove_incomplete_first_start(env: &Env, dir: &Path) -> Resu
     Ok(())
 }
 
+/// Returns whether a first start has begun in this directory, and has not ended.
+pub(super) fn is_first_start_marked(dir: &Path) -> bool {
+    dir.join(FIRST_START).exists()
+}
+
 pub(super) async fn mark_first_start(env: &Env, dir: &Path) -> Result<()> {
     let path = dir.join(FIRST_START);
     let failed = |e: std::io::Error| Error::io("create", &path, &e);

@@ -11,7 +11,7 @@ use crate::boot::handle::NodeHandle;
 use crate::boot::tasks;
 use crate::chunk::erasure::vectors::check_codec;
 use crate::cluster::feature_level::ensure_nodes_supported;
-use crate::local::{OnExit, RaiseFormat};
+use crate::local::OnExit;
 use crate::node::Node;
 use crate::placement::component::SplitThresholds;
 use crate::rpc::client::NodeService;
@@ -33,7 +33,6 @@ use dfs_store::incarnation;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use std::io::Write;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -94,15 +93,6 @@ pub async fn serve(
         // Do not drain or flush: there is nowhere to store the result.
         gone = server.wait_for_dir_loss() => Err(gone),
     }
-}
-
-/// Returns a callback that raises the format of this data directory, one call at a time.
-fn format_raiser(dir: PathBuf) -> RaiseFormat {
-    let dir = parking_lot::Mutex::new(dir);
-    Arc::new(move || match dir.try_lock() {
-        Some(dir) => NodeMeta::raise_format(&dir),
-        None => Err(Error::unavailable("an earlier attempt waits for the disk")),
-    })
 }
 
 /// The dedicated runtime of Raft and the log.
@@ -202,7 +192,6 @@ async fn start(
         rack: files.meta.rack.clone(),
         weight,
         data: settings.data.clone(),
-        raise_format: format_raiser(settings.data.clone()),
         identity: NodeIdentity::in_files(files, settings.data.clone()),
         nodes,
         join_addresses: settings.join.clone(),

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OnceCell, RwLock, RwLockReadGuard, Semaphore};
+use tokio::sync::{RwLock, RwLockReadGuard, Semaphore};
 
 /// Stripes that a node gathers at once. Each takes 1 to 4 MiB, depending on the code.
 const STRIPES_MAX: usize = 32;
@@ -39,8 +39,6 @@ pub(crate) struct Chunks {
     pub(super) failing_until: Mutex<BTreeMap<NodeId, Duration>>,
     /// The nodes that come last in a chain, each until some time.
     pub(super) slow_until: Mutex<BTreeMap<NodeId, Duration>>,
-    /// Set once the data directory has the format in which pack records may have an outboard.
-    pub(super) raised_format: OnceCell<()>,
     /// Held by the one write that tries whether bypassing a late relay is faster.
     pub(super) bypass_trial: Semaphore,
     /// The fragments that are being fetched for a confirmation or a handoff.
@@ -74,7 +72,6 @@ impl Chunks {
             probed: Mutex::default(),
             failing_until: Mutex::default(),
             slow_until: Mutex::default(),
-            raised_format: OnceCell::new(),
             bypass_trial: Semaphore::new(1),
             copying: Mutex::default(),
             stripe_permits: Semaphore::new(STRIPES_MAX),

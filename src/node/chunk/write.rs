@@ -17,9 +17,7 @@ use crate::chunk::slices::SliceReader;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
-use dfs_core::types::{
-    Ack, ChunkId, Compression, FeatureLevel, FragmentId, FragmentLayout, NodeId,
-};
+use dfs_core::types::{Ack, ChunkId, Compression, FragmentId, FragmentLayout, NodeId};
 use dfs_env::worker::detach;
 use dfs_net::Stream;
 use dfs_proto::{ChunkCheck, call};
@@ -316,31 +314,8 @@ impl Chunks {
         let pin = self.pins.pin(fragment).await;
         self.storage.ensure_free_space()?;
         let store = self.storage.chunk_store();
-        store.allow_pack_outboards(self.may_write_pack_outboards().await);
         let opening = store.begin(fragment, content.len.into(), content.compression);
         Ok((pin, opening.await?))
-    }
-
-    /// Returns whether no older version can start on this data directory any more. That is so from the
-    /// first write after all nodes were upgraded, unless the disk fails; the next write tries again.
-    async fn may_write_pack_outboards(&self) -> bool {
-        if !self.cluster.has_reached(FeatureLevel::V0_26) {
-            return false;
-        }
-        if self.raised_format.initialized() {
-            return true;
-        }
-        let raise = || {
-            let raise_format = self.local.raise_format.clone();
-            self.env.run_blocking(move || raise_format())
-        };
-        let raised = Box::pin(self.raised_format.get_or_try_init(raise));
-        with_timeout(STALL_TIMEOUT / 2, raised)
-            .await
-            .inspect_err(
-                |error| tracing::warn!(%error, "cannot update the data directory's format"),
-            )
-            .is_ok()
     }
 
     /// Starts forwarding a fragment to another node.

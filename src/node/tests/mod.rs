@@ -287,7 +287,6 @@ impl TestProcess {
             limits: WorkLimits::SMALL,
             raft: GroupOptions::small(),
             split_thresholds: SplitThresholds::default(),
-            raise_format: Arc::new(|| Ok(())),
             on_exit: Arc::new(move |error| report.lock().push(error.to_string())),
         };
         let runtime = Handle::current();

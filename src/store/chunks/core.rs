@@ -22,7 +22,6 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Maximum number of times that a read follows a record which compaction moves concurrently.
@@ -35,8 +34,6 @@ pub(super) struct Core {
     pub index: Index,
     pub packs: Packs,
     pub outboards: OutboardCache,
-    /// Whether new records may have an outboard, which versions before 0.26 cannot read.
-    pub writes_outboards: AtomicBool,
     pub large: LargeFiles,
     pub quarantine: Quarantine,
     /// Notified when a pack may have become eligible for compaction.

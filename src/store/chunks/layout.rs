@@ -40,7 +40,7 @@ pub enum Codec {
     /// Compression was requested, but saved too little, so the data is not compressed.
     Incompressible = 1,
     Zstd = 2,
-    /// Not compressed, and preceded by its outboard. Only in packs, from version 0.26 on.
+    /// Not compressed, and preceded by its outboard. Only in packs.
     Outboard = 3,
 }
 

@@ -27,8 +27,8 @@
 //! and one sync. Receiving, hashing and syncing of different chunks thus overlap, and syncs are
 //! shared.
 //!
-//! After [`ChunkStore::allow_pack_outboards`], an uncompressed chunk of more than 256 KiB is packed
-//! with its outboard, and so is one of exactly 1 MiB, unless it already has a file.
+//! An uncompressed chunk of more than 256 KiB is packed with its outboard, and so is one of exactly
+//! 1 MiB, unless it already has a file.
 //!
 //! An erasure-coded fragment always gets a file, and is verified by its [`FragmentTrailer`].
 //! Compression is invisible to callers: hashes, offsets and lengths refer to uncompressed bytes.

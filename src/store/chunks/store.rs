@@ -26,7 +26,6 @@ use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 
 /// All chunks of one disk. See the module documentation for the invariants.
@@ -77,7 +76,6 @@ impl ChunkStore {
                 index,
                 packs,
                 outboards: Default::default(),
-                writes_outboards: Default::default(),
                 large,
                 quarantine: Quarantine::default(),
                 compaction: Notify::new(),
@@ -111,14 +109,6 @@ impl ChunkStore {
                 _stop: stop,
             }))
         })
-    }
-
-    /// Sets whether new pack records may have an outboard, which versions before 0.26 cannot read.
-    /// After opening, they may not.
-    pub fn allow_pack_outboards(&self, is_allowed: bool) {
-        self.core
-            .writes_outboards
-            .store(is_allowed, Ordering::Relaxed);
     }
 
     /// Returns the bytes of a stored fragment's entire chunk, or `None` if the fragment is absent or

@@ -18,7 +18,6 @@ use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{Compression, FragmentId};
 use dfs_env::{OpenMode, WRITE_ALIGN};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum number of append attempts for a chunk whose existing copy turns out to be missing or
@@ -102,8 +101,7 @@ impl ChunkStore {
         let is_below_limit = may_pack && u64::from(len) < core.options.pack_chunk_bytes_max;
         let mut has_outboard = may_pack
             && compression == Compression::Off
-            && u64::from(len) > core.options.pack_outboard_above_bytes
-            && core.writes_outboards.load(Ordering::Relaxed);
+            && u64::from(len) > core.options.pack_outboard_above_bytes;
         // The appender keeps an intact record, so a small chunk normally needs no lookup.
         if (!(is_below_limit || has_outboard) || core.quarantine.contains(&id))
             && let Some(stored) = core.index.get(id).await?

@@ -1,22 +1,62 @@
 //! What a start does with a data directory of another format, and with settings that apply only to
 //! a new cluster.
 
+use crate::support::Node;
 use crate::support::cluster::{Cluster, copy_dir, free_address};
-use crate::support::tree;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
-/// `testdata/format-1` holds the small files without keys of a directory that dfs 0.14.0 made.
-#[test]
-fn a_directory_of_format_1_is_refused_untouched_with_the_way_to_migrate() {
-    let mut cluster = Cluster::empty(&[]);
-    let node = cluster.add("old", &free_address(), &[]);
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/format-1");
-    copy_dir(&fixture, &cluster.path("old"));
-    let error = cluster.serve_fails(node, &[], 1);
-    for part in ["old: ", "format 1", "0.14", "dfs get -r", "dfs put -r"] {
-        assert!(error.contains(part), "{error}");
+/// The modification time and the content of each file and directory.
+type TreeState = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
+
+fn state_of(path: &Path) -> TreeState {
+    let mut state = TreeState::new();
+    let mut content = Vec::new();
+    if path.is_dir() {
+        for entry in path.read_dir().unwrap() {
+            state.extend(state_of(&entry.unwrap().path()));
+        }
+    } else {
+        content = std::fs::read(path).unwrap();
     }
-    assert_eq!(tree(&cluster.path("old")), tree(&fixture));
+    let modified = path.metadata().unwrap().modified().unwrap();
+    state.insert(path.to_owned(), (modified, content));
+    state
+}
+
+/// `testdata/node-0.31` holds the small files without keys of a demo's node and of a chunk disk.
+#[test]
+fn every_verb_refuses_the_directories_of_0_31_and_leaves_them_untouched() {
+    let node = Node::stopped();
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/node-0.31");
+    copy_dir(&fixture, &node.path("old"));
+    let before = state_of(&node.path("old"));
+    let route = "dfs backup create";
+    for (command, status, advice) in [
+        ("serve --data old/demo/ash", 1, route),
+        ("serve --data old/demo/ash --chunks old/disk", 1, route),
+        ("serve --data new --chunks old/disk", 2, "empty directories"),
+        ("serve --data new --chunks old/demo/ash", 2, "must be empty"),
+        ("serve --data old/disk", 2, "not a data directory"),
+        ("demo --data old/demo", 1, route),
+        ("doctor --data old/demo/ash", 1, "an older dfs"),
+        (
+            "login --data old/demo/ash --identity old/admin.dfs",
+            1,
+            route,
+        ),
+    ] {
+        let args = Vec::from_iter(command.split(' '));
+        let result = match args.strip_prefix(&["serve"]) {
+            Some(rest) => node.serve_until_exit(&[rest, &["--listen", "127.0.0.1:0"]].concat()),
+            None => node.dfs(&args),
+        };
+        let output = result.stdout + &result.stderr;
+        assert_eq!(result.status, status, "{command}: {output}");
+        assert!(output.contains(advice), "{command}: {output}");
+        assert_eq!(state_of(&node.path("old")), before, "{command}");
+    }
 }
 
 #[test]

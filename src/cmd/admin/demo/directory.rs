@@ -1,8 +1,9 @@
 //! The directory of a demo: a data directory and a log for each node, and `demo.json`.
 
+use super::node::NAMES;
 use dfs_core::error::{Code, Error, Result};
 use dfs_env::Env;
-use dfs_identity::DirLock;
+use dfs_identity::{DirLock, ensure_dir_format};
 use serde::{Deserialize, Serialize};
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::Write;
@@ -36,7 +37,8 @@ impl Directory {
     /// user has not chosen a number.
     ///
     /// # Errors
-    /// `usage` if the directory holds something else, or more nodes; `locked` if a demo runs in it.
+    /// `usage` if the directory holds something else, or more nodes; `locked` if a demo runs in it;
+    /// `failed` if its nodes have another format.
     pub fn open(env: &Env, named: Option<&Path>, nodes: Option<u8>) -> Result<Directory> {
         let path = match named {
             Some(path) => std::path::absolute(path).map_err(|e| Error::io("find", path, &e))?,
@@ -47,6 +49,9 @@ impl Directory {
         let old = load(&path);
         if old.is_none() {
             ensure_empty(&path)?;
+        }
+        for name in NAMES {
+            ensure_dir_format(&path.join(name))?;
         }
         let lock = DirLock::acquire(&path).map_err(|error| match error.code {
             Code::Locked => Error::new(Code::Locked, "another demo is running in this directory")

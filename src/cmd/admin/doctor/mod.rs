@@ -12,6 +12,7 @@ use cluster::Visit;
 use dfs_client::ConnectOptions;
 use dfs_core::error::{Code, Result};
 use dfs_env::real::limits;
+use dfs_identity::ensure_dir_format;
 use dfs_json::admin::DoctorJson;
 use dfs_net::Endpoint;
 use dfs_proto::EncryptionFacts;
@@ -125,6 +126,9 @@ async fn check_here(
     let is_node = is_named || visits.iter().all(|visit| visit.hello.is_none());
     let configured = || Some(cx.config.server.clone().settings(&env_var).ok()?.data);
     let data = data.or_else(configured).filter(|_| is_node);
+    let other_format = data.as_deref().and_then(|dir| ensure_dir_format(dir).err());
+    // Measuring a directory writes to it.
+    let data = data.filter(|_| other_format.is_none());
     // As a node would. The result is among the measurements.
     let _ = limits::raise_open_files();
     let directories = Vec::from_iter(data.as_deref().and_then(nearest_existing));
@@ -142,6 +146,10 @@ async fn check_here(
         Vec::new()
     };
     findings.extend(machine::encryption(HERE, &encryption));
+    if let Some(error) = other_format {
+        let hint = error.hint.as_deref().unwrap_or_default();
+        findings.push(Check::Versions.finding(Level::Problem, HERE, &*error.message, hint));
+    }
     if !is_named {
         // The machine may be only a client.
         for finding in &mut findings {

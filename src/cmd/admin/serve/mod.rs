@@ -164,6 +164,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let has_default_dir = config.data.is_none();
     let gateways = Gateways::bind(&config)?;
     let mut settings = config.settings(&env_var)?;
+    // The node checks this too, but an error about the secrets of a first start would hide it.
+    dfs_identity::ensure_dir_format(&settings.data)?;
     settings.default_name = node_name(&rustix::system::uname().nodename().to_string_lossy()).ok();
     settings.first_start = first_start::read(cx, &settings).await?;
     if has_default_dir {

@@ -7,5 +7,4 @@ mod faults;
 mod flush_order;
 mod gc_requests;
 mod log_corruption;
-mod old_versions;
 mod recovery;

@@ -301,5 +301,8 @@ pub(super) fn foreign_disk_error(dir: &Path, other: DiskOwner, own: Option<DiskO
     };
     Error::usage(format!("this chunk directory belongs to {whose}"))
         .at(dir.display())
-        .hint("check --data, --chunks and the mounts; to reuse the disk, erase it first")
+        .hint(
+            "check --data, --chunks and the mounts; a new node needs empty directories, also in an \
+             upgrade, so erase this one only once its data is stored elsewhere",
+        )
 }

@@ -144,13 +144,6 @@ impl ChunkDisks {
         self.disks().iter().map(|disk| disk.dir.clone()).collect()
     }
 
-    /// See [`ChunkStore::allow_pack_outboards`]. It applies to the disks that work now.
-    pub fn allow_pack_outboards(&self, is_allowed: bool) {
-        for (_, store) in self.working() {
-            store.allow_pack_outboards(is_allowed);
-        }
-    }
-
     /// Returns the store in the data directory.
     pub fn data_store(&self) -> &Arc<ChunkStore> {
         &self.data_store

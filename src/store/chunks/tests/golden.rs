@@ -2,11 +2,12 @@
 //! data.
 
 use crate::chunks::tests::samples::{CODE, CODED_BYTES, SampleFragment, TWO_REPLICAS, text};
-use crate::chunks::tests::{Fixture, sample};
+use crate::chunks::tests::{Fixture, INDEX, outboard_options, sample};
 use crate::record;
 use crate::replace::replace;
 use dfs_core::types::ChunkHash;
 use dfs_core::types::Compression::{Off, Zstd};
+use dfs_env::sim::SimDisk;
 use std::path::Path;
 
 fn hex(bytes: &[u8]) -> String {
@@ -71,8 +72,9 @@ async fn ends_of_fragment_files_match_golden_bytes() {
 
 #[tokio::test(start_paused = true)]
 async fn record_with_an_outboard_matches_golden_bytes() {
-    let fixture = Fixture::new(1).await;
-    fixture.store.allow_pack_outboards(true);
+    let fixture = Fixture::open(SimDisk::new(1), INDEX, outboard_options())
+        .await
+        .unwrap();
     fixture.put(&sample(1, 1_030)).await.unwrap();
     let path = Path::new("/node/packs/0000000001.pack");
     let bytes = fixture.handles.disk.contents(path).unwrap();

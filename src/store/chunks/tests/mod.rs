@@ -33,7 +33,7 @@ pub(super) const INDEX: &str = "/node/index";
 pub(super) fn small_options() -> ChunkOptions {
     ChunkOptions {
         pack_chunk_bytes_max: 2_048,
-        pack_outboard_above_bytes: 1_024,
+        pack_outboard_above_bytes: 2_048,
         chunk_bytes_max: 2 << 20,
         pack_bytes_max: 6 << 10,
         pack_records_max: 12,
@@ -43,6 +43,14 @@ pub(super) fn small_options() -> ChunkOptions {
         index_changes_max: 16,
         compact_in_background: false,
         ..ChunkOptions::default()
+    }
+}
+
+/// Like [`small_options`], but the larger records of a pack have an outboard.
+fn outboard_options() -> ChunkOptions {
+    ChunkOptions {
+        pack_outboard_above_bytes: 1_024,
+        ..small_options()
     }
 }
 

@@ -7,7 +7,7 @@ use crate::chunks::options::ChunkOptions;
 use crate::chunks::reader::Verification;
 use crate::chunks::store::ChunkStore;
 use crate::chunks::tests::samples::{SampleFragment, text};
-use crate::chunks::tests::{Fixture, INDEX, dump, get, id_of, sample, small_options};
+use crate::chunks::tests::{Fixture, INDEX, dump, get, id_of, outboard_options, sample};
 use bytes::Bytes;
 use dfs_core::error::Code;
 use dfs_core::types::Compression::{Off, Zstd};
@@ -16,13 +16,11 @@ use dfs_env::sim::SimDisk;
 use std::path::PathBuf;
 
 const MIB: usize = 1 << 20;
-/// The size limit of packs in `small_options`.
+/// The size limit of packs in `outboard_options`.
 const LIMIT: usize = 2_048;
 
 async fn open(disk: SimDisk, options: ChunkOptions) -> Fixture {
-    let fixture = Fixture::open(disk, INDEX, options).await.unwrap();
-    fixture.store.allow_pack_outboards(true);
-    fixture
+    Fixture::open(disk, INDEX, options).await.unwrap()
 }
 
 /// Returns the codec of a chunk's record, or `None` if it has a file.
@@ -44,21 +42,18 @@ async fn locate(store: &ChunkStore, id: FragmentId) -> (PathBuf, u64, u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outboard_is_written_only_if_allowed_and_useful() {
+async fn an_outboard_is_written_only_if_useful() {
     let fixture = open(SimDisk::new(1), ChunkOptions::default()).await;
     let store = &fixture.store;
     let cases = [
-        (false, MIB / 2, Off, Some(Codec::Off)),
-        (false, MIB, Off, None),
-        (true, MIB / 4, Off, Some(Codec::Off)),
-        (true, MIB / 4 + 1, Off, Some(Codec::Outboard)),
-        (true, MIB, Off, Some(Codec::Outboard)),
-        (true, MIB + 1, Off, None),
-        (true, MIB / 2, Zstd, Some(Codec::Zstd)),
-        (true, MIB, Zstd, None),
+        (MIB / 4, Off, Some(Codec::Off)),
+        (MIB / 4 + 1, Off, Some(Codec::Outboard)),
+        (MIB, Off, Some(Codec::Outboard)),
+        (MIB + 1, Off, None),
+        (MIB / 2, Zstd, Some(Codec::Zstd)),
+        (MIB, Zstd, None),
     ];
-    for (is_allowed, len, compression, expected) in cases {
-        store.allow_pack_outboards(is_allowed);
+    for (len, compression, expected) in cases {
         let chunk = SampleFragment::replica(&text(1, len));
         chunk.put(store, compression).await.unwrap();
         assert_eq!(packed_as(store, chunk.id).await, expected, "{len} bytes");
@@ -102,7 +97,7 @@ async fn the_outboard_of_other_data_is_not_trusted() {
 #[tokio::test(start_paused = true)]
 async fn a_corrupt_outboard_is_found_by_the_scrub_and_repaired_locally() {
     for is_cached in [false, true] {
-        let fixture = open(SimDisk::new(1), small_options()).await;
+        let fixture = open(SimDisk::new(1), outboard_options()).await;
         let store = &fixture.store;
         let bytes = sample(1, LIMIT);
         let id = fixture.put(&bytes).await.unwrap();
@@ -145,10 +140,11 @@ async fn compaction_and_a_rebuilt_index_keep_the_outboard() {
 #[tokio::test(start_paused = true)]
 async fn a_chunk_with_a_file_is_written_again_as_a_file() {
     let fixture = Fixture::new(1).await;
-    let store = &fixture.store;
     let bytes = sample(1, LIMIT);
     let id = fixture.put(&bytes).await.unwrap();
-    store.allow_pack_outboards(true);
+    fixture.handles.spawn.stop();
+    let fixture = open(fixture.handles.disk.crash(), outboard_options()).await;
+    let store = &fixture.store;
     let path = store.core.large.path(id);
     assert!(fixture.handles.disk.flip_bit(&path, 0, 0));
     store.verify(id).await.unwrap_err();
@@ -161,12 +157,14 @@ async fn a_chunk_with_a_file_is_written_again_as_a_file() {
 
 #[tokio::test(start_paused = true)]
 async fn a_record_survives_the_stale_row_of_a_removed_file() {
-    let fixture = Fixture::new(1).await;
+    let fixture = open(SimDisk::new(1), outboard_options()).await;
     let bytes = sample(1, LIMIT);
-    let id = fixture.put(&bytes).await.unwrap();
+    let id = id_of(&bytes);
+    let file = SampleFragment::replica(&bytes);
+    file.put(&fixture.store, Zstd).await.unwrap();
+    assert_eq!(packed_as(&fixture.store, id).await, None);
     fixture.store.flush_index().await.unwrap();
     fixture.store.remove(id).await.unwrap();
-    fixture.store.allow_pack_outboards(true);
     fixture.put(&bytes).await.unwrap();
     let fixture = fixture.restart(INDEX).await;
     assert_eq!(get(&fixture.store, id).await.unwrap(), bytes);
@@ -175,7 +173,7 @@ async fn a_record_survives_the_stale_row_of_a_removed_file() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_writes_of_a_record_and_a_file_leave_the_file() {
     for (record_ms, file_ms) in (0..12).flat_map(|ms| [(ms, 0), (0, ms)]) {
-        let fixture = open(SimDisk::new(1), small_options()).await;
+        let fixture = open(SimDisk::new(1), outboard_options()).await;
         let store = &fixture.store;
         let ms = std::time::Duration::from_millis;
         fixture.handles.disk.set_sync_latency(ms(3));
@@ -199,7 +197,7 @@ async fn a_record_survives_a_power_cut_at_any_point_of_its_compression() {
     let bytes: Bytes = text(1, LIMIT);
     let id = id_of(&bytes);
     for point in 1.. {
-        let fixture = open(SimDisk::new(point), small_options()).await;
+        let fixture = open(SimDisk::new(point), outboard_options()).await;
         fixture.put(&bytes).await.unwrap();
         let disk = &fixture.handles.disk;
         disk.crash_at(disk.mutations() + point);
@@ -208,7 +206,7 @@ async fn a_record_survives_a_power_cut_at_any_point_of_its_compression() {
             .await;
         let has_crashed = disk.is_crashed();
         fixture.handles.spawn.stop();
-        let after = open(disk.crash(), small_options()).await;
+        let after = open(disk.crash(), outboard_options()).await;
         assert_eq!(get(&after.store, id).await.unwrap(), bytes, "{point}");
         assert_eq!(after.store.totals().0, 1);
         assert!(put.is_err() || packed_as(&after.store, id).await.is_none());
@@ -223,7 +221,7 @@ async fn a_record_survives_a_power_cut_at_any_point_of_its_compression() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_copy_that_is_not_known_to_be_corrupt_is_read_unverified() {
-    let fixture = open(SimDisk::new(1), small_options()).await;
+    let fixture = open(SimDisk::new(1), outboard_options()).await;
     let store = &fixture.store;
     let disk = &fixture.handles.disk;
     let read = async |id| {
@@ -254,7 +252,7 @@ async fn only_a_copy_that_is_not_known_to_be_corrupt_is_read_unverified() {
 
 #[tokio::test(start_paused = true)]
 async fn a_wrong_address_in_the_index_does_not_reveal_another_chunk() {
-    let fixture = open(SimDisk::new(1), small_options()).await;
+    let fixture = open(SimDisk::new(1), outboard_options()).await;
     let store = &fixture.store;
     let index = &store.core.index;
     let own = fixture.put(&sample(1, LIMIT)).await.unwrap();

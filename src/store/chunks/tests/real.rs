@@ -56,7 +56,6 @@ async fn packed_and_large_chunks_have_the_outboard_that_readers_expect() {
     let engine = Arc::new(LmdbEngine::open(&index, 64 << 20).unwrap());
     let store = ChunkStore::open(env, dir.path(), engine).await.unwrap();
     let group = GROUP_BYTES as u32;
-    store.allow_pack_outboards(true);
     for chunk_len in [3 * group + 5, 5 * group + 5, 15 * group + 5, 21 * group + 5] {
         let bytes = sample(1, chunk_len as usize);
         let entire = ChunkRange::entire(put(&store, &bytes).await.unwrap().chunk.hash, chunk_len);
