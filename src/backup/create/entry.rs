@@ -69,9 +69,7 @@ fn with_attrs(entry: BackupEntry, attrs: &Attrs, xattrs: &Xattrs) -> BackupEntry
 
 /// `None` if a shard lies below the directory, because the tag would miss changes in that shard.
 fn dir_validator(dir: &DirInfo) -> Option<String> {
-    // The suffix prevents the reuse of listings from version 0.24, which lack the origins.
-    let suffix = if dir.origin().is_some() { "+" } else { "" };
-    dir.subtree_tag().map(|tag| format!("{tag}{suffix}"))
+    dir.subtree_tag().map(|tag| tag.to_string())
 }
 
 /// The ETag names the content, and the counter the attributes. The change time is included because

@@ -59,9 +59,6 @@ pub struct Args {
     /// Fail where a hard link would be a copy, as between two directories
     #[arg(long)]
     strict_links: bool,
-    /// The default since version 0.30
-    #[arg(long, hide = true, conflicts_with = "strict_links")]
-    copy_links: bool,
     /// Honor set-user-id and set-group-id bits (root only)
     #[arg(long)]
     allow_suid: bool,

@@ -1,8 +1,7 @@
 //! The wire and disk encoding, used by all layers: a version byte followed by postcard.
 //!
-//! Never edit a stored struct. Add a variant to its enum, or raise the version byte of its table
-//! and keep reading the old form. The golden files in `testdata/golden/` enforce this for every
-//! stored type.
+//! Postcard is positional, so an edit of a stored type changes the format of the data directory. The
+//! golden files in `testdata/golden/` reveal that; docs/reference/formats.md says what to do.
 //!
 //! Decoding is safe on untrusted input: it returns an error instead of panicking. A list may take
 //! far more memory than its encoding; [`at_most`] and [`decode_within`] bound that.

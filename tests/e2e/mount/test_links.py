@@ -106,7 +106,7 @@ def test_strict_links_makes_no_copy(new_mount):
     sh("mkdir d; touch f; ln f g", cwd=top)
     assert errno_of(os.link, top / "f", top / "d/f") == "EPERM"
     assert errno_of(os.rename, top / "f", top / "d/f") == "EXDEV"
-    sh("ln f d", cwd=new_mount("--copy-links").path)
+    sh("ln f d", cwd=new_mount().path)
 
 
 def test_commands_replace_only_their_own_name_and_copy_all(cluster, remote, a, tmp_path):

@@ -13,9 +13,6 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 const LOCK_FILE: &str = "lock.mdb";
-/// A killed process may leave the link behind, and version 0.21 would follow it. So it names this
-/// thread and a descriptor that no starting process has open, below the usual limit of 1,024.
-const DESCRIPTOR_MIN: i32 = 900;
 
 /// The link to the anonymous file. It is removed on drop; LMDB keeps the file open.
 pub(super) struct LockFileLink {
@@ -52,10 +49,7 @@ impl Drop for LockFileLink {
 
 fn link_to_memory(path: &Path) -> io::Result<OwnedFd> {
     let file = memfd_create(LOCK_FILE, MemfdFlags::CLOEXEC)?;
-    let file = rustix::io::fcntl_dupfd_cloexec(file, DESCRIPTOR_MIN)?;
-    let thread = fs::read_link("/proc/thread-self")?;
-    let thread = thread.file_name().unwrap_or_default().display();
-    let target = format!("/proc/self/task/{thread}/fd/{}", file.as_raw_fd());
+    let target = format!("/proc/self/fd/{}", file.as_raw_fd());
     fs::File::options().read(true).write(true).open(&target)?;
     symlink(target, path)?;
     Ok(file)

@@ -17,7 +17,6 @@ pub struct RecordAddress {
 
 /// Where and how a fragment is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "LocationRow", into = "LocationRow")]
 pub enum Location {
     Pack {
         address: RecordAddress,
@@ -38,44 +37,6 @@ impl Location {
     /// Returns the bytes of the entire chunk.
     pub fn chunk_len(&self) -> u64 {
         self.encoding().chunk_len.into()
-    }
-}
-
-/// The stored form of a [`Location`]. Replicas without compression use the first two variants.
-#[derive(Serialize, Deserialize)]
-enum LocationRow {
-    PlainPack(RecordAddress, u32),
-    PlainFile(u32),
-    Pack(RecordAddress, Encoding),
-    File(Encoding),
-}
-
-impl From<Location> for LocationRow {
-    fn from(location: Location) -> LocationRow {
-        let len = location.encoding().chunk_len;
-        let is_plain = location.encoding() == Encoding::plain(len);
-        match location {
-            Location::Pack { address, .. } if is_plain => LocationRow::PlainPack(address, len),
-            Location::File { .. } if is_plain => LocationRow::PlainFile(len),
-            Location::Pack { address, encoding } => LocationRow::Pack(address, encoding),
-            Location::File { encoding } => LocationRow::File(encoding),
-        }
-    }
-}
-
-impl From<LocationRow> for Location {
-    fn from(row: LocationRow) -> Location {
-        match row {
-            LocationRow::PlainPack(address, len) => Location::Pack {
-                address,
-                encoding: Encoding::plain(len),
-            },
-            LocationRow::PlainFile(len) => Location::File {
-                encoding: Encoding::plain(len),
-            },
-            LocationRow::Pack(address, encoding) => Location::Pack { address, encoding },
-            LocationRow::File(encoding) => Location::File { encoding },
-        }
     }
 }
 
