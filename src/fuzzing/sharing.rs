@@ -162,7 +162,11 @@ pub(crate) fn account_commands() -> Vec<RootCommand> {
         RootCommand::AddGroup { name, gid },
         RootCommand::RemoveGroup(Gid(0)),
         RootCommand::RemoveToken(5),
-        RootCommand::AddAccessKey { user, key },
+        RootCommand::AddAccessKey {
+            ca: CaGeneration::FIRST,
+            user,
+            key,
+        },
         RootCommand::RemoveAccessKey { id, owner },
         RootCommand::SetSettings {
             old: Default::default(),

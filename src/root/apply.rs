@@ -7,7 +7,6 @@ use crate::read::{self, cluster};
 use crate::records::{CLUSTER, ClusterRecord, encoded, singleton_key};
 use dfs_core::codec;
 use dfs_core::error::Result;
-use dfs_core::types::CaGeneration;
 use dfs_store::{KeyspaceRead, RecordChange};
 
 /// Applies one log entry and returns the record changes and the reply.
@@ -82,12 +81,7 @@ impl RootBatch<'_> {
             RootCommand::AddGroup { name, gid } => self.add_group(&name, gid),
             RootCommand::RemoveGroup(gid) => self.remove_group(gid),
             RootCommand::RemoveToken(id) => self.remove_token(id),
-            RootCommand::AddAccessKey { user, key } => {
-                self.add_access_key(CaGeneration::FIRST, &user, *key)
-            }
-            RootCommand::AddAccessKeyUnder { ca, user, key } => {
-                self.add_access_key(ca, &user, *key)
-            }
+            RootCommand::AddAccessKey { ca, user, key } => self.add_access_key(ca, &user, *key),
             RootCommand::Ca { change, node, time } => self.change_ca(*change, node, time),
             RootCommand::RemoveAccessKey { id, owner } => {
                 self.remove_access_key(&id, owner.as_deref())
@@ -116,7 +110,6 @@ impl RootBatch<'_> {
             RootCommand::AllocateHomeShard { nodes, user, max } => {
                 self.allocate_home_shard(&nodes, user, max)
             }
-            RootCommand::CountShards => self.count_shards(),
             RootCommand::RegisterShard(shard) => self.register_shard(&shard),
             RootCommand::DetachShard(group) => self.detach_shard(group),
             RootCommand::DestroyShards(groups) => self.destroy_shards(&groups),

@@ -114,7 +114,12 @@ pub enum RootCommand {
     /// Removes the join token with this id.
     RemoveToken(u64),
     /// Gives a user an access key.
-    AddAccessKey { user: String, key: Box<AccessKey> },
+    AddAccessKey {
+        /// The CA under whose key-encryption key the secret is sealed.
+        ca: CaGeneration,
+        user: String,
+        key: Box<AccessKey>,
+    },
     /// Removes an access key.
     RemoveAccessKey {
         id: String,
@@ -133,44 +138,32 @@ pub enum RootCommand {
         old: StoredSettings,
         new: StoredSettings,
     },
-    /// Like `AllocateShard`, unless `max` shards of this user exist. Proposed only once every node
-    /// runs dfs 0.22 or newer.
+    /// Like `AllocateShard`, unless `max` shards of this user exist.
     AllocateUserShard {
         nodes: Vec<NodeId>,
         user: Uid,
         max: u64,
     },
-    /// Like `AllocateUserShard`, with a separate count, for the first snapshot of a directory. Since
-    /// feature level 0.24.
+    /// Like `AllocateUserShard`, with a separate count, for the first snapshot of a directory.
     AllocateHomeShard {
         nodes: Vec<NodeId>,
         user: Uid,
         max: u64,
     },
-    /// Replaces the list of redundancies in use. Since feature level 0.25.
+    /// Replaces the list of redundancies in use.
     SetRedundancies {
         new: RedundanciesInUse,
         /// Reject the command unless the cluster view still has this version, because `new` was
         /// checked against its nodes and its list.
         view_version: u64,
     },
-    /// Changes the quota of a user. Since feature level 0.27.
+    /// Changes the quota of a user.
     SetUserQuota { user: String, change: QuotaChange },
-    /// Starts to keep the number of shards in a record, which raises their limit. Since feature
-    /// level 0.27.
-    CountShards,
-    /// Changes the state of the CAs. `node` and `time` go into its event. Since feature level 0.31.
+    /// Changes the state of the CAs. `node` and `time` go into its event.
     Ca {
         change: Box<CaChange>,
         node: NodeId,
         time: WallTime,
-    },
-    /// Like `AddAccessKey`, which stands for the first CA, for a key that is sealed under this one.
-    /// Since feature level 0.31.
-    AddAccessKeyUnder {
-        ca: CaGeneration,
-        user: String,
-        key: Box<AccessKey>,
     },
 }
 

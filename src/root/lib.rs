@@ -55,9 +55,7 @@
 //!    Files outlive their owners, and the next holder of the uid would own them.
 //! 9. An access key never creates a wider key. A key is removed with the key that created it, and
 //!    with its user.
-//! 10. Once a policy has set a redundancy or compression, no node before 0.25 joins or starts.
-//!     After a CA rotation has started, none before 0.31 does.
-//! 11. A step of a CA rotation starts only after every node has stored the previous one.
+//! 10. A step of a CA rotation starts only after every node has stored the previous one.
 
 mod apply;
 mod batch;
@@ -93,8 +91,8 @@ pub use command::{
 pub use events::{events, facts, last_event};
 pub use limits::{
     ACCESS_KEYS_MAX, EPOCHS_OPEN_MAX, ID_RANGE_LEN, KEY_PREFIX_BYTES_MAX, NODES_MAX, SHARDS_MAX,
-    SUPPLEMENTARY_GROUPS_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, UNCOUNTED_SHARDS_MAX,
-    USER_ACCESS_KEYS_MAX, USER_GROUPS_MAX, USERS_MAX,
+    SUPPLEMENTARY_GROUPS_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, USER_ACCESS_KEYS_MAX,
+    USER_GROUPS_MAX, USERS_MAX,
 };
 pub use read::{
     ca, cluster, destroyed_shards, is_destroyed, is_removed, node, nodes, oldest_shards,

@@ -21,9 +21,6 @@ impl RootBatch<'_> {
         if known.state == NodeState::Removed {
             return Ok(Err(Reason::NodeRemoved.into()));
         }
-        if let Some(rejection) = self.reject_if_too_old(&info) {
-            return rejection;
-        }
         let same_incarnation = known.incarnation == info.incarnation;
         if known.incarnation.start >= info.incarnation.start && !same_incarnation {
             let why = if known.incarnation.start == info.incarnation.start {

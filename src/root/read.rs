@@ -123,9 +123,9 @@ pub fn shard(view: &dyn KeyspaceRead, shard: GroupId) -> Result<Option<ShardReco
     get_record(view, &key(SHARDS, shard.0))
 }
 
-/// Returns the number of child shards; `None` before `RootCommand::CountShards`.
-pub fn shard_count(view: &dyn KeyspaceRead) -> Result<Option<usize>> {
-    get_record(view, &singleton_key(SHARD_COUNT))
+/// Returns the number of child shards.
+pub fn shard_count(view: &dyn KeyspaceRead) -> Result<usize> {
+    Ok(get_record(view, &singleton_key(SHARD_COUNT))?.unwrap_or(0))
 }
 
 /// Returns whether a shard is removed, and can still be undeleted.

@@ -112,7 +112,7 @@ pub enum Role {
         group: Option<String>,
         admin: bool,
     },
-    /// Any number of nodes, until the token is removed. Since feature level 0.31.
+    /// Any number of nodes, until the token is removed.
     JoinSecret,
 }
 

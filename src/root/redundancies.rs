@@ -1,12 +1,8 @@
-//! Pure: applies the root group's command that changes the redundancies in use, and rejects nodes
-//! that are too old for them (rule 10).
+//! Pure: applies the root group's command that changes the redundancies in use.
 
-use crate::batch::{CommandResult, RootBatch, reject};
+use crate::batch::{CommandResult, RootBatch};
 use crate::command::RootOutput;
-use dfs_core::error::Code;
-use dfs_core::types::FeatureLevel;
-use dfs_proto::ca::CaState;
-use dfs_proto::{NodeInfo, RedundanciesInUse};
+use dfs_proto::RedundanciesInUse;
 
 impl RootBatch<'_> {
     /// Replaces the list, unless the view has changed. A repeat succeeds and changes nothing.
@@ -24,36 +20,5 @@ impl RootBatch<'_> {
             self.cluster.view = self.cluster.view.saturating_add(1);
         }
         Ok(Ok(RootOutput::Nothing))
-    }
-
-    /// Returns a rejection if a node could not read the chunks that the cluster may store, or
-    /// would not know its CAs.
-    pub(crate) fn reject_if_too_old(&self, info: &NodeInfo) -> Option<CommandResult> {
-        let has_rotated = self.cluster.extensions.contains::<CaState>();
-        if has_rotated && FeatureLevel::of(&info.version) < FeatureLevel::V0_31 {
-            let why = format!(
-                "dfs {} is too old for this cluster, which has rotated its CA",
-                info.version
-            );
-            return Some(reject(
-                Code::Denied,
-                why,
-                "run dfs 0.31 or newer on this node",
-            ));
-        }
-        let is_needed = self.cluster.extensions.contains::<RedundanciesInUse>();
-        if !is_needed || FeatureLevel::of(&info.version) >= FeatureLevel::V0_25 {
-            return None;
-        }
-        let why = format!(
-            "dfs {} is too old for this cluster, which has used replica counts, erasure coding or \
-             compression",
-            info.version
-        );
-        Some(reject(
-            Code::Denied,
-            why,
-            "run dfs 0.25 or newer on this node",
-        ))
     }
 }

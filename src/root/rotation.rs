@@ -1,4 +1,4 @@
-//! Pure: applies the root group's commands that rotate the CA (rule 11). Each names the CA and the
+//! Pure: applies the root group's commands that rotate the CA (rule 10). Each names the CA and the
 //! step that it was decided for, so a late duplicate changes nothing.
 
 use crate::batch::{CommandResult, RootBatch, reject};
@@ -210,9 +210,7 @@ impl RootBatch<'_> {
             return Ok(Ok(()));
         };
         Ok(match command {
-            RootCommand::AddToken { .. }
-            | RootCommand::AddAccessKey { .. }
-            | RootCommand::AddAccessKeyUnder { .. } => Err(rejection),
+            RootCommand::AddToken { .. } | RootCommand::AddAccessKey { .. } => Err(rejection),
             RootCommand::NodeStarted(info) => match read::node(self.view, info.node)? {
                 Some(known) if known.state.is_in_cluster() && known.address != info.address => {
                     let why = "a node cannot change its address while a compromised CA is replaced";

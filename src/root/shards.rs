@@ -3,7 +3,7 @@
 
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
-use crate::limits::{ID_RANGE_LEN, SHARD_REGISTRATION_MS_MAX, SHARDS_MAX, UNCOUNTED_SHARDS_MAX};
+use crate::limits::{ID_RANGE_LEN, SHARD_REGISTRATION_MS_MAX, SHARDS_MAX};
 use crate::read;
 use crate::records::{
     DESTROYED_SHARDS, HOME_SHARDS, REMOVED_SHARDS, SHARD_COUNT, SHARDS, ShardRecord, USER_SHARDS,
@@ -17,12 +17,8 @@ use std::ops::Range;
 impl RootBatch<'_> {
     /// Allocates the group id, replica ids and first range of ids of a new shard (rule 5).
     pub fn allocate_shard(&mut self, nodes: &[NodeId]) -> CommandResult {
-        let (count, max) = match read::shard_count(self.view)? {
-            Some(count) => (count, SHARDS_MAX),
-            None => (read::shards(self.view)?.len(), UNCOUNTED_SHARDS_MAX),
-        };
-        if count >= max {
-            let why = format!("there are {max} shards already");
+        if read::shard_count(self.view)? >= SHARDS_MAX {
+            let why = format!("there are {SHARDS_MAX} shards already");
             return reject(Code::Failed, why, "use fewer, larger shards");
         }
         let voters: Vec<(ReplicaId, NodeId)> = nodes
@@ -93,18 +89,9 @@ impl RootBatch<'_> {
         Ok(start..end)
     }
 
-    /// Stores the number of attached shards. Later commands keep it up to date.
-    pub fn count_shards(&mut self) -> CommandResult {
-        let count = read::shards(self.view)?.len();
-        self.put(singleton_key(SHARD_COUNT), encoded(&count));
-        Ok(Ok(RootOutput::Nothing))
-    }
-
-    /// Updates that number for a command that attaches or detaches these shards.
+    /// Updates the number of attached shards for a command that attaches or detaches these shards.
     fn update_count(&mut self, groups: &[GroupId], are_attached: bool) -> Result<()> {
-        let Some(mut count) = read::shard_count(self.view)? else {
-            return Ok(());
-        };
+        let mut count = read::shard_count(self.view)?;
         for group in BTreeSet::from_iter(groups) {
             let was_attached = self.view.get(&key(SHARDS, group.0))?.is_some();
             count = (count + usize::from(are_attached)).saturating_sub(usize::from(was_attached));

@@ -173,9 +173,6 @@ impl RootBatch<'_> {
 
     /// Registers a joining node under the next id. It becomes a member when it starts.
     fn admit_node(&mut self, info: NodeInfo) -> CommandResult {
-        if let Some(rejection) = self.reject_if_too_old(&info) {
-            return rejection;
-        }
         if read::nodes(self.view)?.len() >= NODES_MAX {
             let hint = "removed nodes count too, because node ids are never reused";
             return reject(Code::Failed, "the cluster is full", hint);

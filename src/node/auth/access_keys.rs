@@ -243,13 +243,10 @@ impl Auth {
             created,
             parent,
         });
-        let command = match CaGeneration::of_issuer(&ca)? {
-            CaGeneration::FIRST => RootCommand::AddAccessKey { user: name, key },
-            ca => RootCommand::AddAccessKeyUnder {
-                ca,
-                user: name,
-                key,
-            },
+        let command = RootCommand::AddAccessKey {
+            ca: CaGeneration::of_issuer(&ca)?,
+            user: name,
+            key,
         };
         let RootOutput::AccessKey(key) = self.cluster.root_command(command).await? else {
             return Err(Error::failed("unexpected reply to adding an access key"));

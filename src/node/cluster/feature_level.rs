@@ -2,12 +2,11 @@
 //! the rejection of nodes that are too old.
 
 use crate::cluster::component::Cluster;
-use crate::replica::group::{Group, RootGroup};
+use crate::replica::group::Group;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{FeatureLevel, GroupId, ReadLevel};
+use dfs_core::types::{FeatureLevel, ReadLevel};
 use dfs_proto::{NodeInfo, NodeState};
-use dfs_root::RootCommand;
 use dfs_shard::schema::command::Command;
 use dfs_shard::schema::records::Header;
 use dfs_shard::{STATE_MACHINE_VERSION, read};
@@ -146,17 +145,6 @@ impl Cluster {
         view.members().count() > 0
             && view.members().all(|info| online.contains(&info.node))
             && level_of(&view.cluster.nodes) >= FeatureLevel::current()
-    }
-
-    /// Has the root group count its shards once all nodes are upgraded, if there are child shards.
-    pub(crate) async fn raise_shard_limit(&self, root: &RootGroup) -> Result<()> {
-        if self.view().groups.len() > GroupId::BUILTIN.len()
-            && root.read(|view| dfs_root::shard_count(view))?.is_none()
-            && self.is_upgraded()
-        {
-            root.propose(RootCommand::CountShards).await?;
-        }
-        Ok(())
     }
 
     /// Raises a shard's state machine version once all nodes are upgraded.

@@ -54,9 +54,6 @@ impl Worker for BalanceWorker {
         let Some(root) = placement.replicas.leading_root() else {
             return;
         };
-        if let Err(error) = placement.cluster.raise_shard_limit(&root).await {
-            errors.record(&error);
-        }
         let constraints = &self.constraints;
         let faulty = placement.faulty_nodes(&root);
         constraints

@@ -1,6 +1,7 @@
 //! Tests the commands about groups, rate limits, access keys and the removal of tokens.
 
 use super::*;
+use dfs_core::types::CaGeneration;
 use dfs_proto::{AccessKey, KeyScope, RateLimits, UserAccount, UserChange};
 
 fn names(names: &[&str]) -> Vec<String> {
@@ -58,7 +59,11 @@ fn access_key(id: &str, parent: Option<&str>) -> AccessKey {
 fn add_key(records: &mut Records, user: &str, key: AccessKey) -> Result<AccessKey, Code> {
     let user = user.into();
     let key = Box::new(key);
-    match records.apply_now(RootCommand::AddAccessKey { user, key }) {
+    match records.apply_now(RootCommand::AddAccessKey {
+        ca: CaGeneration::FIRST,
+        user,
+        key,
+    }) {
         Ok(RootOutput::AccessKey(key)) => Ok(*key),
         other => Err(other.unwrap_err().code),
     }
@@ -254,6 +259,7 @@ fn the_encoding_of_these_commands_and_fields_is_stable() {
         RootCommand::RemoveGroup(Gid(7)),
         RootCommand::RemoveToken(77),
         RootCommand::AddAccessKey {
+            ca: CaGeneration::FIRST,
             user: "ann".into(),
             key: Box::new(access_key("A", None)),
         },

@@ -46,32 +46,6 @@ fn the_list_changes_only_from_the_checked_view_and_survives_a_recovery() {
 }
 
 #[test]
-fn an_old_node_neither_joins_nor_returns_once_the_list_exists() {
-    let running = |version: &str, start| NodeInfo {
-        version: version.into(),
-        ..info(1, start)
-    };
-    let mut records = Records::bootstrapped();
-    records
-        .apply_now(RootCommand::NodeStarted(running("0.24.0", 1)))
-        .unwrap();
-    records.apply_now(token(1, Role::Node)).unwrap();
-    records.apply_now(set(&[], records.version())).unwrap();
-    for (version, expected) in [("0.24.9", Some(Code::Denied)), ("0.25.0", None)] {
-        let node = running(version, 2);
-        for command in [
-            RootCommand::NodeStarted(node.clone()),
-            spend(1, 1, Some(node)),
-        ] {
-            assert_eq!(
-                records.apply_now(command).err().map(|error| error.code),
-                expected
-            );
-        }
-    }
-}
-
-#[test]
 fn the_messages_that_find_unused_redundancies_are_stable() {
     let request = dfs_proto::PeerRequest::PolicyRedundancies {
         group: GroupId(2),

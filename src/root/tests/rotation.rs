@@ -33,7 +33,7 @@ fn add_key(ca: u32, id: &str) -> RootCommand {
         created: WallTime(1),
         parent: None,
     });
-    RootCommand::AddAccessKeyUnder {
+    RootCommand::AddAccessKey {
         ca: CaGeneration(ca),
         user: "admin".into(),
         key,
@@ -277,7 +277,7 @@ fn a_ca_that_a_removed_node_may_have_is_replaced_too() {
 }
 
 #[test]
-fn outdated_starts_too_many_cas_and_old_nodes_are_rejected() {
+fn outdated_starts_and_too_many_cas_are_rejected() {
     let mut records = Records::before_rotation();
     for _ in 0..OLDER_CAS_MAX {
         let start = records.next_start(false);
@@ -290,17 +290,6 @@ fn outdated_starts_too_many_cas_and_old_nodes_are_rejected() {
     assert_eq!(
         records.change(records.next_start(true)),
         Err(Code::Conflict)
-    );
-    let old = NodeInfo {
-        version: "0.30.0".into(),
-        ..info(2, 5)
-    };
-    assert_eq!(
-        records
-            .apply_now(RootCommand::NodeStarted(old))
-            .unwrap_err()
-            .code,
-        Code::Denied
     );
 }
 

@@ -1,7 +1,7 @@
 //! Tests the counter of shards and their limit.
 
 use super::*;
-use crate::limits::{SHARDS_MAX, UNCOUNTED_SHARDS_MAX};
+use crate::limits::SHARDS_MAX;
 use crate::read::{shard_count, shards};
 use crate::records::{SHARD_COUNT, encoded, singleton_key};
 
@@ -16,10 +16,9 @@ fn register(group: u64) -> RootCommand {
 #[test]
 fn the_counter_follows_the_table_when_commands_are_repeated() {
     let mut records = Records::bootstrapped();
-    records.apply_now(register(2)).unwrap();
-    assert_eq!(shard_count(&records).unwrap(), None, "as on an older node");
+    assert_eq!(shard_count(&records).unwrap(), 0);
     for command in [
-        RootCommand::CountShards,
+        register(2),
         register(3),
         register(4),
         RootCommand::DetachShard(GroupId(2)),
@@ -29,27 +28,21 @@ fn the_counter_follows_the_table_when_commands_are_repeated() {
         for _ in 0..2 {
             records.apply_now(command.clone()).unwrap();
             let rows = shards(&records).unwrap().len();
-            assert_eq!(shard_count(&records).unwrap(), Some(rows), "{command:?}");
+            assert_eq!(shard_count(&records).unwrap(), rows, "{command:?}");
         }
     }
     let record = records
         .0
         .get_key_value(&singleton_key(SHARD_COUNT))
         .unwrap();
-    let stored = (RootCommand::CountShards, record.0.clone(), record.1.clone());
+    let stored = (record.0.clone(), record.1.clone());
     codec::golden::value("root-shard-count", &stored);
 }
 
 #[test]
-fn the_limit_rises_only_with_the_counter() {
+fn no_shard_is_allocated_at_the_limit() {
     let mut records = Records::bootstrapped();
-    for group in (2..).take(UNCOUNTED_SHARDS_MAX) {
-        records.apply_now(register(group)).unwrap();
-    }
     let allocate = || RootCommand::AllocateShard { nodes: Vec::new() };
-    let error = records.apply_now(allocate()).unwrap_err();
-    assert_eq!(error.message, "there are 10000 shards already");
-    records.apply_now(RootCommand::CountShards).unwrap();
     records.apply_now(allocate()).unwrap();
     records.write(vec![(singleton_key(SHARD_COUNT), encoded(&SHARDS_MAX))]);
     let error = records.apply_now(allocate()).unwrap_err();

@@ -28,7 +28,7 @@ fn a_quiesced_shard_is_reported_again_once_it_changes() {
             .await;
         }
         let count = || user.process.root().read(|view| dfs_root::shard_count(view));
-        eventually(30, async || count() == Ok(Some(1))).await;
+        eventually(30, async || count() == Ok(1)).await;
         user.stop();
     });
 }
@@ -126,9 +126,6 @@ fn an_old_node_keeps_the_limit_of_shards_and_complete_hellos() {
             let process = start_in_large_cluster(version).await;
             let cluster = &process.node.cluster;
             assert_eq!(are_routes_cut(&cluster.routes(FeatureLevel::V0_27)), is_new);
-            cluster.raise_shard_limit(&process.root()).await.unwrap();
-            let count = process.root().read(|view| dfs_root::shard_count(view));
-            assert_eq!(count.unwrap().is_some(), is_new);
             process.stop();
         });
     }
