@@ -170,7 +170,10 @@ fn from_alert(alert: u64, remote: SocketAddr, side: Side) -> Error {
             "cannot reach {remote} (the node uses another version of the protocol)"
         ))
         .because(Reason::OtherProtocol)
-        .hint("use the same version of dfs on both sides; if the node is new, wait until it has joined"),
+        .hint(
+            "use the same version of dfs on both sides (see docs/guide/operate/upgrade.md); if the \
+             node is new, wait until it has joined",
+),
         (alert, Side::Remote) if alert::CERTIFICATE_ALERTS.contains(&alert) => denied(format!(
             "{remote} is not trusted (the node belongs to another cluster than this identity)"
         ))

@@ -192,9 +192,12 @@ async fn anonymous_peer_is_denied_except_for_joining() {
 async fn another_protocol_is_unavailable() {
     let ca = Ca::new(1);
     let tls = ClientTls::new(&ca.user()).unwrap();
-    let error = connect_error(&ca, b"dfs-client/9", &tls).await;
-    assert_eq!(error.code, Code::Unavailable);
-    assert!(error.message.contains("another version"), "{error}");
+    for alpn in ["dfs-client/2", "dfs-node/2", "dfs-join/2", "dfs-client/9"] {
+        let error = connect_error(&ca, alpn.as_bytes(), &tls).await;
+        assert_eq!(error.code, Code::Unavailable);
+        assert!(error.message.contains("another version"), "{error}");
+        assert!(error.to_string().contains("upgrade.md"), "{error}");
+    }
 }
 
 #[tokio::test]

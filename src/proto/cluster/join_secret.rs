@@ -1,4 +1,4 @@
-//! The messages of a node that has a join secret instead of a token, accepted only on `dfs-join/2`.
+//! The messages of a node that has a join secret instead of a token, accepted only on `dfs-join/3`.
 //! Since version 0.31. docs/design/security/join-secret.md describes the protocol.
 
 use crate::cluster::join::{JoinKind, Joined, REQUEST_BYTES_MAX};
@@ -23,7 +23,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// Encodes the request for `dfs-join/2`.
+    /// Encodes the request for `dfs-join/3`.
     pub fn to_frame(&self) -> Vec<u8> {
         codec::encode(&(PREFIX, self))
     }

@@ -1,7 +1,7 @@
 //! One request with proofs of the join secret: as the client, and as a server without a cluster.
 
 use dfs_core::codec;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_identity::{JoinSecret, Prover};
 use dfs_net::{ALPN_JOIN, ClientTls, Endpoint, Incoming, Service, Stream};
 use dfs_proto::join_secret::{Answer, Enrollment, Request, Response};
@@ -17,7 +17,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Returns the answer of the node at `address`, which has proved the secret.
 ///
 /// # Errors
-/// `denied` if a cluster rejects the secret. No error is authenticated.
+/// `denied` if a cluster rejects the secret; `failed` if the node uses another protocol.
+/// No error is authenticated.
 pub(super) async fn ask(
     endpoint: &Endpoint,
     address: &str,
@@ -45,7 +46,16 @@ pub(super) async fn ask(
     let (response, binding) = tokio::time::timeout(ATTEMPT_TIMEOUT, exchange)
         .await
         .map_err(|_| Error::unavailable(format!("no response within {ATTEMPT_TIMEOUT:?}")))?
-        .map_err(|error| Error::unavailable(error.message))?;
+        .map_err(|error| {
+            if error.is(Reason::OtherProtocol) {
+                Error {
+                    code: Code::Failed,
+                    ..error
+                }
+            } else {
+                Error::unavailable(error.message)
+            }
+        })?;
     match response {
         Response::Proved(proof, answer) if secret.accepts(Prover::Server, &binding, &proof) => {
             Ok(answer)

@@ -9,7 +9,7 @@ use crate::auth::dial_back;
 use crate::boot::advertise::describe_joiner;
 use crate::boot::first_start::{has_join_started, join_key};
 use dfs_core::config::ServerSettings;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{CaPin, Credentials, SubjectKind};
 use dfs_env::Env;
 use dfs_identity::{JoinSecret, KeyRequest};
@@ -37,7 +37,8 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 /// Waits until the founder knows whether to create a cluster (true) or to join one (false).
 ///
 /// # Errors
-/// `denied` if a cluster rejects the secret; a problem with the socket or the data directory.
+/// `denied` if a cluster rejects the secret; `failed` if a listed node uses another protocol, and so
+/// may have a cluster; a problem with the socket or the data directory.
 pub(super) async fn may_create(
     env: &Env,
     settings: &ServerSettings,
@@ -216,6 +217,7 @@ impl<'a> Discovery<'a> {
                     error.message = format!("{address}: {}", error.message);
                     rejection = Some(error);
                 }
+                Err(error) if error.is(Reason::OtherProtocol) => rejection = Some(error),
                 Err(error) => {
                     self.log_wait(&address, &error.to_string());
                     answers.push((address, None));
