@@ -35,8 +35,8 @@ readonly CHUNKS_DROP_IN=$UNIT.d/chunks.conf SYSCTL=/etc/sysctl.d/60-dfs.conf
 # without --join creates a new cluster.
 readonly JOINED=/etc/dfs/joined
 readonly SOCKET_BUFFER_BYTES=8388608
-# The unit of version 0.18, which was installed by hand.
-readonly OLD_UNIT_SHA256=d84924ec65b4b602343877fdd028afd3c58c558960df4eb1a3b4f998b5056d08
+# The format of data directories that this version reads. scripts/release.sh fills it in.
+readonly DATA_FORMAT=unknown
 # scripts/release.sh changes this in the Debian package.
 readonly IS_PACKAGED=no
 
@@ -145,6 +145,12 @@ check_tarball() {
         fail "dfs is installed as a Debian package; upgrade that, or first run \`apt remove dfs\`" 2
 }
 
+# Keeps the installed program if this one could not start the node, because only that one can back it up.
+check_format() {
+    [ ! -e "$root$DATA/node" ] || grep -qx "format = $DATA_FORMAT" "$root$DATA/node" ||
+        fail "this version cannot read the format of $DATA, so nothing was installed; run \`dfs backup create\` with the version that wrote it, and follow docs/guide/operate/upgrade.md"
+}
+
 # put MODE TARGET: replaces a file atomically with standard input. Returns 1 if it is unchanged.
 put() {
     local target=$root$2
@@ -196,8 +202,7 @@ install_files() {
 # An edited unit may name another data directory. Without it the node would create a new cluster.
 is_unit_edited() {
     [ -e "$root$UNIT" ] && ! cmp -s "$root$UNIT" "$root$stock_unit" &&
-        ! cmp -s "$root$UNIT" <(with_prefix "$source_dir/dfs.service" 2>/dev/null) &&
-        [[ $(sha256sum <"$root$UNIT") != "$OLD_UNIT_SHA256"* ]]
+        ! cmp -s "$root$UNIT" <(with_prefix "$source_dir/dfs.service" 2>/dev/null)
 }
 
 install_unit() {
@@ -374,6 +379,7 @@ main() {
     fi
     if [ -n "$root" ]; then root=$(realpath -m "$root"); fi
     [ $IS_PACKAGED = yes ] || check_tarball
+    check_format
     check_config
     [ -n "$root" ] || check_cluster
     if [ -n "$join" ]; then read_credentials; fi

@@ -53,6 +53,13 @@ write_checksum() { (cd "$dist" && sha256sum "$1" >"$1.sha256" && ls -l "$1"); }
 # checksums PROGRAM DIRECTORY
 checksums() { (cd "$2" && find . -type f -printf '%P\0' | LC_ALL=C sort -z | xargs -0 "$1"); }
 
+# Tells an installation script which format of data directories this version reads.
+set_data_format() {
+    local format
+    format=$(grep -oP '^const DIR_FORMAT: i64 = \K[0-9]+' src/identity/node_files.rs)
+    sed -i "s/^readonly DATA_FORMAT=unknown$/readonly DATA_FORMAT=$format/" "$1"
+}
+
 # Sets $version, and $tree to the unpacked tarball.
 make_tarball() {
     local program=("$binary") name shell sums
@@ -70,6 +77,7 @@ make_tarball() {
     mkdir -p "$tree"/{completions,man,monitoring}
     install -m 755 "$binary" "$tree/dfs"
     install -m 755 packaging/install.sh "$tree/"
+    set_data_format "$tree/install.sh"
     cp -r README.md CHANGELOG.md CONTRIBUTING.md LICENSE SECURITY.md docs "$tree/"
     cp -r packaging/{*.service,*.timer,ansible} "$tree/"
     cp packaging/monitoring/{alerts.yml,dashboard.json,prometheus.yml} "$tree/monitoring/"
@@ -109,6 +117,7 @@ make_package() {
     rm -rf "$stage"
     stage_package
     install -D -m 755 -t "$stage/DEBIAN" packaging/debian/{preinst,postinst,prerm,postrm}
+    set_data_format "$stage/DEBIAN/preinst"
     checksums md5sum "$stage/usr" | sed 's|  |  usr/|' >"$stage/DEBIAN/md5sums"
     find "$stage/etc" -type f -printf '/etc/%P\n' >"$stage/DEBIAN/conffiles"
     cat packaging/debian/control - >"$stage/DEBIAN/control" <<EOF

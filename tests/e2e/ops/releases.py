@@ -44,5 +44,5 @@ def current():
 
 @functools.cache
 def previous():
-    """The release of OLD_DFS, or else of a binary that differs from the current one by a byte."""
-    return _pack(os.environ.get("OLD_DFS", os.environ["DFS"]), b"\n")
+    """The release of a binary that differs from the current one by a byte."""
+    return _pack(os.environ["DFS"], b"\n")

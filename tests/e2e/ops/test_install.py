@@ -72,6 +72,14 @@ def test_a_staged_installation_uses_its_prefix_and_is_removed(release, tmp_path)
     assert files_below(tmp_path) == ["etc/dfs/dfs.toml"]
 
 
+def test_nothing_is_installed_over_a_node_of_another_format(release, tmp_path):
+    (tmp_path / "var/lib/dfs").mkdir(parents=True)
+    (tmp_path / "var/lib/dfs/node").write_text("format = 3\n")
+    refused = run(release / "install.sh", env={"DESTDIR": str(tmp_path)}, status=1)
+    assert "dfs backup create" in refused.stderr
+    assert files_below(tmp_path) == ["var/lib/dfs/node"]
+
+
 def test_the_backup_and_mirror_units_work_as_the_guide_sets_them_up(host):
     install_with_a_file(host)
     guide = (REPOSITORY / "docs/guide/operate/backup.md").read_text().partition("## Back up regularly")[2]

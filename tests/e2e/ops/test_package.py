@@ -75,6 +75,14 @@ def test_an_upgrade_leaves_the_restart_to_the_operator(host):
     host.run(COMPARE_FILE)
 
 
+def test_an_upgrade_keeps_the_program_of_a_node_with_another_format(host):
+    shutil.copy(releases.previous().package, host.root / "opt/old.deb")
+    host.run("dpkg --install /opt/old.deb && cp /usr/bin/dfs /opt/dfs-old")
+    host.run("mkdir -p /var/lib/dfs && echo 'format = 3' >/var/lib/dfs/node")
+    assert "dfs backup create" in host.run("dpkg --install /opt/new.deb", status=1).stderr
+    host.run("cmp /usr/bin/dfs /opt/dfs-old")
+
+
 def test_a_purge_stops_the_node_and_keeps_its_data(host):
     host.run("dpkg --install /opt/new.deb")
     start_with_a_file(host)
