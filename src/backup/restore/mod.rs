@@ -7,13 +7,18 @@ mod walk;
 
 use crate::repository::{Backup, Repository};
 use dfs_client::names;
-use dfs_client::{Accounts, Client, ImportOptions, ImportTree, OpIds, Progress, TreeReport};
+use dfs_client::{
+    Accounts, Client, ImportContent, ImportEntry, ImportOptions, ImportTree, OpIds, Progress,
+    TreeReport,
+};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, DfsPath, Kind, Name, ReadLevel};
 use dfs_env::Env;
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::AsyncWrite;
 
 /// The mode of the missing directories above a target in the cluster.
@@ -67,6 +72,28 @@ impl RestoreSource {
                 options,
             })
         })
+    }
+
+    /// Returns a flag that is set once the restore has met an S3 bucket, or an object of one.
+    /// `buckets` is the directory of the buckets.
+    pub fn detect_buckets(
+        &mut self,
+        backup: &Backup,
+        target: &DfsPath,
+        buckets: DfsPath,
+    ) -> Arc<AtomicBool> {
+        let found = Arc::new(AtomicBool::new(false));
+        let flag = found.clone();
+        let source = backup.manifest.path.names().chain(self.subpath.names());
+        let roots: [Vec<Name>; 2] = [source.collect(), target.names().collect()];
+        let check = move |entry: &ImportEntry| {
+            if roots.iter().any(|root| is_of_bucket(entry, root, &buckets)) {
+                flag.store(true, Ordering::Relaxed);
+            }
+        };
+        let entries = std::mem::replace(&mut self.tree.entries, stream::empty().boxed());
+        self.tree.entries = entries.inspect_ok(check).boxed();
+        found
     }
 
     /// Writes it to a local path. Fails like [`ImportTree::write_local`].
@@ -134,6 +161,19 @@ impl RestoreSource {
         }
         let written = self.tree.write_stream(to, self.options).await;
         written.map_err(|error| error.at(&self.subpath))
+    }
+}
+
+/// Returns whether an entry of the tree at `root` is a bucket, or an object below the root. Objects
+/// count because only the nodes know whether `buckets` is the directory that they serve.
+fn is_of_bucket(entry: &ImportEntry, root: &[Name], buckets: &DfsPath) -> bool {
+    match &entry.content {
+        ImportContent::Dir(..) => {
+            let mut names = root.iter().cloned().chain(entry.path.names());
+            names.next_back().is_some() && names.eq(buckets.names())
+        }
+        ImportContent::File(file) => file.s3_checksum.is_some() && !entry.path.is_root(),
+        ImportContent::Special(_) => false,
     }
 }
 

@@ -5,7 +5,7 @@ use crate::args::operands::prefixed_remote;
 use crate::args::transfer::RateFlag;
 use crate::backup::repository::KeyFlag;
 use crate::fs::transfer::cat::PipeWatcher;
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::{Failure, Outcome, print_note};
 use crate::output::text::Count;
 use crate::support::context::Context;
 use crate::support::progress::Bar;
@@ -14,9 +14,11 @@ use dfs_backup::RestoreSource;
 use dfs_client::{ImportOptions, Progress};
 use dfs_core::error::Error;
 use dfs_core::types::DfsPath;
+use dfs_gateway_server::bucket::DIRECTORY_DEFAULT;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 const EXAMPLES: &str = "\
 # Restore one file into the current directory; this needs no cluster
@@ -27,6 +29,11 @@ dfs backup restore -a --overwrite --path /www /mnt/backups 3fa9 dfs:/www
 
 # Restore everything into a new cluster
 dfs backup restore -a --accounts s3://backups/dfs latest dfs:/";
+
+const BUCKETS_WARNING: &str = "\
+warning: bucket policies are missing from the backup, so no Deny protects a restored bucket; before \
+you give out access keys, set each bucket's policy, public access block, CORS and lifecycle rules, \
+tags, versioning and Object Lock again";
 
 /// Restore a backup, or one file or directory of it
 ///
@@ -93,7 +100,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         .get_or_init(|| "run the same command again to finish the restore");
     let repository = args.key.repository(cx, &args.repo, None).await?;
     let backup = repository.find_backup(&args.id).await?;
-    let source = RestoreSource::open(&repository, &backup, subpath, options).await?;
+    let mut source = RestoreSource::open(&repository, &backup, subpath, options).await?;
     if args.target == "-" {
         let mut out = PipeWatcher::stdout();
         return match source.write_stream(&mut out).await {
@@ -101,6 +108,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             written => Ok(written?),
         };
     }
+    let buckets = match cx.config.server.gateway.s3_directory.clone() {
+        Some(directory) => directory,
+        None => DfsPath::parse(DIRECTORY_DEFAULT)?,
+    };
+    let has_buckets = remote
+        .as_ref()
+        .map(|target| source.detect_buckets(&backup, target, buckets));
     let into_dir = args.target.as_bytes().ends_with(b"/");
     let bar = Bar::new(cx, false);
     let mut rejected_settings = Vec::new();
@@ -127,6 +141,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .await
     };
     bar.finish()?;
+    // Also with `--quiet` and after a failure, because the objects may now be open to more users.
+    if has_buckets.is_some_and(|found| found.load(Ordering::Relaxed)) {
+        print_note(BUCKETS_WARNING);
+    }
     let mut report = report?;
     report.failed += rejected_settings.len() as u64;
     show_tree(cx, &args.target.to_string_lossy(), &report)?;
