@@ -39,7 +39,7 @@ fmt:
 e2e *args:
     tests/e2e/run.sh "$@"
 
-# Upgrade a cluster under load, from 0.21.0 or from $OLD_DFS
+# Restart a cluster under load, and upgrade one from 0.31.0, which $OLD_DFS may name
 upgrade: (e2e "ops/test_upgrade.py")
 
 # Simulate clusters under faults: [--seeds A..B] [--trace]

@@ -51,7 +51,7 @@ def _public_copy(binary):
 class Mount:
     open = []  # The mounts that have not been closed.
 
-    def __init__(self, cluster, remote="/", flags=(), user=None, uid=None, env=None, path=None, binary=None):
+    def __init__(self, cluster, remote="/", flags=(), user=None, uid=None, env=None, path=None):
         """Prepares a mount without starting it.
 
         `user` is the cluster's user, which is added if it is missing; by default the administrator.
@@ -78,8 +78,7 @@ class Mount:
             self.path.mkdir()
         if uid is not None:
             run("chown", "-R", f"{uid}:{uid}", self.dir)
-        binary = binary or cluster.binary
-        binary = binary if uid is None else _public_copy(binary)
+        binary = cluster.binary if uid is None else _public_copy(cluster.binary)
         if not {"--strict", "--read-only", "--write-behind"} & set(flags):
             flags = [*flags, *os.environ.get("MOUNT_FLAGS", "").split()]
         self.command = [*cluster.launcher, binary, "mount", *map(str, flags), remote, str(self.path)]

@@ -2,17 +2,13 @@
 
 import contextlib
 import itertools
-import json
-import os
 import shutil
 import subprocess
 import tomllib
 
 import pytest
 
-from e2e.harness import MIB, Cluster, Mount, Repeater, random_bytes, running, until, why_no_fuse
-
-from .test_upgrade import old  # noqa: F401 (a fixture)
+from e2e.harness import MIB, Mount, Repeater, random_bytes, running, until, why_no_fuse
 
 CONFLICT, DENIED, UNAVAILABLE = 4, 5, 6
 
@@ -272,26 +268,3 @@ def test_a_rotation_survives_a_recovery(new_cluster):
     assert_rejected(cluster, stolen)
     assert cluster.api("GET", "/v1/status", node=survivor.index).status == 200
     cluster.add_node()
-
-
-@pytest.mark.slow
-@pytest.mark.seconds(3600)
-def test_old_nodes_prevent_a_rotation_and_old_clients_work_through_it(old):  # noqa: F811
-    with Cluster(old) as cluster:
-        cluster.start()
-        ann = cluster.login("ann")
-        cluster.binary = os.environ["DFS"]
-        for node in cluster.nodes:
-            for asked in cluster.nodes:
-                error = cluster.dfs("--cluster", asked.listen, "ca", "rotate", status=CONFLICT).stderr
-                assert f"node {node.id}" in error.decode()
-            node.stop()
-            node.start()
-        cluster.dfs("ca", "rotate")
-        assert json.loads(cluster.dfs(*ann, "--json", "status", binary=old).stdout)["health"] == "yellow"
-        assert show(cluster)["pending_users"] == ["ann"]
-        until(lambda: cluster.dfs(*ann, "ls", "/") and not show(cluster)["pending_users"], "ann has renewed")
-        rotate_and_finish(cluster)
-        cluster.dfs(*ann, "ls", "/", binary=old)
-        cluster.dfs("events", binary=old)
-        assert cluster.api("GET", "/v1/status").status == 200
