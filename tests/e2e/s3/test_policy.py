@@ -376,13 +376,6 @@ def test_an_absent_setting_is_404(cluster, bucket):
         assert cluster.raw("GET", f"/missing?{name}").error == (404, "NoSuchBucket")
 
 
-def test_tags_of_older_versions_show_until_the_first_change(cluster, s3, bucket):
-    cluster.dfs("xattr", "set", f"/s3/{bucket}", "user.s3.tags", "a=1")
-    assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == [{"Key": "a", "Value": "1"}]
-    s3.delete_bucket_tagging(Bucket=bucket)
-    assert error_of(s3.get_bucket_tagging, Bucket=bucket) == (404, "NoSuchTagSet")
-
-
 def test_the_public_access_block_covers_acls_and_policies(cluster, s3, bucket):
     where, public = {"Bucket": bucket, "Key": "acl"}, rule("Allow", "*", "GetObject", "/policy")
     s3.put_object(**where, ACL="public-read")

@@ -242,7 +242,6 @@ impl Buckets {
         if document != Document::Tags {
             return Ok(text);
         }
-        let text = text.or_else(|| xattrs.0.get(tags::XATTR).map(|old| tags::document(old)));
         Ok(text.filter(|text| tags::parse(text).is_ok_and(|tags| !tags.is_empty())))
     }
 
@@ -309,8 +308,7 @@ impl Buckets {
                 .await?;
         }
         let name = document.xattr();
-        // An empty document hides the tags from before 0.28.
-        let change = match text.or((document == Document::Tags).then_some("")) {
+        let change = match text {
             Some(text) => XattrChange::Set {
                 name,
                 value: binding.encode(text),

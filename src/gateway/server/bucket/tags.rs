@@ -4,7 +4,7 @@ use dfs_client::{Error, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The attribute with the tags of an object, as `a=1&b=2`. Before 0.28 a bucket had it too.
+/// The attribute with the tags of an object, as `a=1&b=2`.
 pub const XATTR: &str = "user.s3.tags";
 
 /// The most tags of a bucket, as in AWS.
