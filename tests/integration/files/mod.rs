@@ -8,6 +8,7 @@ mod handle;
 mod locks;
 mod long_reads;
 mod mirror;
+mod old_backups;
 mod one_node;
 mod op_ids;
 mod put_tree;

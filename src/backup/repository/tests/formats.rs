@@ -67,7 +67,7 @@ async fn concurrent_calls_store_each_blob_once_across_packs() {
     assert_eq!(host.stored_blobs().await, blobs.len());
 }
 
-/// dfs 0.24 wrote them, and they never change. Encoding each listing and manifest again proves that
+/// dfs 0.31 wrote them, and they never change. Encoding each listing and manifest again proves that
 /// no field was renamed or dropped.
 #[tokio::test]
 async fn the_golden_repositories_decode_and_encode_to_the_same_bytes() {
