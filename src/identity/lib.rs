@@ -18,7 +18,7 @@
 //! Ed25519, so handshakes have a fixed size and a key can be made from any 32 random bytes.
 //!
 //! All files are TOML, have mode 0600, and are replaced by fsync and rename. `DIR/node` has
-//! `format = 2` or `3`, which stands for the whole data directory; the others have `format = 1`.
+//! the format of the whole data directory; the others have `format = 1`.
 //!
 //! | file | contents | type |
 //! |---|---|---|

@@ -75,7 +75,7 @@ pub(super) async fn remove_incomplete_first_start(env: &Env, dir: &Path) -> Resu
     Ok(())
 }
 
-/// Returns whether a first start has begun in this directory, and has not ended.
+/// Returns whether this directory has an unfinished first start.
 pub(super) fn is_first_start_marked(dir: &Path) -> bool {
     dir.join(FIRST_START).exists()
 }
