@@ -3,6 +3,7 @@
 //! - `pool`: the connection pool, with its parts `dial`, `find_leader`, `hedge`, `nearest` and `peers`
 //! - `connection`: one connection, with the `liveness` and `load` of its node
 //! - `endpoints`, `address_cache`: the addresses that were configured, and those of earlier runs
+//! - `membership`: keeps the list of nodes current
 //! - `last_leader`: the node that is dialled first
 //! - `first_reads`: the reads that travel with the first hello
 //! - `partial_routes`: fetches routes on demand, if the cluster has very many
@@ -22,6 +23,7 @@ pub(crate) mod incarnation;
 pub(crate) mod last_leader;
 pub(crate) mod liveness;
 pub(crate) mod load;
+mod membership;
 pub(crate) mod nearest;
 mod partial_routes;
 pub(crate) mod peers;

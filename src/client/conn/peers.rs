@@ -8,7 +8,7 @@ use dfs_core::error::Error;
 use dfs_core::types::NodeId;
 use dfs_proto::NodeAddress;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,6 +101,22 @@ impl Peers {
                 peer.advertised = Some(target);
             }
         }
+    }
+
+    /// Drops the unconnected nodes that have left the cluster, by the member list of the node `by`.
+    ///
+    /// That list may be outdated or cut off. Ids only grow, and a node lists itself and then the others
+    /// in order. So only a gap below the last of those others proves a removal.
+    pub(crate) fn drop_removed(&mut self, by: NodeId, members: &[NodeAddress]) {
+        let ids = members.iter().map(|member| member.node);
+        let others = BTreeSet::from_iter(ids.filter(|node| *node != by));
+        let Some(last) = others.last() else {
+            return;
+        };
+        self.peers.retain(|node, peer| {
+            let is_removed = node < last && *node != by && !others.contains(node);
+            !is_removed || peer.open_conn().is_some()
+        });
     }
 
     /// Records that `node` responded at `address`, and clears that address on all other nodes.

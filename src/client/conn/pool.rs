@@ -137,7 +137,7 @@ impl ConnectionPool {
         self.state.lock().peers.set_advertised(nodes);
     }
 
-    /// Returns the cluster's only node, if no others are known.
+    /// Returns the only known node. The cluster may have grown since, so a retry must not rely on it.
     pub(crate) fn only_node(&self) -> Option<NodeId> {
         self.state.lock().peers.only()
     }
@@ -204,8 +204,17 @@ impl ConnectionPool {
 
     /// Applies a hello response that has all routes and nodes.
     pub(super) async fn learn(&self, hello: &HelloResponse, address: SocketAddr) {
-        self.learn_peers(hello, address);
         self.routes(|routes| routes.learn(hello.node, &hello.routes, self.env.clock.now()));
+        self.learn_members(hello, address).await;
+    }
+
+    /// Applies such a response without its routes.
+    pub(super) async fn learn_members(&self, hello: &HelloResponse, address: SocketAddr) {
+        self.learn_peers(hello, address);
+        self.state
+            .lock()
+            .peers
+            .drop_removed(hello.node, &hello.nodes);
         self.state.lock().hello = Some(hello.clone());
         self.save_address_cache(&hello.nodes).await;
     }

@@ -119,9 +119,6 @@ pub(super) async fn request_ahead(
 
 /// Returns the nodes that may have a chunk, including handoff nodes.
 pub(super) async fn readers_of(client: &Client, chunk: ChunkId) -> Result<Vec<NodeId>> {
-    if let Some(only) = client.rpc.pool().only_node() {
-        return Ok(vec![only]);
-    }
     let request = call::ReadCandidates {
         chunks: vec![chunk],
     };

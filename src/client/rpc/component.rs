@@ -163,6 +163,7 @@ impl Rpc {
                 Err(error) => return Err(error),
             }
         }
+        pool.follow_membership();
         Ok(Rpc::new(env, pool, timeout, in_flight, None))
     }
 

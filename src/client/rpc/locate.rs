@@ -11,10 +11,10 @@ use dfs_proto::call::client as call;
 use std::sync::Arc;
 
 impl Rpc {
-    /// Returns the owners of a chunk in order of preference. `refresh` bypasses the cache. Sends no
-    /// request in a single-node cluster.
+    /// Returns the owners of a chunk in order of preference. Without `refresh` they may be outdated:
+    /// those in the cache, or the only node that this client knows.
     pub(crate) async fn owners_of(&self, chunk: ChunkId, refresh: bool) -> Result<Owners> {
-        if let Some(only) = self.pool().only_node() {
+        if !refresh && let Some(only) = self.pool().only_node() {
             return Ok(Arc::new(vec![only]));
         }
         let env = self.env();

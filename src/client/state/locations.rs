@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a result is cached. A stale result is harmless, because a former owner forwards a chunk
-/// to the current ones.
+/// to the current ones or rejects it, and a retry bypasses the cache.
 const CACHE_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of cached results.
 const CACHE_ENTRIES_MAX: usize = 4_096;

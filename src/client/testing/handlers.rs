@@ -342,11 +342,10 @@ impl State {
     }
 
     pub(super) fn addresses(&self) -> Vec<NodeAddress> {
-        let nodes = self.nodes.keys();
-        nodes
+        self.members()
             .map(|node| NodeAddress {
-                node: *node,
-                address: address(*node),
+                node,
+                address: address(node),
             })
             .collect()
     }

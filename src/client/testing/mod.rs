@@ -4,6 +4,7 @@
 
 mod content;
 mod handlers;
+mod membership;
 mod routes;
 mod transport;
 
@@ -121,6 +122,8 @@ pub(crate) struct NodeState {
     pub(crate) lagging: Option<TestShard>,
     /// The process is frozen or dead; incoming requests wait.
     frozen: bool,
+    /// The node has left the cluster.
+    removed: bool,
     /// Number of restarts. Connections from an earlier incarnation are closed.
     incarnation: u64,
 }
@@ -417,7 +420,7 @@ impl State {
     }
 
     fn owners(&self, hash: &ChunkHash) -> Vec<NodeId> {
-        let mut nodes: Vec<_> = self.nodes.keys().copied().collect();
+        let mut nodes: Vec<_> = self.members().collect();
         nodes.sort_by_key(|node| {
             let mut hasher = blake3::Hasher::new();
             hasher.update(&hash.0);

@@ -342,6 +342,9 @@ impl State {
         bytes: Bytes,
     ) -> Result<ClientResponse> {
         let hash = chunk.hash;
+        if !self.owners(&hash).contains(&node) {
+            return Err(Error::new(Code::Redirect, "the chunk belongs elsewhere"));
+        }
         if self.faults.chunks_until_down == Some(0) {
             return Err(Error::unavailable("going down"));
         }
@@ -353,7 +356,7 @@ impl State {
         self.counts.chunk_bytes_put += bytes.len() as u64;
         let takes = |node: &NodeState| !node.frozen && !node.full;
         let mut copies = 0;
-        for owner in self.owners(&hash).into_iter().chain([node]) {
+        for owner in self.owners(&hash) {
             let owner = self.node(owner.0);
             if takes(owner) && owner.chunks.insert(hash, bytes.clone()).is_none() {
                 copies += 1;

@@ -5,6 +5,7 @@ mod first_requests;
 pub(crate) mod leaders;
 mod levels;
 mod locks;
+mod membership;
 pub(crate) mod owners;
 mod partial_routes;
 mod quorum;
