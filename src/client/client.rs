@@ -1,5 +1,6 @@
 //! The `Client` type, and the parts of its API. The methods are in the folders of their subjects.
 
+use crate::cancellation::Cancellation;
 use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
 use crate::conn::first_reads::FirstReads;
@@ -24,6 +25,8 @@ pub struct Client {
     pub(crate) rpc: Rpc,
     memory: Arc<MemoryPool>,
     embedded_bytes_max: u64,
+    /// Not in `rpc`, whose requests may be shared with other callers. `None`: nothing cancels it.
+    cancellation: Option<Cancellation>,
 }
 
 impl std::fmt::Debug for Client {
@@ -92,6 +95,7 @@ impl Client {
             rpc,
             memory: Arc::new(memory),
             embedded_bytes_max: EMBEDDED_BYTES_MAX,
+            cancellation: None,
         }
     }
 
@@ -182,6 +186,22 @@ impl Client {
         client
     }
 
+    /// Returns a clone whose reads of content, copies and removals of trees fail at their next step
+    /// once `cancellation` is cancelled. Unlike a call that is dropped, they then release what they have
+    /// reserved, and a change that was already sent still gets its result.
+    pub fn with_cancellation(&self, cancellation: &Cancellation) -> Client {
+        let mut client = self.clone();
+        client.cancellation = Some(cancellation.clone());
+        client
+    }
+
+    /// Fails once the work is cancelled. Never call it between sending a change and its result.
+    pub(crate) fn ensure_not_cancelled(&self) -> Result<()> {
+        self.cancellation
+            .as_ref()
+            .map_or(Ok(()), Cancellation::check)
+    }
+
     /// Returns the memory pool of this client's transfers.
     pub fn memory(&self) -> &MemoryPool {
         &self.memory
@@ -202,6 +222,7 @@ impl Client {
             rpc: self.rpc.for_key(reference.as_deref().unwrap_or(id), caller),
             memory: Arc::new(self.memory.for_rate(caller.limits.bytes_per_second)),
             embedded_bytes_max: self.embedded_bytes_max,
+            cancellation: None,
         }
     }
 
@@ -211,6 +232,7 @@ impl Client {
             rpc: self.rpc.for_key(&grant.text(), caller),
             memory: Arc::new(self.memory.for_rate(caller.limits.bytes_per_second)),
             embedded_bytes_max: self.embedded_bytes_max,
+            cancellation: None,
         }
     }
 

@@ -120,6 +120,7 @@
 //! | `rpc/` | `Rpc`: sends a request to the right shard or node, and retries it safely |
 //! | `conn/` | the connection pool: dialling, leader lookup, liveness |
 //! | `state/` | routes, sessions, chunk locations, read watermarks and batches |
+//! | `cancellation` | [`Cancellation`]: stops long work without dropping a change |
 //! | `options`, `report`, `error` | arguments, results and error classes |
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
@@ -128,6 +129,7 @@
 #![warn(missing_docs)]
 
 pub mod admin;
+mod cancellation;
 mod client;
 mod conn;
 mod delegation;
@@ -153,6 +155,7 @@ mod upload;
 mod version;
 
 pub use admin::rewrite::{RewriteOptions, RewriteReport};
+pub use cancellation::Cancellation;
 pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots, Versions};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;

@@ -155,6 +155,7 @@ impl Remover<'_> {
         // For each open subdirectory, what had to stay before the walk entered it.
         let mut kept_before = Vec::new();
         while let Some(step) = walk.next().await {
+            self.client.ensure_not_cancelled()?;
             match step {
                 WalkStep::Page => self.remove_page(&mut walk).await?,
                 WalkStep::Entry(entry) => {
@@ -187,6 +188,7 @@ impl Remover<'_> {
         let mut has_more =
             self.purge && matches!(self.client.versioning().state(dir).await, Ok(Some(_)));
         while has_more {
+            self.client.ensure_not_cancelled()?;
             let page = match self
                 .client
                 .objects()
@@ -231,6 +233,7 @@ impl Remover<'_> {
         let mut subdirs = BTreeSet::new();
         let purge = self.purge;
         for paths in paths.chunks(BATCH_ITEMS_MAX) {
+            self.client.ensure_not_cancelled()?;
             let ops = paths.iter().map(|path| remove(path, what, purge)).collect();
             let results = self.client.fs().change_many(ops, &OpIds::Automatic).await?;
             for (path, result) in paths.iter().zip(results) {

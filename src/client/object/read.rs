@@ -1,6 +1,6 @@
 //! Opens a version of a file, and streams ranges of it to the client of a gateway.
 
-use crate::client::Objects;
+use crate::client::{Client, Objects};
 use crate::download::read_ahead::{READ_AHEAD_BYTES_DEFAULT, ReadAhead};
 use crate::download::reader::Reader;
 use crate::version::OpenVersion;
@@ -10,12 +10,14 @@ use dfs_core::limits::MIB;
 use dfs_core::types::{DfsPath, FileInfo, FileVersion, ReadLevel, VersionId, Xattrs};
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
-use futures::stream::{BoxStream, StreamExt, TryStreamExt};
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use std::ops::Range;
 use std::sync::Arc;
 
 /// The first read-ahead window of a stream, and so the memory that a slow consumer holds.
 const FIRST_WINDOW_BYTES: u64 = 2 * MIB;
+/// What a stream delivers before other work gets a turn. Hashing it takes a few milliseconds.
+const TURN_BYTES: u64 = MIB;
 
 /// The verified bytes of a range, in order. It ends after an error. Dropping it cancels the read.
 pub type ObjectStream = BoxStream<'static, Result<Bytes>>;
@@ -127,6 +129,7 @@ impl Object {
         let pieces = Reader::open(version)
             .map_ok(move |reader| Arc::new(reader).stream(range, window))
             .try_flatten_stream();
+        let pieces = cooperative(self.version.client.clone(), pieces.boxed());
         Ok(pieces.map_err(move |error| error.at(&path)).boxed())
     }
 }
@@ -136,4 +139,22 @@ impl std::fmt::Debug for Object {
         let mut object = f.debug_struct("Object");
         object.field("path", self.path()).finish_non_exhaustive()
     }
+}
+
+/// Makes a stream yield to the runtime, and end if its client is cancelled. A hole is always ready,
+/// so its consumer would otherwise hold a thread, and keep its own task from noticing anything else.
+fn cooperative(client: Client, pieces: ObjectStream) -> ObjectStream {
+    let next = |(client, mut pieces, mut turn_bytes): (Client, ObjectStream, u64)| async move {
+        if turn_bytes >= TURN_BYTES {
+            tokio::task::yield_now().await;
+            client.ensure_not_cancelled()?;
+            turn_bytes = 0;
+        }
+        let Some(piece) = pieces.try_next().await? else {
+            return Ok(None);
+        };
+        turn_bytes += piece.len() as u64;
+        Ok(Some((piece, (client, pieces, turn_bytes))))
+    };
+    stream::try_unfold((client, pieces, 0), next).boxed()
 }

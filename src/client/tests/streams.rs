@@ -1,12 +1,12 @@
 //! Tests of what gateways use: bodies within the shared budget, streamed reads, copies, and shared
 //! requests.
 
-use crate::Input;
 use crate::NoProgress;
 use crate::client::Client;
 use crate::testing::{CHUNK, INLINE, SecondShard, TestCluster};
 use crate::tests::{bytes, path, put};
 use crate::upload::pipeline::compose::PENDING_EXTENTS_MAX;
+use crate::{Cancellation, HandleOptions, Input};
 use crate::{GetOptions, MemoryPool, Object, ObjectAttrs, ObjectTarget, OpIds, PutOptions};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -437,4 +437,54 @@ async fn a_put_that_was_applied_succeeds_although_another_of_its_request_cannot(
         assert_eq!(puts[0], Ok(cluster.state().shard.etag("/d/a")));
         assert_eq!(puts[1].is_err(), no_quorum, "{puts:?}");
     }
+}
+
+fn interrupted() -> Error {
+    Error::new(Code::Interrupted, "the caller has gone")
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_read_of_a_hole_lets_its_own_task_cancel_it() {
+    let client = TestCluster::one().client(None).await;
+    let size = 200 * MIB;
+    let mut file = client
+        .files()
+        .create(path("/d/f"), &HandleOptions::default());
+    file.truncate(size).await.unwrap();
+    file.commit().await.unwrap();
+    let cancellation = Cancellation::default();
+    let object = open(&client.with_cancellation(&cancellation), "/d/f").await;
+    let mut content = object.unwrap().read(0..size).unwrap();
+    content.try_next().await.unwrap();
+    let cancel = async { cancellation.cancel(interrupted()) };
+    let (rest, ()) = futures::future::join(content.try_collect::<Vec<_>>(), cancel).await;
+    assert_eq!(rest.err().map(|error| error.code), Some(Code::Interrupted));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancellation_stops_a_copy_unless_its_commit_was_sent() {
+    let cluster = TestCluster::one();
+    let other = cluster.client(None).await;
+    put_body(&other, "/d/f", body(b"text"), None).await.unwrap();
+    let cancellation = Cancellation::default();
+    let client = other.with_cancellation(&cancellation);
+    let source = open(&client, "/d/f").await.unwrap();
+    let copy = async |to| client.objects().copy(&source, &target(to), attrs(1)).await;
+
+    // Only a retry after the cancellation learns the outcome.
+    cluster.set_processing_time(Duration::from_millis(100));
+    cluster.faults(|faults| faults.lost_replies = 1);
+    let cancel = async {
+        sleep(Duration::from_millis(50)).await;
+        cancellation.cancel(interrupted());
+    };
+    let (sent, ()) = tokio::join!(copy("/d/sent"), cancel);
+    let stored = open(&other, "/d/sent").await.unwrap();
+    assert_eq!(sent.unwrap().etag, stored.file().etag());
+
+    assert_eq!(copy("/d/late").await.unwrap_err().code, Code::Interrupted);
+    assert_eq!(
+        open(&other, "/d/late").await.unwrap_err().code,
+        Code::NotFound
+    );
 }

@@ -134,6 +134,8 @@ impl OpenVersion {
     /// `conflict` with `Reason::VersionExpired` if the version was dropped before it was pinned;
     /// `denied` with `Reason::ReadRevoked` if the user may no longer read the file.
     pub(crate) async fn extent_at(&self, offset: u64) -> Result<PlacedExtent> {
+        // Every read and every copy passes here for each extent.
+        self.client.ensure_not_cancelled()?;
         // Inline content has no proofs that could get old.
         let is_fresh = |received: Instant| self.hold.is_none() || received.elapsed() < RENEW_AFTER;
         self.find_or_fetch(offset, is_fresh).await

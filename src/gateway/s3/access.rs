@@ -120,7 +120,7 @@ impl Requester<'_> {
         let mut grant = is_allowed.then(grant).flatten();
         if config.is_shared
             && let (Some(own), Some(lent)) = (&self.key, &grant)
-            && Box::pin(are_private(own, lent, bucket, needs)).await?
+            && Box::pin(are_private(self.peer, own, lent, bucket, needs)).await?
         {
             grant = None;
         }
@@ -185,6 +185,7 @@ impl Requester<'_> {
 
     fn context(&self, access_key: Arc<AccessKey>) -> Context {
         Context {
+            client: access_key.client(self.peer),
             access_key,
             own_key: self.key.clone(),
             is_anonymous: self.is_by_acl,
@@ -198,6 +199,7 @@ impl Requester<'_> {
 
 /// Returns whether all actions need the caller's own permissions instead of the grant.
 async fn are_private(
+    peer: &Peer,
     own: &AccessKey,
     grant: &AccessKey,
     bucket: &DfsPath,
@@ -205,7 +207,7 @@ async fn are_private(
 ) -> S3Result<bool> {
     for need in needs {
         let key = need.key.or(need.facts.prefix).unwrap_or_default();
-        let is_private = private::needs_own_key(own, grant, bucket, need.action, key);
+        let is_private = private::needs_own_key(peer, own, grant, bucket, need.action, key);
         if !is_private.await.map_err(unreadable)? {
             return Ok(false);
         }

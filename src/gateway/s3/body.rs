@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use dfs_client::Error;
+use dfs_client::limits::GIB;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
@@ -18,6 +19,22 @@ use s3s::{S3Error, S3Result, TrailingHeaders, s3_error};
 
 use crate::checksum::{Algorithm, Checksum, Hasher};
 use crate::error::{custom, not_implemented};
+
+/// The most bytes that one copy passes through the gateway, which is AWS's limit for any copy. They
+/// cost their client nothing, and holes do not even take space.
+const COPIED_BYTES_MAX: u64 = 5 * GIB;
+
+/// Checks the size of a body that the gateway would read from another object.
+pub(crate) fn require_copyable(bytes: u64) -> S3Result<()> {
+    if bytes <= COPIED_BYTES_MAX {
+        return Ok(());
+    }
+    Err(s3_error!(
+        InvalidRequest,
+        "this copy would read {bytes} bytes (at most {COPIED_BYTES_MAX}); copy smaller ranges \
+         with UploadPartCopy"
+    ))
+}
 
 /// How the body of a request is sent and signed, by its header `x-amz-content-sha256`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

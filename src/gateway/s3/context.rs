@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dfs_client::types::{self, DfsPath, Kind, Precondition, ReadLevel, Uid, VersionId, Versioning};
 use dfs_client::{
-    AttrChanges, DirInfo, EntryInfo, Fs, Object, Objects, Op, OpIds, Reason, VersionStep,
+    AttrChanges, Client, DirInfo, EntryInfo, Fs, Object, Objects, Op, OpIds, Reason, VersionStep,
     VersioningReason, XattrChange,
 };
 use dfs_gateway_server::bucket::lifecycle::Lifecycle;
@@ -60,6 +60,8 @@ pub(crate) struct Marker {
 pub(crate) struct Context {
     /// Acts for the request: `own_key`, or what the bucket's policy has granted.
     pub(crate) access_key: Arc<AccessKey>,
+    /// The client of `access_key`. [`Context::act_as`] changes both.
+    pub(crate) client: Client,
     /// Has signed the request or the public ACL; `None`: the policy has admitted an anonymous caller.
     pub(crate) own_key: Option<Arc<AccessKey>>,
     /// The object whose tags the policy has tested, and those tags.
@@ -73,14 +75,20 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// Continues with the permissions of another key.
+    pub(crate) fn act_as(&mut self, key: Arc<AccessKey>) {
+        self.client = key.client(&self.peer);
+        self.access_key = key;
+    }
+
     /// Returns the namespace calls, which act for the request's access key.
     pub(crate) fn fs(&self) -> Fs<'_> {
-        self.access_key.client().fs()
+        self.client.fs()
     }
 
     /// Returns the object calls, which act for the request's access key.
     pub(crate) fn objects(&self) -> Objects<'_> {
-        self.access_key.client().objects()
+        self.client.objects()
     }
 
     /// Returns the directory of a bucket.
@@ -108,15 +116,6 @@ impl Context {
             }
             parsed => parsed,
         }
-    }
-
-    /// See [`Peer::while_connected`].
-    pub(crate) async fn while_connected<T>(
-        &self,
-        work: impl Future<Output = S3Result<T>>,
-    ) -> S3Result<T> {
-        let done = self.peer.while_connected(work).await;
-        done.map_err(|error| by_code(&error))?
     }
 
     /// Returns this node's time.
@@ -195,8 +194,7 @@ impl Context {
         let mut marker = None;
         if may_be_marker {
             let found = self
-                .access_key
-                .client()
+                .client
                 .versioning()
                 .stat(&key.path, version, LEVEL)
                 .await;
@@ -263,7 +261,7 @@ impl Context {
         id: Option<VersionId>,
         step: VersionStep,
     ) -> dfs_client::Result<()> {
-        let versioning = self.access_key.client().versioning();
+        let versioning = self.client.versioning();
         versioning
             .change(&key.path, id, step, &OpIds::Automatic)
             .await

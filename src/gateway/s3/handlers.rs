@@ -61,16 +61,6 @@ macro_rules! operations {
                 run(request, create).await.map(S3Response::new)
             }
 
-            async fn delete_objects(
-                &self,
-                request: S3Request<dto::DeleteObjectsInput>,
-            ) -> S3Result<S3Response<dto::DeleteObjectsOutput>> {
-                let delete = |cx: Context, request| async move {
-                    cx.while_connected(object::delete_objects(cx.clone(), request)).await
-                };
-                run(request, delete).await.map(S3Response::new)
-            }
-
             async fn list_object_versions(
                 &self,
                 request: S3Request<dto::ListObjectVersionsInput>,
@@ -150,6 +140,7 @@ operations! {
     list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
     object::copy_object(CopyObjectInput) -> CopyObjectOutput;
     object::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
+    object::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
     object::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
     object::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
     object::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;

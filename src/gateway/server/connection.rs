@@ -6,6 +6,7 @@ use crate::metrics::Meter;
 use crate::pace::ClientSocket;
 use crate::peer::Peer;
 use crate::request_id::{BodyInSpan, RequestId};
+use crate::work::Work;
 use dfs_client::Env;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -16,11 +17,13 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -42,13 +45,18 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the rest of a rejected request is read after the response. Closing at once would reset
 /// the connection, and a client that is still sending would never see the response.
 const LINGER_MAX: Duration = Duration::from_secs(10);
+/// How often a running request's client and key are checked. Nodes learn of a removed key as often.
+const SUPERVISION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One connection. It lives until its socket is closed and its last handler has returned.
 pub(crate) struct Connection {
     pub(crate) env: Env,
     pub(crate) handler: Handler,
     pub(crate) meter: Arc<Meter>,
-    pub(crate) peer: Peer,
+    pub(crate) remote: SocketAddr,
+    pub(crate) is_tls: bool,
+    /// The work of the latest request.
+    pub(crate) current: Mutex<Weak<Work>>,
     /// Once cancelled, the connection ends as soon as it has no request in flight.
     pub(crate) closing: CancellationToken,
     /// The client may still be sending a request that has been responded to.
@@ -59,21 +67,51 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Serves requests until the connection ends.
-    pub(crate) async fn serve(
+    pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         self,
+        socket: S,
+        has_hung_up: fn(&S) -> bool,
+        tls: Option<TlsAcceptor>,
+    ) {
+        let socket = Mutex::new(socket);
+        let this = Arc::new(self);
+        tokio::select! {
+            biased;
+            () = this.serve_socket(ClientSocket::new(&socket, this.meter.clone()), tls) => {}
+            () = this.supervise(|| has_hung_up(&socket.lock())) => {}
+        }
+    }
+
+    /// Cancels the work of each request whose client or key has gone. Returns if a read should be
+    /// dropped. hyper notices a closed connection itself, but only if no unread byte precedes its end.
+    async fn supervise(&self, has_hung_up: impl Fn() -> bool) {
+        loop {
+            tokio::time::sleep(SUPERVISION_INTERVAL).await;
+            let Some(work) = self.current.lock().upgrade() else {
+                continue;
+            };
+            if !has_hung_up() {
+                work.check_credential().await;
+            } else if work.is_change {
+                work.abandon();
+            } else {
+                return;
+            }
+        }
+    }
+
+    async fn serve_socket(
+        self: &Arc<Self>,
         socket: impl AsyncRead + AsyncWrite + Unpin,
         tls: Option<TlsAcceptor>,
     ) {
-        let _closed = self.peer.closed.clone().drop_guard();
-        let socket = ClientSocket::new(socket, self.meter.clone());
-        let this = Arc::new(self);
         let Some(tls) = tls else {
-            return this.serve_http(socket).await;
+            return self.serve_http(socket).await;
         };
         let handshake = Box::pin(timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)));
-        let remote = this.peer.remote;
-        match this.closing.run_until_cancelled(handshake).await {
-            Some(Ok(Ok(socket))) => Box::pin(this.serve_http(socket)).await,
+        let remote = self.remote;
+        match self.closing.run_until_cancelled(handshake).await {
+            Some(Ok(Ok(socket))) => Box::pin(self.serve_http(socket)).await,
             Some(Ok(Err(error))) => tracing::debug!(%remote, %error, "the TLS handshake failed"),
             Some(Err(_)) | None => tracing::debug!(%remote, "the TLS handshake took too long"),
         }
@@ -81,10 +119,14 @@ impl Connection {
 
     async fn serve_http(self: &Arc<Self>, mut socket: impl AsyncRead + AsyncWrite + Unpin) {
         let this = self.clone();
-        let service = service_fn(move |request: Request<Incoming>| RunToEnd {
-            is_change: !request.method().is_safe(),
-            connection: this.clone(),
-            response: Some(this.clone().respond(request).boxed()),
+        let service = service_fn(move |request: Request<Incoming>| {
+            let work = Arc::new(Work::new(!request.method().is_safe()));
+            *this.current.lock() = Arc::downgrade(&work);
+            RunToEnd {
+                connection: this.clone(),
+                response: Some(this.clone().respond(request, work.clone()).boxed()),
+                work,
+            }
         });
         let served = {
             let http = http1::Builder::new()
@@ -104,7 +146,7 @@ impl Connection {
             }
         };
         if let Err(error) = &served {
-            tracing::debug!(remote = %self.peer.remote, %error, "an HTTP connection failed");
+            tracing::debug!(remote = %self.remote, %error, "an HTTP connection failed");
         }
         let is_malformed = served.is_err_and(|error| error.is_parse());
         if is_malformed || self.has_unread_bytes.load(Ordering::Relaxed) {
@@ -118,9 +160,13 @@ impl Connection {
         }
     }
 
-    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Reply {
+    async fn respond(self: Arc<Self>, request: Request<Incoming>, work: Arc<Work>) -> Reply {
         let (mut head, incoming) = request.into_parts();
-        head.extensions.insert(self.peer.clone());
+        head.extensions.insert(Peer {
+            remote: self.remote,
+            is_tls: self.is_tls,
+            work: work.clone(),
+        });
         let id = RequestId::next(&self.env);
         head.extensions.insert(id);
         let span = tracing::error_span!("request", %id);
@@ -139,7 +185,14 @@ impl Connection {
             let close = HeaderValue::from_static("close");
             reply.headers_mut().insert(CONNECTION, close);
         }
-        reply.map(|body| BodyInSpan { body, span }.boxed_unsync())
+        reply.map(|body| {
+            BodyInSpan {
+                body,
+                span,
+                _work: work,
+            }
+            .boxed_unsync()
+        })
     }
 }
 
@@ -151,9 +204,9 @@ pub(crate) async fn contain_panic(work: impl Future<Output = ()>) {
     }
 }
 
-/// A pending response. That of a change continues in a task of its own if it is dropped.
+/// A pending response. If that of a change is dropped, it is cancelled and ends in a task of its own.
 struct RunToEnd {
-    is_change: bool,
+    work: Arc<Work>,
     connection: Arc<Connection>,
     /// `None`: it has finished.
     response: Option<BoxFuture<'static, Reply>>,
@@ -175,8 +228,9 @@ impl Future for RunToEnd {
 impl Drop for RunToEnd {
     fn drop(&mut self) {
         if let Some(response) = self.response.take()
-            && self.is_change
+            && self.work.is_change
         {
+            self.work.abandon();
             let rest = contain_panic(response.map(drop)).boxed();
             self.connection.env.spawn.spawn("finish a request", rest);
         }

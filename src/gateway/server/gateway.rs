@@ -2,13 +2,12 @@
 
 use crate::bucket::Buckets;
 use crate::key::Key;
-use crate::local_node::LocalNode;
+use crate::local_node::{LocalNode, error_for_caller};
 use crate::metrics::Metrics;
 use crate::request_memory::RequestMemory;
+use crate::work::Credential;
 use dfs_client::types::{DfsPath, Gid, SecretKey, Uid, WallTime};
-use dfs_client::{
-    BucketGrant, CallerInfo, Client, Code, Env, Error, KeyInfo, Reason, Result, key_id,
-};
+use dfs_client::{BucketGrant, CallerInfo, Client, Code, Env, Error, KeyInfo, Result, key_id};
 use quick_cache::sync::Cache;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -97,7 +96,7 @@ impl Gateway {
     /// `denied` if the key is unknown, removed or expired; `unavailable` if the node cannot tell.
     pub async fn key(&self, id: &str) -> Result<Arc<Key>> {
         let (secret, caller) = self.0.node.open_key(id).await.map_err(error_for_caller)?;
-        let is_current = |key: &Arc<Key>| key.caller == caller && key.secret == secret;
+        let is_current = |key: &Arc<Key>| key.caller == caller && key.has_secret(&secret);
         let cached = self.0.keys.get(id).filter(is_current);
         self.0.metrics.record_key_lookup(cached.is_some());
         if let Some(key) = cached {
@@ -107,7 +106,11 @@ impl Gateway {
         let key = Arc::new(Key {
             client: self.0.client.with_access_key(&info.id, &caller),
             request_memory: self.0.request_memory.of_user(caller.uid.0),
-            secret,
+            credential: Some(Arc::new(Credential {
+                node: self.0.node.clone(),
+                id: id.to_owned(),
+                secret,
+            })),
             info,
             caller,
             is_grant: false,
@@ -155,7 +158,7 @@ impl Gateway {
         let granted = Arc::new(Key {
             client: self.0.client.with_grant(&grant, &caller),
             request_memory: self.0.request_memory.of_user(payer.0),
-            secret: SecretKey::new(key.map_or("", Key::secret)),
+            credential: key.and_then(|key| key.credential.clone()),
             info,
             caller,
             is_grant: true,
@@ -170,23 +173,10 @@ impl Gateway {
     /// Those of [`Gateway::key`]. Whether a key exists is not told to a caller without its secret.
     pub async fn authenticate(&self, id: &str, secret: &str) -> Result<Arc<Key>> {
         match self.key(id).await {
-            Ok(key) if key.secret == SecretKey::new(secret) => Ok(key),
+            Ok(key) if key.has_secret(&SecretKey::new(secret)) => Ok(key),
             Err(error) if error.code != Code::Denied => Err(error),
             _ => Err(invalid_key()),
         }
-    }
-}
-
-/// Converts an error of the cluster into the one that the gateway's caller gets. A node that was
-/// removed keeps serving for a few heartbeats, while the others deny its certificate. That says
-/// nothing about the caller's rights, so the caller gets `unavailable` and can try another node.
-pub fn error_for_caller(error: Error) -> Error {
-    if !error.is(Reason::NodeRemoved) && !error.is(Reason::NodeLost) {
-        return error;
-    }
-    Error {
-        may_have_happened: error.may_have_happened,
-        ..Error::unavailable("this node is no longer in the cluster").hint("try another node")
     }
 }
 

@@ -15,8 +15,8 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) type Reply = Response<UnsyncBoxBody<Bytes, BoxError>>;
 
 /// Responds to requests. If the client vanishes, the future of a read is dropped. That of a change
-/// runs on, so that it can release what it has reserved; it stops its long steps through
-/// [`Peer`](crate::Peer).
+/// runs on, so that it can release what it has reserved; the long calls of its
+/// [`Key::client`](crate::Key::client) fail.
 #[derive(Clone)]
 pub struct Handler(Arc<dyn Fn(Request<RequestBody>) -> BoxFuture<'static, Reply> + Send + Sync>);
 

@@ -1,13 +1,17 @@
 //! An access key, with the client that acts for it.
 
+use crate::peer::Peer;
 use crate::request_memory;
+use crate::work::Credential;
 use dfs_client::types::SecretKey;
 use dfs_client::{CallerInfo, Client, KeyInfo, KeyScope, MemoryPermit, MemoryShare, Result};
+use std::sync::Arc;
 
 /// A valid access key.
 pub struct Key {
     pub(crate) client: Client,
-    pub(crate) secret: SecretKey,
+    /// `None`: a grant to an anonymous caller.
+    pub(crate) credential: Option<Arc<Credential>>,
     pub(crate) info: KeyInfo,
     pub(crate) caller: CallerInfo,
     pub(crate) request_memory: MemoryShare,
@@ -15,14 +19,25 @@ pub struct Key {
 }
 
 impl Key {
-    /// Returns the client that acts for this key.
-    pub fn client(&self) -> &Client {
-        &self.client
+    /// Returns the client that acts for this key in the request of `peer`. Its long work is cancelled
+    /// once the peer or the key has gone.
+    pub fn client(&self, peer: &Peer) -> Client {
+        if let Some(credential) = &self.credential {
+            peer.work.credential.get_or_init(|| credential.clone());
+        }
+        self.client.with_cancellation(peer.cancellation())
     }
 
     /// Returns the secret, which must never be logged.
     pub fn secret(&self) -> &str {
-        self.secret.expose()
+        self.credential.as_ref().map_or("", |it| it.secret.expose())
+    }
+
+    /// Compares in constant time.
+    pub(crate) fn has_secret(&self, secret: &SecretKey) -> bool {
+        self.credential
+            .as_ref()
+            .is_some_and(|it| it.secret == *secret)
     }
 
     /// Returns the public id.

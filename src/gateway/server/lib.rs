@@ -8,7 +8,8 @@
 //! | `connection` | serves one connection, and runs each handler to its end |
 //! | `tls` | [`Tls`]: the certificate, which is reloaded when its files change |
 //! | `handler` | [`Handler`], and CORS |
-//! | `peer` | [`Peer`]: the other end of a connection |
+//! | `peer` | [`Peer`]: the sender of a request |
+//! | `work` | cancels the work of a request whose client or key has gone |
 //! | `request_id` | [`RequestId`]: connects a response with its lines in the log |
 //! | `body` | [`RequestBody`] |
 //! | `entity_tag` | [`EntityTag`]: parses conditional headers |
@@ -43,15 +44,16 @@ mod request_memory;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod work;
 
 pub use body::RequestBody;
 pub use entity_tag::EntityTag;
-pub use gateway::{Gateway, error_for_caller};
+pub use gateway::Gateway;
 pub use handler::Handler;
 pub use health_check::check_health;
 pub use key::Key;
 pub use listener::Listener;
-pub use local_node::LocalNode;
+pub use local_node::{LocalNode, error_for_caller};
 pub use metrics::{Meter, Metrics, Operation};
 pub use peer::Peer;
 pub use request_id::RequestId;

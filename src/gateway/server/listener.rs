@@ -3,16 +3,17 @@
 use crate::connection::{Connection, contain_panic};
 use crate::handler::Handler;
 use crate::metrics::Meter;
-use crate::peer::Peer;
 use crate::tls::Tls;
 use dfs_client::{Env, Error, Result};
+use futures::FutureExt;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::io::Interest;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -116,11 +117,9 @@ impl Listener {
                 env: env.clone(),
                 handler: handler.clone(),
                 meter: meter.clone(),
-                peer: Peer {
-                    remote: SocketAddr::new(remote.ip().to_canonical(), remote.port()),
-                    is_tls: self.tls.is_some(),
-                    closed: CancellationToken::new(),
-                },
+                remote: SocketAddr::new(remote.ip().to_canonical(), remote.port()),
+                is_tls: self.tls.is_some(),
+                current: Mutex::default(),
                 closing: stopping.child_token(),
                 has_unread_bytes: false.into(),
             };
@@ -128,12 +127,18 @@ impl Listener {
             let open = open.clone();
             let tls = self.tls.as_deref().map(Tls::acceptor);
             let task = async move {
-                contain_panic(connection.serve(socket, tls)).await;
+                contain_panic(connection.serve(socket, has_hung_up, tls)).await;
                 open.lock().remove(&number);
             };
             env.spawn.spawn("serve an HTTP connection", Box::pin(task));
         }
     }
+}
+
+/// Returns whether the client has closed its end, even if some of its bytes are still unread.
+fn has_hung_up(socket: &TcpStream) -> bool {
+    let ready = socket.ready(Interest::READABLE).now_or_never();
+    matches!(ready, Some(Ok(ready)) if ready.is_read_closed())
 }
 
 /// Waits for a permit. At the limit, asks the oldest connections to close after their current

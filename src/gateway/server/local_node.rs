@@ -1,7 +1,7 @@
 //! What a gateway asks of its node directly.
 
 use dfs_client::types::{DfsPath, SecretKey};
-use dfs_client::{CallerInfo, Error, Result, Setting};
+use dfs_client::{CallerInfo, Error, Reason, Result, Setting};
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
 
@@ -42,4 +42,17 @@ pub trait LocalNode: Send + Sync + 'static {
     /// # Errors
     /// `unavailable`, with the cause.
     fn ensure_ready(&self) -> Result<()>;
+}
+
+/// Converts an error of the cluster into the one that the gateway's caller gets. A node that was
+/// removed keeps serving for a few heartbeats, while the others deny its certificate. That says
+/// nothing about the caller's rights, so the caller gets `unavailable` and can try another node.
+pub fn error_for_caller(error: Error) -> Error {
+    if !error.is(Reason::NodeRemoved) && !error.is(Reason::NodeLost) {
+        return error;
+    }
+    Error {
+        may_have_happened: error.may_have_happened,
+        ..Error::unavailable("this node is no longer in the cluster").hint("try another node")
+    }
 }

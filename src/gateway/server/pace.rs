@@ -2,6 +2,7 @@
 //! the client counts, so a slow cluster never ends a transfer.
 
 use crate::metrics::Meter;
+use parking_lot::Mutex;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -52,14 +53,15 @@ impl Pace {
 }
 
 /// A client's socket. It is counted in the metrics, and its writes fail if the client reads too slowly.
-pub(crate) struct ClientSocket<T> {
-    socket: T,
+pub(crate) struct ClientSocket<'a, T> {
+    /// Shared with the connection, which checks it for a hang-up.
+    socket: &'a Mutex<T>,
     pace: Pace,
     meter: Arc<Meter>,
 }
 
-impl<T> ClientSocket<T> {
-    pub(crate) fn new(socket: T, meter: Arc<Meter>) -> Self {
+impl<'a, T> ClientSocket<'a, T> {
+    pub(crate) fn new(socket: &'a Mutex<T>, meter: Arc<Meter>) -> Self {
         meter.connections.inc();
         ClientSocket {
             socket,
@@ -69,27 +71,27 @@ impl<T> ClientSocket<T> {
     }
 }
 
-impl<T> Drop for ClientSocket<T> {
+impl<T> Drop for ClientSocket<'_, T> {
     fn drop(&mut self) {
         self.meter.connections.dec();
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for ClientSocket<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for ClientSocket<'_, T> {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
-        let polled = Pin::new(&mut self.socket).poll_read(cx, into);
+        let polled = Pin::new(&mut *self.socket.lock()).poll_read(cx, into);
         let bytes = into.filled().len() - before;
         self.meter.received_bytes.inc_by(bytes as u64);
         polled
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for ClientSocket<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for ClientSocket<'_, T> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -103,7 +105,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for ClientSocket<T> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        match Pin::new(&mut self.socket).poll_write_vectored(cx, slices) {
+        let polled = Pin::new(&mut *self.socket.lock()).poll_write_vectored(cx, slices);
+        match polled {
             Poll::Ready(written) => Poll::Ready(written.inspect(|bytes| {
                 self.pace.advance(*bytes);
                 self.meter.sent_bytes.inc_by(*bytes as u64);
@@ -113,14 +116,14 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for ClientSocket<T> {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored()
+        self.socket.lock().is_write_vectored()
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.socket.lock()).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.socket.lock()).poll_shutdown(cx)
     }
 }

@@ -1,37 +1,24 @@
-//! The client of a connection, as a handler sees it.
+//! The client of a request, as a handler sees it.
 
-use dfs_client::{Code, Error, Result};
+use crate::work::Work;
+use dfs_client::Cancellation;
 use std::net::SocketAddr;
-use tokio_util::sync::CancellationToken;
+use std::sync::Arc;
 
-/// The other end of a connection. Every request has it as an extension.
-#[derive(Clone, Debug)]
+/// The sender of one request. Every request has it as an extension.
+#[derive(Clone)]
 pub struct Peer {
     /// The client's address, or that of its proxy.
     pub remote: SocketAddr,
     /// Whether the connection is encrypted.
     pub is_tls: bool,
-    /// Cancelled once the connection has ended.
-    pub closed: CancellationToken,
+    pub(crate) work: Arc<Work>,
 }
 
 impl Peer {
-    /// Fails with `interrupted` once the connection has ended.
-    pub fn ensure_connected(&self) -> Result<()> {
-        if self.closed.is_cancelled() {
-            return Err(disconnected());
-        }
-        Ok(())
+    /// Returns the signal that the client or its access key has gone. The calls of
+    /// [`Key::client`](crate::Key::client) obey it, so a handler needs it only for its own waits.
+    pub fn cancellation(&self) -> &Cancellation {
+        &self.work.cancellation
     }
-
-    /// Runs long work that leaves nothing behind if it is dropped. Drops it and fails with
-    /// `interrupted` once the connection has ended.
-    pub async fn while_connected<T>(&self, work: impl Future<Output = T>) -> Result<T> {
-        let done = self.closed.run_until_cancelled(Box::pin(work)).await;
-        done.ok_or_else(disconnected)
-    }
-}
-
-fn disconnected() -> Error {
-    Error::new(Code::Interrupted, "the client has closed the connection")
 }

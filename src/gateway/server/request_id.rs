@@ -1,13 +1,14 @@
 //! The id of a request, which its response and its lines in the log share.
 
+use crate::work::Work;
 use bytes::Bytes;
 use dfs_client::Env;
 use http::{HeaderValue, Request};
 use http_body::{Body, Frame, SizeHint};
 use std::fmt;
 use std::pin::Pin;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use tracing::Span;
 
@@ -44,6 +45,8 @@ impl fmt::Display for RequestId {
 pub(crate) struct BodyInSpan<B> {
     pub(crate) body: B,
     pub(crate) span: Span,
+    /// The connection supervises the request for as long as this lives.
+    pub(crate) _work: Arc<Work>,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Body for BodyInSpan<B> {

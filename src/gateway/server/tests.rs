@@ -52,16 +52,14 @@ fn connect(handler: Handler) -> (DuplexStream, Arc<Semaphore>) {
         env: env.clone(),
         handler,
         meter: Arc::new(Metrics::default().meter("http")),
-        peer: Peer {
-            remote: "127.0.0.1:1".parse().unwrap(),
-            is_tls: false,
-            closed: CancellationToken::new(),
-        },
+        remote: "127.0.0.1:1".parse().unwrap(),
+        is_tls: false,
+        current: Default::default(),
         closing: CancellationToken::new(),
         has_unread_bytes: false.into(),
         _permit: permits.clone().try_acquire_owned().unwrap(),
     };
-    let serving = Box::pin(connection.serve(server, None));
+    let serving = Box::pin(connection.serve(server, |_| false, None));
     env.spawn.spawn("connection", serving);
     (client, permits)
 }
@@ -198,7 +196,7 @@ async fn a_change_runs_to_its_end_after_its_client_has_vanished() {
         let peer = request.extensions().get::<Peer>().unwrap().clone();
         let notify = notify.clone();
         async move {
-            peer.closed.cancelled().await;
+            peer.cancellation().cancelled().await;
             sleep(10 * SECOND).await;
             notify.notify_one();
             Response::new(Full::<Bytes>::default())

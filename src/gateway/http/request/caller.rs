@@ -22,6 +22,7 @@ pub(crate) struct Caller {
     pub(crate) key: Arc<Key>,
     /// Every route that reads or changes a path must ask them first.
     pub(crate) policies: Policies,
+    client: Client,
 }
 
 impl Caller {
@@ -32,12 +33,17 @@ impl Caller {
         headers: &HeaderMap,
     ) -> Caller {
         let policies = Policies::new(gateway, &key, peer.clone(), headers);
-        Caller { key, policies }
+        let client = key.client(peer);
+        Caller {
+            key,
+            policies,
+            client,
+        }
     }
 
     /// Returns the client that acts for the key.
     pub(crate) fn client(&self) -> &Client {
-        self.key.client()
+        &self.client
     }
 
     /// Returns the client for a change of these paths, with the request's lock tokens. A change

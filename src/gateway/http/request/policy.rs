@@ -289,7 +289,8 @@ impl Policies {
     }
 
     async fn is_file(&self, path: &DfsPath) -> bool {
-        let found = self.key.client().fs().stat_without_ranges(path).await;
+        let client = self.key.client(&self.peer);
+        let found = client.fs().stat_without_ranges(path).await;
         matches!(found, Ok(EntryInfo::File(_)))
     }
 

@@ -7,12 +7,11 @@ use crate::request::conditions::{NoConditions, quoted, weak_tags};
 use crate::request::headers;
 use crate::request::policy::{self, Reach};
 use crate::request::url::{Params, TreePath, read_level};
+use axum::Json;
 use axum::response::IntoResponse;
-use axum::{Extension, Json};
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::types::{DfsPath, DirTag, Name, Precondition};
 use dfs_client::{Effect, Error, ListOptions, Op, Removal, Result};
-use dfs_gateway_server::Peer;
 use dfs_gateway_server::policy::Action;
 use dfs_json::values::parse_mode;
 use dfs_json::{ChangedJson, EntryJson, ListingJson, Revision, Trailer, learn_names};
@@ -195,7 +194,6 @@ pub(super) struct DeleteQuery {
 )]
 pub(super) async fn delete_dir(
     caller: Caller,
-    Extension(peer): Extension<Peer>,
     TreePath(path): TreePath,
     Params(DeleteQuery { recursive, purge }): Params<DeleteQuery>,
     _: NoConditions,
@@ -214,8 +212,10 @@ pub(super) async fn delete_dir(
         let on_failure = |error: &Error| {
             first_failure.get_or_init(|| error.to_string());
         };
-        let removing = client.fs().remove_tree(&path, purge, ids, &on_failure);
-        peer.while_connected(removing).await?
+        client
+            .fs()
+            .remove_tree(&path, purge, ids, &on_failure)
+            .await
     } else {
         let op = Op::Remove {
             path: path.clone(),

@@ -26,10 +26,11 @@ use utoipa::{IntoParams, ToSchema};
     responses((status = 200, description = "The caller.", body = CallerJson)),
 )]
 pub(super) async fn whoami(
-    Caller { key, .. }: Caller,
+    sender: Caller,
     State(gateway): State<Gateway>,
     _: Params<NoQuery>,
 ) -> Reply {
+    let key = &sender.key;
     let caller = key.caller();
     let document = CallerJson {
         user: &caller.user,
@@ -38,7 +39,7 @@ pub(super) async fn whoami(
         gid: caller.gid.0,
         groups: &caller.groups,
         admin: caller.admin,
-        cluster: key.client().who_am_i().cluster.to_string(),
+        cluster: sender.client().who_am_i().cluster.to_string(),
         key: KeyJson::new(key.info(), gateway.env().clock.wall()),
     };
     Ok(Json(document).into_response())

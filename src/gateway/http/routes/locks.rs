@@ -64,19 +64,19 @@ pub(super) async fn lock(
     headers::reject(&headers, &["Idempotency-Key"])?;
     let ttl = ttl(query.ttl.as_deref())?;
     let wait = wait(query.wait.as_deref())?;
-    let closed = peer.closed.clone();
+    let cancellation = peer.cancellation();
     let stopping = gateway.stopping().clone();
     let give_up = async move {
         if !wait.is_zero() {
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
-                () = closed.cancelled() => {}
+                () = cancellation.cancelled() => {}
                 () = stopping.cancelled() => {}
             }
         }
     };
     let held = HeldLock::acquire(caller.client(), &path, ttl, give_up).await?;
-    if let Err(error) = peer.ensure_connected() {
+    if let Err(error) = cancellation.check() {
         // No client will get the token.
         return Err(held.abandon(error).await.into());
     }

@@ -3,8 +3,8 @@
 
 use dfs_client::types::DfsPath;
 use dfs_client::{Code, Result};
-use dfs_gateway_server::Key as AccessKey;
 use dfs_gateway_server::policy::Action;
+use dfs_gateway_server::{Key as AccessKey, Peer};
 
 use crate::key::Key;
 
@@ -16,6 +16,7 @@ const NEW_LEVELS_MAX: usize = 8;
 /// Returns whether an action needs an entry that the caller owns and has closed to others, or one that
 /// the grant cannot reach. `key` is the prefix of a listing, or else the object's key.
 pub(crate) async fn needs_own_key(
+    peer: &Peer,
     own: &AccessKey,
     grant: &AccessKey,
     bucket: &DfsPath,
@@ -38,7 +39,8 @@ pub(crate) async fn needs_own_key(
     let Some(mut path) = path.filter(is_in_scope) else {
         return Ok(false);
     };
-    let fs = grant.client().fs();
+    let client = grant.client(peer);
+    let fs = client.fs();
     let mut found = fs.stat_without_ranges(&path).await;
     // The nearest directory decides about a new key.
     for _ in 0..NEW_LEVELS_MAX {
@@ -58,5 +60,6 @@ pub(crate) async fn needs_own_key(
     let attrs = entry.attrs();
     let is_private = attrs.is_some_and(|it| it.uid == own.caller().uid && it.mode & right == 0);
     // The caller's own permissions may not reach it either.
-    Ok(is_private && own.client().fs().stat_without_ranges(&path).await.is_ok())
+    let own = own.client(peer);
+    Ok(is_private && own.fs().stat_without_ranges(&path).await.is_ok())
 }

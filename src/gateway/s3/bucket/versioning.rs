@@ -104,7 +104,7 @@ async fn get(cx: &Context, bucket: &DfsPath) -> S3Result<Option<Versioning>> {
 }
 
 async fn set(cx: &Context, bucket: &DfsPath, state: Versioning) -> S3Result<()> {
-    let versioning = cx.access_key.client().versioning();
+    let versioning = cx.client.versioning();
     let changed = versioning.set(bucket, state, &OpIds::Automatic).await;
     cx.shared.gateway.buckets().forget(bucket);
     changed.map(drop).map_err(|error| to_s3(error, bucket))

@@ -106,7 +106,7 @@ async fn number_of_null(cx: &Context, query: &Query, key: &str) -> S3Result<Opti
     let Ok(Key { path, .. }) = Key::parse(query.bucket.clone(), key) else {
         return Ok(None);
     };
-    let versioning = cx.access_key.client().versioning();
+    let versioning = cx.client.versioning();
     match versioning.stat(&path, Some(VersionId::Null), LEVEL).await {
         Ok(file) => Ok(Some(file.version)),
         Err(error) if error.code == Code::NotFound => Ok(Some(FileVersion(u64::MAX))),

@@ -31,7 +31,7 @@ impl Target {
             && let Some(own_key) = cx.own_key.clone()
         {
             match Box::pin(cx.objects().list_parts(&target.upload, 0, 0)).await {
-                Err(error) if error.code == Code::Denied => cx.access_key = own_key,
+                Err(error) if error.code == Code::Denied => cx.act_as(own_key),
                 Err(error) if error.code == Code::Unavailable => {
                     return Err(target.key.error(error));
                 }

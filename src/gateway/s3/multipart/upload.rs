@@ -11,7 +11,7 @@ use crate::{access, conditions, etag, expiration, metadata, public};
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::S3Checksum;
 use dfs_client::{NewLock, PartDigests};
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use http::HeaderMap;
 use parking_lot::Mutex;
 use s3s::dto::{
@@ -119,9 +119,8 @@ pub(crate) async fn upload_part_copy(
     let checks = Mutex::new(Some(checks));
     let mut digests = None;
     let size = range.end - range.start;
+    body::require_copyable(size)?;
     let body = source.read(range).map_err(|error| from.read_error(error))?;
-    // The upload fails, and is aborted, once the client has gone.
-    let body = body.map(|piece| cx.peer.ensure_connected().and(piece));
     let body = body.inspect_ok(|piece| checks.lock().iter_mut().for_each(|it| it.update(piece)));
     let finish = || {
         let checks = checks.lock().take().expect("a body ends only once");

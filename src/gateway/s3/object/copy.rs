@@ -1,14 +1,15 @@
 //! CopyObject. The copy refers to the chunks of its source, so no content moves and any size works.
+//! Only a new checksum, or a copy between two users, makes the gateway read the source.
 
 use dfs_client::types::{Precondition, S3Checksum, Xattrs};
 use dfs_client::{Object, ObjectAttrs, ObjectTarget, OpOutput};
 use dfs_gateway_server::policy::{Action, Fact};
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use http::HeaderMap;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
 use crate::access::{self, Need};
-use crate::body::Checks;
+use crate::body::{Checks, require_copyable};
 use crate::checksum::{Algorithm, Checksum, set_checksum};
 use crate::context::Context;
 use crate::key::Key;
@@ -64,9 +65,12 @@ pub(crate) async fn copy_object(
     let mut checksum = metadata::checksum_of(source.file(), source.xattrs());
     let is_new = algorithm.is_some() && algorithm != checksum.as_ref().map(|sum| sum.algorithm);
     // The ACL names the ETag, which is known before the commit only if it is an MD5.
-    if is_new || (is_public && attrs.checksum.is_none()) {
-        let hashing = rehash(&from, &source, algorithm, &mut attrs);
-        checksum = cx.while_connected(hashing).await?;
+    let needs_hash = is_new || (is_public && attrs.checksum.is_none());
+    if needs_hash || !is_same_user(&cx, &reader) {
+        require_copyable(source.file().size)?;
+    }
+    if needs_hash {
+        checksum = rehash(&from, &source, algorithm, &mut attrs).await?;
     }
     if let Some(content) = attrs.checksum.filter(|_| is_public) {
         cx.publish(&mut attrs.xattrs, content);
@@ -133,16 +137,18 @@ async fn store(
     target: &ObjectTarget,
     attrs: ObjectAttrs,
 ) -> dfs_client::Result<OpOutput> {
-    if reader.access_key.caller().uid == cx.access_key.caller().uid {
+    if is_same_user(cx, reader) {
         return cx.objects().copy(source, target, attrs).await;
     }
     let size = source.file().size;
-    let body = source
-        .read(0..size)?
-        .map(|piece| cx.peer.ensure_connected().and(piece));
+    let body = source.read(0..size)?;
     cx.objects()
         .put(target, body, Some(size), || Ok(attrs))
         .await
+}
+
+fn is_same_user(cx: &Context, reader: &Context) -> bool {
+    reader.access_key.caller().uid == cx.access_key.caller().uid
 }
 
 /// What a copy takes from the request instead of from its source.

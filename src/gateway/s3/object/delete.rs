@@ -11,6 +11,7 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
 use crate::access::{self, Need};
 use crate::context::Context;
+use crate::error::by_code;
 use crate::key::Key;
 use crate::{conditions, etag, lock};
 
@@ -88,6 +89,10 @@ pub(crate) async fn delete_objects(
     let path = cx.bucket(bucket)?;
     let mut contexts = Vec::new();
     for object in &objects {
+        cx.peer
+            .cancellation()
+            .check()
+            .map_err(|error| by_code(&error))?;
         // `delete` rejects a malformed version.
         let version = etag::parse_version_id(object.version_id.as_deref()).unwrap_or_default();
         let need = Need::on_object(Action::DeleteObject, &object.key, version, &req.headers);

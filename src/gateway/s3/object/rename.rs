@@ -42,8 +42,7 @@ pub(crate) async fn rename_object(
         // An earlier attempt may have moved the source. Its stored result is returned then.
         Err(unmet) => {
             let state = cx
-                .access_key
-                .client()
+                .client
                 .ops()
                 .status_at(&ids, std::slice::from_ref(&from.path));
             match state.await.map_err(|error| from.error(error))? {

@@ -104,7 +104,7 @@ impl Buckets {
         xattrs: Xattrs,
         versioning: Option<Versioning>,
     ) -> Result<()> {
-        let objects = key.client().objects();
+        let objects = key.client.objects();
         match objects
             .create_bucket(bucket, xattrs.clone(), versioning)
             .await
@@ -231,7 +231,7 @@ impl Buckets {
         bucket: &DfsPath,
         document: Document,
     ) -> Result<Option<String>> {
-        let dir = stat(key.client(), bucket).await?;
+        let dir = stat(&key.client, bucket).await?;
         if !owns(key, &dir.attrs) && (document == Document::Policy || !dir.is_readable()) {
             return Err(not_owner(bucket));
         }
@@ -281,7 +281,7 @@ impl Buckets {
         document: Document,
         text: Option<&str>,
     ) -> Result<()> {
-        let attrs = stat(key.client(), bucket).await?.attrs;
+        let attrs = stat(&key.client, bucket).await?.attrs;
         if !owns(key, &attrs) || key.is_grant() {
             return Err(not_owner(bucket));
         }

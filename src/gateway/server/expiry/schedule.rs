@@ -157,7 +157,7 @@ impl Scheduler {
             .gateway
             .grant(None, bucket, dir.attrs.uid)
             .ok_or(Reason::NotOwner)?;
-        let mut run = Run::start(owner.client(), bucket, false).await?;
+        let mut run = Run::start(&owner.client, bucket, false).await?;
         run.set_upload_client(node);
         run.skip_to(&found.position);
         let result = self.take_turn(bucket, &dir.attrs, found, &mut run).await;
