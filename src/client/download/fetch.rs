@@ -132,7 +132,7 @@ impl<'a> Fetcher<'a> {
                 sink: &mut *sink,
                 on_progress: &mut *on_progress,
                 early_response: responses.next().flatten(),
-                verified_by: VerifiedBy::at_first(self.client),
+                verified_by: VerifiedBy::Client,
                 reported: 0,
                 strikes: BTreeMap::new(),
                 failures: 0,
@@ -327,12 +327,11 @@ impl<S: Sink> ChunkFetch<'_, S> {
     }
 
     /// Fetches the range from one node. After a mismatch it has that node verify its copy, which starts
-    /// the repair. A node that was downgraded knows only that kind of request.
+    /// the repair.
     async fn fetch_from(&mut self, node: NodeId, stall_timeout: Duration) -> Result<()> {
         loop {
             let fetched = self.fetch_parts(node, stall_timeout).await;
-            let needs_node =
-                |error: &Error| error.code == Code::Corrupt || error.is_unknown_request();
+            let needs_node = |error: &Error| error.code == Code::Corrupt;
             if self.verified_by == VerifiedBy::Both || !fetched.as_ref().is_err_and(needs_node) {
                 return fetched;
             }

@@ -13,7 +13,7 @@ use crate::transfer::pacer::Pacer;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkId, ChunkRange, FeatureLevel, NodeId};
+use dfs_core::types::{ChunkId, ChunkRange, NodeId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{ClientRequest, Proof};
 use futures::future::join_all;
@@ -44,17 +44,6 @@ pub(super) enum VerifiedBy {
     Client,
     /// The node then repairs a corrupt copy.
     Both,
-}
-
-impl VerifiedBy {
-    /// Returns the choice for a first request: the cheaper one, if all nodes know it.
-    pub(super) fn at_first(client: &Client) -> VerifiedBy {
-        if client.rpc.with_hello(|hello| hello.feature_level()) >= FeatureLevel::V0_26 {
-            VerifiedBy::Client
-        } else {
-            VerifiedBy::Both
-        }
-    }
 }
 
 /// Requests a range, and waits for the start of the response.
@@ -109,7 +98,7 @@ pub(super) async fn request_ahead(
                 return None;
             }
             let ChunkSource { proof, range, .. } = *source;
-            let verified_by = VerifiedBy::at_first(client);
+            let verified_by = VerifiedBy::Client;
             let response = request_range(client, &conn, proof, range, verified_by, STALL_TIMEOUT);
             response.await.ok()
         });

@@ -140,7 +140,7 @@ impl<'a> Fs<'a> {
     /// [`Fs::stat`], and with `conflict` for a directory.
     pub async fn versions(self, path: &DfsPath, level: ReadLevel) -> Result<Vec<FileInfo>> {
         let request = |path, level| call::Versions { path, level };
-        self.read_at(path, self.rpc.versions_key(path), level, request)
+        self.read_at(path, RouteKey::entry(path), level, request)
             .await
     }
 

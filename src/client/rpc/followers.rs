@@ -44,7 +44,7 @@ impl Rpc {
                 Ok(ClientResponse::Failed(error)) | Err(error) => error,
                 Ok(response) => return Some(Ok(response)),
             };
-            if !is_transient(&error) && !error.is_unknown_request() {
+            if !is_transient(&error) {
                 return Some(Err(error));
             }
             tracing::debug!(%error, %node, %shard, "a follower did not serve a read");

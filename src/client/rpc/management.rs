@@ -47,12 +47,6 @@ impl Rpc {
         if let Some(change) = change {
             self.state.in_flight.unregister(change);
         }
-        result.map_err(|error| {
-            if !error.is_unknown_request() {
-                return error;
-            }
-            let level = self.with_hello(dfs_proto::HelloResponse::feature_level);
-            error.hint(format!("a node runs dfs {level}, and may need an upgrade"))
-        })
+        result
     }
 }

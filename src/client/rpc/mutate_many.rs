@@ -9,7 +9,7 @@ use dfs_core::error::Result;
 use dfs_core::limits::{
     BATCH_BYTES_MAX, INLINE_BYTES_DEFAULT, MUTATE_MANY_MAX, SMALL_REQUEST_BYTES_MAX,
 };
-use dfs_core::types::{FeatureLevel, GroupId};
+use dfs_core::types::GroupId;
 use dfs_proto::{ClientResponse, Op};
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ impl Rpc {
         let mut _turn = None;
         if may_join {
             match self.state.mutations.try_take_turn(shard) {
-                None if self.supports_mutate_many() => {
+                None => {
                     return Box::pin(self.attempt_joined(shard, frame, timeout)).await;
                 }
                 turn => _turn = turn,
@@ -54,11 +54,6 @@ impl Rpc {
         }
         self.attempt(Destination::Shard(shard), frame, timeout)
             .await
-    }
-
-    fn supports_mutate_many(&self) -> bool {
-        let level = self.pool().hello(|hello| hello.feature_level());
-        level.is_some_and(|level| level >= FeatureLevel::V0_26)
     }
 
     async fn attempt_joined(
@@ -88,8 +83,7 @@ impl Rpc {
     /// Sends mutations once, and returns what became of each.
     ///
     /// # Errors
-    /// The node has rejected the request as a whole, as one does that does not know it. The batcher
-    /// then sends each mutation alone.
+    /// The node has rejected the request as a whole. The batcher then sends each mutation alone.
     async fn send_joined(
         &self,
         shard: GroupId,
@@ -130,13 +124,11 @@ mod tests {
     use crate::tests::path;
     use dfs_core::error::Code;
     use dfs_core::limits::MUTATE_MANY_MAX;
-    use dfs_core::types::NodeId;
     use futures::future::join_all;
 
-    /// Connects to a cluster of this version in which only `/d/7` is taken.
-    async fn connect(version: &'static str) -> (TestCluster, Client) {
+    /// Connects to a cluster in which only `/d/7` is taken.
+    async fn connect() -> (TestCluster, Client) {
         let cluster = TestCluster::new(1);
-        cluster.state().version = version;
         cluster.state().shard.mkdir("/d/7");
         let client = cluster.client(None).await;
         (cluster, client)
@@ -161,35 +153,23 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_changes_share_requests_and_keep_their_own_results() {
-        let (cluster, client) = connect("0.26.0").await;
+        let (cluster, client) = connect().await;
         create(&client, 2 * MUTATE_MANY_MAX).await;
         assert_eq!(cluster.counts().calls.get("MutateMany"), Some(&2));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_few_callers_send_their_own_requests() {
-        let (cluster, client) = connect("0.26.0").await;
+        let (cluster, client) = connect().await;
         create(&client, 4).await;
         assert_eq!(cluster.counts().calls.get("MutateMany"), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn after_a_lost_response_each_change_is_retried_alone_under_its_id() {
-        let (cluster, client) = connect("0.26.0").await;
+        let (cluster, client) = connect().await;
         cluster.faults(|faults| faults.lost_replies = 20);
         create(&client, 20).await;
         assert_eq!(cluster.counts().calls.get("MutateMany"), Some(&1));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_old_cluster_or_node_gets_single_requests() {
-        for version in ["0.26.0+0.25", "0.26.0"] {
-            let (cluster, client) = connect(version).await;
-            cluster.state().nodes.get_mut(&NodeId(1)).unwrap().is_old = true;
-            create(&client, 20).await;
-            let calls = cluster.counts().calls;
-            assert_eq!(calls.contains_key("MutateMany"), version == "0.26.0");
-            assert_eq!(calls["Mutate"], 20);
-        }
     }
 }

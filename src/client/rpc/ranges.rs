@@ -8,7 +8,7 @@ use crate::rpc::component::Rpc;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, RANGES_BYTES_MAX, RANGES_MAX};
-use dfs_core::types::{ChunkRange, FeatureLevel};
+use dfs_core::types::ChunkRange;
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{ClientRequest, Proof};
 use std::sync::Arc;
@@ -20,9 +20,7 @@ const SHARED_BYTES_MAX: u64 = RANGES_BYTES_MAX / 4;
 impl Rpc {
     /// Returns whether [`Rpc::read_shared`] takes this range.
     pub(crate) fn can_share_range(&self, range: ChunkRange) -> bool {
-        u64::from(range.len) < SHARED_BYTES_MAX
-            && !range.chunk.redundancy.is_erasure_coded()
-            && self.with_hello(|hello| hello.feature_level()) >= FeatureLevel::V0_30
+        u64::from(range.len) < SHARED_BYTES_MAX && !range.chunk.redundancy.is_erasure_coded()
     }
 
     /// Returns the outboard of a range, and its unverified bytes in consecutive parts.

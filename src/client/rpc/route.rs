@@ -2,22 +2,12 @@
 
 use crate::rpc::component::Rpc;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, FeatureLevel, GroupId, RouteKey};
+use dfs_core::types::{DfsPath, GroupId, RouteKey};
 use futures::future::BoxFuture;
 
 impl Rpc {
     pub(crate) fn shard_of<'k>(&self, key: impl Into<RouteKey<'k>>) -> GroupId {
         self.pool().routes(|routes| routes.shard_of(key))
-    }
-
-    /// Returns what a read of old versions is routed by. They stay with their name, even if the root of
-    /// another shard takes it. Nodes before 0.29 expect the read in that shard.
-    pub(crate) fn versions_key<'p>(&self, path: &'p DfsPath) -> RouteKey<'p> {
-        if self.with_hello(|hello| hello.feature_level()) >= FeatureLevel::V0_29 {
-            RouteKey::entry(path)
-        } else {
-            path.into()
-        }
     }
 
     /// Returns the directory of a shard that is a name range.

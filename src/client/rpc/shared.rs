@@ -116,8 +116,7 @@ impl Rpc {
             };
             let op = change.ops[0].clone();
             let sent = batcher.call(self.env(), shard, bytes, op, send).await;
-            // An old node rejects the whole request, also if only another caller's operation is new.
-            if !is_redirect(&sent) && !sent.as_ref().is_err_and(Error::is_unknown_request) {
+            if !is_redirect(&sent) {
                 return sent.map_err(at_path);
             }
         }
@@ -151,10 +150,6 @@ impl Rpc {
         })
     }
 
-    fn open_key<'p>(&self, path: &'p DfsPath, version: Option<FileVersion>) -> RouteKey<'p> {
-        version.map_or(path.into(), |_| self.versions_key(path))
-    }
-
     /// Resolves a version of a file.
     pub(crate) async fn resolve_shared(&self, file: Wanted, level: ReadLevel) -> Result<Resolved> {
         let (path, version) = file.clone();
@@ -170,7 +165,7 @@ impl Rpc {
                     let rpc = rpc.clone();
                     async move { rpc.resolve_all(&files, level).await }
                 };
-                let shard = self.shard_of(self.open_key(&path, version));
+                let shard = self.shard_of(open_key(&path, version));
                 let bytes = path.as_str().len();
                 self.state
                     .opens
@@ -200,7 +195,7 @@ impl Rpc {
         let path = at.clone();
         let request = call::ResolveAsOwner { path, version };
         let results = self
-            .call(Destination::Path(self.open_key(at, version)), request)
+            .call(Destination::Path(open_key(at, version)), request)
             .await?;
         exactly(1, results)?.remove(0).map_err(user_error)
     }
@@ -230,11 +225,11 @@ impl Rpc {
         let Some((first, version)) = files.first() else {
             return Ok(Vec::new());
         };
-        let key = self.open_key(first, *version);
+        let key = open_key(first, *version);
         let shard = self.shard_of(key);
         let others = files[1..].iter().take(BATCH_ITEMS_MAX - 1);
-        let others = others
-            .take_while(|(path, version)| self.shard_of(self.open_key(path, *version)) == shard);
+        let others =
+            others.take_while(|(path, version)| self.shard_of(open_key(path, *version)) == shard);
         let files = &files[..=others.count()];
         let (to, level) = self.read_destination(key, level);
         let request = call::Resolve {
@@ -306,4 +301,10 @@ impl Rpc {
         let infos = response.map_err(|error| error.at_first_of(&first, count))?;
         exactly(count, infos).map_err(|error| error.at(&first))
     }
+}
+
+/// Returns what an open is routed by. Old versions stay with their name, even if the root of another
+/// shard takes it.
+fn open_key(path: &DfsPath, version: Option<FileVersion>) -> RouteKey<'_> {
+    version.map_or(path.into(), |_| RouteKey::entry(path))
 }

@@ -130,9 +130,6 @@ impl TestTransport {
 impl State {
     /// Executes all mutations of a `MutateMany`. If one response is lost, all are.
     pub(super) fn mutate_many(&mut self, node: NodeId, frames: &[Bytes]) -> Result<ClientResponse> {
-        if self.nodes[&node].is_old {
-            return Err(Error::usage("cannot decode the request (malformed bytes)"));
-        }
         let mut responses = Vec::new();
         for frame in frames {
             responses.push(match self.handle(node, codec::decode(frame)?) {

@@ -6,9 +6,8 @@ use crate::testing::{CHUNK, TestCluster};
 use crate::tests::{bytes, cat, get, put};
 use dfs_core::types::ChunkHash;
 
-async fn cluster_with(version: &'static str, data: &[u8]) -> (TestCluster, Client) {
+async fn cluster_with(data: &[u8]) -> (TestCluster, Client) {
     let cluster = TestCluster::new(3).with_uploads();
-    cluster.state().version = version;
     let client = cluster.client(None).await;
     let options = crate::PutOptions::default();
     put(&client, data, "/d/f", &options).await.unwrap();
@@ -16,19 +15,17 @@ async fn cluster_with(version: &'static str, data: &[u8]) -> (TestCluster, Clien
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_old_nodes_verify_intact_chunks() {
+async fn nodes_do_not_verify_intact_chunks() {
     let data = bytes(8 * CHUNK, 1);
-    for (version, verified) in [("0.25.0", 8), ("0.26.0", 0)] {
-        let (cluster, client) = cluster_with(version, &data).await;
-        assert!(cat(&client, "/d/f", &GetOptions::default()).await.unwrap() == data);
-        assert_eq!(cluster.counts().verified_gets, verified, "{version}");
-    }
+    let (cluster, client) = cluster_with(&data).await;
+    assert!(cat(&client, "/d/f", &GetOptions::default()).await.unwrap() == data);
+    assert_eq!(cluster.counts().verified_gets, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_sent_a_corrupt_chunk_verifies_it() {
     let data = bytes(20 * CHUNK, 1);
-    let (cluster, client) = cluster_with("0.26.0", &data).await;
+    let (cluster, client) = cluster_with(&data).await;
     for node in [1, 2] {
         let hashes = data.chunks(CHUNK as usize).map(ChunkHash::of);
         cluster.state().node(node).corrupt.extend(hashes);

@@ -504,10 +504,3 @@ async fn spilled_chunks_that_another_user_references_often_are_committed() {
     cluster.state().shard.user = user;
     spill_and_commit(&client, &data).await;
 }
-
-#[tokio::test(start_paused = true)]
-async fn spilled_chunks_are_committed_through_an_older_node() {
-    let (cluster, client) = cluster_with(b"").await;
-    cluster.state().node(1).is_old = true;
-    spill_and_commit(&client, &bytes(3 * CHUNK, 1)).await;
-}

@@ -147,22 +147,18 @@ async fn a_write_beside_an_earlier_one_fetches_no_page_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_groups_of_a_commit_share_requests_if_the_nodes_support_that() {
-    for (version, shared_gets) in [("0.29.0", 0), ("0.30.0", 1)] {
-        let cluster = TestCluster::with_chunk_bytes(1, MIB);
-        cluster.state().version = version;
-        let mut disk = Disk::on(cluster, 3 * MIB).await;
-        disk.write((0..40).step_by(4)).await;
-        let counts = disk.cluster.counts();
-        assert_eq!((counts.shared_gets, counts.chunks_got), (shared_gets, 10));
-        disk.check().await;
-    }
+async fn the_groups_of_a_commit_share_requests() {
+    let cluster = TestCluster::with_chunk_bytes(1, MIB);
+    let mut disk = Disk::on(cluster, 3 * MIB).await;
+    disk.write((0..40).step_by(4)).await;
+    let counts = disk.cluster.counts();
+    assert_eq!((counts.shared_gets, counts.chunks_got), (1, 10));
+    disk.check().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_shared_read_survives_wrong_bytes_and_a_busy_or_broken_owner() {
     let cluster = TestCluster::with_chunk_bytes(3, MIB);
-    cluster.state().version = "0.30.0";
     let mut disk = Disk::on(cluster, 4 * MIB).await;
     for round in 0..3 {
         disk.cluster.faults(|faults| match round {

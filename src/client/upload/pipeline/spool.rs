@@ -150,13 +150,7 @@ impl Spool {
                 upload: self.upload.reference.clone(),
                 chunks: chunks.to_vec(),
             };
-            let mut response = client.rpc.call(Destination::Shard(shard), request).await;
-            if matches!(&response, Err(error) if error.is_unknown_request()) {
-                // A leader of version 0.21 misses no chunk in its deduplication lookup.
-                let known = call::Known(chunks.iter().map(|(_, chunk)| *chunk).collect());
-                let known = call::ForShard(shard, known);
-                response = client.rpc.call(Destination::Shard(shard), known).await;
-            }
+            let response = client.rpc.call(Destination::Shard(shard), request).await;
             let proofs: Option<Vec<Proof>> = match response {
                 Err(error) if error.code == Code::Redirect => None,
                 response => exactly(chunks.len(), response?)?.into_iter().collect(),
