@@ -60,7 +60,7 @@ impl<'a> Admin<'a> {
                 _ => self.rpc.timeout(),
             };
             let to = destination(&request);
-            let changes = is_change(&request);
+            let changes = request.facts().is_admin_change;
             let result = self
                 .rpc
                 .call_management(to, &request, changes, timeout)
@@ -315,7 +315,7 @@ impl<'a> Admin<'a> {
     }
 
     async fn gc_shard(self, shard: GroupId, now: bool) -> Result<u64> {
-        let request = call::ForShard(shard, call::Gc { now }).into_request();
+        let request = call::Gc { now }.into_request();
         let to = Destination::Shard(shard);
         let sent = self
             .rpc
@@ -342,55 +342,5 @@ fn destination(request: &ClientRequest) -> Destination<'_> {
             SpaceRequest::Uploads { shard, .. } | SpaceRequest::Abort { shard, .. },
         ) => Destination::Shard(*shard),
         _ => Destination::Any,
-    }
-}
-
-fn is_change(request: &ClientRequest) -> bool {
-    match request {
-        ClientRequest::Admin(request) => is_admin_change(request),
-        ClientRequest::Account(request) => request.is_change(),
-        _ => matches!(request, ClientRequest::Space(SpaceRequest::Abort { .. })),
-    }
-}
-
-fn is_admin_change(request: &AdminRequest) -> bool {
-    match request {
-        AdminRequest::Recover(RecoveryRequest::Start { dry_run, .. }) => !dry_run,
-        AdminRequest::Recover(RecoveryRequest::Finish) => true,
-        AdminRequest::Ca(request) => *request != CaRequest::Show,
-        AdminRequest::Control(request) => request.is_change(),
-        AdminRequest::CreateToken { .. }
-        | AdminRequest::Drain(_)
-        | AdminRequest::Undrain(_)
-        | AdminRequest::Remove { .. }
-        | AdminRequest::Weight { .. }
-        | AdminRequest::AddUser(_)
-        | AdminRequest::RemoveUser(_)
-        | AdminRequest::SetUser(_)
-        | AdminRequest::SetUserQuota { .. }
-        | AdminRequest::AddGroup { .. }
-        | AdminRequest::RemoveGroup(_)
-        | AdminRequest::AddJoinSecret(_)
-        | AdminRequest::RemoveToken(_)
-        | AdminRequest::SplitShard(_)
-        | AdminRequest::MergeShard(_)
-        | AdminRequest::SplitRange { .. }
-        | AdminRequest::MergeRange { .. }
-        | AdminRequest::TransferShard { .. }
-        | AdminRequest::MoveShard { .. } => true,
-        AdminRequest::Nodes
-        | AdminRequest::Ring
-        | AdminRequest::Locate(_)
-        | AdminRequest::LocateFragments(_)
-        | AdminRequest::ShardPage(_)
-        | AdminRequest::Plan(_)
-        | AdminRequest::Scrub { .. }
-        | AdminRequest::Repair
-        | AdminRequest::Events(_)
-        | AdminRequest::RateLimits
-        | AdminRequest::Tokens
-        | AdminRequest::CheckRemove { .. }
-        | AdminRequest::Diagnose(_)
-        | AdminRequest::Users => false,
     }
 }

@@ -79,18 +79,18 @@ pub enum FirstRead {
 }
 
 impl FirstRead {
-    /// Returns the request that the call sends.
-    pub(crate) fn into_request(self) -> ClientRequest {
-        let level = ReadLevel::Linearizable;
-        match self {
-            FirstRead::Stat(path) => ClientRequest::StatMany {
-                paths: vec![path],
-                level,
-            },
-            FirstRead::Locks(paths) => ClientRequest::Locks { paths, level },
+    /// Returns the request that the call sends, and its level.
+    pub(crate) fn into_request(self) -> (ReadLevel, ClientRequest) {
+        let level = match self {
+            FirstRead::Guess(_) => ReadLevel::Stale,
+            _ => ReadLevel::Linearizable,
+        };
+        let request = match self {
+            FirstRead::Stat(path) => ClientRequest::StatMany { paths: vec![path] },
+            FirstRead::Locks(paths) => ClientRequest::Locks { paths },
             FirstRead::Open(path, version) => ClientRequest::Resolve {
                 files: vec![(path, version)],
-                level,
+                as_owner: false,
             },
             FirstRead::List {
                 path,
@@ -106,13 +106,11 @@ impl FirstRead {
                 } as u32,
                 attrs,
                 known: None,
-                level,
+                with_position: false,
             },
-            FirstRead::Guess(path) => ClientRequest::Stat {
-                path,
-                level: ReadLevel::Stale,
-            },
-        }
+            FirstRead::Guess(path) => ClientRequest::Stat { path, known: None },
+        };
+        (level, request)
     }
 }
 

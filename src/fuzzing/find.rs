@@ -1,7 +1,6 @@
 //! The fuzz target for searches: a shard serves any request. Its messages also seed the wire targets.
 
 use crate::samples::{USER, file, name, path};
-use dfs_core::codec;
 use dfs_core::error::Reason;
 use dfs_core::types::{FileId, Gid, Kind, WallTime};
 use dfs_proto::{
@@ -14,7 +13,7 @@ use dfs_store::KeyspaceRead;
 
 /// A page must be in order, below its directory, and between its two positions.
 pub(crate) fn find(shard: &dyn KeyspaceRead, bytes: &[u8]) {
-    let Ok(ClientRequest::Find(request)) = ClientRequest::decode(bytes) else {
+    let Ok((_, ClientRequest::Find(request))) = ClientRequest::decode(bytes) else {
         return;
     };
     for admin in [false, true] {
@@ -42,7 +41,7 @@ pub(crate) fn find(shard: &dyn KeyspaceRead, bytes: &[u8]) {
 }
 
 pub(crate) fn finds() -> Vec<Vec<u8>> {
-    requests().iter().map(codec::encode).collect()
+    requests().iter().map(|it| it.encode().into()).collect()
 }
 
 pub(crate) fn requests() -> Vec<ClientRequest> {

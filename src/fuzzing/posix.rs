@@ -22,7 +22,10 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
     let own = path("/d/g");
     vec![
         ClientRequest::Locate { id, path: lost },
-        ClientRequest::ResolveAsOwner { path: own, version },
+        ClientRequest::Resolve {
+            files: vec![(own, version)],
+            as_owner: true,
+        },
     ]
 }
 

@@ -1,23 +1,28 @@
 //! Well-formed messages of a scan, as seeds of the wire targets.
 
 use crate::samples::{etag, file, path};
-use dfs_core::types::{FileVersion, ReadLevel, VersionId, WallTime};
+use dfs_core::types::{FileVersion, VersionId, WallTime};
 use dfs_proto::{
-    ClientRequest, ClientResponse, LifecycleInfo, ScanEntry, ScanItem, ScanPage, ScanRequest,
+    ClientRequest, ClientResponse, LifecycleInfo, ScanEntry, ScanItem, ScanMode, ScanPage,
+    ScanRequest,
 };
 
 pub(crate) fn requests() -> Vec<ClientRequest> {
     let request = ScanRequest::new(&path("/b"), "d/", "/", "d/f");
     vec![
-        ClientRequest::Scan(Box::new(request.clone())),
-        ClientRequest::ScanVersions {
+        ClientRequest::Scan {
+            request: Box::new(request.clone()),
+            mode: ScanMode::Keys,
+        },
+        ClientRequest::Scan {
             request: Box::new(request),
-            before: Some(FileVersion(2)),
+            mode: ScanMode::Versions {
+                before: Some(FileVersion(2)),
+            },
         },
         ClientRequest::StatVersion {
             path: path("/b/f"),
             version: Some(VersionId::ETag(etag(1))),
-            level: ReadLevel::Linearizable,
         },
         ClientRequest::Lifecycle { bucket: path("/b") },
     ]

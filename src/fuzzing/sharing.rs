@@ -5,7 +5,7 @@ use bytes::Bytes;
 use dfs_core::error::{Reason, WatchEnd};
 use dfs_core::types::{
     CaGeneration, DfsPath, DirTag, DirVersion, FileId, FileVersion, Gid, GroupId, Kind, LeaseId,
-    LogIndex, NodeId, ReadLevel, Revision, SecretKey, ShardIndex, TxnId, WallTime,
+    NodeId, Revision, SecretKey, TxnId, WallTime,
 };
 use dfs_proto::ca::{CaRequest, TrustedCa};
 use dfs_proto::delegation::{
@@ -285,12 +285,7 @@ pub(crate) fn change_page() -> ChangePage {
 
 pub(crate) fn requests() -> Vec<ClientRequest> {
     let shard = GroupId::FIRST;
-    let index = LogIndex(7);
     let scope = LockScope::Name;
-    let level = ReadLevel::BoundedSince {
-        ms: 5,
-        since: ShardIndex { shard, index },
-    };
     let new_key = NewKey {
         nonce: [3; 16],
         user: Some("ann".into()),
@@ -304,25 +299,20 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
     let gid = None;
     let mut requests = vec![
         ClientRequest::Replicas { shard },
-        ClientRequest::StatUnless {
+        ClientRequest::Stat {
             path: path("/f"),
-            known: StatTag([1; 16]),
-            level,
+            known: Some(StatTag([1; 16])),
         },
-        ClientRequest::ListWithPosition {
+        ClientRequest::List {
             path: path("/d"),
             after: None,
             limit: 9,
             attrs: true,
-            level,
-        },
-        ClientRequest::ForKey {
-            id: access_key().id,
-            request: dfs_core::codec::encode(&ClientRequest::Accounts).into(),
+            known: None,
+            with_position: true,
         },
         ClientRequest::Locks {
             paths: vec![(path("/locked"), scope)],
-            level,
         },
         ClientRequest::Lock(LockQuery::List {
             shard: GroupId::FIRST,
@@ -411,13 +401,13 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
         ClientResponse::Replicas(vec![node.clone()]),
         ClientResponse::Watch(WatchResponse::Changes { page, leader }),
         ClientResponse::Watch(WatchResponse::Elsewhere(vec![node])),
-        ClientResponse::ListWithPosition {
+        ClientResponse::List {
             dir,
             entries: Vec::new(),
             more: false,
             time: WallTime(9),
             position: Some((GroupId::FIRST, position())),
-            validator: dir,
+            validator: Some(dir),
         },
         ClientResponse::Locks(vec![None, Some(lock)]),
         ClientResponse::Lock(LockResponse::List(LockPage {
@@ -440,14 +430,10 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
 
 pub(crate) fn delegation_requests() -> Vec<ClientRequest> {
     let holder = HolderId([6; 16]);
-    let request = dfs_core::codec::encode(&ClientRequest::Accounts).into();
-    vec![
-        ClientRequest::Delegation(DelegationRequest::Acquire {
-            path: path("/d"),
-            id: LEASE,
-            holder,
-            mode: DelegationMode::Write,
-        }),
-        ClientRequest::ForHolder { holder, request },
-    ]
+    vec![ClientRequest::Delegation(DelegationRequest::Acquire {
+        path: path("/d"),
+        id: LEASE,
+        holder,
+        mode: DelegationMode::Write,
+    })]
 }

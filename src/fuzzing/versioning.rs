@@ -11,9 +11,9 @@ use dfs_core::types::{
 };
 use dfs_proto::{
     ExpiryState, NewLock, NewRetention, ObjectOp, ObjectStep, Op, OpResult, PutObject, Removal,
-    ScanRequest, VersionStep,
+    ScanMode, ScanRequest, VersionStep,
 };
-use dfs_shard::read::{self, ScanMode, UserView};
+use dfs_shard::read::{self, UserView};
 use dfs_shard::schema::command::{Command, MaintenanceTask, Proposal};
 
 /// The leader's wall clock, an administrator's operations, and a request for a page of versions.

@@ -17,12 +17,13 @@ use dfs_core::types::{
     FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel,
     Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
 };
+use dfs_proto::delegation::HolderId;
 use dfs_proto::{
     Accounts, AdminRequest, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage,
     FsckCursor, FsckPart, HandshakeRequest, HandshakeResponse, HelloResponse, JoinKind,
     JoinRequest, JoinResponse, LocatedExtent, NewUser, NodeAddress, OpOutput, Origin, PeerRequest,
-    PeerResponse, ReadTicket, RelayReport, Resolved, RouteInfo, SearchStep, Signed, TokenRole,
-    VersionRef,
+    PeerResponse, ReadTicket, RelayReport, RequestHeader, Resolved, RouteInfo, SearchStep, Signed,
+    TokenRole, VersionRef,
 };
 use dfs_shard::schema::command::Request;
 use serde::Serialize;
@@ -53,11 +54,14 @@ where
 }
 
 pub(crate) fn client_request(bytes: &[u8]) {
-    let request = round_trip::<ClientRequest>(bytes);
+    let decoded = round_trip::<(RequestHeader, ClientRequest)>(bytes);
     // A node's decoder has further bounds, so it may reject more.
     if let Ok(bounded) = ClientRequest::decode(bytes) {
-        assert_eq!(Some(bounded), request);
+        assert_eq!(Some(bounded), decoded);
     }
+    let request = decoded.map(|(_, request)| request);
+    // A node describes a request before it validates it.
+    let _ = request.as_ref().map(ClientRequest::facts);
     match request {
         Some(ClientRequest::Mutate {
             mutation, proofs, ..
@@ -73,9 +77,6 @@ pub(crate) fn client_request(bytes: &[u8]) {
             }
         }
         Some(ClientRequest::StatMany { paths, .. }) => assert!(paths.len() <= STAT_PATHS_MAX),
-        Some(
-            ClientRequest::ForShard { request, .. } | ClientRequest::ForHolder { request, .. },
-        ) => drop(round_trip::<ClientRequest>(&request)),
         Some(ClientRequest::MutateMany(requests)) => {
             assert!(requests.len() <= MUTATE_MANY_MAX);
             for request in requests {
@@ -164,11 +165,36 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
         sharing::delegation_requests(),
     ]
     .concat();
-    requests.iter().map(codec::encode).collect()
+    let headers = headers().into_iter().cycle();
+    let frames = headers.zip(requests).map(|frame| codec::encode(&frame));
+    frames.collect()
+}
+
+fn headers() -> Vec<RequestHeader> {
+    let holder = HolderId([6; 16]);
+    let mut full = RequestHeader {
+        level: ReadLevel::BoundedSince {
+            ms: 5,
+            since: SHARD_INDEX,
+        },
+        key: Some("=7,app/5,/s3/b".into()),
+        holder: Some(holder),
+        ..RequestHeader::for_shard(GroupId(2))
+    };
+    full.extensions.set(&holder);
+    let levels = [
+        ReadLevel::Linearizable,
+        ReadLevel::Follower,
+        ReadLevel::Bounded(5),
+        ReadLevel::Stale,
+        ReadLevel::Since(SHARD_INDEX),
+    ];
+    let mut headers = levels.map(RequestHeader::at_level).to_vec();
+    headers.push(full);
+    headers
 }
 
 fn namespace_requests() -> Vec<ClientRequest> {
-    let level = ReadLevel::Linearizable;
     let mutate = ClientRequest::Mutate {
         shard: GroupId::FIRST,
         mutation: request_of(1, ops()).mutation,
@@ -179,15 +205,14 @@ fn namespace_requests() -> Vec<ClientRequest> {
         ClientRequest::Hello {
             version: "0.1.0".into(),
         },
-        ClientRequest::MutateMany(vec![codec::encode(&mutate).into()]),
+        ClientRequest::MutateMany(vec![mutate.encode()]),
         mutate,
         ClientRequest::Stat {
             path: path("/d"),
-            level: ReadLevel::Since(SHARD_INDEX),
+            known: None,
         },
         ClientRequest::StatMany {
             paths: vec![path("/"), path("/a/b")],
-            level: ReadLevel::Bounded(5),
         },
         ClientRequest::List {
             path: path("/"),
@@ -195,24 +220,12 @@ fn namespace_requests() -> Vec<ClientRequest> {
             limit: 10,
             attrs: true,
             known: Some(DIR_TAG),
-            level,
+            with_position: false,
         },
-        ClientRequest::Xattrs {
-            path: path("/f"),
-            level,
-        },
-        ClientRequest::Policy {
-            path: path("/d"),
-            level,
-        },
-        ClientRequest::Versions {
-            path: path("/f"),
-            level: ReadLevel::Stale,
-        },
-        ClientRequest::Deleted {
-            path: path("/"),
-            level,
-        },
+        ClientRequest::Xattrs { path: path("/f") },
+        ClientRequest::Policy { path: path("/d") },
+        ClientRequest::Versions { path: path("/f") },
+        ClientRequest::Deleted { path: path("/") },
         ClientRequest::FindDir {
             origin: ORIGIN,
             dir: Inode(3),
@@ -229,11 +242,10 @@ fn content_requests() -> Vec<ClientRequest> {
     let range = chunk(1);
     let proof = signed(chunk(1));
     let ticket = read_ticket();
-    let hashes = vec![range.chunk.hash];
     vec![
         ClientRequest::Resolve {
             files: vec![(path("/f"), Some(FileVersion(2))), (path("/c"), None)],
-            level: ReadLevel::Follower,
+            as_owner: false,
         },
         ClientRequest::Extents { ticket, offset: 7 },
         ClientRequest::Pin {
@@ -251,13 +263,9 @@ fn content_requests() -> Vec<ClientRequest> {
                 root_depth: 1,
             }),
         }))),
-        ClientRequest::ForShard {
-            shard: GroupId(2),
-            request: codec::encode(&ClientRequest::UploadTicket(upload())).into(),
-        },
+        ClientRequest::UploadTicket(upload()),
         ClientRequest::Known(vec![range.chunk]),
         ClientRequest::Staged {
-            shard: GroupId(2),
             upload: upload(),
             chunks: vec![(0, range.chunk)],
         },
@@ -270,11 +278,23 @@ fn content_requests() -> Vec<ClientRequest> {
             chunk: range.chunk,
             len: 5,
             ack: Ack::One,
+            compression: Compression::Off,
         },
-        ClientRequest::GetChunk { proof, range },
-        ClientRequest::GetChunkUnverified { proof, range },
+        ClientRequest::GetChunk {
+            proof,
+            range,
+            verify: true,
+        },
+        ClientRequest::GetChunk {
+            proof,
+            range,
+            verify: false,
+        },
         ClientRequest::GetRanges(vec![(proof, range); 2]),
-        ClientRequest::Owners { hashes },
+        ClientRequest::LocateChunks {
+            chunks: vec![range.chunk],
+            to_read: true,
+        },
     ]
 }
 
@@ -391,6 +411,8 @@ fn namespace_responses() -> Vec<ClientResponse> {
             entries: vec![(name("a"), bare)],
             more: true,
             time: WallTime(9),
+            position: None,
+            validator: None,
         },
         ClientResponse::Versions(vec![file()]),
         ClientResponse::Xattrs(xattrs()),

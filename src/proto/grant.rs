@@ -4,7 +4,7 @@ use crate::accounts::KeyScope;
 use dfs_core::types::{DfsPath, Uid};
 
 /// Lends the permissions of a bucket's owner, within the bucket. Its text takes the place of a
-/// key's reference in `ForKey`. Since version 0.28; an older node takes it for an unknown key.
+/// key's reference in the header of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketGrant {
     pub owner: Uid,

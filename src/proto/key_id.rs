@@ -22,7 +22,7 @@ pub fn is_generated(text: &str) -> bool {
     digits.is_some_and(|digits| digits.len() == 17 && digits.chars().all(is_digit))
 }
 
-/// Returns the text that names a key in `ForKey`. An imported id can be removed and imported again,
+/// Returns the text that names a key in a request. An imported id can be removed and imported again,
 /// with another secret or user, so its reference is `ID/CREATED`.
 pub fn reference(id: &str, created: WallTime) -> String {
     if is_generated(id) {

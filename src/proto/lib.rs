@@ -13,6 +13,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `client`, `admin` | the requests of users and administrators, and their responses |
+//! | `client::frame`, `client::facts` | the header and the size bounds of a request; its paths, access class and cost |
 //! | [`space`] | what uses the space of the cluster; unfinished uploads |
 //! | [`load`] | the busiest users and directories; the history of the traffic |
 //! | `admin::node_labels` | how nodes are shown to operators |
@@ -109,6 +110,8 @@ pub use change::snapshot::{
     SnapshotStep,
 };
 pub use change::version::{ExpiryState, NewLock, NewRetention, VersionStep};
+pub use client::facts::{KeyAccess, RequestCost, RequestFacts, RequestPaths};
+pub use client::frame::RequestHeader;
 pub use client::{ClientRequest, ClientResponse};
 pub use cluster::heartbeat::{
     ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,
@@ -143,7 +146,7 @@ pub use read::lifecycle::LifecycleInfo;
 pub use read::lock_query::{ListedKind, ListedLease, LockInfo, LockPage, LockQuery, LockResponse};
 pub use read::routes::{ROUTE_PATHS_MAX, RouteQuery, are_routes_cut};
 pub use read::scan::{
-    ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
+    ScanEntry, ScanItem, ScanMode, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
 pub use read::subtree::SubtreeTag;
 pub use read::ticket::{

@@ -6,6 +6,7 @@ use crate::error::is_transient;
 use crate::rpc::component::Rpc;
 use bytes::Bytes;
 use dfs_core::error::Result;
+use dfs_core::types::ReadLevel;
 use dfs_identity::{Identity, IdentityRenewal};
 use dfs_net::ClientTls;
 use dfs_proto::ca::CLIENT_POLL_INTERVAL;
@@ -146,7 +147,12 @@ async fn adopt(rpc: &Rpc, identity: &Identity, path: &Path) -> Option<Identity> 
 }
 
 async fn attempt<C: ClientCall>(rpc: &Rpc, call: C) -> Result<C::Response> {
-    C::response(rpc.call_once(call.into_request(), ATTEMPT_TIMEOUT).await?)
+    let sent = rpc.call_once(
+        ReadLevel::Linearizable,
+        call.into_request(),
+        ATTEMPT_TIMEOUT,
+    );
+    C::response(sent.await?)
 }
 
 #[cfg(test)]

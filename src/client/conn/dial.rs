@@ -6,12 +6,11 @@ use crate::conn::endpoints::HostPort;
 use crate::conn::pool::ConnectionPool;
 use crate::conn::transport::{Dialled, Transport};
 use bytes::Bytes;
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{FeatureLevel, GroupId, NodeId};
 use dfs_proto::call::ClientCall;
 use dfs_proto::call::client::Hello;
-use dfs_proto::{ClientRequest, HelloResponse};
+use dfs_proto::{ClientRequest, HelloResponse, RequestHeader};
 use futures::StreamExt;
 use futures::future::{BoxFuture, try_join};
 use futures::stream::FuturesUnordered;
@@ -366,17 +365,18 @@ pub(super) fn staggered<F: Future>(
     attempts.into_iter().zip(0..).map(start).collect()
 }
 
-pub(crate) fn hello_frame() -> Bytes {
+fn hello() -> ClientRequest {
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    codec::encode_exact(&ClientRequest::Hello { version })
+    ClientRequest::Hello { version }
+}
+
+pub(crate) fn hello_frame() -> Bytes {
+    hello().encode()
 }
 
 /// Encodes a hello that requests the route of one shard only.
 pub(crate) fn shard_hello_frame(shard: GroupId) -> Bytes {
-    codec::encode_exact(&ClientRequest::ForShard {
-        shard,
-        request: hello_frame(),
-    })
+    hello().encode_with(&RequestHeader::for_shard(shard))
 }
 
 pub(crate) fn decode_hello(reply: &[u8]) -> Result<HelloResponse> {

@@ -12,9 +12,9 @@ use crate::conn::retry::READ_ATTEMPT_TIMEOUT;
 use crate::conn::transport::Transport;
 use crate::options::FirstRead;
 use bytes::Bytes;
-use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_env::Env;
+use dfs_proto::RequestHeader;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,10 @@ pub(crate) struct SentRead {
 
 impl FirstReads {
     pub(crate) fn new(reads: Vec<FirstRead>, client_timeout: Duration) -> FirstReads {
-        let encode = |read: FirstRead| codec::encode_exact(&read.into_request());
+        let encode = |read: FirstRead| {
+            let (level, request) = read.into_request();
+            request.encode_with(&RequestHeader::at_level(level))
+        };
         FirstReads {
             unsent: Mutex::new(reads.into_iter().map(encode).collect()),
             sent: Mutex::default(),

@@ -99,7 +99,7 @@ impl ConnectionPool {
         conn: &NodeConnection,
         query: RouteQuery,
     ) -> Result<Vec<RouteInfo>> {
-        let frame = codec::encode_exact(&ClientRequest::Routes(query));
+        let frame = ClientRequest::Routes(query).encode();
         let hello = decode_hello(&call_hello(conn, &frame, HELLO_TIMEOUT_MAX).await?)?;
         self.learn_nodes(&hello.nodes);
         Ok(hello.routes)

@@ -12,7 +12,7 @@
 //! merely slow keeps its requests.
 //!
 //! Thousands of clients may poll at once, and a full hello response lists all shards. A lookup
-//! therefore requests the route of one shard only (`ClientRequest::ForShard`), as does each
+//! therefore requests the route of one shard only (`RequestHeader::shard`), as does each
 //! connection after the first.
 //!
 //! # Bounds

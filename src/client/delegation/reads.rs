@@ -159,10 +159,7 @@ impl Holder {
                 self.drain_for(|change| files.iter().any(|(path, _)| change.overlaps(path)))
                     .await?
             }
-            R::Stat { path, .. }
-            | R::List { path, .. }
-            | R::Xattrs { path, .. }
-            | R::ResolveAsOwner { path, .. } => {
+            R::Stat { path, .. } | R::List { path, .. } | R::Xattrs { path, .. } => {
                 self.drain_for(|change| change.overlaps(path)).await?;
             }
             R::Policy { path, .. } => {
@@ -175,8 +172,6 @@ impl Holder {
             | R::Known(_)
             | R::Confirm { .. }
             | R::Staged { .. }
-            | R::Owners { .. }
-            | R::ReadCandidates { .. }
             | R::LocateChunks { .. }
             | R::Account(_)
             | R::Accounts => {}
@@ -266,7 +261,6 @@ impl Holder {
             limit,
             attrs: true,
             known: None,
-            level: ReadLevel::Linearizable,
         };
         let fill = self.begin_fill(dir);
         let page = fill

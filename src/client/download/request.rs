@@ -55,10 +55,12 @@ pub(super) async fn request_range(
     verified_by: VerifiedBy,
     stall_timeout: Duration,
 ) -> Result<RangeResponse> {
-    let frame = client.rpc.encode_request(&match verified_by {
-        VerifiedBy::Client => ClientRequest::GetChunkUnverified { proof, range },
-        VerifiedBy::Both => ClientRequest::GetChunk { proof, range },
-    });
+    let request = ClientRequest::GetChunk {
+        proof,
+        range,
+        verify: verified_by == VerifiedBy::Both,
+    };
+    let frame = client.rpc.encode_request(&request);
     let transfer = conn.track_transfer(range.len.into());
     let mut stream = conn.open(stall_timeout).await?;
     stream.send_frame(frame.bytes()).await?;

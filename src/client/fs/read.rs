@@ -22,7 +22,7 @@ impl<'a> Fs<'a> {
     /// `denied` if the user may not search an ancestor;
     /// `unavailable` if no suitable replica responds within the client's timeout.
     pub async fn stat(self, path: &DfsPath, level: ReadLevel) -> Result<EntryInfo> {
-        let request = |path, level| call::Stat { path, level };
+        let request = |path| call::Stat { path };
         self.read_path(path, level, request).await
     }
 
@@ -33,9 +33,9 @@ impl<'a> Fs<'a> {
     /// As for [`Fs::stat`], and any transient one: the request is not retried.
     #[doc(hidden)]
     pub async fn guess_kind(self, path: &DfsPath) -> Result<Kind> {
-        let request = FirstRead::Guess(path.clone()).into_request();
+        let (level, request) = FirstRead::Guess(path.clone()).into_request();
         let timeout = READ_ATTEMPT_TIMEOUT.min(self.rpc.timeout());
-        Ok(call::Stat::response(self.rpc.call_once(request, timeout).await?)?.kind())
+        Ok(call::Stat::response(self.rpc.call_once(level, request, timeout).await?)?.kind())
     }
 
     /// Like [`Fs::stat`], but returns `None` if the result still has the tag `known`, which
@@ -46,7 +46,7 @@ impl<'a> Fs<'a> {
         known: StatTag,
         level: ReadLevel,
     ) -> Result<Option<EntryInfo>> {
-        let request = |path, level| call::StatUnless { path, known, level };
+        let request = |path| call::StatUnless { path, known };
         self.read_path(path, level, request).await
     }
 
@@ -95,13 +95,12 @@ impl<'a> Fs<'a> {
         known: Option<DirTag>,
         options: &ListOptions,
     ) -> Result<Option<Page>> {
-        let request = |path, level| call::List {
+        let request = |path| call::List {
             path,
             after: after.cloned(),
             limit,
             attrs: options.attrs,
             known,
-            level,
         };
         let mut page = self
             .read_at(path, RouteKey::page(path, after), options.level, request)
@@ -139,7 +138,7 @@ impl<'a> Fs<'a> {
     /// Returns the versions and delete markers of a name, from the latest back. Fails like
     /// [`Fs::stat`], and with `conflict` for a directory.
     pub async fn versions(self, path: &DfsPath, level: ReadLevel) -> Result<Vec<FileInfo>> {
-        let request = |path, level| call::Versions { path, level };
+        let request = |path| call::Versions { path };
         self.read_at(path, RouteKey::entry(path), level, request)
             .await
     }
@@ -147,14 +146,14 @@ impl<'a> Fs<'a> {
     /// Returns the deleted entries of a directory that can still be restored. Fails like
     /// [`Fs::stat`].
     pub async fn deleted(self, path: &DfsPath, level: ReadLevel) -> Result<Vec<DeletedInfo>> {
-        let request = |path, level| call::Deleted { path, level };
+        let request = |path| call::Deleted { path };
         self.read_path(path, level, request).await
     }
 
     /// Returns the extended attributes of an entry, without the documents of a bucket, so that no
     /// copy carries those. Fails like [`Fs::stat`].
     pub async fn xattrs(self, path: &DfsPath, level: ReadLevel) -> Result<Xattrs> {
-        let request = |path, level| call::Xattrs { path, level };
+        let request = |path| call::Xattrs { path };
         let mut xattrs = self.read_path(path, level, request).await?;
         xattrs.0.retain(|name, _| !Xattrs::is_bucket_document(name));
         Ok(xattrs)
@@ -162,7 +161,7 @@ impl<'a> Fs<'a> {
 
     /// Like a linearizable [`Fs::xattrs`], but an administrator also gets the documents of a bucket.
     pub async fn xattrs_with_documents(self, path: &DfsPath) -> Result<Xattrs> {
-        let request = |path, level| call::Xattrs { path, level };
+        let request = |path| call::Xattrs { path };
         self.read_path(path, ReadLevel::Linearizable, request).await
     }
 
@@ -174,7 +173,7 @@ impl<'a> Fs<'a> {
         path: &DfsPath,
         level: ReadLevel,
     ) -> Result<Vec<(DfsPath, Policy)>> {
-        let request = |path, level| call::Policy { path, level };
+        let request = |path| call::Policy { path };
         self.read_path(path, level, request).await
     }
 
@@ -199,7 +198,7 @@ impl<'a> Fs<'a> {
         self,
         path: &DfsPath,
         level: ReadLevel,
-        request: impl FnOnce(DfsPath, ReadLevel) -> C,
+        request: impl FnOnce(DfsPath) -> C,
     ) -> Result<C::Response> {
         self.read_at(path, path.into(), level, request).await
     }
@@ -210,10 +209,9 @@ impl<'a> Fs<'a> {
         path: &DfsPath,
         key: RouteKey<'_>,
         level: ReadLevel,
-        request: impl FnOnce(DfsPath, ReadLevel) -> C,
+        request: impl FnOnce(DfsPath) -> C,
     ) -> Result<C::Response> {
-        let (to, level) = self.rpc.read_destination(key, level);
-        let response = self.rpc.call(to, request(path.clone(), level)).await;
+        let response = self.rpc.call_at(key, level, request(path.clone())).await;
         response.map_err(|error| error.at(path))
     }
 }

@@ -54,13 +54,12 @@ impl Fs<'_> {
         let mut unreadable = Vec::new();
         let mut after = None;
         while junctions > 0 {
-            let request = |path, level| call::List {
+            let request = |path| call::List {
                 path,
                 after: after.take(),
                 limit: 0,
                 attrs: true,
                 known: None,
-                level,
             };
             let page = self.read_path(dir, level, request).await?;
             let page = page.ok_or_else(|| invalid_response("a listing").at(dir))?;

@@ -190,10 +190,10 @@ impl<'a> Locks<'a> {
         let mut all = vec![None; paths.len()];
         for mut left in by_shard.into_values() {
             while let Some((path, scope)) = left.front().map(|index| &paths[*index]) {
-                let (to, level) = self.rpc.read_destination(scope.route_key(path), level);
+                let key = scope.route_key(path);
                 let part = left.iter().take(BATCH_ITEMS_MAX);
                 let paths = part.map(|index| paths[*index].clone()).collect();
-                let found = self.rpc.call(to, call::Locks { paths, level }).await;
+                let found = self.rpc.call_at(key, level, call::Locks { paths }).await;
                 let found = found.map_err(|error| error.at(path))?;
                 if !(1..=left.len()).contains(&found.len()) {
                     return Err(invalid_response("locks"));

@@ -13,7 +13,7 @@ impl Objects<'_> {
     /// As [`Fs::stat`](crate::Fs::stat); `denied` unless the user owns the bucket or is an
     /// administrator; `conflict` if the clock of the shard's leader may be wrong.
     pub async fn lifecycle(self, bucket: &DfsPath) -> Result<LifecycleInfo> {
-        let request = |bucket, _| call::Lifecycle { bucket };
+        let request = |bucket| call::Lifecycle { bucket };
         match self
             .client
             .fs()

@@ -167,7 +167,7 @@ impl Objects<'_> {
     ) -> Result<()> {
         let mut pending = vec![(top.clone(), None)];
         while let Some((dir, from)) = pending.pop() {
-            let query = |dir, _| call::MultipartUploads { dir, from };
+            let query = |dir| call::MultipartUploads { dir, from };
             let page = match self
                 .client
                 .fs()

@@ -1,12 +1,12 @@
 //! Lists the keys of a bucket in S3's order, across shards.
 
 use crate::client::Objects;
-use crate::error::{invalid_response, lacks_permission};
+use crate::error::invalid_response;
 use crate::options::ScanOptions;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{Attrs, DfsPath, FileVersion, Kind, ReadLevel, RouteKey};
+use dfs_core::error::Result;
+use dfs_core::types::{Attrs, DfsPath, FileVersion, ReadLevel, RouteKey};
 use dfs_proto::call::client as call;
-use dfs_proto::{ScanEntry, ScanItem, ScanPage, ScanRequest};
+use dfs_proto::{ScanEntry, ScanItem, ScanMode, ScanPage, ScanRequest};
 use futures::future::BoxFuture;
 
 /// The result of [`Objects::scan`].
@@ -16,14 +16,6 @@ pub struct KeyPage {
     pub items: Vec<ScanItem>,
     /// More items follow. The page then has as many as the limit allows.
     pub is_truncated: bool,
-}
-
-/// What a scan returns for an object.
-#[derive(Clone, Copy)]
-enum Mode {
-    Keys,
-    /// Of the key at the position, only those before a number.
-    Versions(Option<FileVersion>),
 }
 
 impl<'a> Objects<'a> {
@@ -41,7 +33,7 @@ impl<'a> Objects<'a> {
         bucket: &'a DfsPath,
         options: &'a ScanOptions,
     ) -> BoxFuture<'a, Result<KeyPage>> {
-        self.scan_as(bucket, options, Mode::Keys)
+        self.scan_as(bucket, options, ScanMode::Keys)
     }
 
     /// Like [`scan`](Self::scan), with a [`ScanEntry::Version`] for each version and delete marker
@@ -61,7 +53,9 @@ impl<'a> Objects<'a> {
         self.scan_as(
             bucket,
             options,
-            Mode::Versions(before.filter(|_| is_object)),
+            ScanMode::Versions {
+                before: before.filter(|_| is_object),
+            },
         )
     }
 
@@ -69,13 +63,13 @@ impl<'a> Objects<'a> {
         self,
         bucket: &'a DfsPath,
         options: &'a ScanOptions,
-        mut mode: Mode,
+        mut mode: ScanMode,
     ) -> BoxFuture<'a, Result<KeyPage>> {
         Box::pin(async move {
             let ScanOptions { limit, level, .. } = *options;
             let mut request =
                 ScanRequest::new(bucket, &options.prefix, &options.delimiter, &options.after);
-            if let Mode::Versions(Some(_)) = mode {
+            if let ScanMode::Versions { before: Some(_) } = mode {
                 request.from = options.after.clone().into();
             }
             let mut items = Vec::new();
@@ -85,7 +79,7 @@ impl<'a> Objects<'a> {
                 request.limit = u32::try_from(wanted).unwrap_or(u32::MAX);
                 let page = self.scan_shard(request.clone(), mode, level).await?;
                 let unfinished = unfinished_key(&page);
-                if let Mode::Versions(before) = &mut mode {
+                if let ScanMode::Versions { before } = &mut mode {
                     *before = unfinished;
                 }
                 items.extend(page.items);
@@ -114,7 +108,7 @@ impl<'a> Objects<'a> {
             ..ScanRequest::new(bucket, key, "/", "")
         };
         let page = self
-            .scan_shard(request, Mode::Keys, ReadLevel::Linearizable)
+            .scan_shard(request, ScanMode::Keys, ReadLevel::Linearizable)
             .await?;
         let item = page.items.into_iter().find(|item| item.key == key);
         Ok(match item.map(|item| item.entry) {
@@ -132,9 +126,9 @@ impl<'a> Objects<'a> {
         before: Option<FileVersion>,
     ) -> Result<(ScanPage, Option<FileVersion>)> {
         let mode = if versions {
-            Mode::Versions(before)
+            ScanMode::Versions { before }
         } else {
-            Mode::Keys
+            ScanMode::Keys
         };
         let page = self
             .scan_shard(request, mode, ReadLevel::Linearizable)
@@ -146,84 +140,16 @@ impl<'a> Objects<'a> {
     async fn scan_shard(
         self,
         request: ScanRequest,
-        mode: Mode,
+        mode: ScanMode,
         level: ReadLevel,
     ) -> Result<ScanPage> {
         let bucket = request.bucket.clone();
         let start = request.start_dir();
         let name = request.start_name_in(&start).to_vec();
-        let (to, level) = self
-            .rpc
-            .read_destination(RouteKey::position(&start, &name), level);
-        let request = Box::new(ScanRequest { level, ..request });
-        let at_bucket = |error: Error| error.at(&bucket);
-        let Mode::Versions(before) = mode else {
-            return self
-                .rpc
-                .call(to, call::Scan(request))
-                .await
-                .map_err(at_bucket);
-        };
-        let versions = call::ScanVersions {
-            request: request.clone(),
-            before,
-        };
-        match self.rpc.call(to, versions).await {
-            Err(error) if error.is_unknown_request() => {}
-            page => return page.map_err(at_bucket),
-        }
-        let keys = self.rpc.call(to, call::Scan(request.clone())).await;
-        self.add_versions(keys.map_err(at_bucket)?, &request, before)
-            .await
-    }
-
-    /// Makes the page of `ScanVersions` for a node before 0.29, with one request for each key that
-    /// has old versions.
-    async fn add_versions(
-        self,
-        mut page: ScanPage,
-        request: &ScanRequest,
-        before: Option<FileVersion>,
-    ) -> Result<ScanPage> {
-        for ScanItem { key, entry } in std::mem::take(&mut page.items) {
-            if page.items.len() >= request.limit as usize {
-                page.next = Some(key.into());
-                break;
-            }
-            let ScanEntry::Object { file, old_versions } = entry else {
-                page.items.push(ScanItem { key, entry });
-                continue;
-            };
-            let mut files = vec![file];
-            if old_versions > 0 {
-                let path = DfsPath::parse(&format!("{}/{key}", request.bucket))?;
-                match self
-                    .client
-                    .fs()
-                    .versions(&path, ReadLevel::Linearizable)
-                    .await
-                {
-                    Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => {}
-                    Err(error) if lacks_permission(&error) => {}
-                    all => files = all?,
-                }
-            }
-            let before = before.filter(|_| key.as_bytes() == request.from);
-            for (index, file) in files.into_iter().enumerate() {
-                let follows = before.is_none_or(|end| (1..end.0).contains(&file.version.0));
-                if follows && file.kind() == Kind::File {
-                    let entry = ScanEntry::Version {
-                        file,
-                        is_latest: index == 0,
-                    };
-                    page.items.push(ScanItem {
-                        key: key.clone(),
-                        entry,
-                    });
-                }
-            }
-        }
-        Ok(page)
+        let key = RouteKey::position(&start, &name);
+        let request = Box::new(request);
+        let page = self.rpc.call_at(key, level, call::Scan { request, mode });
+        page.await.map_err(|error| error.at(&bucket))
     }
 }
 

@@ -11,9 +11,8 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId, ReadLevel, RouteKey};
 use dfs_proto::call::ClientCall;
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::{ClientRequest, ClientResponse, RequestHeader};
 use futures::future::BoxFuture;
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -39,6 +38,17 @@ pub(crate) enum Destination<'a> {
     Node(NodeId),
 }
 
+impl Destination<'_> {
+    /// Returns the header of a request to this destination.
+    fn header(self, level: ReadLevel) -> RequestHeader {
+        let mut header = RequestHeader::at_level(level);
+        if let Destination::Shard(shard) = self {
+            header.shard = Some(shard);
+        }
+        header
+    }
+}
+
 /// The recipient of one attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Recipient {
@@ -49,27 +59,6 @@ pub(crate) struct Recipient {
 }
 
 impl Rpc {
-    /// Returns the destination for a read at `level`, and the level to put in the request.
-    pub(crate) fn read_destination<'a>(
-        &self,
-        path: impl Into<RouteKey<'a>>,
-        level: ReadLevel,
-    ) -> (Destination<'a>, ReadLevel) {
-        let path = path.into();
-        let to = match level {
-            // It needs no watermark, and so no lookup of the shard.
-            ReadLevel::Linearizable => return (Destination::Path(path), level),
-            ReadLevel::Stale | ReadLevel::Since(_) => Destination::Replica(path),
-            _ => Destination::Path(path),
-        };
-        (to, self.level_to_request(self.shard_of(path), level))
-    }
-
-    fn level_to_request(&self, shard: GroupId, level: ReadLevel) -> ReadLevel {
-        let watermarks = self.state.watermarks.of(self.pool().incarnation.get());
-        watermarks.level(shard, level)
-    }
-
     /// Sends a read-only request, retrying until the client's timeout.
     pub(crate) async fn call<C: ClientCall>(
         &self,
@@ -88,24 +77,35 @@ impl Rpc {
         request: ClientRequest,
         attempt_timeout: Duration,
     ) -> BoxFuture<'a, Result<ClientResponse>> {
+        self.read_at(to, ReadLevel::Linearizable, request, attempt_timeout)
+    }
+
+    pub(super) fn read_at<'a>(
+        &'a self,
+        to: Destination<'a>,
+        level: ReadLevel,
+        request: ClientRequest,
+        attempt_timeout: Duration,
+    ) -> BoxFuture<'a, Result<ClientResponse>> {
         Box::pin(async move {
             if let Some(interceptor) = &self.interceptor {
                 let rpc = self.as_holder(interceptor.before_read(&request).await?);
-                return rpc.read(to, request, attempt_timeout).await;
+                return rpc.read_at(to, level, request, attempt_timeout).await;
             }
             // A read has no effect, so its outcome is never unknown.
-            let result = self.call_idempotent(to, &request, attempt_timeout).await;
-            result.map_err(Error::without_effect)
+            let sent = self.call_idempotent(to, level, &request, attempt_timeout);
+            sent.await.map_err(Error::without_effect)
         })
     }
 
     /// Sends a request to any node, without a retry.
     pub(crate) fn call_once(
         &self,
+        level: ReadLevel,
         request: ClientRequest,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<ClientResponse>> {
-        let frame = self.encode_request(&request);
+        let frame = self.encode_with(RequestHeader::at_level(level), &request);
         Box::pin(async move { self.attempt(Destination::Any, &frame, timeout).await.1 })
     }
 
@@ -117,32 +117,33 @@ impl Rpc {
     pub(crate) async fn call_idempotent(
         &self,
         to: Destination<'_>,
+        level: ReadLevel,
         request: &ClientRequest,
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
         let retry = Retry::within(self.timeout()).with_warning();
-        let level = request.level().unwrap_or_default();
         if let Destination::Path(path) = to
             && level != ReadLevel::Linearizable
         {
-            let asked = self.ask_followers(self.shard_of(path), request, &retry, attempt_timeout);
+            let shard = self.shard_of(path);
+            let asked = self.ask_followers(shard, level, request, &retry, attempt_timeout);
             if let Some(result) = Box::pin(asked).await {
                 return result;
             }
         }
-        self.call_until_deadline(to, request, retry, attempt_timeout)
+        self.call_until_deadline(to, level, request, retry, attempt_timeout)
             .await
     }
 
     async fn call_until_deadline(
         &self,
         mut to: Destination<'_>,
+        mut level: ReadLevel,
         request: &ClientRequest,
         mut retry: Retry,
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
-        let mut request = Cow::Borrowed(request);
-        let mut frame = self.encode_request(&request);
+        let mut frame = self.encode_with(to.header(level), request);
         let timeout = self.timeout();
         // Errors of a request for any node name no shard, even after a redirect to a leader.
         let is_of_shard = !matches!(to, Destination::Any);
@@ -163,15 +164,15 @@ impl Rpc {
                 self.bypass_failed_shard(path).await;
                 guess = Some((path, self.shard_of(path)));
             }
-            if let Some(moved) = self.retarget_read(to, &request) {
-                frame = self.encode_request(&moved);
-                request = Cow::Owned(moved);
+            if let Some(moved) = self.retarget_read(to, level) {
+                level = moved;
+                frame = self.encode_with(to.header(level), request);
             }
-            let survivor = self.survivor_for(first_to, &request, &tried);
+            let survivor = self.survivor_for(first_to, level, request, &tried);
             let next = survivor.map_or(to, Destination::Node);
             let (recipient, result) = self.attempt(next, &frame, limit).await;
             let accepted =
-                result.and_then(|response| self.state.watermarks.accept(&request, response));
+                result.and_then(|response| self.state.watermarks.accept(level, response));
             let cause = match accepted.map(fail_if_first_is_transient) {
                 Ok(ClientResponse::Failed(error)) => {
                     last_error = Some(error.message.clone());
@@ -207,7 +208,9 @@ impl Rpc {
                 tried.extend(survivor);
             }
             if cause.group_without_quorum().is_some()
-                && self.survivor_for(first_to, &request, &tried).is_some()
+                && self
+                    .survivor_for(first_to, level, request, &tried)
+                    .is_some()
             {
                 continue;
             }
@@ -239,11 +242,12 @@ impl Rpc {
     fn survivor_for(
         &self,
         to: Destination<'_>,
+        level: ReadLevel,
         request: &ClientRequest,
         tried: &[NodeId],
     ) -> Option<NodeId> {
         let shard = match (to, request) {
-            (Destination::Replica(_), _) => request.since()?.shard,
+            (Destination::Replica(_), _) => level.since()?.shard,
             (_, ClientRequest::Extents { ticket, .. }) => ticket.right.origin.shard,
             (_, ClientRequest::RenewRead(ticket)) => match ticket.right.seen {
                 Some(seen) => seen.origin.shard,
@@ -259,23 +263,6 @@ impl Rpc {
     pub(crate) fn user_error_for_shard(&self, shard: Option<GroupId>, error: Error) -> Error {
         let known = self.shard_roots();
         name_shard(&known, shard, user_error(error))
-    }
-
-    /// Returns the request with a new read watermark if its path now belongs to another shard. The
-    /// watermark of the previous shard means nothing there.
-    fn retarget_read(&self, to: Destination<'_>, request: &ClientRequest) -> Option<ClientRequest> {
-        let (Destination::Path(path) | Destination::Replica(path)) = to else {
-            return None;
-        };
-        let since = request.since()?;
-        let level = request.level()?;
-        let shard = self.shard_of(path);
-        let moved = || {
-            request
-                .clone()
-                .at_level(self.level_to_request(shard, level))
-        };
-        (since.shard != shard).then(moved)
     }
 
     /// After a redirect, fetches that node's routes and returns true if the path now belongs to

@@ -9,12 +9,11 @@ use crate::state::locations::ChunkLocations;
 use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
 use bytes::Bytes;
-use dfs_core::codec;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{ChunkRange, DfsPath, FileVersion, GroupId, Name, NodeId};
 use dfs_env::Env;
-use dfs_proto::CallKind;
 use dfs_proto::delegation::HolderId;
+use dfs_proto::{CallKind, RequestHeader};
 use dfs_proto::{
     CallerInfo, ClientRequest, ClientResponse, EntryInfo, HelloResponse, LockToken, Op, OpOutput,
     Page, Proof, Resolved,
@@ -125,7 +124,7 @@ struct ActingKey {
 }
 
 /// An encoded request that names the client's access key, if it has one. Only
-/// [`Rpc::encode_request`] makes one: without the key, a gateway's request would be executed with
+/// [`Rpc::encode_with`] makes one: without the key, a gateway's request would be executed with
 /// the rights of the node's certificate.
 #[derive(Clone)]
 pub(crate) struct RequestFrame(Bytes);
@@ -134,7 +133,7 @@ impl RequestFrame {
     /// Joins mutations into a `MutateMany`. Each still names the key.
     pub(super) fn join(frames: Vec<RequestFrame>) -> RequestFrame {
         let frames = frames.into_iter().map(|frame| frame.0).collect();
-        RequestFrame(codec::encode_exact(&ClientRequest::MutateMany(frames)))
+        RequestFrame(ClientRequest::MutateMany(frames).encode())
     }
 
     pub(crate) fn bytes(&self) -> &Bytes {
@@ -298,22 +297,24 @@ impl Rpc {
         CallKind::NAMES.into_iter().zip(counts).collect()
     }
 
-    /// Encodes a request for a connection or a bulk stream, and counts it.
+    /// Like [`Rpc::encode_with`] for a request that needs no shard or level in its header.
     pub(crate) fn encode_request(&self, request: &ClientRequest) -> RequestFrame {
-        self.state.requests[CallKind::of(request) as usize].fetch_add(1, Ordering::Relaxed);
+        self.encode_with(RequestHeader::default(), request)
+    }
+
+    /// Encodes a request for a connection or a bulk stream, and counts it. Adds the client's key and
+    /// holder to the header.
+    pub(super) fn encode_with(
+        &self,
+        mut header: RequestHeader,
+        request: &ClientRequest,
+    ) -> RequestFrame {
+        let kind = request.facts().kind;
+        self.state.requests[kind as usize].fetch_add(1, Ordering::Relaxed);
+        header.key = self.state.key.as_ref().map(|key| key.id.clone());
         // A change names its holder itself, because the log must have it.
-        let holder = self
-            .holder
-            .filter(|_| !matches!(request, ClientRequest::Mutate { .. }));
-        let wrapped = holder.map(|holder| ClientRequest::ForHolder {
-            holder,
-            request: codec::encode_exact(request),
-        });
-        let request = wrapped.as_ref().unwrap_or(request);
-        RequestFrame(match &self.state.key {
-            Some(key) => request.encode_for_key(&key.id),
-            None => codec::encode_exact(request),
-        })
+        header.holder = self.holder.filter(|_| kind != CallKind::Mutate);
+        RequestFrame(request.encode_with(&header))
     }
 
     /// Reads from the cached hello response without cloning it.

@@ -11,7 +11,7 @@ use crate::rpc::call::{Destination, fail_if_first_is_transient};
 use crate::rpc::component::Rpc;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::{ClientRequest, ClientResponse, RequestHeader};
 use std::time::Duration;
 
 /// The number of nodes that are asked for the replicas of a shard, if the first does not respond.
@@ -22,6 +22,7 @@ impl Rpc {
     pub(super) async fn ask_followers(
         &self,
         shard: GroupId,
+        level: ReadLevel,
         request: &ClientRequest,
         retry: &Retry,
         attempt_timeout: Duration,
@@ -32,14 +33,13 @@ impl Rpc {
         let mut followers = pool.state.lock().replicas.get(shard).to_vec();
         let leader = pool.routes(|routes| routes.leader_of(shard));
         followers.retain(|node| Some(*node) != leader);
-        if request.level() == Some(ReadLevel::Follower) {
+        if level == ReadLevel::Follower {
             self.rotate_randomly(&mut followers);
         }
-        let frame = self.encode_request(request);
+        let frame = self.encode_with(RequestHeader::at_level(level), request);
         while let Some(node) = self.nearest_follower(&followers, leader).await {
             let (_, result) = self.attempt(Destination::Node(node), &frame, limit()).await;
-            let result =
-                result.and_then(|response| self.state.watermarks.accept(request, response));
+            let result = result.and_then(|response| self.state.watermarks.accept(level, response));
             let error = match result.map(fail_if_first_is_transient) {
                 Ok(ClientResponse::Failed(error)) | Err(error) => error,
                 Ok(response) => return Some(Ok(response)),

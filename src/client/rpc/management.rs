@@ -5,6 +5,7 @@ use crate::options::in_flight::PendingChange;
 use crate::rpc::call::Destination;
 use crate::rpc::component::Rpc;
 use dfs_core::error::{Error, Result};
+use dfs_core::types::ReadLevel;
 use dfs_proto::{ClientRequest, ClientResponse};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -30,7 +31,8 @@ impl Rpc {
         let mut maybe_executed = false;
         let result = loop {
             let started = Instant::now();
-            let error = match self.call_idempotent(to, request, attempt_timeout).await {
+            let sent = self.call_idempotent(to, ReadLevel::Linearizable, request, attempt_timeout);
+            let error = match sent.await {
                 Err(error) => error,
                 response => break response,
             };

@@ -2,6 +2,7 @@
 //!
 //! - `component`: `Rpc` and its state, which is private to this folder
 //! - `call`: one attempt, failover, and the retry loop of reads
+//! - `read_level`: the destination and the watermark of a read at a consistency level
 //! - `followers`: offers follower and bounded reads to the followers
 //! - `change`: what a sender says about a change, and what it gets back
 //! - `mutate`: a change on one shard, exactly once; `fan_out`: changes on several shards
@@ -23,6 +24,7 @@ mod management;
 pub(crate) mod mutate;
 mod mutate_many;
 mod ranges;
+mod read_level;
 pub(crate) mod route;
 mod shared;
 pub(crate) mod stored_reply;

@@ -192,8 +192,10 @@ impl Rpc {
         at: &DfsPath,
         version: Option<FileVersion>,
     ) -> Result<Resolved> {
-        let path = at.clone();
-        let request = call::ResolveAsOwner { path, version };
+        let request = call::Resolve {
+            files: vec![(at.clone(), version)],
+            as_owner: true,
+        };
         let results = self
             .call(Destination::Path(open_key(at, version)), request)
             .await?;
@@ -231,12 +233,12 @@ impl Rpc {
         let others =
             others.take_while(|(path, version)| self.shard_of(open_key(path, *version)) == shard);
         let files = &files[..=others.count()];
-        let (to, level) = self.read_destination(key, level);
         let request = call::Resolve {
             files: files.to_vec(),
-            level,
+            as_owner: false,
         };
-        let mut results = self.call(to, request).await.map_err(|e| e.at(first))?;
+        let response = self.call_at(key, level, request).await;
+        let mut results = response.map_err(|error| error.at(first))?;
         if !(1..=files.len()).contains(&results.len()) {
             return Err(invalid_response("the content of files").at(first));
         }
@@ -296,8 +298,8 @@ impl Rpc {
     ) -> Result<Vec<Result<EntryInfo>>> {
         let first = paths[0].clone();
         let count = paths.len();
-        let (to, level) = self.read_destination(&first, level);
-        let response = self.call(to, call::StatMany { paths, level }).await;
+        let request = call::StatMany { paths };
+        let response = self.call_at((&first).into(), level, request).await;
         let infos = response.map_err(|error| error.at_first_of(&first, count))?;
         exactly(count, infos).map_err(|error| error.at(&first))
     }

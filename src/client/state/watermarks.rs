@@ -6,7 +6,7 @@ use crate::error::invalid_response;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ClusterIncarnation, GroupId, LogIndex, ReadLevel, ShardIndex};
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::ClientResponse;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -53,10 +53,10 @@ impl ReadWatermarks {
     /// leader, because another replica may lag too.
     pub(crate) fn accept(
         &self,
-        request: &ClientRequest,
+        level: ReadLevel,
         response: ClientResponse,
     ) -> Result<ClientResponse> {
-        let Some(since) = request.since() else {
+        let Some(since) = level.since() else {
             return Ok(response);
         };
         let (at, response) = match response {
@@ -82,7 +82,6 @@ impl ReadWatermarks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::types::DfsPath;
 
     const SHARD: GroupId = GroupId::FIRST;
 
@@ -92,11 +91,6 @@ mod tests {
             shard: SHARD,
             index,
         }
-    }
-
-    fn stat_request(level: ReadLevel) -> ClientRequest {
-        let path = DfsPath::root();
-        ClientRequest::Stat { path, level }
     }
 
     fn as_of(at: ShardIndex) -> ClientResponse {
@@ -112,7 +106,7 @@ mod tests {
         assert_eq!(first, ReadLevel::Since(at(0)));
         // Three concurrent reads complete out of order.
         for index in [5, 7, 6] {
-            let response = watermark.accept(&stat_request(first), as_of(at(index)));
+            let response = watermark.accept(first, as_of(at(index)));
             assert_eq!(response.unwrap(), ClientResponse::NotModified);
         }
         assert_eq!(begin(), ReadLevel::Since(at(7)));
@@ -129,21 +123,21 @@ mod tests {
     #[test]
     fn response_with_an_older_or_missing_index_is_rejected() {
         let watermark = ReadWatermarks::default();
-        let stale_read = stat_request(ReadLevel::Since(at(7)));
-        let older = watermark.accept(&stale_read, as_of(at(6))).unwrap_err();
+        let stale_read = ReadLevel::Since(at(7));
+        let older = watermark.accept(stale_read, as_of(at(6))).unwrap_err();
         assert_eq!(older.code, Code::Redirect, "{older}");
         let other = ShardIndex {
             shard: GroupId(9),
             ..at(8)
         };
-        watermark.accept(&stale_read, as_of(other)).unwrap_err();
+        watermark.accept(stale_read, as_of(other)).unwrap_err();
         watermark
-            .accept(&stale_read, ClientResponse::NotModified)
+            .accept(stale_read, ClientResponse::NotModified)
             .unwrap_err();
         assert_eq!(
             watermark.level(SHARD, ReadLevel::Stale),
             ReadLevel::Since(at(0))
         );
-        watermark.accept(&stale_read, as_of(at(7))).unwrap();
+        watermark.accept(stale_read, as_of(at(7))).unwrap();
     }
 }

@@ -5,13 +5,14 @@ use crate::testing::{SECOND, SecondShard, State, address};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
-    ChunkHash, ChunkId, ChunkRange, DfsPath, Gid, GroupId, LogIndex, NodeId, ReadLevel, ShardIndex,
-    ShardTime, Uid, WallTime,
+    ChunkHash, ChunkId, ChunkRange, DfsPath, Gid, GroupId, LogIndex, NodeId, ReadLevel, Redundancy,
+    ShardIndex, ShardTime, Uid, WallTime,
 };
 use dfs_proto::{
-    Accounts, AdminRequest, AdminResponse, ClientRequest, ClientResponse, EntryInfo, FsckCursor,
-    FsckPart, Mutation, NodeAddress, Op, OpResult, Proof, Recollection, RequestId, ScanRequest,
-    Scope, StoredReply, is_rejected, was_redirected,
+    Accounts, AdminRequest, AdminResponse, CallKind, ClientRequest, ClientResponse, EntryInfo,
+    FsckCursor, FsckPart, HelloResponse, Mutation, NodeAddress, Op, OpResult, Proof, Recollection,
+    RequestHeader, RequestId, ScanMode, ScanRequest, Scope, StoredReply, is_rejected,
+    was_redirected,
 };
 use dfs_shard::read::{self, ListQuery, Listing};
 use dfs_shard::schema::command::{ApplyOutput, MaintenanceTask, Request};
@@ -23,7 +24,12 @@ use dfs_shard::{WriteBatch, apply};
 
 impl State {
     /// Handles a request. A lagging node still serves stale reads and reports its log index.
-    pub(super) fn handle(&mut self, node: NodeId, call: ClientRequest) -> Result<ClientResponse> {
+    pub(super) fn handle(
+        &mut self,
+        node: NodeId,
+        header: &RequestHeader,
+        call: ClientRequest,
+    ) -> Result<ClientResponse> {
         let is_new = matches!(
             call,
             ClientRequest::Staged { .. }
@@ -34,7 +40,7 @@ impl State {
         if self.nodes[&node].is_old && is_new {
             return Err(Error::usage("cannot decode the request (malformed bytes)"));
         }
-        let since = call.since();
+        let since = header.level.since();
         if let (Some(since), ClientRequest::Stat { path, .. }) = (since, &call)
             && let Some(root) = self.second.as_ref().and_then(|it| it.root.as_ref())
             && since.shard != SECOND
@@ -42,7 +48,7 @@ impl State {
         {
             return Err(Reason::WrongShard.into());
         }
-        let response = self.dispatch(node, call);
+        let response = self.dispatch(node, header, call);
         let Some(since) = since else {
             return response;
         };
@@ -59,22 +65,35 @@ impl State {
         self.nodes[&node].lagging.as_ref().unwrap_or(&self.shard)
     }
 
-    fn dispatch(&mut self, node: NodeId, call: ClientRequest) -> Result<ClientResponse> {
+    fn dispatch(
+        &mut self,
+        node: NodeId,
+        header: &RequestHeader,
+        call: ClientRequest,
+    ) -> Result<ClientResponse> {
         let kind = format!("{call:?}");
-        let kind = kind.split([' ', '(']).next().unwrap_or_default();
+        let kind = match call {
+            ClientRequest::Hello { .. } if header.shard.is_some() => "ShardHello",
+            ClientRequest::LocateChunks { to_read: true, .. } => "ReadCandidates",
+            ClientRequest::LocateChunks { to_read: false, .. } => "Owners",
+            _ => kind.split([' ', '(']).next().unwrap_or_default(),
+        };
         *self.counts.calls.entry(kind.to_owned()).or_insert(0) += 1;
-        if let ClientRequest::ForShard { shard, request } = call {
-            return self.for_shard(node, shard, codec::decode(&request)?);
-        }
         if let ClientRequest::MutateMany(frames) = call {
             return self.mutate_many(node, &frames);
         }
-        self.ensure_can_serve(node, &call)?;
-        if call.level().is_some() {
+        self.ensure_can_serve(node, header.level, &call)?;
+        if matches!(
+            call.facts().kind,
+            CallKind::Stat | CallKind::List | CallKind::Resolve
+        ) {
             *self.counts.reads.entry(node).or_insert(0) += 1;
         }
         Ok(match call {
-            ClientRequest::Hello { .. } => ClientResponse::Hello(self.select_routes(node, None)),
+            ClientRequest::Hello { .. } => ClientResponse::Hello(match header.shard {
+                Some(shard) => self.shard_hello(node, shard),
+                None => self.select_routes(node, None),
+            }),
             ClientRequest::Routes(query) => {
                 ClientResponse::Hello(self.select_routes(node, Some(query)))
             }
@@ -108,7 +127,7 @@ impl State {
                 ClientResponse::Proofs(proofs.iter().map(|proof| self.confirm(proof)).collect())
             }
             ClientRequest::Replicas { .. } => ClientResponse::Replicas(self.addresses()),
-            ClientRequest::Gc { .. } => self.purge(GroupId::FIRST)?,
+            ClientRequest::Gc { .. } => self.purge(header.shard.unwrap_or(GroupId::FIRST))?,
             ClientRequest::Admin(AdminRequest::SplitShard(at)) => self.split(at)?,
             ClientRequest::Admin(_) => {
                 ClientResponse::Admin(AdminResponse::Done("it is done".into()))
@@ -121,24 +140,12 @@ impl State {
         })
     }
 
-    fn for_shard(
-        &mut self,
-        node: NodeId,
-        shard: GroupId,
-        call: ClientRequest,
-    ) -> Result<ClientResponse> {
-        if let ClientRequest::Hello { .. } = call {
-            let mut hello = self.hello(node);
-            hello.routes.retain(|route| route.shard == shard);
-            let leader = hello.routes.first().and_then(|route| route.leader);
-            hello.nodes.retain(|one| Some(one.node) == leader);
-            return Ok(ClientResponse::Hello(hello));
-        }
-        self.ensure_can_serve(node, &call)?;
-        match call {
-            ClientRequest::Gc { .. } => self.purge(shard),
-            read => self.read_other(read),
-        }
+    fn shard_hello(&self, node: NodeId, shard: GroupId) -> HelloResponse {
+        let mut hello = self.hello(node);
+        hello.routes.retain(|route| route.shard == shard);
+        let leader = hello.routes.first().and_then(|route| route.leader);
+        hello.nodes.retain(|one| Some(one.node) == leader);
+        hello
     }
 
     /// Serves a read of the node's replica by path, or passes it on to `read_other`.
@@ -173,6 +180,8 @@ impl State {
                         entries,
                         more,
                         time: WallTime(0),
+                        position: None,
+                        validator: None,
                     },
                 }
             }
@@ -180,10 +189,7 @@ impl State {
                 let resolved = files.iter().map(|file| self.resolve(node, file));
                 ClientResponse::Resolved(resolved.collect())
             }
-            ClientRequest::Scan(request) => self.scan(node, *request, read::ScanMode::Keys)?,
-            ClientRequest::ScanVersions { request, before } => {
-                self.scan(node, *request, read::ScanMode::Versions { before })?
-            }
+            ClientRequest::Scan { request, mode } => self.scan(node, *request, mode)?,
             ClientRequest::StatVersion { path, version, .. } => {
                 let file = read::UserView::unchecked(keyspace).stat_version(&path, version)?;
                 ClientResponse::Stat(EntryInfo::File(file))
@@ -208,7 +214,7 @@ impl State {
         &self,
         node: NodeId,
         mut request: ScanRequest,
-        mode: read::ScanMode,
+        mode: ScanMode,
     ) -> Result<ClientResponse> {
         let second = self.second.as_ref().filter(|second| second.no_quorum);
         let root = second.and_then(|second| second.root.as_ref());
@@ -253,18 +259,19 @@ impl State {
                 let lengths = read::staged_chunks(keyspace, self.shard.user.uid, &upload, &chunks)?;
                 self.sign_chunks(chunks.into_iter().map(|(_, chunk)| chunk).zip(lengths))
             }
-            ClientRequest::Owners { hashes } => ClientResponse::Owners {
-                owners: hashes.iter().map(|hash| self.owners(hash)).collect(),
-                nodes: self.addresses(),
-            },
-            ClientRequest::ReadCandidates { hashes } => ClientResponse::Owners {
-                owners: hashes.iter().map(|hash| self.readers(hash)).collect(),
-                nodes: self.addresses(),
-            },
-            ClientRequest::LocateChunks { chunks, .. } => ClientResponse::Owners {
-                owners: chunks.iter().map(|id| self.owners(&id.hash)).collect(),
-                nodes: self.addresses(),
-            },
+            ClientRequest::LocateChunks { chunks, to_read } => {
+                let locate = |chunk: &ChunkId| {
+                    if to_read && chunk.redundancy == Redundancy::DEFAULT {
+                        self.readers(&chunk.hash)
+                    } else {
+                        self.owners(&chunk.hash)
+                    }
+                };
+                ClientResponse::Owners {
+                    owners: chunks.iter().map(locate).collect(),
+                    nodes: self.addresses(),
+                }
+            }
             ClientRequest::Accounts => ClientResponse::Accounts(Accounts {
                 users: vec![(Uid(0), "root".into()), (Uid(1_000), "ann".into())],
                 groups: vec![(Gid(0), "root".into()), (Gid(1_000), "staff".into())],
@@ -297,14 +304,12 @@ impl State {
     }
 
     /// Redirects requests that this node cannot serve.
-    fn ensure_can_serve(&self, node: NodeId, call: &ClientRequest) -> Result<()> {
+    fn ensure_can_serve(&self, node: NodeId, level: ReadLevel, call: &ClientRequest) -> Result<()> {
         let level = match call {
             ClientRequest::Hello { .. }
             | ClientRequest::Routes(_)
             | ClientRequest::Replicas { .. }
-            | ClientRequest::Owners { .. }
             | ClientRequest::LocateChunks { .. }
-            | ClientRequest::ReadCandidates { .. }
             | ClientRequest::Pin { .. }
             | ClientRequest::Extents { .. }
             | ClientRequest::RenewTicket(_)
@@ -313,10 +318,10 @@ impl State {
             | ClientRequest::Accounts
             | ClientRequest::OpStatus { .. }
             | ClientRequest::Admin(_) => return Ok(()),
-            ClientRequest::Stat { level, .. }
-            | ClientRequest::StatMany { level, .. }
-            | ClientRequest::List { level, .. }
-            | ClientRequest::Resolve { level, .. } => *level,
+            ClientRequest::Stat { .. }
+            | ClientRequest::StatMany { .. }
+            | ClientRequest::List { .. }
+            | ClientRequest::Resolve { .. } => level,
             _ => ReadLevel::Linearizable,
         };
         let replica = level != ReadLevel::Linearizable && !self.without_replica.contains(&node);

@@ -96,7 +96,7 @@ pub(crate) struct Counts {
     pub(crate) gets: BTreeMap<NodeId, u32>,
     /// Metadata reads that each node accepted.
     pub(crate) reads: BTreeMap<NodeId, u32>,
-    /// Requests per kind, by variant name.
+    /// Requests per kind, by the name of the call. A hello for one shard is a `ShardHello`.
     pub(crate) calls: BTreeMap<String, u32>,
     /// Dials per node.
     pub(crate) dials: BTreeMap<NodeId, u32>,

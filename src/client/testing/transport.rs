@@ -7,7 +7,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, NodeId};
 use dfs_core::{codec, outboard};
 use dfs_net::ClientTls;
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::{ClientRequest, ClientResponse, RequestHeader};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -69,6 +69,7 @@ impl TestTransport {
     /// transmission times to `moving`.
     async fn serve(
         self,
+        header: RequestHeader,
         request: ClientRequest,
         bytes: usize,
         moving: Arc<Mutex<Duration>>,
@@ -106,7 +107,7 @@ impl TestTransport {
         {
             return Err(lost());
         }
-        let response = match self.cluster.state().handle(self.node, request) {
+        let response = match self.cluster.state().handle(self.node, &header, request) {
             Err(error) if error.may_have_happened => return Err(error),
             Err(error) => ClientResponse::Failed(error),
             Ok(response) => response,
@@ -132,7 +133,8 @@ impl State {
     pub(super) fn mutate_many(&mut self, node: NodeId, frames: &[Bytes]) -> Result<ClientResponse> {
         let mut responses = Vec::new();
         for frame in frames {
-            responses.push(match self.handle(node, codec::decode(frame)?) {
+            let (header, request) = codec::decode(frame)?;
+            responses.push(match self.handle(node, &header, request) {
                 Err(error) if error.may_have_happened => Err(error),
                 result => Ok(codec::encode_exact(
                     &result.unwrap_or_else(ClientResponse::Failed),
@@ -149,8 +151,10 @@ impl Transport for TestTransport {
         async move {
             let request_bytes = request.len();
             let moving = Arc::new(Mutex::new(Duration::ZERO));
-            let served =
-                (self.clone()).serve(codec::decode(request)?, request_bytes, moving.clone());
+            let (header, request) = codec::decode(request)?;
+            let served = self
+                .clone()
+                .serve(header, request, request_bytes, moving.clone());
             // A request that was sent is delivered even if the sender abandons it.
             #[allow(clippy::disallowed_methods)]
             let mut served = tokio::spawn(served);
@@ -234,7 +238,11 @@ impl TestStream {
         let mut outboards = Vec::new();
         let mut bytes = BytesMut::new();
         for (proof, range) in ranges {
-            let one = ClientRequest::GetChunkUnverified { proof, range };
+            let one = ClientRequest::GetChunk {
+                proof,
+                range,
+                verify: false,
+            };
             if let ClientResponse::Chunk { outboard, .. } = self.reply_to(Some(one))? {
                 outboards.push(outboard);
                 bytes.extend_from_slice(&self.bytes);
@@ -254,6 +262,7 @@ impl TestStream {
                 len,
                 ticket,
                 ack,
+                ..
             }) => {
                 let hash = chunk.hash;
                 state.verify(&ticket)?;
@@ -270,17 +279,17 @@ impl TestStream {
                 state.counts.acks.push(ack);
                 state.store_chunk(self.transport.node, chunk, self.bytes.split().freeze())
             }
-            Some(
-                ClientRequest::GetChunk { proof, range }
-                | ClientRequest::GetChunkUnverified { proof, range },
-            ) => {
-                let is_verified = matches!(self.request, Some(ClientRequest::GetChunk { .. }));
+            Some(ClientRequest::GetChunk {
+                proof,
+                range,
+                verify,
+            }) => {
                 let hash = range.chunk.hash;
                 let offset = range.offset;
                 let len = range.len;
                 state.verify_range(&proof, &range)?;
                 state.admit_chunk()?;
-                let chunk = state.read_chunk(self.transport.node, hash, is_verified)?;
+                let chunk = state.read_chunk(self.transport.node, hash, verify)?;
                 if let Some(left) = state.faults.gets_until_death.get_mut(&self.transport.node) {
                     self.dies = *left == 0;
                     *left = left.saturating_sub(1);
@@ -396,7 +405,7 @@ impl State {
 impl BulkStream for TestStream {
     fn send_frame<'a>(&'a mut self, frame: &'a [u8]) -> BoxFuture<'a, Result<()>> {
         async move {
-            self.request = Some(codec::decode(frame)?);
+            self.request = Some(ClientRequest::decode(frame)?.1);
             let mut state = self.transport.cluster.state();
             self.reset = state.faults.reset_streams > 0;
             state.faults.reset_streams = state.faults.reset_streams.saturating_sub(1);

@@ -130,7 +130,7 @@ async fn leader_lookup_requests_the_route_of_one_shard_only() {
     made.unwrap();
     assert!(started.elapsed() < ms(1_200), "{:?}", started.elapsed());
     let calls = cluster.counts().calls;
-    assert!(calls["ForShard"] > 3, "{calls:?}");
+    assert!(calls["ShardHello"] > 3, "{calls:?}");
     assert!(!calls.contains_key("Hello"), "{calls:?}");
 }
 

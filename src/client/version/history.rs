@@ -77,11 +77,7 @@ impl Versions<'_> {
         version: Option<VersionId>,
         level: ReadLevel,
     ) -> Result<FileInfo> {
-        let request = |path, level| call::StatVersion {
-            path,
-            version,
-            level,
-        };
+        let request = |path| call::StatVersion { path, version };
         let found = self
             .client
             .fs()

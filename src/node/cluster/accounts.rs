@@ -3,7 +3,6 @@
 
 use crate::caller::{Caller, Cancellation};
 use crate::cluster::component::Cluster;
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::GroupId;
 use dfs_net::{Account, AdmissionError, Peer};
@@ -54,12 +53,7 @@ impl Cluster {
         let is_exempt = match request {
             // Routes let a client find a node that has the root group.
             ClientRequest::Hello { .. } | ClientRequest::Routes(_) => true,
-            ClientRequest::ForShard { request, .. } if !caller.admin => {
-                matches!(codec::decode(request), Ok(ClientRequest::Hello { .. }))
-            }
-            ClientRequest::Mutate { .. }
-            | ClientRequest::PutChunk { .. }
-            | ClientRequest::PutChunkWith { .. } => false,
+            ClientRequest::Mutate { .. } | ClientRequest::PutChunk { .. } => false,
             _ => caller.admin,
         };
         if is_exempt || self.views.are_users_trusted(&self.env) {

@@ -44,14 +44,13 @@ impl Meta {
     /// `usage` if a redundancy is not valid.
     pub(crate) fn locate_chunks(
         &self,
-        chunks: Vec<impl Into<ChunkId>>,
+        chunks: Vec<ChunkId>,
         to_read: bool,
     ) -> Result<ClientResponse> {
         let view = self.cluster.view();
         let down = self.cluster.peers().down();
         let mut owners = Vec::new();
         for chunk in chunks {
-            let chunk: ChunkId = chunk.into();
             if !chunk.redundancy.is_valid() {
                 return Err(Reason::Invalid(Invalid::Extent).into());
             }

@@ -13,9 +13,9 @@ use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::READ_NAMES_MAX;
 use dfs_core::types::{DfsPath, DirTag, ReadLevel, RouteKey};
-use dfs_proto::{ClientResponse, EntryInfo, FindRequest, ScanRequest};
+use dfs_proto::{ClientResponse, EntryInfo, FindRequest, ScanMode, ScanRequest};
 use dfs_shard::read::as_of::{SnapshotAnswer, SnapshotQuery};
-use dfs_shard::read::{Listing, ScanMode, UserView};
+use dfs_shard::read::{Listing, UserView};
 use dfs_shard::schema::delegations::Depth;
 use dfs_shard::txn::range_read::{RangeAnswer, RangeRead};
 use dfs_store::KeyspaceRead;
@@ -191,6 +191,8 @@ impl Meta {
                 entries,
                 more,
                 time: self.env.clock.wall(),
+                position: None,
+                validator: None,
             },
         })
     }
@@ -201,9 +203,9 @@ impl Meta {
         caller: &Caller,
         request: ScanRequest,
         mode: ScanMode,
+        level: ReadLevel,
     ) -> Result<ClientResponse> {
         let start = request.start_dir();
-        let level = request.level;
         let shard = self.shard_to_read(
             RouteKey::position(&start, request.start_name_in(&start)),
             level,
@@ -232,12 +234,12 @@ impl Meta {
         &self,
         caller: &Caller,
         request: FindRequest,
+        level: ReadLevel,
     ) -> Result<ClientResponse> {
         if request.dir.is_snapshot_path() {
             let error = Error::usage("a shard cannot search a snapshot").at(&request.dir);
             return Err(error.hint("list its directories instead"));
         }
-        let level = request.level;
         let shard = self.shard_to_read(request.route_key(), level)?;
         shard.load.record(1, |_| Some(request.dir.clone()));
         let _permit = caller.acquire_read_permit().await;

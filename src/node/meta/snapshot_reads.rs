@@ -44,6 +44,8 @@ impl Meta {
                 entries,
                 more,
                 time: self.env.clock.wall(),
+                position: None,
+                validator: None,
             },
             SnapshotAnswer::Resolve(content) => ClientResponse::Versions(vec![content.file]),
             SnapshotAnswer::Xattrs(xattrs) => ClientResponse::Xattrs(xattrs),

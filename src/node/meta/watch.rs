@@ -5,7 +5,6 @@ use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::locate::addresses_of;
 use crate::meta::read::ranges::PageRequest;
-use crate::meta::snapshot_reads::unexpected_answer;
 use crate::replica::group::Group;
 use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
@@ -169,24 +168,7 @@ impl Meta {
         page: PageRequest,
     ) -> Result<ClientResponse> {
         if page.dir.is_snapshot_path() {
-            let listed = self.list(caller, page, None);
-            let ClientResponse::List {
-                dir,
-                entries,
-                more,
-                time,
-            } = listed.await?
-            else {
-                return Err(unexpected_answer());
-            };
-            return Ok(ClientResponse::ListWithPosition {
-                dir,
-                entries,
-                more,
-                time,
-                position: None,
-                validator: dir,
-            });
+            return self.list(caller, page, None).await;
         }
         let shard = self.shard_to_read(&page.dir, page.level)?;
         shard.load.record(1, |_| Some(page.dir.clone()));
@@ -222,13 +204,13 @@ impl Meta {
             Box::pin(self.list_divided(caller, &shard, page, None)).await?
         };
         match listing {
-            Listing::Page { dir, entries, more } => Ok(ClientResponse::ListWithPosition {
+            Listing::Page { dir, entries, more } => Ok(ClientResponse::List {
                 dir,
                 entries,
                 more,
                 time: self.env.clock.wall(),
                 position: position.map(|position| (shard.id, position)),
-                validator,
+                validator: Some(validator),
             }),
             Listing::NotModified => Err(Error::failed("a listing without a tag has no page")),
         }

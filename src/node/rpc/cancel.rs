@@ -1,12 +1,10 @@
 //! Stops the work for a client that has dropped its stream or lost its connection.
 //!
-//! A read is dropped. A change is only told, and stops itself unless it is proposed: it may hold
-//! guards and prepared transactions that must outlive its log entry.
+//! A read is dropped if its facts allow that. A change is only told, and stops itself unless it is
+//! proposed: it may hold guards and prepared transactions that must outlive its log entry.
 
 use crate::caller::{Cancellation, cancelled};
 use dfs_core::error::Result;
-use dfs_proto::ClientRequest;
-use dfs_proto::delegation::DelegationRequest;
 use futures::future::{Either, select};
 use std::pin::pin;
 use std::time::Duration;
@@ -14,23 +12,6 @@ use std::time::Duration;
 /// A request is watched only after this time. Watching locks the connection, and most requests end
 /// sooner.
 const WATCH_AFTER: Duration = Duration::from_millis(20);
-
-/// Returns whether a request changes nothing and holds nothing that it must release itself.
-pub(super) fn is_droppable(request: &ClientRequest) -> bool {
-    use ClientRequest as R;
-    request.level().is_some()
-        || matches!(
-            request,
-            R::Watch(_)
-                | R::Delegation(DelegationRequest::AwaitRecall(_))
-                | R::ResolveAsOwner { .. }
-                | R::Locate { .. }
-                | R::RenewRead(_)
-                | R::FindDir { .. }
-                | R::OpStatus { .. }
-                | R::Multipart(_)
-        )
-}
 
 /// Runs a read, or drops it and fails once `abandoned` resolves.
 pub(super) async fn run_read<T>(

@@ -7,11 +7,10 @@ use crate::meta::read::ranges::PageRequest;
 use crate::node::Node;
 use crate::rpc::key_scope::ensure_in_scope;
 use crate::rpc::{exchange, peer};
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel};
 use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service};
-use dfs_proto::{ClientRequest, ClientResponse, StatTag};
-use dfs_shard::read::ScanMode;
+use dfs_proto::{ClientRequest, ClientResponse, RequestHeader, StatTag};
 use futures::future::{BoxFuture, TryFutureExt};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -68,13 +67,19 @@ impl Node {
     pub(crate) async fn handle_client_request(
         &self,
         caller: &Caller,
+        header: &RequestHeader,
         call: ClientRequest,
     ) -> Result<ClientResponse> {
-        if let Some(key) = &caller.key {
-            ensure_in_scope(&key.scope, &call)?;
-        }
+        ensure_in_scope(caller, header, &call)?;
+        let level = header.level;
         match call {
-            ClientRequest::Hello { version } => Ok(self.meta.hello_response(caller, &version)),
+            ClientRequest::Hello { version } => Ok(match header.shard {
+                Some(shard) => {
+                    let route = Vec::from_iter(self.cluster.route_to(shard));
+                    self.meta.short_hello(caller, route)
+                }
+                None => self.meta.hello_response(caller, &version),
+            }),
             ClientRequest::Routes(query) => Ok(self
                 .meta
                 .short_hello(caller, self.cluster.select_routes(&query))),
@@ -84,18 +89,23 @@ impl Node {
                 proofs,
                 ack,
             } => Box::pin(self.meta.mutate(caller, shard, mutation, &proofs, ack)).await,
-            ClientRequest::Stat { path, level } => self.meta.stat(caller, path, level).await,
-            ClientRequest::StatUnless { path, known, level } => {
+            ClientRequest::Stat { path, known } => {
                 Ok(match self.meta.stat(caller, path, level).await? {
-                    ClientResponse::Stat(info) if StatTag::of(&info) == known => {
+                    ClientResponse::Stat(info)
+                        if known.is_some_and(|tag| tag == StatTag::of(&info)) =>
+                    {
                         ClientResponse::NotModified
                     }
                     response => response,
                 })
             }
             ClientRequest::Replicas { shard } => Ok(self.meta.locate_replicas(shard)),
-            call @ (ClientRequest::StatMany { .. } | ClientRequest::Deleted { .. }) => {
-                Box::pin(self.handle_long_read(caller, call)).await
+            ClientRequest::StatMany { paths } => {
+                Box::pin(self.stat_many(caller, paths, level)).await
+            }
+            ClientRequest::Deleted { path } => {
+                let _permit = Box::pin(caller.acquire_read_permit()).await;
+                Box::pin(self.meta.deleted(caller, path, level)).await
             }
             ClientRequest::List {
                 path,
@@ -103,45 +113,30 @@ impl Node {
                 limit,
                 attrs,
                 known,
-                level,
+                with_position,
             } => {
                 let page = PageRequest::new(path, after, limit, attrs, level);
-                Box::pin(self.meta.list(caller, page, known)).await
+                if with_position {
+                    Box::pin(self.meta.list_with_position(caller, page)).await
+                } else {
+                    Box::pin(self.meta.list(caller, page, known)).await
+                }
             }
-            ClientRequest::ListWithPosition {
-                path,
-                after,
-                limit,
-                attrs,
-                level,
-            } => {
-                let page = PageRequest::new(path, after, limit, attrs, level);
-                Box::pin(self.meta.list_with_position(caller, page)).await
+            ClientRequest::Scan { request, mode } => {
+                Box::pin(self.meta.scan(caller, *request, mode, level)).await
             }
-            ClientRequest::Scan(request) => {
-                Box::pin(self.meta.scan(caller, *request, ScanMode::Keys)).await
+            ClientRequest::StatVersion { path, version } => {
+                Box::pin(self.meta.stat_version(caller, path, version, level)).await
             }
-            ClientRequest::ScanVersions { request, before } => {
-                Box::pin(
-                    self.meta
-                        .scan(caller, *request, ScanMode::Versions { before }),
-                )
-                .await
-            }
-            ClientRequest::StatVersion {
-                path,
-                version,
-                level,
-            } => Box::pin(self.meta.stat_version(caller, path, version, level)).await,
-            ClientRequest::Find(request) => Box::pin(self.meta.find(caller, *request)).await,
+            ClientRequest::Find(request) => Box::pin(self.meta.find(caller, *request, level)).await,
             ClientRequest::Watch(request) => Box::pin(self.meta.watch(caller, request)).await,
-            ClientRequest::Resolve { files, level } => {
-                Box::pin(self.meta.resolve(caller, files, level, false)).await
-            }
-            ClientRequest::ResolveAsOwner { path, version } => {
-                let files = vec![(path, version)];
-                let level = ReadLevel::Linearizable;
-                Box::pin(self.meta.resolve(caller, files, level, true)).await
+            ClientRequest::Resolve { files, as_owner } => {
+                let level = if as_owner {
+                    ReadLevel::Linearizable
+                } else {
+                    level
+                };
+                Box::pin(self.meta.resolve(caller, files, level, as_owner)).await
             }
             ClientRequest::ShardRoots { path, from } => {
                 Box::pin(self.meta.shard_roots(caller, path, from)).await
@@ -170,41 +165,39 @@ impl Node {
             ClientRequest::Lifecycle { bucket } => {
                 Box::pin(self.meta.lifecycle(caller, bucket)).await
             }
-            ClientRequest::Xattrs { path, level } => {
-                Box::pin(self.meta.xattrs(caller, path, level)).await
-            }
-            ClientRequest::Policy { path, level } => {
-                Box::pin(self.meta.policy(caller, path, level)).await
-            }
+            ClientRequest::Xattrs { path } => Box::pin(self.meta.xattrs(caller, path, level)).await,
+            ClientRequest::Policy { path } => Box::pin(self.meta.policy(caller, path, level)).await,
             ClientRequest::Snapshots { path } => {
                 Box::pin(self.meta.dir_snapshots(caller, path)).await
             }
             ClientRequest::Accounts => Ok(ClientResponse::Accounts(self.cluster.accounts())),
-            ClientRequest::Versions { path, level } => {
+            ClientRequest::Versions { path } => {
                 Box::pin(self.meta.versions(caller, path, level)).await
             }
-            call @ (ClientRequest::UploadTicket(_)
-            | ClientRequest::Known(_)
-            | ClientRequest::Gc { .. }) => {
-                Box::pin(self.handle_shard_request(caller, GroupId::FIRST, call)).await
+            ClientRequest::UploadTicket(upload) => {
+                let shard = self.addressed_shard(header)?;
+                Box::pin(self.meta.upload_ticket(caller, shard, upload)).await
             }
-            call @ ClientRequest::Staged { shard, .. } => {
-                Box::pin(self.handle_shard_request(caller, shard, call)).await
+            ClientRequest::Known(chunks) => {
+                let shard = self.addressed_shard(header)?;
+                Box::pin(self.meta.known_chunks(caller, shard, chunks)).await
             }
-            ClientRequest::ForShard {
-                shard,
-                request: call,
-            } => {
-                let call = ClientRequest::decode(&call)?;
-                Box::pin(self.handle_shard_request(caller, shard, call)).await
+            ClientRequest::Staged { upload, chunks } => {
+                let shard = self.addressed_shard(header)?;
+                Box::pin(self.meta.staged_chunks(caller, shard, upload, chunks)).await
+            }
+            ClientRequest::Gc { now } => {
+                let shard = self.addressed_shard(header)?;
+                caller.ensure_admin("clean up the cluster")?;
+                Box::pin(self.gc(shard, now)).await
             }
             ClientRequest::Confirm { proofs, ack } => {
                 Box::pin(self.chunks.confirm_proofs(caller, proofs, ack)).await
             }
-            // `exchange` has served any `MutateMany` or `ForHolder` that is not inside another request.
-            ClientRequest::Retired
-            | ClientRequest::MutateMany(_)
-            | ClientRequest::ForHolder { .. } => Err(Reason::UnknownRequest.into()),
+            // `exchange` has served those whose own header names no key.
+            ClientRequest::MutateMany(_) => Err(Error::usage(
+                "each change of a shared request must name its own key",
+            )),
             ClientRequest::ClusterStatus => {
                 let status = Box::pin(self.status.cluster_status_for(caller)).await?;
                 Ok(ClientResponse::ClusterStatus(Box::new(status)))
@@ -217,8 +210,6 @@ impl Node {
                 let text = self.status.metrics_text(caller.admin);
                 Ok(ClientResponse::Metrics(text))
             }
-            ClientRequest::Owners { hashes } => self.meta.locate_chunks(hashes, false),
-            ClientRequest::ReadCandidates { hashes } => self.meta.locate_chunks(hashes, true),
             ClientRequest::LocateChunks { chunks, to_read } => {
                 self.meta.locate_chunks(chunks, to_read)
             }
@@ -237,9 +228,7 @@ impl Node {
                 let response = Box::pin(self.meta.query_lock(caller, query)).await;
                 response.map(ClientResponse::Lock)
             }
-            ClientRequest::Locks { paths, level } => {
-                Box::pin(self.meta.locks(caller, paths, level)).await
-            }
+            ClientRequest::Locks { paths } => Box::pin(self.meta.locks(caller, paths, level)).await,
             ClientRequest::Multipart(query) => {
                 let response = Box::pin(self.meta.query_multipart(caller, query)).await;
                 response.map(ClientResponse::Multipart)
@@ -252,74 +241,34 @@ impl Node {
                 let done = Box::pin(self.handle_admin_request(caller, call)).await;
                 done.map(ClientResponse::Admin)
             }
-            // `exchange` has unwrapped those that are allowed.
-            ClientRequest::ForKey { .. } => Err(Error::new(
-                Code::Denied,
-                "only a node may act for an access key",
-            )),
             ClientRequest::PutChunk { .. }
-            | ClientRequest::PutChunkWith { .. }
             | ClientRequest::GetChunk { .. }
-            | ClientRequest::GetChunkUnverified { .. }
             | ClientRequest::GetRanges(_) => {
                 unreachable!("requests with raw bytes are handled by the caller")
             }
         }
     }
 
-    /// Handles potentially long reads, only a few per user at a time, so that other users' reads
-    /// are not starved.
-    async fn handle_long_read(
+    /// Runs only a few long requests of a user at a time, so that other users' reads are not starved.
+    async fn stat_many(
         &self,
         caller: &Caller,
-        request: ClientRequest,
+        paths: Vec<DfsPath>,
+        level: ReadLevel,
     ) -> Result<ClientResponse> {
-        let names_in = |paths: &[DfsPath]| paths.iter().map(DfsPath::read_cost).sum::<usize>();
-        let _permit = match &request {
-            ClientRequest::StatMany { paths, .. } if names_in(paths) <= SHORT_NAMES_MAX => None,
-            _ => caller.acquire_read_permit().await,
+        let names: usize = paths.iter().map(DfsPath::read_cost).sum();
+        let _permit = if names > SHORT_NAMES_MAX {
+            caller.acquire_read_permit().await
+        } else {
+            None
         };
-        match request {
-            ClientRequest::StatMany { paths, level } => {
-                self.meta.stat_many(caller, paths, level).await
-            }
-            ClientRequest::Deleted { path, level } => self.meta.deleted(caller, path, level).await,
-            _ => Err(Error::usage("this request is not a long read")),
-        }
+        self.meta.stat_many(caller, paths, level).await
     }
 
-    /// Handles requests that contain no path from which to derive the shard.
-    async fn handle_shard_request(
-        &self,
-        caller: &Caller,
-        shard: GroupId,
-        request: ClientRequest,
-    ) -> Result<ClientResponse> {
-        if let Some(key) = &caller.key {
-            ensure_in_scope(&key.scope, &request)?;
-        }
-        if !matches!(request, ClientRequest::Hello { .. }) {
-            self.cluster.ensure_quorum(shard)?;
-        }
-        match request {
-            ClientRequest::UploadTicket(upload) => {
-                self.meta.upload_ticket(caller, shard, upload).await
-            }
-            ClientRequest::Known(chunks) => self.meta.known_chunks(caller, shard, chunks).await,
-            ClientRequest::Staged { upload, chunks, .. } => {
-                self.meta.staged_chunks(caller, shard, upload, chunks).await
-            }
-            ClientRequest::Gc { now } => {
-                caller.ensure_admin("clean up the cluster")?;
-                self.gc(shard, now).await
-            }
-            ClientRequest::Hello { .. } => {
-                let route = Vec::from_iter(self.cluster.route_to(shard));
-                Ok(self.meta.short_hello(caller, route))
-            }
-            _ => Err(Error::usage(
-                "this request cannot be addressed to a single shard",
-            )),
-        }
+    /// Returns the shard of a request that has no path, unless it has lost its quorum.
+    fn addressed_shard(&self, header: &RequestHeader) -> Result<GroupId> {
+        let shard = header.shard.unwrap_or(GroupId::FIRST);
+        self.cluster.ensure_quorum(shard)?;
+        Ok(shard)
     }
 }

@@ -4,11 +4,11 @@
 use crate::auth::audit::event::{Actor, Event};
 use crate::auth::audit::request::Audited;
 use crate::caller::{Caller, Cancellation, local_failure_as_unavailable};
-use crate::cluster::component::Cluster;
 use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::group::Group;
 use crate::rpc::cancel;
+use crate::rpc::key_scope::ensure_in_scope;
 use crate::rpc::labels::label_nodes;
 use crate::status::metrics::Sample;
 use crate::user_limits::rates::Bill;
@@ -17,11 +17,10 @@ use dfs_core::codec;
 use dfs_core::error::compat;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
-use dfs_core::types::{ChunkRange, Compression, DfsPath, FeatureLevel, RouteKey};
+use dfs_core::types::{ChunkRange, FeatureLevel};
 use dfs_net::{Account, Incoming, Peer, Stream};
 use dfs_proto::call::client::PutChunk;
-use dfs_proto::delegation::HolderId;
-use dfs_proto::{BucketGrant, ClientRequest, ClientResponse};
+use dfs_proto::{BucketGrant, ClientRequest, ClientResponse, RequestHeader};
 use dfs_store::chunks::Verification;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -38,19 +37,19 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     let stream = &mut incoming.stream;
     let peer = &incoming.peer;
     let remote = incoming.remote;
-    let (call, audited, key, holder) = {
+    let (header, call, audited) = {
         let count = |error: &Error| node.status.metrics().record_unread(error.code);
         let Some(frame) = stream.recv_frame().await.inspect_err(count)? else {
             return Ok(());
         };
         let decoded = decode(frame, peer)
-            .and_then(|decoded| check_version(&decoded.0, &incoming.version).map(|()| decoded));
+            .and_then(|decoded| check_version(&decoded.1, &incoming.version).map(|()| decoded));
         match decoded {
             Ok(decoded) => decoded,
             Err(error) => return reject(stream, error, &incoming.version).await,
         }
     };
-    if let (ClientRequest::MutateMany(frames), None) = (&call, &key) {
+    if let (ClientRequest::MutateMany(frames), None) = (&call, &header.key) {
         return Box::pin(node.serve_many(frames, &mut incoming)).await;
     }
     let started = node.env.clock.now();
@@ -59,7 +58,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         let took = node.env.clock.now().saturating_sub(started);
         node.status.metrics().record(sample, took, failure);
     };
-    let mut caller = match node.identify(peer, incoming.account, key).await {
+    let mut caller = match node.identify(peer, incoming.account, &header).await {
         Ok(caller) => caller,
         Err(error) => {
             let failed = ClientResponse::Failed(error.clone());
@@ -69,7 +68,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         }
     };
     caller.level = incoming.version.get().copied();
-    caller.holder = holder;
+    caller.holder = header.holder;
     caller.issuer = incoming.issuer;
     if matches!(call, ClientRequest::Mutate { .. }) {
         caller.cancellation = Cancellation::armed();
@@ -82,13 +81,13 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         }
     };
     // Capture the replica now: if it is replaced meanwhile, it is unknown which one served the read.
-    let replica = call.since().map(|since| node.replicas.shard(since.shard));
+    let since = header.level.since();
+    let replica = since.map(|since| node.replicas.shard(since.shard));
     let content = requested_content(&call);
     let targets = node.status.samplers().targets(&call);
-    let response = match path_in_range(&node.cluster, &call, &incoming.version) {
-        Some(path) => ClientResponse::Failed(too_old_for_ranges().at(path)),
-        None => node.execute(&caller, call, &mut bill, stream).await,
-    };
+    let response = node
+        .execute(&caller, &header, call, &mut bill, stream)
+        .await;
     node.audit(peer, remote, Some(&caller), audited, &response);
     node.status
         .samplers()
@@ -117,10 +116,12 @@ enum Content {
 
 fn requested_content(call: &ClientRequest) -> Option<Content> {
     Some(match call {
-        ClientRequest::GetChunk { range, .. } => Content::Range(*range, Verification::Store),
-        ClientRequest::GetChunkUnverified { range, .. } => {
-            Content::Range(*range, Verification::Receiver)
-        }
+        ClientRequest::GetChunk {
+            range,
+            verify: true,
+            ..
+        } => Content::Range(*range, Verification::Store),
+        ClientRequest::GetChunk { range, .. } => Content::Range(*range, Verification::Receiver),
         ClientRequest::GetRanges(ranges) => Content::Ranges(ranges.iter().map(|it| it.1).collect()),
         _ => return None,
     })
@@ -133,24 +134,23 @@ pub(super) fn failure_of(response: &ClientResponse) -> Option<Code> {
     }
 }
 
-/// Decodes a request. If a node has sent it for an access key, returns the request inside and the
-/// key's id. Any other `ForKey` stays as it is, and is denied. Unwraps one `ForHolder` too.
+/// Decodes a request, and notes what the audit log needs of it. The header is boxed, because every
+/// waiting stream would have space for it.
 pub(super) fn decode(
     frame: Bytes,
     peer: &Peer,
-) -> Result<(ClientRequest, Audited, Option<String>, Option<HolderId>)> {
-    let (key, frame) = match (ClientRequest::decode_for_key(&frame), peer) {
-        (Some((id, request)), Peer::Node { .. }) => (Some(id), request),
-        _ => (None, frame),
+) -> Result<(Box<RequestHeader>, ClientRequest, Audited)> {
+    let (header, call) = ClientRequest::decode(&frame)?;
+    let audited = match &header.key {
+        Some(key) if !may_act_for_keys(peer) => Audited::key_use(key),
+        _ => Audited::new(frame, &call),
     };
-    let (call, frame, holder) = match ClientRequest::decode(&frame)? {
-        ClientRequest::ForHolder { holder, request } => {
-            (ClientRequest::decode(&request)?, request, Some(holder))
-        }
-        call => (call, frame, None),
-    };
-    let audited = Audited::new(frame, &call);
-    Ok((call, audited, key, holder))
+    Ok((Box::new(header), call, audited))
+}
+
+/// The id of a key is public, so only a node, which has checked the secret, may name one.
+fn may_act_for_keys(peer: &Peer) -> bool {
+    matches!(peer, Peer::Node { .. })
 }
 
 /// Notes the client's version if the request is a hello, for all shards or for one.
@@ -158,20 +158,8 @@ pub(super) fn decode(
 /// # Errors
 /// `Reason::OtherProtocol`, which no client retries, if the client is too old.
 fn check_version(call: &ClientRequest, known: &ClientVersion) -> Result<()> {
-    /// A longer request is not a hello, and is not decoded here.
-    const HELLO_BYTES_MAX: usize = 128;
-    let version = match call {
-        ClientRequest::Hello { version } => Some(FeatureLevel::of(version)),
-        ClientRequest::ForShard { request, .. } if request.len() <= HELLO_BYTES_MAX => {
-            match codec::decode(request) {
-                Ok(ClientRequest::Hello { version }) => Some(FeatureLevel::of(&version)),
-                _ => None,
-            }
-        }
-        _ => None,
-    };
-    if let Some(version) = version {
-        known.get_or_init(|| version);
+    if let ClientRequest::Hello { version } = call {
+        known.get_or_init(|| FeatureLevel::of(version));
     }
     let oldest = FeatureLevel::OLDEST;
     match known.get() {
@@ -183,47 +171,6 @@ fn check_version(call: &ClientRequest, known: &ClientVersion) -> Result<()> {
         }),
         _ => Ok(()),
     }
-}
-
-/// Returns a path of the request that a name range owns, if the client is too old to route there. It
-/// would be redirected until its timeout.
-fn path_in_range(
-    cluster: &Cluster,
-    call: &ClientRequest,
-    version: &ClientVersion,
-) -> Option<DfsPath> {
-    version
-        .get()
-        .filter(|level| **level < FeatureLevel::V0_27)?;
-    let keys: Vec<RouteKey<'_>> = match call {
-        // The client would skip the ranges, and report success.
-        ClientRequest::FsckPart { path, .. } if cluster.has_ranges_below(path) => {
-            return Some(path.clone());
-        }
-        ClientRequest::Stat { path, .. } | ClientRequest::FsckPart { path, .. } => {
-            vec![path.into()]
-        }
-        ClientRequest::List { path, after, .. } => vec![RouteKey::page(path, after.as_ref())],
-        ClientRequest::StatMany { paths, .. } => paths.iter().map(RouteKey::from).collect(),
-        ClientRequest::Resolve { files, .. } => files.iter().map(|it| (&it.0).into()).collect(),
-        ClientRequest::Mutate { mutation, .. } => mutation
-            .ops
-            .iter()
-            .filter_map(|op| Some(op.route_key(op.path()?)))
-            .collect(),
-        _ => return None,
-    };
-    let is_in_range = |key: &RouteKey<'_>| {
-        cluster
-            .shard_names(cluster.shard_id_for_path(*key))
-            .is_some()
-    };
-    keys.into_iter().find(is_in_range).map(RouteKey::path)
-}
-
-fn too_old_for_ranges() -> Error {
-    Error::failed("this client is too old for a directory that is divided by name range")
-        .hint(format!("upgrade it to {} or newer", FeatureLevel::V0_27))
 }
 
 /// Wraps a response that was just read from a replica with that replica's applied index. The index
@@ -290,17 +237,17 @@ pub(super) async fn reject(
 }
 
 impl Node {
-    /// Returns the holder of the key with which a request was sent, or else the peer's user.
+    /// Returns the holder of the key for which a node has sent a request, or else the peer's user.
     pub(super) async fn identify(
         &self,
         peer: &Peer,
         account: Option<Arc<Account>>,
-        key: Option<String>,
+        header: &RequestHeader,
     ) -> Result<Caller> {
-        match key {
-            Some(id) => match BucketGrant::parse(&id) {
+        match header.key.as_deref().filter(|_| may_act_for_keys(peer)) {
+            Some(id) => match BucketGrant::parse(id) {
                 Some(grant) => Box::pin(self.auth.identify_grant(grant)).await,
-                None => Box::pin(self.auth.identify_key_reference(&id)).await,
+                None => Box::pin(self.auth.identify_key_reference(id)).await,
             },
             None => self.cluster.identify(peer, account).await,
         }
@@ -346,6 +293,7 @@ impl Node {
     async fn execute(
         &self,
         caller: &Caller,
+        header: &RequestHeader,
         call: ClientRequest,
         bill: &mut Bill<'_>,
         stream: &mut Stream,
@@ -358,22 +306,44 @@ impl Node {
                 | ClientRequest::Gc { .. }
         );
         let response = match call {
-            ClientRequest::PutChunk {
-                ticket,
-                chunk,
-                len,
-                ack,
-            } => {
-                let request = PutChunk {
-                    ticket,
-                    chunk,
-                    len,
-                    ack,
-                    compression: Compression::Off,
-                };
-                Box::pin(self.put_chunk(caller, request, bill, stream)).await
+            ClientRequest::PutChunk { .. }
+            | ClientRequest::GetChunk { .. }
+            | ClientRequest::GetRanges(_) => {
+                Box::pin(self.transfer(caller, header, call, bill, stream)).await
             }
-            ClientRequest::PutChunkWith {
+            ClientRequest::Mutate { .. } => {
+                let handling = Box::pin(self.handle_client_request(caller, header, call));
+                self.run_change(stream, &caller.cancellation, handling)
+                    .await
+            }
+            _ if call.facts().is_droppable => {
+                if matches!(call, ClientRequest::Watch(_)) {
+                    stream.release_request_charge();
+                }
+                let handling = Box::pin(self.handle_client_request(caller, header, call));
+                cancel::run_read(stream.abandoned(), handling).await
+            }
+            _ => Box::pin(self.handle_client_request(caller, header, call)).await,
+        };
+        let mut response = self.response_of(response, bill, is_admin_request);
+        if is_admin_request || matches!(response, ClientResponse::ClusterStatus(_)) {
+            label_nodes(&self.cluster.view(), &mut response);
+        }
+        response
+    }
+
+    /// Handles the requests that raw bytes follow in either direction.
+    async fn transfer(
+        &self,
+        caller: &Caller,
+        header: &RequestHeader,
+        call: ClientRequest,
+        bill: &mut Bill<'_>,
+        stream: &mut Stream,
+    ) -> Result<ClientResponse> {
+        ensure_in_scope(caller, header, &call)?;
+        match call {
+            ClientRequest::PutChunk {
                 ticket,
                 chunk,
                 len,
@@ -389,30 +359,12 @@ impl Node {
                 };
                 Box::pin(self.put_chunk(caller, request, bill, stream)).await
             }
-            ClientRequest::GetChunk { proof, range }
-            | ClientRequest::GetChunkUnverified { proof, range } => {
-                Box::pin(self.chunks.open_range(caller, &proof, range)).await
+            ClientRequest::GetChunk { proof, range, .. } => {
+                self.chunks.open_range(caller, &proof, range).await
             }
             ClientRequest::GetRanges(ranges) => self.chunks.open_ranges(caller, &ranges).await,
-            ClientRequest::Mutate { .. } => {
-                let handling = Box::pin(self.handle_client_request(caller, call));
-                self.run_change(stream, &caller.cancellation, handling)
-                    .await
-            }
-            _ if cancel::is_droppable(&call) => {
-                if matches!(call, ClientRequest::Watch(_)) {
-                    stream.release_request_charge();
-                }
-                let handling = Box::pin(self.handle_client_request(caller, call));
-                cancel::run_read(stream.abandoned(), handling).await
-            }
-            _ => Box::pin(self.handle_client_request(caller, call)).await,
-        };
-        let mut response = self.response_of(response, bill, is_admin_request);
-        if is_admin_request || matches!(response, ClientResponse::ClusterStatus(_)) {
-            label_nodes(&self.cluster.view(), &mut response);
+            _ => unreachable!("`execute` passes on only the requests above"),
         }
-        response
     }
 
     /// Turns the error of an executed request into the response for its caller.
@@ -480,43 +432,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_node_may_act_for_an_access_key() {
-        let request = codec::encode(&ClientRequest::Accounts);
-        let wrapped = ClientRequest::ForKey {
-            id: "KEY".into(),
-            request: request.clone().into(),
-        };
-        let frame = Bytes::from(codec::encode(&wrapped));
-        // The layout in docs/reference/protocol.md.
-        assert_eq!(frame, [&[2, 40, 3][..], b"KEY", &[2], &request].concat());
-        let node = Peer::Node {
-            id: dfs_core::types::NodeId(1),
-            serial: 1,
-        };
-        let (call, _, key, _) = decode(frame.clone(), &node).unwrap();
-        assert_eq!(
-            (call, key.as_deref()),
-            (ClientRequest::Accounts, Some("KEY"))
-        );
-        let admin = Peer::User {
-            name: "admin".into(),
-            group: "admin".into(),
-            admin: true,
-            serial: 1,
-        };
-        let (call, _, key, _) = decode(frame, &admin).unwrap();
-        assert_eq!((call, key), (wrapped, None));
-    }
-
-    #[test]
     fn an_old_client_gets_no_reason_that_it_cannot_decode() {
         use dfs_core::error::Reason::{OverBudget, StalePath, TooManyExtents};
         let received = |version: &str, response| -> ClientResponse {
             let version = version.to_owned();
-            let hello = ClientRequest::ForShard {
-                shard: dfs_core::types::GroupId::FIRST,
-                request: codec::encode(&ClientRequest::Hello { version }).into(),
-            };
+            let hello = ClientRequest::Hello { version };
             let known = ClientVersion::new();
             check_version(&hello, &known).unwrap();
             codec::decode(&encoded(response, None, &known)).unwrap()
@@ -540,7 +460,7 @@ mod tests {
         for response in [rejected(OverBudget), failed(Some(OverBudget))] {
             assert_eq!(received("0.22.0", response.clone()), response);
         }
-        let unknown = ClientRequest::decode(&[codec::FORMAT, 127]).unwrap_err();
+        let unknown = ClientRequest::decode(&[codec::FORMAT, 0, 0, 0, 0, 0, 127]).unwrap_err();
         for (version, reason) in [("0.22.0", None), ("0.23.0", Some(Reason::UnknownRequest))] {
             let expected = Error {
                 reason,

@@ -1,124 +1,52 @@
 //! Pure: keeps a caller with an access key within the key's scope. The permissions of the key's
 //! user are checked later, as for any caller.
-//!
-//! A request that names a ticket, a proof or an upload instead of a path passes. The holder of a
-//! key never sees those: a gateway obtains them by an earlier request, whose path was checked.
 
-use dfs_core::config::cluster::Setting;
+use crate::caller::Caller;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::DfsPath;
-use dfs_proto::ca::CaRequest;
-use dfs_proto::space::SpaceRequest;
-use dfs_proto::{AccountRequest, Address, AdminRequest, ClientRequest, KeyScope, LockQuery, Op};
-use dfs_proto::{ControlRequest, TokenRole};
+use dfs_proto::{Address, ClientRequest, KeyAccess, KeyScope, Op, RequestHeader, RequestPaths};
 
-/// Checks that a key may send a request. A kind of request that is not listed needs a key without
-/// a prefix that may write.
+/// Checks that the caller's key, if there is one, may send a request.
 ///
 /// # Errors
-/// `denied`.
-pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Result<()> {
-    match request {
-        ClientRequest::Stat { path, .. }
-        | ClientRequest::StatUnless { path, .. }
-        | ClientRequest::List { path, .. }
-        | ClientRequest::ListWithPosition { path, .. }
-        | ClientRequest::Lifecycle { bucket: path }
-        | ClientRequest::Xattrs { path, .. }
-        | ClientRequest::Policy { path, .. }
-        | ClientRequest::Snapshots { path }
-        | ClientRequest::ShardRoots { path, .. }
-        | ClientRequest::Versions { path, .. }
-        | ClientRequest::StatVersion { path, .. }
-        | ClientRequest::Deleted { path, .. } => ensure_in_prefix(scope, path),
-        ClientRequest::Scan(request) | ClientRequest::ScanVersions { request, .. } => {
-            ensure_in_prefix(scope, &request.top_dir())
+/// `denied`, also if the header names a key that the sender may not act for.
+#[deny(clippy::wildcard_enum_match_arm)]
+pub(super) fn ensure_in_scope(
+    caller: &Caller,
+    header: &RequestHeader,
+    request: &ClientRequest,
+) -> Result<()> {
+    let scope = match (&caller.key, &header.key) {
+        (Some(key), _) => &key.scope,
+        (None, None) => return Ok(()),
+        (None, Some(_)) => {
+            let why = "only a node may act for an access key";
+            return Err(Error::new(Code::Denied, why));
         }
-        ClientRequest::Find(request) => ensure_in_prefix(scope, &request.dir),
-        ClientRequest::Watch(request) => ensure_in_prefix(scope, &request.scope.path),
-        ClientRequest::Multipart(query) => ensure_in_prefix(scope, query.path()),
-        ClientRequest::Space(SpaceRequest::Uploads { under, .. }) => ensure_in_prefix(scope, under),
-        ClientRequest::Space(SpaceRequest::Quotas(path) | SpaceRequest::QuotasBelow { path, .. }) => {
-            ensure_in_prefix(scope, path)
-        }
-        // A key with a prefix gets only the quota of its own user.
-        ClientRequest::Space(SpaceRequest::UserQuotas(_)) => Ok(()),
-        // A key with a prefix gets only the capacity.
-        ClientRequest::Space(SpaceRequest::Report(_)) => Ok(()),
-        ClientRequest::StatMany { paths, .. } => {
-            (paths.iter()).try_for_each(|path| ensure_in_prefix(scope, path))
-        }
-        ClientRequest::Locks { paths, .. } => {
-            (paths.iter()).try_for_each(|(path, _)| ensure_in_prefix(scope, path))
-        }
-        ClientRequest::Lock(LockQuery::Below { top, .. } | LockQuery::List { top, .. }) => {
-            ensure_in_prefix(scope, top)
-        }
-        ClientRequest::Lock(LockQuery::Blocker(op)) => ensure_in_prefix(scope, op.path()),
-        ClientRequest::Lock(LockQuery::Wait { op, .. } | LockQuery::Leave(op)) => {
-            ensure_writable(scope).and_then(|()| ensure_in_prefix(scope, op.path()))
-        }
-        // It needs the secret id of a lease.
-        ClientRequest::Lock(LockQuery::Locate { .. }) => ensure_writable(scope),
-        ClientRequest::Resolve { files, .. } => {
-            (files.iter()).try_for_each(|(path, _)| ensure_in_prefix(scope, path))
-        }
-        ClientRequest::Mutate { mutation, .. } => {
+    };
+    let facts = request.facts();
+    match facts.access {
+        KeyAccess::Read => {}
+        KeyAccess::Write => ensure_writable(scope)?,
+        KeyAccess::ReadAll => ensure_no_prefix(scope)?,
+        KeyAccess::WriteAll => {
             ensure_writable(scope)?;
-            (mutation.ops.iter()).try_for_each(|op| ensure_op_in_prefix(scope, op))
+            ensure_no_prefix(scope)?;
         }
-        ClientRequest::UploadTicket(_)
-        | ClientRequest::Known(_)
-| ClientRequest::Staged { .. }
-        | ClientRequest::Confirm { .. }
-        | ClientRequest::OpStatus { .. } => ensure_writable(scope),
-        ClientRequest::Hello { .. }
-        | ClientRequest::Accounts
-        | ClientRequest::Extents { .. }
-        | ClientRequest::Pin { .. }
-        | ClientRequest::RenewTicket(_)
-        | ClientRequest::RenewRead(_)
-        | ClientRequest::Routes(_)
-        | ClientRequest::Replicas { .. }
-        | ClientRequest::FindDir { .. }
-        | ClientRequest::Owners { .. }
-| ClientRequest::LocateChunks { .. }
-        | ClientRequest::ReadCandidates { .. }
-        // It is declined.
-        | ClientRequest::Delegation(_)
-        // The request inside is checked once it is decoded.
-        | ClientRequest::ForShard { .. }
-        | ClientRequest::Account(AccountRequest::WhoAmI) => Ok(()),
-        // The root group rejects a wider key.
-        ClientRequest::Account(AccountRequest::CreateKey(_)) => ensure_writable(scope),
-        // It names the paths of all shards.
-        ClientRequest::Retired | ClientRequest::ClusterStatus => ensure_no_prefix(scope),
-        ClientRequest::Admin(AdminRequest::Events(_) | AdminRequest::ShardPage(_)) => ensure_no_prefix(scope),
-        // `Auth::ensure_may_enroll` decides.
-        ClientRequest::Admin(AdminRequest::CreateToken {
-            role: TokenRole::User { admin: false, group: None, .. },
-            ..
-        }) => Ok(()),
-        // A key must not widen its own rights.
-        ClientRequest::Admin(AdminRequest::Control(ControlRequest::SetSetting { name, .. }))
-            if name == Setting::HttpEnrollment.name() =>
-        {
-            let error = denied(format!("an access key cannot change `{name}`"));
-            Err(error.hint("run `dfs config set` with an administrator's identity"))
+        KeyAccess::Never(what) => {
+            let error = Error::new(Code::Denied, format!("an access key cannot {what}"));
+            return Err(error.hint("run the `dfs` command with an identity"));
         }
-        ClientRequest::Admin(AdminRequest::Control(
-            ControlRequest::Top(_) | ControlRequest::LoadHistory,
-        )) => ensure_no_prefix(scope),
-        ClientRequest::Admin(AdminRequest::Ca(request)) if *request != CaRequest::Show => {
-            Err(denied("an access key cannot rotate the CA"))
-        }
-        // A certificate would outlive the key.
-        ClientRequest::Renew { .. }
-        | ClientRequest::Account(AccountRequest::Reissue(_))
-        | ClientRequest::Admin(AdminRequest::CreateToken { .. } | AdminRequest::AddJoinSecret(_)) => {
-            Err(denied("an access key cannot obtain a certificate or a token"))
-        }
-        _ => ensure_writable(scope).and_then(|()| ensure_no_prefix(scope)),
+    }
+    let check = |path: &DfsPath| ensure_in_prefix(scope, path);
+    match facts.paths {
+        RequestPaths::None => Ok(()),
+        RequestPaths::Entry(path) => check(path),
+        RequestPaths::Dir(path) => check(&path),
+        RequestPaths::Entries(paths) => paths.iter().try_for_each(check),
+        RequestPaths::Files(files) => files.iter().try_for_each(|(path, _)| check(path)),
+        RequestPaths::Locks(locks) => locks.iter().try_for_each(|(path, _)| check(path)),
+        RequestPaths::Ops(_, ops) => ops.iter().try_for_each(|op| ensure_op_in_prefix(scope, op)),
     }
 }
 

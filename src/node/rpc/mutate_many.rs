@@ -108,7 +108,7 @@ impl Node {
         caller: &'a mut Option<Caller>,
     ) -> Served<'a> {
         let peer = sender.peer;
-        let (call, audited, key, _) = match decode(frame, peer) {
+        let (header, call, audited) = match decode(frame, peer) {
             Ok(decoded) => decoded,
             Err(error) => return Served::rejected(error, None),
         };
@@ -118,7 +118,7 @@ impl Node {
             let error = Error::usage("only changes of one operation can share a request");
             return Served::rejected(error, Some(sample));
         }
-        let caller: &'a Caller = match self.identify(peer, sender.account.clone(), key).await {
+        let caller: &'a Caller = match self.identify(peer, sender.account.clone(), &header).await {
             Ok(mut identified) => {
                 identified.cancellation = sender.cancellation.clone();
                 caller.insert(identified)
@@ -135,7 +135,7 @@ impl Node {
         };
         let samplers = self.status.samplers();
         let targets = samplers.targets(&call);
-        let result = self.handle_client_request(caller, call).await;
+        let result = self.handle_client_request(caller, &header, call).await;
         let response = self.response_of(result, &mut bill, false);
         self.audit(peer, sender.remote, Some(caller), audited, &response);
         samplers.record(caller.uid, sample, targets, &response);

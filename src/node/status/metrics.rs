@@ -20,7 +20,7 @@ pub(crate) struct Sample {
 
 impl Sample {
     pub(crate) fn of(request: &ClientRequest) -> Sample {
-        let call = CallKind::of(request);
+        let call = request.facts().kind;
         let bytes = match call {
             CallKind::Mutate | CallKind::PutChunk | CallKind::GetChunk => Cost::of(request).bytes(),
             _ => 0,

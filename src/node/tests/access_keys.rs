@@ -7,12 +7,13 @@ use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, run};
 use dfs_core::codec;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{Ack, DfsPath, GroupId, ReadLevel, Replacement, SecretKey};
+use dfs_core::types::{Ack, DfsPath, GroupId, LeaseId, Replacement, SecretKey};
 use dfs_env::sim::SimDisk;
 use dfs_net::Peer;
+use dfs_proto::delegation::{DelegationRequest, DelegationToken};
 use dfs_proto::{
     AccountRequest, AccountResponse, AdminRequest, AttrChanges, ClientRequest, ClientResponse,
-    ImportedKey, NewKey, NewUser, Op, TokenRole, UserChange, key_id,
+    ImportedKey, NewKey, NewUser, Op, RequestHeader, TokenRole, UserChange, key_id,
 };
 use dfs_root::RootCommand;
 use std::time::Duration;
@@ -31,9 +32,30 @@ fn new_key(nonce: u8, prefix: &str) -> NewKey {
     }
 }
 
+async fn send(node: &Node, caller: &Caller, request: ClientRequest) -> Result<ClientResponse> {
+    let header = RequestHeader::default();
+    node.handle_client_request(caller, &header, request).await
+}
+
+/// Returns a header that names a new key of the first administrator.
+pub(super) async fn header_of_read_only_key(node: &Node) -> RequestHeader {
+    let new = NewKey {
+        read_only: true,
+        ..new_key(1, "/")
+    };
+    header_of(&holder(node, new).await.key.unwrap().id)
+}
+
+fn header_of(key: &str) -> RequestHeader {
+    RequestHeader {
+        key: Some(key.to_owned()),
+        ..RequestHeader::default()
+    }
+}
+
 async fn create(node: &Node, caller: &Caller, new: NewKey) -> Result<(String, SecretKey)> {
     let request = ClientRequest::Account(AccountRequest::CreateKey(new));
-    match node.handle_client_request(caller, request).await? {
+    match send(node, caller, request).await? {
         ClientResponse::Account(AccountResponse::KeyCreated(key, secret)) => Ok((key.id, secret)),
         other => panic!("{other:?}"),
     }
@@ -46,7 +68,7 @@ async fn holder(node: &Node, new: NewKey) -> Caller {
 }
 
 async fn is_denied(node: &Node, caller: &Caller, request: ClientRequest) -> bool {
-    let response = node.handle_client_request(caller, request).await;
+    let response = send(node, caller, request).await;
     response.is_err_and(|error| error.code == Code::Denied)
 }
 
@@ -103,7 +125,7 @@ fn a_key_stands_for_its_user_until_it_expires_or_is_removed() {
         open(&short).await.unwrap();
         tokio::time::sleep(Duration::from_secs(60)).await;
         let remove = ClientRequest::Account(AccountRequest::RemoveKey(id.clone()));
-        node.handle_client_request(&carol, remove).await.unwrap();
+        send(node, &carol, remove).await.unwrap();
         node.status.send_heartbeat().await.unwrap();
         for id in [&id, &short, ""] {
             assert_eq!(open(id).await.unwrap_err().code, Code::Denied);
@@ -134,7 +156,7 @@ fn the_holder_of_a_key_stays_within_its_scope() {
         ];
         let stat = |at| ClientRequest::Stat {
             path: path(at),
-            level: ReadLevel::Linearizable,
+            known: None,
         };
         let change = |seq, op| ClientRequest::Mutate {
             shard: GroupId::FIRST,
@@ -156,23 +178,27 @@ fn the_holder_of_a_key_stays_within_its_scope() {
         };
         let resolve = ClientRequest::Resolve {
             files: vec![(path("/a/f"), None), (path("/f"), None)],
-            level: ReadLevel::Linearizable,
+            as_owner: false,
         };
-        let gc = ClientRequest::ForShard {
-            shard: GroupId::FIRST,
-            request: codec::encode(&ClientRequest::Gc { now: false }).into(),
-        };
+        let gc = ClientRequest::Gc { now: false };
         let token = AdminRequest::CreateToken {
             role: TokenRole::Node,
             ttl_ms: 1_000,
         };
         let wider = AccountRequest::CreateKey(new_key(4, "/"));
-        let for_key = ClientRequest::ForKey {
-            id: callers[2].key.as_ref().unwrap().id.clone(),
-            request: codec::encode(&stat("/")).into(),
+        let as_owner = |at| ClientRequest::Resolve {
+            files: vec![(path(at), None)],
+            as_owner: true,
         };
+        let delegation = ClientRequest::Delegation(DelegationRequest::Return(DelegationToken {
+            shard: GroupId::FIRST,
+            path: path("/b"),
+            id: LeaseId([1; 16]),
+            fence: 1,
+        }));
         for (request, denied) in [
-            (for_key, [true, true, true]),
+            (as_owner("/a/f"), [true, false, false]),
+            (as_owner("/f"), [true, true, false]),
             (change(1, mkdir("/a/b")), [true, false, false]),
             (change(2, mkdir("/ab")), [true, true, false]),
             (change(3, rename), [true, true, false]),
@@ -192,6 +218,7 @@ fn the_holder_of_a_key_stays_within_its_scope() {
                 assert_eq!(found, denied, "{request:?} with {:?}", caller.key);
             }
         }
+        assert!(is_denied(node, &callers[1], delegation).await);
         process.stop();
     });
 }
@@ -232,7 +259,7 @@ fn a_user_cannot_flood_the_root_group_with_changes_of_keys() {
                 0 => AccountRequest::CreateKey(new_key(nonce, "/")),
                 _ => AccountRequest::RemoveKey("NONE".into()),
             };
-            node.handle_client_request(&carol, ClientRequest::Account(change))
+            send(node, &carol, ClientRequest::Account(change))
         });
         let results = futures::future::join_all(changes).await;
         let codes = results.into_iter().filter_map(|it| Some(it.err()?.code));
@@ -276,7 +303,7 @@ fn each_mutation_of_a_shared_request_stays_within_the_scope_of_its_key() {
             (change(3, &["/a/b", "/a/c"]), Some(Code::Usage)),
             (ClientRequest::MutateMany(Vec::new()), Some(Code::Usage)),
         ] {
-            let frame = request.encode_for_key(&key.id);
+            let frame = request.encode_with(&header_of(&key.id));
             let mut caller = None;
             let served = node.serve_mutation(&sender, frame, &mut caller).await;
             let code = match served.response {
@@ -307,7 +334,7 @@ fn a_request_for_a_removed_key_does_not_act_as_a_later_key_with_its_id() {
         let leaked = import("leaked secret").await;
         node.auth.identify_key_reference(&leaked).await.unwrap();
         let remove = ClientRequest::Account(AccountRequest::RemoveKey("app".into()));
-        node.handle_client_request(&admin, remove).await.unwrap();
+        send(node, &admin, remove).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         let replaced = import("another secret").await;
         node.auth.identify_key_reference(&replaced).await.unwrap();

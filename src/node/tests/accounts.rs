@@ -4,7 +4,7 @@ use crate::caller::Caller;
 use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, run};
 use dfs_core::error::Code;
-use dfs_core::types::{Ack, DfsPath, GroupId, NodeId, ReadLevel, ShardTime, Uid};
+use dfs_core::types::{Ack, DfsPath, GroupId, NodeId, ShardTime, Uid};
 use dfs_env::sim::SimDisk;
 use dfs_net::Peer;
 use dfs_proto::{ClientRequest, HandshakeRequest, NewUser};
@@ -111,7 +111,7 @@ fn after_an_hour_without_the_root_group_only_administrators_are_served_and_chang
         };
         let stat = ClientRequest::Stat {
             path: DfsPath::root(),
-            level: ReadLevel::Stale,
+            known: None,
         };
         let change = ClientRequest::Mutate {
             shard: GroupId::FIRST,

@@ -144,8 +144,11 @@ fn handoff_nodes_remain_read_candidates_when_an_owner_dies() {
                 let full = full.map(|at| acting_set[at]);
                 let handoffs = dfs_ring::nodes_of(&before.handoff_nodes(hash.into(), &full));
                 let after = with_down(vec![acting_set[dies]]);
-                let ClientResponse::Owners { owners, .. } =
-                    process.node.meta.locate_chunks(vec![hash], true).unwrap()
+                let ClientResponse::Owners { owners, .. } = process
+                    .node
+                    .meta
+                    .locate_chunks(vec![hash.into()], true)
+                    .unwrap()
                 else {
                     panic!("no owners");
                 };

@@ -1,6 +1,7 @@
 //! A chunk's hash alone grants nothing: reading a chunk or referring to it needs a proof.
 
 use crate::rpc::client::NodeService;
+use crate::tests::access_keys::header_of_read_only_key;
 use crate::tests::support::ops::{embedded, extents_of, replace};
 use crate::tests::support::peers::{FailingPeer, FastPeer, add_peers};
 use crate::tests::support::script_client::put_chunk;
@@ -11,7 +12,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Reason};
 use dfs_core::limits::{GROUP_BYTES, RANGES_BYTES_MAX, RANGES_MAX};
 use dfs_core::types::{
-    Ack, ChunkHash, ChunkRange, Extent, GroupId, Redundancy, Subject, Uid, UploadId,
+    Ack, ChunkHash, ChunkRange, Compression, Extent, GroupId, Redundancy, Subject, Uid, UploadId,
 };
 use dfs_env::sim::SimDisk;
 use dfs_identity::Validity;
@@ -173,8 +174,12 @@ async fn connect(process: &TestProcess) -> (Connection, [Endpoint; 2]) {
 }
 
 async fn exchange(connection: &Connection, request: ClientRequest, bytes: Bytes) -> ClientResponse {
+    exchange_frame(connection, &request.encode(), bytes).await
+}
+
+async fn exchange_frame(connection: &Connection, frame: &[u8], bytes: Bytes) -> ClientResponse {
     let mut stream = connection.open().await.unwrap();
-    stream.send_frame(&codec::encode(&request)).await.unwrap();
+    stream.send_frame(frame).await.unwrap();
     // A node that rejects the request need not read the bytes.
     let _ = stream.send_bytes(bytes).await;
     codec::decode(&stream.recv_frame().await.unwrap().unwrap()).unwrap()
@@ -201,6 +206,7 @@ async fn only_sending_all_bytes_of_a_chunk_gives_the_right_to_read_it() {
                 chunk,
                 len,
                 ack,
+                compression: Compression::Off,
             },
             bytes,
         )
@@ -209,7 +215,11 @@ async fn only_sending_all_bytes_of_a_chunk_gives_the_right_to_read_it() {
     let get = |proof, range| {
         exchange(
             &connection,
-            ClientRequest::GetChunk { proof, range },
+            ClientRequest::GetChunk {
+                proof,
+                range,
+                verify: true,
+            },
             Bytes::new(),
         )
     };
@@ -261,6 +271,7 @@ async fn put_on_a_slow_disk(
         chunk: entire(declared).chunk,
         len: declared.len() as u32,
         ack: Ack::Quorum,
+        compression: Compression::Off,
     };
     let disk = &process.handles.disk;
     disk.set_sync_latency(Duration::from_secs(3_600));
@@ -308,6 +319,7 @@ async fn a_client_can_use_no_invalid_unlisted_or_unproven_redundancy() {
             chunk: range.chunk,
             len: range.len,
             ack: Ack::One,
+            compression: Compression::Off,
         };
         let response = exchange(&connection, request, bytes.clone()).await;
         assert!(
@@ -357,4 +369,41 @@ async fn ranges_that_are_read_together_need_a_proof_each_and_are_bounded() {
             "{response:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn only_a_node_acts_for_a_key_and_a_read_only_key_writes_no_chunk() {
+    let process = TestProcess::start(&SimDisk::new(4)).await.unwrap();
+    let header = header_of_read_only_key(&process.node).await;
+    let (as_user, [server, client]) = connect(&process).await;
+    let tls = ClientTls::new(&test_credentials().0).unwrap();
+    let timeout = Duration::from_secs(10);
+    let as_node = client.connect(server.local_addr(), ALPN_CLIENT, &tls, timeout);
+    let as_node = as_node.await.unwrap();
+    let bytes = sample(1, 100);
+    let signer = process.node.cluster.signer(Uid(0));
+    let put = ClientRequest::PutChunk {
+        ticket: signer.sign(UploadId([1; 16])).unwrap(),
+        chunk: entire(&bytes).chunk,
+        len: 100,
+        ack: Ack::One,
+        compression: Compression::Off,
+    };
+    let many = ClientRequest::MutateMany(Vec::new());
+    for (connection, request, why) in [
+        (&as_user, &ClientRequest::Accounts, "only a node"),
+        (&as_user, &put, "only a node"),
+        (&as_user, &many, "only a node"),
+        (&as_node, &put, "read-only"),
+        (&as_node, &many, "read-only"),
+    ] {
+        let frame = request.encode_with(&header);
+        let response = exchange_frame(connection, &frame, bytes.clone()).await;
+        let ClientResponse::Failed(error) = response else {
+            panic!("{request:?}: {response:?}");
+        };
+        assert_eq!(error.code, Code::Denied, "{request:?}: {error}");
+        assert!(error.message.contains(why), "{request:?}: {error}");
+    }
+    process.stop();
 }

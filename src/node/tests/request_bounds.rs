@@ -5,13 +5,11 @@ use crate::tests::run;
 use crate::tests::support::ops::{mutation, replace, reserve};
 use crate::tests::support::user::User;
 use bytes::Bytes;
-use dfs_core::codec;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::{
     ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, HAVE_HASHES_MAX, READ_NAMES_MAX, REQUEST_EXTENTS_MAX,
     REQUEST_LIST_BYTES_MAX, SMALL_REQUEST_BYTES_MAX,
 };
-use dfs_core::types::ReadLevel::Linearizable;
 use dfs_core::types::{Ack, ChunkHash, ChunkRange, Extent, GroupId, Xattrs};
 use dfs_proto::{
     AdminRequest, AttrChanges, ClientRequest, ClientResponse, LockScope, Op, Proof, RequestId,
@@ -21,7 +19,7 @@ use dfs_shard::schema::command::Request;
 use dfs_shard::testing::{mkdir, mkdir_all, path, set_attrs};
 
 fn decoded(request: &ClientRequest) -> Result<()> {
-    ClientRequest::decode(&codec::encode(request)).map(drop)
+    ClientRequest::decode(&request.encode()).map(drop)
 }
 
 fn mutate(ops: Vec<Op>, proofs: Vec<Proof>) -> ClientRequest {
@@ -73,12 +71,7 @@ fn the_largest_valid_requests_are_decoded() {
         let batch = mutate(ops, vec![proof; REQUEST_EXTENTS_MAX]);
         let long = path(&"/a-long-name".repeat(100));
         let paths = vec![long.clone(); BATCH_ITEMS_MAX];
-        let level = Linearizable;
         for request in [
-            ClientRequest::ForKey {
-                id: "KEY".into(),
-                request: codec::encode(&batch).into(),
-            },
             batch,
             ClientRequest::Known(vec![range.chunk; HAVE_HASHES_MAX]),
             ClientRequest::Confirm {
@@ -87,17 +80,16 @@ fn the_largest_valid_requests_are_decoded() {
             },
             ClientRequest::Resolve {
                 files: vec![(long.clone(), None); BATCH_ITEMS_MAX],
-                level,
+                as_owner: false,
             },
             ClientRequest::Locks {
                 paths: vec![(long, LockScope::Name); BATCH_ITEMS_MAX],
-                level,
             },
             ClientRequest::OpStatus {
                 requests: Vec::new(),
                 scope: Scope::Paths(paths.clone()),
             },
-            ClientRequest::StatMany { paths, level },
+            ClientRequest::StatMany { paths },
         ] {
             decoded(&request).unwrap();
         }
@@ -110,19 +102,16 @@ fn a_read_of_many_deep_paths_serves_the_first_ones() {
     run(async {
         let user = User::start(2).await;
         let deep = path(&"/d".repeat(128));
-        let level = Linearizable;
         for request in [
             ClientRequest::StatMany {
                 paths: vec![deep.clone(); 200],
-                level,
             },
             ClientRequest::Resolve {
                 files: vec![(deep.clone(), None); 200],
-                level,
+                as_owner: false,
             },
             ClientRequest::Locks {
                 paths: vec![(deep, LockScope::Name); 200],
-                level,
             },
         ] {
             let served = match user.call(request).await.unwrap() {

@@ -7,7 +7,7 @@ use crate::tests::{INLINE_BYTES, bob, run, sample};
 use bytes::Bytes;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_BYTES_MAX, PAGE_EXTENTS_MAX, PIN_TTL_MS};
-use dfs_core::types::{Ack, Extent, Name, PinId, Precondition, ReadLevel, ShardTime, UploadId};
+use dfs_core::types::{Ack, Extent, Name, PinId, Precondition, ShardTime, UploadId};
 use dfs_proto::{
     AttrChanges, Body, ClientRequest, ClientResponse, Edit, Effect, EntryRef, LocatedExtent, Op,
     ReadTicket, Removal, RenewalTicket, UploadRef,
@@ -470,9 +470,11 @@ fn resolving_many_files_stops_when_the_response_is_large() {
         let mut files = vec![(path(FILE), None); BATCH_ITEMS_MAX];
         files[1].0 = path("/a/missing");
         files[2].0 = path("/b/f");
-        let level = ReadLevel::Linearizable;
         let response = ann
-            .call(ClientRequest::Resolve { files, level })
+            .call(ClientRequest::Resolve {
+                files,
+                as_owner: false,
+            })
             .await
             .unwrap();
         let bytes = dfs_core::codec::encoded_len(&response);

@@ -8,13 +8,11 @@
 //! A large request pays in installments and queues again for each. A small one therefore never
 //! waits until a whole chunk is paid for.
 
-use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::token_bucket::TokenBucket;
 use dfs_core::types::Extent;
 use dfs_net::Stream;
-use dfs_proto::delegation::DelegationRequest;
-use dfs_proto::{ClientRequest, Op, RateLimits};
+use dfs_proto::{ClientRequest, Op, RateLimits, RequestCost};
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -33,8 +31,6 @@ const LARGE_QUEUE_MAX: Duration = Duration::from_millis(400);
 const RENEWALS_PER_SECOND_MIN: u64 = 100;
 /// Interval between progress reports: a quarter of a client's shortest stall timeout.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// A `ForShard` request of more bytes is not a `Hello`, and need not be decoded to find that out.
-const HELLO_BYTES_MAX: usize = 128;
 
 /// What a request takes from each bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,40 +44,20 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn of(request: &ClientRequest) -> Cost {
-        let (requests, bytes, renewals) = match request {
-            // Clients use it to find leaders and to tell whether a node is alive.
-            ClientRequest::Hello { .. } | ClientRequest::Routes(_) => (0, 0, 0),
-            ClientRequest::Account(dfs_proto::AccountRequest::CurrentCa) => (0, 0, 0),
-            // An idle watcher keeps polling. The number of its requests is limited instead.
-            ClientRequest::Watch(_) => (0, 0, 0),
-            ClientRequest::ForShard { request, .. } if is_hello(request) => (0, 0, 0),
-            ClientRequest::Delegation(DelegationRequest::Acquire { .. }) => (1, 0, 0),
-            ClientRequest::Delegation(_)
-            | ClientRequest::Pin { .. }
-            | ClientRequest::RenewTicket(_)
-            | ClientRequest::RenewRead(_) => (0, 0, 1),
-            ClientRequest::Mutate { mutation, .. } => {
-                let ops = &mutation.ops;
-                let count = mutation.ops.len().max(1) as u64;
+        let (requests, bytes, renewals) = match request.facts().cost {
+            RequestCost::Free => (0, 0, 0),
+            RequestCost::Renewal => (0, 0, 1),
+            RequestCost::Work { requests, bytes } => (requests, bytes, 0),
+            RequestCost::Ops(ops) => {
+                let count = ops.len().max(1) as u64;
                 if ops.iter().all(|op| op.facts().is_renewal) {
                     (0, 0, count)
                 } else {
                     (count, ops.iter().map(embedded_bytes).sum(), 0)
                 }
             }
-            ClientRequest::PutChunk { len, .. } | ClientRequest::PutChunkWith { len, .. } => {
-                (1, u64::from(*len), 0)
-            }
-            ClientRequest::GetChunk { range, .. }
-            | ClientRequest::GetChunkUnverified { range, .. } => (1, u64::from(range.len), 0),
-            ClientRequest::GetRanges(ranges) => {
-                let lengths = ranges.iter().map(|(_, range)| u64::from(range.len));
-                (ranges.len().max(1) as u64, lengths.sum(), 0)
-            }
-            // Its response may hold small files, which `Bill::add_bytes` adds.
-            ClientRequest::Resolve { .. } => (1, 1, 0),
-            _ => (1, 0, 0),
         };
         Cost {
             requests,
@@ -94,11 +70,6 @@ impl Cost {
     pub(crate) fn bytes(self) -> u64 {
         self.bytes
     }
-}
-
-fn is_hello(request: &[u8]) -> bool {
-    request.len() <= HELLO_BYTES_MAX
-        && matches!(codec::decode(request), Ok(ClientRequest::Hello { .. }))
 }
 
 /// Returns the bytes of content that an operation carries.
@@ -369,6 +340,17 @@ mod tests {
         };
         tokio::join!(load(&rates, 500, 1, cost(1, MIB / 16)), renew);
         assert!(load(&rates, 1, 1_100, RENEWAL).await >= 9.9);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_kind_of_open_is_admitted_while_the_bytes_are_overdrawn() {
+        let rates = Rates::default();
+        while rates.admit(LIMITS, cost(0, MIB / 16)).is_ok() {}
+        for as_owner in [false, true] {
+            let files = vec![(DfsPath::root(), None)];
+            let open = Cost::of(&ClientRequest::Resolve { files, as_owner });
+            rates.admit(LIMITS, open).unwrap_err();
+        }
     }
 
     #[test]

@@ -29,13 +29,6 @@ pub enum ControlRequest {
     LoadHistory,
 }
 
-impl ControlRequest {
-    /// Returns whether the request changes the cluster.
-    pub fn is_change(&self) -> bool {
-        matches!(self, ControlRequest::SetSetting { dry_run: false, .. })
-    }
-}
-
 /// The response to a successful [`ControlRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlResponse {

@@ -1,23 +1,10 @@
-//! The calls that locate and read chunks. Three replicas use the variants
+//! The calls that read chunks. Three replicas use the variants
 //! that nodes before version 0.25 know.
 
-use crate::call::table::{ClientCall, PeerCall, calls};
-use crate::client::{ClientRequest, ClientResponse};
+use crate::call::table::{PeerCall, calls};
 use crate::peer::{PeerRequest, PeerResponse};
-use crate::read::info::NodeAddress;
 use bytes::Bytes;
-use dfs_core::types::{ChunkId, Compression, FragmentId, NodeId, Redundancy};
-
-calls! {
-    impl ClientCall;
-    ClientRequest in ClientRequest: request => oldest_client_form(request);
-    ClientResponse in ClientResponse: response => response;
-
-    Owners { chunks: Vec<ChunkId> } as LocateChunks { chunks, to_read: false }
-        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
-    ReadCandidates { chunks: Vec<ChunkId> } as LocateChunks { chunks, to_read: true }
-        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
-}
+use dfs_core::types::{ChunkId, Compression, FragmentId, Redundancy};
 
 calls! {
     impl PeerCall;
@@ -69,20 +56,6 @@ fn oldest_peer_form(request: PeerRequest) -> PeerRequest {
     }
 }
 
-fn oldest_client_form(request: ClientRequest) -> ClientRequest {
-    match request {
-        ClientRequest::LocateChunks { chunks, to_read } if chunks.iter().all(is_default) => {
-            let hashes = chunks.iter().map(|chunk| chunk.hash).collect();
-            if to_read {
-                ClientRequest::ReadCandidates { hashes }
-            } else {
-                ClientRequest::Owners { hashes }
-            }
-        }
-        other => other,
-    }
-}
-
 fn is_default(chunk: &ChunkId) -> bool {
     chunk.redundancy == Redundancy::DEFAULT
 }
@@ -105,10 +78,6 @@ mod tests {
                 trailer: Bytes::new(),
             };
             (
-                ReadCandidates {
-                    chunks: vec![chunk],
-                }
-                .into_request(),
                 GetChunk {
                     fragment,
                     offset: 1,
@@ -120,9 +89,8 @@ mod tests {
             )
         };
         let old = messages(Redundancy::DEFAULT, 0, Compression::Off);
-        assert!(matches!(old.0, ClientRequest::ReadCandidates { .. }));
-        assert!(matches!(old.1, PeerRequest::GetChunk { .. }));
-        assert_eq!(old.2, PeerResponse::Chunk { len: 2 });
+        assert!(matches!(old.0, PeerRequest::GetChunk { .. }));
+        assert_eq!(old.1, PeerResponse::Chunk { len: 2 });
         let code = Redundancy::erasure(4, 2).unwrap();
         golden::value("wire-fragment-reads", &messages(code, 5, Compression::Zstd));
     }

@@ -14,11 +14,12 @@ use crate::client::{ClientRequest, ClientResponse};
 use crate::delegation::{DelegationRequest, DelegationResponse};
 use crate::read::find::{FindPage, FindRequest};
 use crate::read::info::{
-    self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, Page, Resolved,
+    self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, NodeAddress,
+    Page, Resolved,
 };
 use crate::read::lifecycle::LifecycleInfo;
 use crate::read::lock_query::{LockInfo, LockPage, LockQuery, LockResponse};
-use crate::read::scan::{ScanPage, ScanRequest};
+use crate::read::scan::{ScanMode, ScanPage, ScanRequest};
 use crate::read::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
 use crate::read::validator::StatTag;
 use crate::watch::{Position, WatchRequest, WatchResponse};
@@ -26,10 +27,8 @@ use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     self, Ack, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FileId, FileInfo, FileVersion,
-    GroupId, Inode, LeaseId, Name, PinId, ReadLevel, UploadId,
+    GroupId, Inode, LeaseId, Name, NodeId, PinId, UploadId,
 };
-
-pub use crate::call::chunk_read::{Owners, ReadCandidates};
 
 calls! {
     impl ClientCall;
@@ -49,40 +48,37 @@ calls! {
         -> Vec<Recollection> { OpStatus(known) => known }
 
     // The namespace.
-    Stat { path: DfsPath, level: ReadLevel } -> EntryInfo { Stat(info) => info }
-    StatUnless { path: DfsPath, known: StatTag, level: ReadLevel } -> Option<EntryInfo> {
+    Stat { path: DfsPath } as Stat { path, known: None } -> EntryInfo { Stat(info) => info }
+    StatUnless { path: DfsPath, known: StatTag } as Stat { path, known: Some(known) }
+        -> Option<EntryInfo> {
         Stat(info) => Some(info),
         NotModified => None,
     }
-    StatMany { paths: Vec<DfsPath>, level: ReadLevel }
+    StatMany { paths: Vec<DfsPath> }
         -> Vec<Result<EntryInfo>> { StatMany(results) => results }
-    List {
-        path: DfsPath, after: Option<Name>, limit: u32, attrs: bool, known: Option<DirTag>,
-        level: ReadLevel
-    } -> Option<Page> {
-        List { dir, entries, more, time } => Some(Page { dir, entries, more, time }),
+    List { path: DfsPath, after: Option<Name>, limit: u32, attrs: bool, known: Option<DirTag> }
+        as List { path, after, limit, attrs, known, with_position: false } -> Option<Page> {
+        List { dir, entries, more, time, .. } => Some(Page { dir, entries, more, time }),
         NotModified => None,
     }
-    ListWithPosition {
-        path: DfsPath, after: Option<Name>, limit: u32, attrs: bool, level: ReadLevel
-    } -> (Page, DirTag, Option<(GroupId, Position)>) {
-        ListWithPosition { dir, entries, more, time, position, validator } =>
-            (Page { dir, entries, more, time }, validator, position),
+    ListWithPosition { path: DfsPath, after: Option<Name>, limit: u32, attrs: bool }
+        as List { path, after, limit, attrs, known: None, with_position: true }
+        -> (Page, DirTag, Option<(GroupId, Position)>) {
+        List { dir, entries, more, time, position, validator } =>
+            (Page { dir, entries, more, time }, validator.unwrap_or(dir), position),
     }
-    Scan(request: Box<ScanRequest>) -> ScanPage { Scan(page) => page }
-    ScanVersions { request: Box<ScanRequest>, before: Option<types::FileVersion> }
-        -> ScanPage { Scan(page) => page }
-    StatVersion { path: DfsPath, version: Option<types::VersionId>, level: ReadLevel }
+    Scan { request: Box<ScanRequest>, mode: ScanMode } -> ScanPage { Scan(page) => page }
+    StatVersion { path: DfsPath, version: Option<types::VersionId> }
         -> FileInfo { Stat(EntryInfo::File(file)) => file }
     Lifecycle { bucket: DfsPath } -> LifecycleInfo { Lifecycle(info) => info }
     Find(request: Box<FindRequest>) -> FindPage { Find(page) => page }
-    Xattrs { path: DfsPath, level: ReadLevel } -> types::Xattrs { Xattrs(xattrs) => xattrs }
-    Policy { path: DfsPath, level: ReadLevel }
+    Xattrs { path: DfsPath } -> types::Xattrs { Xattrs(xattrs) => xattrs }
+    Policy { path: DfsPath }
         -> Vec<(DfsPath, types::Policy)> { Policy(policies) => policies }
-    Versions { path: DfsPath, level: ReadLevel } -> Vec<FileInfo> { Versions(infos) => infos }
-    Deleted { path: DfsPath, level: ReadLevel } -> Vec<DeletedInfo> { Deleted(infos) => infos }
+    Versions { path: DfsPath } -> Vec<FileInfo> { Versions(infos) => infos }
+    Deleted { path: DfsPath } -> Vec<DeletedInfo> { Deleted(infos) => infos }
     Locate { id: FileId, path: DfsPath } -> Located { Located(located) => located }
-    Locks { paths: Vec<(DfsPath, LockScope)>, level: ReadLevel }
+    Locks { paths: Vec<(DfsPath, LockScope)> }
         -> Vec<Option<LockInfo>> { Locks(locks) => locks }
     Watch(request: WatchRequest) -> WatchResponse { Watch(response) => response }
     Delegation(request: DelegationRequest) -> DelegationResponse { Delegation(done) => done }
@@ -90,42 +86,33 @@ calls! {
     ShardRoots { path: DfsPath, from: Option<Bytes> } -> ShardRootsPage { ShardRoots(page) => page }
 
     // Reading content.
-    Resolve { files: Vec<(DfsPath, Option<FileVersion>)>, level: ReadLevel }
-        -> Vec<Result<Resolved>> { Resolved(results) => results }
-    ResolveAsOwner { path: DfsPath, version: Option<FileVersion> }
+    Resolve { files: Vec<(DfsPath, Option<FileVersion>)>, as_owner: bool }
         -> Vec<Result<Resolved>> { Resolved(results) => results }
     Extents { ticket: ReadTicket, offset: u64 } -> ExtentPage { Extents(page) => page }
     Pin { ticket: ReadTicket, pin: PinId, release: bool } -> () { Pinned => () }
     RenewTicket(ticket: ReadTicket) -> ReadTicket { ReadTicket(ticket) => ticket }
     RenewRead(renewal: Box<RenewalTicket>)
         -> (ReadTicket, Box<RenewalTicket>) { ReadRenewed(ticket, renewal) => (ticket, renewal) }
-    GetChunk { proof: Proof, range: ChunkRange }
+    GetChunk { proof: Proof, range: ChunkRange, verify: bool }
         -> (u32, Bytes) { Chunk { len, outboard } => (len, outboard) }
     GetRanges(ranges: Vec<(Proof, ChunkRange)>) -> Vec<Bytes> { Outboards(outboards) => outboards }
 
+    // Locating chunks.
+    Owners { chunks: Vec<ChunkId> } as LocateChunks { chunks, to_read: false }
+        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
+    ReadCandidates { chunks: Vec<ChunkId> } as LocateChunks { chunks, to_read: true }
+        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
+
     // Writing content.
+    PutChunk { ticket: WriteTicket, chunk: ChunkId, len: u32, ack: Ack, compression: Compression }
+        -> Proof { PutChunk { proof, .. } => proof }
     FindDir { origin: Origin, dir: Inode }
         -> (GroupId, DfsPath) { Dir { shard, path } => (shard, path) }
     UploadTicket(upload: UploadRef) -> WriteTicket { WriteTicket(ticket) => ticket }
     Known(chunks: Vec<ChunkId>) -> Vec<Option<Proof>> { Proofs(proofs) => proofs }
     Confirm { proofs: Vec<Proof>, ack: Ack } -> Vec<Option<Proof>> { Proofs(proofs) => proofs }
-    Staged { shard: GroupId, upload: UploadRef, chunks: Vec<(u64, ChunkId)> }
+    Staged { upload: UploadRef, chunks: Vec<(u64, ChunkId)> }
         -> Vec<Option<Proof>> { Proofs(proofs) => proofs }
-}
-
-calls! {
-    impl ClientCall;
-    ClientRequest in ClientRequest: request => match request {
-        // Nodes before version 0.25 know only this form.
-        ClientRequest::PutChunkWith { ticket, chunk, len, ack, compression: Compression::Off } =>
-            ClientRequest::PutChunk { ticket, chunk, len, ack },
-        other => other,
-    };
-    ClientResponse in ClientResponse: response => response;
-
-    PutChunk { ticket: WriteTicket, chunk: ChunkId, len: u32, ack: Ack, compression: Compression }
-        as PutChunkWith { ticket, chunk, len, ack, compression }
-        -> Proof { PutChunk { proof, .. } => proof }
 }
 
 calls! {
@@ -172,25 +159,4 @@ calls! {
     Quotas(path: DfsPath) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
     QuotasBelow { path: DfsPath, from: Option<Bytes> } -> QuotaPage { QuotaPage(page) => page }
     UserQuotas(user: Option<String>) -> Vec<QuotaInfo> { Quotas(quotas) => quotas }
-}
-
-/// Addresses a call that contains no path to a shard. See [`ClientRequest::ForShard`].
-#[derive(Clone, Debug)]
-pub struct ForShard<C>(pub GroupId, pub C);
-
-impl<C: ClientCall> ClientCall for ForShard<C> {
-    type Response = C::Response;
-
-    fn into_request(self) -> ClientRequest {
-        let ForShard(shard, call) = self;
-        if shard == GroupId::FIRST {
-            return call.into_request();
-        }
-        let request = call.encode().into();
-        ClientRequest::ForShard { shard, request }
-    }
-
-    fn response(response: ClientResponse) -> Result<C::Response> {
-        C::response(response)
-    }
 }

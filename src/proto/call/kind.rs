@@ -1,10 +1,6 @@
 //! The kinds of client requests that the metrics of nodes and mounts distinguish.
 
-use crate::accounts::AccountRequest;
-use crate::client::ClientRequest;
-use crate::read::lock_query::LockQuery;
-
-/// The value of the label `call`.
+/// The value of the label `call`. Each request has one in its [facts](crate::RequestFacts).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallKind {
     Mutate,
@@ -41,34 +37,4 @@ impl CallKind {
     /// The calls before this position are work on files. The others mostly wait or poll, and would
     /// distort the rate and the latency of the node's traffic.
     pub const FILE_CALLS: usize = CallKind::Hello as usize;
-
-    /// Returns the kind of a request.
-    pub fn of(request: &ClientRequest) -> CallKind {
-        use ClientRequest as R;
-        match request {
-            R::Mutate { .. } => CallKind::Mutate,
-            R::Stat { .. } | R::StatUnless { .. } | R::StatMany { .. } | R::StatVersion { .. } => {
-                CallKind::Stat
-            }
-            R::List { .. }
-            | R::ListWithPosition { .. }
-            | R::Scan(_)
-            | R::ScanVersions { .. }
-            | R::Find(_) => CallKind::List,
-            R::Resolve { .. } | R::ResolveAsOwner { .. } => CallKind::Resolve,
-            R::PutChunk { .. } | R::PutChunkWith { .. } => CallKind::PutChunk,
-            R::GetChunk { .. } | R::GetChunkUnverified { .. } | R::GetRanges(_) => {
-                CallKind::GetChunk
-            }
-            R::Hello { .. } | R::Routes(_) | R::Account(AccountRequest::CurrentCa) => {
-                CallKind::Hello
-            }
-            R::Delegation(_) => CallKind::Delegation,
-            R::Watch(_) => CallKind::Watch,
-            R::Lock(LockQuery::Wait { .. }) => CallKind::LockWait,
-            R::Admin(_) | R::Account(_) | R::Gc { .. } | R::FsckPart { .. } => CallKind::Admin,
-            R::Metrics | R::Retired | R::ClusterStatus | R::Space(_) => CallKind::Admin,
-            _ => CallKind::Other,
-        }
-    }
 }

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 /// Declares the trait of the calls of one protocol.
 macro_rules! protocol {
-    ($(#[$doc:meta])* $call:ident: $request:ty => $response:ident) => {
+    ($(#[$doc:meta])* $call:ident: $request:ty => $response:ident, $encode:expr) => {
         $(#[$doc])*
         pub trait $call: Sized {
             /// What a successful call returns.
@@ -33,7 +33,7 @@ macro_rules! protocol {
 
             /// Returns the request frame.
             fn encode(self) -> Vec<u8> {
-                codec::encode(&self.into_request())
+                $encode(&self.into_request())
             }
 
             /// Extracts the result of the call from a response frame.
@@ -49,12 +49,16 @@ macro_rules! protocol {
 
 protocol! {
     /// A request from one node to another, with the type of its response.
-    PeerCall: PeerRequest => PeerResponse
+    PeerCall: PeerRequest => PeerResponse, codec::encode
 }
 
 protocol! {
     /// A request from a client to a node, with the type of its response.
-    ClientCall: ClientRequest => ClientResponse
+    ClientCall: ClientRequest => ClientResponse, client_frame
+}
+
+fn client_frame(request: &ClientRequest) -> Vec<u8> {
+    request.encode().into()
 }
 
 /// Declares a struct for each variant of a request enum, and implements a protocol's trait for it.

@@ -53,13 +53,6 @@ pub enum MultipartQuery {
 }
 
 impl MultipartQuery {
-    /// Returns the path that routes the query.
-    pub fn path(&self) -> &DfsPath {
-        match self {
-            MultipartQuery::Parts { path, .. } | MultipartQuery::Uploads { dir: path, .. } => path,
-        }
-    }
-
     /// Returns the directory whose shard serves the query. An upload is stored with the parent of
     /// its target, also if the target is the root of another shard.
     pub fn dir(&self) -> DfsPath {

@@ -5,7 +5,7 @@ use crate::read::info::EntryInfo;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::DEPTH_MAX;
-use dfs_core::types::{DfsPath, FileId, Name, ReadLevel, RouteKey};
+use dfs_core::types::{DfsPath, FileId, Name, RouteKey};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -25,7 +25,6 @@ pub struct FindRequest {
     pub attrs: bool,
     /// The page ends once it has this many items. 0 and larger values mean `PAGE_ENTRIES_MAX`.
     pub limit: u32,
-    pub level: ReadLevel,
 }
 
 /// The first entry that a search tests, as a path relative to its directory; empty: the beginning.
@@ -66,7 +65,6 @@ impl FindRequest {
             depth_max: None,
             attrs: false,
             limit: 0,
-            level: ReadLevel::Linearizable,
         }
     }
 

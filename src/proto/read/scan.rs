@@ -4,7 +4,7 @@
 //! *position* is any byte string, and orders like a key. A scan reads the keys at or after a
 //! position in one shard, and returns the position at which to continue, in whichever shard.
 
-use dfs_core::types::{Attrs, DfsPath, FileInfo, Name, ReadLevel};
+use dfs_core::types::{Attrs, DfsPath, FileInfo, FileVersion, Name};
 use serde::{Deserialize, Serialize};
 
 /// A request for the next keys of a bucket. The shard that owns [`start_dir`](Self::start_dir)
@@ -22,7 +22,15 @@ pub struct ScanRequest {
     pub from: Vec<u8>,
     /// Maximum number of items; raised to 1, and lowered to `PAGE_ENTRIES_MAX`.
     pub limit: u32,
-    pub level: ReadLevel,
+}
+
+/// What a scan returns for an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScanMode {
+    /// Its current version.
+    Keys,
+    /// All versions and delete markers. Of the key at the start, only those `before` a number.
+    Versions { before: Option<FileVersion> },
 }
 
 impl ScanRequest {
@@ -35,7 +43,6 @@ impl ScanRequest {
             delimiter: delimiter.to_owned(),
             from: prefix.into(),
             limit: u32::MAX,
-            level: ReadLevel::Linearizable,
         };
         if !after.is_empty() && after >= prefix {
             request.from = match request.common_prefix(after) {
@@ -143,7 +150,7 @@ pub enum ScanEntry {
     Marker(Attrs),
     /// One or more keys that start with this one.
     CommonPrefix,
-    /// A version of a regular file, or a delete marker. `ScanVersions` returns these instead of
+    /// A version of a regular file, or a delete marker. A scan of versions returns these instead of
     /// `Object`, newest first. Without versioning, an unreadable file has only its current one.
     Version { file: FileInfo, is_latest: bool },
 }

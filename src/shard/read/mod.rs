@@ -67,7 +67,6 @@ pub use records::{
 };
 pub(crate) use records::{dir_record, owns_name};
 pub use references::{ReferencePage, are_referenced, known_chunks, references, staged_chunks};
-pub use scan::ScanMode;
 pub use space::{walk_retained, walk_space};
 pub use split_point::{nearest_half, range_by_load, range_by_size, split_point};
 pub use trace::{Trace, Traced, may_find_dir, trace};

@@ -8,7 +8,7 @@ use dfs_core::codec;
 use dfs_core::error::Code;
 use dfs_core::types::{DfsPath, DirTag, GroupId, LogIndex, ReadLevel, ShardIndex};
 use dfs_net::{ALPN_CLIENT, Connection};
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::{ClientRequest, ClientResponse, RequestHeader};
 use std::time::Duration;
 
 const WITHIN: Duration = Duration::from_secs(60);
@@ -33,7 +33,11 @@ impl Direct {
     }
 
     fn exchange(&self, request: &ClientRequest) -> ClientResponse {
-        let frame = codec::encode(request);
+        self.exchange_at(ReadLevel::Linearizable, request)
+    }
+
+    fn exchange_at(&self, level: ReadLevel, request: &ClientRequest) -> ClientResponse {
+        let frame = request.encode_with(&RequestHeader::at_level(level));
         let call = self.connection.call(&frame, DIAL_TIMEOUT);
         let reply = self.dialer.runtime.block_on(call).unwrap();
         match codec::decode(&reply).unwrap() {
@@ -44,7 +48,7 @@ impl Direct {
 
     fn stat(&self, path: &str, level: ReadLevel) -> Result<(), Code> {
         let path = DfsPath::parse(path).unwrap();
-        match self.exchange(&ClientRequest::Stat { path, level }) {
+        match self.exchange_at(level, &ClientRequest::Stat { path, known: None }) {
             ClientResponse::Failed(error) => Err(error.code),
             _ => Ok(()),
         }
@@ -159,7 +163,7 @@ fn a_validator_holds_until_something_changes_and_opens_nothing() {
         limit: 10_000,
         attrs: true,
         known: DirTag::parse(&known[0]),
-        level: ReadLevel::Linearizable,
+        with_position: false,
     };
     // Both directions, with IP, UDP and QUIC headers. The first round also has the handshake.
     until(WITHIN, "an exchange takes less than 200 bytes", || {

@@ -32,7 +32,7 @@ fn batch(number: u32) -> Vec<u8> {
         attrs: AttrChanges::default(),
         posix: None,
     };
-    codec::encode(&ClientRequest::Mutate {
+    let request = ClientRequest::Mutate {
         shard: GroupId::FIRST,
         mutation: Mutation {
             session: SessionId(u128::from(number).to_le_bytes()),
@@ -46,7 +46,8 @@ fn batch(number: u32) -> Vec<u8> {
         },
         proofs: Vec::new(),
         ack: Ack::Quorum,
-    })
+    };
+    request.encode().into()
 }
 
 /// Returns true if the node has applied the batch, and false if it was busy.

@@ -7,7 +7,7 @@ use crate::support::{bytes, until};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error};
-use dfs_core::types::{DfsPath, ReadLevel};
+use dfs_core::types::DfsPath;
 use dfs_identity::{JoinToken, NodeFiles};
 use dfs_net::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, ClientTls, Connection, Stream};
 use dfs_proto::{ClientRequest, ClientResponse, JoinResponse};
@@ -419,14 +419,15 @@ fn unread_responses_are_limited_per_user() {
     let bob = load_credentials(&cluster.path("bob.dfs"));
     let dialer = Dialer::new();
     let [greedy, other] = [0, 1].map(|_| dialer.dial(&to, ALPN_CLIENT, &bob).unwrap());
-    let call = codec::encode(&ClientRequest::List {
+    let request = ClientRequest::List {
         path: DfsPath::parse("/many").unwrap(),
         after: None,
         limit: 4_096,
         attrs: false,
         known: None,
-        level: ReadLevel::Linearizable,
-    });
+        with_position: false,
+    };
+    let call = request.encode();
     let streams = async {
         let mut streams = Vec::new();
         // Each response is about one megabyte.

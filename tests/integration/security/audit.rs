@@ -195,7 +195,7 @@ fn each_mutation_of_a_shared_request_has_its_own_id_result_and_audit_record() {
     let bob = load_credentials(&node.path("bob"));
     let connection = dialer.dial(&node.address, ALPN_CLIENT, &bob).unwrap();
     let call = |request: &ClientRequest| -> ClientResponse {
-        let frame = codec::encode(request);
+        let frame = request.encode();
         let response = dialer
             .runtime
             .block_on(connection.call(&frame, DIAL_TIMEOUT));
@@ -206,7 +206,7 @@ fn each_mutation_of_a_shared_request_has_its_own_id_result_and_audit_record() {
         other => panic!("{other:?}"),
     };
     let requests = [mkdir_on_slot(0, "/open/a"), mkdir_on_slot(1, "/closed/b")];
-    let frames = requests.iter().map(codec::encode_exact).collect();
+    let frames = requests.iter().map(ClientRequest::encode).collect();
     let ClientResponse::MutatedMany(responses) = call(&ClientRequest::MutateMany(frames)) else {
         panic!("the request has failed as a whole");
     };

@@ -8,7 +8,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{
     Ack, ChunkHash, ChunkRange, DfsPath, Extent, Gid, GroupId, Inode, NodeId, OpSeq, Precondition,
-    ReadLevel, Revision, SessionId, SessionSlot, ShardTime, Uid,
+    Revision, SessionId, SessionSlot, ShardTime, Uid,
 };
 use dfs_net::{ALPN_CLIENT, ALPN_NODE};
 use dfs_proto::ca::CaRequest;
@@ -69,7 +69,7 @@ impl Site {
                 .dialer
                 .dial(address, ALPN_CLIENT, &credentials)
                 .unwrap();
-            let frame = codec::encode(request);
+            let frame = request.encode();
             let reply = self
                 .dialer
                 .runtime
@@ -91,8 +91,13 @@ impl Site {
 
     fn open_as(&self, identity: &str, at: &str) -> Result<Resolved> {
         let files = vec![(path(at), None)];
-        let level = ReadLevel::Linearizable;
-        match self.call_as(identity, &ClientRequest::Resolve { files, level })? {
+        match self.call_as(
+            identity,
+            &ClientRequest::Resolve {
+                files,
+                as_owner: false,
+            },
+        )? {
             ClientResponse::Resolved(mut files) => files.remove(0),
             other => panic!("{other:?}"),
         }
@@ -294,7 +299,11 @@ fn a_client_gains_nothing_by_lying() {
         let error = site.change(1, write(range), proofs.clone()).unwrap_err();
         assert!(error.is(Reason::BadProof), "{error}");
         for proof in proofs {
-            assert_bad_proof(ClientRequest::GetChunk { proof, range });
+            assert_bad_proof(ClientRequest::GetChunk {
+                proof,
+                range,
+                verify: true,
+            });
             assert_bad_proof(ClientRequest::GetRanges(vec![
                 (own, own.right),
                 (proof, range),
@@ -461,18 +470,10 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
     let chunks = false;
     let from = None;
     let gc = ClientRequest::Gc { now: true };
-    let request = codec::encode(&gc).into();
-    let others = [
-        gc,
-        ClientRequest::ForShard { shard, request },
-        ClientRequest::FsckPart { path, chunks, from },
-    ];
+    let others = [gc, ClientRequest::FsckPart { path, chunks, from }];
     for request in requests.map(ClientRequest::Admin).into_iter().chain(others) {
         let error = site.call(request.clone()).unwrap_err();
         assert_eq!(error.code, Code::Denied, "{request:?}: {error}");
-        let request = codec::encode(&request).into();
-        site.call(ClientRequest::ForShard { shard, request })
-            .unwrap_err();
     }
 }
 

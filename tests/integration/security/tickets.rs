@@ -8,7 +8,9 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{Ack, DfsPath, PinId, ReadLevel};
 use dfs_net::ALPN_CLIENT;
-use dfs_proto::{ClientRequest, ClientResponse, ExtentPage, LocatedExtent, Proof, ReadTicket};
+use dfs_proto::{
+    ClientRequest, ClientResponse, ExtentPage, LocatedExtent, Proof, ReadTicket, RequestHeader,
+};
 use std::time::Duration;
 
 const CHUNK_BYTES: usize = 4 << 10;
@@ -45,7 +47,8 @@ impl Reader {
     fn call(&self, index: usize, request: &ClientRequest) -> Result<ClientResponse> {
         let credentials = load_credentials(&self.cluster.members[0].data.join("admin.dfs"));
         let address = &self.cluster.members[index].address;
-        let frame = codec::encode(request);
+        // An open must succeed even if the node has just lost its leadership.
+        let frame = request.encode_with(&RequestHeader::at_level(ReadLevel::Follower));
         let attempt = || {
             let connection = self.dialer.dial(address, ALPN_CLIENT, &credentials)?;
             let reply = connection.call(&frame, DIAL_TIMEOUT);
@@ -70,7 +73,7 @@ impl Reader {
     fn ticket(&self, path: &str) -> ReadTicket {
         let request = ClientRequest::Resolve {
             files: vec![(DfsPath::parse(path).unwrap(), None)],
-            level: ReadLevel::Follower,
+            as_owner: false,
         };
         match self.call(self.cluster.leader(1), &request).unwrap() {
             ClientResponse::Resolved(mut files) => files.remove(0).unwrap().ticket.unwrap(),

@@ -4,13 +4,14 @@ use crate::client::Client;
 use crate::fs::find::step::FindStep;
 use crate::fs::walk::{TreeWalk, WalkEntry, WalkOptions, WalkStep, is_gone};
 use dfs_core::error::Result;
-use dfs_core::types::{Kind, Name};
+use dfs_core::types::{Kind, Name, ReadLevel};
 use dfs_proto::{FindPosition, FindRequest, Matcher};
 use std::sync::Arc;
 
 pub(super) struct ListingSearch {
     client: Client,
     request: FindRequest,
+    level: ReadLevel,
     matcher: Arc<Matcher>,
     walk: TreeWalk,
     /// The walk has not reached the request's position yet.
@@ -22,10 +23,15 @@ pub(super) struct ListingSearch {
 }
 
 impl ListingSearch {
-    pub(super) fn new(client: &Client, request: &FindRequest, matcher: &Arc<Matcher>) -> Self {
+    pub(super) fn new(
+        client: &Client,
+        request: &FindRequest,
+        level: ReadLevel,
+        matcher: &Arc<Matcher>,
+    ) -> Self {
         let options = WalkOptions {
             attrs: request.reads_attributes(),
-            level: request.level,
+            level,
             depth_max: request.depth_max.map(|max| max as usize),
             ..WalkOptions::default()
         };
@@ -34,6 +40,7 @@ impl ListingSearch {
         ListingSearch {
             client: client.clone(),
             request: request.clone(),
+            level,
             matcher: matcher.clone(),
             walk,
             is_seeking: true,
@@ -88,7 +95,7 @@ impl ListingSearch {
     async fn test(&mut self, mut entry: WalkEntry) -> Result<Option<FindStep>> {
         // A listing leaves the root of an unavailable shard bare. That is not a mismatch.
         if entry.info.attrs().is_none() && self.request.filter.needs_attributes() {
-            match Box::pin(self.client.fs().stat(&entry.path, self.request.level)).await {
+            match Box::pin(self.client.fs().stat(&entry.path, self.level)).await {
                 Err(error) if is_gone(&error) => return Ok(None),
                 info => entry.info = info?,
             }

@@ -1,7 +1,7 @@
 //! Searches a tree for the entries that match a filter, in the order of a walk.
 //!
 //! - `shards`: has the shards evaluate the filter, several at a time
-//! - `listings`: evaluates it in the client, for snapshots and for nodes before 0.27
+//! - `listings`: evaluates it in the client, for snapshots
 //! - `step`: what both return
 
 mod listings;
@@ -14,7 +14,7 @@ pub use step::FindStep;
 
 use crate::client::{Client, Fs};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{FeatureLevel, Name};
+use dfs_core::types::{Name, ReadLevel};
 use dfs_proto::{FindRequest, Matcher};
 use futures::future::BoxFuture;
 use listings::ListingSearch;
@@ -26,6 +26,7 @@ use std::sync::Arc;
 pub struct Search {
     client: Client,
     request: FindRequest,
+    level: ReadLevel,
     matcher: Arc<Matcher>,
     source: Source,
     scanned: u64,
@@ -44,17 +45,17 @@ impl Fs<'_> {
     ///
     /// # Errors
     /// `usage` for a bad pattern.
-    pub fn find(self, request: FindRequest) -> Result<Search> {
+    pub fn find(self, request: FindRequest, level: ReadLevel) -> Result<Search> {
         let matcher = Arc::new(request.filter.compile()?);
-        let level = self.rpc.with_hello(|hello| hello.feature_level());
-        let source = if level < FeatureLevel::V0_27 || request.dir.is_snapshot_path() {
-            Source::Listings(ListingSearch::new(self.client, &request, &matcher).into())
+        let source = if request.dir.is_snapshot_path() {
+            Source::Listings(ListingSearch::new(self.client, &request, level, &matcher).into())
         } else {
-            Source::Shards(ShardSearch::new(self.client, &request, &matcher).into())
+            Source::Shards(ShardSearch::new(self.client, &request, level, &matcher).into())
         };
         Ok(Search {
             client: self.client.clone(),
             request,
+            level,
             matcher,
             source,
             scanned: 0,
@@ -94,7 +95,7 @@ impl Search {
 
     async fn test_file(&mut self) -> Result<Option<FindStep>> {
         let path = &self.request.dir;
-        let info = self.client.fs().stat(path, self.request.level).await?;
+        let info = self.client.fs().stat(path, self.level).await?;
         self.scanned = 1;
         let name = path.name();
         let is_match = self

@@ -27,6 +27,7 @@ const QUEUED_MAX: usize = 16_384;
 pub(super) struct ShardSearch {
     client: Client,
     top: DfsPath,
+    level: ReadLevel,
     matcher: Arc<Matcher>,
     queue: VecDeque<Slot>,
     running: FuturesUnordered<RemoteHandle<Outcome>>,
@@ -62,10 +63,16 @@ struct Outcome {
 }
 
 impl ShardSearch {
-    pub(super) fn new(client: &Client, request: &FindRequest, matcher: &Arc<Matcher>) -> Self {
+    pub(super) fn new(
+        client: &Client,
+        request: &FindRequest,
+        level: ReadLevel,
+        matcher: &Arc<Matcher>,
+    ) -> Self {
         ShardSearch {
             client: client.clone(),
             top: request.dir.clone(),
+            level,
             matcher: matcher.clone(),
             queue: [Slot::waiting(request.clone(), None)].into(),
             running: FuturesUnordered::new(),
@@ -109,7 +116,9 @@ impl ShardSearch {
             if let Slot::Waiting(task) = slot
                 && self.running.len() < CONCURRENT_PAGES_MAX
             {
-                let run = task.clone().run(self.client.clone(), self.matcher.clone());
+                let run = task
+                    .clone()
+                    .run(self.client.clone(), self.level, self.matcher.clone());
                 let (run, outcome) = run.remote_handle();
                 self.client.env().spawn.spawn("find", run.boxed());
                 self.running.push(outcome);
@@ -176,17 +185,22 @@ impl Slot {
 }
 
 impl Task {
-    async fn run(self: Arc<Self>, client: Client, matcher: Arc<Matcher>) -> Outcome {
+    async fn run(
+        self: Arc<Self>,
+        client: Client,
+        level: ReadLevel,
+        matcher: Arc<Matcher>,
+    ) -> Outcome {
         let fs = client.fs();
-        let (root, page) = match self.test_junction(fs, &matcher).await {
-            Ok(root) => (root, self.read_page(fs).await),
+        let (root, page) = match self.test_junction(fs, level, &matcher).await {
+            Ok(root) => (root, self.read_page(fs, level).await),
             Err(error) => (None, Err(error)),
         };
         let error = page.as_ref().err().cloned();
         let mut page = page.unwrap_or_default();
         page.items.splice(..0, root);
         if self.request.attrs {
-            add_child_shards(fs, &mut page.items, self.request.level).await;
+            add_child_shards(fs, &mut page.items, level).await;
         }
         let boundaries = match &page.next {
             Some(next) if self.names.is_none() => self.boundaries_after(fs, next).await,
@@ -258,7 +272,12 @@ impl Task {
     }
 
     /// Tests the root of a child shard, whose attributes only that shard has.
-    async fn test_junction(&self, fs: Fs<'_>, matcher: &Matcher) -> Result<Option<FindItem>> {
+    async fn test_junction(
+        &self,
+        fs: Fs<'_>,
+        level: ReadLevel,
+        matcher: &Matcher,
+    ) -> Result<Option<FindItem>> {
         let path = &self.request.dir;
         let name = path
             .name()
@@ -267,7 +286,7 @@ impl Task {
             return Ok(None);
         };
         let info = if self.request.reads_attributes() {
-            fs.stat(path, self.request.level).await?
+            fs.stat(path, level).await?
         } else {
             EntryInfo::Bare {
                 id,
@@ -279,21 +298,14 @@ impl Task {
     }
 
     /// Sends the request to the shard that owns its directory now.
-    async fn read_page(&self, fs: Fs<'_>) -> Result<FindPage> {
+    async fn read_page(&self, fs: Fs<'_>, level: ReadLevel) -> Result<FindPage> {
         let request = &self.request;
         let dir = &request.dir;
         if request.depth_max == Some(0) {
             return Ok(FindPage::default());
         }
-        let call = |_, level| {
-            call::Find(Box::new(FindRequest {
-                level,
-                ..request.clone()
-            }))
-        };
-        let page = fs
-            .read_at(dir, request.route_key(), request.level, call)
-            .await?;
+        let call = |_| call::Find(Box::new(request.clone()));
+        let page = fs.read_at(dir, request.route_key(), level, call).await?;
         let leads_back = |item: &FindItem| match item {
             FindItem::Junction(path, _) => path == dir || !path.is_at_or_below(dir),
             FindItem::Match(..) | FindItem::Failed(_) => false,
@@ -348,7 +360,7 @@ mod tests {
         let request = FindRequest::new(DfsPath::root(), Filter::default());
         let matcher = Arc::new(request.filter.compile().unwrap());
         for (queued, running) in [(100, 16), (2 * QUEUED_MAX, 1)] {
-            let mut search = ShardSearch::new(&client, &request, &matcher);
+            let mut search = ShardSearch::new(&client, &request, ReadLevel::Linearizable, &matcher);
             search
                 .queue
                 .resize_with(queued, || Slot::waiting(request.clone(), None));
@@ -370,7 +382,7 @@ mod tests {
         let mut request = FindRequest::new(DfsPath::parse("/d").unwrap(), Filter::default());
         request.limit = 2;
         let matcher = Arc::new(request.filter.compile().unwrap());
-        let mut search = ShardSearch::new(&client, &request, &matcher);
+        let mut search = ShardSearch::new(&client, &request, ReadLevel::Linearizable, &matcher);
         let mut found = Vec::new();
         let mut concurrent = 0;
         while let Some(step) = search.next(&mut 0).await.unwrap() {

@@ -26,7 +26,7 @@ async fn old_and_new_nodes_give_the_same_result_from_any_position() {
                 limit: 2,
                 ..FindRequest::new(path("/t"), Filter::default())
             };
-            let mut search = client.fs().find(request).unwrap();
+            let mut search = client.fs().find(request, ReadLevel::Linearizable).unwrap();
             let mut found = Vec::new();
             while let Some(step) = search.try_next().await.unwrap() {
                 if let FindStep::Match(at, _) = step {

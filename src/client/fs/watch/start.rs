@@ -194,12 +194,11 @@ impl Fs<'_> {
         limit: u32,
         options: &ListOptions,
     ) -> Result<(Page, DirTag, Option<(GroupId, Position)>)> {
-        let request = |path, level| call::ListWithPosition {
+        let request = |path| call::ListWithPosition {
             path,
             after: after.cloned(),
             limit,
             attrs: options.attrs,
-            level,
         };
         self.read_path(path, options.level, request).await
     }

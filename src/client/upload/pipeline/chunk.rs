@@ -202,7 +202,7 @@ impl Upload {
 impl Files<'_> {
     /// Returns a proof if this user has stored the chunk in the shard.
     pub(crate) async fn known_chunk(self, shard: GroupId, chunk: ChunkId) -> Result<Option<Proof>> {
-        let request = call::ForShard(shard, call::Known(vec![chunk]));
+        let request = call::Known(vec![chunk]);
         match self.rpc.call(Destination::Shard(shard), request).await {
             // The shard is gone. The next request of the upload finds the new one.
             Err(error) if error.code == Code::Redirect => Ok(None),

@@ -229,7 +229,7 @@ impl Upload {
         self.relocate().await?;
         loop {
             let shard = self.shard();
-            let request = call::ForShard(shard, call::UploadTicket(self.reference.clone()));
+            let request = call::UploadTicket(self.reference.clone());
             let client = &self.uploader.client;
             match client.rpc.call(Destination::Shard(shard), request).await {
                 Ok(ticket) => return Ok(ticket),

@@ -146,7 +146,6 @@ impl Spool {
         loop {
             let shard = self.upload.shard();
             let request = call::Staged {
-                shard,
                 upload: self.upload.reference.clone(),
                 chunks: chunks.to_vec(),
             };

@@ -99,13 +99,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     let filter = filter(&args, &client, cx.env.clock.wall()).await?;
     let limit = args.limit.unwrap_or(u64::MAX);
-    let mut search = client.fs().find(FindRequest {
+    let request = FindRequest {
         depth_max: args.max_depth,
         attrs: cx.json(),
         limit: u32::try_from(limit).unwrap_or(u32::MAX),
-        level: args.read.level(),
         ..FindRequest::new(path.clone(), filter)
-    })?;
+    };
+    let mut search = client.fs().find(request, args.read.level())?;
     let mut listing = Listing::new(cx, &client, args.stream);
     let mut denials = Denials::new(cx.json());
     let mut count = 0;

@@ -8,7 +8,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_client::types::{DfsPath, Kind, Name, WallTime};
+use dfs_client::types::{DfsPath, Kind, Name, ReadLevel, WallTime};
 use dfs_client::{
     AccountNames, EntryInfo, Error, Filter, FindPosition, FindRequest, FindStep, Result, SizeTest,
 };
@@ -85,7 +85,6 @@ impl FindQuery {
             depth_max: self.max_depth.map(NonZeroU32::get),
             attrs: true,
             limit,
-            level: read_level(self.read.as_deref())?,
         })
     }
 }
@@ -114,8 +113,9 @@ pub(super) async fn find(
     if query.owner.is_some() || query.group.is_some() {
         names = client.fs().all_account_names().await?;
     }
+    let level = read_level(query.read.as_deref())?;
     let request = query.request(&path, &names, gateway.env().clock.wall())?;
-    let page = read_page(&caller, &request).await?;
+    let page = read_page(&caller, &request, level).await?;
     for (_, info) in &page.entries {
         learn_names(&mut names, client, info).await?;
     }
@@ -141,9 +141,9 @@ struct Page {
     next: Option<FindPosition>,
 }
 
-async fn read_page(caller: &Caller, request: &FindRequest) -> Result<Page> {
+async fn read_page(caller: &Caller, request: &FindRequest, level: ReadLevel) -> Result<Page> {
     let deadline = Instant::now() + PAGE_TIME;
-    let mut search = caller.client().fs().find(request.clone())?;
+    let mut search = caller.client().fs().find(request.clone(), level)?;
     let mut page = Page::default();
     let mut path_bytes = 0;
     while page.next.is_none()

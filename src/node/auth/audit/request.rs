@@ -5,7 +5,6 @@
 use crate::auth::audit::event::Action;
 use crate::auth::audit::versioning;
 use bytes::Bytes;
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::{DfsPath, Policy, QuotaChange, VersionId};
 use dfs_identity::{JoinToken, access_key_id};
@@ -13,8 +12,8 @@ use dfs_proto::ca::CaRequest;
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
     AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FindItem, LeaseOp,
-    LockQuery, MultipartStep, NewKey, ObjectStep, Op, RecoveryRequest, SnapshotStep, TokenRole,
-    key_id,
+    LockQuery, MultipartStep, NewKey, ObjectStep, Op, RecoveryRequest, RequestPaths, ScanMode,
+    SnapshotStep, TokenRole, key_id,
 };
 use serde_json::json;
 
@@ -35,8 +34,15 @@ impl Audited {
         if frame.len() > KEPT_FRAME_BYTES_MAX || may_be_act(request) {
             Audited::Actions(actions(request))
         } else {
+            debug_assert!(!actions(request).iter().any(|action| action.is_act));
             Audited::Frame(frame)
         }
+    }
+
+    /// Describes a request that names a key although its sender is no node.
+    pub(crate) fn key_use(reference: &str) -> Audited {
+        let id = key_id::of_reference(reference);
+        Audited::Actions(vec![Action::new("key use").claiming(id)])
     }
 
     /// Returns the actions to record, each with its error if it failed.
@@ -120,17 +126,13 @@ fn error_at(response: &ClientResponse, index: usize, path: Option<&DfsPath>) -> 
     }
 }
 
-/// Returns false only if none of the request's actions is an act. Does not allocate.
+/// Returns false only if none of the request's actions is an act.
 fn may_be_act(request: &ClientRequest) -> bool {
-    match request {
-        ClientRequest::Admin(_) | ClientRequest::Account(_) => true,
-        ClientRequest::Gc { .. } | ClientRequest::ForShard { .. } => true,
-        ClientRequest::Space(SpaceRequest::Abort { .. }) => true,
-        ClientRequest::Mutate { mutation, .. } => {
-            mutation.ops.iter().any(|op| op.facts().is_audited)
-        }
-        _ => false,
+    let facts = request.facts();
+    if let RequestPaths::Ops(_, ops) = facts.paths {
+        return ops.iter().any(|op| op.facts().is_audited);
     }
+    facts.is_admin_change
 }
 
 /// Returns a token's id as `dfs token ls` shows it.
@@ -138,88 +140,85 @@ pub(crate) fn token_id(id: u64) -> String {
     format!("{id:016x}")
 }
 
-fn describe_encoded(request: &[u8]) -> Vec<Action> {
-    match codec::decode(request) {
-        // A nested `ForShard` is invalid, and following it would recurse without a bound.
-        Ok(ClientRequest::ForShard { .. }) | Err(_) => vec![Action::new("request")],
-        Ok(request) => actions(&request),
+fn describe_encoded(frame: &[u8]) -> Vec<Action> {
+    match ClientRequest::decode(frame) {
+        Ok((_, request)) => actions(&request),
+        Err(_) => vec![Action::new("request")],
     }
 }
 
+/// Returns one action for each result of the response.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn actions(request: &ClientRequest) -> Vec<Action> {
+    let at = |path: &DfsPath| action(request).at(path);
+    match request.facts().paths {
+        RequestPaths::None | RequestPaths::Locks(_) => vec![action(request)],
+        RequestPaths::Entry(path) => vec![at(path)],
+        RequestPaths::Dir(path) => vec![at(&path)],
+        RequestPaths::Entries(paths) => paths.iter().map(at).collect(),
+        RequestPaths::Files(files) => files.iter().map(|(path, _)| at(path)).collect(),
+        RequestPaths::Ops(_, ops) => ops.iter().map(change).collect(),
+    }
+}
+
+/// Names a request, without the paths that its facts have.
+#[deny(clippy::wildcard_enum_match_arm)]
+fn action(request: &ClientRequest) -> Action {
     use ClientRequest as R;
     let named = Action::new;
-    let action = match request {
-        R::Mutate { mutation, .. } => return mutation.ops.iter().map(change).collect(),
-        R::StatMany { paths, .. } => return paths.iter().map(|it| named("stat").at(it)).collect(),
-        R::Resolve { files, .. } => {
-            let read = |(path, _): &(DfsPath, _)| named("read").at(path);
-            return files.iter().map(read).collect();
-        }
-        R::ForShard { request, .. } => return describe_encoded(request),
-        // Only a rejected one gets here: otherwise the request inside is described.
-        R::ForKey { id, .. } => named("key use").claiming(key_id::of_reference(id)),
-        // Likewise.
-        R::MutateMany(_) | R::ForHolder { .. } => named("request"),
+    match request {
+        // Each operation has an action of its own.
+        R::Mutate { .. } | R::MutateMany(_) => named("request"),
         R::Delegation(_) => named("delegation"),
         R::Admin(request) => administration(request),
         R::Account(request) => account(request),
         R::Gc { now } => Action::act("gc", json!({"now": now})),
         R::Space(SpaceRequest::Report(_)) => named("df"),
-        R::Space(SpaceRequest::Quotas(path)) => named("quota get").at(path),
-        R::Space(SpaceRequest::QuotasBelow { path, .. }) => named("quota ls").at(path),
+        R::Space(SpaceRequest::Quotas(_)) => named("quota get"),
+        R::Space(SpaceRequest::QuotasBelow { .. }) => named("quota ls"),
         R::Space(SpaceRequest::UserQuotas(user)) => named("quota get").with(json!({"user": user})),
         R::Space(SpaceRequest::Freed) => named("gc"),
-        R::Space(SpaceRequest::Uploads { under, .. }) => named("upload ls").at(under),
+        R::Space(SpaceRequest::Uploads { .. }) => named("upload ls"),
         R::Space(SpaceRequest::Abort { upload, .. }) => {
             let id = upload.id.to_string();
             let name = upload.entry.name.as_str();
             Action::act("upload abort", json!({"upload": id, "name": name}))
         }
-        R::Stat { path, .. } | R::StatUnless { path, .. } => named("stat").at(path),
-        R::List { path, .. } | R::ListWithPosition { path, .. } => named("ls").at(path),
-        R::Locate { path, .. } => named("stat").at(path),
-        R::ResolveAsOwner { path, .. } => named("read").at(path),
-        R::Scan(request) => named("ls").at(&request.top_dir()),
-        R::Find(request) => named("find").at(&request.dir),
-        R::Watch(request) => named("watch").at(&request.scope.path),
-        R::Multipart(query) => named("upload").at(query.path()),
-        R::Xattrs { path, .. } => named("xattr get").at(path),
-        R::Policy { path, .. } => named("policy get").at(path),
-        R::Versions { path, .. } | R::StatVersion { path, .. } => named("versions").at(path),
-        R::ScanVersions { request, .. } => named("versions").at(&request.top_dir()),
-        R::Lifecycle { bucket } => named("lifecycle run").at(bucket),
-        R::Deleted { path, .. } => named("undelete list").at(path),
-        R::Snapshots { path } | R::ShardRoots { path, .. } => named("snapshot ls").at(path),
+        R::Stat { .. } | R::StatMany { .. } | R::Locate { .. } => named("stat"),
+        R::List { .. } => named("ls"),
+        R::Scan { mode, .. } => match mode {
+            ScanMode::Keys => named("ls"),
+            ScanMode::Versions { .. } => named("versions"),
+        },
+        R::Find(_) => named("find"),
+        R::Watch(_) => named("watch"),
+        R::Multipart(_) => named("upload"),
+        R::Xattrs { .. } => named("xattr get"),
+        R::Policy { .. } => named("policy get"),
+        R::Versions { .. } | R::StatVersion { .. } => named("versions"),
+        R::Lifecycle { .. } => named("lifecycle run"),
+        R::Deleted { .. } => named("undelete list"),
+        R::Snapshots { .. } | R::ShardRoots { .. } => named("snapshot ls"),
         R::FsckPart { path, .. } => named("fsck").at(path),
-        R::Extents { .. } | R::Pin { .. } | R::RenewTicket(_) => named("read"),
+        R::Resolve { .. } | R::Extents { .. } | R::Pin { .. } | R::RenewTicket(_) => named("read"),
         R::RenewRead(ticket) => named("read").at(&ticket.right.path),
-        R::GetChunk { .. }
-        | R::GetChunkUnverified { .. }
-        | R::GetRanges(_)
-        | R::ReadCandidates { .. }
-        | R::LocateChunks { to_read: true, .. } => named("chunk read"),
-        R::PutChunk { .. } | R::PutChunkWith { .. } | R::Owners { .. } | R::LocateChunks { .. } => {
-            named("chunk write")
+        R::GetChunk { .. } | R::GetRanges(_) | R::LocateChunks { to_read: true, .. } => {
+            named("chunk read")
         }
+        R::PutChunk { .. } | R::LocateChunks { .. } => named("chunk write"),
         R::UploadTicket(_)
         | R::Known(_)
         | R::Staged { .. }
         | R::Confirm { .. }
         | R::FindDir { .. } => named("upload"),
         R::Hello { .. } | R::Replicas { .. } | R::Routes(_) => named("connect"),
-        R::Lock(LockQuery::Wait { op, .. } | LockQuery::Leave(op) | LockQuery::Blocker(op)) => {
-            named("lock").at(op.path())
-        }
-        R::Lock(LockQuery::Below { top, .. }) => named("lock").at(top),
-        R::Lock(LockQuery::List { top, .. }) => named("lock ls").at(top),
-        R::Lock(LockQuery::Locate { .. }) | R::Locks { .. } => named("lock"),
+        R::Lock(LockQuery::List { .. }) => named("lock ls"),
+        R::Lock(_) | R::Locks { .. } => named("lock"),
         R::Accounts => named("user ls"),
         R::OpStatus { .. } => named("op status"),
-        R::Metrics | R::Retired | R::ClusterStatus => named("status"),
+        R::Metrics | R::ClusterStatus => named("status"),
         R::Renew { .. } => named("certificate renew"),
-    };
-    vec![action]
+    }
 }
 
 #[deny(clippy::wildcard_enum_match_arm)]
@@ -331,6 +330,7 @@ fn snapshot(step: &SnapshotStep) -> Action {
     }
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn account(request: &AccountRequest) -> Action {
     match request {
         AccountRequest::WhoAmI => Action::new("whoami"),
@@ -356,6 +356,7 @@ fn new_key(name: &'static str, id: &str, new: &NewKey) -> Action {
     Action::act(name, args).at(&new.prefix)
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn control(request: &dfs_proto::ControlRequest) -> Action {
     use dfs_proto::ControlRequest as R;
     match request {
@@ -374,6 +375,7 @@ fn control(request: &dfs_proto::ControlRequest) -> Action {
 }
 
 /// Requests that change something are acts. The others are recorded only if they are denied.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn administration(request: &AdminRequest) -> Action {
     use AdminRequest as R;
     let act = Action::act;

@@ -224,12 +224,6 @@ impl Cluster {
         NameRange::of_prefix(&self.shard_prefix(shard)?).map(|(_, names)| names)
     }
 
-    /// Returns whether this node knows a name range of a directory, or of one below it.
-    pub(crate) fn has_ranges_below(&self, top: &DfsPath) -> bool {
-        let mut shards = self.shards_below(top).into_iter();
-        shards.any(|shard| self.shard_names(shard).is_some())
-    }
-
     fn shards_below(&self, top: &DfsPath) -> BTreeSet<GroupId> {
         let mut shards = self.prefixes.read().shards().below(top);
         shards.extend(self.replicas.prefixes().shards().below(top));

@@ -139,7 +139,7 @@ impl Running {
 mod tests {
     use super::*;
     use dfs_core::error::Reason;
-    use dfs_core::types::{DfsPath, ReadLevel};
+    use dfs_core::types::DfsPath;
     use futures::FutureExt;
 
     const QUERY: TopQuery = TopQuery {
@@ -154,7 +154,7 @@ mod tests {
         assert!(sample.as_mut().now_or_never().is_none());
         let stat = ClientRequest::Stat {
             path: DfsPath::root(),
-            level: ReadLevel::Linearizable,
+            known: None,
         };
         for reason in [Reason::WrongShard, Reason::NoSuchEntry] {
             let response = ClientResponse::Failed(reason.into());

@@ -6,7 +6,7 @@ use dfs_core::error::{Error, Reason};
 use dfs_core::types::{DfsPath, GroupId, Inode};
 use dfs_proto::load::Load;
 use dfs_proto::{
-    Address, CallKind, ClientRequest, ClientResponse, LocatedExtent, LockQuery, Op, OpResult,
+    Address, CallKind, ClientRequest, ClientResponse, LocatedExtent, Op, OpResult, RequestPaths,
     Resolved,
 };
 
@@ -32,36 +32,23 @@ pub(crate) struct Target {
 pub(crate) struct Targets(pub Vec<Target>);
 
 impl Targets {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn of(request: &ClientRequest) -> Targets {
-        use ClientRequest as R;
         let within = |dir: DfsPath| Target {
             dir: Some(Dir::Path(dir)),
             ..Target::default()
         };
         let entry = |path: &DfsPath| within(parent_of(path));
-        Targets(match request {
-            R::Mutate {
-                shard, mutation, ..
-            } => mutation.ops.iter().map(|op| of_op(*shard, op)).collect(),
-            R::StatMany { paths, .. } => paths.iter().map(entry).collect(),
-            R::Resolve { files, .. } => files.iter().map(|(path, _)| entry(path)).collect(),
-            R::Locks { paths, .. } => Vec::from_iter(paths.first().map(|(path, _)| entry(path))),
-            R::Stat { path, .. }
-            | R::StatUnless { path, .. }
-            | R::StatVersion { path, .. }
-            | R::ResolveAsOwner { path, .. }
-            | R::Locate { path, .. }
-            | R::Xattrs { path, .. }
-            | R::Policy { path, .. }
-            | R::Versions { path, .. } => vec![entry(path)],
-            R::Lock(LockQuery::Blocker(op)) => vec![entry(op.path())],
-            R::List { path, .. }
-            | R::ListWithPosition { path, .. }
-            | R::Deleted { path, .. }
-            | R::Snapshots { path } => vec![within(path.clone())],
-            R::Scan(request) | R::ScanVersions { request, .. } => vec![within(request.top_dir())],
-            R::Find(request) => vec![within(request.dir.clone())],
-            _ => Vec::new(),
+        Targets(match request.facts().paths {
+            RequestPaths::None => Vec::new(),
+            RequestPaths::Entry(path) => vec![entry(path)],
+            RequestPaths::Dir(path) => vec![within(path.into_owned())],
+            RequestPaths::Entries(paths) => paths.iter().map(entry).collect(),
+            RequestPaths::Files(files) => files.iter().map(|(path, _)| entry(path)).collect(),
+            RequestPaths::Locks(locks) => {
+                Vec::from_iter(locks.first().map(|(path, _)| entry(path)))
+            }
+            RequestPaths::Ops(shard, ops) => ops.iter().map(|op| of_op(shard, op)).collect(),
         })
     }
 }

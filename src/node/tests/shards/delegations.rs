@@ -9,7 +9,9 @@ use dfs_proto::delegation::DelegationMode::{self, Read, Write};
 use dfs_proto::delegation::{
     DelegationGrant, DelegationRequest, DelegationResponse, HolderId, QueuedBatch, Stamp,
 };
-use dfs_proto::{ClientRequest, ClientResponse, Op, OpResult, PosixOptions, ScanRequest};
+use dfs_proto::{
+    ClientRequest, ClientResponse, Op, OpResult, PosixOptions, RequestHeader, ScanMode, ScanRequest,
+};
 use dfs_shard::testing::{create_snapshot, mkdir, mkdir_all, path};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -78,10 +80,10 @@ async fn with_writer<T>(user: &User, other: impl Future<Output = T>) -> T {
     tokio::join!(Box::pin(holder), Box::pin(other)).1
 }
 
-fn stat(at: &str, level: ReadLevel) -> ClientRequest {
+fn stat(at: &str) -> ClientRequest {
     ClientRequest::Stat {
         path: path(at),
-        level,
+        known: None,
     }
 }
 
@@ -93,19 +95,23 @@ fn a_read_sees_queued_changes_without_a_pause() {
         limit: 0,
         attrs: true,
         known: None,
-        level: ReadLevel::Linearizable,
+        with_position: false,
     };
-    let scan = ClientRequest::Scan(Box::new(ScanRequest::new(&path("/a"), "", "", "")));
-    for read in [
-        stat("/a/d/queued", ReadLevel::Linearizable),
-        stat("/a/d/queued", ReadLevel::Follower),
-        list,
-        scan,
+    let scan = ClientRequest::Scan {
+        request: Box::new(ScanRequest::new(&path("/a"), "", "", "")),
+        mode: ScanMode::Keys,
+    };
+    for (read, level) in [
+        (stat("/a/d/queued"), ReadLevel::Linearizable),
+        (stat("/a/d/queued"), ReadLevel::Follower),
+        (list, ReadLevel::Linearizable),
+        (scan, ReadLevel::Linearizable),
     ] {
         run(async {
             let user = start().await;
             let began = Instant::now();
-            with_writer(&user, user.call(read)).await.unwrap();
+            let read = user.call_with(RequestHeader::at_level(level), read);
+            with_writer(&user, read).await.unwrap();
             assert!(began.elapsed() < Duration::from_millis(200));
             user.stop();
         });
@@ -128,9 +134,7 @@ fn changes_in_any_shard_follow_the_queued_ones() {
                 .await
                 .unwrap()[0]
                 .unwrap();
-            user.call(stat(result, ReadLevel::Linearizable))
-                .await
-                .unwrap();
+            user.call(stat(result)).await.unwrap();
             user.stop();
         });
     }
@@ -176,10 +180,9 @@ fn a_full_batch_commits_and_harmless_reads_recall_nothing() {
         let files = (0..511).map(|at| embedded(&format!("/a/d/new/{at}"), &content(at)));
         let ops = [mkdir("/a/d/new")].into_iter().chain(files).collect();
         commit(&user, &grant, ops).await.unwrap();
-        user.call(stat("/a", ReadLevel::Linearizable))
-            .await
-            .unwrap();
-        user.call(stat("/a/d", ReadLevel::Stale)).await.unwrap();
+        user.call(stat("/a")).await.unwrap();
+        let stale = RequestHeader::at_level(ReadLevel::Stale);
+        user.call_with(stale, stat("/a/d")).await.unwrap();
         user.caller.holder = Some(HOLDER);
         let file = user.open("/a/d/new/1").await;
         assert_eq!(user.bytes_of(&file.first).await.unwrap(), content(1));

@@ -5,7 +5,7 @@ use crate::tests::support::script_client::send_to;
 use crate::tests::support::user::{User, eventually};
 use crate::tests::{run, while_powered};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{Name, Precondition, ReadLevel, RouteKey};
+use dfs_core::types::{Name, Precondition, RouteKey};
 use dfs_env::sim::SimDisk;
 use dfs_proto::{ClientRequest, ClientResponse, EntryInfo, Op, Removal};
 use dfs_shard::check::check;
@@ -15,7 +15,6 @@ use std::time::Duration;
 
 /// Only every Nth disk operation is tested, unless `DFS_CRASH_ALL=1`.
 const STRIDE: usize = 3;
-const LEVEL: ReadLevel = ReadLevel::Linearizable;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -109,7 +108,7 @@ async fn assert_consistent(user: &User, done: usize) {
             limit: 0,
             attrs: false,
             known: None,
-            level: LEVEL,
+            with_position: false,
         })
     };
     // A merge that is in doubt keeps its ranges frozen for a while.
@@ -132,7 +131,7 @@ async fn assert_consistent(user: &User, done: usize) {
     let stat = user
         .call(ClientRequest::Stat {
             path: path("/d"),
-            level: LEVEL,
+            known: None,
         })
         .await;
     let Ok(ClientResponse::Stat(EntryInfo::Dir(dir))) = stat else {
@@ -206,12 +205,7 @@ fn the_trash_is_in_order_although_the_times_of_the_ranges_differ() {
                 .await
                 .unwrap();
         }
-        let trash = user
-            .call(ClientRequest::Deleted {
-                path: path("/d"),
-                level: LEVEL,
-            })
-            .await;
+        let trash = user.call(ClientRequest::Deleted { path: path("/d") }).await;
         let Ok(ClientResponse::Deleted(trash)) = trash else {
             panic!("{trash:?}")
         };

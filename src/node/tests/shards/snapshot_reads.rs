@@ -7,15 +7,13 @@ use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::Precondition::Supersede;
-use dfs_core::types::{Name, ReadLevel, SnapshotId};
+use dfs_core::types::{Name, SnapshotId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::{AttrChanges, Effect};
 use dfs_shard::schema::snapshot_home::SnapshotTask;
 use dfs_shard::testing::{
     create_snapshot, mkdir, mkdir_all, path, put, remove_snapshot, set_attrs,
 };
-
-const LEVEL: ReadLevel = ReadLevel::Linearizable;
 
 /// Starts a node on which `/a` and `/a/b` are shards, and `/a/b/f` has one chunk.
 async fn start() -> User {
@@ -49,7 +47,7 @@ async fn as_bob<C: ClientCall>(ann: &mut User, request: C) -> Result<C::Response
 fn open(paths: &[&str]) -> call::Resolve {
     call::Resolve {
         files: paths.iter().map(|at| (path(at), None)).collect(),
-        level: LEVEL,
+        as_owner: false,
     }
 }
 
@@ -174,7 +172,6 @@ fn a_page_continues_past_many_newer_names() {
             limit: 2,
             attrs: true,
             known,
-            level: LEVEL,
         };
         let page = as_bob(ann, list(None)).await.unwrap().unwrap();
         let names = Vec::from_iter(page.entries.iter().map(|(name, _)| name.as_str()));

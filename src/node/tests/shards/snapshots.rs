@@ -8,7 +8,7 @@ use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::{RELEASE_DELAY_MS, TEMPORARY_SNAPSHOT_TTL_MS, USER_HOME_SHARDS_MAX};
 use dfs_core::types::Precondition::Absent;
 use dfs_core::types::{
-    Ack, ChunkHash, ClusterIncarnation, GroupId, ReadLevel, Replacement, SessionSlot, ShardTime,
+    Ack, ChunkHash, ClusterIncarnation, GroupId, Replacement, SessionSlot, ShardTime,
     SnapshotOrigin, TxnId,
 };
 use dfs_proto::{
@@ -376,7 +376,7 @@ fn a_shard_is_unfrozen_if_the_leader_of_the_home_shard_has_failed() {
             .unwrap();
         ann.call(ClientRequest::Stat {
             path: path("/a"),
-            level: ReadLevel::Linearizable,
+            known: None,
         })
         .await
         .unwrap();

@@ -7,11 +7,11 @@ use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, ann};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Ack, DfsPath, FeatureLevel, GroupId, ReadLevel};
+use dfs_core::types::{Ack, DfsPath, FeatureLevel, GroupId};
 use dfs_env::sim::SimDisk;
 use dfs_proto::{
     ClientRequest, ClientResponse, ExtentPage, LocatedExtent, Mutation, Op, OpOutput, OpResult,
-    Proof, Resolved,
+    Proof, RequestHeader, Resolved,
 };
 use dfs_shard::testing::path;
 use std::time::Duration;
@@ -50,9 +50,17 @@ impl User {
     }
 
     pub async fn call(&self, request: ClientRequest) -> Result<ClientResponse> {
+        self.call_with(RequestHeader::default(), request).await
+    }
+
+    pub async fn call_with(
+        &self,
+        header: RequestHeader,
+        request: ClientRequest,
+    ) -> Result<ClientResponse> {
         let node = &self.process.node;
         retry(async || {
-            node.handle_client_request(&self.caller, request.clone())
+            node.handle_client_request(&self.caller, &header, request.clone())
                 .await
         })
         .await
@@ -64,8 +72,8 @@ impl User {
         shard: GroupId,
         request: ClientRequest,
     ) -> Result<ClientResponse> {
-        let request = dfs_core::codec::encode(&request).into();
-        self.call(ClientRequest::ForShard { shard, request }).await
+        self.call_with(RequestHeader::for_shard(shard), request)
+            .await
     }
 
     pub fn shard_of(&self, at: &DfsPath) -> GroupId {
@@ -120,8 +128,13 @@ impl User {
 
     pub async fn try_open(&self, at: &str) -> Result<Resolved> {
         let files = vec![(path(at), None)];
-        let level = ReadLevel::Linearizable;
-        match self.call(ClientRequest::Resolve { files, level }).await? {
+        match self
+            .call(ClientRequest::Resolve {
+                files,
+                as_owner: false,
+            })
+            .await?
+        {
             ClientResponse::Resolved(mut files) => files.remove(0),
             other => panic!("{other:?}"),
         }

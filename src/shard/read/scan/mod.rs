@@ -21,11 +21,9 @@ use crate::state::write_batch::has_intents;
 use crate::versioning::chain::VersionChain;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_core::types::{
-    Content, DfsPath, DirOrigin, FileInfo, FileVersion, Inode, Kind, VersionHistory,
-};
+use dfs_core::types::{Content, DfsPath, DirOrigin, FileInfo, Inode, Kind, VersionHistory};
 use dfs_proto::{
-    ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
+    ScanEntry, ScanItem, ScanMode, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
 use dfs_store::KeyspaceRead;
 use names::{Named, OrderedNames};
@@ -36,15 +34,6 @@ const RECORDS_MAX: usize = 2 * PAGE_ENTRIES_MAX;
 
 /// Upper estimate of the bytes of an item without its key.
 const ITEM_BYTES: usize = 256;
-
-/// What a scan returns for an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScanMode {
-    /// Its current version.
-    Keys,
-    /// All versions and delete markers. Of the key at the start, only those `before` a number.
-    Versions { before: Option<FileVersion> },
-}
 
 impl DirRecord {
     /// Returns whether the directory is a key itself. One that mkdir has made is a key while it is

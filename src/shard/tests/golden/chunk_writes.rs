@@ -98,7 +98,11 @@ fn the_encoding_of_the_requests_of_version_0_26_is_stable() {
     ];
     let relayed = (relay.into_request(), reports.map(PeerResponse::Relayed));
     golden::value("wire-relays", &relayed);
-    let unverified = ClientRequest::GetChunkUnverified { proof, range };
+    let unverified = ClientRequest::GetChunk {
+        proof,
+        range,
+        verify: false,
+    };
     golden::value("wire-unverified-reads", &unverified);
     let ranges = ClientRequest::GetRanges(vec![(proof, range)]);
     let outboards = ClientResponse::Outboards(vec!["ab".into()]);

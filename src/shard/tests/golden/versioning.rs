@@ -10,11 +10,11 @@ use dfs_core::error::{Reason, VersioningReason, compat};
 use dfs_core::types::RetentionMode::{Compliance, Governance};
 use dfs_core::types::{
     DefaultRetention, Extensions, FeatureLevel, FileVersion, Inode, LegalHold, Policy,
-    Precondition, ReadLevel, Retention, ShardTime, VersionHistory, VersionId, Versioning,
+    Precondition, Retention, ShardTime, VersionHistory, VersionId, Versioning,
 };
 use dfs_proto::{
     ClientRequest, ClientResponse, Effect, ExpiryState, NewLock, NewRetention, OpOutput, Rejection,
-    ScanEntry, ScanRequest, VersionStep,
+    ScanEntry, ScanMode, ScanRequest, VersionStep,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -148,14 +148,15 @@ fn versioning_operation_encoding_is_stable() {
 
 #[test]
 fn versioning_message_encoding_is_stable() {
-    let scan = ClientRequest::ScanVersions {
+    let scan = ClientRequest::Scan {
         request: Box::new(ScanRequest::new(&path("/b"), "d", "/", "d1")),
-        before: Some(FileVersion(2)),
+        mode: ScanMode::Versions {
+            before: Some(FileVersion(2)),
+        },
     };
     let stat = ClientRequest::StatVersion {
         path: path("/b/f"),
         version: Some(VersionId::ETag(ETAG)),
-        level: ReadLevel::Stale,
     };
     let entry = ScanEntry::Version {
         file: file(),

@@ -4,7 +4,7 @@
 use super::model::{Model, Rule, Version};
 use super::steps::*;
 use super::support::*;
-use crate::read::{ScanMode, UserView};
+use crate::read::UserView;
 use crate::schema::command::{Command, Principal};
 use crate::testing::*;
 use crate::tests::access::chmod;
@@ -19,7 +19,7 @@ use dfs_core::types::Replacement::{Exchange, Never, Posix};
 use dfs_core::types::{ETag, Kind, Policy, RouteKey, VersionId, Versioning, Xattrs};
 use dfs_proto::{
     AttrChanges, Effect, ExpiryState, NewLock, ObjectStep, Op, OpOutput, PosixOptions, Removal,
-    ScanEntry, ScanRequest, VersionStep,
+    ScanEntry, ScanMode, ScanRequest, VersionStep,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, HashSet};

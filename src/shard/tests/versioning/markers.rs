@@ -18,8 +18,8 @@ use dfs_core::types::Replacement::{Exchange, Never, Posix};
 use dfs_core::types::Versioning::{Enabled, Locked, Suspended};
 use dfs_core::types::{FileVersion, Kind, RetentionMode, Special, VersionId};
 use dfs_proto::{
-    Body, Effect, ExpiryState, LockScope, ObjectStep, Op, Removal, ScanEntry, ScanRequest,
-    VersionStep,
+    Body, Effect, ExpiryState, LockScope, ObjectStep, Op, Removal, ScanEntry, ScanMode,
+    ScanRequest, VersionStep,
 };
 
 const F: &str = "/b/d/f";
@@ -404,7 +404,7 @@ fn a_symbolic_link_does_not_hide_older_versions_from_a_listing() {
         Supersede,
     ));
     let request = ScanRequest::new(&path("/b"), "d/f", "", "");
-    let mode = read::ScanMode::Versions { before: None };
+    let mode = ScanMode::Versions { before: None };
     let page = UserView::unchecked(&set.state(FIRST))
         .scan_as(&request, mode)
         .unwrap();
@@ -442,7 +442,7 @@ fn a_later_file_neither_opens_nor_closes_the_versions_of_its_name() {
     // Each has its own id, so that a delete cannot hit another.
     let request = ScanRequest::new(&path("/b"), "d/f", "", "");
     let page = seen
-        .scan_as(&request, read::ScanMode::Versions { before: None })
+        .scan_as(&request, ScanMode::Versions { before: None })
         .unwrap();
     assert_eq!(page.items.len(), 15);
 }
