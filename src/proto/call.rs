@@ -13,7 +13,6 @@ mod chunk_read;
 mod chunk_repair;
 mod chunk_write;
 pub mod client;
-pub(crate) mod kind;
 mod table;
 
 use crate::admin::doctor::NodeFacts;

@@ -2,6 +2,7 @@
 
 pub(crate) mod facts;
 pub(crate) mod frame;
+pub(crate) mod kind;
 
 use crate::accounts::{AccountRequest, AccountResponse};
 use crate::admin::space::{SpaceRequest, SpaceResponse};

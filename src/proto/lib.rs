@@ -84,7 +84,6 @@ pub use admin::{
     AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, ProofKey,
     RepairInfo, RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
 };
-pub use call::kind::CallKind;
 pub use change::data::{Data, Staged};
 pub use change::facts::{Address, OpFacts, PathRole};
 pub use change::lease::{
@@ -112,6 +111,7 @@ pub use change::snapshot::{
 pub use change::version::{ExpiryState, NewLock, NewRetention, VersionStep};
 pub use client::facts::{KeyAccess, RequestCost, RequestFacts, RequestPaths};
 pub use client::frame::RequestHeader;
+pub use client::kind::CallKind;
 pub use client::{ClientRequest, ClientResponse};
 pub use cluster::heartbeat::{
     ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,
