@@ -1,14 +1,45 @@
-//! Well-formed messages about the status of the cluster, as seeds of several targets.
+//! Well-formed messages about the status and the management of the cluster, as seeds of several targets.
 
+use crate::samples::{USER, path};
 use dfs_core::types::{
     ChunkHash, ChunkId, ClusterId, Compression, DfsPath, Epoch, Extensions, FileVersion, GroupId,
     NodeId, Redundancy,
 };
 use dfs_proto::load::{Busiest, ClusterLoad, Load, LoadHistory};
 use dfs_proto::{
-    AdminResponse, ClientResponse, ClusterStatus, ControlResponse, HealthCheck, LostFile,
-    PeerRequest, RingHealth, Severity, VersionState,
+    AdminRequest, AdminResponse, ClientRequest, ClientResponse, ClusterStatus, ControlResponse,
+    FsckCursor, HealthCheck, LostFile, NewUser, PeerRequest, RingHealth, Severity, TokenRole,
+    VersionState,
 };
+
+pub(crate) fn requests() -> Vec<ClientRequest> {
+    let role = TokenRole::User {
+        name: "ann".into(),
+        group: Some("staff".into()),
+        admin: false,
+    };
+    vec![
+        ClientRequest::FsckPart {
+            path: path("/"),
+            chunks: true,
+            from: Some(FsckCursor::References(ChunkHash([8; 32]))),
+        },
+        ClientRequest::Gc { now: true },
+        ClientRequest::Metrics,
+        ClientRequest::ClusterStatus,
+        ClientRequest::Admin(AdminRequest::CreateToken { role, ttl_ms: 5 }),
+        ClientRequest::Admin(AdminRequest::Events(dfs_proto::EventQuery {
+            after: Some(1),
+            limit: 2,
+        })),
+        ClientRequest::Admin(AdminRequest::Plan(vec![1, 2])),
+        ClientRequest::Admin(AdminRequest::AddUser(NewUser {
+            name: "ann".into(),
+            uid: Some(USER),
+            groups: vec!["staff".into()],
+        })),
+    ]
+}
 
 pub(crate) fn responses() -> Vec<ClientResponse> {
     let check = HealthCheck {

@@ -13,17 +13,16 @@ use dfs_core::limits::{
     ATOMIC_BATCH_OPS_MAX, MUTATE_MANY_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX,
 };
 use dfs_core::types::{
-    Ack, ChunkHash, ClusterId, ClusterIncarnation, Compression, DirTag, DirVersion, Epoch, FileId,
+    Ack, ClusterId, ClusterIncarnation, Compression, DirTag, DirVersion, Epoch, FileId,
     FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel,
     Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
 };
 use dfs_proto::delegation::HolderId;
 use dfs_proto::{
-    Accounts, AdminRequest, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage,
-    FsckCursor, FsckPart, HandshakeRequest, HandshakeResponse, HelloResponse, JoinKind,
-    JoinRequest, JoinResponse, LocatedExtent, NewUser, NodeAddress, OpOutput, Origin, PeerRequest,
-    PeerResponse, ReadTicket, RelayReport, RequestHeader, Resolved, RouteInfo, SearchStep, Signed,
-    TokenRole, VersionRef,
+    Accounts, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage, FsckPart,
+    HandshakeRequest, HandshakeResponse, HelloResponse, JoinKind, JoinRequest, JoinResponse,
+    LocatedExtent, NodeAddress, OpOutput, Origin, PeerRequest, PeerResponse, ReadTicket,
+    RelayReport, RequestHeader, Resolved, RouteInfo, SearchStep, Signed, VersionRef,
 };
 use dfs_shard::schema::command::Request;
 use serde::Serialize;
@@ -156,7 +155,7 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
     let requests = [
         namespace_requests(),
         content_requests(),
-        admin_requests(),
+        crate::status::requests(),
         [sharing::requests(), multipart::requests(), scan::requests()].concat(),
         crate::posix::requests(),
         crate::find::requests(),
@@ -295,35 +294,6 @@ fn content_requests() -> Vec<ClientRequest> {
             chunks: vec![range.chunk],
             to_read: true,
         },
-    ]
-}
-
-fn admin_requests() -> Vec<ClientRequest> {
-    let role = TokenRole::User {
-        name: "ann".into(),
-        group: Some("staff".into()),
-        admin: false,
-    };
-    vec![
-        ClientRequest::FsckPart {
-            path: path("/"),
-            chunks: true,
-            from: Some(FsckCursor::References(ChunkHash([8; 32]))),
-        },
-        ClientRequest::Gc { now: true },
-        ClientRequest::Metrics,
-        ClientRequest::ClusterStatus,
-        ClientRequest::Admin(AdminRequest::CreateToken { role, ttl_ms: 5 }),
-        ClientRequest::Admin(AdminRequest::Events(dfs_proto::EventQuery {
-            after: Some(1),
-            limit: 2,
-        })),
-        ClientRequest::Admin(AdminRequest::Plan(vec![1, 2])),
-        ClientRequest::Admin(AdminRequest::AddUser(NewUser {
-            name: "ann".into(),
-            uid: Some(USER),
-            groups: vec!["staff".into()],
-        })),
     ]
 }
 
