@@ -6,17 +6,15 @@ mod renewal;
 pub(crate) mod rewrite;
 mod settings;
 mod space;
-mod upgrade;
 
 use crate::client::Admin;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, FeatureLevel, GroupId};
+use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
-    AccountRequest, AdminRequest, ClientRequest, ClientResponse, ControlRequest, FsckCursor,
-    FsckPart, MoreGroups,
+    AdminRequest, ClientRequest, ClientResponse, ControlRequest, FsckCursor, FsckPart, MoreGroups,
 };
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,35 +59,9 @@ impl<'a> Admin<'a> {
             };
             let to = destination(&request);
             let changes = request.facts().is_admin_change;
-            let result = self
-                .rpc
+            self.rpc
                 .call_management(to, &request, changes, timeout)
-                .await;
-            let (level, what) = match request {
-                ClientRequest::Admin(AdminRequest::SplitRange { .. }) => {
-                    (FeatureLevel::V0_27, "divide a directory")
-                }
-                ClientRequest::Admin(AdminRequest::MergeRange { .. }) => {
-                    (FeatureLevel::V0_27, "merge a name range")
-                }
-                ClientRequest::Account(AccountRequest::ImportKey(_)) => {
-                    (FeatureLevel::V0_28, "import an access key")
-                }
-                ClientRequest::Admin(AdminRequest::Control(ControlRequest::Top(_))) => {
-                    (FeatureLevel::V0_31, "sample the requests")
-                }
-                ClientRequest::Admin(AdminRequest::AddJoinSecret(_)) => {
-                    (FeatureLevel::V0_31, "register a join secret")
-                }
-                ClientRequest::Admin(AdminRequest::Ca(_)) => (FeatureLevel::V0_31, "manage the CA"),
-                _ => return result,
-            };
-            match result {
-                Err(error) if error.is_unknown_request() => {
-                    Err(self.upgrade_needed(error, level, what).await)
-                }
-                result => result,
-            }
+                .await
         })
     }
 
@@ -98,11 +70,7 @@ impl<'a> Admin<'a> {
     /// # Errors
     /// `denied` for an ordinary user; `not_found` if there is no such file.
     pub async fn locate_chunks(self, path: &DfsPath) -> Result<Vec<ChunkLocation>> {
-        if self.rpc.with_hello(|hello| hello.feature_level()) >= FeatureLevel::V0_25 {
-            return self.call(LocateFragments(path.clone())).await;
-        }
-        let chunks = self.call(Locate(path.clone())).await?;
-        Ok(chunks.into_iter().map(ChunkLocation::from).collect())
+        self.call(LocateFragments(path.clone())).await
     }
 
     /// Returns the state of all groups.
@@ -206,8 +174,7 @@ impl<'a> Admin<'a> {
 
     /// Adds to a check of `/` the merged and removed shards that snapshots still need.
     async fn fsck_detached(self, path: &DfsPath, all: &mut FsckPart) -> Result<()> {
-        let level = self.rpc.with_hello(|hello| hello.feature_level());
-        if !path.is_root() || level < FeatureLevel::V0_24 {
+        if !path.is_root() {
             return Ok(());
         }
         let start = FsckCursor::Detached {

@@ -39,8 +39,8 @@ struct Item {
 /// key is passed to `progress` and counted in the report.
 ///
 /// # Errors
-/// Only failures of the whole import: the listing fails, a side is unavailable, the cluster is full or
-/// too old, or the target cannot be a directory.
+/// Only failures of the whole import: the listing fails, a side is unavailable, the cluster is full,
+/// or the target cannot be a directory.
 pub fn import_objects<'a>(
     client: &'a Client,
     source: Source,
@@ -57,7 +57,6 @@ pub fn import_objects<'a>(
             let error = Error::usage("cannot import into the root directory");
             return Err(error.hint("name a directory, such as dfs:/s3/BUCKET"));
         }
-        client.objects().ensure_imports_supported().await?;
         source.probe().await?;
         let run = Run {
             client,

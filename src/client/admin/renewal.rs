@@ -97,7 +97,7 @@ async fn renew(rpc: &Rpc, identity: &Identity, path: &Path) -> Result<Option<Ide
     let own = identity.issuer()?;
     let (is_replaced, may_be_retired) = match attempt(rpc, admin::CurrentCa).await {
         Ok(current) => (current > own, false),
-        Err(error) => (false, !error.is_unknown_request()),
+        Err(_) => (false, true),
     };
     if !is_replaced && !may_be_retired && !identity.expires_soon(now)? {
         return Ok(None);

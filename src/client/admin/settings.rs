@@ -42,8 +42,7 @@ impl Client {
     /// Sets the cluster's value of a setting, or with `None` removes it.
     ///
     /// # Errors
-    /// `denied` for an ordinary user; `usage` if the value contradicts another; `conflict` while a
-    /// node is too old.
+    /// `denied` for an ordinary user; `usage` if the value contradicts another.
     pub async fn set_setting(&self, setting: Setting, value: Option<u64>) -> Result<()> {
         if !setting.is_policy() {
             return self

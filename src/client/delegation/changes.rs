@@ -101,7 +101,7 @@ impl Holder {
             number,
         });
         // Without the holder's id, the shard recalls the delegations that the change affects.
-        let rpc = rpc.as_holder(started.map(|(id, _)| id).filter(|_| self.is_supported()));
+        let rpc = rpc.as_holder(started.map(|(id, _)| id));
         let sent = async {
             if !ops.iter().all(may_overtake_queue) {
                 self.in_time(self.drain(|_| true)).await?;

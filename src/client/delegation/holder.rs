@@ -7,7 +7,7 @@ use crate::download::cache::ChunkCache;
 use crate::rpc::component::Rpc;
 use crate::state::lease_time::lease_clock;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, FeatureLevel};
+use dfs_core::types::DfsPath;
 use dfs_proto::delegation::HolderId;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -48,11 +48,6 @@ impl Holder {
             state: Arc::new(Mutex::new(state)),
             changed: Arc::default(),
         }
-    }
-
-    /// Returns whether all nodes know delegations.
-    pub fn is_supported(&self) -> bool {
-        self.rpc.with_hello(|hello| hello.feature_level()) >= FeatureLevel::V0_30
     }
 
     /// Returns the time of the lease clock.

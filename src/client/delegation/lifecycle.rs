@@ -70,9 +70,7 @@ impl Holder {
     }
 
     fn start(&self, path: DfsPath, mode: DelegationMode) {
-        if self.is_supported()
-            && self.locked(|state, _| !state.is_closed && state.leases.request(&path, mode))
-        {
+        if self.locked(|state, _| !state.is_closed && state.leases.request(&path, mode)) {
             let holder = self.clone();
             let task = async move {
                 if let Some(delegation) = holder.acquire(path, mode).await {

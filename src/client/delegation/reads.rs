@@ -342,7 +342,8 @@ impl Holder {
     }
 
     fn reader_id(&self) -> Option<HolderId> {
-        (self.options.write_behind && self.is_supported())
+        self.options
+            .write_behind
             .then(|| self.locked(|state, _| state.holder))
     }
 }

@@ -4,8 +4,8 @@ use crate::client::Fs;
 use crate::options::OpIds;
 use crate::report::ChangeReport;
 use crate::rpc::change::ChangeRequest;
-use dfs_core::error::{Code, Invalid, Reason, Result};
-use dfs_core::types::{DfsPath, FeatureLevel, Policy};
+use dfs_core::error::{Code, Result};
+use dfs_core::types::{DfsPath, Policy};
 use dfs_proto::Op;
 
 impl Fs<'_> {
@@ -70,22 +70,8 @@ impl Fs<'_> {
     }
 
     async fn send_policy(self, change: ChangeRequest) -> Result<ChangeReport> {
-        let is_valid = matches!(&change.ops[..], [Op::SetPolicy { set, .. }] if set.is_valid());
-        let sent = self.send_and_report(change).await;
-        let mut results = self.client.versioning().name_old_node(sent).await?;
-        match results.pop().expect("there is one result per operation") {
-            // Only a leader before 0.25 calls a valid policy invalid.
-            Err(error) if is_valid && error.is(Reason::Invalid(Invalid::Policy)) => {
-                let what = "change the redundancy or the compression";
-                Err(Box::pin(
-                    self.client
-                        .admin()
-                        .upgrade_needed(error, FeatureLevel::V0_25, what),
-                )
-                .await)
-            }
-            result => result,
-        }
+        let mut results = self.send_and_report(change).await?;
+        results.pop().expect("there is one result per operation")
     }
 }
 

@@ -5,7 +5,7 @@ use crate::error::is_gone_or_hidden;
 use crate::options::OpIds;
 use crate::rpc::call::Destination;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, FeatureLevel, QuotaChange};
+use dfs_core::types::{DfsPath, QuotaChange};
 use dfs_proto::Op;
 use dfs_proto::call::{admin, client as call};
 use dfs_proto::quota::{QuotaInfo, QuotaSubject};
@@ -20,8 +20,8 @@ impl<'a> Fs<'a> {
     /// Returns the operation id for a directory; the change of a user has none.
     ///
     /// # Errors
-    /// `denied` unless the user is an administrator; `not_found`; `conflict` for a file, or while a
-    /// node is too old. Otherwise as [`change`](Fs::change).
+    /// `denied` unless the user is an administrator; `not_found`; `conflict` for a file. Otherwise
+    /// as [`change`](Fs::change).
     pub fn set_quota(
         self,
         subject: QuotaSubject,
@@ -30,7 +30,7 @@ impl<'a> Fs<'a> {
     ) -> BoxFuture<'a, Result<Option<String>>> {
         Box::pin(async move {
             let cluster = self.client.admin();
-            let result = match subject {
+            match subject {
                 QuotaSubject::Dir(path) => self
                     .change(Op::SetQuota { path, change }, ids)
                     .await
@@ -39,12 +39,6 @@ impl<'a> Fs<'a> {
                     .call(admin::SetUserQuota { user, change })
                     .await
                     .map(|_| None),
-            };
-            match result {
-                Err(error) if error.is_unknown_request() => Err(cluster
-                    .upgrade_needed(error, FeatureLevel::V0_27, "set a quota")
-                    .await),
-                result => result,
             }
         })
     }
@@ -61,7 +55,7 @@ impl<'a> Fs<'a> {
                 .rpc
                 .call(Destination::Path(path.into()), call::Quotas(path.clone()));
             let (dirs, own) = futures::join!(dirs, self.user_quotas(Some(user)));
-            Ok([none_if_too_old(dirs).map_err(|error| error.at(path))?, own?].concat())
+            Ok([dirs.map_err(|error| error.at(path))?, own?].concat())
         })
     }
 
@@ -71,11 +65,9 @@ impl<'a> Fs<'a> {
     /// # Errors
     /// `denied` if an ordinary user names another; `not_found`; `unavailable`.
     pub async fn user_quotas(self, user: Option<String>) -> Result<Vec<QuotaInfo>> {
-        none_if_too_old(
-            self.rpc
-                .call(Destination::Any, call::UserQuotas(user))
-                .await,
-        )
+        self.rpc
+            .call(Destination::Any, call::UserQuotas(user))
+            .await
     }
 
     /// Returns the quotas at or below a directory, sorted by path. Leaves out the directories that the
@@ -92,7 +84,7 @@ impl<'a> Fs<'a> {
                 let visits = stream::iter(std::mem::take(&mut pending)).map(visit);
                 let mut visits = visits.buffered(CONCURRENT_SHARDS_MAX);
                 while let Some((visited, dir)) = visits.next().await {
-                    let (quotas, roots) = match none_if_too_old(visited) {
+                    let (quotas, roots) = match visited {
                         Err(error) if dir != *top && is_gone_or_hidden(&error) => continue,
                         visited => visited.map_err(|error| error.at(&dir))?,
                     };
@@ -126,13 +118,5 @@ impl<'a> Fs<'a> {
                 return Ok((quotas, self.nearest_shard_roots(dir).await?));
             }
         }
-    }
-}
-
-/// A cluster with a node that does not know quotas has none.
-fn none_if_too_old<T: Default>(result: Result<T>) -> Result<T> {
-    match result {
-        Err(error) if error.is_unknown_request() => Ok(T::default()),
-        result => result,
     }
 }

@@ -3,7 +3,7 @@
 use crate::client::Locks;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, FeatureLevel, GroupId};
+use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::call::client as call;
 use dfs_proto::{Held, ListedKind, ListedLease};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,13 +17,8 @@ impl Locks<'_> {
     /// any that many. The result is not from one point in time.
     ///
     /// # Errors
-    /// `unavailable` if a shard above or below `top` does not respond; `conflict` while a node is
-    /// older than 0.31.
+    /// `unavailable` if a shard above or below `top` does not respond.
     pub async fn list(self, top: &DfsPath, limit: usize) -> Result<Vec<(DfsPath, ListedLease)>> {
-        let admin = self.client.admin();
-        admin
-            .ensure_feature_level(FeatureLevel::V0_31, "list locks")
-            .await?;
         let mut restarts = 0;
         loop {
             match self.list_once(top, limit).await {

@@ -6,7 +6,7 @@ use crate::options::OpIds;
 use crate::rpc::change::ChangeRequest;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    DfsPath, ETag, FeatureLevel, Policy, Precondition, Replacement, VersionId, Versioning, Xattrs,
+    DfsPath, ETag, Policy, Precondition, Replacement, VersionId, Versioning, Xattrs,
 };
 use dfs_proto::{
     AttrChanges, Effect, ObjectOp, ObjectStep, Op, OpOutput, VersionStep, XattrChange,
@@ -68,14 +68,6 @@ impl Objects<'_> {
         };
         let error = match self.rpc.send(&change).await {
             Ok(sent) => sent.cause_of_abort().map(|(_, error)| error.clone()),
-            Err(error) if error.is_unknown_request() => {
-                let admin = self.client.admin();
-                Some(
-                    admin
-                        .upgrade_needed(error, FeatureLevel::V0_29, "enable versioning")
-                        .await,
-                )
-            }
             Err(error) => Some(error),
         };
         error.map_or(Ok(()), |error| Err(error.at(bucket)))
@@ -139,19 +131,8 @@ impl Objects<'_> {
             precondition,
             bypass_governance,
         };
-        match self
-            .remove(ObjectOp::new(
-                bucket,
-                path,
-                ObjectStep::Version(Some(id), erase),
-            ))
-            .await
-        {
-            Err(error) if error.is_unknown_request() && id == VersionId::Null => {
-                self.delete(bucket, path, precondition, None).await
-            }
-            result => result,
-        }
+        let step = ObjectStep::Version(Some(id), erase);
+        self.remove(ObjectOp::new(bucket, path, step)).await
     }
 
     async fn remove(self, op: ObjectOp) -> Result<Option<OpOutput>> {

@@ -2,7 +2,7 @@
 
 use crate::client::Objects;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, FeatureLevel, ReadLevel};
+use dfs_core::types::{DfsPath, ReadLevel};
 use dfs_proto::LifecycleInfo;
 use dfs_proto::call::client as call;
 
@@ -14,19 +14,9 @@ impl Objects<'_> {
     /// administrator; `conflict` if the clock of the shard's leader may be wrong.
     pub async fn lifecycle(self, bucket: &DfsPath) -> Result<LifecycleInfo> {
         let request = |bucket| call::Lifecycle { bucket };
-        match self
-            .client
+        self.client
             .fs()
             .read_path(bucket, ReadLevel::Linearizable, request)
             .await
-        {
-            Err(error) if error.is_unknown_request() => {
-                let admin = self.client.admin();
-                Err(admin
-                    .upgrade_needed(error, FeatureLevel::V0_29, "run lifecycle rules")
-                    .await)
-            }
-            result => result,
-        }
     }
 }

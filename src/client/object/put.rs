@@ -11,10 +11,9 @@ use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::pipeline::uploader::Uploader;
 use crate::upload::source::UploadSource;
 use bytes::Bytes;
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{
-    ChunkHash, DfsPath, ETag, FeatureLevel, ImportedFrom, Precondition, S3Checksum, UploadId,
-    Xattrs,
+    ChunkHash, DfsPath, ETag, ImportedFrom, Precondition, S3Checksum, UploadId, Xattrs,
 };
 use dfs_proto::{Data, NewLock, ObjectOp, ObjectStep, Op, OpOutput, PutObject};
 use futures::future::BoxFuture;
@@ -95,20 +94,6 @@ impl<'a> Objects<'a> {
             let done = self.put_body(&target.path, body, options, &reserve, Box::new(import));
             Ok(done.await?.etag)
         })
-    }
-
-    /// Checks that all nodes supported [`import`](Self::import) when this client connected.
-    ///
-    /// # Errors
-    /// `conflict`, naming a node that must be upgraded.
-    pub async fn ensure_imports_supported(self) -> Result<()> {
-        let needed = FeatureLevel::V0_28;
-        if self.rpc.with_hello(|hello| hello.feature_level()) >= needed {
-            return Ok(());
-        }
-        let error = Reason::UnknownRequest.into();
-        let admin = self.client.admin();
-        Err(admin.upgrade_needed(error, needed, "import objects").await)
     }
 
     /// Writes the content of an open version as an object, and returns the new version. Chunks are

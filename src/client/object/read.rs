@@ -81,14 +81,12 @@ impl<'a> Objects<'a> {
             Ok(object)
         };
         Box::pin(async move {
-            let missing = match open(likely).await {
-                Err(error) if error.code == Code::NotFound || error.is(Reason::IsDir) => error,
+            match open(likely).await {
+                Err(error) if error.code == Code::NotFound || error.is(Reason::IsDir) => {}
                 opened => return opened,
-            };
-            match self.client.versioning().stat(path, Some(id), level).await {
-                Err(error) if error.is_unknown_request() => Err(missing),
-                file => open(Some(file?.version)).await,
             }
+            let file = self.client.versioning().stat(path, Some(id), level).await?;
+            open(Some(file.version)).await
         })
     }
 }

@@ -20,14 +20,12 @@ impl<'a> Snapshots<'a> {
     ///
     /// # Errors
     /// `not_found`; `denied` unless the user may list the directory; `conflict` if it is not a
-    /// directory, or its node is too old for snapshots; `unavailable`.
+    /// directory; `unavailable`.
     pub fn list(self, dir: &'a DfsPath) -> BoxFuture<'a, Result<DirSnapshots>> {
         Box::pin(async move {
             let request = call::Snapshots { path: dir.clone() };
-            match self.rpc.call(Destination::Path(dir.into()), request).await {
-                Err(error) => Err(self.name_old_node(error).await.at(dir)),
-                listed => listed,
-            }
+            let listed = self.rpc.call(Destination::Path(dir.into()), request).await;
+            listed.map_err(|error| error.at(dir))
         })
     }
 
@@ -93,14 +91,10 @@ impl<'a> Snapshots<'a> {
     ///
     /// # Errors
     /// [`Reason::HasSnapshots`], naming the first directory that has some; those of
-    /// [`Snapshots::list`], except for a node that is too old to have any.
+    /// [`Snapshots::list`].
     #[doc(hidden)]
     pub async fn ensure_none_in(self, top: &DfsPath) -> Result<()> {
-        let dirs = match self.list_tree(top).await {
-            Err(error) if error.is_unknown_request() => return Ok(()),
-            listed => listed?,
-        };
-        for (dir, listing) in dirs {
+        for (dir, listing) in self.list_tree(top).await? {
             let (what, verb) = if !listing.schedules.is_empty() {
                 ("a snapshot schedule", "schedule rm")
             } else if !listing.snapshots.is_empty() {

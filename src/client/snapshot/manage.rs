@@ -5,7 +5,7 @@ use crate::error::invalid_response;
 use crate::options::OpIds;
 use crate::report::ChangeReport;
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::types::{CopyKind, DfsPath, FeatureLevel, Name, SnapshotOrigin, WallTime};
+use dfs_core::types::{CopyKind, DfsPath, Name, SnapshotOrigin, WallTime};
 use dfs_proto::{Effect, Op, SnapshotInfo, SnapshotOp, SnapshotStep};
 use futures::future::BoxFuture;
 use std::time::Duration;
@@ -128,8 +128,8 @@ impl<'a> Snapshots<'a> {
     /// Executes any operation on the snapshots of a directory.
     ///
     /// # Errors
-    /// `denied` unless the user owns the directory or is an administrator; `conflict` while a node
-    /// is too old for snapshots; those of [`Fs::change`](crate::Fs::change).
+    /// `denied` unless the user owns the directory or is an administrator; those of
+    /// [`Fs::change`](crate::Fs::change).
     pub fn change(
         self,
         dir: &'a DfsPath,
@@ -139,10 +139,7 @@ impl<'a> Snapshots<'a> {
         Box::pin(async move {
             let path = dir.clone();
             let op = Op::Snapshot(Box::new(SnapshotOp { path, step }));
-            match self.client.fs().change(op, ids).await {
-                Err(error) => Err(self.name_old_node(error).await),
-                changed => changed,
-            }
+            self.client.fs().change(op, ids).await
         })
     }
 
@@ -166,18 +163,6 @@ impl<'a> Snapshots<'a> {
             snapshot: SnapshotInfo { name, attrs },
             op_id: changed.op_id,
         })
-    }
-
-    /// Converts an old node's failure to decode a request into the `conflict` that a new node returns
-    /// in the same cluster. Returns other errors unchanged.
-    pub(super) async fn name_old_node(self, error: Error) -> Error {
-        if !error.is_unknown_request() {
-            return error;
-        }
-        self.client
-            .admin()
-            .upgrade_needed(error, FeatureLevel::V0_24, "use snapshots")
-            .await
     }
 }
 

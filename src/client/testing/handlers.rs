@@ -30,16 +30,6 @@ impl State {
         header: &RequestHeader,
         call: ClientRequest,
     ) -> Result<ClientResponse> {
-        let is_new = matches!(
-            call,
-            ClientRequest::Staged { .. }
-                | ClientRequest::Admin(
-                    AdminRequest::SplitRange { .. } | AdminRequest::MergeRange { .. }
-                )
-        );
-        if self.nodes[&node].is_old && is_new {
-            return Err(Error::usage("cannot decode the request (malformed bytes)"));
-        }
         let since = header.level.since();
         if let (Some(since), ClientRequest::Stat { path, .. }) = (since, &call)
             && let Some(root) = self.second.as_ref().and_then(|it| it.root.as_ref())

@@ -8,7 +8,7 @@ use crate::transfer::report::NotKept;
 use crate::upload::options::PutOptions;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::XATTRS_BYTES_MAX;
-use dfs_core::types::{Attrs, FeatureLevel, Gid, Kind, S3Checksum, SET_ID_BITS, Uid, Xattrs};
+use dfs_core::types::{Attrs, Gid, Kind, S3Checksum, SET_ID_BITS, Uid, Xattrs};
 use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 use rustix::io::Errno;
 use std::path::Path;
@@ -27,8 +27,6 @@ pub(crate) struct CopiedAttrs {
 pub(crate) struct Fidelity {
     archive: bool,
     is_admin: bool,
-    /// All nodes can set an S3 ETag in a write.
-    sets_s3_checksums: bool,
     /// The owner and group that new entries get anyway.
     caller: (Uid, Gid),
     /// The owner and group of this process.
@@ -44,7 +42,6 @@ impl Fidelity {
         client.rpc.with_hello(|hello| Fidelity {
             archive: options.archive,
             is_admin: hello.admin,
-            sets_s3_checksums: hello.feature_level() >= FeatureLevel::V0_24,
             caller: (hello.user.0, hello.group.0),
             local_user: (Uid(uid.as_raw()), Gid(gid.as_raw())),
             mode: options.mode,
@@ -119,7 +116,7 @@ impl Fidelity {
         let owner = (attrs.uid, attrs.gid);
         let mut copied = self.of_owner_and_mode(owner, attrs.mode, kind == Kind::File);
         copied.changes.mtime = self.archive.then_some(attrs.mtime);
-        if self.archive && self.sets_s3_checksums {
+        if self.archive {
             copied.s3_checksum = attrs.extensions.get();
         }
         self.add_xattrs(&mut copied, xattrs);
@@ -230,7 +227,6 @@ mod tests {
         Fidelity {
             archive,
             is_admin,
-            sets_s3_checksums: true,
             caller: ANN,
             local_user: ANN,
             mode: None,

@@ -6,8 +6,8 @@ use crate::report::ChangeReport;
 use dfs_core::error::{Error, Reason, Result, VersioningReason};
 use dfs_core::limits::RETENTION_MS_MAX;
 use dfs_core::types::{
-    DfsPath, FeatureLevel, FileInfo, FileVersion, Policy, Precondition, ReadLevel, RetentionMode,
-    RouteKey, Timestamp, VersionId, Versioning,
+    DfsPath, FileInfo, FileVersion, Policy, Precondition, ReadLevel, RetentionMode, RouteKey,
+    Timestamp, VersionId, Versioning,
 };
 use dfs_proto::call::client as call;
 use dfs_proto::{Effect, NewRetention, ObjectOp, ObjectStep, Op, OpOutput, VersionStep};
@@ -57,7 +57,7 @@ impl Versions<'_> {
     ///
     /// # Errors
     /// `denied` unless the user owns the directory and, for `Locked`, is in the group `object-lock`.
-    /// `conflict` if an ancestor's setting or Object Lock forbids it, or if a node is too old.
+    /// `conflict` if an ancestor's setting or Object Lock forbids it.
     pub async fn set(self, dir: &DfsPath, state: Versioning, ids: &OpIds) -> Result<ChangeReport> {
         let set = Policy {
             versioning: Some(state),
@@ -69,8 +69,7 @@ impl Versions<'_> {
     /// Returns one version or delete marker of a name; `None`: the latest.
     ///
     /// # Errors
-    /// As [`Fs::versions`](crate::Fs::versions); [`Reason::NoSuchVersion`]; `usage` below `.snap`;
-    /// [`Reason::UnknownRequest`] if the node is too old.
+    /// As [`Fs::versions`](crate::Fs::versions); [`Reason::NoSuchVersion`]; `usage` below `.snap`.
     pub async fn stat(
         self,
         path: &DfsPath,
@@ -78,12 +77,10 @@ impl Versions<'_> {
         level: ReadLevel,
     ) -> Result<FileInfo> {
         let request = |path| call::StatVersion { path, version };
-        let found = self
-            .client
+        self.client
             .fs()
             .read_at(path, RouteKey::entry(path), level, request)
-            .await;
-        self.name_old_node(found).await
+            .await
     }
 
     /// Changes one version or delete marker; `None`: the latest. Concurrent calls with automatic ids
@@ -100,11 +97,9 @@ impl Versions<'_> {
                 .await?
                 .done);
         }
-        let done = self
-            .rpc
+        self.rpc
             .change_shared(version_op(path, version, step))
-            .await;
-        self.name_old_node(done).await
+            .await
     }
 
     /// Erases one version or delete marker for good. `precondition` is checked against that version.
@@ -194,22 +189,7 @@ impl Versions<'_> {
         let command = version_op(path, version, stated);
         let ops = vec![version_op(path, version, step)];
         let results = self.client.fs().change_many_for(&command, ops, ids).await;
-        self.name_old_node(results.and_then(|mut all| all.remove(0)))
-            .await
-    }
-
-    /// Explains the error of a node that does not know versioning.
-    pub(crate) async fn name_old_node<T>(self, result: Result<T>) -> Result<T> {
-        match result {
-            Err(error) if error.is_unknown_request() => {
-                let admin = self.client.admin();
-                Err(
-                    Box::pin(admin.upgrade_needed(error, FeatureLevel::V0_29, "use versioning"))
-                        .await,
-                )
-            }
-            result => result,
-        }
+        results?.remove(0)
     }
 }
 

@@ -2,10 +2,25 @@
 
 use std::fmt;
 
-/// The messages, log entries and error reasons of one minor release and all earlier ones. A patch
-/// release adds none. A cluster has the level of its oldest node.
-///
-/// A release that adds any of them adds one constant here, and uses them only at that level.
+/// Something that a cluster may use only once all of its nodes have it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Everything that this build uses without a check.
+    Baseline,
+}
+
+impl Feature {
+    /// Returns the first level that has the feature, and what a cluster below that level cannot do.
+    /// This is the only place that maps features to levels.
+    pub const fn level_and_action(self) -> (FeatureLevel, &'static str) {
+        match self {
+            Feature::Baseline => (FeatureLevel::OLDEST, "run this version"),
+        }
+    }
+}
+
+/// The messages and log entries of one minor release and all earlier ones. A patch release adds
+/// none. A cluster has the level of its oldest node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FeatureLevel {
     major: u32,
@@ -67,7 +82,7 @@ mod tests {
 
     #[test]
     fn levels_compare_by_number_and_ignore_the_patch_release() {
-        assert_eq!(FeatureLevel::of("0.22.7-rc1"), FeatureLevel::V0_22);
+        assert_eq!(FeatureLevel::of("1.2.7-rc1"), FeatureLevel::new(1, 2));
         assert_eq!(FeatureLevel::of("unknown"), FeatureLevel::OLDEST);
         assert!(FeatureLevel::of("0.9.0") < FeatureLevel::OLDEST);
         assert!(FeatureLevel::of("1.0.0") > FeatureLevel::of("0.100.0"));

@@ -36,7 +36,7 @@ pub use extensions::{
     LinkCount, MultipartUpload, S3Checksum,
 };
 pub use extent::{ChunkId, ChunkRange, Extent, PageRef};
-pub use feature_level::FeatureLevel;
+pub use feature_level::{Feature, FeatureLevel};
 pub use file::{Content, Device, FileInfo, Pages, RewriteInfo, Special};
 pub use fragment::{FragmentId, FragmentLayout};
 pub use ids::{

@@ -14,7 +14,7 @@ const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
     use Reason as R;
     use S3ErrorCode as S;
-    if error.code == Code::Usage && error.is_unknown_request() {
+    if error.is(R::UnknownRequest) {
         let text = "a node runs a dfs that is too old for this request; upgrade all nodes first";
         return S3Error::with_message(S::InvalidRequest, at(&error, text));
     }

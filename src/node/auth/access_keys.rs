@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{CaGeneration, FeatureLevel, GroupId, SecretKey, WallTime};
+use dfs_core::types::{CaGeneration, GroupId, SecretKey, WallTime};
 use dfs_identity::{AccessKeyCipher, access_key_id};
 use dfs_net::Peer;
 use dfs_proto::{AccessKey, ImportedKey, KeyInfo, KeyScope, NewKey, call, key_id};
@@ -137,18 +137,15 @@ impl Auth {
     ///
     /// # Errors
     /// Those of [`Auth::create_access_key`]; `usage` for a malformed id or secret; `exists` if
-    /// another key has the id; `conflict` while a node is too old.
+    /// another key has the id.
     pub(crate) async fn import_access_key(
         &self,
         caller: &Caller,
         key: ImportedKey,
     ) -> Result<KeyInfo> {
-        const WHAT: &str = "import an access key";
-        caller.ensure_admin(WHAT)?;
+        caller.ensure_admin("import an access key")?;
         ensure_importable(&key.id, &key.secret)?;
         self.cluster.catch_up_with_root().await?;
-        self.cluster
-            .ensure_feature_level(FeatureLevel::V0_28, WHAT)?;
         let ImportedKey { id, secret, new } = key;
         let exists = |how: &str| {
             Error::new(Code::Exists, format!("access key {id} exists {how}"))

@@ -24,7 +24,7 @@ impl Auth {
             .is_some_and(|issuer| issuer != self.newest_ca().1.signer)
         {
             let error = Error::new(Code::Conflict, "the cluster's CA is being replaced");
-            return Err(error.hint("run a command with dfs 0.31 or newer"));
+            return Err(error.hint("run the command again"));
         }
         let subject = Subject::user(&caller.user, &caller.certificate_group, caller.admin)?;
         let certificate = self.renew_user_certificate(&subject, request).await?;

@@ -6,7 +6,7 @@ use crate::peers::reply_frame;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{FeatureLevel, GroupId};
+use dfs_core::types::GroupId;
 use dfs_identity::{JoinSecret, Prover};
 use dfs_net::Stream;
 use dfs_proto::join_secret::{Answer, Request, Response};
@@ -18,11 +18,8 @@ impl Auth {
     /// Registers a join secret.
     ///
     /// # Errors
-    /// `conflict` while a node is too old; the root group's rejection.
+    /// The root group's rejection.
     pub(crate) async fn add_join_secret(&self, key: ProofKey) -> Result<AdminResponse> {
-        self.cluster.catch_up_with_root().await?;
-        self.cluster
-            .ensure_feature_level(FeatureLevel::V0_31, "register a join secret")?;
         let id = JoinSecret::from_key(key.0).id();
         let command = RootCommand::AddToken {
             id,
@@ -68,8 +65,6 @@ impl Auth {
             return self.answer_secret_request(request, binding).await;
         }
         self.cluster.ensure_quorum(GroupId::ROOT)?;
-        self.cluster
-            .ensure_feature_level(FeatureLevel::V0_31, "use a join secret")?;
         let request = Box::new(request);
         let call = call::JoinWithSecret { request, binding };
         self.cluster.call_root_leader(call, REQUEST_TIMEOUT).await

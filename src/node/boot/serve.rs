@@ -10,7 +10,6 @@ use crate::boot::data_dir::{Opened, open};
 use crate::boot::handle::NodeHandle;
 use crate::boot::tasks;
 use crate::chunk::erasure::vectors::check_codec;
-use crate::cluster::feature_level::ensure_nodes_supported;
 use crate::local::OnExit;
 use crate::node::Node;
 use crate::placement::component::SplitThresholds;
@@ -19,7 +18,7 @@ use crate::work_limits::WorkLimits;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MERGE_AFTER;
-use dfs_core::types::{Extensions, GroupId};
+use dfs_core::types::{Extensions, Feature, GroupId};
 use dfs_env::Env;
 use dfs_identity::{DirLock, NodeMeta};
 use dfs_net::{
@@ -220,7 +219,7 @@ async fn start(
     }
     // An old cluster admits any newer node, and removes it again unless it registers.
     if has_just_joined && node.cluster.catch_up_with_root().await.is_ok() {
-        ensure_nodes_supported(&node.cluster.view().cluster.nodes)?;
+        node.cluster.require(Feature::Baseline)?;
     }
     node.register_unless_cut_off().await?;
     let disks = node.storage.chunk_store();

@@ -14,7 +14,7 @@ use crate::chunk::quorum::{Holder, Quorum};
 use crate::chunk::slices::SliceReader;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{FeatureLevel, NodeId};
+use dfs_core::types::NodeId;
 use dfs_net::{ActivityMeter, Stream};
 use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{PeerResponse, RelayReport};
@@ -96,14 +96,13 @@ impl Chunks {
         holders: &[Holder],
         content: &ChunkContent,
     ) -> (Vec<FragmentWrite>, Vec<RelayedWrite>) {
-        let has_relays = self.cluster.has_reached(FeatureLevel::V0_26);
         let needs_relay = quorum.needs_every_node();
         let can_chain = |(node, _): &Holder| {
             // A relay gives up on a slow node, even if the write needs it.
             if needs_relay && self.is_slow(*node) {
                 return false;
             }
-            has_relays && self.cluster.peers().is_near(*node) && !self.is_unresponsive(*node)
+            self.cluster.peers().is_near(*node) && !self.is_unresponsive(*node)
         };
         let (mut chained, mut direct): (Vec<Holder>, Vec<Holder>) =
             holders.iter().copied().partition(can_chain);

@@ -93,8 +93,8 @@ impl Chunks {
         stream.report_progress(&link, Box::pin(durable)).await
     }
 
-    /// Returns the compression that a client requests, unless no policy has enabled it. The cluster
-    /// may then have a node that cannot read it.
+    /// Returns the compression that a client requests, unless no policy has enabled it. Copies between
+    /// nodes would not keep it then.
     async fn usable_compression(&self, requested: Compression) -> Compression {
         let is_usable =
             || requested == Compression::Off || self.cluster.view().has_storage_policies();

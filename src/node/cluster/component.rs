@@ -13,9 +13,7 @@ use crate::replica::prefixes::PrefixTable;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::Result;
 use dfs_core::limits::ADVERTISED_NODES_MAX;
-use dfs_core::types::{
-    ClusterIncarnation, FeatureLevel, GroupId, NodeId, ReplicaId, ShardTime, Uid,
-};
+use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReplicaId, ShardTime, Uid};
 use dfs_env::Env;
 use dfs_net::{Endpoint, OldestCas};
 use dfs_proto::ca::CaState;
@@ -211,8 +209,6 @@ impl Cluster {
     pub(crate) fn propagate_view(&self, more: &[dfs_proto::NodeAddress]) {
         let view = self.view();
         self.tickets.set_keys(ticket_keys(&view.cluster));
-        self.replicas
-            .set_sends_digests(self.has_reached(FeatureLevel::V0_27));
         self.replicas.mark_all_for_visit();
         let ban = self.ban();
         let is_known = view.cluster.version > 0;

@@ -4,11 +4,10 @@
 use crate::cluster::component::Cluster;
 use crate::replica::group::Group;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{FeatureLevel, ReadLevel};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{Feature, FeatureLevel, ReadLevel};
 use dfs_proto::{NodeInfo, NodeState};
 use dfs_shard::schema::command::Command;
-use dfs_shard::schema::records::Header;
 use dfs_shard::{STATE_MACHINE_VERSION, read};
 
 impl Cluster {
@@ -18,123 +17,18 @@ impl Cluster {
         level_of(&self.view().cluster.nodes)
     }
 
-    /// Returns whether all nodes are known to have a level. False before the first cluster view.
-    pub(crate) fn has_reached(&self, level: FeatureLevel) -> bool {
-        let nodes = &self.view().cluster.nodes;
-        !nodes.is_empty() && level_of(nodes) >= level
-    }
-
-    /// Checks that the cluster has reached a level. `what` names the action for the error message.
+    /// Checks that all nodes have a feature. Call it before the feature's first message or log entry.
     ///
     /// # Errors
-    /// `conflict` if a node has to be upgraded first.
-    pub(crate) fn ensure_feature_level(&self, needed: FeatureLevel, what: &str) -> Result<()> {
-        let view = self.view();
-        let Some(old) = older_than(needed, &view.cluster.nodes) else {
+    /// `conflict`, naming a node that has to be upgraded first.
+    pub(crate) fn require(&self, feature: Feature) -> Result<()> {
+        let (needed, action) = feature.level_and_action();
+        let Some(old) = older_than(needed, &self.view().cluster.nodes) else {
             return Ok(());
         };
-        let why = format!("cannot {what} while {old}");
+        let why = format!("cannot {action} while {old}");
         let hint = format!("upgrade all nodes to {needed} or newer first");
         Err(Error::new(Code::Conflict, why).hint(hint))
-    }
-
-    /// Checks that a shard which this node leads has state machine version 7, and raises it if that is
-    /// possible now. `what` names the action for the error message.
-    ///
-    /// # Errors
-    /// `conflict` if a node has to be upgraded first; `busy` while one is offline after the upgrade.
-    pub(crate) async fn ensure_snapshots_enabled(&self, shard: &Group, what: &str) -> Result<()> {
-        self.ensure_enabled(shard, Header::has_snapshots, FeatureLevel::V0_24, what)
-            .await
-    }
-
-    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for version 8.
-    pub(crate) async fn ensure_redundancies_enabled(&self, shard: &Group) -> Result<()> {
-        let what = "change the redundancy or the compression";
-        self.ensure_enabled(shard, Header::has_redundancies, FeatureLevel::V0_25, what)
-            .await
-    }
-
-    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for quotas.
-    pub(crate) async fn ensure_quotas_enabled(&self, shard: &Group) -> Result<()> {
-        self.ensure_enabled(
-            shard,
-            Header::has_quotas,
-            FeatureLevel::V0_27,
-            "set a quota",
-        )
-        .await
-    }
-
-    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for name ranges.
-    pub(crate) async fn ensure_name_ranges_enabled(&self, shard: &Group) -> Result<()> {
-        self.ensure_enabled(
-            shard,
-            Header::has_name_ranges,
-            FeatureLevel::V0_27,
-            "divide a directory",
-        )
-        .await
-    }
-
-    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for hard links. Fails as an
-    /// older node does, so that a mount makes a copy at once.
-    pub(crate) async fn ensure_links_enabled(&self, shard: &Group) -> Result<()> {
-        let what = "make hard links";
-        let enabled = self.ensure_enabled(shard, Header::has_links, FeatureLevel::V0_30, what);
-        enabled.await.map_err(|error| {
-            if self.is_upgraded() {
-                return error;
-            }
-            Error::usage(error.message).because(Reason::UnknownRequest)
-        })
-    }
-
-    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for imported objects.
-    pub(crate) async fn ensure_imports_enabled(&self, shard: &Group) -> Result<()> {
-        let what = "import objects";
-        self.ensure_enabled(shard, Header::has_imports, FeatureLevel::V0_28, what)
-            .await
-    }
-
-    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for the documents of
-    /// buckets. The gateway of an older node would ignore them.
-    pub(crate) async fn ensure_bucket_documents_enabled(&self, shard: &Group) -> Result<()> {
-        let what = "configure a bucket";
-        self.ensure_enabled(
-            shard,
-            Header::has_bucket_documents,
-            FeatureLevel::V0_28,
-            what,
-        )
-        .await
-    }
-
-    /// Like [`ensure_snapshots_enabled`](Self::ensure_snapshots_enabled), for versioning and Object
-    /// Lock.
-    pub(crate) async fn ensure_versioning_enabled(&self, shard: &Group) -> Result<()> {
-        let what = "use versioning";
-        self.ensure_enabled(shard, Header::has_versioning, FeatureLevel::V0_29, what)
-            .await
-    }
-
-    async fn ensure_enabled(
-        &self,
-        shard: &Group,
-        is_enabled: fn(&Header) -> bool,
-        level: FeatureLevel,
-        what: &str,
-    ) -> Result<()> {
-        if is_enabled(&shard.applied_header()?) {
-            return Ok(());
-        }
-        self.ensure_feature_level(level, what)?;
-        self.upgrade_state_machine(shard).await?;
-        if is_enabled(&shard.applied_header()?) {
-            Ok(())
-        } else {
-            Err(upgrade_pending())
-        }
     }
 
     /// Returns whether all nodes are online and have this build's level. An unresponsive node blocks
@@ -159,12 +53,6 @@ impl Cluster {
         }
         Ok(())
     }
-}
-
-/// Returns the error for a shard whose state machine version is not raised yet.
-pub(crate) fn upgrade_pending() -> Error {
-    let why = "a shard has not completed the upgrade, which needs all nodes online";
-    Error::new(Code::Busy, why).hint("start or remove the nodes that are offline")
 }
 
 /// Checks that this build can run beside these nodes.

@@ -6,8 +6,7 @@ use crate::cluster::usage::cache::UsageCache;
 use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{
-    FeatureLevel, GroupId, NodeId, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, ReadLevel, Uid,
-    Usage,
+    GroupId, NodeId, QuotaChange, QuotaExcess, QuotaHolder, QuotaId, ReadLevel, Uid, Usage,
 };
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::quota::{QuotaInfo, QuotaSubject, UsageReport, UsageTotals};
@@ -33,8 +32,6 @@ const REFRESH_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Reports the usage of this node's shards, and fetches the totals.
 #[derive(Default)]
 pub(crate) struct UsageWorker {
-    /// All nodes know quotas. The level of a cluster with quotas never falls.
-    is_enabled: bool,
     last_round: Duration,
 }
 
@@ -58,11 +55,8 @@ impl Worker for UsageWorker {
     async fn work(&mut self, cluster: &Arc<Cluster>, errors: &Errors) {
         let began = cluster.env.clock.now();
         cluster.usage.rounds.start_run();
-        self.is_enabled = self.is_enabled || cluster.has_reached(FeatureLevel::V0_27);
-        if self.is_enabled {
-            cluster.survey_shards(errors).await;
-            note_failure(cluster.exchange_usage().await, errors);
-        }
+        cluster.survey_shards(errors).await;
+        note_failure(cluster.exchange_usage().await, errors);
         cluster.usage.rounds.finish_run();
         self.last_round = cluster.env.clock.now().saturating_sub(began);
     }
@@ -332,7 +326,6 @@ impl Cluster {
 
     /// Changes the quota of a user. Other nodes learn of it with their next heartbeat.
     pub(crate) async fn set_user_quota(&self, user: String, change: QuotaChange) -> Result<()> {
-        self.ensure_feature_level(FeatureLevel::V0_27, "set a quota")?;
         self.root_command(RootCommand::SetUserQuota { user, change })
             .await?;
         self.catch_up_with_root()

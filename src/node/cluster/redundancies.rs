@@ -7,7 +7,7 @@ use crate::cluster::topology::domains::{Level, member, ring_members};
 use crate::cluster::topology::exposure::widest_level;
 use crate::cluster::view::ClusterState;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{FeatureLevel, NodeId, Redundancy};
+use dfs_core::types::{NodeId, Redundancy};
 use dfs_proto::{NodeState, RedundanciesInUse};
 use dfs_root::RootCommand;
 use futures::future::BoxFuture;
@@ -41,8 +41,8 @@ impl ClusterState {
         clean.count() < ring.nodes().len().max(widest.width())
     }
 
-    /// Returns whether a policy has ever set a redundancy or compression. From then on, the cluster
-    /// admits no node before 0.25.
+    /// Returns whether a policy has ever set a redundancy or compression. Until then, reads and
+    /// writes need not look either up.
     pub fn has_storage_policies(&self) -> bool {
         self.cluster.extensions.contains::<RedundanciesInUse>()
     }
@@ -53,8 +53,8 @@ impl Cluster {
     /// proposal of a policy that names it: only that stops a concurrent removal from the list.
     ///
     /// # Errors
-    /// `usage` if it is invalid. `conflict` if a node is too old, the cluster has too few nodes, or
-    /// the redundancy survives fewer failures than the cluster and that is not allowed.
+    /// `usage` if it is invalid. `conflict` if the cluster has too few nodes, or the redundancy
+    /// survives fewer failures than the cluster and that is not allowed.
     pub(crate) fn register_redundancy(
         &self,
         redundancy: Redundancy,
@@ -65,7 +65,6 @@ impl Cluster {
             for _ in 0..REGISTER_ATTEMPTS {
                 self.catch_up_with_root().await?;
                 let view = self.view();
-                self.ensure_feature_level(FeatureLevel::V0_25, "set a redundancy or compression")?;
                 ensure_fits(&view, redundancy, allow_lower_tolerance)?;
                 let mut new = RedundanciesInUse::of(&view.cluster.extensions);
                 new.insert(redundancy);
@@ -85,10 +84,7 @@ impl Cluster {
         })
     }
 
-    /// Closes the cluster to nodes that cannot read compressed chunks.
-    ///
-    /// # Errors
-    /// `conflict` if it has such a node.
+    /// Records in the cluster view that chunks may be compressed.
     pub(crate) async fn enable_compression(&self) -> Result<()> {
         if self.view().has_storage_policies() {
             return Ok(());

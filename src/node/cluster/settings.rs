@@ -2,9 +2,8 @@
 //! from the cluster view whenever they need one; only the metadata store is told.
 
 use crate::cluster::component::Cluster;
-use dfs_core::config::cluster::{Setting, Unit, Values};
+use dfs_core::config::cluster::{Setting, Values};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::FeatureLevel;
 use dfs_env::ScanThrottle;
 use dfs_proto::{NodeInfo, SettingsInfo, StoredSettings};
 use dfs_root::RootCommand;
@@ -42,7 +41,7 @@ impl Cluster {
     /// Sets or removes the cluster's value of a setting. Returns the settings from before.
     ///
     /// # Errors
-    /// `usage` for a wrong name or value; `conflict` while a node is too old.
+    /// `usage` for a wrong name or value.
     pub(crate) async fn set_setting(
         &self,
         name: &str,
@@ -56,18 +55,6 @@ impl Cluster {
         }
         let value = value.map(|text| setting.parse(text)).transpose()?;
         let before = self.settings_info().await?;
-        if setting == Setting::UserShards {
-            self.ensure_feature_level(FeatureLevel::V0_22, "limit the shards of users")?;
-        }
-        if setting.unit() == Unit::Boolean {
-            self.ensure_feature_level(FeatureLevel::V0_28, &format!("change `{name}`"))?;
-        }
-        if setting == Setting::LifecycleDay {
-            self.ensure_feature_level(FeatureLevel::V0_29, &format!("change `{name}`"))?;
-        }
-        if setting == Setting::HttpEnrollment {
-            self.ensure_feature_level(FeatureLevel::V0_31, &format!("change `{name}`"))?;
-        }
         let mut new = before.cluster.clone();
         new.set(setting, value);
         for own in before.nodes.iter().filter_map(|(_, own)| own.as_ref()) {

@@ -4,14 +4,14 @@ use crate::caller::Caller;
 use crate::cluster::view::ClusterState;
 use crate::meta::component::Meta;
 use dfs_core::error::{Invalid, Reason, Result};
-use dfs_core::types::{ChunkId, FeatureLevel, GroupId, NodeId};
+use dfs_core::types::{ChunkId, GroupId, NodeId};
 use dfs_proto::{ClientResponse, NodeAddress, RouteInfo};
 use dfs_ring::nodes_of;
 
 impl Meta {
-    /// Returns this node's identity and the routes for a client of this version.
-    pub(crate) fn hello_response(&self, caller: &Caller, version: &str) -> ClientResponse {
-        let routes = self.cluster.routes(FeatureLevel::of(version));
+    /// Returns this node's identity and the routes.
+    pub(crate) fn hello_response(&self, caller: &Caller) -> ClientResponse {
+        let routes = self.cluster.routes();
         let nodes = self.cluster.advertised_nodes();
         ClientResponse::Hello(self.cluster.hello(caller, routes, nodes))
     }

@@ -1,20 +1,15 @@
-//! Checks the operations that set a redundancy or a compression, or that rewrite a file. Every
-//! interface reaches the log through `Meta::mutate`, which calls this.
+//! Checks the operations that set a redundancy or a compression. Every interface reaches the log
+//! through `Meta::mutate`, which calls this.
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
-use crate::replica::group::Group;
 use dfs_core::error::{Invalid, Reason, Result};
-use dfs_proto::{AllowLowerTolerance, Body, Mutation, Op};
+use dfs_proto::{AllowLowerTolerance, Mutation, Op};
 use std::collections::BTreeSet;
 
 /// Returns whether an operation needs [`Meta::admit_storage_changes`].
 pub(super) fn changes_storage(op: &Op) -> bool {
-    match op {
-        Op::SetPolicy { set, .. } => set.sets_storage(),
-        Op::Write(write) => matches!(write.body, Body::Rewrite { .. }),
-        _ => false,
-    }
+    matches!(op, Op::SetPolicy { set, .. } if set.sets_storage())
 }
 
 impl Meta {
@@ -22,12 +17,11 @@ impl Meta {
     /// the root group.
     ///
     /// # Errors
-    /// `usage` for an invalid policy. `conflict` if a node is too old, or if a redundancy needs more
-    /// nodes or survives fewer failures than the cluster.
+    /// `usage` for an invalid policy. `conflict` if a redundancy needs more nodes or survives fewer
+    /// failures than the cluster.
     pub(super) async fn admit_storage_changes(
         &self,
         caller: &Caller,
-        shard: &Group,
         mutation: &Mutation,
     ) -> Result<()> {
         let mut redundancies = BTreeSet::new();
@@ -42,7 +36,6 @@ impl Meta {
                 sets_compression |= set.compression.is_some();
             }
         }
-        self.cluster.ensure_redundancies_enabled(shard).await?;
         let allows_lower_tolerance = mutation.extensions.contains::<AllowLowerTolerance>();
         for redundancy in redundancies {
             self.cluster

@@ -3,15 +3,13 @@
 
 use crate::caller::Caller;
 use crate::cluster::component::Cluster;
-use crate::replica::group::Group;
 use dfs_core::codec;
 use dfs_core::error::{Error, Invalid, Reason, Result};
 use dfs_core::limits::{
     MUTATION_BYTES_MAX, PATH_BYTES_MAX, REQUEST_EXTENTS_MAX, REQUEST_TOKENS_MAX, SESSION_SLOTS_MAX,
 };
 use dfs_core::types::DfsPath;
-use dfs_proto::delegation::QueuedBatch;
-use dfs_proto::{LeaseOp, LockTokens, Mutation, Op, Proof};
+use dfs_proto::{LockTokens, Mutation, Op, Proof};
 
 /// Encoded size of a mutation's optional fields: twice the most lock tokens with the longest paths.
 const EXTENSIONS_BYTES_MAX: usize = 2 * REQUEST_TOKENS_MAX * PATH_BYTES_MAX;
@@ -56,23 +54,7 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     ensure_live_paths(mutation)
 }
 
-/// Rejects what only a holder sends, in a shard whose state machine has no delegations yet.
-pub(super) async fn ensure_delegations_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
-    let shrinks = |op: &Op| matches!(op, Op::Lease(op) if matches!(**op, LeaseOp::Shrink { .. }));
-    let needs_delegation =
-        mutation.extensions.contains::<QueuedBatch>() || mutation.ops.iter().any(shrinks);
-    if needs_delegation && !shard.applied_header()?.has_delegations() {
-        // A new leader may not have applied the upgrade yet.
-        Box::pin(shard.raft.read_barrier()).await?;
-        if !shard.applied_header()?.has_delegations() {
-            return Err(Reason::DelegationRevoked.into());
-        }
-    }
-    Ok(())
-}
-
-/// Keeps snapshot paths out of the log. Nothing there can change, and a replica of an older version
-/// could not decode the longest of them.
+/// Keeps snapshot paths out of the log, because nothing there can change.
 fn ensure_live_paths(mutation: &Mutation) -> Result<()> {
     for op in &mutation.ops {
         op.facts().paths().try_for_each(DfsPath::ensure_live)?;

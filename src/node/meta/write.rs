@@ -10,27 +10,19 @@ use crate::meta::division::Division;
 use crate::meta::embedded::cut_embedded;
 use crate::meta::storage_policy::changes_storage;
 use crate::meta::turns::Turn;
-use crate::meta::validate::{
-    count_extents, ensure_delegations_supported, validate_mutation, verify_proofs,
-};
+use crate::meta::validate::{count_extents, validate_mutation, verify_proofs};
 use crate::replica::group::Group;
 use crate::replica::group::clock::Leadership;
 use crate::txn::recall::{RecallWait, is_delegated};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{
-    Ack, ChunkId, Epoch, FeatureLevel, GroupId, ReadLevel, SessionId, ShardTime, Xattrs,
-};
-use dfs_proto::{
-    Body, ClientResponse, LifecycleInfo, Mutation, ObjectStep, Op, OpResult, Proof, XattrChange,
-    is_deferred, redirect_deferred,
-};
+use dfs_core::types::{Ack, ChunkId, Epoch, GroupId, SessionId, ShardTime};
+use dfs_proto::{ClientResponse, Mutation, Op, OpResult, Proof, is_deferred, redirect_deferred};
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
 use dfs_shard::schema::cross_shard::{ChildTrash, CrossShard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use versioning::needs_versioning;
 
 /// A mutation that must wait for another shard is retried after about this delay, then twice this
 /// delay, and so on. After the last retry the client is told to try again.
@@ -70,42 +62,9 @@ impl Meta {
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         validate_mutation(&mutation)?;
-        ensure_delegations_supported(&shard, &mutation).await?;
-        ensure_marker_metadata_supported(&shard, &mutation).await?;
-        if let [Op::Snapshot(_)] = mutation.ops[..] {
-            let cluster = &self.cluster;
-            Box::pin(cluster.ensure_snapshots_enabled(&shard, "use snapshots")).await?;
-        }
-        if mutation.ops.iter().any(sets_s3_etag) {
-            let what = "copy an S3 ETag";
-            Box::pin(self.cluster.ensure_snapshots_enabled(&shard, what)).await?;
-        }
-        if (mutation.ops.iter()).any(|op| matches!(op, Op::Link { .. })) {
-            Box::pin(self.cluster.ensure_links_enabled(&shard)).await?;
-        }
-        if mutation.ops.iter().any(is_import) {
-            Box::pin(self.cluster.ensure_imports_enabled(&shard)).await?;
-        }
-        if mutation.ops.iter().any(needs_versioning) {
-            Box::pin(self.admit_versioning(caller, &shard, &mutation.ops)).await?;
-        }
+        self.admit_object_lock(caller, &mutation.ops)?;
         if mutation.ops.iter().any(changes_storage) {
-            Box::pin(self.admit_storage_changes(caller, &shard, &mutation)).await?;
-        }
-        if mutation
-            .ops
-            .iter()
-            .any(|op| matches!(op, Op::SetQuota { .. }))
-        {
-            Box::pin(self.cluster.ensure_quotas_enabled(&shard)).await?;
-        }
-        let xattr_names = || mutation.ops.iter().filter_map(xattr_set_by);
-        if xattr_names().any(Xattrs::is_bucket_document) {
-            Box::pin(self.cluster.ensure_bucket_documents_enabled(&shard)).await?;
-        }
-        if xattr_names().any(|name| name == LifecycleInfo::XATTR) {
-            self.cluster
-                .ensure_feature_level(FeatureLevel::V0_29, "set lifecycle rules")?;
+            Box::pin(self.admit_storage_changes(caller, &mutation)).await?;
         }
         mutation.session = user_scoped_session(caller, mutation.session);
         // Only the leader may set this field.
@@ -383,46 +342,6 @@ impl Meta {
             .propose(leadership, request, bytes, weight, cancellation)
             .await
     }
-}
-
-/// Returns whether an operation has the body that came with state machine version 7.
-fn sets_s3_etag(op: &Op) -> bool {
-    matches!(op, Op::Write(write) if matches!(write.body, Body::Replace { checksum: Some(_), .. }))
-}
-
-fn is_import(op: &Op) -> bool {
-    matches!(op, Op::Object(op) if matches!(&op.step, ObjectStep::Put(put) if put.imported_from.is_some()))
-}
-
-/// Returns the name of the extended attribute that an operation sets.
-fn xattr_set_by(op: &Op) -> Option<&str> {
-    let Op::SetAttrs { attrs, .. } = op else {
-        return None;
-    };
-    match attrs.xattrs.as_deref()? {
-        XattrChange::Set { name, .. } => Some(name),
-        _ => None,
-    }
-}
-
-/// Rejects the metadata of a key `d/` before state machine version 6. The shard may have a
-/// replica that cannot decode it.
-async fn ensure_marker_metadata_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
-    let has_metadata = |op: &Op| match op {
-        Op::Object(op) => matches!(op.step, ObjectStep::PutDirMarker { .. }),
-        _ => false,
-    };
-    if !mutation.ops.iter().any(has_metadata) || shard.applied_header()?.has_isolation() {
-        return Ok(());
-    }
-    // A new leader may not have applied the upgrade yet.
-    let header = shard.read(ReadLevel::Linearizable, |view| {
-        dfs_shard::read::header(view)
-    });
-    if header.await?.has_isolation() {
-        return Ok(());
-    }
-    Err(Reason::UnknownRequest.into())
 }
 
 /// Returns the cached reply of a request that could not be proposed, or else the reason. A retry

@@ -21,7 +21,7 @@ use crate::repair::backlog::Backlog;
 use crate::repair::component::{Repair, UnreadableChunks};
 use crate::repair::scan::{BackfillScan, ColocatedShards, ScanBackoff, ScanTopology};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, Epoch, FeatureLevel, FragmentId, GroupId};
+use dfs_core::types::{ChunkHash, Epoch, FragmentId, GroupId};
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::call::{self, ReferencePage};
 use futures::future::select;
@@ -302,7 +302,7 @@ impl Repair {
         let leads = self.replicas.leads(group);
         let limit = PAGE_REFERENCES;
         let age_ms = self.env.clock.now().saturating_sub(began).as_millis() as u64;
-        let shared = call::ListAssignedShared {
+        let request = call::ListAssignedShared {
             group,
             from,
             limit,
@@ -310,17 +310,8 @@ impl Repair {
             age_ms,
         };
         if leads {
-            return self.list_assigned(self.local.id, shared).await;
+            return self.list_assigned(self.local.id, request).await;
         }
-        if self.cluster.has_reached(FeatureLevel::V0_27) {
-            return self.cluster.call_leader(group, shared, QUERY_TIMEOUT).await;
-        }
-        let request = call::ListAssigned {
-            group,
-            from,
-            limit,
-            epoch,
-        };
         self.cluster
             .call_leader(group, request, QUERY_TIMEOUT)
             .await

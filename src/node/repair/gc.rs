@@ -58,9 +58,7 @@ use crate::repair::all_shards::{ShardQueries, query_all_shards};
 use crate::repair::component::Repair;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{HAVE_HASHES_MAX, RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS, REQUEST_TIMEOUT};
-use dfs_core::types::{
-    ChunkHash, ChunkId, FeatureLevel, FragmentId, FragmentLayout, GroupId, NodeId,
-};
+use dfs_core::types::{ChunkHash, ChunkId, FragmentId, FragmentLayout, GroupId, NodeId};
 use dfs_env::worker::{Errors, Progress, RunRequest, Worker};
 use dfs_env::{Clock, ScanThrottle};
 use dfs_proto::{GC_QUERY_CHUNKS_MAX, GC_QUERY_SHARDS_MAX, ShardReferences, call};
@@ -148,14 +146,12 @@ impl ReferenceSource for Repair {
 impl ShardQueries for Repair {
     fn shards_by_leader(&self) -> BTreeMap<NodeId, Vec<GroupId>> {
         let mut led: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
-        if self.cluster.has_reached(FeatureLevel::V0_27) {
-            let down = self.cluster.peers().down();
-            for location in self.cluster.view().groups.iter() {
-                if let Some(node) = location.leader.filter(|node| !down.contains(node))
-                    && location.group != GroupId::ROOT
-                {
-                    led.entry(node).or_default().push(location.group);
-                }
+        let down = self.cluster.peers().down();
+        for location in self.cluster.view().groups.iter() {
+            if let Some(node) = location.leader.filter(|node| !down.contains(node))
+                && location.group != GroupId::ROOT
+            {
+                led.entry(node).or_default().push(location.group);
             }
         }
         led

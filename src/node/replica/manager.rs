@@ -64,8 +64,6 @@ pub struct Replicas {
     pub(super) running: RwLock<BTreeMap<GroupId, RunningReplica>>,
     /// Replicas call it under their own locks, so its holder must not call them.
     pub(super) activity: Arc<Mutex<Activity>>,
-    /// All nodes understand a coalesced heartbeat that has only a digest.
-    pub(super) sends_digests: AtomicBool,
     /// What the replicas were last told about the disk's free space.
     pub(super) has_low_log_space: Mutex<bool>,
     /// Notified when a replica is added to `running`.
@@ -103,7 +101,6 @@ impl Replicas {
             context,
             running: RwLock::default(),
             activity: Arc::default(),
-            sends_digests: AtomicBool::new(false),
             has_low_log_space: Mutex::new(false),
             started: Notify::new(),
             broken: RwLock::default(),

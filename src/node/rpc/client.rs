@@ -73,12 +73,12 @@ impl Node {
         ensure_in_scope(caller, header, &call)?;
         let level = header.level;
         match call {
-            ClientRequest::Hello { version } => Ok(match header.shard {
+            ClientRequest::Hello { .. } => Ok(match header.shard {
                 Some(shard) => {
                     let route = Vec::from_iter(self.cluster.route_to(shard));
                     self.meta.short_hello(caller, route)
                 }
-                None => self.meta.hello_response(caller, &version),
+                None => self.meta.hello_response(caller),
             }),
             ClientRequest::Routes(query) => Ok(self
                 .meta

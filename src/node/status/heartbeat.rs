@@ -11,7 +11,7 @@ use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::view::ClusterState;
 use crate::status::component::Status;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{FeatureLevel, GroupId, NodeId};
+use dfs_core::types::{GroupId, NodeId};
 use dfs_env::worker::{Errors, Worker};
 use dfs_proto::{
     GroupLocation, HeartbeatResponse, LocationCursor, NodeHeartbeat, ReplicasRecorded, call,
@@ -114,8 +114,7 @@ impl Status {
         let mut state = self.heartbeats.lock().await;
         // A second round sends no delta, and so is the last.
         loop {
-            let is_delta = std::mem::take(&mut state.is_recorded)
-                && self.cluster.has_reached(FeatureLevel::V0_27);
+            let is_delta = std::mem::take(&mut state.is_recorded);
             let heartbeat = self.next_heartbeat(&mut state, is_delta).await;
             let cursor = heartbeat.location_cursor;
             let response = self.deliver_heartbeat(heartbeat).await?;
@@ -221,23 +220,18 @@ impl Status {
             self.cluster.liveness(&root).record(self.local.id, own, now);
             return Ok(self.cluster.complete_heartbeats(&root));
         }
-        if self.cluster.has_reached(FeatureLevel::V0_27) {
-            let mut heartbeats = Vec::new();
-            let mut next = Some(NodeId(0));
-            while let Some(first) = next {
-                let request = call::HeartbeatsFrom { first };
-                let (page, after) = self
-                    .cluster
-                    .call_root_leader(request, HEARTBEAT_QUERY_TIMEOUT)
-                    .await?;
-                heartbeats.extend(page);
-                next = after.filter(|after| *after > first);
-            }
-            return Ok(heartbeats);
+        let mut heartbeats = Vec::new();
+        let mut next = Some(NodeId(0));
+        while let Some(first) = next {
+            let request = call::HeartbeatsFrom { first };
+            let (page, after) = self
+                .cluster
+                .call_root_leader(request, HEARTBEAT_QUERY_TIMEOUT)
+                .await?;
+            heartbeats.extend(page);
+            next = after.filter(|after| *after > first);
         }
-        self.cluster
-            .call_root_leader(call::ListHeartbeats, HEARTBEAT_QUERY_TIMEOUT)
-            .await
+        Ok(heartbeats)
     }
 
     /// Returns the locations of all groups, from the root group's leader. This node's cache may
@@ -245,12 +239,6 @@ impl Status {
     pub(crate) async fn current_locations(&self) -> Result<Vec<GroupLocation>> {
         if let Some(root) = self.replicas.leading_root() {
             return self.cluster.all_group_locations(&root);
-        }
-        if !self.cluster.has_reached(FeatureLevel::V0_27) {
-            return self
-                .cluster
-                .call_root_leader(call::ListGroups, HEARTBEAT_QUERY_TIMEOUT)
-                .await;
         }
         let mut cache = self.cluster.view().groups.clone();
         for _ in 0..LOCATION_DELTAS_MAX {

@@ -7,7 +7,7 @@ use crate::status::top::ranking::Ranking;
 use crate::status::top::targets::Dir;
 use crate::status::vitals::history::combine;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, FeatureLevel, NodeId, ReadLevel};
+use dfs_core::types::{DfsPath, NodeId, ReadLevel};
 use dfs_proto::load::{Busiest, ClusterLoad, LoadHistory, TopQuery};
 use dfs_proto::{HeartbeatResponse, Traffic, call};
 use dfs_store::KeyspaceRead;
@@ -24,11 +24,9 @@ impl Status {
     /// Samples all members at once, and adds up their results.
     ///
     /// # Errors
-    /// `usage` for a bad query; `conflict` if a node has to be upgraded first.
+    /// `usage` for a bad query.
     pub(crate) async fn sample_cluster(&self, query: TopQuery) -> Result<Busiest> {
         let timeout = query.window()? + self.cluster.peers().with_round_trips(SAMPLE_MARGIN);
-        self.cluster
-            .ensure_feature_level(FeatureLevel::V0_31, "sample the requests")?;
         let mut samples = FuturesUnordered::new();
         for member in self.cluster.view().members() {
             let node = member.node;

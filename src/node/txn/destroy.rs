@@ -18,7 +18,7 @@ use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use dfs_core::error::Result;
 use dfs_core::limits::{RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS};
-use dfs_core::types::{FeatureLevel, GroupId, ReadLevel, ShardTime};
+use dfs_core::types::{GroupId, ReadLevel, ShardTime};
 use dfs_root::{RootCommand, RootOutput};
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
@@ -120,10 +120,7 @@ impl Coordinator {
     /// snapshot rows (rule 5). That purges its junctions too, so its own leader then destroys or keeps
     /// its children.
     async fn purge_if_kept_for_snapshots(&self, shard: GroupId, blocker: GroupId) -> Result<()> {
-        if self.cluster.feature_level() < FeatureLevel::V0_24
-            || self.cluster.is_recovering()
-            || !self.snapshot_state(blocker).await?.has_rows
-        {
+        if self.cluster.is_recovering() || !self.snapshot_state(blocker).await?.has_rows {
             return Ok(());
         }
         if self.snapshot_state(shard).await?.is_empty {

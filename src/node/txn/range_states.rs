@@ -4,7 +4,7 @@ use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::join_bounded;
 use crate::txn::step::must_retry;
 use dfs_core::error::Result;
-use dfs_core::types::{FeatureLevel, GroupId};
+use dfs_core::types::GroupId;
 use dfs_shard::schema::steps::RangeState;
 use dfs_shard::txn::call;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -20,9 +20,6 @@ impl Coordinator {
     /// Raises the numbers of an `Obstacle::NotEmpty`, each of which is from the first shard that has
     /// refused, to the entries of all ranges. A number stays if a range does not respond soon.
     pub(super) async fn count_all_ranges(&self, not_empty: &mut BTreeMap<GroupId, u64>) {
-        if !self.cluster.has_reached(FeatureLevel::V0_27) {
-            return;
-        }
         let read = |shard| async move {
             let state = self.send_query(shard, call::RangeState(None)).await?;
             state.map_err(must_retry)

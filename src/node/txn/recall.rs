@@ -7,14 +7,13 @@ use crate::storage::GroupView;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::step::STEP_TIMEOUT;
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::types::{FeatureLevel, GroupId, ReadLevel};
+use dfs_core::types::{GroupId, ReadLevel};
 use dfs_proto::delegation::DelegationRequest;
 use dfs_shard::delegations;
 use dfs_shard::schema::delegations::RECALL_GRACE_MS;
 use dfs_shard::schema::steps::{Access, DelegationStep};
 use dfs_shard::txn::call;
 use futures::future::BoxFuture;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -66,13 +65,6 @@ impl Coordinator {
     /// Returns whether there was any. Fails like [`Self::await_recall`].
     pub(crate) fn recall(&self, shard: GroupId, access: Access) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
-            let is_upgraded =
-                |local: Arc<Group>| local.applied_header().is_ok_and(|it| it.has_delegations());
-            if self.cluster.feature_level() < FeatureLevel::V0_30
-                && !self.replicas.local_shard(shard).is_some_and(is_upgraded)
-            {
-                return Ok(false);
-            }
             let mut wait = RecallWait::default();
             loop {
                 let step = DelegationStep::Recall(access.clone()).into();

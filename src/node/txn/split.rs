@@ -20,9 +20,7 @@ use crate::txn::reconcile::RECONCILE_INTERVAL;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{REQUEST_TIMEOUT, USER_HOME_SHARDS_MAX};
-use dfs_core::types::{
-    DfsPath, FeatureLevel, GroupId, LogIndex, NameRange, NodeId, ReadLevel, RouteKey, Uid,
-};
+use dfs_core::types::{DfsPath, GroupId, LogIndex, NameRange, NodeId, ReadLevel, RouteKey, Uid};
 use dfs_proto::{OpResult, call};
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput};
@@ -304,7 +302,7 @@ impl Coordinator {
         let view = self.cluster.view();
         let mut accounts = view.cluster.accounts.users.iter();
         let is_admin = user == ADMIN_UID || accounts.any(|it| it.uid == user && it.admin);
-        if is_admin || self.cluster.feature_level() < FeatureLevel::V0_22 {
+        if is_admin {
             return RootCommand::AllocateShard { nodes };
         }
         if let SplitPurpose::Snapshots = purpose {

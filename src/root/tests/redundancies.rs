@@ -1,4 +1,4 @@
-//! Tests the list of redundancies in use, and the rejection of nodes that are too old for it.
+//! Tests the list of redundancies in use.
 
 use super::*;
 use dfs_core::types::{ClusterIncarnation, Redundancy};

@@ -5,13 +5,6 @@ use dfs_core::types::{CaGeneration, ClusterIncarnation};
 use dfs_proto::ca::{CaState, OLDER_CAS_MAX, Step, TrustedCa};
 use dfs_proto::{AccessKey, EventQuery, KeyScope};
 
-fn current(node: u64, start: u64) -> NodeInfo {
-    NodeInfo {
-        version: "0.31.0".into(),
-        ..info(node, start)
-    }
-}
-
 fn command(change: CaChange) -> RootCommand {
     RootCommand::Ca {
         change: Box::new(change),
@@ -46,7 +39,7 @@ impl Records {
         let mut records = Records::bootstrapped();
         records.join(2);
         for command in [
-            RootCommand::NodeStarted(current(2, 1)),
+            RootCommand::NodeStarted(info(2, 1)),
             add_key(0, "K"),
             token(9, ann(false)),
         ] {
@@ -57,7 +50,7 @@ impl Records {
 
     fn join(&mut self, node: u64) {
         self.apply_now(token(node, Role::Node)).unwrap();
-        self.apply_now(spend(node, 1, Some(current(0, 0)))).unwrap();
+        self.apply_now(spend(node, 1, Some(info(0, 0)))).unwrap();
     }
 
     fn state(&self) -> CaState {
@@ -232,12 +225,12 @@ fn after_a_compromise_nothing_is_issued_until_forged_nodes_are_excluded() {
     assert!(records.secrets().is_empty());
     assert!(records.apply_now(spend(9, 1, None)).is_err());
     records
-        .apply_now(RootCommand::NodeStarted(current(2, 2)))
+        .apply_now(RootCommand::NodeStarted(info(2, 2)))
         .unwrap();
     for _ in 0..4 {
         let moved = NodeInfo {
             address: "10.6.6.6:1".into(),
-            ..current(2, 3)
+            ..info(2, 3)
         };
         let key = add_key(records.state().signer.0, "L");
         for command in [token(7, ann(true)), key, RootCommand::NodeStarted(moved)] {

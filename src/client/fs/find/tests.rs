@@ -1,4 +1,4 @@
-//! Tests of the choice between shards and listings, and of positions in both.
+//! Tests of positions in both sources of a search: shards and listings.
 
 use super::*;
 use crate::testing::TestCluster;
@@ -7,11 +7,10 @@ use dfs_proto::{Filter, FindPosition};
 use dfs_shard::testing::path;
 
 #[tokio::test(start_paused = true)]
-async fn old_and_new_nodes_give_the_same_result_from_any_position() {
+async fn shards_and_listings_give_the_same_result_from_any_position() {
     let all = ["a", "a/0", "a/b", "a/b/x", "a/c", "a.x", "b"];
-    for (version, sends_find) in [("0.27.0+0.26", false), ("0.27.0", true)] {
+    for sends_find in [false, true] {
         let cluster = TestCluster::one();
-        cluster.state().version = version;
         for dir in ["/t", "/t/a", "/t/a/b"] {
             cluster.state().shard.mkdir(dir);
         }
@@ -34,7 +33,7 @@ async fn old_and_new_nodes_give_the_same_result_from_any_position() {
                 }
             }
             let expected = all.into_iter().filter(|at| position(at) >= position(from));
-            assert_eq!(found, Vec::from_iter(expected), "{version} {from}");
+            assert_eq!(found, Vec::from_iter(expected), "{sends_find} {from}");
             assert_eq!(search.scanned(), found.len() as u64);
         }
         assert_eq!(cluster.counts().calls.contains_key("Find"), sends_find);

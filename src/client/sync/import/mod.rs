@@ -25,8 +25,8 @@ use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{
-    DfsPath, DirOrigin, ETag, FeatureLevel, FileInfo, Kind, Policy, Precondition, QuotaChange,
-    ReadLevel, SET_ID_BITS,
+    DfsPath, DirOrigin, ETag, FileInfo, Kind, Policy, Precondition, QuotaChange, ReadLevel,
+    SET_ID_BITS,
 };
 use dfs_proto::{EntryInfo, Op};
 use futures::future::BoxFuture;
@@ -239,12 +239,9 @@ impl TreeImport<'_> {
         }
         let writer = self.tree.writer;
         let path = entry.path.clone();
-        let may_set = writer
-            .client
-            .rpc
-            .with_hello(|hello| hello.admin && hello.feature_level() >= FeatureLevel::V0_27);
+        let may_set = writer.client.rpc.with_hello(|hello| hello.admin);
         if !self.options.archive || !may_set {
-            let why = "that needs -a, an administrator, and dfs 0.27 on all nodes";
+            let why = "that needs -a and an administrator";
             writer
                 .progress
                 .note(&format!("{path}: its quota is not restored ({why})"));

@@ -74,12 +74,7 @@ impl WriteTarget {
     /// Returns the digest of writing `content` here. It leaves out what differs between two runs of
     /// one command: the version that `Overwrite::Current` finds, and the source's attributes.
     pub(crate) fn digest(&self, content: &impl Serialize) -> u64 {
-        let write = (&self.path, self.placement, content);
-        match self.requested_mode {
-            Some(mode) => digest_of(&(write, mode)),
-            // Equals the digest of earlier versions, so a command can be repeated after an upgrade.
-            None => digest_of(&write),
-        }
+        digest_of(&(&self.path, self.placement, content, self.requested_mode))
     }
 
     /// Returns the operation that starts an upload. It checks the precondition only to fail early.

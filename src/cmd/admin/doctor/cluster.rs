@@ -71,15 +71,14 @@ pub fn evaluate(visits: &[Visit], version: &str) -> Vec<Finding> {
         let is_running = visit.node.and_then(|it| reached_by(visits, it)).is_some();
         findings.extend(path(HERE, visit, &visit.reach, is_running));
         if let Some(Err(error)) = &visit.measured {
-            let (level, message, hint) = match visit.version().filter(|it| *it != version) {
-                Some(other) => (
-                    Level::Warning,
-                    format!("not measured, because it runs dfs {other}"),
-                    "upgrade the node, or run `dfs doctor --data DIR` on its machine",
-                ),
-                None => (Level::Problem, error.message.clone(), "read the node's log"),
-            };
-            findings.push(Check::Measurement.finding(level, &visit.subject(), message, hint));
+            let message = error.message.clone();
+            let hint = "read the node's log";
+            findings.push(Check::Measurement.finding(
+                Level::Problem,
+                &visit.subject(),
+                message,
+                hint,
+            ));
         }
     }
     for from in visits {

@@ -13,9 +13,7 @@ use crate::support::operands::retained::{ensure_erasable, find_retained_below};
 use dfs_client::Client;
 use dfs_core::config::units::human_size;
 use dfs_core::error::{Code, Error, Reason};
-use dfs_core::types::{
-    DfsPath, FeatureLevel, FileVersion, Kind, Precondition, ReadLevel, VersionId,
-};
+use dfs_core::types::{DfsPath, FileVersion, Kind, Precondition, ReadLevel, VersionId};
 use dfs_json::values::{parse_version, removal};
 use dfs_proto::{EntryInfo, Op};
 
@@ -191,9 +189,6 @@ async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<St
 
 /// Fails if Object Lock forbids one of the removals.
 async fn check_locks(args: &Args, cx: &Context, client: &Client, paths: &[DfsPath]) -> Outcome {
-    if client.who_am_i().feature_level() < FeatureLevel::V0_29 {
-        return Ok(());
-    }
     let level = ReadLevel::Linearizable;
     for (path, info) in paths.iter().zip(client.fs().stat_many(paths, level).await?) {
         match info {

@@ -37,7 +37,7 @@ impl Namespace {
             return Err(Errno::ENOENT);
         }
         let linked = match Box::pin(self.send_link(id, dir, &name)).await {
-            Err(error) if error.is(Reason::CannotLink) || error.is_unknown_request() => {
+            Err(error) if error.is(Reason::CannotLink) => {
                 return Box::pin(self.link_by_copy(stat, dir, &name)).await;
             }
             linked => linked,

@@ -110,12 +110,7 @@ async fn number_of_null(cx: &Context, query: &Query, key: &str) -> S3Result<Opti
     match versioning.stat(&path, Some(VersionId::Null), LEVEL).await {
         Ok(file) => Ok(Some(file.version)),
         Err(error) if error.code == Code::NotFound => Ok(Some(FileVersion(u64::MAX))),
-        Err(error)
-            if error.is_unknown_request()
-                || matches!(error.code, Code::Denied | Code::Conflict) =>
-        {
-            Ok(None)
-        }
+        Err(error) if matches!(error.code, Code::Denied | Code::Conflict) => Ok(None),
         Err(error) => Err(to_s3(error, &query.bucket)),
     }
 }

@@ -167,14 +167,11 @@ async fn set_xattr(
     if let (Precondition::Matches(version), Some(_)) = (found.same, &found.version_id) {
         let step = VersionStep::SetXattr {
             name: name.to_owned(),
-            value: (!value.is_empty()).then(|| value.clone()),
+            value: (!value.is_empty()).then_some(value),
         };
         let id = Some(VersionId::ETag(version));
-        match cx.change_version(key, id, step).await {
-            // Before 0.29, only the current version can change.
-            Err(error) if error.is_unknown_request() => {}
-            changed => return changed.map_err(|error| key.read_error(error)),
-        }
+        let changed = cx.change_version(key, id, step).await;
+        return changed.map_err(|error| key.read_error(error));
     }
     let stored = cx.set_xattr(&key.path, found.same, name, value).await;
     stored.map_err(|error| key.read_error(error))

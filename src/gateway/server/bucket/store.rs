@@ -11,7 +11,7 @@ use crate::key::Key;
 use crate::local_node::LocalNode;
 use crate::peer::Peer;
 use crate::policy::{Action, Facts, Request, Resource, User, Verdict};
-use dfs_client::types::{Attrs, DfsPath, FeatureLevel, Name, Precondition, Versioning, Xattrs};
+use dfs_client::types::{Attrs, DfsPath, Name, Precondition, Versioning, Xattrs};
 use dfs_client::{AttrChanges, Client, Code, DirInfo, EntryInfo, Env, Error, Op, OpIds};
 use dfs_client::{Reason, Result, XattrChange};
 use quick_cache::Weighter;
@@ -249,7 +249,7 @@ impl Buckets {
     ///
     /// # Errors
     /// `not_found`; `denied` unless the key is the owner's or an administrator's, and may write the
-    /// whole bucket; `usage` if the text is not valid; `conflict` while a node is too old.
+    /// whole bucket; `usage` if the text is not valid.
     pub async fn write(
         &self,
         key: &Key,
@@ -295,17 +295,6 @@ impl Buckets {
             config
                 .validate(binding.name, document, text)
                 .map_err(|error| error.at(bucket))?;
-        }
-        // An older leader would store the document like any attribute.
-        if text.is_some() {
-            let (level, what) = match document {
-                Document::Lifecycle => (FeatureLevel::V0_29, "set lifecycle rules"),
-                _ => (FeatureLevel::V0_28, "configure a bucket"),
-            };
-            self.client
-                .admin()
-                .ensure_feature_level(level, what)
-                .await?;
         }
         let name = document.xattr();
         let change = match text {

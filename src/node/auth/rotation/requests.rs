@@ -7,7 +7,7 @@ use crate::replica::group::RootGroup;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{CaGeneration, FeatureLevel, Subject, valid_until};
+use dfs_core::types::{CaGeneration, Subject, valid_until};
 use dfs_identity::{ADMIN_DAYS, fingerprint, request_key_hash};
 use dfs_proto::ca::{
     CaInfo, CaPeerRequest, CaPeerResponse, CaRequest, CaState, CaStatus, Reissued, Step,
@@ -20,15 +20,13 @@ impl Auth {
     /// Executes the request of an administrator.
     ///
     /// # Errors
-    /// `conflict` while a node is too old, or if the rotation cannot be finished yet.
+    /// `conflict` if the rotation cannot be finished yet.
     pub(crate) async fn manage_ca(
         self: &Arc<Self>,
         caller: &Caller,
         request: CaRequest,
     ) -> Result<CaStatus> {
         self.cluster.catch_up_with_root().await?;
-        self.cluster
-            .ensure_feature_level(FeatureLevel::V0_31, "manage the CA")?;
         let issuer = caller.issuer.unwrap_or(self.own_issuer()?);
         if self.replicas.leading_root().is_some() {
             return self.manage_ca_as_leader(request, issuer).await;
@@ -40,8 +38,6 @@ impl Auth {
 
     /// Has the new CA certify a new key of the caller, with the rights of the certificate presented.
     pub(crate) async fn reissue_caller(&self, caller: &Caller, request: Bytes) -> Result<Reissued> {
-        self.cluster
-            .ensure_feature_level(FeatureLevel::V0_31, "replace a certificate")?;
         let subject = Subject::user(&caller.user, &caller.certificate_group, caller.admin)?;
         self.reissue_user(&subject, request, caller.issuer.unwrap_or_default())
             .await

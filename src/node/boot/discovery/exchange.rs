@@ -61,9 +61,6 @@ pub(super) async fn ask(
             Ok(answer)
         }
         Response::Proved(..) => Err(Error::failed("it did not prove the join secret")),
-        Response::Failed(error) if error.is_unknown_request() => {
-            Err(Error::failed("its version of dfs has no join secrets").hint("upgrade it"))
-        }
         Response::Failed(error) => Err(error),
     }
 }

@@ -84,12 +84,7 @@ impl LinkWorker {
 
     async fn examine(&mut self, cluster: &Arc<Cluster>, down: &[NodeId]) {
         let witnesses = cluster.ask_faults(cluster.witnesses(), down).await;
-        let responded = witnesses.len();
-        let witnesses = Vec::from_iter(witnesses.into_values().filter_map(|it| it.reached));
-        if witnesses.is_empty() && responded > 0 {
-            // All run version 0.21, so a link that is down looks like a deaf node.
-            return;
-        }
+        let witnesses = Vec::from_iter(witnesses.into_values().map(|it| it.reached));
         let dialling = join_all(down.iter().map(|node| cluster.is_dialled_by(*node))).await;
         for (node, dials) in down.iter().zip(dialling) {
             let reached = witnesses.iter().filter(|reached| reached.contains(node));

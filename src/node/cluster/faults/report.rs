@@ -4,7 +4,7 @@
 use crate::cluster::component::Cluster;
 use crate::peers::unanswered::DOWN_AFTER;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{FeatureLevel, GroupId, NodeId};
+use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{Fault, FaultReport, call};
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -21,8 +21,8 @@ pub(crate) const WITNESSES_MAX: usize = 4;
 /// Another node's response to [`Cluster::ask_faults`].
 pub(crate) struct PeerFaults {
     pub report: FaultReport,
-    /// The pinged nodes that responded to it; `None`: it is too old to ping.
-    pub reached: Option<Vec<NodeId>>,
+    /// The pinged nodes that responded to it.
+    pub reached: Vec<NodeId>,
 }
 
 /// Describes a fault of a node that the caller has named. Any user may see the text.
@@ -120,34 +120,15 @@ impl Cluster {
         nodes.retain(|node| *node != self.local.id && !down.contains(node));
         let limit = self.peers.with_round_trips(REPORT_TIMEOUT);
         let ask = |node| async move {
-            let response = timeout(limit, self.ask_faults_of(node, ping.to_vec())).await;
-            Some((node, response.ok()?.ok()?))
+            let request = call::Faults {
+                ping: ping.to_vec(),
+            };
+            let response = timeout(limit, self.peers.call(node, request, REPORT_TIMEOUT)).await;
+            let (report, reached) = response.ok()?.ok()?;
+            Some((node, PeerFaults { report, reached }))
         };
         let responses = join_all(nodes.into_iter().map(ask)).await;
         responses.into_iter().flatten().collect()
-    }
-
-    async fn ask_faults_of(&self, node: NodeId, ping: Vec<NodeId>) -> Result<PeerFaults> {
-        let level = self
-            .view()
-            .node(node)
-            .map(|info| FeatureLevel::of(&info.version));
-        if level >= Some(FeatureLevel::V0_22) {
-            let request = call::Faults { ping };
-            let (report, reached) = self.peers.call(node, request, REPORT_TIMEOUT).await?;
-            let reached = Some(reached);
-            return Ok(PeerFaults { report, reached });
-        }
-        let mut report = FaultReport::default();
-        if !self
-            .peers
-            .call(node, call::HasFreeSpace, REPORT_TIMEOUT)
-            .await?
-        {
-            report.faults.push(Fault::DiskFull);
-        }
-        let reached = None;
-        Ok(PeerFaults { report, reached })
     }
 
     /// Pings nodes for a peer that cannot reach them, and returns those that respond.

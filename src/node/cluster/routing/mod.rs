@@ -13,7 +13,7 @@ use crate::storage::GroupView;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{DfsPath, FeatureLevel, GroupId, NameRange, NodeId, RouteKey, ShardTime};
+use dfs_core::types::{DfsPath, GroupId, NameRange, NodeId, RouteKey, ShardTime};
 use dfs_proto::{RouteInfo, RouteQuery, call};
 use dfs_shard::read;
 use dfs_shard::state::transactions;
@@ -24,7 +24,7 @@ use std::time::Duration;
 const HELLO_ROUTES_BYTES_MAX: usize = 64 << 10;
 /// Size at which any list of routes is cut. It exceeds that of the routes to the deepest path.
 const ROUTES_BYTES_MAX: usize = 4 << 20;
-/// Most routes in any list. A client before 0.27 keeps no more.
+/// Most routes in any list.
 const ROUTES_MAX: usize = 10_000;
 /// Approximate size of a route, excluding its prefix.
 const ROUTE_BYTES: usize = 32;
@@ -71,9 +71,8 @@ impl Cluster {
         Err(error.hint("`dfs shard ls` lists them"))
     }
 
-    /// Returns the routes for a hello. If they are many, a client that can ask for the others gets
-    /// only that of `/`.
-    pub(crate) fn routes(&self, client: FeatureLevel) -> Vec<RouteInfo> {
+    /// Returns the routes for a hello: all of them or, if they are many, only that of `/`.
+    pub(crate) fn routes(&self) -> Vec<RouteInfo> {
         let is_large = |table: &PrefixTable| {
             let mut bytes = 0;
             table.iter().any(|(_, prefix)| {
@@ -82,7 +81,7 @@ impl Cluster {
             })
         };
         let are_many = is_large(&self.prefixes.read());
-        if are_many && client >= FeatureLevel::V0_27 && self.has_reached(FeatureLevel::V0_27) {
+        if are_many {
             return self.routes_of([GroupId::FIRST, GroupId::ROOT]);
         }
         self.routes_of(self.known_shards())
@@ -112,10 +111,7 @@ impl Cluster {
         for route in shards.into_iter().filter_map(|it| self.route(it, &down)) {
             bytes += codec::encoded_len(&route);
             if routes.len() == ROUTES_MAX || bytes > ROUTES_BYTES_MAX {
-                // An older node could not answer the queries that the mark leads to.
-                if self.has_reached(FeatureLevel::V0_27) {
-                    routes.extend(self.route(GroupId::ROOT, &down));
-                }
+                routes.extend(self.route(GroupId::ROOT, &down));
                 break;
             }
             routes.push(route);

@@ -1,37 +1,17 @@
-//! The leader's checks before it proposes an operation of versioning or Object Lock.
+//! The leader's check before it proposes a policy with Object Lock.
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
-use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::Versioning;
-use dfs_proto::{MultipartStep, ObjectStep, Op};
+use dfs_proto::Op;
 
 /// The group whose members may configure Object Lock in their own directories.
 const OBJECT_LOCK_GROUP: &str = "object-lock";
 
-/// Returns whether a replica before state machine version 11 could not decode an operation.
-pub(super) fn needs_versioning(op: &Op) -> bool {
-    match op {
-        Op::SetPolicy { set, .. } => set.versioning.is_some(),
-        Op::Object(op) => matches!(op.step, ObjectStep::Version(..)),
-        Op::Multipart(op) => matches!(op.step, MultipartStep::Complete(..)),
-        _ => false,
-    }
-}
-
 impl Meta {
-    /// Checks a request of which an operation [`needs_versioning`].
-    ///
-    /// # Errors
-    /// `conflict` if a node is too old; `denied` if the caller may not configure Object Lock.
-    pub(super) async fn admit_versioning(
-        &self,
-        caller: &Caller,
-        shard: &Group,
-        ops: &[Op],
-    ) -> Result<()> {
-        self.cluster.ensure_versioning_enabled(shard).await?;
+    /// Fails with `denied` if an operation configures Object Lock and the caller may not.
+    pub(super) fn admit_object_lock(&self, caller: &Caller, ops: &[Op]) -> Result<()> {
         let locked = ops.iter().find_map(|op| match op {
             Op::SetPolicy { path, set, .. } => set
                 .versioning

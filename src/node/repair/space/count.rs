@@ -4,7 +4,7 @@ use crate::repair::component::Repair;
 use crate::repair::space::answer::CYCLE_WAIT_MAX;
 use crate::repair::space::tally::Tally;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ChunkHash, Extensions, FeatureLevel, GroupId, NodeId};
+use dfs_core::types::{ChunkHash, Extensions, GroupId, NodeId};
 use dfs_proto::space::{DiskUse, SnapshotBytes, SpaceAnswer, SpaceCount, SpaceQuery, WalkCursor};
 use dfs_proto::{StoredChunks, call};
 use futures::stream::{self, FuturesUnordered, StreamExt};
@@ -177,9 +177,6 @@ impl Repair {
         retry_delays_ms: &[u64],
         tally: &Mutex<Tally>,
     ) -> Result<()> {
-        if self.cluster.feature_level() < FeatureLevel::V0_24 {
-            return Ok(());
-        }
         let mut cursor = WalkCursor::default();
         loop {
             let started = self.env.clock.now();

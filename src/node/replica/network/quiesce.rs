@@ -13,7 +13,6 @@ use dfs_proto::{PeerResponse, call};
 use dfs_raft::{COALESCED_HEARTBEAT_INTERVAL, ELECTION_TIMEOUT_MIN};
 use futures::future::join_all;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 /// Sends coalesced heartbeats and checks quiesced followers.
 #[derive(Default)]
@@ -51,11 +50,6 @@ impl Worker for CoalescedHeartbeatWorker {
 }
 
 impl Replicas {
-    /// Sets whether all nodes understand digests.
-    pub(crate) fn set_sends_digests(&self, sends: bool) {
-        self.sends_digests.store(sends, Ordering::Relaxed);
-    }
-
     /// Checks the quiesced followers of the nodes that have not sent a matching digest in time.
     fn check_leader_timeouts(&self) {
         let now = self.env.clock.now();
@@ -75,7 +69,7 @@ impl Replicas {
     async fn send_coalesced_heartbeat(self: Arc<Self>, to: NodeId) {
         let digest = self.activity.lock().led.get(&to).map(|set| set.digest);
         let mut has_failed = false;
-        if let Some(digest) = digest.filter(|_| self.sends_digests.load(Ordering::Relaxed)) {
+        if let Some(digest) = digest {
             let request = call::CoalescedDigest { digest };
             match self.peers.call(to, request, ELECTION_TIMEOUT_MIN).await {
                 Ok(true) => return,

@@ -4,7 +4,7 @@ use crate::cluster::liveness::unknown_location;
 use crate::tests::support::ops::embedded;
 use crate::tests::support::user::{User, eventually};
 use crate::tests::{CHUNK_BYTES, TestProcess, run, sample};
-use dfs_core::types::{ChunkHash, FeatureLevel, GroupId, NodeId};
+use dfs_core::types::{ChunkHash, GroupId, NodeId};
 use dfs_env::sim::SimDisk;
 use dfs_proto::{
     GroupLocation, LocationDelta, NodeHeartbeat, ReplicaReport, RouteQuery, are_routes_cut,
@@ -62,9 +62,8 @@ fn one_gc_query_passes_a_barrier_in_each_shard() {
     });
 }
 
-/// Starts a node without workers, which has heard of 12,000 shards below `/d` and of two other nodes
-/// with this version.
-async fn start_in_large_cluster(version: &str) -> TestProcess {
+/// Starts a node without workers, which has heard of 12,000 shards below `/d` and of two other nodes.
+async fn start_in_large_cluster() -> TestProcess {
     let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
     let cluster = &process.node.cluster;
     let mut view = cluster.view().cluster.clone();
@@ -72,7 +71,6 @@ async fn start_in_large_cluster(version: &str) -> TestProcess {
     for node in [2, 3] {
         let mut other = view.nodes[0].clone();
         other.node = NodeId(node);
-        other.version = version.into();
         view.nodes.push(other);
     }
     cluster.install_view(view).await.unwrap();
@@ -95,9 +93,9 @@ async fn start_in_large_cluster(version: &str) -> TestProcess {
 }
 
 #[test]
-fn a_new_client_gets_routes_in_pages_and_an_old_one_only_the_first() {
+fn a_client_gets_many_routes_in_pages() {
     run(async {
-        let process = start_in_large_cluster("0.27.0").await;
+        let process = start_in_large_cluster().await;
         let cluster = &process.node.cluster;
         let below = |first| {
             cluster.select_routes(&RouteQuery::Below {
@@ -106,8 +104,7 @@ fn a_new_client_gets_routes_in_pages_and_an_old_one_only_the_first() {
             })
         };
         for (mut routes, shards, is_cut) in [
-            (cluster.routes(FeatureLevel::V0_27), 1..2, true),
-            (cluster.routes(FeatureLevel::OLDEST), 1..10_001, true),
+            (cluster.routes(), 1..2, true),
             (below(1), 2..10_002, true),
             (below(10_002), 10_002..12_002, false),
         ] {
@@ -120,21 +117,9 @@ fn a_new_client_gets_routes_in_pages_and_an_old_one_only_the_first() {
 }
 
 #[test]
-fn an_old_node_keeps_the_limit_of_shards_and_complete_hellos() {
-    for (version, is_new) in [("0.26.0", false), (env!("CARGO_PKG_VERSION"), true)] {
-        run(async {
-            let process = start_in_large_cluster(version).await;
-            let cluster = &process.node.cluster;
-            assert_eq!(are_routes_cut(&cluster.routes(FeatureLevel::V0_27)), is_new);
-            process.stop();
-        });
-    }
-}
-
-#[test]
 fn large_heartbeats_are_listed_in_pages() {
     run(async {
-        let process = start_in_large_cluster("0.27.0").await;
+        let process = start_in_large_cluster().await;
         let cluster = &process.node.cluster;
         let root = process.root();
         // About 3 MB for each node.

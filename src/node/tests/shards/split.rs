@@ -201,7 +201,7 @@ fn a_hello_for_one_shard_returns_only_its_route() {
         let second = process.node.replicas.shard_of(&path("/a")).unwrap().id;
         let node = &process.node;
         let respond = |about| match about {
-            None => node.meta.hello_response(&ann(), "0.27.0"),
+            None => node.meta.hello_response(&ann()),
             Some(shard) => node
                 .meta
                 .short_hello(&ann(), Vec::from_iter(node.cluster.route_to(shard))),

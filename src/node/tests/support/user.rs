@@ -7,7 +7,7 @@ use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, ann};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Ack, DfsPath, FeatureLevel, GroupId};
+use dfs_core::types::{Ack, DfsPath, GroupId};
 use dfs_env::sim::SimDisk;
 use dfs_proto::{
     ClientRequest, ClientResponse, ExtentPage, LocatedExtent, Mutation, Op, OpOutput, OpResult,
@@ -189,14 +189,7 @@ impl User {
 
     /// Runs `dfs gc --now`.
     pub async fn gc_now(&self) {
-        for route in self
-            .process
-            .node
-            .cluster
-            .routes(FeatureLevel::OLDEST)
-            .iter()
-            .rev()
-        {
+        for route in self.process.node.cluster.routes().iter().rev() {
             let collected = self.call_shard(route.shard, ClientRequest::Gc { now: true });
             collected.await.unwrap();
         }

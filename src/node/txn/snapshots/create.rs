@@ -1,7 +1,6 @@
 //! Prepares a snapshot operation on the leader that has received it: splits the directory off as its
 //! home shard, or freezes the descendants of that shard.
 
-use crate::cluster::feature_level::upgrade_pending;
 use crate::replica::group::Group;
 use crate::storage::GroupView;
 use crate::storage::has_rows;
@@ -204,17 +203,13 @@ impl Coordinator {
             }
             ensure_freezable(seen.len())?;
             for state in join_bounded(probes).await {
-                let state = state?;
-                if !state.is_supported {
-                    return Err(upgrade_pending());
-                }
-                level.extend(state.children);
+                level.extend(state?.children);
             }
         }
         Ok(seen)
     }
 
-    /// Asks a shard's leader for its state. Needs feature level 0.24.
+    /// Asks a shard's leader for its state.
     pub(crate) async fn snapshot_state(&self, shard: GroupId) -> Result<SnapshotState> {
         let state = self.send_query(shard, call::SnapshotState).await?;
         state.map_err(must_retry)

@@ -8,7 +8,7 @@ use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Obstacle;
 use crate::txn::step::{must_retry, unexpected_response};
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, FeatureLevel, GroupId, Name, NameRange, ReadLevel, RouteKey, Uid};
+use dfs_core::types::{DfsPath, GroupId, Name, NameRange, ReadLevel, RouteKey, Uid};
 use dfs_proto::{RangeChange, call};
 use dfs_shard::schema::command::Command;
 use dfs_shard::schema::cross_shard::Reattachment;
@@ -29,8 +29,6 @@ impl Coordinator {
         at: &Name,
         user: Uid,
     ) -> Result<GroupId> {
-        self.cluster
-            .ensure_feature_level(FeatureLevel::V0_27, "divide a directory")?;
         if let Err(error) = Box::pin(self.split_shard(dir.clone(), user)).await
             && error.code != Code::Exists
         {
@@ -163,7 +161,6 @@ impl Coordinator {
         names: NameRange,
         user: Uid,
     ) -> Result<GroupId> {
-        self.cluster.ensure_name_ranges_enabled(shard).await?;
         self.recall(shard.id, Access::tree(dir.clone(), AccessKind::Change))
             .await?;
         let _drained = self.drain(shard, None).await?;
