@@ -37,7 +37,7 @@ use dfs_core::types::{
 };
 use table::calls;
 
-pub use crate::peer::ReferencePage;
+pub use crate::peer::bulk::ReferencePage;
 pub use bulk::{
     CoalescedDigest, HeartbeatsFrom, ListAssignedShared, LocationsSince, ReferencedInShards,
     SampleLoad,

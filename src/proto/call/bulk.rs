@@ -3,8 +3,8 @@
 use crate::admin::load::{Busiest, TopQuery};
 use crate::call::table::{PeerCall, calls};
 use crate::cluster::heartbeat::{LocationCursor, LocationDelta, NodeHeartbeat};
-use crate::peer::bulk::{BulkRequest, BulkResponse, ShardReferences};
-use crate::peer::{PeerRequest, PeerResponse, ReferencePage};
+use crate::peer::bulk::{BulkRequest, BulkResponse, ReferencePage, ShardReferences};
+use crate::peer::{PeerRequest, PeerResponse};
 use dfs_core::types::{ChunkHash, ChunkId, Epoch, GroupId, NodeId};
 
 calls! {

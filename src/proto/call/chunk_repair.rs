@@ -3,7 +3,8 @@
 
 use crate::admin::status::LostFile;
 use crate::call::table::{PeerCall, calls};
-use crate::peer::{PeerRequest, PeerResponse, ReferencePage};
+use crate::peer::bulk::ReferencePage;
+use crate::peer::{PeerRequest, PeerResponse};
 use dfs_core::types::{ChunkHash, ChunkId, Epoch, FragmentId, GroupId};
 
 calls! {

@@ -3,10 +3,9 @@
 
 use crate::admin::load::{Busiest, TopQuery};
 use crate::cluster::heartbeat::{LocationCursor, LocationDelta, NodeHeartbeat};
-use crate::peer::results::ReferencePage;
 use dfs_core::codec;
 use dfs_core::limits::HAVE_HASHES_MAX;
-use dfs_core::types::{ChunkHash, ChunkId, Epoch, GroupId, NodeId};
+use dfs_core::types::{ChunkHash, ChunkId, Epoch, FragmentId, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// Chunks in one query of garbage collection.
@@ -62,4 +61,16 @@ pub struct ShardReferences {
     pub referenced: Vec<bool>,
     /// Each of these shards with its children, including those in transit.
     pub responded: Vec<(GroupId, Vec<GroupId>)>,
+}
+
+/// One page of the chunks that shards reference.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReferencePage {
+    /// The fragments that belong on the requester, with the lengths of their chunks.
+    pub chunks: Vec<(FragmentId, u32)>,
+    /// Cursor for the next request; `None`: the listing is complete.
+    pub next: Option<ChunkHash>,
+    /// The other shards covered, with the terms in which the responder leads them. A shard that
+    /// appears with the same term in every response, from first to last, was listed completely.
+    pub colocated: Vec<(GroupId, u64)>,
 }
