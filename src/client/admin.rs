@@ -302,7 +302,7 @@ impl<'a> Admin<'a> {
 fn destination(request: &ClientRequest) -> Destination<'_> {
     match request {
         ClientRequest::FsckPart { path, .. }
-        | ClientRequest::Admin(AdminRequest::Locate(path) | AdminRequest::LocateFragments(path)) => {
+        | ClientRequest::Admin(AdminRequest::LocateFragments(path)) => {
             Destination::Path(path.into())
         }
         ClientRequest::Space(

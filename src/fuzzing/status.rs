@@ -103,10 +103,6 @@ pub(crate) fn peer_requests() -> Vec<PeerRequest> {
             kek: Some([8; 32]),
             certificate: None,
         }),
-        PeerRequest::LostFiles {
-            group,
-            hashes: vec![chunk.hash],
-        },
         PeerRequest::FilesOfChunks {
             group,
             chunks: vec![chunk],

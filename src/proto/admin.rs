@@ -46,8 +46,6 @@ pub enum AdminRequest {
     },
     /// Returns the open epochs of the ring and each node's share.
     Ring,
-    /// Returns the owners of a file's chunks. From 0.25 on, clients send `LocateFragments`.
-    Locate(DfsPath),
     /// Estimates how much data would move if nodes with these weights joined.
     Plan(Vec<u32>),
     /// Returns the scrub progress of all nodes. With `now`, also starts a scrub immediately.
@@ -195,7 +193,6 @@ pub enum AdminResponse {
     /// The operation is complete or has started; the text tells the operator what happens next.
     Done(String),
     Ring(RingInfo),
-    Located(Vec<redundancy::LocatedChunk>),
     Plan(PlanInfo),
     Scrub(MemberResponses<ScrubInfo>),
     Repair(MemberResponses<RepairInfo>),

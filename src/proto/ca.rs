@@ -211,7 +211,7 @@ pub enum CaPeerRequest {
         /// The certificate for the request that the receiver has returned before.
         certificate: Option<Bytes>,
     },
-    /// Like `AccessKeyCipher`, which stands for the first CA.
+    /// Returns the key that decrypts the secrets of the access keys that are sealed under this CA.
     CipherOfCa(CaGeneration),
 }
 

@@ -37,14 +37,14 @@ use dfs_core::types::{
 };
 use table::calls;
 
+pub use crate::peer::FragmentHead;
 pub use crate::peer::bulk::ReferencePage;
 pub use bulk::{
-    CoalescedDigest, HeartbeatsFrom, ListAssignedShared, LocationsSince, ReferencedInShards,
-    SampleLoad,
+    CoalescedDigest, HeartbeatsFrom, ListAssigned, LocationsSince, ReferencedInShards, SampleLoad,
 };
 pub use ca::{CipherOfCa, ManageCa, ReissueUser, StoreCaStep};
-pub use chunk_read::{FragmentHead, GetChunk, WrongParity};
-pub use chunk_repair::{ListAssigned, Missing, NameLostFiles, Referenced};
+pub use chunk_read::{GetChunk, WrongParity};
+pub use chunk_repair::{Missing, NameLostFiles, Referenced};
 pub use chunk_write::{CopyChunk, PinChunks, PutChunk, RelayChunk};
 pub use table::{ClientCall, PeerCall, wrong_kind};
 
@@ -75,13 +75,6 @@ calls! {
     /// Reports the sender's state to the root leader.
     NodeHeartbeat { heartbeat: Box<heartbeat::NodeHeartbeat> } as NodeHeartbeat(heartbeat)
         -> HeartbeatResponse { NodeHeartbeat(response) => response }
-
-    /// Returns each node's latest heartbeat, with its age in milliseconds.
-    ListHeartbeats
-        -> Vec<(NodeId, u64, heartbeat::NodeHeartbeat)> { NodeHeartbeats(heartbeats) => heartbeats }
-
-    /// Returns the locations of all groups.
-    ListGroups -> Vec<heartbeat::GroupLocation> { Groups(locations) => locations }
 
     /// Returns the receiver's state and that of its replicas.
     Probe -> heartbeat::NodeReport { Report(report) => *report }
@@ -128,9 +121,6 @@ calls! {
     /// Lists the join tokens.
     Tokens -> Vec<TokenInfo> { Tokens(tokens) => tokens }
 
-    /// Returns the key that decrypts the secrets of access keys.
-    AccessKeyCipher -> [u8; 32] { AccessKeyCipher(key) => key }
-
     // Placement of replicas and leaders.
 
     /// Creates an empty replica on the receiver.
@@ -144,8 +134,8 @@ calls! {
     /// Returns whether a replica is still a member of its group.
     IsMember { group: GroupId, replica: ReplicaId } -> bool { IsMember(is_member) => is_member }
 
-    /// Returns whether the receiver has free space for new data.
-    HasFreeSpace -> bool { HasFreeSpace(has_space) => has_space }
+    /// Checks that the receiver responds.
+    Ping -> () { Done => () }
 
     /// Transfers a group's leadership to another node.
     TransferLeadership { group: GroupId, to: NodeId } -> () { Done => () }
@@ -281,18 +271,18 @@ mod tests {
 
     #[test]
     fn a_response_of_the_wrong_kind_is_an_error_that_names_both_kinds() {
-        let error = HasFreeSpace::response(PeerResponse::CaKek([7; 32])).unwrap_err();
+        let error = IsMember::response(PeerResponse::CaKek([7; 32])).unwrap_err();
         assert_eq!(error.code, Code::Failed);
         assert_eq!(
             error.message,
-            "unexpected response from the node (CaKek in response to HasFreeSpace)"
+            "unexpected response from the node (CaKek in response to IsMember)"
         );
     }
 
     #[test]
     fn a_frame_decodes_to_the_value_or_to_the_peers_error() {
-        let decode = |response| HasFreeSpace::decode_response(&codec::encode(&response));
-        assert_eq!(decode(PeerResponse::HasFreeSpace(true)), Ok(true));
+        let decode = |response| IsMember::decode_response(&codec::encode(&response));
+        assert_eq!(decode(PeerResponse::IsMember(true)), Ok(true));
         let error = Error::unavailable("no quorum").unknown_outcome();
         assert_eq!(decode(PeerResponse::Failed(error.clone())), Err(error));
     }

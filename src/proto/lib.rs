@@ -72,7 +72,7 @@ pub use admin::load;
 pub use admin::node_labels::NodeLabels;
 pub use admin::quota;
 pub use admin::redundancy::{
-    ChunkLocation, FragmentLocation, LocatedChunk, RedundancyUsage, StoredChunks, ToleratedFailures,
+    ChunkLocation, FragmentLocation, RedundancyUsage, StoredChunks, ToleratedFailures,
 };
 pub use admin::space::{self, ChunkBytes, UsableSpace};
 pub use admin::status::{

@@ -5,8 +5,8 @@
 //! ```text
 //!                 request                         response
 //! control:        frame(PeerRequest)              frame(PeerResponse)
-//! put chunk:      frame(PutChunk) raw bytes       frame(PeerResponse)
-//! get chunk:      frame(GetChunk)                 frame(Chunk) raw bytes
+//! put chunk:      frame(PutFragment) raw bytes    frame(PeerResponse)
+//! get chunk:      frame(GetFragment)              frame(Fragment) raw bytes
 //! Raft snapshot:  frame(RaftSnapshot) raw bytes   frame(PeerResponse)
 //! ```
 
@@ -20,8 +20,8 @@ use crate::admin::status::{LOST_CHUNKS_MAX, LostFile};
 use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
 use crate::change::reply::Origin;
 use crate::cluster::heartbeat::{
-    FaultReport, GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse,
-    NodeHeartbeat, PINGED_NODES_MAX,
+    FaultReport, HandshakeRequest, HandshakeResponse, HeartbeatResponse, NodeHeartbeat,
+    PINGED_NODES_MAX,
 };
 use crate::cluster::join::{JoinRequest, JoinResponse};
 use crate::cluster::join_secret;
@@ -57,8 +57,6 @@ pub enum PeerRequest {
     },
     /// A node heartbeat. Sent to the root leader.
     NodeHeartbeat(Box<NodeHeartbeat>),
-    /// Returns the latest heartbeat of every node. Sent to the root leader.
-    ListHeartbeats,
     /// Returns the receiver's cluster view if its version is newer than `known`.
     View {
         known: u64,
@@ -83,42 +81,6 @@ pub enum PeerRequest {
     IsMember {
         group: GroupId,
         replica: ReplicaId,
-    },
-    /// Writes a chunk to an owner, for a new write or for repair.
-    PutChunk {
-        hash: ChunkHash,
-        len: u32,
-        /// The newest ring epoch that the sender knows.
-        epoch: Epoch,
-    },
-    GetChunk {
-        hash: ChunkHash,
-        offset: u32,
-        len: u32,
-    },
-    /// Returns the length of each of these chunks that the receiver has, and pins them: they count
-    /// as newly arrived and are kept for the grace period.
-    PinChunks {
-        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
-        hashes: Vec<ChunkHash>,
-        check: ChunkCheck,
-    },
-    /// Returns which of these chunks are referenced, as of some time after this request arrived.
-    /// Sent to the group's leader.
-    Referenced {
-        group: GroupId,
-        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
-        hashes: Vec<ChunkHash>,
-    },
-    /// Lists the referenced chunks that belong on the sender, in hash order, starting at `from`.
-    /// Also covers all other shards that the receiver leads in the same keyspace, because the scan
-    /// reads their references anyway. Sent to the group's leader.
-    ListAssigned {
-        group: GroupId,
-        from: ChunkHash,
-        /// Maximum number of references to scan.
-        limit: u32,
-        epoch: Epoch,
     },
     /// Returns the CA's key-encryption key. Only between members of the root group.
     CaKek,
@@ -164,8 +126,8 @@ pub enum PeerRequest {
     RaftHeartbeats(
         #[serde(deserialize_with = "codec::at_most::<_, _, RAFT_MESSAGES_MAX>")] Vec<RaftMessage>,
     ),
-    /// Returns whether the receiver has free space for new data.
-    HasFreeSpace,
+    /// Does nothing. Shows that the receiver responds.
+    Ping,
     /// Lists the admitted users. Sent to the root leader.
     Users,
     /// Splits a directory of the group off into a shard of its own. Sent to the group's leader.
@@ -219,12 +181,6 @@ pub enum PeerRequest {
         group: GroupId,
         query: Bytes,
     },
-    /// Queues these chunks for repair: they belong on the receiver, are missing there, and other
-    /// nodes have them.
-    Missing {
-        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
-        hashes: Vec<ChunkHash>,
-    },
     /// Renews a user's certificate; the response is that of `Renew`. Sent to the root leader.
     RenewUser {
         /// The subject of the certificate that the user presented, verbatim.
@@ -251,15 +207,6 @@ pub enum PeerRequest {
         user: Uid,
         release: bool,
     },
-    /// Returns the locations of all groups. Sent to the root leader.
-    ListGroups,
-    /// Has the receiver fetch a chunk from another node and pin it. The copying goes on if the
-    /// sender stops waiting.
-    CopyChunk {
-        hash: ChunkHash,
-        len: u32,
-        source: NodeId,
-    },
     /// Asks any node for its state. Needs no quorum.
     Probe,
     /// An encoded request of the node that drives a recovery from a lost quorum.
@@ -268,18 +215,10 @@ pub enum PeerRequest {
     DialBack,
     /// Lists the join tokens. Sent to the root leader.
     Tokens,
-    /// Returns the key that decrypts the secrets of access keys. Sent to a member of the root group.
-    AccessKeyCipher,
     /// Returns the receiver's measurements for `dfs doctor`. Needs no quorum.
     Diagnose,
     /// Returns a page of the event log. Sent to the root leader.
     Events(EventQuery),
-    /// Names the file versions of a shard that contain these lost chunks. Sent to its leader.
-    LostFiles {
-        group: GroupId,
-        #[serde(deserialize_with = "codec::at_most::<_, _, LOST_CHUNKS_MAX>")]
-        hashes: Vec<ChunkHash>,
-    },
     /// A part of the count of space, for `dfs df`.
     Space(SpaceQuery),
     /// Asks for the receiver's faults, and has it ping these nodes. Since version 0.22.
@@ -292,22 +231,25 @@ pub enum PeerRequest {
         group: GroupId,
         from: Option<ChunkHash>,
     },
-    /// `PutChunk` for any redundancy. Since version 0.25, like the next two. An erasure-coded
+    /// Writes a fragment to an owner, for a new write or for repair. An erasure-coded
     /// fragment is followed by its trailer, once the sender has verified the chunk.
     PutFragment {
         fragment: FragmentId,
         /// The length of the entire chunk.
         len: u32,
+        /// The newest ring epoch that the sender knows.
         epoch: Epoch,
         compression: Compression,
     },
-    /// `PinChunks` for any redundancy. The response has the lengths of the entire chunks.
+    /// Pins those of these fragments that the receiver has: they count as newly arrived and are
+    /// kept for the grace period. Returns the length of the entire chunk for each.
     PinFragments {
         #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
         fragments: Vec<FragmentId>,
         check: ChunkCheck,
     },
-    /// `CopyChunk` for any redundancy. An erasure-coded fragment is fetched from any node or rebuilt.
+    /// Has the receiver fetch a fragment and pin it, even if the sender stops waiting. A replica
+    /// comes from `source`; an erasure-coded fragment comes from any node or is rebuilt.
     CopyFragment {
         fragment: FragmentId,
         len: u32,
@@ -318,22 +260,27 @@ pub enum PeerRequest {
         group: GroupId,
         from: Inode,
     },
-    /// `GetChunk` for any redundancy, with an offset in the fragment and a length. Since 0.25.
-    GetFragment(FragmentId, u32, u32),
+    /// Reads a range of a fragment that the receiver stores.
+    GetFragment {
+        fragment: FragmentId,
+        offset: u32,
+        len: u32,
+    },
     /// Reports that the receiver's parity does not match its chunk of this length. Since 0.25.
     WrongParity(FragmentId, u32),
-    /// `Referenced` for any redundancy. Since version 0.25, like the next two.
+    /// Returns which of these chunks are referenced, as of some time after this request arrived.
+    /// Sent to the group's leader.
     ReferencedChunks {
         group: GroupId,
         #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
         chunks: Vec<ChunkId>,
     },
-    /// `Missing` for any redundancy.
+    /// Queues these fragments for repair: they belong on the receiver, and are missing there.
     MissingFragments {
         #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
         fragments: Vec<FragmentId>,
     },
-    /// `LostFiles` for any redundancy.
+    /// Names the file versions of a shard that contain these lost chunks. Sent to its leader.
     FilesOfChunks {
         group: GroupId,
         #[serde(deserialize_with = "codec::at_most::<_, _, LOST_CHUNKS_MAX>")]
@@ -347,9 +294,9 @@ pub enum PeerRequest {
         compression: Compression,
         next: NodeId,
     },
-    /// Since version 0.27.
+    /// A request about many shards or many nodes.
     Bulk(bulk::BulkRequest),
-    /// Since version 0.27. The response is `SplitOff`, with the range in either case.
+    /// Splits off or merges a name range. The response is `SplitOff`, with the range in either case.
     ChangeRange {
         group: GroupId,
         change: RangeChange,
@@ -357,7 +304,7 @@ pub enum PeerRequest {
     },
     /// Like `Join`, with the channel binding of the joiner's connection. Since version 0.31.
     JoinWithSecret(Box<join_secret::Request>, [u8; 32]),
-    /// Since version 0.31.
+    /// A request about the CA.
     Ca(crate::ca::CaPeerRequest),
 }
 
@@ -370,24 +317,14 @@ pub enum PeerResponse {
     Raft(Vec<Option<Bytes>>),
     RaftSnapshot(Bytes),
     NodeHeartbeat(HeartbeatResponse),
-    /// Each node's latest heartbeat, with its age in milliseconds.
-    NodeHeartbeats(Vec<(NodeId, u64, NodeHeartbeat)>),
     /// `None`: the responder has no newer view.
     View(Option<Box<ClusterView>>),
     /// The root group's encoded reply.
     Root(Bytes),
     Done,
     IsMember(bool),
-    /// Followed by exactly `len` raw bytes.
-    Chunk {
-        len: u32,
-    },
     Pinned(Vec<Option<u64>>),
-    Referenced {
-        referenced: Vec<bool>,
-        /// Retired; always true.
-        uploads: bool,
-    },
+    Referenced(Vec<bool>),
     CaKek([u8; 32]),
     Join(JoinResponse),
     Renewed(Vec<u8>),
@@ -401,7 +338,6 @@ pub enum PeerResponse {
     Entries(Vec<(u64, u64, LogIndex, Bytes)>),
     /// `None`: the responder has no replica of the group.
     LogEnd(Option<LogEnd>),
-    HasFreeSpace(bool),
     Users(Vec<UserInfo>),
     SplitOff(GroupId),
     /// The shards that are attached to this shard, and those that were recently moved out of it.
@@ -419,24 +355,14 @@ pub enum PeerResponse {
     Merged(GroupId),
     /// The encoded response or rejection of the query.
     TxnQuery(Bytes),
-    Assigned {
-        chunks: Vec<(ChunkHash, u32)>,
-        /// Cursor for the next request; `None`: the listing is complete.
-        next: Option<ChunkHash>,
-        /// The other shards covered, with the terms in which the responder leads them. A shard that
-        /// appears with the same term in every response, from first to last, was listed completely.
-        colocated: Vec<(GroupId, u64)>,
-    },
     FoundRecord(SearchStep<Bytes>),
     FoundDir(SearchStep<DfsPath>),
     PinnedVersion(SearchStep<()>),
-    Groups(Vec<GroupLocation>),
     /// Response to `Probe`.
     Report(Box<crate::cluster::heartbeat::NodeReport>),
     /// The encoded response to `PeerRequest::Recovery`.
     Recovery(Bytes),
     Tokens(Vec<TokenInfo>),
-    AccessKeyCipher([u8; 32]),
     Diagnosis(Box<NodeFacts>),
     Events(EventPage),
     LostFiles(Vec<LostFile>),
@@ -450,10 +376,8 @@ pub enum PeerResponse {
     FsckDetached(FsckPart, Option<ChunkHash>),
     /// The redundancies that the policies name, and the directory to resume at.
     PolicyRedundancies(Vec<Redundancy>, Option<Inode>),
-    /// Like `Chunk`, with the fields of [`crate::call::FragmentHead`].
-    Fragment(u32, Compression, Bytes),
-    /// `Assigned` for any redundancy. Since version 0.25.
-    AssignedFragments(bulk::ReferencePage),
+    /// Followed by exactly `len` raw bytes.
+    Fragment(FragmentHead),
     Relayed(RelayReport),
     Bulk(bulk::BulkResponse),
     JoinWithSecret(Box<join_secret::Response>),
@@ -563,4 +487,15 @@ pub enum RelayReport {
     Stored,
     /// The next node's copy is verified and durable. If that write fails, this report is left out.
     NextStored,
+}
+
+/// What precedes the bytes of a fragment that one node reads from another.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FragmentHead {
+    /// The number of bytes that follow. They are never compressed.
+    pub len: u32,
+    /// What the fragment's writer requested, which a copy inherits.
+    pub compression: Compression,
+    /// The encoded `FragmentTrailer`, which has the chunk's outboard; empty for a replica.
+    pub trailer: Bytes,
 }

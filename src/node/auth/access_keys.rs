@@ -269,16 +269,10 @@ impl Auth {
     }
 
     async fn fetch_access_key_cipher(&self, ca: CaGeneration) -> Result<AccessKeyCipher> {
-        let cluster = &self.cluster;
-        let fetched = if ca == CaGeneration::FIRST {
-            cluster
-                .call_leader(GroupId::ROOT, call::AccessKeyCipher, REQUEST_TIMEOUT)
-                .await
-        } else {
-            cluster
-                .call_leader(GroupId::ROOT, call::CipherOfCa(ca), REQUEST_TIMEOUT)
-                .await
-        };
+        let fetched = self
+            .cluster
+            .call_leader(GroupId::ROOT, call::CipherOfCa(ca), REQUEST_TIMEOUT)
+            .await;
         let key = fetched.map_err(|cause| {
             let why = "no node with the file `ca.seal` is available to decrypt access keys";
             Error::unavailable(format!("{why} ({})", cause.message)).hint("see `dfs status`")

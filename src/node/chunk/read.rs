@@ -265,7 +265,7 @@ impl Chunks {
     ) -> Result<()> {
         let failed = |error| codec::encode(&PeerResponse::Failed(error));
         let head = match self.head_of(fragment, len).await {
-            Ok(head) => codec::encode(&PeerResponse::from(head)),
+            Ok(head) => codec::encode(&PeerResponse::Fragment(head)),
             Err(error) => {
                 return send_rejection(stream, error.code, &failed(error))
                     .await

@@ -103,7 +103,7 @@ impl Recovery {
 
     async fn responding(&self, nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let peers = self.cluster.peers();
-        let ask = |node: NodeId| peers.call(node, call::HasFreeSpace, PROBE_TIMEOUT);
+        let ask = |node: NodeId| peers.call(node, call::Ping, PROBE_TIMEOUT);
         let calls: Vec<_> = nodes.iter().copied().map(ask).collect();
         let responses = nodes.iter().copied().zip(join_all(calls).await);
         let responded = responses.filter_map(|(node, response)| response.ok().map(|_| node));

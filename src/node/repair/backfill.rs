@@ -302,7 +302,7 @@ impl Repair {
         let leads = self.replicas.leads(group);
         let limit = PAGE_REFERENCES;
         let age_ms = self.env.clock.now().saturating_sub(began).as_millis() as u64;
-        let request = call::ListAssignedShared {
+        let request = call::ListAssigned {
             group,
             from,
             limit,

@@ -11,7 +11,7 @@ use crate::storage::GroupView;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, ChunkId, Epoch, GroupId, NodeId, ReadLevel};
 use dfs_proto::ShardReferences;
-use dfs_proto::call::{ListAssignedShared, ReferencePage};
+use dfs_proto::call::{ListAssigned, ReferencePage};
 use dfs_shard::read;
 use dfs_shard::state::transactions::prepared_chunks;
 use futures::{FutureExt, StreamExt, stream};
@@ -94,9 +94,9 @@ impl Repair {
     pub(crate) async fn list_assigned(
         &self,
         requester: NodeId,
-        request: ListAssignedShared,
+        request: ListAssigned,
     ) -> Result<ReferencePage> {
-        let ListAssignedShared {
+        let ListAssigned {
             group,
             from,
             limit,

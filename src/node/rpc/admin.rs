@@ -86,10 +86,6 @@ impl Node {
                 Ok(AdminResponse::Done(weight_changed_message(node, weight)))
             }
             AdminRequest::Ring => Ok(AdminResponse::Ring(self.ring_info())),
-            AdminRequest::Locate(path) => {
-                let chunks = self.locate_file_chunks(caller, path).await?.into_iter();
-                Ok(AdminResponse::Located(chunks.map(Into::into).collect()))
-            }
             AdminRequest::LocateFragments(path) => {
                 let chunks = self.locate_file_chunks(caller, path).await?;
                 Ok(AdminResponse::LocatedFragments(chunks))

@@ -3,7 +3,7 @@
 use crate::node::Node;
 use dfs_core::error::Result;
 use dfs_core::types::NodeId;
-use dfs_proto::call::ListAssignedShared;
+use dfs_proto::call::ListAssigned;
 use dfs_proto::{BulkRequest, BulkResponse};
 
 impl Node {
@@ -19,14 +19,14 @@ impl Node {
             BulkRequest::ReferencedInShards { shards, chunks } => {
                 BulkResponse::References(self.repair.check_led_shards(shards, chunks).await)
             }
-            BulkRequest::ListAssignedShared {
+            BulkRequest::ListAssigned {
                 group,
                 from,
                 limit,
                 epoch,
                 age_ms,
             } => {
-                let request = ListAssignedShared {
+                let request = ListAssigned {
                     group,
                     from,
                     limit,

@@ -7,11 +7,9 @@ use crate::rpc::accounts::list_tokens_as_leader;
 use dfs_core::codec;
 use dfs_core::error::compat;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{
-    CaGeneration, ChunkHash, ChunkId, Compression, FragmentId, GroupId, NodeId, ReadLevel, Subject,
-};
+use dfs_core::types::{FragmentId, NodeId, ReadLevel, Subject};
 use dfs_net::Stream;
-use dfs_proto::call::{ListAssignedShared, PinVersion};
+use dfs_proto::call::PinVersion;
 use dfs_proto::call::{PutChunk, RelayChunk};
 use dfs_proto::space::{SpaceAnswer, SpaceQuery};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
@@ -32,15 +30,6 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
     };
     drop(frame);
     match call {
-        PeerRequest::PutChunk { hash, len, epoch } => {
-            let request = PutChunk {
-                fragment: hash.into(),
-                len,
-                epoch,
-                compression: Compression::Off,
-            };
-            receive_fragment(&node, request, stream).await
-        }
         PeerRequest::PutFragment {
             fragment,
             len,
@@ -71,12 +60,11 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
             };
             relay_replica(&node, request, stream).await
         }
-        PeerRequest::GetChunk { hash, offset, len } => {
-            Box::pin(node.chunks.serve_to_peer(hash.into(), offset, len, stream)).await
-        }
-        PeerRequest::GetFragment(fragment, offset, len) => {
-            Box::pin(node.chunks.serve_to_peer(fragment, offset, len, stream)).await
-        }
+        PeerRequest::GetFragment {
+            fragment,
+            offset,
+            len,
+        } => Box::pin(node.chunks.serve_to_peer(fragment, offset, len, stream)).await,
         PeerRequest::RaftSnapshot {
             group,
             from: _,
@@ -118,19 +106,7 @@ async fn send_response(node: &Node, stream: &mut Stream, response: &PeerResponse
     reply_frame(stream, frame, too_long).await
 }
 
-/// Converts the hashes in a request of the form before version 0.25.
-fn default_ids<Id: From<ChunkHash>>(hashes: Vec<ChunkHash>) -> Vec<Id> {
-    hashes.into_iter().map(Id::from).collect()
-}
-
 impl Node {
-    async fn referenced(&self, group: GroupId, chunks: Vec<ChunkId>) -> Result<PeerResponse> {
-        Ok(PeerResponse::Referenced {
-            referenced: self.repair.check_chunks_referenced(group, chunks).await?,
-            uploads: true,
-        })
-    }
-
     fn queue_repairs(&self, mut fragments: Vec<FragmentId>) -> PeerResponse {
         fragments.retain(|fragment| fragment.is_valid());
         self.chunks
@@ -188,18 +164,9 @@ impl Node {
             PeerRequest::IsMember { group, replica } => Ok(PeerResponse::IsMember(
                 self.replicas.confirm_membership(group, replica).await?,
             )),
-            PeerRequest::PinChunks { hashes, check } => {
-                let fragments = hashes.into_iter().map(Into::into).collect();
-                let lengths = self.chunks.confirm_locally(fragments, check).await?;
-                Ok(PeerResponse::Pinned(lengths))
-            }
             PeerRequest::PinFragments { fragments, check } => Ok(PeerResponse::Pinned(
                 self.chunks.confirm_locally(fragments, check).await?,
             )),
-            PeerRequest::CopyChunk { hash, len, source } => {
-                self.chunks.copy_from(source, hash.into(), len).await?;
-                Ok(PeerResponse::Done)
-            }
             PeerRequest::CopyFragment {
                 fragment,
                 len,
@@ -208,25 +175,9 @@ impl Node {
                 self.chunks.copy_from(source, fragment, len).await?;
                 Ok(PeerResponse::Done)
             }
-            PeerRequest::Referenced { group, hashes } => {
-                self.referenced(group, default_ids(hashes)).await
-            }
-            PeerRequest::ReferencedChunks { group, chunks } => self.referenced(group, chunks).await,
-            PeerRequest::ListAssigned {
-                group,
-                from: first,
-                limit,
-                epoch,
-            } => {
-                let request = ListAssignedShared {
-                    group,
-                    from: first,
-                    limit,
-                    epoch,
-                    age_ms: 0,
-                };
-                let page = self.repair.list_assigned(from, request);
-                Ok(page.await?.into())
+            PeerRequest::ReferencedChunks { group, chunks } => {
+                let referenced = self.repair.check_chunks_referenced(group, chunks).await?;
+                Ok(PeerResponse::Referenced(referenced))
             }
             PeerRequest::FindRecord { origin, key } => {
                 let found = self.meta.read_record(origin, key, ReadLevel::Linearizable);
@@ -277,12 +228,7 @@ impl Node {
             PeerRequest::RepairStatus => {
                 Ok(PeerResponse::RepairStatus(self.repair.backfill_info()))
             }
-            PeerRequest::Missing { hashes } => Ok(self.queue_repairs(default_ids(hashes))),
             PeerRequest::MissingFragments { fragments } => Ok(self.queue_repairs(fragments)),
-            PeerRequest::LostFiles { group, hashes } => {
-                let files = self.status.lost_files_in_shard(group, default_ids(hashes));
-                files.await.map(PeerResponse::LostFiles)
-            }
             PeerRequest::FilesOfChunks { group, chunks } => {
                 let files = self.status.lost_files_in_shard(group, chunks);
                 files.await.map(PeerResponse::LostFiles)
@@ -329,20 +275,6 @@ impl Node {
             PeerRequest::Probe => Ok(PeerResponse::Report(Box::new(
                 self.status.build_report().await,
             ))),
-            PeerRequest::ListGroups => {
-                let root = self.replicas.ensure_root_leader()?;
-                root.raft.read_barrier().await?;
-                Ok(PeerResponse::Groups(
-                    self.cluster.all_group_locations(&root)?,
-                ))
-            }
-            PeerRequest::ListHeartbeats => {
-                let root = self.replicas.ensure_root_leader()?;
-                root.raft.read_barrier().await?;
-                Ok(PeerResponse::NodeHeartbeats(
-                    self.cluster.complete_heartbeats(&root),
-                ))
-            }
             PeerRequest::Users => {
                 let root = self.replicas.ensure_root_leader()?;
                 Ok(PeerResponse::Users(self.list_users_as_leader(&root).await?))
@@ -354,10 +286,6 @@ impl Node {
             PeerRequest::Tokens => {
                 let root = self.replicas.ensure_root_leader()?;
                 list_tokens_as_leader(&root).await.map(PeerResponse::Tokens)
-            }
-            PeerRequest::AccessKeyCipher => {
-                let cipher = self.auth.derive_access_key_cipher(CaGeneration::FIRST)?;
-                Ok(PeerResponse::AccessKeyCipher(*cipher.key()))
             }
             PeerRequest::CheckRecords(group) => {
                 let checked = self.repair.check_records(group).await?;
@@ -438,9 +366,7 @@ impl Node {
                     self.placement.relocate_as_leader(group, &to, first)?,
                 ))
             }
-            PeerRequest::HasFreeSpace => Ok(PeerResponse::HasFreeSpace(
-                self.storage.ensure_free_space().is_ok(),
-            )),
+            PeerRequest::Ping => Ok(PeerResponse::Done),
             PeerRequest::Faults { ping } => Ok(PeerResponse::Faults {
                 reached: self.cluster.ping_for_peer(ping).await,
                 report: self.cluster.faults(),
@@ -458,11 +384,9 @@ impl Node {
                 response.map(PeerResponse::Bulk)
             }
             PeerRequest::LogEnd(group) => Ok(PeerResponse::LogEnd(self.repair.log_end(group)?)),
-            PeerRequest::PutChunk { .. }
-            | PeerRequest::PutFragment { .. }
+            PeerRequest::PutFragment { .. }
             | PeerRequest::RelayFragment { .. }
-            | PeerRequest::GetChunk { .. }
-            | PeerRequest::GetFragment(..)
+            | PeerRequest::GetFragment { .. }
             | PeerRequest::RaftSnapshot { .. } => {
                 unreachable!("requests with raw bytes are handled by the caller")
             }

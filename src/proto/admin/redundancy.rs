@@ -105,45 +105,6 @@ impl ChunkLocation {
     }
 }
 
-/// One chunk of a file and the nodes that store it, for clients and nodes before 0.25.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LocatedChunk {
-    pub hash: ChunkHash,
-    pub len: u32,
-    pub owners: Vec<NodeId>,
-    /// The owners that have the chunk.
-    pub present: Vec<NodeId>,
-}
-
-impl From<LocatedChunk> for ChunkLocation {
-    /// Converts the response of a node before 0.25.
-    fn from(chunk: LocatedChunk) -> ChunkLocation {
-        let replica = |owner: &NodeId| FragmentLocation {
-            index: 0,
-            owner: Some(*owner),
-            holders: chunk.present.clone(),
-        };
-        ChunkLocation {
-            hash: chunk.hash,
-            len: chunk.len,
-            redundancy: Redundancy::DEFAULT,
-            fragments: chunk.owners.iter().map(replica).collect(),
-        }
-    }
-}
-
-impl From<ChunkLocation> for LocatedChunk {
-    /// Converts a location for a client before 0.25.
-    fn from(chunk: ChunkLocation) -> LocatedChunk {
-        LocatedChunk {
-            hash: chunk.hash,
-            len: chunk.len,
-            owners: chunk.owners(),
-            present: chunk.present(),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

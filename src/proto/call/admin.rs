@@ -9,7 +9,7 @@ use crate::admin::control::{self, ControlRequest, ControlResponse, NodeChange, S
 use crate::admin::doctor::NodeFacts;
 use crate::admin::events::{EventPage, EventQuery};
 use crate::admin::load::{self, Busiest, TopQuery};
-use crate::admin::redundancy::{ChunkLocation, LocatedChunk};
+use crate::admin::redundancy::ChunkLocation;
 use crate::admin::{
     AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, RepairInfo,
     RingInfo, ScrubInfo, TokenInfo, TokenRole, UserInfo,
@@ -42,7 +42,6 @@ calls! {
     Recover(request: RecoveryRequest) -> RecoveryOutcome { Recovery(outcome) => outcome }
 
     Ring -> RingInfo { Ring(ring) => ring }
-    Locate(path: DfsPath) -> Vec<LocatedChunk> { Located(chunks) => chunks }
     LocateFragments(path: DfsPath) -> Vec<ChunkLocation> { LocatedFragments(chunks) => chunks }
     ShardPage(first: GroupId)
         -> (Vec<GroupInfo>, Option<GroupId>) { ShardPage(groups, next) => (groups, next) }

@@ -15,7 +15,7 @@ calls! {
     CoalescedDigest { digest: u128 } -> bool { DigestMatches(matches) => matches }
     ReferencedInShards { shards: Vec<GroupId>, chunks: Vec<ChunkId> }
         -> ShardReferences { References(found) => found }
-    ListAssignedShared { group: GroupId, from: ChunkHash, limit: u32, epoch: Epoch, age_ms: u64 }
+    ListAssigned { group: GroupId, from: ChunkHash, limit: u32, epoch: Epoch, age_ms: u64 }
         -> ReferencePage { Assigned(page) => page }
     LocationsSince { cursor: LocationCursor } -> LocationDelta { Locations(delta) => delta }
     HeartbeatsFrom { first: NodeId } -> (Vec<(NodeId, u64, NodeHeartbeat)>, Option<NodeId>) {
@@ -44,7 +44,7 @@ mod tests {
                 shards: vec![group],
                 chunks: vec![from.into()],
             },
-            BulkRequest::ListAssignedShared {
+            BulkRequest::ListAssigned {
                 group,
                 from,
                 limit: 2,

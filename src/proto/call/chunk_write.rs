@@ -1,5 +1,4 @@
-//! The calls between nodes that store and pin fragments. A call about three uncompressed replicas
-//! is sent as the request that nodes before version 0.25 know.
+//! The calls between nodes that store and pin fragments.
 
 use crate::call::table::{PeerCall, calls};
 use crate::peer::{ChunkCheck, PeerRequest, PeerResponse, RelayReport};
@@ -7,7 +6,7 @@ use dfs_core::types::{Compression, Epoch, FragmentId, NodeId};
 
 calls! {
     impl PeerCall;
-    PeerRequest in PeerRequest: request => oldest_form(request);
+    PeerRequest in PeerRequest: request => request;
     PeerResponse in PeerResponse: response => response;
 
     /// Pins fragments. Returns the length of the chunk for each one that the receiver has.
@@ -27,32 +26,4 @@ calls! {
         fragment: FragmentId, len: u32, epoch: Epoch, compression: Compression, next: NodeId
     } as RelayFragment { fragment, len, epoch, compression, next }
         -> RelayReport { Relayed(report) => report }
-}
-
-fn oldest_form(request: PeerRequest) -> PeerRequest {
-    let is_default = |fragment: &FragmentId| *fragment == FragmentId::from(fragment.chunk.hash);
-    match request {
-        PeerRequest::PinFragments { fragments, check } if fragments.iter().all(is_default) => {
-            let hashes = fragments.iter().map(|one| one.chunk.hash).collect();
-            PeerRequest::PinChunks { hashes, check }
-        }
-        PeerRequest::CopyFragment {
-            fragment,
-            len,
-            source,
-        } if is_default(&fragment) => {
-            let hash = fragment.chunk.hash;
-            PeerRequest::CopyChunk { hash, len, source }
-        }
-        PeerRequest::PutFragment {
-            fragment,
-            len,
-            epoch,
-            compression: Compression::Off,
-        } if is_default(&fragment) => {
-            let hash = fragment.chunk.hash;
-            PeerRequest::PutChunk { hash, len, epoch }
-        }
-        other => other,
-    }
 }

@@ -25,17 +25,21 @@ pub enum BulkRequest {
         #[serde(deserialize_with = "codec::at_most::<_, _, GC_QUERY_CHUNKS_MAX>")]
         chunks: Vec<ChunkId>,
     },
-    /// Like `ListAssigned`, but accepts a scan for another node that began at most `age_ms` ago.
-    ListAssignedShared {
+    /// Lists the referenced fragments that belong on the sender, in hash order, starting at `from`.
+    /// Also covers all other shards that the receiver leads in the same keyspace, because the scan
+    /// reads their references anyway. Sent to the group's leader.
+    ListAssigned {
         group: GroupId,
         from: ChunkHash,
+        /// Maximum number of references to scan.
         limit: u32,
         epoch: Epoch,
+        /// The receiver may reuse a scan for another node that began at most this long ago.
         age_ms: u64,
     },
     /// Returns the group locations that have changed since a cursor. Sent to the root leader.
     LocationsSince { cursor: LocationCursor },
-    /// Returns a page of `ListHeartbeats`, from this node on. Sent to the root leader.
+    /// Returns a page of the latest heartbeats, from this node on. Sent to the root leader.
     HeartbeatsFrom { first: NodeId },
     /// Counts the requests of the receiver's clients for a while. From 0.31 on.
     SampleLoad(TopQuery),

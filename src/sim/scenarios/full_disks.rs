@@ -69,11 +69,11 @@ async fn put_all(connector: Connector) {
         let path = path(file);
         let put = client.files().put_bytes(content(file), &path, &options);
         put.await.unwrap();
-        let located = client.admin().call(admin::Locate(path)).await;
+        let located = client.admin().call(admin::LocateFragments(path)).await;
         let Ok(chunks) = located else {
             panic!("cannot locate file {file}");
         };
-        single_copies += chunks.iter().filter(|one| one.present.len() == 1).count();
+        single_copies += chunks.iter().filter(|one| one.present().len() == 1).count();
     }
     assert!(
         single_copies > 0,

@@ -408,7 +408,6 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
         A::CheckRemove { node, force },
         A::Weight { node, weight: 1 },
         A::Ring,
-        A::Locate(path("/t")),
         A::LocateFragments(path("/t")),
         A::Plan(vec![1]),
         A::Scrub { now: true },

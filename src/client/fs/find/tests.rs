@@ -25,7 +25,12 @@ async fn shards_and_listings_give_the_same_result_from_any_position() {
                 limit: 2,
                 ..FindRequest::new(path("/t"), Filter::default())
             };
-            let mut search = client.fs().find(request, ReadLevel::Linearizable).unwrap();
+            let level = ReadLevel::Linearizable;
+            let mut search = client.fs().find(request, level).unwrap();
+            if !sends_find {
+                let listings = ListingSearch::new(&client, &search.request, level, &search.matcher);
+                search.source = Source::Listings(listings.into());
+            }
             let mut found = Vec::new();
             while let Some(step) = search.try_next().await.unwrap() {
                 if let FindStep::Match(at, _) = step {

@@ -443,7 +443,7 @@ fn administration(request: &AdminRequest) -> Action {
         R::Users | R::RateLimits => named("user ls"),
         R::Tokens => named("token ls"),
         R::Ring => named("ring show"),
-        R::Locate(path) | R::LocateFragments(path) => named("ring locate").at(path),
+        R::LocateFragments(path) => named("ring locate").at(path),
         R::ShardPage(_) => named("status"),
         R::Plan(_) => named("ring plan"),
         R::Repair => named("repair"),

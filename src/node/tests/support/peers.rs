@@ -38,7 +38,7 @@ async fn accept_chunk(mut stream: Stream) -> Result<()> {
     let request = codec::decode(&call)?;
     let response = match request {
         PeerRequest::Handshake(_) => PeerResponse::Handshake(Default::default()),
-        PeerRequest::PutChunk { len, .. } | PeerRequest::RelayFragment { len, .. } => {
+        PeerRequest::PutFragment { len, .. } | PeerRequest::RelayFragment { len, .. } => {
             let mut left = len as usize;
             while left > 0 {
                 let Some(bytes) = stream.recv_bytes(left).await? else {
@@ -46,7 +46,7 @@ async fn accept_chunk(mut stream: Stream) -> Result<()> {
                 };
                 left -= bytes.len();
             }
-            if matches!(request, PeerRequest::PutChunk { .. }) {
+            if matches!(request, PeerRequest::PutFragment { .. }) {
                 PeerResponse::Done
             } else {
                 let next = PeerResponse::Relayed(RelayReport::NextStored);
@@ -55,7 +55,7 @@ async fn accept_chunk(mut stream: Stream) -> Result<()> {
             }
         }
         // A probe of a node whose write takes long.
-        PeerRequest::PinChunks { .. } => PeerResponse::Pinned(Vec::new()),
+        PeerRequest::PinFragments { .. } => PeerResponse::Pinned(Vec::new()),
         other => panic!("{other:?}"),
     };
     stream.send_frame(&codec::encode(&response)).await?;

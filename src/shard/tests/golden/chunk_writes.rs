@@ -1,4 +1,4 @@
-//! The requests that store and pin fragments, and their forms for nodes before version 0.25.
+//! The requests that store and pin fragments.
 
 use crate::testing::path;
 use crate::txn::query::{Query, Response};
@@ -111,15 +111,4 @@ fn the_encoding_of_the_requests_of_version_0_26_is_stable() {
     let request = ClientRequest::MutateMany(frames.clone());
     let response = ClientResponse::MutatedMany(frames);
     golden::value("wire-mutate-many", &(request, response));
-}
-
-#[test]
-fn three_uncompressed_replicas_use_the_old_requests() {
-    let (put, [forward, pin, copy]) = requests(HASH.into(), Compression::Off);
-    assert!(matches!(put, ClientRequest::PutChunk { .. }));
-    assert!(matches!(forward, PeerRequest::PutChunk { .. }));
-    assert!(matches!(pin, PeerRequest::PinChunks { .. }));
-    assert!(matches!(copy, PeerRequest::CopyChunk { .. }));
-    let (_, [forward, ..]) = requests(HASH.into(), Compression::Zstd);
-    assert!(matches!(forward, PeerRequest::PutFragment { .. }));
 }
