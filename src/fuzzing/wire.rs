@@ -18,6 +18,7 @@ use dfs_core::types::{
     Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
 };
 use dfs_proto::delegation::HolderId;
+use dfs_proto::join_secret::JoinFrame;
 use dfs_proto::{
     Accounts, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage, FsckPart,
     HandshakeRequest, HandshakeResponse, HelloResponse, JoinKind, JoinRequest, JoinResponse,
@@ -121,7 +122,7 @@ pub(crate) fn peer_message(bytes: &[u8]) {
         round_trip::<PeerResponse>(bytes),
     );
     let _ = (
-        round_trip::<JoinRequest>(bytes),
+        round_trip::<JoinFrame>(bytes),
         round_trip::<JoinResponse>(bytes),
     );
 }
@@ -478,7 +479,9 @@ pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
     let messages = requests.chain(responses.iter().map(codec::encode));
     let repair = crate::status::peer_requests();
     let messages = messages.chain(repair.iter().map(codec::encode));
-    messages.chain([codec::encode(&join)]).collect()
+    messages
+        .chain([codec::encode(&JoinFrame::Token(join))])
+        .collect()
 }
 
 pub(crate) fn shard_requests() -> Vec<Vec<u8>> {

@@ -7,6 +7,7 @@ use dfs_core::types::{CaPin, Credentials, SubjectKind};
 use dfs_env::Env;
 use dfs_identity::{JoinToken, KeyRequest};
 use dfs_net::{ALPN_JOIN, ClientTls, Endpoint};
+use dfs_proto::join_secret::JoinFrame;
 use dfs_proto::{JoinKind, JoinRequest, JoinResponse, Joined};
 use std::net::Ipv6Addr;
 use std::time::Duration;
@@ -61,7 +62,7 @@ async fn redeem_token(
         request: key.request_der().to_vec(),
         kind: what,
     };
-    let frame = codec::encode(&request);
+    let frame = codec::encode(&JoinFrame::Token(request));
     let began = env.clock.now();
     let left = || match within {
         Some(within) => (began + within).saturating_sub(env.clock.now()),

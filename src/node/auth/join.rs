@@ -12,7 +12,7 @@ use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{Extensions, FeatureLevel, NodeId, Subject};
 use dfs_identity::{ADMIN_DAYS, NODE_DAYS, join_secret_hash, request_key_hash};
 use dfs_net::{Peer, Stream};
-use dfs_proto::join_secret::{self, Enrollment};
+use dfs_proto::join_secret::{Enrollment, JoinFrame};
 use dfs_proto::{
     AdminResponse, Incarnation, JoinKind, JoinRequest, JoinResponse, Joined, NewUser, NodeInfo,
     NodeState, call,
@@ -27,11 +27,11 @@ pub(crate) async fn serve(auth: Arc<Auth>, remote: SocketAddr, stream: &mut Stre
     let Some(frame) = stream.recv_frame().await? else {
         return Ok(());
     };
-    if let Some(request) = join_secret::Request::from_frame(&frame) {
-        return auth.serve_secret_request(request, remote, stream).await;
-    }
-    let response = match codec::decode::<JoinRequest>(&frame) {
-        Ok(request) => {
+    let response = match codec::decode(&frame) {
+        Ok(JoinFrame::Secret(request)) => {
+            return auth.serve_secret_request(request, remote, stream).await;
+        }
+        Ok(JoinFrame::Token(request)) => {
             let token = request.token;
             let response = auth.handle_join(request).await;
             auth.audit_join(remote, token, &response);

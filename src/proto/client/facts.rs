@@ -243,7 +243,6 @@ fn of_admin(request: &AdminRequest) -> RequestFacts<'static> {
         R::Events(_) | R::ShardPage(_) => admin_query(ReadAll),
         R::Nodes
         | R::Ring
-        | R::Locate(_)
         | R::LocateFragments(_)
         | R::Plan(_)
         | R::Scrub { now: false }

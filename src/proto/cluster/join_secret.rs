@@ -1,15 +1,18 @@
 //! The messages of a node that has a join secret instead of a token, accepted only on `dfs-join/3`.
 //! Since version 0.31. docs/design/security/join-secret.md describes the protocol.
 
-use crate::cluster::join::{JoinKind, Joined, REQUEST_BYTES_MAX};
+use crate::cluster::join::{JoinKind, JoinRequest, Joined, REQUEST_BYTES_MAX};
 use dfs_core::codec;
 use dfs_core::error::Error;
 use dfs_core::types::Extension;
 use serde::{Deserialize, Serialize};
 
-/// Precedes a [`Request`] in its frame. No `JoinRequest` starts like this, because its first
-/// number would overflow.
-const PREFIX: [u8; 10] = [0xff; 10];
+/// The frame that a peer without a certificate sends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JoinFrame {
+    Token(JoinRequest),
+    Secret(Request),
+}
 
 /// Asks whether the receiver is in a cluster, or asks to join that cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,19 +23,6 @@ pub struct Request {
     pub proof: [u8; 32],
     /// `None`: only report the state.
     pub enrollment: Option<Enrollment>,
-}
-
-impl Request {
-    /// Encodes the request for `dfs-join/3`.
-    pub fn to_frame(&self) -> Vec<u8> {
-        codec::encode(&(PREFIX, self))
-    }
-
-    /// The inverse of [`Request::to_frame`]; `None` for any other frame.
-    pub fn from_frame(frame: &[u8]) -> Option<Request> {
-        let (prefix, request): ([u8; PREFIX.len()], _) = codec::decode(frame).ok()?;
-        (prefix == PREFIX).then_some(request)
-    }
 }
 
 /// What a joiner asks a certificate for.
@@ -47,7 +37,8 @@ pub struct Enrollment {
 /// The response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Response {
-    /// Not authenticated. It has the encoding of `JoinResponse::Failed`, which older nodes send.
+    /// Not authenticated. It has the encoding of `JoinResponse::Failed`, which answers a
+    /// malformed frame.
     Failed(Error),
     /// An answer with the server's proof of the secret on this connection.
     Proved([u8; 32], Answer),
@@ -83,11 +74,11 @@ impl Extension for JoinerKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::join::{JoinRequest, JoinResponse};
+    use crate::cluster::join::JoinResponse;
     use dfs_core::codec::golden;
 
     #[test]
-    fn the_messages_are_stable_and_an_older_node_can_reject_them() {
+    fn the_messages_are_stable_and_share_their_rejection() {
         let request = Request {
             id: 5,
             proof: [6; 32],
@@ -96,9 +87,7 @@ mod tests {
                 kind: JoinKind::User,
             }),
         };
-        let frame = request.to_frame();
-        golden::bytes("join-secret-request", &frame);
-        assert_eq!(Request::from_frame(&frame), Some(request));
+        golden::value("join-secret-request", &JoinFrame::Secret(request));
         let empty = Answer::NoCluster {
             instance: [7; 16],
             is_founder: true,
@@ -107,7 +96,7 @@ mod tests {
         let responses = answers.map(|answer| Response::Proved([8; 32], answer));
         golden::value("join-secret-responses", &responses);
 
-        let error = codec::decode::<JoinRequest>(&frame).unwrap_err();
+        let error = Error::usage("malformed");
         let rejection = codec::encode(&JoinResponse::Failed(error));
         assert!(matches!(codec::decode(&rejection), Ok(Response::Failed(_))));
     }

@@ -4,7 +4,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_identity::{JoinSecret, Prover};
 use dfs_net::{ALPN_JOIN, ClientTls, Endpoint, Incoming, Service, Stream};
-use dfs_proto::join_secret::{Answer, Enrollment, Request, Response};
+use dfs_proto::join_secret::{Answer, Enrollment, JoinFrame, Request, Response};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -38,7 +38,9 @@ pub(super) async fn ask(
             proof: secret.prove(Prover::Client, &binding),
             enrollment,
         };
-        stream.send_frame(&request.to_frame()).await?;
+        stream
+            .send_frame(&codec::encode(&JoinFrame::Secret(request)))
+            .await?;
         let response = stream.recv_response().await?;
         connection.close();
         Ok::<_, Error>((codec::decode::<Response>(&response)?, binding))
@@ -90,7 +92,7 @@ impl Service for Responder {
 async fn respond(mut stream: Stream, secret: JoinSecret, answer: Answer) -> Result<()> {
     let binding = stream.channel_binding()?;
     let frame = stream.recv_frame().await?;
-    let request = frame.as_deref().and_then(Request::from_frame);
+    let request = frame.as_deref().and_then(decode_request);
     let response = if request.is_some_and(|it| secret.accepts(Prover::Client, &binding, &it.proof))
     {
         Response::Proved(secret.prove(Prover::Server, &binding), answer)
@@ -101,6 +103,14 @@ async fn respond(mut stream: Stream, secret: JoinSecret, answer: Answer) -> Resu
     };
     stream.send_frame(&codec::encode(&response)).await?;
     stream.finish()
+}
+
+/// Returns `None` for a token or a malformed frame.
+fn decode_request(frame: &[u8]) -> Option<Request> {
+    match codec::decode(frame).ok()? {
+        JoinFrame::Secret(request) => Some(request),
+        JoinFrame::Token(_) => None,
+    }
 }
 
 #[cfg(test)]
@@ -127,7 +137,7 @@ mod tests {
                     let connection = dial.await.unwrap();
                     connection.call(&frame, ATTEMPT_TIMEOUT).await.unwrap()
                 } else {
-                    let proof = Request::from_frame(&frame).unwrap().proof;
+                    let proof = decode_request(&frame).unwrap().proof;
                     codec::encode(&Response::Proved(proof, Answer::Member)).into()
                 };
                 stream.send_frame(&response).await.unwrap();
