@@ -14,7 +14,7 @@ use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
-    AdminRequest, ClientRequest, ClientResponse, ControlRequest, FsckCursor, FsckPart, MoreGroups,
+    AdminRequest, ClientRequest, ClientResponse, ControlRequest, FsckCursor, FsckPart,
 };
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,7 +101,7 @@ impl<'a> Admin<'a> {
                 let _ = self.rpc.pool().check_quorum(GroupId::ROOT, node).await;
             }
             let mut status = self.rpc.call(Destination::Any, call::ClusterStatus).await?;
-            let mut next = status.extensions.take().map(|MoreGroups(first)| first);
+            let mut next = status.next_group.take();
             while let Some(first) = next {
                 let (groups, after) = self.call(ShardPage(first)).await?;
                 status.groups.extend(groups);

@@ -372,6 +372,7 @@ fn node_facts() -> dfs_proto::NodeFacts {
         machine: dfs_proto::MachineFacts::default(),
         links: vec![(NodeId(2), dfs_proto::Reach::SmallMtu(576))],
         no_quorum: None,
+        encryption: Default::default(),
         extensions: Default::default(),
     }
 }

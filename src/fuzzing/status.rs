@@ -64,6 +64,8 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
         groups: Vec::new(),
         ring: RingHealth::default(),
         lost_files: vec![lost],
+        tolerated_by_redundancy: Default::default(),
+        next_group: None,
         extensions: Extensions::default(),
     };
     let busiest = Busiest {

@@ -3,8 +3,8 @@
 pub(crate) mod quota;
 
 use dfs_core::types::{DfsPath, Redundancy};
-use dfs_proto::space::{Content, SnapshotBytes, SpaceReport};
-use dfs_proto::{ChunkBytes, StoredChunks, ToleratedFailures, UsableSpace};
+use dfs_proto::space::{Content, SpaceReport};
+use dfs_proto::{StoredChunks, ToleratedFailures, UsableSpace};
 use serde::Serialize;
 use std::collections::BTreeSet;
 use utoipa::ToSchema;
@@ -88,7 +88,7 @@ impl DfJson {
         let content = count.and_then(|count| count.content.as_ref());
         let figure = |of: fn(&Content) -> u64| content.map(of);
         let of_count = count.iter().flat_map(|count| &count.problems);
-        let SnapshotBytes(snapshots) = report.extensions.get().unwrap_or_default();
+        let snapshots = count.map_or(0, |count| count.snapshot_bytes);
         let stored = content.and_then(Content::stored);
         let mut df = DfJson {
             capacity: report.usable.map(|it| it.total),
@@ -118,34 +118,22 @@ impl DfJson {
         df
     }
 
-    /// Fills in the figures of each redundancy. A count without them has found only the default.
+    /// Fills in the figures of each redundancy.
     fn add_redundancies(&mut self, report: &SpaceReport) {
-        let extensions = &report.extensions;
-        let on_disk = self.raw_chunks.map(|bytes| {
-            extensions
-                .get()
-                .unwrap_or_else(|| StoredChunks::only_default(0, bytes))
-        });
-        let content = self.stored.zip(self.inline).map(|(stored, inline)| {
-            let only_default = [(Redundancy::DEFAULT, stored.saturating_sub(inline))];
-            extensions
-                .get()
-                .unwrap_or_else(|| ChunkBytes(only_default.into()))
-        });
-        let ToleratedFailures(tolerated) = extensions.get().unwrap_or_default();
-        let UsableSpace(mut usable) = extensions.get().unwrap_or_default();
-        usable.extend(report.usable.map(|size| (Redundancy::DEFAULT, size)));
+        let count = report.count.as_ref();
+        let on_disk = self.raw_chunks.and(count).map(|it| &it.stored_chunks);
+        let content = self.stored.and(count).map(|it| &it.chunk_bytes);
+        let ToleratedFailures(tolerated) = &report.tolerated_by_redundancy;
+        let UsableSpace(usable) = &report.usable_by_redundancy;
         let mut listed = BTreeSet::from([Redundancy::DEFAULT]);
         listed.extend(tolerated.keys());
         listed.extend(content.iter().flat_map(|it| it.0.keys()));
-        self.compression_saved = on_disk.as_ref().map(StoredChunks::saved_bytes);
+        self.compression_saved = on_disk.map(StoredChunks::saved_bytes);
         for redundancy in listed {
             self.by_redundancy.push(RedundancySpaceJson {
                 redundancy: redundancy.to_string(),
-                bytes: content
-                    .as_ref()
-                    .map(|it| it.0.get(&redundancy).copied().unwrap_or(0)),
-                raw_bytes: on_disk.as_ref().map(|it| it.get(redundancy).disk_bytes),
+                bytes: content.map(|it| it.0.get(&redundancy).copied().unwrap_or(0)),
+                raw_bytes: on_disk.map(|it| it.get(redundancy).disk_bytes),
                 failures_tolerated: tolerated.get(&redundancy).copied(),
                 capacity: usable.get(&redundancy).map(|it| it.total),
                 available: usable.get(&redundancy).map(|it| it.available),

@@ -58,7 +58,7 @@ impl<'a> StatusJson<'a> {
     pub fn new(status: &'a ClusterStatus) -> Self {
         let names = status.nodes.iter().map(|it| (it.node, it.name.clone()));
         let labels = NodeLabels::new(names.collect());
-        let ToleratedFailures(in_use) = status.extensions.get().unwrap_or_default();
+        let ToleratedFailures(in_use) = &status.tolerated_by_redundancy;
         let by_redundancy = in_use
             .iter()
             .map(|(redundancy, count)| RedundancyStatusJson {

@@ -74,7 +74,7 @@ calls! {
 
     /// Reports the sender's state to the root leader.
     NodeHeartbeat { heartbeat: Box<heartbeat::NodeHeartbeat> } as NodeHeartbeat(heartbeat)
-        -> HeartbeatResponse { NodeHeartbeat(response) => response }
+        -> HeartbeatResponse { NodeHeartbeat(response) => *response }
 
     /// Returns the receiver's state and that of its replicas.
     Probe -> heartbeat::NodeReport { Report(report) => *report }

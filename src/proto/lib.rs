@@ -77,8 +77,7 @@ pub use admin::redundancy::{
 pub use admin::space::{self, ChunkBytes, UsableSpace};
 pub use admin::status::{
     CheckRole, ClusterStatus, DiskStatus, Health, HealthCheck, LOST_CHUNKS_MAX, LostFile,
-    LostFiles, MoreGroups, NodeStatus, NodeUsage, REMOVED_PREFIX, ReportedChecks, ReportedDisks,
-    Severity, Traffic, UnavailableChunks, VersionState,
+    LostFiles, NodeStatus, NodeUsage, REMOVED_PREFIX, Severity, Traffic, VersionState,
 };
 pub use admin::{
     AdminRequest, AdminResponse, MemberInfo, MemberResponses, NewUser, PlanInfo, ProofKey,
@@ -116,7 +115,7 @@ pub use client::{ClientRequest, ClientResponse};
 pub use cluster::heartbeat::{
     ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,
     HandshakeResponse, HeartbeatResponse, Incarnation, LocationCursor, LocationDelta,
-    NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaDelta, ReplicaReport, ReplicasRecorded,
+    NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaDelta, ReplicaReport,
 };
 pub use cluster::join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
 pub use cluster::join_secret;

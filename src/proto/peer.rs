@@ -316,7 +316,7 @@ pub enum PeerResponse {
     /// `None`: the replica does not exist on the node, or could not respond.
     Raft(Vec<Option<Bytes>>),
     RaftSnapshot(Bytes),
-    NodeHeartbeat(HeartbeatResponse),
+    NodeHeartbeat(Box<HeartbeatResponse>),
     /// `None`: the responder has no newer view.
     View(Option<Box<ClusterView>>),
     /// The root group's encoded reply.

@@ -40,7 +40,7 @@ impl Fs<'_> {
     /// As [`Admin::status`](crate::Admin::status) and [`Fs::policies`].
     pub async fn capacity(self, dir: &DfsPath) -> Result<Capacity> {
         let report = self.client.admin().space(Detail::Capacity).await?;
-        let UsableSpace(in_use) = report.extensions.get().unwrap_or_default();
+        let UsableSpace(in_use) = report.usable_by_redundancy;
         let mut redundancy = Redundancy::DEFAULT;
         // The default is always in use, so a single entry needs no lookup.
         if in_use.len() != 1 {

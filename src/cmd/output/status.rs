@@ -33,7 +33,7 @@ pub fn render_status(status: &ClusterStatus) -> String {
     }
     let tolerated = status.failures_tolerated;
     text += &format!("node failures that it survives now: {tolerated}\n");
-    let ToleratedFailures(in_use) = status.extensions.get().unwrap_or_default();
+    let ToleratedFailures(in_use) = &status.tolerated_by_redundancy;
     if in_use.len() > 1 {
         let parts = in_use
             .iter()

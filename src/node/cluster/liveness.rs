@@ -7,7 +7,7 @@
 use crate::cluster::reported::ReportedReplicas;
 use dfs_core::types::{GroupId, LogIndex, NameRange, NodeId};
 pub use dfs_proto::REMOVED_PREFIX;
-use dfs_proto::{Fault, FaultReport, GroupLocation, NodeHeartbeat};
+use dfs_proto::{Fault, GroupLocation, NodeHeartbeat};
 use dfs_store::reserve::LOW_SPACE_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -231,7 +231,7 @@ pub fn prefix_of(group: GroupId) -> String {
 
 /// Returns whether a node's heartbeat reports that the disk of its data directory hangs.
 pub(crate) fn has_hung_disk(heartbeat: &NodeHeartbeat) -> bool {
-    FaultReport::of(heartbeat).has(Fault::DiskHung)
+    heartbeat.faults.has(Fault::DiskHung)
 }
 
 /// Returns whether a node's heartbeat reports too little space for new data.

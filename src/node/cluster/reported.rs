@@ -42,7 +42,7 @@ impl SentReplicas {
         }
         let base = is_delta.then_some(self.number);
         self.number += 1;
-        heartbeat.extensions.set(&ReplicaDelta {
+        heartbeat.replica_delta = Some(ReplicaDelta {
             number: self.number,
             base,
             removed,
@@ -73,7 +73,7 @@ impl ReportedReplicas {
     /// Takes the replicas out of a heartbeat. Returns false if they are a delta to another list.
     pub(super) fn record(&mut self, node: NodeId, heartbeat: &mut NodeHeartbeat) -> bool {
         let list = self.lists.entry(node).or_default();
-        let delta: Option<ReplicaDelta> = heartbeat.extensions.take();
+        let delta = heartbeat.replica_delta.take();
         let id = |number| (heartbeat.incarnation, number);
         let base = delta.as_ref().and_then(|delta| delta.base).map(id);
         if base.is_some() && base != list.id {

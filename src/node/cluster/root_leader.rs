@@ -8,10 +8,9 @@ use crate::replica::group::RootGroup;
 use crate::storage::GroupView;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{GroupId, NodeId};
+use dfs_core::types::{Extensions, GroupId, NodeId};
 use dfs_proto::{
     GroupLocation, HeartbeatResponse, LocationCursor, LocationDelta, NodeHeartbeat, NodeState,
-    ReplicasRecorded,
 };
 use parking_lot::{MappedMutexGuard, MutexGuard};
 use std::time::Duration;
@@ -60,7 +59,7 @@ impl Cluster {
             .clock()
             .advance_to(heartbeat.time.max(root.time()));
         let wall_clock = &self.peers.wall_clock;
-        wall_clock.record(from, &heartbeat.extensions);
+        wall_clock.record(from, heartbeat.clock);
         // An update sorts the clocks of all nodes, so it does not run for every heartbeat.
         if from == self.local.id || !wall_clock.read().is_agreed {
             wall_clock.update();
@@ -79,11 +78,9 @@ impl Cluster {
             // The leader too learns who is online from the response to its own heartbeat.
             self.local.heartbeat_now.notify_one();
         }
-        let mut extensions = wall_clock.report();
         let mut groups = LocationDelta::default();
         // Otherwise the node ignores the response, and sends its complete list.
         if is_recorded {
-            extensions.set(&ReplicasRecorded);
             groups = self.location_delta(root, term, reported)?;
             destroyed.extend(self.liveness(root).replicas.destroyed_on(from));
         }
@@ -94,7 +91,10 @@ impl Cluster {
             groups,
             destroyed,
             time: self.peers.clock().now(),
-            extensions,
+            clock: wall_clock.read(),
+            has_all_replicas: is_recorded,
+            load: None,
+            extensions: Extensions::default(),
         })
     }
 

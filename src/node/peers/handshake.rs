@@ -2,6 +2,7 @@
 //! parent module describes the protocol.
 
 use crate::peers::{DIAL_TIMEOUT, Peers};
+use bytes::Bytes;
 use dfs_core::config;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Extensions, NodeId};
@@ -30,7 +31,8 @@ impl Peers {
             requester_incarnation: self.newest_incarnation(node),
             cluster_incarnation: self.cluster_incarnation.lock().unwrap_or_default(),
             time: self.clock.now(),
-            extensions: self.wall_clock.report(),
+            clock: self.wall_clock.read(),
+            extensions: Extensions::default(),
         }
     }
 
@@ -131,6 +133,7 @@ impl Peers {
             cluster_incarnation: self.cluster_incarnation.lock().unwrap_or_default(),
             address: self.address.read().clone(),
             time: self.clock.now(),
+            padding: Bytes::new(),
             extensions: Extensions::default(),
         }
     }
@@ -155,8 +158,8 @@ impl Peers {
                 ..error
             })?;
         if !self.wall_clock.is_known() {
-            self.wall_clock.record(node, &response.extensions);
-            self.wall_clock.adopt(&response.extensions, sent_ms);
+            self.wall_clock.record(node, response.clock);
+            self.wall_clock.adopt(response.clock, sent_ms);
         }
         Ok(response.incarnation)
     }

@@ -9,12 +9,10 @@
 
 use crate::peers::link_state::PeerLink;
 use crate::peers::{DIAL_TIMEOUT, Peers, TrafficClass};
-use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Extension, NodeId};
+use dfs_core::types::NodeId;
 use dfs_net::Connection;
 use dfs_proto::call::{self, PeerCall};
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -37,14 +35,6 @@ const START_DELAY: Duration = Duration::from_secs(1);
 /// node on a fast network to 50 KB/s of padding.
 const INTERVAL_MIN: Duration = Duration::from_secs(20);
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(200);
-
-/// Bytes that the receiver of a handshake ignores.
-#[derive(Serialize, Deserialize)]
-struct Padding(Bytes);
-
-impl Extension for Padding {
-    const TAG: u16 = 190;
-}
 
 /// The result of a measurement.
 #[derive(Debug, PartialEq, Eq)]
@@ -117,12 +107,10 @@ impl Peers {
         Ok(())
     }
 
-    /// Repeats the handshake, which every release answers at once, whatever its padding.
+    /// Repeats the handshake, which a node answers at once, whatever its padding.
     async fn time_handshake(&self, connection: &Connection, padding: u32) -> Result<Duration> {
         let mut request = self.handshake_request();
-        request
-            .extensions
-            .set(&Padding(vec![0; padding as usize].into()));
+        request.padding = vec![0; padding as usize].into();
         let frame = call::Handshake { request }.encode();
         let started = Instant::now();
         connection.call(&frame, DIAL_TIMEOUT).await?;

@@ -9,7 +9,7 @@
 //!
 //! A node and its gateways get this time from `env.clock.wall()`; see [`WallClock::wrap`].
 
-use dfs_core::types::{Extensions, NodeId, WallTime};
+use dfs_core::types::{NodeId, WallTime};
 use dfs_env::{Clock, Env};
 use dfs_proto::ClockReport;
 use parking_lot::Mutex;
@@ -118,13 +118,6 @@ impl WallClock {
         }
     }
 
-    /// Returns extensions that hold this node's report.
-    pub(crate) fn report(&self) -> Extensions {
-        let mut extensions = Extensions::default();
-        extensions.set(&self.read());
-        extensions
-    }
-
     /// Returns whether this node has learned majority time.
     pub(crate) fn is_known(&self) -> bool {
         self.read().majority.is_some()
@@ -158,10 +151,9 @@ impl WallClock {
     }
 
     /// Takes majority time from the response to a request that was sent at the uptime `sent_ms`.
-    pub(crate) fn adopt(&self, response: &Extensions, sent_ms: i64) {
+    pub(crate) fn adopt(&self, report: ClockReport, sent_ms: i64) {
         let now_ms = self.uptime_ms();
-        if let Some(report) = response.get::<ClockReport>()
-            && let Some(majority) = report.majority
+        if let Some(majority) = report.majority
             && now_ms - sent_ms <= REPORT_AGE_MS_MAX
         {
             let mut state = self.state.lock();
@@ -171,12 +163,10 @@ impl WallClock {
     }
 
     /// Records the host clock in a node's heartbeat or handshake response.
-    pub(crate) fn record(&self, node: NodeId, message: &Extensions) {
+    pub(crate) fn record(&self, node: NodeId, report: ClockReport) {
         let received_ms = self.uptime_ms();
         let mut state = self.state.lock();
-        if let Some(report) = message.get::<ClockReport>()
-            && state.members.contains(&node)
-        {
+        if state.members.contains(&node) {
             let offset_ms = report.host.0.saturating_sub(received_ms);
             state.samples.insert(
                 node,
@@ -274,13 +264,12 @@ mod tests {
             (0, true, Some(host)),
         ] {
             let majority = Some(WallTime(host.0 - ahead_ms));
-            let mut response = Extensions::default();
-            response.set(&ClockReport {
+            let response = ClockReport {
                 host,
                 majority,
                 is_agreed,
-            });
-            clock.adopt(&response, clock.uptime_ms());
+            };
+            clock.adopt(response, clock.uptime_ms());
             assert_eq!(clock.confirmed(), expected);
         }
     }
@@ -290,13 +279,13 @@ mod tests {
         let (env, handles) = dfs_env::sim::env(1);
         let leader = WallClock::new(&env);
         leader.set_members(NodeId(1), [NodeId(1)].into());
-        let response = leader.report();
+        let response = leader.read();
         let began = env.clock.wall();
         let clock = WallClock::new(&env);
         let sent_ms = clock.uptime_ms();
-        clock.adopt(&response, sent_ms);
+        clock.adopt(response, sent_ms);
         tokio::time::sleep(Duration::from_secs(3_600)).await;
-        clock.adopt(&response, sent_ms);
+        clock.adopt(response, sent_ms);
         for (skew_ms, is_wrong) in [
             (45_000, false),
             (-HOUR_MS, true),

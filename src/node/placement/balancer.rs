@@ -8,7 +8,7 @@ use crate::replica::group::RootGroup;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::NodeId;
 use dfs_env::worker::{Errors, Worker};
-use dfs_proto::{FaultReport, LocationCursor};
+use dfs_proto::LocationCursor;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -128,7 +128,7 @@ impl Placement {
         let liveness = self.cluster.liveness(root);
         let faulty = view.members().filter(|info| {
             let last = liveness.last(info.node, now);
-            last.is_some_and(|(_, it)| is_full(it) || !FaultReport::of(it).faults.is_empty())
+            last.is_some_and(|(_, it)| is_full(it) || !it.faults.faults.is_empty())
         });
         faulty.map(|info| info.node).collect()
     }

@@ -17,7 +17,7 @@ use dfs_core::error::{Code, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{GroupId, Inode, ReadLevel, Redundancy};
 use dfs_env::worker::{Errors, Worker};
-use dfs_proto::{RedundanciesInUse, StoredChunks, call};
+use dfs_proto::{RedundanciesInUse, call};
 use dfs_root::RootCommand;
 use dfs_shard::read;
 use std::collections::BTreeSet;
@@ -84,10 +84,9 @@ impl Placement {
         };
         let heartbeats = self.cluster.last_heartbeats_as_leader(root);
         for (_, _, heartbeat) in &heartbeats {
-            let stored: StoredChunks = heartbeat.extensions.get().unwrap_or_default();
-            for (redundancy, usage) in stored.0 {
+            for (redundancy, usage) in &heartbeat.stored_chunks.0 {
                 if usage.fragments > 0 {
-                    found.insert(redundancy);
+                    found.insert(*redundancy);
                 }
             }
         }

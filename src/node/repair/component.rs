@@ -9,7 +9,7 @@ use crate::repair::stall::GcFailures;
 use crate::replica::manager::Replicas;
 use crate::storage::Storage;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ChunkHash, Epoch, Extensions, FragmentId};
+use dfs_core::types::{ChunkHash, Epoch, FragmentId};
 use dfs_env::worker::{Progress, RunRequests};
 use dfs_env::{Env, ScanThrottle};
 use dfs_proto::RepairInfo;
@@ -188,8 +188,6 @@ pub(super) struct CountState {
 /// A count, with its start on the monotonic clock and its duration.
 pub(super) struct FinishedCount {
     pub count: SpaceCount,
-    /// The figures that a report has as extension fields.
-    pub extensions: Extensions,
     pub started: Duration,
     pub took: Duration,
 }

@@ -403,6 +403,7 @@ impl Node {
             .cluster
             .handle_node_heartbeat(&root, from, heartbeat)
             .await?;
-        Ok(PeerResponse::NodeHeartbeat(self.status.with_load(response)))
+        let response = self.status.with_load(response);
+        Ok(PeerResponse::NodeHeartbeat(Box::new(response)))
     }
 }

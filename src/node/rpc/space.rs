@@ -79,12 +79,12 @@ impl Node {
                 heartbeats,
                 offline_after: self.cluster.offline_after(),
             };
-            report.extensions.set(&resilience.by_redundancy());
+            report.tolerated_by_redundancy = resilience.by_redundancy();
         }
         match heartbeats.and_then(|all| capacity::measure(&view, &all)) {
             Ok((usable, raw)) => {
                 report.usable = usable.0.get(&Redundancy::DEFAULT).copied();
-                report.extensions.set(&usable);
+                report.usable_by_redundancy = usable;
                 report.raw = (detail != Detail::Capacity).then_some(raw);
             }
             Err(problem) => report.problems.push(problem),
@@ -93,7 +93,6 @@ impl Node {
             Ok(latest) => {
                 report.count = latest.count;
                 report.is_counting = latest.is_counting;
-                report.extensions.extend(&latest.extensions);
             }
             Err(problem) => report.problems.push(problem),
         }

@@ -100,7 +100,7 @@ fn register_health(registry: &mut Registry, status: &ClusterStatus) {
     let help = "Further nodes that can fail without a loss of data or of a quorum";
     let tolerated = status.failures_tolerated.into();
     registry.gauge("dfs_cluster_failures_tolerated", help, tolerated);
-    let ToleratedFailures(tolerated) = status.extensions.get().unwrap_or_default();
+    let ToleratedFailures(tolerated) = &status.tolerated_by_redundancy;
     let tolerated = tolerated
         .iter()
         .map(|(it, count)| ([("redundancy", it.to_string())], u64::from(*count)));

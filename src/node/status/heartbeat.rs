@@ -13,9 +13,7 @@ use crate::status::component::Status;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_env::worker::{Errors, Worker};
-use dfs_proto::{
-    GroupLocation, HeartbeatResponse, LocationCursor, NodeHeartbeat, ReplicasRecorded, call,
-};
+use dfs_proto::{GroupLocation, HeartbeatResponse, LocationCursor, NodeHeartbeat, call};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,7 +116,7 @@ impl Status {
             let heartbeat = self.next_heartbeat(&mut state, is_delta).await;
             let cursor = heartbeat.location_cursor;
             let response = self.deliver_heartbeat(heartbeat).await?;
-            state.is_recorded = response.extensions.contains::<ReplicasRecorded>();
+            state.is_recorded = response.has_all_replicas;
             if state.is_recorded || !is_delta {
                 return Ok((cursor, response));
             }
@@ -144,7 +142,7 @@ impl Status {
                 };
                 let call = self.cluster.call_root_leader(request, HEARTBEAT_TIMEOUT);
                 let response = call.await?;
-                wall_clock.adopt(&response.extensions, sent_ms);
+                wall_clock.adopt(response.clock, sent_ms);
                 response
             }
         };

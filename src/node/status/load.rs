@@ -9,7 +9,7 @@ use crate::status::vitals::history::combine;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, NodeId, ReadLevel};
 use dfs_proto::load::{Busiest, ClusterLoad, LoadHistory, TopQuery};
-use dfs_proto::{HeartbeatResponse, Traffic, call};
+use dfs_proto::{HeartbeatResponse, call};
 use dfs_store::KeyspaceRead;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -109,7 +109,7 @@ impl Status {
     /// Adds the cluster's present load to the history, after a heartbeat of this node.
     pub(super) fn record_load(&self, response: &HeartbeatResponse) {
         let measured = || self.measure_load(&*self.replicas.leading_root()?);
-        if let Some(load) = response.extensions.get().or_else(measured) {
+        if let Some(load) = response.load.or_else(measured) {
             let now = self.env.clock.now();
             self.vitals.lock().history.record(now, load);
         }
@@ -127,7 +127,7 @@ impl Status {
             .members()
             .filter_map(|member| liveness.last(member.node, now))
             .filter(|(age, _)| *age <= CURRENT_FOR)
-            .filter_map(|(_, heartbeat)| heartbeat.extensions.get::<Traffic>())
+            .filter_map(|(_, heartbeat)| heartbeat.traffic)
             .reduce(combine)?;
         Some(ClusterLoad {
             traffic,
@@ -141,7 +141,7 @@ impl Status {
         let latest = self.vitals.lock().history.latest;
         if let Some((_, load)) = latest.filter(|(at, _)| self.env.clock.now() <= *at + CURRENT_FOR)
         {
-            response.extensions.set(&load);
+            response.load = Some(load);
         }
         response
     }

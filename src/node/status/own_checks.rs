@@ -8,15 +8,13 @@ use crate::status::vitals::lag::Follower;
 use crate::status::vitals::rates::Counters;
 use dfs_core::config::units::human_duration;
 use dfs_core::error::Error;
-use dfs_core::types::{Extensions, GroupId, NameRange, valid_until};
-use dfs_proto::{
-    DiskStatus, HealthCheck, ReportedChecks, ReportedDisks, Severity, UnavailableChunks,
-};
+use dfs_core::types::{GroupId, NameRange, valid_until};
+use dfs_proto::{DiskStatus, HealthCheck, Severity, Traffic};
 use std::time::Duration;
 
 impl Status {
-    /// Samples this node's counters, and returns the extensions of its heartbeat.
-    pub(super) fn heartbeat_extensions(&self) -> Extensions {
+    /// Samples this node's counters. Returns its checks about itself, and its recent traffic.
+    pub(super) fn sample_vitals(&self) -> (Vec<HealthCheck>, Option<Traffic>) {
         let node = self.local.id;
         let now = self.env.clock.now();
         let check = |(code, what): (&str, String)| HealthCheck {
@@ -38,24 +36,12 @@ impl Status {
             traffic: self.metrics.traffic_totals(),
             syncs: self.storage.sync_totals(),
         };
-        let mut extensions = self.cluster.peers().wall_clock.report();
-        {
-            let mut vitals = self.vitals.lock();
-            vitals.rates.record(counters);
-            vitals.lag.record(&followers, now);
-            checks.extend(vitals.rates.checks(node));
-            checks.extend(vitals.lag.checks());
-            if let Some(traffic) = vitals.rates.traffic() {
-                extensions.set(&traffic);
-            }
-        }
-        extensions.set_or_remove(&self.cluster.faults());
-        extensions.set(&self.storage.stored_chunks());
-        extensions.set(&ReportedDisks(self.disks()));
-        extensions.set_or_remove(&ReportedChecks(checks));
-        extensions.set_or_remove(&self.reported_lost_files());
-        extensions.set_or_remove(&UnavailableChunks(self.repair.unavailable_chunks()));
-        extensions
+        let mut vitals = self.vitals.lock();
+        vitals.rates.record(counters);
+        vitals.lag.record(&followers, now);
+        checks.extend(vitals.rates.checks(node));
+        checks.extend(vitals.lag.checks());
+        (checks, vitals.rates.traffic())
     }
 
     /// Sets the shards that are too large, each with the reason why it cannot be split.
@@ -211,7 +197,7 @@ impl Status {
     }
 
     /// Returns the data directory, and then the other directories that hold chunks.
-    fn disks(&self) -> Vec<DiskStatus> {
+    pub(super) fn disks(&self) -> Vec<DiskStatus> {
         let state = |has_failed, is_draining, is_full| match (has_failed, is_draining, is_full) {
             (true, ..) => "failed",
             (_, true, _) => "draining",

@@ -3,7 +3,7 @@
 use crate::cluster::reported::ReportsByGroup;
 use crate::status::component::{CachedShardStats, HeartbeatState, Status};
 use dfs_core::error::Result;
-use dfs_core::types::{GroupId, LogIndex, ReplicaId};
+use dfs_core::types::{Extensions, GroupId, LogIndex, ReplicaId};
 use dfs_proto::{NodeHeartbeat, NodeReport, ReplicaReport};
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -114,6 +114,7 @@ impl Status {
         let (disk_total, disk_available) = space.map_or((0, 0), |s| (s.total, s.available));
         let (chunks, chunk_bytes) = self.storage.chunk_store().totals();
         let uptime = self.env.clock.now().saturating_sub(self.started);
+        let (checks, traffic) = self.sample_vitals();
         NodeHeartbeat {
             incarnation: self.cluster.peers().incarnation(),
             disk_total,
@@ -127,14 +128,22 @@ impl Status {
             clean_epoch: self.repair.clean_epoch(),
             has_ca_kek: self.auth.identity().has_ca_kek(),
             corruption: self.corruption_reports(),
-            reasons: Vec::new(),
             is_unreachable: false,
             awaiting_repair: (self.replicas.awaiting_repair().into_iter())
                 .map(|(group, ..)| group)
                 .collect(),
             location_cursor: self.cluster.view().groups.cursor(),
             time: self.cluster.ticket_time(),
-            extensions: self.heartbeat_extensions(),
+            clock: self.cluster.peers().wall_clock.read(),
+            replica_delta: None,
+            faults: self.cluster.faults(),
+            checks,
+            traffic,
+            disks: self.disks(),
+            stored_chunks: self.storage.stored_chunks(),
+            unavailable_chunks: self.repair.unavailable_chunks(),
+            lost_files: self.reported_lost_files(),
+            extensions: Extensions::default(),
         }
     }
 

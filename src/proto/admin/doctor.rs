@@ -2,7 +2,7 @@
 //! evaluates them.
 
 use dfs_core::error::Error;
-use dfs_core::types::{Encryption, Extension, Extensions, NodeId, WallTime};
+use dfs_core::types::{Encryption, Extensions, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 
 /// The measurements of one node.
@@ -18,6 +18,7 @@ pub struct NodeFacts {
     pub links: Vec<(NodeId, Reach)>,
     /// Why the node sees no quorum of the root group; `None`: it sees one.
     pub no_quorum: Option<Error>,
+    pub encryption: EncryptionFacts,
     pub extensions: Extensions,
 }
 
@@ -47,17 +48,13 @@ pub struct DirectoryFacts {
     pub sync_us: Result<u64, Error>,
 }
 
-/// The encryption at rest of a node. An extension of [`NodeFacts`] from 0.28.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The encryption at rest of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptionFacts {
     /// The setting `encrypted_disks`, as the node knows it.
     pub is_declared: bool,
     /// The data directory and the chunk directories, each with its path.
     pub directories: Vec<(String, Encryption)>,
-}
-
-impl Extension for EncryptionFacts {
-    const TAG: u16 = 195;
 }
 
 /// The result of an attempt to connect to a node.

@@ -2,7 +2,7 @@
 
 use crate::admin::status::Traffic;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, Extension, NodeId, Uid};
+use dfs_core::types::{DfsPath, NodeId, Uid};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -89,10 +89,6 @@ pub struct ClusterLoad {
     pub under_replicated: Option<u64>,
     /// Excess copies of chunks; `None`: unknown.
     pub moving: Option<u64>,
-}
-
-impl Extension for ClusterLoad {
-    const TAG: u16 = 147;
 }
 
 /// The figures of the last hour, as one node has received them.

@@ -1,6 +1,6 @@
 //! The figures that `dfs status`, `dfs df` and `dfs ring locate` report for each redundancy.
 
-use dfs_core::types::{ChunkHash, Extension, NodeId, Redundancy};
+use dfs_core::types::{ChunkHash, NodeId, Redundancy};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,12 @@ pub struct RedundancyUsage {
     pub saved_bytes: u64,
 }
 
-/// In a heartbeat: what the node stores. In a `SpaceReport`: the sum over all nodes.
+/// In a heartbeat: what the node stores. In a `SpaceCount`: the sum over all nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredChunks(pub BTreeMap<Redundancy, RedundancyUsage>);
 
 impl StoredChunks {
-    /// Describes nodes before 0.25, which have only uncompressed replicas of the default redundancy.
+    /// Describes a store that has only uncompressed replicas of the default redundancy.
     pub fn only_default(fragments: u64, disk_bytes: u64) -> StoredChunks {
         let usage = RedundancyUsage {
             fragments,
@@ -52,18 +52,10 @@ impl StoredChunks {
     }
 }
 
-impl Extension for StoredChunks {
-    const TAG: u16 = 145;
-}
-
 /// In a `ClusterStatus` or a `SpaceReport`: for each redundancy in use, a lower bound of the further
 /// node failures that its completely written chunks survive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ToleratedFailures(pub BTreeMap<Redundancy, u32>);
-
-impl Extension for ToleratedFailures {
-    const TAG: u16 = 146;
-}
 
 /// One chunk of a file, and where its replicas or fragments are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,11 +2,11 @@
 //! that counts asks the others. Append variants, never reorder: the position is the wire format.
 
 use crate::admin::quota::{QuotaInfo, QuotaPage, UsageReport, UsageTotals};
-use crate::admin::redundancy::StoredChunks;
+use crate::admin::redundancy::{StoredChunks, ToleratedFailures};
 use crate::change::op::UploadRef;
 use bytes::Bytes;
 use dfs_core::types::{
-    ChunkHash, ChunkId, DfsPath, Extension, Extensions, GroupId, Redundancy, Timestamp, Uid,
+    ChunkHash, ChunkId, DfsPath, Extensions, GroupId, Redundancy, Timestamp, Uid,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -81,34 +81,19 @@ pub struct SpaceReport {
     pub is_counting: bool,
     /// Why `usable` or `count` is unknown.
     pub problems: Vec<String>,
+    /// Empty if unknown, like the next.
+    pub usable_by_redundancy: UsableSpace,
+    pub tolerated_by_redundancy: ToleratedFailures,
     pub extensions: Extensions,
 }
 
-/// The extension field of a [`SpaceReport`] with the bytes that only snapshots need, unless that is 0.
-/// They count for no holder in [`Content`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotBytes(pub u64);
-
-impl Extension for SnapshotBytes {
-    const TAG: u16 = 180;
-}
-
-/// In a `SpaceReport`: for each redundancy in use, the content that fits if all of it has that
-/// redundancy.
+/// For each redundancy in use, the content that fits if all of it has that redundancy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsableSpace(pub BTreeMap<Redundancy, Size>);
 
-impl Extension for UsableSpace {
-    const TAG: u16 = 181;
-}
-
-/// In a `SpaceReport`: the total length of the distinct chunks of each redundancy.
+/// The total length of the distinct chunks of each redundancy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChunkBytes(pub BTreeMap<Redundancy, u64>);
-
-impl Extension for ChunkBytes {
-    const TAG: u16 = 182;
-}
 
 /// A size and its free part, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,6 +113,12 @@ pub struct SpaceCount {
     pub disks: Option<DiskUse>,
     /// The first few shards and nodes that did not respond, with the reasons.
     pub problems: Vec<String>,
+    /// The bytes that only snapshots need. They count for no holder in `content`.
+    pub snapshot_bytes: u64,
+    /// Complete only if `disks` is known.
+    pub stored_chunks: StoredChunks,
+    /// Complete only if `content` and `disks` are known.
+    pub chunk_bytes: ChunkBytes,
 }
 
 /// The stored content in bytes, by [`Holder`]. Each byte counts once, however many copies it has
@@ -155,7 +146,7 @@ impl Content {
         Some(self.unreferenced?.saturating_add(self.released))
     }
 
-    /// Returns the sum over all holders, without [`SnapshotBytes`].
+    /// Returns the sum over all holders, without [`SpaceCount::snapshot_bytes`].
     pub fn stored(&self) -> Option<u64> {
         let needed = [self.live, self.versions, self.trash, self.uploads];
         Some(
@@ -245,13 +236,6 @@ pub enum SpaceAnswer {
         disks: DiskUse,
     },
     Freed(Option<u64>),
-    /// Replaces `Count` if the count has extension fields for the [`SpaceReport`], which it has only
-    /// from feature level 0.24 on.
-    ExtendedCount {
-        latest: Option<Box<SpaceCount>>,
-        is_counting: bool,
-        extensions: Extensions,
-    },
     Stored(StoredChunks),
     Usage(UsageTotals),
 }
@@ -287,10 +271,8 @@ impl Sampling {
     }
 }
 
-/// A chunk in a count. It is encoded as two numbers: the key, and the length with the redundancy in
-/// bits 32 to 47. Those bits are zero for the default, which nodes before 0.25 can thus decode.
+/// A chunk in a count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(from = "(u64, u64)", into = "(u64, u64)")]
 pub struct SampledChunk {
     /// The first 8 bytes of its hash, big-endian.
     pub key: u64,
@@ -307,28 +289,6 @@ impl SampledChunk {
             key,
             len,
             redundancy: chunk.redundancy,
-        }
-    }
-}
-
-impl From<SampledChunk> for (u64, u64) {
-    fn from(chunk: SampledChunk) -> (u64, u64) {
-        let Redundancy { data, parity } = chunk.redundancy;
-        let redundancy = (u64::from(data) << 40) | (u64::from(parity) << 32);
-        (chunk.key, redundancy | u64::from(chunk.len))
-    }
-}
-
-impl From<(u64, u64)> for SampledChunk {
-    fn from(encoded: (u64, u64)) -> SampledChunk {
-        let (key, packed) = encoded;
-        SampledChunk {
-            key,
-            len: packed as u32,
-            redundancy: Redundancy {
-                data: (packed >> 40) as u8,
-                parity: (packed >> 32) as u8,
-            },
         }
     }
 }
@@ -366,24 +326,4 @@ pub struct WalkPage {
     pub child_shards: Vec<(GroupId, bool)>,
     /// `None`: the walk is complete.
     pub next: Option<WalkCursor>,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_core::codec;
-
-    #[test]
-    fn a_sampled_chunk_with_the_default_redundancy_keeps_its_encoding() {
-        let mut chunk = SampledChunk {
-            key: 7,
-            len: 1 << 24,
-            redundancy: Redundancy::DEFAULT,
-        };
-        assert_eq!(codec::encode(&chunk), codec::encode(&(7u64, 1u32 << 24)));
-        chunk.redundancy = Redundancy { data: 4, parity: 2 };
-        let encoded = codec::encode(&chunk);
-        assert_eq!(encoded[1..], [7, 0x80, 0x80, 0x80, 0x88, 0xa0, 0x80, 1]);
-        assert_eq!(codec::decode::<SampledChunk>(&encoded).unwrap(), chunk);
-    }
 }

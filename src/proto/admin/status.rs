@@ -1,8 +1,9 @@
 //! The status of the cluster: its health checks, nodes and groups. Also the parts of it that each
 //! node adds to its heartbeat.
 
+use crate::admin::redundancy::ToleratedFailures;
 use crate::read::info::{GroupInfo, RingHealth};
-use dfs_core::types::{ClusterId, Extension, Extensions, FileVersion, GroupId, NodeId};
+use dfs_core::types::{ClusterId, Extensions, FileVersion, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -47,6 +48,9 @@ pub struct ClusterStatus {
     /// Some of the file versions that have lost chunks, current ones first. Empty for an ordinary
     /// user.
     pub lost_files: Vec<LostFile>,
+    pub tolerated_by_redundancy: ToleratedFailures,
+    /// The first group that did not fit into `groups`. `AdminRequest::ShardPage` has the rest.
+    pub next_group: Option<GroupId>,
     pub extensions: Extensions,
 }
 
@@ -81,14 +85,6 @@ impl ClusterStatus {
         let checks = self.checks.iter();
         checks.map(|check| check.message.clone()).collect()
     }
-}
-
-/// The first group that did not fit into a [`ClusterStatus`]. `AdminRequest::ShardPage` has the rest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoreGroups(pub GroupId);
-
-impl Extension for MoreGroups {
-    const TAG: u16 = 98;
 }
 
 /// The health of the cluster in one word.
@@ -235,10 +231,6 @@ pub struct Traffic {
     pub written_bytes_per_second: u64,
 }
 
-impl Extension for Traffic {
-    const TAG: u16 = 140;
-}
-
 /// A file version that cannot be read, because no node has an intact copy of one of its chunks.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LostFile {
@@ -281,24 +273,8 @@ impl VersionState {
     }
 }
 
-/// In a heartbeat: the node's disks, the data directory first.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportedDisks(pub Vec<DiskStatus>);
-
-impl Extension for ReportedDisks {
-    const TAG: u16 = 141;
-}
-
-/// In a heartbeat: the checks that the node has raised about itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReportedChecks(pub Vec<HealthCheck>);
-
-impl Extension for ReportedChecks {
-    const TAG: u16 = 142;
-}
-
 /// In a heartbeat: the file versions that contain the lost chunks that belong on the node. If it has
-/// none, those that contain its [`UnavailableChunks`].
+/// none, those that contain its unavailable chunks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostFiles {
     /// The first [`LostFiles::LISTED_MAX`], in order.
@@ -319,19 +295,6 @@ impl LostFiles {
         self.files.dedup();
         self.files.truncate(Self::LISTED_MAX);
     }
-}
-
-impl Extension for LostFiles {
-    const TAG: u16 = 143;
-}
-
-/// In a heartbeat: the number of chunks that belong on the node, and that no node has except perhaps
-/// one that is offline.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnavailableChunks(pub u64);
-
-impl Extension for UnavailableChunks {
-    const TAG: u16 = 144;
 }
 
 #[cfg(test)]

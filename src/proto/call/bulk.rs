@@ -28,11 +28,10 @@ calls! {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::status::MoreGroups;
-    use crate::cluster::heartbeat::{ReplicaDelta, ReplicasRecorded};
+    use crate::cluster::heartbeat::ReplicaDelta;
     use crate::read::routes::RouteQuery;
     use dfs_core::codec;
-    use dfs_core::types::{DfsPath, Extensions};
+    use dfs_core::types::DfsPath;
 
     #[test]
     fn the_encodings_for_many_shards_are_stable() {
@@ -70,14 +69,11 @@ mod tests {
             BulkResponse::Locations(LocationDelta::default()),
             BulkResponse::Heartbeats(Vec::new(), Some(NodeId(5))),
         ];
-        let mut extensions = Extensions::default();
-        extensions.set(&ReplicaDelta {
+        let delta = ReplicaDelta {
             number: 2,
             base: Some(1),
             removed: vec![group],
-        });
-        extensions.set(&ReplicasRecorded);
-        extensions.set(&MoreGroups(group));
+        };
         let queries = vec![
             RouteQuery::Paths(vec![DfsPath::root()]),
             RouteQuery::Below {
@@ -85,9 +81,6 @@ mod tests {
                 first: group,
             },
         ];
-        codec::golden::value(
-            "wire-many-shards",
-            &(requests, responses, extensions, queries),
-        );
+        codec::golden::value("wire-many-shards", &(requests, responses, delta, queries));
     }
 }

@@ -2,10 +2,13 @@
 //! and the heartbeat that every node sends to the root group's leader once a second.
 
 use crate::admin::RepairInfo;
+use crate::admin::load::ClusterLoad;
 use crate::admin::redundancy::StoredChunks;
+use crate::admin::status::{DiskStatus, HealthCheck, LostFiles, Traffic};
+use bytes::Bytes;
 use dfs_core::types::{
-    ClusterIncarnation, Epoch, Extension, Extensions, GroupId, LogIndex, NodeId, ReplicaId,
-    ShardTime, WallTime,
+    ClusterIncarnation, Epoch, Extensions, GroupId, LogIndex, NodeId, ReplicaId, ShardTime,
+    WallTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +30,7 @@ pub enum Fault {
     DiskHung,
 }
 
-/// What a node has found out about itself and its links. Also an extension of its heartbeat.
+/// What a node has found out about itself and its links.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultReport {
     pub faults: Vec<Fault>,
@@ -40,11 +43,6 @@ pub struct FaultReport {
 }
 
 impl FaultReport {
-    /// Returns the report in a heartbeat. A node of version 0.21 reports no faults.
-    pub fn of(heartbeat: &NodeHeartbeat) -> FaultReport {
-        heartbeat.extensions.get().unwrap_or_default()
-    }
-
     /// Returns whether the node has this fault.
     pub fn has(&self, fault: Fault) -> bool {
         self.faults.contains(&fault)
@@ -56,10 +54,6 @@ impl FaultReport {
         let matters = |fault: &Fault| group != GroupId::ROOT || *fault != Fault::DiskFull;
         self.faults.iter().copied().filter(matters).max()
     }
-}
-
-impl dfs_core::types::Extension for FaultReport {
-    const TAG: u16 = 150;
 }
 
 /// One incarnation of a node: one run of its process. A start that the root group never confirmed
@@ -85,6 +79,8 @@ pub struct HandshakeRequest {
     pub address: String,
     /// Cluster time on the sender.
     pub time: ShardTime,
+    /// Ignored. The sender measures the rate of the link with it.
+    pub padding: Bytes,
     pub extensions: Extensions,
 }
 
@@ -98,12 +94,13 @@ pub struct HandshakeResponse {
     pub cluster_incarnation: ClusterIncarnation,
     /// Cluster time on the responder.
     pub time: ShardTime,
+    pub clock: ClockReport,
     pub extensions: Extensions,
 }
 
 /// The sender's wall clocks, in a [`HandshakeResponse`], a [`NodeHeartbeat`] or a
-/// [`HeartbeatResponse`]. Nodes before 0.22 send none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// [`HeartbeatResponse`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockReport {
     /// The clock of the sender's machine.
     pub host: WallTime,
@@ -111,10 +108,6 @@ pub struct ClockReport {
     pub majority: Option<WallTime>,
     /// Several clocks have agreed on `majority`. Otherwise it comes from one clock.
     pub is_agreed: bool,
-}
-
-impl Extension for ClockReport {
-    const TAG: u16 = 170;
 }
 
 /// The report that a node sends to the root group's leader once a second.
@@ -137,8 +130,6 @@ pub struct NodeHeartbeat {
     pub has_ca_kek: bool,
     /// Descriptions of corruption found on the node.
     pub corruption: Vec<String>,
-    /// Retired: `ReportedChecks` has the other problems of the node.
-    pub reasons: Vec<String>,
     /// The root leader cannot connect to the node's address. Set by the root leader.
     pub is_unreachable: bool,
     /// Groups whose local replica is waiting for log repair.
@@ -147,6 +138,20 @@ pub struct NodeHeartbeat {
     pub location_cursor: LocationCursor,
     /// Cluster time on this node.
     pub time: ShardTime,
+    pub clock: ClockReport,
+    /// `None`: `replicas` is complete, and no later heartbeat refers to it.
+    pub replica_delta: Option<ReplicaDelta>,
+    pub faults: FaultReport,
+    /// The checks that the node has raised about itself.
+    pub checks: Vec<HealthCheck>,
+    /// `None` if the node has just started.
+    pub traffic: Option<Traffic>,
+    /// The data directory comes first.
+    pub disks: Vec<DiskStatus>,
+    pub stored_chunks: StoredChunks,
+    /// Chunks that belong on the node, and that no node has except perhaps one that is offline.
+    pub unavailable_chunks: u64,
+    pub lost_files: LostFiles,
     pub extensions: Extensions,
 }
 
@@ -160,18 +165,6 @@ pub struct ReplicaDelta {
     pub base: Option<u64>,
     /// The groups of that list of which the node no longer has a replica.
     pub removed: Vec<GroupId>,
-}
-
-impl Extension for ReplicaDelta {
-    const TAG: u16 = 96;
-}
-
-/// Says in a [`HeartbeatResponse`] that the root leader has the node's complete list of replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplicasRecorded;
-
-impl Extension for ReplicasRecorded {
-    const TAG: u16 = 97;
 }
 
 /// What a node tells a peer that probes it. While the root group is unreachable, this takes the
@@ -197,12 +190,6 @@ pub struct ChunkSpace {
 }
 
 impl NodeHeartbeat {
-    /// Returns what the node stores of each redundancy.
-    pub fn stored_chunks(&self) -> StoredChunks {
-        let stored = self.extensions.get();
-        stored.unwrap_or_else(|| StoredChunks::only_default(self.chunks, self.chunk_bytes))
-    }
-
     /// Returns the total and the available bytes of the file systems that hold the node's chunks.
     pub fn space_for_chunks(&self) -> (u64, u64) {
         match self.chunk_space {
@@ -271,6 +258,11 @@ pub struct HeartbeatResponse {
     pub destroyed: Vec<GroupId>,
     /// Cluster time on the leader, which is at least that of every heartbeat it has received.
     pub time: ShardTime,
+    pub clock: ClockReport,
+    /// The leader has the node's complete list of replicas. If not, the node must send it.
+    pub has_all_replicas: bool,
+    /// `None`: the leader has no current figures.
+    pub load: Option<ClusterLoad>,
     pub extensions: Extensions,
 }
 

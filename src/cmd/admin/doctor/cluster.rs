@@ -295,6 +295,7 @@ mod tests {
                 machine: MachineFacts::default(),
                 links: others.map(|to| (NodeId(to), connected(1_452))).collect(),
                 no_quorum: None,
+                encryption: Default::default(),
                 extensions: Extensions::default(),
             };
             Visit {

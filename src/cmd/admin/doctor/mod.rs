@@ -76,9 +76,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         if let Some(facts) = visit.facts() {
             findings.extend(machine::buffers(&visit.subject(), &facts.machine));
             findings.extend(machine::for_node(&visit.subject(), &facts.machine));
-            if let Some(facts) = facts.extensions.get::<EncryptionFacts>() {
-                findings.extend(machine::encryption(&visit.subject(), &facts));
-            }
+            findings.extend(machine::encryption(&visit.subject(), &facts.encryption));
         }
     }
     findings.extend(check_here(cx, &endpoint, args.data, &visits).await);
@@ -132,11 +130,9 @@ async fn check_here(
     // As a node would. The result is among the measurements.
     let _ = limits::raise_open_files();
     let directories = Vec::from_iter(data.as_deref().and_then(nearest_existing));
-    let mut of_nodes = visits
-        .iter()
-        .filter_map(|visit| visit.facts()?.extensions.get());
+    let mut of_nodes = visits.iter().filter_map(|visit| visit.facts());
     let encryption = EncryptionFacts {
-        is_declared: of_nodes.any(|facts: EncryptionFacts| facts.is_declared),
+        is_declared: of_nodes.any(|facts| facts.encryption.is_declared),
         directories: dfs_node::measure_encryption(&cx.env, directories.clone()).await,
     };
     let facts = dfs_node::measure_machine(&cx.env, endpoint, directories).await;

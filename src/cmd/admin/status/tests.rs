@@ -81,6 +81,8 @@ fn status() -> ClusterStatus {
             path: "/a".into(),
             version: FileVersion(3),
         }],
+        tolerated_by_redundancy: Default::default(),
+        next_group: None,
         extensions: Default::default(),
     }
 }

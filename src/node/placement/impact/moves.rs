@@ -157,7 +157,7 @@ fn add_gains(
     let mut covered = 0.0;
     for (node, share) in &shares.owned {
         if let Some(heartbeat) = survey.last_known(*node) {
-            let usage = heartbeat.stored_chunks().get(redundancy);
+            let usage = heartbeat.stored_chunks.get(redundancy);
             fragments += usage.fragments as f64;
             bytes += usage.disk_bytes as f64;
             covered += share;

@@ -19,7 +19,7 @@ use crate::cluster::topology::exposure::{
 use crate::cluster::view::locations::all_locations_known;
 use crate::placement::impact::survey::{Survey, is_behind};
 use dfs_core::types::{NodeId, Redundancy, ReplicaId};
-use dfs_proto::{GroupLocation, NodeHeartbeat, Risk, StoredChunks, UnavailableChunks};
+use dfs_proto::{GroupLocation, NodeHeartbeat, Risk, StoredChunks};
 use dfs_ring::Ring;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -192,7 +192,7 @@ fn redundancy_shares(survey: &Survey) -> Vec<(Redundancy, f64)> {
         .members()
         .filter_map(|it| survey.last_known(it.node))
     {
-        stored.merge(&heartbeat.stored_chunks());
+        stored.merge(&heartbeat.stored_chunks);
     }
     let chunks = |it: &Redundancy| stored.get(*it).fragments as f64 / it.width() as f64;
     let in_use = survey.view.redundancies();
@@ -320,8 +320,7 @@ fn stores_chunks(survey: &Survey, node: NodeId) -> bool {
 }
 
 fn has_unavailable_chunks(heartbeat: &NodeHeartbeat) -> bool {
-    let unavailable = heartbeat.extensions.get::<UnavailableChunks>();
-    unavailable.is_some_and(|it| it.0 > 0)
+    heartbeat.unavailable_chunks > 0
 }
 
 /// Says why a node may lack copies that belong on it, if it may.

@@ -9,7 +9,7 @@ use dfs_core::error::Error;
 use dfs_core::types::{Extensions, GroupId, LogIndex, NodeId, Redundancy, ReplicaId, WallTime};
 use dfs_proto::{
     GroupLocation, MachineFacts, Moves, NodeChange, NodeFacts, NodeHeartbeat, NodeSelection, Reach,
-    RepairInfo, ReplicaReport, Risk, StoredChunks, UnavailableChunks,
+    RepairInfo, ReplicaReport, Risk, StoredChunks,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,6 +40,7 @@ fn heartbeat(node: NodeId) -> NodeHeartbeat {
         disk_available: 1 << 39,
         chunks: 1_000,
         chunk_bytes: STORED_BYTES,
+        stored_chunks: StoredChunks::only_default(1_000, STORED_BYTES),
         replicas: GroupId::BUILTIN.map(|group| replica(group, node)).into(),
         repair: Some(RepairInfo {
             node,
@@ -151,6 +152,7 @@ fn a_voter_counts_only_if_it_can_sync_and_reach_the_others() {
         },
         links,
         no_quorum: None,
+        encryption: Default::default(),
         extensions: Extensions::default(),
     };
     let stuck = facts(vec![("/d".into(), Err(Error::failed("stuck")))], Vec::new());
@@ -169,7 +171,7 @@ fn an_offline_node_may_have_the_only_copy() {
     survey.live.remove(&NodeId(4));
     assert!(!says(&without(&survey, &[4]), "they are lost"));
     let heartbeat = survey.live.get_mut(&NodeId(1)).unwrap();
-    heartbeat.extensions.set(&UnavailableChunks(1));
+    heartbeat.unavailable_chunks = 1;
     assert!(says(&without(&survey, &[4]), "they are lost"));
 }
 
@@ -225,9 +227,9 @@ fn storing(policy: &str, zones: &str, offline: &[u64]) -> Survey {
     survey.view = test_state_with(test_nodes(zones), offline, &[policy]);
     survey.live.retain(|node, _| !offline.contains(&node.0));
     for heartbeat in survey.live.values_mut() {
-        let usage = heartbeat.stored_chunks().get(Redundancy::DEFAULT);
+        let usage = heartbeat.stored_chunks.get(Redundancy::DEFAULT);
         let stored = StoredChunks([(policy.parse().unwrap(), usage)].into());
-        heartbeat.extensions.set(&stored);
+        heartbeat.stored_chunks = stored;
     }
     survey
 }

@@ -4,8 +4,8 @@ use crate::repair::component::Repair;
 use crate::repair::space::answer::CYCLE_WAIT_MAX;
 use crate::repair::space::tally::Tally;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ChunkHash, Extensions, GroupId, NodeId};
-use dfs_proto::space::{DiskUse, SnapshotBytes, SpaceAnswer, SpaceCount, SpaceQuery, WalkCursor};
+use dfs_core::types::{ChunkHash, GroupId, NodeId};
+use dfs_proto::space::{DiskUse, SpaceAnswer, SpaceCount, SpaceQuery, WalkCursor};
 use dfs_proto::{StoredChunks, call};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
@@ -26,8 +26,8 @@ const PROBLEMS_MAX: usize = 5;
 
 impl Repair {
     /// Counts the whole cluster. The nodes come first, so that a chunk which is written meanwhile
-    /// does not count as garbage. Also returns the extension fields for the report.
-    pub(super) async fn count_space(&self) -> (SpaceCount, Extensions) {
+    /// does not count as garbage.
+    pub(super) async fn count_space(&self) -> SpaceCount {
         let tally = Mutex::new(Tally::new(SAMPLE_CHUNKS_MAX));
         let mut count = SpaceCount {
             disks: Some(DiskUse::default()),
@@ -50,22 +50,17 @@ impl Repair {
             }
         }
         count.problems.truncate(PROBLEMS_MAX);
-        // Without such policies all chunks have the default, and older nodes may be running.
-        let mut stored = None;
-        if count.disks.is_some() && self.cluster.view().has_storage_policies() {
-            stored = Some(self.count_stored(&mut count).await);
+        if count.disks.is_some() {
+            count.stored_chunks = self.count_stored(&mut count).await;
         }
         match self.count_shards(&tally).await {
             Ok(()) => count.content = Some(tally.lock().finish(count.disks.is_some())),
             Err(problem) => count.problems.push(problem),
         }
-        let mut extensions = Extensions::default();
-        extensions.set_or_remove(&SnapshotBytes(tally.lock().snapshot_bytes()));
-        if let Some(stored) = stored {
-            extensions.set(&stored);
-            extensions.set(&tally.lock().bytes_by_redundancy());
-        }
-        (count, extensions)
+        let tally = tally.lock();
+        count.snapshot_bytes = tally.snapshot_bytes();
+        count.chunk_bytes = tally.bytes_by_redundancy();
+        count
     }
 
     /// Adds up what all nodes store of each redundancy. Skips the nodes that do not respond, and

@@ -80,16 +80,6 @@ impl Repair {
                 is_counting,
                 ..SpaceReport::default()
             }),
-            SpaceAnswer::ExtendedCount {
-                latest,
-                is_counting,
-                extensions,
-            } => Ok(SpaceReport {
-                count: latest.map(|count| *count),
-                is_counting,
-                extensions,
-                ..SpaceReport::default()
-            }),
             _ => Err(failed(unexpected_answer())),
         }
     }
@@ -115,17 +105,9 @@ impl Repair {
             ..it.count.clone()
         };
         let latest = state.latest.as_ref().map(with_age).map(Box::new);
-        let is_counting = state.is_counting;
-        match state.latest.as_ref().filter(|it| !it.extensions.is_empty()) {
-            Some(finished) => SpaceAnswer::ExtendedCount {
-                latest,
-                is_counting,
-                extensions: finished.extensions.clone(),
-            },
-            None => SpaceAnswer::Count {
-                latest,
-                is_counting,
-            },
+        SpaceAnswer::Count {
+            latest,
+            is_counting: state.is_counting,
         }
     }
 
@@ -146,13 +128,12 @@ impl Repair {
 
     async fn run_count(self: Arc<Self>) {
         let started = self.env.clock.now();
-        let (count, extensions) = self.count_space().await;
+        let count = self.count_space().await;
         let took = self.env.clock.now().saturating_sub(started);
         let mut state = self.space.state.lock();
         state.is_counting = false;
         state.latest = Some(FinishedCount {
             count,
-            extensions,
             started,
             took,
         });
@@ -183,7 +164,6 @@ mod tests {
                 ..SpaceCount::default()
             };
             let latest = FinishedCount {
-                extensions: Default::default(),
                 count,
                 started: Duration::ZERO,
                 took: Duration::from_millis(took_ms),

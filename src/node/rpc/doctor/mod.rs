@@ -78,11 +78,10 @@ impl Node {
         let encryption = machine::measure_encryption(&self.env, directories.clone());
         let machine = machine::measure_machine(&self.env, &dialer.endpoint, directories);
         let (machine, encryption, links) = join3(machine, encryption, join_all(links)).await;
-        let mut extensions = Extensions::default();
-        extensions.set(&EncryptionFacts {
+        let encryption = EncryptionFacts {
             is_declared: self.cluster.setting(Setting::EncryptedDisks) != 0,
             directories: encryption,
-        });
+        };
         Ok(NodeFacts {
             version: env!("CARGO_PKG_VERSION").into(),
             started,
@@ -90,7 +89,8 @@ impl Node {
             machine,
             links,
             no_quorum: self.cluster.ensure_quorum(GroupId::ROOT).err(),
-            extensions,
+            encryption,
+            extensions: Extensions::default(),
         })
     }
 }

@@ -35,6 +35,8 @@ impl Monitor {
             groups: (0..groups).map(group).collect(),
             ring: RingHealth::default(),
             lost_files: Vec::new(),
+            tolerated_by_redundancy: Default::default(),
+            next_group: None,
             extensions: Extensions::default(),
         };
         let mut monitor = Monitor {

@@ -6,9 +6,7 @@ use crate::cluster::topology::exposure::chunks_with;
 use crate::status::health::checks::{Facts, critical, warning};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{NodeId, Redundancy};
-use dfs_proto::{
-    HealthCheck, LostFile, LostFiles, NodeState, RingHealth, UnavailableChunks, VersionState,
-};
+use dfs_proto::{HealthCheck, LostFile, LostFiles, NodeState, RingHealth, VersionState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Files that the check `data_unavailable` names. Its message is one line.
@@ -53,7 +51,7 @@ fn count_unplaced(facts: &Facts<'_>, available: usize) -> BTreeMap<Redundancy, u
         for (_, _, heartbeat) in facts.current_heartbeats() {
             let wanted = heartbeat.repair.as_ref().map_or(0, |it| it.wanted);
             // A scan does not count by redundancy. The store does, but includes garbage and excess.
-            let stored = heartbeat.stored_chunks().get(redundancy).fragments;
+            let stored = heartbeat.stored_chunks.get(redundancy).fragments;
             chunks = u64::max(
                 chunks,
                 if in_use.len() == 1 {
@@ -103,9 +101,8 @@ fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Ve
     let mut is_complete = true;
     for (_, _, heartbeat) in facts.current_heartbeats() {
         if heartbeat.repair.as_ref().is_some_and(|it| it.lost > 0) {
-            let found: LostFiles = heartbeat.extensions.get().unwrap_or_default();
-            is_complete &= found.is_complete;
-            all.extend(found.files);
+            is_complete &= heartbeat.lost_files.is_complete;
+            all.extend(heartbeat.lost_files.files.iter().cloned());
         }
     }
     let is_current = |file: &LostFile| file.state == VersionState::Current;
@@ -131,8 +128,8 @@ fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Ve
 /// Reports copies that are missing but not known to be lost.
 fn check_missing(facts: &Facts<'_>, ring: RingHealth, checks: &mut Vec<HealthCheck>) {
     let current = facts.current_heartbeats();
-    let counts = current.filter_map(|(_, _, it)| it.extensions.get::<UnavailableChunks>());
-    let unavailable = counts.map(|it| it.0).fold(0, u64::saturating_add);
+    let counts = current.map(|(_, _, it)| it.unavailable_chunks);
+    let unavailable = counts.fold(0, u64::saturating_add);
     if unavailable > 0 {
         let what = format!(
             "chunks that files need {} that is up ({unavailable} copies); nodes that are offline \
@@ -172,8 +169,7 @@ fn name_unavailable_files(facts: &Facts<'_>) -> String {
     let mut all = LostFiles::default();
     for (_, _, heartbeat) in facts.current_heartbeats() {
         if heartbeat.repair.as_ref().is_some_and(|it| it.lost == 0) {
-            let found: LostFiles = heartbeat.extensions.get().unwrap_or_default();
-            all.extend(found.files);
+            all.extend(heartbeat.lost_files.files.iter().cloned());
         }
     }
     let named = all.files.iter().take(UNAVAILABLE_FILES_NAMED_MAX);

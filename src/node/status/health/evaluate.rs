@@ -55,8 +55,6 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
     for what in resilience.warnings() {
         checks.push(warning("failure_domain", "", what, ""));
     }
-    let mut extensions = Extensions::default();
-    extensions.set(&resilience.by_redundancy());
     ClusterStatus {
         cluster: facts.cluster,
         node: facts.node,
@@ -67,7 +65,9 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
         groups,
         ring,
         lost_files,
-        extensions,
+        tolerated_by_redundancy: resilience.by_redundancy(),
+        next_group: None,
+        extensions: Extensions::default(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::status::health::checks::{Facts, warning};
 use dfs_core::types::NodeId;
-use dfs_proto::{FaultReport, HealthCheck};
+use dfs_proto::HealthCheck;
 use std::collections::BTreeSet;
 
 /// The findings of all nodes that are up.
@@ -17,10 +17,10 @@ impl Links {
     pub fn of(facts: &Facts<'_>) -> Links {
         let mut links = Links::default();
         for (node, _, heartbeat) in facts.current_heartbeats() {
-            let report = FaultReport::of(heartbeat);
+            let report = &heartbeat.faults;
             let ends = |other: NodeId| (other.min(*node), other.max(*node));
-            links.down.extend(report.cut_off.into_iter().map(ends));
-            links.deaf.extend(report.deaf);
+            links.down.extend(report.cut_off.iter().copied().map(ends));
+            links.deaf.extend(&report.deaf);
         }
         links
     }

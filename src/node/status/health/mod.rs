@@ -21,8 +21,8 @@ use crate::status::component::Status;
 use crate::status::health::checks::Facts;
 use crate::status::observe::Observed;
 use dfs_core::error::Result;
-use dfs_core::types::{Extensions, GroupId};
-use dfs_proto::{ClusterStatus, GroupInfo, HealthCheck, LocationCursor, MoreGroups};
+use dfs_core::types::GroupId;
+use dfs_proto::{ClusterStatus, GroupInfo, HealthCheck, LocationCursor, ToleratedFailures};
 
 /// Changes whenever the health may have, and costs nothing for each group.
 #[derive(PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(super) struct HealthSummary {
     view: u64,
     /// The other fields are those of a status without groups.
     checks: Vec<HealthCheck>,
-    extensions: Extensions,
+    tolerated: ToleratedFailures,
 }
 
 impl Status {
@@ -47,7 +47,7 @@ impl Status {
             locations: self.cluster.published_locations(),
             view: self.cluster.view().cluster.version,
             checks: status.checks,
-            extensions: status.extensions,
+            tolerated: status.tolerated_by_redundancy,
         })
     }
 
@@ -80,9 +80,7 @@ impl Status {
             redact(&mut status);
         }
         paging::cut_checks(&mut status.checks);
-        if let Some(next) = paging::cut_groups(&mut status.groups, GroupId::ROOT) {
-            status.extensions.set(&MoreGroups(next));
-        }
+        status.next_group = paging::cut_groups(&mut status.groups, GroupId::ROOT);
         Ok(status)
     }
 }

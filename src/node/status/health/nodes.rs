@@ -6,10 +6,7 @@ use crate::status::health::checks::{Facts, critical, warning};
 use crate::status::health::links::Links;
 use dfs_core::limits::COPIES;
 use dfs_core::types::{Extensions, GroupId, NodeId};
-use dfs_proto::{
-    Fault, FaultReport, HealthCheck, NodeHeartbeat, NodeInfo, NodeState, NodeStatus, NodeUsage,
-    ReportedChecks, ReportedDisks,
-};
+use dfs_proto::{Fault, HealthCheck, NodeHeartbeat, NodeInfo, NodeState, NodeStatus, NodeUsage};
 use std::collections::BTreeMap;
 
 /// The end of the hint for a node that is offline.
@@ -45,7 +42,6 @@ pub(super) fn summarize(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) -> Vec
             it.is_unreachable || is_reporting && has_hung_disk(it) || !facts.is_down(info.node)
         });
         let is_offline = facts.observed.offline.contains(&info.node);
-        let disks = current.and_then(|it| it.extensions.get::<ReportedDisks>());
         NodeStatus {
             node: info.node,
             name: info.name(),
@@ -58,8 +54,8 @@ pub(super) fn summarize(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) -> Vec
             is_down: current.is_none(),
             reported_ms_ago: last.map(|(_, age, _)| *age),
             usage: heartbeat.map(usage),
-            disks: disks.unwrap_or_default().0,
-            traffic: current.and_then(|it| it.extensions.get()),
+            disks: current.map(|it| it.disks.clone()).unwrap_or_default(),
+            traffic: current.and_then(|it| it.traffic),
             extensions: Extensions::default(),
         }
     };
@@ -128,7 +124,7 @@ fn check_node(
         }
         Some(heartbeat) => check_space(&subject, heartbeat, checks),
     };
-    let faults = current.map(FaultReport::of).unwrap_or_default();
+    let faults = current.map(|it| it.faults.clone()).unwrap_or_default();
     if faults.has(Fault::DiskHung) {
         state = "critical";
     } else if state == "healthy" && faults.worst_for(GroupId::ROOT).is_some() {
@@ -215,7 +211,5 @@ fn add_reported(subject: &str, heartbeat: &NodeHeartbeat, checks: &mut Vec<Healt
         let what = format!("{subject}: {reason}");
         checks.push(warning("corruption", subject, what, CORRUPTION_HINT));
     }
-    if let Some(ReportedChecks(reported)) = heartbeat.extensions.get() {
-        checks.extend(reported);
-    }
+    checks.extend_from_slice(&heartbeat.checks);
 }

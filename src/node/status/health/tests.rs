@@ -9,7 +9,7 @@ use crate::status::observe::Observed;
 use dfs_core::types::{ClusterId, FileVersion, GroupId, NodeId, ReplicaId};
 use dfs_proto::{
     ClusterStatus, GroupLocation, Health, LostFile, LostFiles, NodeHeartbeat, NodeInfo, NodeState,
-    RepairInfo, StoredChunks, UnavailableChunks, VersionState,
+    RepairInfo, StoredChunks, VersionState,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -82,7 +82,7 @@ impl World {
             version: FileVersion(2),
         }];
         let lost = LostFiles { files, is_complete };
-        self.heartbeat(node).extensions.set(&lost);
+        self.heartbeat(node).lost_files = lost;
     }
 
     fn status(&self) -> ClusterStatus {
@@ -174,7 +174,7 @@ fn a_chunk_that_only_an_offline_node_may_have_is_not_being_replicated() {
     let mut world = World::new();
     world.repair(1).missing = 2;
     assert_eq!(world.checks(), ["under_replicated"]);
-    world.heartbeat(1).extensions.set(&UnavailableChunks(2));
+    world.heartbeat(1).unavailable_chunks = 2;
     assert_eq!(world.checks(), ["data_unavailable"]);
 }
 
@@ -233,7 +233,7 @@ fn a_code_is_degraded_below_its_width_and_unavailable_below_its_data_fragments()
         .entry("2+1".parse().unwrap())
         .or_default()
         .fragments = 7;
-    world.heartbeat(1).extensions.set(&stored);
+    world.heartbeat(1).stored_chunks = stored;
     assert_eq!(world.status().checks, []);
     world.observed.offline.insert(NodeId(3));
     assert_eq!(world.checks(), ["node_down node 3", "under_replicated"]);

@@ -62,6 +62,8 @@ fn status() -> ClusterStatus {
         groups: Vec::new(),
         ring: RingHealth::default(),
         lost_files: vec![lost(VersionState::Removed, "/")],
+        tolerated_by_redundancy: Default::default(),
+        next_group: None,
         extensions: Extensions::default(),
     }
 }
@@ -74,7 +76,7 @@ fn golden_bytes_of_a_status() {
         &[4, 1, 1, 5, 1, 6, 7, 8, 9, 10],
         &[1, 1, b'/', 1, b'f', 1, 11, 0],
         &[1, 12, 13, 1, 14, 0, 15, 16, 0],
-        &[0, 0, 0, 0, 0, 0, 1, 2, 1, b'/', 3, 0],
+        &[0, 0, 0, 0, 0, 0, 1, 2, 1, b'/', 3, 0, 0, 0],
     ];
     let start = codec::encode(&status().cluster);
     assert_eq!(

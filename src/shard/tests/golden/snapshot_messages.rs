@@ -8,10 +8,10 @@ use crate::txn::query::{Query, Response};
 use crate::txn::snapshot::SnapshotState;
 use dfs_core::codec::golden;
 use dfs_core::types::{
-    ChunkHash, CopyKind, DirOrigin, DirTag, DirVersion, Extensions, Extent, FileId, FileVersion,
-    GroupId, Policy, SnapshotId, Uid, WallTime, Xattrs,
+    ChunkHash, CopyKind, DirOrigin, DirTag, DirVersion, Extent, FileId, FileVersion, GroupId,
+    Policy, SnapshotId, Uid, WallTime, Xattrs,
 };
-use dfs_proto::space::{Sampling, SnapshotBytes, SpaceAnswer, SpaceQuery, WalkCursor};
+use dfs_proto::space::{Sampling, SpaceAnswer, SpaceCount, SpaceQuery, WalkCursor};
 use dfs_proto::{
     ClientRequest, ClientResponse, DirInfo, DirSnapshots, Effect, EntryInfo, FsckCursor, FsckPart,
     InSnapshot, PeerRequest, PeerResponse, ScheduleInfo, ShardRootsPage, SnapshotInfo, SubtreeTag,
@@ -82,17 +82,18 @@ fn the_encoding_of_checks_and_counts_is_stable() {
         PeerResponse::FsckDetached(FsckPart::default(), from),
     );
     golden::value("wire-snapshot-checks", &checks);
-    let mut extensions = Extensions::default();
-    extensions.set(&SnapshotBytes(4));
     let query = SpaceQuery::Retained {
         group,
         cursor: WalkCursor::default(),
         sampling: Sampling(5),
     };
-    let answer = SpaceAnswer::ExtendedCount {
-        latest: None,
+    let count = SpaceCount {
+        snapshot_bytes: 4,
+        ..SpaceCount::default()
+    };
+    let answer = SpaceAnswer::Count {
+        latest: Some(Box::new(count)),
         is_counting: true,
-        extensions,
     };
     golden::value("wire-snapshot-space", &(query, answer));
 }
