@@ -13,9 +13,9 @@ use dfs_core::limits::{
     ATOMIC_BATCH_OPS_MAX, MUTATE_MANY_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX,
 };
 use dfs_core::types::{
-    Ack, ClusterId, ClusterIncarnation, Compression, DirTag, DirVersion, Epoch, FileId,
-    FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel,
-    Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
+    Ack, ClusterId, ClusterIncarnation, Compression, DirTag, DirVersion, Epoch, FeatureLevel,
+    FileId, FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy,
+    ReadLevel, Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
 };
 use dfs_proto::delegation::HolderId;
 use dfs_proto::join_secret::JoinFrame;
@@ -323,7 +323,6 @@ pub(crate) fn client_responses() -> Vec<Vec<u8>> {
 fn hello() -> HelloResponse {
     let route = RouteInfo {
         prefix: "/".into(),
-        names: None,
         shard: GroupId::FIRST,
         leader: Some(NodeId(1)),
         time: ShardTime(5),
@@ -337,9 +336,12 @@ fn hello() -> HelloResponse {
         group: (Gid(50), "staff".into()),
         admin: false,
         version: "0.1.0".into(),
+        feature_level: FeatureLevel::OLDEST,
         routes: vec![route],
+        are_routes_cut: false,
         nodes: vec![address()],
         down: vec![NodeId(2)],
+        extensions: Default::default(),
     }
 }
 

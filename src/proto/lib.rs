@@ -143,7 +143,7 @@ pub use read::info::{
 };
 pub use read::lifecycle::LifecycleInfo;
 pub use read::lock_query::{ListedKind, ListedLease, LockInfo, LockPage, LockQuery, LockResponse};
-pub use read::routes::{ROUTE_PATHS_MAX, RouteQuery, are_routes_cut};
+pub use read::routes::{ROUTE_PATHS_MAX, RouteQuery};
 pub use read::scan::{
     ScanEntry, ScanItem, ScanMode, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };

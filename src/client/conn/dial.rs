@@ -381,8 +381,8 @@ pub(crate) fn shard_hello_frame(shard: GroupId) -> Bytes {
 
 pub(crate) fn decode_hello(reply: &[u8]) -> Result<HelloResponse> {
     let hello = Hello::decode_response(reply)?;
-    if hello.feature_level() < FeatureLevel::OLDEST {
-        let error = Error::too_old(format!("a node runs dfs {}", hello.feature_level()));
+    if hello.feature_level < FeatureLevel::OLDEST {
+        let error = Error::too_old(format!("a node runs dfs {}", hello.feature_level));
         return Err(error.because(Reason::OtherProtocol));
     }
     Ok(hello)

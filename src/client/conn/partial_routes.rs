@@ -10,7 +10,7 @@ use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::SMALL_REQUEST_BYTES_MAX;
 use dfs_core::types::{DfsPath, GroupId};
-use dfs_proto::{ClientRequest, ROUTE_PATHS_MAX, RouteInfo, RouteQuery, are_routes_cut};
+use dfs_proto::{ClientRequest, HelloResponse, ROUTE_PATHS_MAX, RouteQuery};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl ConnectionPool {
         let conn = self.route_source(shard, timeout).await?;
         let longest = paths.iter().map(codec::encoded_len).max().unwrap_or(1);
         for paths in paths.chunks(ROUTE_PATHS_MAX.min(SMALL_REQUEST_BYTES_MAX / 2 / longest)) {
-            let infos = self
+            let hello = self
                 .select_routes(&conn, RouteQuery::Paths(paths.to_vec()))
                 .await?;
             let now = self.env.clock.now();
@@ -49,7 +49,9 @@ impl ConnectionPool {
                     .iter()
                     .flat_map(|it| [routes.shard_of(it), routes.shard_of_entry(it)]);
                 let used = BTreeSet::from_iter(used);
-                routes.replace(conn.node, &infos, now, |_, shard| used.contains(&shard));
+                routes.replace(conn.node, &hello.routes, now, |_, shard| {
+                    used.contains(&shard)
+                });
             });
         }
         Ok(())
@@ -68,13 +70,13 @@ impl ConnectionPool {
                 top: top.clone(),
                 first,
             };
-            let infos = self.select_routes(&conn, query).await?;
-            let last = infos.iter().map(|info| info.shard).max();
-            let last = last.filter(|_| are_routes_cut(&infos));
+            let hello = self.select_routes(&conn, query).await?;
+            let last = hello.routes.iter().map(|info| info.shard).max();
+            let last = last.filter(|_| hello.are_routes_cut);
             let ids = first..=last.unwrap_or(GroupId(u64::MAX));
             let covered = |root: &DfsPath, shard| ids.contains(&shard) && root.is_at_or_below(top);
             let now = self.env.clock.now();
-            self.routes(|routes| routes.replace(conn.node, &infos, now, covered));
+            self.routes(|routes| routes.replace(conn.node, &hello.routes, now, covered));
             match last {
                 None => return Ok(()),
                 Some(last) if last >= first => first = last.next(),
@@ -98,10 +100,10 @@ impl ConnectionPool {
         &self,
         conn: &NodeConnection,
         query: RouteQuery,
-    ) -> Result<Vec<RouteInfo>> {
+    ) -> Result<HelloResponse> {
         let frame = ClientRequest::Routes(query).encode();
         let hello = decode_hello(&call_hello(conn, &frame, HELLO_TIMEOUT_MAX).await?)?;
         self.learn_nodes(&hello.nodes);
-        Ok(hello.routes)
+        Ok(hello)
     }
 }

@@ -204,7 +204,8 @@ impl ConnectionPool {
 
     /// Applies a hello response that has all routes and nodes.
     pub(super) async fn learn(&self, hello: &HelloResponse, address: SocketAddr) {
-        self.routes(|routes| routes.learn(hello.node, &hello.routes, self.env.clock.now()));
+        let now = self.env.clock.now();
+        self.routes(|routes| routes.learn(hello.node, &hello.routes, hello.are_routes_cut, now));
         self.learn_members(hello, address).await;
     }
 

@@ -244,6 +244,7 @@ impl Rpc {
             routes: Vec::new(),
             nodes: Vec::new(),
             down: Vec::new(),
+            extensions: own.extensions.clone(),
             ..*own
         });
         let id = id.to_owned();

@@ -2,7 +2,7 @@
 
 use dfs_core::limits::SESSION_HORIZON_MS;
 use dfs_core::types::{DfsPath, GroupId, Name, NameRange, NodeId, RouteKey, ShardMap, ShardTime};
-use dfs_proto::{RouteInfo, are_routes_cut};
+use dfs_proto::RouteInfo;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,10 +41,9 @@ struct Leader {
 
 impl Routes {
     /// Applies the routes of a hello that was received from the node `by` at `now`.
-    pub(crate) fn learn(&mut self, by: NodeId, infos: &[RouteInfo], now: Duration) {
-        self.is_partial = are_routes_cut(infos);
-        let is_complete = !self.is_partial;
-        self.replace(by, infos, now, |_, _| is_complete);
+    pub(crate) fn learn(&mut self, by: NodeId, infos: &[RouteInfo], are_cut: bool, now: Duration) {
+        self.is_partial = are_cut;
+        self.replace(by, infos, now, |_, _| !are_cut);
     }
 
     pub(crate) fn is_partial(&self) -> bool {
@@ -242,7 +241,6 @@ mod tests {
     fn route(prefix: &str, shard: u64, time: u64) -> RouteInfo {
         RouteInfo {
             prefix: prefix.into(),
-            names: None,
             shard: GroupId(shard),
             leader: Some(NodeId(shard)),
             time: ShardTime(time),
@@ -259,7 +257,7 @@ mod tests {
                 leader: leader.map(NodeId),
                 ..route("/", 1, 0)
             };
-            routes.learn(NodeId(by), &[view], Duration::ZERO);
+            routes.learn(NodeId(by), &[view], false, Duration::ZERO);
             let of = [routes.leader_of(shard), routes.confirmed_leader(shard)];
             of.map(|node| node.map(|node| node.0))
         };
@@ -281,6 +279,7 @@ mod tests {
         routes.learn(
             NodeId(1),
             &[route("/", 1, 0), route("/a/b", 3, 0), route("/a", 2, 0)],
+            false,
             Duration::ZERO,
         );
         let shard = |text| routes.shard_of(&DfsPath::parse(text).unwrap()).0;
@@ -295,7 +294,7 @@ mod tests {
     fn single_shard_update_leaves_other_shards_unchanged() {
         let mut routes = Routes::default();
         let all = [route("/", 1, 50), route("/a", 2, 0)];
-        routes.learn(NodeId(1), &all, Duration::ZERO);
+        routes.learn(NodeId(1), &all, false, Duration::ZERO);
         let later = RouteInfo {
             leader: Some(NodeId(3)),
             ..route("/", 1, 60)
@@ -316,7 +315,7 @@ mod tests {
     #[test]
     fn expired_shard_time_is_not_used() {
         let mut routes = Routes::default();
-        routes.learn(NodeId(1), &[route("/", 1, 50)], Duration::ZERO);
+        routes.learn(NodeId(1), &[route("/", 1, 50)], false, Duration::ZERO);
         assert_eq!(
             routes.time_of(GroupId(1), Duration::from_secs(1)),
             Some(ShardTime(50))
@@ -342,7 +341,7 @@ mod tests {
             time: ShardTime::UNKNOWN,
             ..route("/", 1, 0)
         };
-        routes.learn(NodeId(2), &[unknown], Duration::ZERO);
+        routes.learn(NodeId(2), &[unknown], false, Duration::ZERO);
         assert_eq!(routes.time_of(GroupId(1), Duration::ZERO), None);
     }
 

@@ -1,7 +1,7 @@
 //! The routes of the in-memory test cluster.
 
 use crate::testing::{CLUSTER, SECOND, State};
-use dfs_core::types::{ClusterIncarnation, DfsPath, GroupId, NodeId, ShardTime};
+use dfs_core::types::{ClusterIncarnation, DfsPath, FeatureLevel, GroupId, NodeId, ShardTime};
 use dfs_proto::{HelloResponse, RouteInfo, RouteQuery};
 
 impl State {
@@ -10,11 +10,6 @@ impl State {
         let mut hello = self.hello(node);
         let Some(limit) = self.routes_per_page else {
             return hello;
-        };
-        let cut = RouteInfo {
-            prefix: "(root group)".into(),
-            shard: GroupId::ROOT,
-            ..hello.routes[0].clone()
         };
         hello.routes.retain(|route| {
             let root = DfsPath::of_prefix(&route.prefix).unwrap();
@@ -28,7 +23,7 @@ impl State {
         });
         if query.is_none() || hello.routes.len() > limit {
             hello.routes.truncate(limit);
-            hello.routes.push(cut);
+            hello.are_routes_cut = true;
         }
         hello
     }
@@ -42,7 +37,6 @@ impl State {
         };
         let route = |prefix: &str, shard| RouteInfo {
             prefix: prefix.into(),
-            names: None,
             shard,
             leader: self.nodes[&node].leader_hint,
             time,
@@ -74,10 +68,13 @@ impl State {
             group: (self.shard.user.gid, "staff".into()),
             admin: self.shard.user.admin,
             version: self.version.into(),
+            feature_level: FeatureLevel::current(),
             routes,
+            are_routes_cut: false,
             nodes: self.addresses(),
             down: (self.faults.lost_quorums.get(&node))
                 .map_or(Vec::new(), |lost| lost.down.clone()),
+            extensions: Default::default(),
         }
     }
 }

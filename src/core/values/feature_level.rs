@@ -1,5 +1,6 @@
 //! Pure: the feature level, which says what a node, a client or a whole cluster understands.
 
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Something that a cluster may use only once all of its nodes have it.
@@ -21,7 +22,7 @@ impl Feature {
 
 /// The messages and log entries of one minor release and all earlier ones. A patch release adds
 /// none. A cluster has the level of its oldest node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FeatureLevel {
     major: u32,
     minor: u32,

@@ -3,12 +3,11 @@
 
 use crate::caller::{Caller, Cancellation};
 use crate::cluster::component::Cluster;
+use crate::cluster::routing::RoutePage;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::GroupId;
+use dfs_core::types::{Extensions, GroupId};
 use dfs_net::{Account, AdmissionError, Peer};
-use dfs_proto::{
-    Accounts, ClientRequest, HelloResponse, NodeAddress, NodeState, RouteInfo, UserAccount,
-};
+use dfs_proto::{Accounts, ClientRequest, HelloResponse, NodeAddress, NodeState, UserAccount};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -175,7 +174,7 @@ impl Cluster {
     pub(crate) fn hello(
         &self,
         caller: &Caller,
-        routes: Vec<RouteInfo>,
+        page: RoutePage,
         nodes: Vec<NodeAddress>,
     ) -> HelloResponse {
         let view = &self.view().cluster;
@@ -186,10 +185,13 @@ impl Cluster {
             user: (caller.uid, caller.user.clone()),
             group: (caller.gid, view.accounts.group_name(caller.gid)),
             admin: caller.admin,
-            version: HelloResponse::version_at(self.feature_level()),
-            routes,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            feature_level: self.feature_level(),
+            routes: page.routes,
+            are_routes_cut: page.is_cut,
             nodes,
             down: self.peers.down().into_iter().collect(),
+            extensions: Extensions::default(),
         }
     }
 }

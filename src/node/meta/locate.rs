@@ -1,11 +1,12 @@
 //! Tells clients where to send their requests: the routes to shards and the owners of chunks.
 
 use crate::caller::Caller;
+use crate::cluster::routing::RoutePage;
 use crate::cluster::view::ClusterState;
 use crate::meta::component::Meta;
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{ChunkId, GroupId, NodeId};
-use dfs_proto::{ClientResponse, NodeAddress, RouteInfo};
+use dfs_proto::{ClientResponse, NodeAddress};
 use dfs_ring::nodes_of;
 
 impl Meta {
@@ -18,12 +19,12 @@ impl Meta {
 
     /// Returns a hello with only these routes and their nodes. The short form matters after a node
     /// failure, when very many clients look for one leader among very many shards.
-    pub(crate) fn short_hello(&self, caller: &Caller, routes: Vec<RouteInfo>) -> ClientResponse {
-        let leaders = routes.iter().flat_map(|route| &route.leader);
-        let lost = routes.iter().flat_map(|route| &route.no_quorum);
+    pub(crate) fn short_hello(&self, caller: &Caller, page: RoutePage) -> ClientResponse {
+        let leaders = page.routes.iter().flat_map(|route| &route.leader);
+        let lost = page.routes.iter().flat_map(|route| &route.no_quorum);
         let voters = lost.flat_map(|lost| lost.down.iter().chain(&lost.survivors));
         let nodes = addresses_of(&self.cluster.view(), leaders.chain(voters));
-        ClientResponse::Hello(self.cluster.hello(caller, routes, nodes))
+        ClientResponse::Hello(self.cluster.hello(caller, page, nodes))
     }
 
     /// Returns the nodes with a voter of a shard, except those that are down; none if the shard is

@@ -75,7 +75,7 @@ impl Node {
         match call {
             ClientRequest::Hello { .. } => Ok(match header.shard {
                 Some(shard) => {
-                    let route = Vec::from_iter(self.cluster.route_to(shard));
+                    let route = self.cluster.routes_of([shard]);
                     self.meta.short_hello(caller, route)
                 }
                 None => self.meta.hello_response(caller),

@@ -40,7 +40,7 @@ fn a_new_user_is_known_at_once_and_stays_known_without_the_root_group() {
         assert!(cluster.view().cluster.accounts.user("carol").is_none());
         let carol = cluster.identify(&user("carol"), None).await.unwrap();
         assert_eq!((carol.uid, carol.groups.len()), (Uid(1_000), 1));
-        let hello = cluster.hello(&carol, Vec::new(), Vec::new());
+        let hello = cluster.hello(&carol, Default::default(), Vec::new());
         assert_eq!(hello.group.1, "staff", "not the group in the certificate");
 
         process.node.replicas.shutdown().await.unwrap();

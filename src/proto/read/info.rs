@@ -4,7 +4,7 @@ use crate::read::ticket::{Proof, ReadTicket};
 use bytes::Bytes;
 use dfs_core::types::{
     Attrs, ChunkHash, ClusterId, ClusterIncarnation, DfsPath, DirTag, DirVersion, Extension,
-    Extent, FeatureLevel, FileId, FileInfo, Gid, GroupId, Kind, Name, NameRange, NodeId,
+    Extensions, Extent, FeatureLevel, FileId, FileInfo, Gid, GroupId, Kind, Name, NodeId,
     RecursiveStats, ShardTime, Uid, WallTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
@@ -240,44 +240,26 @@ pub struct HelloResponse {
     pub group: (Gid, String),
     /// Whether the caller is an administrator.
     pub admin: bool,
-    /// The dfs version that the node runs. While another node is older, the cluster's feature level
-    /// follows as build metadata, which every client can decode: `0.23.0+0.21`.
+    /// The dfs version that the node runs.
     pub version: String,
+    /// The level of the cluster's oldest node.
+    pub feature_level: FeatureLevel,
     pub routes: Vec<RouteInfo>,
+    /// The node has left routes out. The client asks for them with a `RouteQuery`.
+    pub are_routes_cut: bool,
     /// Addresses of the nodes in the routes, and of other nodes up to
     /// `limits::ADVERTISED_NODES_MAX`.
     pub nodes: Vec<NodeAddress>,
     /// The nodes that have not responded to this one for some seconds.
     pub down: Vec<NodeId>,
-}
-
-impl HelloResponse {
-    /// Returns the `version` of this build in a cluster of this level.
-    pub fn version_at(level: FeatureLevel) -> String {
-        let own = env!("CARGO_PKG_VERSION");
-        if level < FeatureLevel::current() {
-            return format!("{own}+{level}");
-        }
-        own.to_owned()
-    }
-
-    /// Returns the dfs version that the node runs.
-    pub fn node_version(&self) -> &str {
-        self.version.split('+').next().unwrap_or_default()
-    }
-
-    /// Returns the cluster's feature level. A node before 0.23 reports its own instead.
-    pub fn feature_level(&self) -> FeatureLevel {
-        FeatureLevel::of(self.version.rsplit('+').next().unwrap_or_default())
-    }
+    pub extensions: Extensions,
 }
 
 /// The shard that owns a prefix, and its current time, for sessions that start using it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteInfo {
+    /// For a name range, this includes its names.
     pub prefix: String,
-    /// Always `None`. The names of a range are in its prefix, which clients before 0.27 then skip.
-    pub names: Option<NameRange>,
     pub shard: GroupId,
     pub leader: Option<NodeId>,
     /// [`ShardTime::UNKNOWN`] if the responding node has no replica.
@@ -408,7 +390,7 @@ pub enum FsckCursor {
     /// Resume verifying chunk data on each of these nodes, starting at the given hash.
     Chunks(Vec<(NodeId, ChunkHash)>),
     /// Check the merged and removed shards that snapshots still need, from this id on. They have no
-    /// path. Since version 0.24; a node sends it only to a client that has sent one.
+    /// path. A node sends it only to a client that has sent one.
     Detached {
         shard: GroupId,
         /// Resume with the references to this chunk; `None`: start with the shard's records.

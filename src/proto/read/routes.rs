@@ -1,6 +1,5 @@
 //! The queries for some of the routes, in a cluster that has too many for one hello.
 
-use crate::read::info::RouteInfo;
 use dfs_core::codec;
 use dfs_core::types::{DfsPath, GroupId};
 use serde::{Deserialize, Serialize};
@@ -15,10 +14,4 @@ pub enum RouteQuery {
     Paths(#[serde(deserialize_with = "codec::at_most::<_, _, ROUTE_PATHS_MAX>")] Vec<DfsPath>),
     /// The shards whose roots are at or below `top`, in order of id from `first` on.
     Below { top: DfsPath, first: GroupId },
-}
-
-/// Returns whether a node has left routes out of a list. It then appends that of the root group,
-/// which matches no path, so that older clients ignore it.
-pub fn are_routes_cut(routes: &[RouteInfo]) -> bool {
-    routes.last().is_some_and(|it| it.shard == GroupId::ROOT)
 }

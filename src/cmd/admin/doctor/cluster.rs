@@ -48,7 +48,7 @@ impl Visit {
     }
 
     fn version(&self) -> Option<&str> {
-        let greeted = self.hello.as_ref().map(HelloResponse::node_version);
+        let greeted = self.hello.as_ref().map(|hello| hello.version.as_str());
         greeted.or(self.facts().map(|facts| facts.version.as_str()))
     }
 }

@@ -49,6 +49,14 @@ impl<'n> PathRouter<'n> {
     }
 }
 
+/// The routes of one response.
+#[derive(Default)]
+pub(crate) struct RoutePage {
+    pub routes: Vec<RouteInfo>,
+    /// Further routes were left out.
+    pub is_cut: bool,
+}
+
 impl Cluster {
     /// Checks that a group exists. Waits briefly for one that this node cannot locate, because a
     /// shard that was just split off becomes known only through the node heartbeats.
@@ -72,7 +80,7 @@ impl Cluster {
     }
 
     /// Returns the routes for a hello: all of them or, if they are many, only that of `/`.
-    pub(crate) fn routes(&self) -> Vec<RouteInfo> {
+    pub(crate) fn routes(&self) -> RoutePage {
         let is_large = |table: &PrefixTable| {
             let mut bytes = 0;
             table.iter().any(|(_, prefix)| {
@@ -82,13 +90,16 @@ impl Cluster {
         };
         let are_many = is_large(&self.prefixes.read());
         if are_many {
-            return self.routes_of([GroupId::FIRST, GroupId::ROOT]);
+            return RoutePage {
+                is_cut: true,
+                ..self.routes_of([GroupId::FIRST])
+            };
         }
         self.routes_of(self.known_shards())
     }
 
     /// Returns the routes that a client has asked for.
-    pub(crate) fn select_routes(&self, query: &RouteQuery) -> Vec<RouteInfo> {
+    pub(crate) fn select_routes(&self, query: &RouteQuery) -> RoutePage {
         match query {
             RouteQuery::Paths(paths) => {
                 // In order of the paths, so that a cut list still serves the first.
@@ -103,28 +114,29 @@ impl Cluster {
         }
     }
 
-    /// Returns the routes of as many of these shards as fit; see [`dfs_proto::are_routes_cut`].
-    fn routes_of(&self, shards: impl IntoIterator<Item = GroupId>) -> Vec<RouteInfo> {
+    /// Returns the routes of as many of these shards as fit.
+    pub(crate) fn routes_of(&self, shards: impl IntoIterator<Item = GroupId>) -> RoutePage {
         let down = self.peers.down();
         let mut routes = Vec::new();
         let mut bytes = 0;
         for route in shards.into_iter().filter_map(|it| self.route(it, &down)) {
             bytes += codec::encoded_len(&route);
             if routes.len() == ROUTES_MAX || bytes > ROUTES_BYTES_MAX {
-                routes.extend(self.route(GroupId::ROOT, &down));
-                break;
+                return RoutePage {
+                    routes,
+                    is_cut: true,
+                };
             }
             routes.push(route);
         }
-        routes
+        RoutePage {
+            routes,
+            is_cut: false,
+        }
     }
 
     /// Returns the route to one shard, if this node knows it. That of the root group matches no
     /// path, and tells a client whether the group has a quorum.
-    pub(crate) fn route_to(&self, shard: GroupId) -> Option<RouteInfo> {
-        self.route(shard, &self.peers.down())
-    }
-
     fn route(&self, shard: GroupId, down: &BTreeSet<NodeId>) -> Option<RouteInfo> {
         let prefix = self.shard_prefix(shard)?;
         let here = self.replicas.local_shard(shard);
@@ -143,7 +155,6 @@ impl Cluster {
         };
         Some(RouteInfo {
             prefix,
-            names: None,
             shard,
             leader: leader.or_else(|| self.leader_of(shard)).filter(may_lead),
             // Use the applied time, because the next leader would not know of any time beyond it.

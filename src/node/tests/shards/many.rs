@@ -6,9 +6,7 @@ use crate::tests::support::user::{User, eventually};
 use crate::tests::{CHUNK_BYTES, TestProcess, run, sample};
 use dfs_core::types::{ChunkHash, GroupId, NodeId};
 use dfs_env::sim::SimDisk;
-use dfs_proto::{
-    GroupLocation, LocationDelta, NodeHeartbeat, ReplicaReport, RouteQuery, are_routes_cut,
-};
+use dfs_proto::{GroupLocation, LocationDelta, NodeHeartbeat, ReplicaReport, RouteQuery};
 use dfs_shard::testing::{mkdir, path};
 
 #[test]
@@ -103,14 +101,13 @@ fn a_client_gets_many_routes_in_pages() {
                 first: GroupId(first),
             })
         };
-        for (mut routes, shards, is_cut) in [
+        for (page, shards, is_cut) in [
             (cluster.routes(), 1..2, true),
             (below(1), 2..10_002, true),
             (below(10_002), 10_002..12_002, false),
         ] {
-            assert_eq!(are_routes_cut(&routes), is_cut, "{shards:?}");
-            routes.retain(|it| it.shard != GroupId::ROOT);
-            assert!(routes.iter().map(|it| it.shard.0).eq(shards));
+            assert_eq!(page.is_cut, is_cut, "{shards:?}");
+            assert!(page.routes.iter().map(|it| it.shard.0).eq(shards));
         }
         process.stop();
     });

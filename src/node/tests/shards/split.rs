@@ -204,7 +204,7 @@ fn a_hello_for_one_shard_returns_only_its_route() {
             None => node.meta.hello_response(&ann()),
             Some(shard) => node
                 .meta
-                .short_hello(&ann(), Vec::from_iter(node.cluster.route_to(shard))),
+                .short_hello(&ann(), node.cluster.routes_of([shard])),
         };
         let greeting = |about| match respond(about) {
             ClientResponse::Hello(hello) => hello,

@@ -189,7 +189,7 @@ impl User {
 
     /// Runs `dfs gc --now`.
     pub async fn gc_now(&self) {
-        for route in self.process.node.cluster.routes().iter().rev() {
+        for route in self.process.node.cluster.routes().routes.iter().rev() {
             let collected = self.call_shard(route.shard, ClientRequest::Gc { now: true });
             collected.await.unwrap();
         }
