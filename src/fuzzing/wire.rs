@@ -203,7 +203,7 @@ fn namespace_requests() -> Vec<ClientRequest> {
     };
     vec![
         ClientRequest::Hello {
-            version: "0.1.0".into(),
+            feature_level: FeatureLevel::OLDEST,
         },
         ClientRequest::MutateMany(vec![mutate.encode()]),
         mutate,

@@ -1,7 +1,7 @@
 //! The user behind a client request, and how errors are presented to that user.
 
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{CaGeneration, DfsPath, FeatureLevel, Gid, Uid};
+use dfs_core::types::{CaGeneration, DfsPath, Gid, Uid};
 use dfs_net::Account;
 use dfs_proto::delegation::HolderId;
 use dfs_proto::{AccessKey, RateLimits};
@@ -40,8 +40,6 @@ pub(crate) struct Caller {
     /// The access key that limits this caller; `None`: the caller has a certificate.
     pub key: Option<Arc<AccessKey>>,
     pub cancellation: Cancellation,
-    /// The version of the client; `None`: its hello has not arrived yet.
-    pub level: Option<FeatureLevel>,
     /// The holder whose delegations this read does not recall.
     pub holder: Option<HolderId>,
 }
@@ -90,7 +88,6 @@ impl Caller {
             limits: RateLimits::default(),
             key: None,
             cancellation: Cancellation::default(),
-            level: None,
             holder: None,
             issuer: None,
         }

@@ -12,7 +12,6 @@ use crate::change::lease::LockScope;
 use crate::change::lookup::{Recollection, RequestId, Scope};
 use crate::change::multipart::{MultipartQuery, MultipartResponse};
 use crate::change::op::{Mutation, UploadRef};
-use crate::change::policy::compatible_policies;
 use crate::change::reply::{OpResult, Origin};
 use crate::change::snapshot::{DirSnapshots, ShardRootsPage};
 use crate::delegation::{DelegationRequest, DelegationResponse};
@@ -36,8 +35,9 @@ use dfs_core::limits::{
     STAT_PATHS_MAX,
 };
 use dfs_core::types::{
-    Ack, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FileId, FileInfo, FileVersion, GroupId,
-    Inode, Name, NodeId, PinId, Policy, ShardIndex, ShardTime, VersionId, WallTime, Xattrs,
+    Ack, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FeatureLevel, FileId, FileInfo,
+    FileVersion, GroupId, Inode, Name, NodeId, PinId, Policy, ShardIndex, ShardTime, VersionId,
+    WallTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +46,7 @@ use serde::{Deserialize, Serialize};
 pub enum ClientRequest {
     /// The first request on each connection. Returns identities, routes and size limits.
     Hello {
-        version: String,
+        feature_level: FeatureLevel,
     },
     /// A change, for the leader of the shard that owns its paths.
     Mutate {
@@ -306,7 +306,7 @@ pub enum ClientResponse {
     ReadTicket(ReadTicket),
     Xattrs(Xattrs),
     /// The directories from `/` down to the path that set any field, each with its own policy.
-    Policy(#[serde(serialize_with = "compatible_policies")] Vec<(DfsPath, Policy)>),
+    Policy(Vec<(DfsPath, Policy)>),
     Accounts(Accounts),
     /// Newest first; the first is the current version.
     Versions(Vec<FileInfo>),

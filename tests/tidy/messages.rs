@@ -73,8 +73,6 @@ fn no_code_branches_on_the_text_of_an_error() {
     let files = files
         .iter()
         .filter(|(path, _)| !is_test(path) && !path.starts_with("src/sim/"));
-    // Nodes before 0.23 give no reason for an unknown request, and their texts can no longer change.
-    let files = files.filter(|(path, _)| !path.ends_with("core/error/unsupported.rs"));
     // This adds the names of nodes to stored messages for display. No decision depends on it.
     let files = files.filter(|(path, _)| !path.ends_with("proto/admin/node_labels.rs"));
     report(files.flat_map(|(path, source)| {

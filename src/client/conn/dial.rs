@@ -366,8 +366,8 @@ pub(super) fn staggered<F: Future>(
 }
 
 fn hello() -> ClientRequest {
-    let version = env!("CARGO_PKG_VERSION").to_owned();
-    ClientRequest::Hello { version }
+    let feature_level = FeatureLevel::current();
+    ClientRequest::Hello { feature_level }
 }
 
 pub(crate) fn hello_frame() -> Bytes {

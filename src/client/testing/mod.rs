@@ -112,8 +112,6 @@ pub(crate) struct NodeState {
     pub(crate) chunks: HashMap<ChunkHash, Bytes>,
     /// Chunks that the node knows to be corrupt.
     pub(crate) corrupt: HashSet<ChunkHash>,
-    /// The node rejects the requests that version 0.21 does not know.
-    pub(crate) is_old: bool,
     /// The node's disk is full.
     pub(crate) full: bool,
     /// The leader according to this node.
@@ -158,8 +156,6 @@ pub(crate) struct State {
     pub(crate) without_replica: BTreeSet<NodeId>,
     pub(crate) faults: Faults,
     pub(crate) counts: Counts,
-    /// The version that the nodes report in a hello.
-    pub(crate) version: &'static str,
     /// Number of owners per chunk.
     copies: usize,
     /// One-way latency of every message.
@@ -242,7 +238,6 @@ impl TestCluster {
             without_replica: BTreeSet::new(),
             faults: Faults::default(),
             counts: Counts::default(),
-            version: "0",
             copies: 3,
             latency: Duration::ZERO,
             rate: None,

@@ -67,7 +67,7 @@ impl State {
             user: (self.shard.user.uid, "ann".into()),
             group: (self.shard.user.gid, "staff".into()),
             admin: self.shard.user.admin,
-            version: self.version.into(),
+            version: env!("CARGO_PKG_VERSION").into(),
             feature_level: FeatureLevel::current(),
             routes,
             are_routes_cut: false,

@@ -67,7 +67,7 @@ impl Reason {
             R::InvalidTtl => Code::Usage,
             R::TooManyLeases { .. } | R::TooManyUserShards { .. } => Code::NoSpace,
             R::OnlyAdminForcesUnlock => Code::Denied,
-            R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => Code::Failed,
+            R::Unknown(code) => code,
             R::StalePath => Code::Conflict,
             R::NoSuchMultipartUpload => Code::NotFound,
             R::InvalidPart { .. } | R::UnknownRequest => Code::Usage,

@@ -6,7 +6,6 @@
 //!
 //! - `classify`: the code of each reason.
 //! - `code`: the kinds of failure that scripts distinguish, with their exit statuses.
-//! - [`compat`]: hides new reasons from builds that cannot decode them.
 //! - `reason`: the exact causes. Shards store these, without any text.
 //! - `report`: [`Error`] itself.
 //! - `unsupported`: the errors for versions that are too old or too new.
@@ -16,7 +15,6 @@
 
 mod classify;
 mod code;
-pub mod compat;
 mod reason;
 mod report;
 mod unsupported;

@@ -1,14 +1,28 @@
 //! The exact causes of failures. Shards store them in cached replies, so they hold numbers but no
 //! text, and their variants are only ever appended. `wording` has their messages.
+//!
+//! A reason is encoded so that a receiver which does not know it can skip it:
+//!
+//! ```text
+//! code | length of the detail | detail: the position of the variant, and its fields
+//! ```
 
+use crate::error::code::Code;
 use crate::error::versioning::VersioningReason;
 use crate::error::watch::WatchEnd;
 use crate::values::{ETag, FileVersion, GroupId, Kind, OpSeq, QuotaExcess, Uid};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Why a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Reason {
+    // --- other releases ---
+    /// A reason of a newer release, of which this build understands only the code.
+    Unknown(Code),
+    /// The node cannot decode the request, and has not executed it.
+    UnknownRequest,
+
     // --- names ---
     /// `ENOENT` for the last component of a path.
     NoSuchEntry,
@@ -233,8 +247,6 @@ pub enum Reason {
         max: u64,
     },
     OnlyAdminForcesUnlock,
-    /// Retired. It keeps the positions of later variants.
-    LeasesUnsupported,
 
     // --- running reads ---
     /// The user may no longer read a file that is open.
@@ -253,22 +265,16 @@ pub enum Reason {
     /// A shard cannot be merged while it tells the holders of advisory locks where their file went.
     HasMovedLocks,
 
-    // --- objects ---
-    /// Retired. It keeps the positions of later variants.
-    ObjectsUnsupported,
     NoSuchMultipartUpload,
     /// A multipart upload has no part with this number and the given MD5.
     InvalidPart {
         number: u16,
     },
 
-    // --- mounts ---
-    /// Retired. It keeps the positions of later variants.
-    PosixUnsupported,
     /// The path does not lead to the file or directory whose id the operation names.
     StalePath,
 
-    // --- since 0.22; `compat` hides these from older builds ---
+    // --- work budgets ---
     /// An atomic batch or a single operation costs more than `REQUEST_WORK_MAX`.
     OverBudget,
     /// The operation is left for a later part of its request. Only the shard's leader sees this.
@@ -278,11 +284,7 @@ pub enum Reason {
         max: u64,
     },
 
-    // --- since 0.23 ---
-    /// The node or its cluster is too old for the request. Test with `Error::is_unknown_request`.
-    UnknownRequest,
-
-    // --- since 0.24 ---
+    // --- snapshots ---
     NoSuchSnapshot,
     SnapshotExists,
     /// `EROFS`: the change names a path below `.snap`.
@@ -310,11 +312,11 @@ pub enum Reason {
     },
     InvalidSchedule,
 
-    // --- since 0.25 ---
+    // --- redundancy ---
     OnlyAdminSetsRedundancy,
     OnlyOwnerRewrites,
 
-    // --- since 0.27 ---
+    // --- quotas and name ranges ---
     /// `EDQUOT`.
     QuotaExceeded(QuotaExcess),
     OnlyAdminSetsQuota,
@@ -324,10 +326,10 @@ pub enum Reason {
     /// An empty name range has trash, locks or snapshots, or its parent has too many segments.
     RangeInUse,
 
-    // --- since 0.29 ---
+    // --- versioning ---
     Versioning(VersioningReason),
 
-    // --- since 0.30 ---
+    // --- hard links and delegations ---
     /// The file cannot get this name as a hard link. A mount then makes a copy.
     CannotLink,
     /// A split by name range would put the names of one file in two shards.
@@ -392,5 +394,63 @@ impl Reason {
 impl From<VersioningReason> for Reason {
     fn from(reason: VersioningReason) -> Reason {
         Reason::Versioning(reason)
+    }
+}
+
+/// A reason in the encoding that serde derives.
+#[derive(Serialize, Deserialize)]
+struct Detail(#[serde(with = "Reason")] Reason);
+
+impl Serialize for Reason {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let detail = postcard::to_stdvec(&Detail(*self)).expect("encoding to memory cannot fail");
+        (self.code(), detail).serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Reason {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Reason, D::Error> {
+        let (code, detail) = <(Code, Vec<u8>)>::deserialize(from)?;
+        Ok(postcard::from_bytes(&detail).map_or(Reason::Unknown(code), |Detail(reason)| reason))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+    use crate::error::Error;
+
+    #[test]
+    fn a_reason_is_its_code_and_its_detail_with_a_length() {
+        let reason = Reason::NoSuchAncestor { depth: 7 };
+        let encoded = codec::encode(&reason);
+        assert_eq!(encoded[1..], [Code::NotFound as u8, 2, 3, 7]);
+        assert_eq!(codec::decode(&encoded), Ok(reason));
+    }
+
+    #[test]
+    fn a_receiver_skips_a_reason_that_it_does_not_know() {
+        let new_variant = postcard::to_stdvec(&(9_999_u32, "its field")).unwrap();
+        let mut new_inner_variant =
+            postcard::to_stdvec(&Detail(Reason::Invalid(Invalid::Slot))).unwrap();
+        *new_inner_variant.last_mut().unwrap() = 127;
+        for detail in [new_variant, new_inner_variant] {
+            let sent = codec::encode(&((Code::Denied, detail), Reason::IsDir));
+            let received: [Reason; 2] = codec::decode(&sent).unwrap();
+            assert_eq!(received, [Reason::Unknown(Code::Denied), Reason::IsDir]);
+            // A node may pass it on.
+            assert_eq!(codec::decode(&codec::encode(&received)), Ok(received));
+            assert_eq!(received[0].at("/a").code.exit_status(), 5);
+        }
+    }
+
+    #[test]
+    fn an_error_with_an_unknown_reason_keeps_its_other_fields() {
+        let reason = Some((Code::Locked, vec![0xff_u8, 0x7f, 1]));
+        let sent = (Code::Locked, Some("/a"), "why", Some("hint"), reason, true);
+        let error: Error = codec::decode(&codec::encode(&sent)).unwrap();
+        assert_eq!(error.to_string(), "/a: why; hint");
+        assert!(error.is(Reason::Unknown(Code::Locked)) && error.may_have_happened);
     }
 }

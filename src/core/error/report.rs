@@ -1,7 +1,6 @@
 //! The error type.
 
 use crate::error::code::Code;
-use crate::error::compat;
 use crate::error::reason::Reason;
 use crate::values::ETag;
 use serde::{Deserialize, Serialize};
@@ -20,7 +19,6 @@ pub struct Error {
     /// What the user can do about it.
     pub hint: Option<String>,
     /// The exact cause, if it has a type. Code branches on this or on `code`, never on `message`.
-    #[serde(serialize_with = "compat::optional_reason")]
     pub reason: Option<Reason>,
     /// The request may have been executed despite this error.
     pub may_have_happened: bool,

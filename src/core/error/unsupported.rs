@@ -5,20 +5,12 @@ use crate::error::reason::Reason;
 use crate::error::report::Error;
 use crate::values::FeatureLevel;
 
-/// How the messages start that nodes before 0.23 send instead of [`Reason::UnknownRequest`].
-const UNKNOWN_REQUEST_MESSAGES: [&str; 2] = [
-    "cannot decode the request (malformed",
-    "a directory keeps no S3 metadata",
-];
-
 impl Error {
     /// Returns the error that refuses data or a node from before [`FeatureLevel::OLDEST`].
     pub fn too_old(what: String) -> Error {
         let oldest = FeatureLevel::OLDEST;
-        let why = format!("{what}, which is too old: upgrade through dfs {oldest}");
-        Error::failed(why).hint(format!(
-            "run {oldest} on all nodes until `dfs status` has been green for a minute"
-        ))
+        let why = format!("{what}, which is too old: this build needs dfs {oldest} or newer");
+        Error::failed(why).hint("follow the upgrade guide")
     }
 
     /// Converts the failure to decode a request into the `usage` error for its sender. Unless the
@@ -29,12 +21,5 @@ impl Error {
             hint: cause.hint,
             ..Error::usage(format!("cannot decode the request ({})", cause.message))
         }
-    }
-
-    /// Returns whether a node of any level has rejected a request as too new, without executing it.
-    pub fn is_unknown_request(&self) -> bool {
-        let starts_with = |start: &str| self.message.starts_with(start);
-        self.is(Reason::UnknownRequest)
-            || (self.code == Code::Usage && UNKNOWN_REQUEST_MESSAGES.into_iter().any(starts_with))
     }
 }

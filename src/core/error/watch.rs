@@ -26,8 +26,6 @@ pub enum WatchEnd {
     Renamed,
     /// Another directory was moved to the watched path or to one of its ancestors.
     Replaced,
-    /// Retired. It keeps the positions of later variants.
-    Unsupported,
     /// Too many polls of this user, or of all users, are waiting on this node.
     TooMany,
 }
@@ -43,7 +41,6 @@ impl WatchEnd {
             | Self::Incomplete
             | Self::Unordered => Code::HistoryGone,
             Self::Removed | Self::Renamed | Self::Replaced => Code::NotFound,
-            Self::Unsupported => Code::Failed,
             Self::TooMany => Code::Busy,
         }
     }
@@ -66,7 +63,6 @@ impl WatchEnd {
             Self::Replaced => {
                 "the watch has ended (another directory was moved to the path or above it)"
             }
-            Self::Unsupported => "the cluster does not support the request yet",
             Self::TooMany => "too many watches on one node",
         }
     }
@@ -75,7 +71,6 @@ impl WatchEnd {
         match self {
             Self::Incomplete => "take the revision from `dfs ls -R --json`",
             Self::Removed | Self::Renamed => "watch a directory above it to follow such changes",
-            Self::Unsupported => "upgrade the remaining nodes; `dfs status` shows their versions",
             Self::TooMany => "watch a common ancestor with --recursive instead",
             _ => {
                 "list it again with `dfs ls --json`, and watch from the `revision` of that listing"

@@ -242,9 +242,8 @@ fn message(reason: Reason, path: Option<&str>) -> String {
             );
         }
         R::OnlyAdminForcesUnlock => "only an administrator may release a lock without its token",
-        R::UnknownRequest | R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => {
-            "the cluster does not support the request yet"
-        }
+        R::Unknown(code) => return format!("the request was rejected ({})", code.name()),
+        R::UnknownRequest => "the cluster does not support the request yet",
         R::StalePath => "it or one of its directories was renamed, replaced or removed",
         R::NoSuchMultipartUpload => {
             "no such multipart upload (it was completed or aborted, or it has expired)"
@@ -419,6 +418,7 @@ fn hint(reason: Reason) -> Option<String> {
             "copy it with `dfs cp -r`, or ask an administrator to merge shards or raise the limit"
         }
         R::OnlyAdminForcesUnlock => "pass the token, or wait until the lease ends",
+        R::Unknown(_) => "upgrade this program to see the reason",
         R::UnknownRequest => "upgrade the remaining nodes; `dfs status` shows their versions",
         R::NoSuchMultipartUpload => "start a new upload",
         R::InvalidPart { .. } => "list the parts of the upload, and send that one again",

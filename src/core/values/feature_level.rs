@@ -30,27 +30,7 @@ pub struct FeatureLevel {
 
 impl FeatureLevel {
     /// The oldest release whose nodes, clients and data this build accepts.
-    pub const OLDEST: Self = Self::new(0, 21);
-    /// State machine version 6, fault reports, and the limit `user_shards`.
-    pub const V0_22: Self = Self::new(0, 22);
-    /// `Reason::UnknownRequest`.
-    pub const V0_23: Self = Self::new(0, 23);
-    /// Snapshots, with state machine version 7.
-    pub const V0_24: Self = Self::new(0, 24);
-    /// Replica counts, erasure coding and compression.
-    pub const V0_25: Self = Self::new(0, 25);
-    /// Reads that only the client verifies, chained writes, and several changes in one request.
-    pub const V0_26: Self = Self::new(0, 26);
-    /// Quotas, name ranges and `Find`, with state machine version 9.
-    pub const V0_27: Self = Self::new(0, 27);
-    /// Bucket policies, imported access keys and the declaration of encrypted disks.
-    pub const V0_28: Self = Self::new(0, 28);
-    /// Versioning, Object Lock and lifecycle rules, with state machine version 11.
-    pub const V0_29: Self = Self::new(0, 29);
-    /// Delegations and hard links, with state machine version 12.
-    pub const V0_30: Self = Self::new(0, 30);
-    /// CA rotation, join secrets, and the reports of `dfs top` and `dfs lock ls`.
-    pub const V0_31: Self = Self::new(0, 31);
+    pub const OLDEST: Self = Self::new(0, 31);
 
     const fn new(major: u32, minor: u32) -> Self {
         FeatureLevel { major, minor }

@@ -247,7 +247,6 @@ impl Server {
             issuer: issuer_of(&connection),
             remote,
             alpn,
-            version: Arc::default(),
         };
         let registration = self.open.register(&connection, &admitted);
         let verdict = self.admission.admits(&admitted.peer);
@@ -467,7 +466,6 @@ async fn serve_stream(service: Arc<dyn Service>, admitted: AdmittedPeer, mut str
         alpn: admitted.alpn,
         stream,
         account: admitted.account,
-        version: admitted.version,
     };
     service.serve(incoming).await;
 }

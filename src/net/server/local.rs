@@ -50,7 +50,6 @@ impl LocalEndpoint {
             issuer: None,
             remote: self.address,
             alpn: ALPN_CLIENT,
-            version: Arc::default(),
         };
         LocalConnection {
             server: self.server.clone(),

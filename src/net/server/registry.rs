@@ -3,11 +3,11 @@
 
 use crate::peer::Peer;
 use crate::server::account::Account;
-use dfs_core::types::{CaGeneration, FeatureLevel};
+use dfs_core::types::CaGeneration;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use tokio::time::Instant;
 
 /// A peer that has passed the TLS handshake and may use its protocol.
@@ -20,8 +20,6 @@ pub(crate) struct AdmittedPeer {
     pub(super) alpn: &'static [u8],
     /// Set for ordinary users only.
     pub(super) account: Option<Arc<Account>>,
-    /// See `Incoming::version`.
-    pub(super) version: Arc<OnceLock<FeatureLevel>>,
 }
 
 /// Open connections in order of arrival. Each is registered from before its admission check until

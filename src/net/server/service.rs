@@ -6,10 +6,10 @@ use crate::server::account::Account;
 use crate::server::admission::{AdmissionCheck, AdmitAll};
 use crate::stream::Stream;
 use crate::tls::config::ServerTls;
-use dfs_core::types::{CaGeneration, FeatureLevel};
+use dfs_core::types::CaGeneration;
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// An inbound stream: a request frame, followed by whatever the protocol defines.
 pub struct Incoming {
@@ -24,9 +24,6 @@ pub struct Incoming {
     /// The per-user limits across all of the user's connections; `None` unless the peer is an
     /// ordinary user.
     pub account: Option<Arc<Account>>,
-    /// The peer's feature level, once the service has learned it. Shared by all streams of the
-    /// connection.
-    pub version: Arc<OnceLock<FeatureLevel>>,
 }
 
 /// Serves inbound streams. Each call handles one stream from start to finish.

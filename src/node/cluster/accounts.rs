@@ -125,7 +125,6 @@ impl Cluster {
             limits: user.limits(),
             key: None,
             cancellation: Cancellation::default(),
-            level: None,
             holder: None,
             issuer: None,
         })

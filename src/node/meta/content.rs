@@ -14,7 +14,7 @@ use crate::meta::snapshot_reads::unexpected_answer;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PAGE_BYTES_MAX;
-use dfs_core::types::{DfsPath, Extent, FileVersion, Pages, PinId, ReadLevel};
+use dfs_core::types::{DfsPath, Extent, FileVersion, Pages, PinId, ReadLevel, RouteKey};
 use dfs_proto::{
     ClientResponse, ExtentPage, LocatedExtent, ReadTicket, Resolved, VersionRef, call,
 };
@@ -95,7 +95,7 @@ impl Meta {
             return Ok(contents.collect());
         }
         let (first, version) = &files[0];
-        let key = version.map_or(first.into(), |_| self.versions_key(caller, first));
+        let key = version.map_or(first.into(), |_| RouteKey::entry(first));
         let shard = self.shard_to_read(key, level)?;
         (shard.load).record_entries(files.len(), |at| Some(&files[at].0));
         let user = caller.principal();

@@ -14,7 +14,6 @@ use crate::status::metrics::Sample;
 use crate::user_limits::rates::Bill;
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::compat;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkRange, FeatureLevel};
@@ -23,10 +22,7 @@ use dfs_proto::call::client::PutChunk;
 use dfs_proto::{BucketGrant, ClientRequest, ClientResponse, RequestHeader};
 use dfs_store::chunks::Verification;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
-
-/// The version that a client has named in the hello of its connection.
-type ClientVersion = OnceLock<FeatureLevel>;
+use std::sync::Arc;
 
 /// Serves one client stream. Returns an error only if the stream itself fails: a failed request is
 /// sent as a response.
@@ -42,11 +38,11 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         let Some(frame) = stream.recv_frame().await.inspect_err(count)? else {
             return Ok(());
         };
-        let decoded = decode(frame, peer)
-            .and_then(|decoded| check_version(&decoded.1, &incoming.version).map(|()| decoded));
+        let decoded =
+            decode(frame, peer).and_then(|decoded| check_version(&decoded.1).map(|()| decoded));
         match decoded {
             Ok(decoded) => decoded,
-            Err(error) => return reject(stream, error, &incoming.version).await,
+            Err(error) => return reject(stream, error).await,
         }
     };
     if let (ClientRequest::MutateMany(frames), None) = (&call, &header.key) {
@@ -64,10 +60,9 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
             let failed = ClientResponse::Failed(error.clone());
             node.audit(peer, remote, None, audited, &failed);
             record(sample, Some(error.code));
-            return reject(stream, error, &incoming.version).await;
+            return reject(stream, error).await;
         }
     };
-    caller.level = incoming.version.get().copied();
     caller.holder = header.holder;
     caller.issuer = incoming.issuer;
     if matches!(call, ClientRequest::Mutate { .. }) {
@@ -77,7 +72,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         Ok(bill) => bill,
         Err(error) => {
             record(sample, Some(error.code));
-            return reject(stream, error, &incoming.version).await;
+            return reject(stream, error).await;
         }
     };
     // Capture the replica now: if it is replaced meanwhile, it is unknown which one served the read.
@@ -97,7 +92,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         failure = Box::pin(node.send_content(response, content, bill, incoming.stream)).await?;
     } else {
         let has_content = matches!(response, ClientResponse::Resolved(_));
-        let response = encoded(response, replica, &incoming.version);
+        let response = encoded(response, replica);
         if has_content {
             bill.add_bytes(response.len());
             sample.bytes = response.len() as u64;
@@ -153,22 +148,18 @@ fn may_act_for_keys(peer: &Peer) -> bool {
     matches!(peer, Peer::Node { .. })
 }
 
-/// Notes the client's version if the request is a hello, for all shards or for one.
+/// Checks the client's feature level if the request is a hello.
 ///
 /// # Errors
 /// `Reason::OtherProtocol`, which no client retries, if the client is too old.
-fn check_version(call: &ClientRequest, known: &ClientVersion) -> Result<()> {
-    if let ClientRequest::Hello { version } = call {
-        known.get_or_init(|| FeatureLevel::of(version));
-    }
+fn check_version(call: &ClientRequest) -> Result<()> {
     let oldest = FeatureLevel::OLDEST;
-    match known.get() {
-        Some(level) if *level < oldest => Err(Error {
-            reason: Some(Reason::OtherProtocol),
-            ..Error::failed(format!(
-                "this client is dfs {level}; upgrade it to {oldest} or newer"
-            ))
-        }),
+    match call {
+        ClientRequest::Hello { feature_level } if *feature_level < oldest => {
+            let why =
+                format!("this client is dfs {feature_level}; upgrade it to {oldest} or newer");
+            Err(Error::failed(why).because(Reason::OtherProtocol))
+        }
         _ => Ok(()),
     }
 }
@@ -190,17 +181,11 @@ pub(crate) fn with_applied_index(
 
 /// Encodes a response and drops it, so that only the encoding is held while waiting for the peer.
 /// `replica` is the one that served a read which asks for its applied index.
-pub(super) fn encoded(
-    response: ClientResponse,
-    replica: Option<Result<Arc<Group>>>,
-    version: &ClientVersion,
-) -> Vec<u8> {
-    // A read may overtake the hello, so an unknown version counts as an old one.
-    let level = || version.get().copied().unwrap_or(FeatureLevel::OLDEST);
-    compat::encode_for(level, || match &replica {
-        Some(replica) => codec::encode(&with_applied_index(replica.clone(), &response)),
+pub(super) fn encoded(response: ClientResponse, replica: Option<Result<Arc<Group>>>) -> Vec<u8> {
+    match replica {
+        Some(replica) => codec::encode(&with_applied_index(replica, &response)),
         None => codec::encode(&response),
-    })
+    }
 }
 
 /// Sends a response to a client once the bill is paid. If too many responses are buffered, drops it
@@ -210,7 +195,7 @@ pub(super) async fn reply(
     response: Vec<u8>,
     bill: &mut Bill<'_>,
 ) -> Result<Option<Code>> {
-    let failed = |error| encoded(ClientResponse::Failed(error), None, &ClientVersion::new());
+    let failed = |error| encoded(ClientResponse::Failed(error), None);
     let (response, failure) = match stream.charge_response(response.len()).await {
         Ok(()) => (response, None),
         Err(error) => {
@@ -226,12 +211,8 @@ pub(super) async fn reply(
 }
 
 /// Responds to a request that is not executed.
-pub(super) async fn reject(
-    stream: &mut Stream,
-    error: Error,
-    version: &ClientVersion,
-) -> Result<()> {
-    let response = encoded(ClientResponse::Failed(error), None, version);
+pub(super) async fn reject(stream: &mut Stream, error: Error) -> Result<()> {
+    let response = encoded(ClientResponse::Failed(error), None);
     Box::pin(reply(stream, response, &mut Bill::default())).await?;
     Ok(())
 }
@@ -432,55 +413,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_client_gets_no_reason_that_it_cannot_decode() {
-        use dfs_core::error::Reason::{OverBudget, StalePath, TooManyExtents};
-        let received = |version: &str, response| -> ClientResponse {
-            let version = version.to_owned();
-            let hello = ClientRequest::Hello { version };
-            let known = ClientVersion::new();
-            check_version(&hello, &known).unwrap();
-            codec::decode(&encoded(response, None, &known)).unwrap()
-        };
-        let rejected = |reason: Reason| ClientResponse::Mutated {
-            results: vec![Err(reason.into()), Err(StalePath.into())],
-            time: dfs_core::types::ShardTime(0),
-            tickets: Vec::new(),
-        };
-        let failed = |reason| {
-            let error = OverBudget.at("/a");
-            ClientResponse::Resolved(vec![Err(Error { reason, ..error })])
-        };
-        for old in ["0.21.0", "unknown"] {
-            assert_eq!(
-                received(old, rejected(OverBudget)),
-                rejected(TooManyExtents)
-            );
-            assert_eq!(received(old, failed(Some(OverBudget))), failed(None));
-        }
-        for response in [rejected(OverBudget), failed(Some(OverBudget))] {
-            assert_eq!(received("0.22.0", response.clone()), response);
-        }
-        let unknown = ClientRequest::decode(&[codec::FORMAT, 0, 0, 0, 0, 0, 127]).unwrap_err();
-        for (version, reason) in [("0.22.0", None), ("0.23.0", Some(Reason::UnknownRequest))] {
-            let expected = Error {
-                reason,
-                ..unknown.clone()
-            };
-            assert!(expected.is_unknown_request() && expected.code == Code::Usage);
-            let response = received(version, ClientResponse::Failed(unknown.clone()));
-            assert_eq!(response, ClientResponse::Failed(expected));
-        }
-        assert!(!Error::usage("a bad path").is_unknown_request());
-    }
-
-    #[test]
-    fn a_client_before_0_21_is_refused_from_its_hello_on() {
-        let known = ClientVersion::new();
-        let version = "0.20.0".into();
-        for request in [ClientRequest::Hello { version }, ClientRequest::Accounts] {
-            let error = check_version(&request, &known).unwrap_err();
-            assert!(error.message.contains("upgrade it to 0.21"), "{error}");
-        }
+    fn only_a_client_below_the_oldest_level_is_refused() {
+        let check = |feature_level| check_version(&ClientRequest::Hello { feature_level });
+        let error = check(FeatureLevel::of("0.30.0")).unwrap_err();
+        assert!(error.is(Reason::OtherProtocol), "{error}");
+        assert_eq!(check(FeatureLevel::OLDEST), Ok(()));
+        assert_eq!(check(FeatureLevel::of("99.0.0")), Ok(()));
     }
 
     #[test]

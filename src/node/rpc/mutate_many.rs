@@ -53,7 +53,7 @@ impl Node {
         let charge = frames.len() * MUTATION_CHARGE_BYTES;
         if let Err(error) = stream.charge_response(charge).await {
             self.status.metrics().record_unread(error.code);
-            return reject(stream, error, &incoming.version).await;
+            return reject(stream, error).await;
         }
         let started = self.env.clock.now();
         let sender = Sender {
@@ -85,7 +85,7 @@ impl Node {
             if let Some(sample) = one.sample {
                 samples.push((sample, failure_of(&one.response)));
             }
-            responses.push(Bytes::from(encoded(one.response, None, &incoming.version)));
+            responses.push(Bytes::from(encoded(one.response, None)));
         }
         paid?;
         let response = codec::encode(&ClientResponse::MutatedMany(responses));

@@ -5,7 +5,6 @@ use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::rpc::accounts::list_tokens_as_leader;
 use dfs_core::codec;
-use dfs_core::error::compat;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{FragmentId, NodeId, ReadLevel, Subject};
 use dfs_net::Stream;
@@ -25,7 +24,7 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
         Ok(call) => call,
         Err(error) => {
             let error = Error::undecodable_request(error);
-            return send_response(&node, stream, &PeerResponse::Failed(error)).await;
+            return send_response(stream, &PeerResponse::Failed(error)).await;
         }
     };
     drop(frame);
@@ -78,11 +77,11 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
             )
             .await;
             let done = deliveries.map_or_else(PeerResponse::Failed, PeerResponse::RaftSnapshot);
-            send_response(&node, stream, &done).await
+            send_response(stream, &done).await
         }
         call => {
             let done = Box::pin(node.handle_peer_request(from, call)).await;
-            send_response(&node, stream, &done.unwrap_or_else(PeerResponse::Failed)).await
+            send_response(stream, &done.unwrap_or_else(PeerResponse::Failed)).await
         }
     }
 }
@@ -90,20 +89,19 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
 async fn relay_replica(node: &Node, request: RelayChunk, stream: &mut Stream) -> Result<()> {
     match Box::pin(node.chunks.relay(request, stream)).await {
         Ok(()) => Ok(()),
-        Err(error) => send_response(node, stream, &PeerResponse::Failed(error)).await,
+        Err(error) => send_response(stream, &PeerResponse::Failed(error)).await,
     }
 }
 
 async fn receive_fragment(node: &Node, request: PutChunk, stream: &mut Stream) -> Result<()> {
     let put = Box::pin(node.chunks.receive_copy(request, stream)).await;
     let done = put.map_or_else(PeerResponse::Failed, |()| PeerResponse::Done);
-    send_response(node, stream, &done).await
+    send_response(stream, &done).await
 }
 
-async fn send_response(node: &Node, stream: &mut Stream, response: &PeerResponse) -> Result<()> {
+async fn send_response(stream: &mut Stream, response: &PeerResponse) -> Result<()> {
     let too_long = |error| codec::encode(&PeerResponse::Failed(error));
-    let frame = compat::encode_for(|| node.cluster.feature_level(), || codec::encode(response));
-    reply_frame(stream, frame, too_long).await
+    reply_frame(stream, codec::encode(response), too_long).await
 }
 
 impl Node {

@@ -4,7 +4,7 @@ use crate::caller::Caller;
 use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, run};
 use dfs_core::error::Code;
-use dfs_core::types::{Ack, DfsPath, GroupId, NodeId, ShardTime, Uid};
+use dfs_core::types::{Ack, DfsPath, FeatureLevel, GroupId, NodeId, ShardTime, Uid};
 use dfs_env::sim::SimDisk;
 use dfs_net::Peer;
 use dfs_proto::{ClientRequest, HandshakeRequest, NewUser};
@@ -107,7 +107,7 @@ fn after_an_hour_without_the_root_group_only_administrators_are_served_and_chang
             ..admin.clone()
         };
         let hello = ClientRequest::Hello {
-            version: String::new(),
+            feature_level: FeatureLevel::OLDEST,
         };
         let stat = ClientRequest::Stat {
             path: DfsPath::root(),

@@ -26,8 +26,8 @@ use crate::watch::{Position, WatchRequest, WatchResponse};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    self, Ack, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FileId, FileInfo, FileVersion,
-    GroupId, Inode, LeaseId, Name, NodeId, PinId, UploadId,
+    self, Ack, ChunkId, ChunkRange, Compression, DfsPath, DirTag, FeatureLevel, FileId, FileInfo,
+    FileVersion, GroupId, Inode, LeaseId, Name, NodeId, PinId, UploadId,
 };
 
 calls! {
@@ -36,7 +36,7 @@ calls! {
     ClientResponse in ClientResponse: response => response;
 
     // The connection and the cluster.
-    Hello { version: String } -> HelloResponse { Hello(hello) => hello }
+    Hello { feature_level: FeatureLevel } -> HelloResponse { Hello(hello) => hello }
     Renew { request: Bytes } -> Bytes { Renewed(certificate) => certificate }
     Accounts -> info::Accounts { Accounts(accounts) => accounts }
     ClusterStatus -> status::ClusterStatus { ClusterStatus(status) => *status }

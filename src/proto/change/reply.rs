@@ -3,12 +3,12 @@
 use crate::change::lease::{LeaseOp, LeaseTarget, LockToken};
 use crate::change::op::Op;
 use crate::change::snapshot::SnapshotAttrs;
-use dfs_core::error::{Error, Reason, compat};
+use dfs_core::error::{Error, Reason};
 use dfs_core::types::{
-    Attrs, ClusterIncarnation, Compression, DfsPath, ETag, FeatureLevel, FileId, FileVersion,
-    Generation, Gid, GroupId, Inode, Redundancy, Revision, Timestamp, Uid,
+    Attrs, ClusterIncarnation, Compression, DfsPath, ETag, FileId, FileVersion, Generation, Gid,
+    GroupId, Inode, Redundancy, Revision, Timestamp, Uid,
 };
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 /// The result of one operation.
 pub type OpResult = Result<OpOutput, Rejection>;
@@ -19,7 +19,6 @@ pub struct OpOutput {
     /// The file that was created, changed or removed, at its resulting version. For a directory,
     /// only `id` is set; for an operation on an upload or a free name, nothing is.
     pub etag: ETag,
-    #[serde(serialize_with = "compatible_effect")]
     pub effect: Effect,
 }
 
@@ -76,8 +75,7 @@ pub enum Effect {
     ChangedAt(Timestamp),
     /// The snapshot that was created or removed.
     Snapshot(SnapshotAttrs),
-    /// `Reserved` in a directory whose redundancy or compression is not the default. A client before
-    /// 0.25 gets `Reserved` instead, and so writes three uncompressed replicas.
+    /// `Reserved` in a directory whose redundancy or compression is not the default.
     ReservedWith {
         dir: Inode,
         origin: Origin,
@@ -120,28 +118,6 @@ impl Effect {
             other => other,
         }
     }
-}
-
-fn compatible_effect<S: Serializer>(effect: &Effect, to: S) -> Result<S::Ok, S::Error> {
-    let shown = match *effect {
-        Effect::ReservedWith { .. } if compat::is_receiver_before(FeatureLevel::V0_25) => {
-            effect.without_storage()
-        }
-        Effect::WrittenVersion { size, chunks, .. }
-            if compat::is_receiver_before(FeatureLevel::V0_29) =>
-        {
-            Effect::Written {
-                size,
-                chunks,
-                new_version: true,
-            }
-        }
-        Effect::RemovedVersion { .. } if compat::is_receiver_before(FeatureLevel::V0_29) => {
-            Effect::Removed { trash_ms: 0 }
-        }
-        effect => effect,
-    };
-    shown.serialize(to)
 }
 
 /// The attributes that a change can affect. The ctime of a new entry is also its time of creation,
@@ -208,7 +184,6 @@ pub struct Origin {
 /// Why an operation changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejection {
-    #[serde(serialize_with = "compat::reason")]
     pub reason: Reason,
     /// The reason concerns the target of a rename, not its source.
     pub at_target: bool,

@@ -299,7 +299,7 @@ fn nothing_is_applied_to_a_shard_below_the_version_of_0_21() {
     shard.edit_header(|header| header.state_machine = 4);
     let error = WriteBatch::new(&shard.keyspace).err().unwrap();
     assert!(
-        error.message.contains("upgrade through dfs 0.21"),
+        error.message.contains("too old"),
         "{error}"
     );
 }

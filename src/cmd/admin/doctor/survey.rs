@@ -6,7 +6,7 @@ use crate::support::context::Context;
 use dfs_client::{Client, ConnectOptions, admin};
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::Result;
-use dfs_core::types::NodeId;
+use dfs_core::types::{FeatureLevel, NodeId};
 use dfs_net::{ALPN_CLIENT, Connection, Endpoint};
 use dfs_node::Dialer;
 use dfs_proto::Reach;
@@ -89,8 +89,8 @@ async fn visit(
     let Some(connection) = connection else {
         return (visit, None);
     };
-    let version = env!("CARGO_PKG_VERSION").to_owned();
-    match call(&connection, Hello { version }).await {
+    let feature_level = FeatureLevel::current();
+    match call(&connection, Hello { feature_level }).await {
         Ok(hello) => {
             if hello.admin {
                 visit.measured = Some(measure(cx, &connection, hello.node).await);

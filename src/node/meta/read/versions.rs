@@ -4,9 +4,7 @@ use crate::caller::Caller;
 use crate::meta::component::Meta;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::FRAME_BYTES_MAX;
-use dfs_core::types::{
-    Content, DfsPath, FeatureLevel, FileInfo, ReadLevel, RouteKey, Special, VersionId,
-};
+use dfs_core::types::{Content, DfsPath, FileInfo, ReadLevel, RouteKey, Special, VersionId};
 use dfs_proto::{ClientResponse, EntryInfo};
 use dfs_shard::read::UserView;
 use dfs_shard::read::as_of::SnapshotQuery;
@@ -18,22 +16,6 @@ use dfs_store::KeyspaceRead;
 const LINK_TARGETS_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
 
 impl Meta {
-    /// Returns what a read of old versions is routed by. They stay with their name, even if the root of
-    /// another shard takes it. An old client sends the read to that shard, and so does any client
-    /// during an upgrade.
-    pub(in crate::meta) fn versions_key<'p>(
-        &self,
-        caller: &Caller,
-        path: &'p DfsPath,
-    ) -> RouteKey<'p> {
-        let needed = FeatureLevel::V0_29;
-        if caller.level.is_none_or(|level| level >= needed) && self.cluster.has_reached(needed) {
-            RouteKey::entry(path)
-        } else {
-            path.into()
-        }
-    }
-
     /// Returns all versions and delete markers of a name.
     pub(crate) async fn versions(
         &self,
@@ -48,7 +30,8 @@ impl Meta {
             };
             return self.read_snapshot(caller, path, query, level).await;
         }
-        let shard = self.shard_to_read(self.versions_key(caller, &path), level)?;
+        // Versions stay with their name, even if the root of another shard takes it.
+        let shard = self.shard_to_read(RouteKey::entry(&path), level)?;
         let _permit = caller.acquire_read_permit().await;
         let user = caller.principal();
         let access = caller.reads([&path], Depth::Entry);

@@ -5,17 +5,16 @@ use crate::schema::quotas::{
     OwnerCounts, PartBytes, QuotaRow, QuotaTask, QuotaUpdate, index_key, row_key,
 };
 use crate::testing::{path, set_quota};
-use dfs_core::codec;
-use dfs_core::error::{Error, Reason, compat};
+use dfs_core::error::Reason;
 use dfs_core::types::{
-    ClusterIncarnation, Extensions, FeatureLevel, GroupId, Inode, Quota, QuotaChange, QuotaExcess,
-    QuotaHolder, QuotaId, QuotaUnit, ShardTime, Uid, Usage,
+    ClusterIncarnation, Extensions, GroupId, Inode, Quota, QuotaChange, QuotaExcess, QuotaHolder,
+    QuotaId, QuotaUnit, ShardTime, Uid, Usage,
 };
 use dfs_proto::quota::{
     QuotaInfo, QuotaPage, QuotaSubject, ShardUsage, UsageCursor, UsageReport, UsageTotals,
 };
 use dfs_proto::space::{SpaceAnswer, SpaceQuery, SpaceRequest, SpaceResponse};
-use dfs_proto::{AdminRequest, Op, Rejection};
+use dfs_proto::{AdminRequest, Op};
 
 const LIMITS: Quota = Quota {
     bytes: Some(1),
@@ -135,17 +134,4 @@ fn quota_message_encoding_is_stable() {
         "quota-messages",
         &(requests, set, responses, report, totals),
     );
-}
-
-#[test]
-fn an_older_client_gets_a_reason_that_it_knows_with_the_same_exit_status() {
-    let reason = reasons()[0];
-    let sent = (Rejection::from(reason), reason.at("/a/b/c"));
-    let received = |level| -> (Rejection, Error) {
-        codec::decode(&compat::encode_for(|| level, || codec::encode(&sent))).unwrap()
-    };
-    assert_eq!(received(FeatureLevel::V0_27), sent);
-    let (rejection, error) = received(FeatureLevel::V0_26);
-    assert_eq!(rejection.reason, Reason::TooManyLeases { max: 0 });
-    assert_eq!((error.reason, error.code_name()), (None, "no_space"));
 }

@@ -5,19 +5,16 @@ use super::{golden, golden_variants};
 use crate::schema::cross_shard::CrossShard;
 use crate::schema::versioning::{NEVER, VersionStats, marker_key};
 use crate::testing::path;
-use dfs_core::codec;
-use dfs_core::error::{Reason, VersioningReason, compat};
+use dfs_core::error::{Reason, VersioningReason};
 use dfs_core::types::RetentionMode::{Compliance, Governance};
 use dfs_core::types::{
-    DefaultRetention, Extensions, FeatureLevel, FileVersion, Inode, LegalHold, Policy,
-    Precondition, Retention, ShardTime, VersionHistory, VersionId, Versioning,
+    DefaultRetention, Extensions, FileVersion, Inode, LegalHold, Policy, Precondition, Retention,
+    ShardTime, VersionHistory, VersionId, Versioning,
 };
 use dfs_proto::{
-    ClientRequest, ClientResponse, Effect, ExpiryState, NewLock, NewRetention, OpOutput, Rejection,
-    ScanEntry, ScanMode, ScanRequest, VersionStep,
+    ClientRequest, Effect, ExpiryState, NewLock, NewRetention, ScanEntry, ScanMode, ScanRequest,
+    VersionStep,
 };
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 pub const REASON: Reason = Reason::Versioning(VersioningReason::LegalHold);
 pub const WRITTEN: Effect = Effect::WrittenVersion {
@@ -163,38 +160,4 @@ fn versioning_message_encoding_is_stable() {
         is_latest: true,
     };
     golden("versioning-messages", &(scan, stat, entry));
-}
-
-/// Returns what a client of 0.28 gets. Asserts that one of 0.29 gets the value itself.
-fn for_old_client<T: Serialize + DeserializeOwned>(value: &T) -> T {
-    let sent_to = |level| compat::encode_for(|| level, || codec::encode(value));
-    assert_eq!(sent_to(FeatureLevel::V0_29), codec::encode(value));
-    codec::decode(&sent_to(FeatureLevel::V0_28)).unwrap()
-}
-
-#[test]
-fn old_clients_get_reasons_that_they_know() {
-    let shown = |why| for_old_client(&Rejection::from(Reason::Versioning(why))).reason;
-    for why in reasons() {
-        assert!(!matches!(shown(why), Reason::Versioning(_)), "{why:?}");
-        if why == VersioningReason::MustCopy {
-            assert_eq!(shown(why), Reason::DepthUnknown);
-        } else {
-            assert_eq!(shown(why).code(), Reason::from(why).code());
-        }
-    }
-}
-
-#[test]
-fn old_clients_get_effects_and_policies_without_versioning() {
-    let shown = |effect| for_old_client(&OpOutput { etag: ETAG, effect }).effect;
-    let written = Effect::Written {
-        size: 2,
-        chunks: 3,
-        new_version: true,
-    };
-    assert_eq!(shown(WRITTEN), written);
-    assert_eq!(shown(REMOVED), Effect::Removed { trash_ms: 0 });
-    let response = |policy| ClientResponse::Policy(vec![(path("/b"), policy)]);
-    assert_eq!(for_old_client(&response(LOCKED_POLICY)), response(POLICY));
 }

@@ -6,10 +6,9 @@ use crate::testing::{
 use crate::tests::attrs::set_xattr;
 use crate::tests::content_support::{CHUNK, chunks, data, keeping, replace, reserve};
 use crate::tests::lease_support::set_range;
-use dfs_core::codec;
-use dfs_core::error::{Code, Invalid, Reason, compat};
-use dfs_core::types::{Compression, Extent, FeatureLevel, Policy, Precondition, Redundancy};
-use dfs_proto::{AttrChanges, Body, Edit, Effect, Op, OpOutput, RangeMode};
+use dfs_core::error::{Code, Invalid, Reason};
+use dfs_core::types::{Compression, Extent, Policy, Precondition, Redundancy};
+use dfs_proto::{AttrChanges, Body, Edit, Effect, Op, RangeMode};
 
 const CODE: Redundancy = Redundancy { data: 4, parity: 2 };
 
@@ -65,26 +64,17 @@ fn version_7_rejects_a_redundancy() {
 }
 
 #[test]
-fn a_reservation_names_the_redundancy_only_to_new_clients() {
+fn a_reservation_names_the_redundancy() {
     let mut shard = shard_with_file();
     shard.user = admin();
     shard.op(set_policy("/", coded()));
     let output = shard.op(reserve("/d/new", 1, Precondition::Absent));
-    let sent_to = |level| {
-        let bytes = compat::encode_for(|| level, || codec::encode(&output));
-        codec::decode::<OpOutput>(&bytes).unwrap().effect
-    };
-    let new = sent_to(FeatureLevel::V0_25);
     assert!(matches!(
-        new,
+        output.effect,
         Effect::ReservedWith {
             redundancy: CODE,
             ..
         }
-    ));
-    assert!(matches!(
-        sent_to(FeatureLevel::V0_24),
-        Effect::Reserved { .. }
     ));
 }
 
