@@ -30,7 +30,8 @@
 //! | `read::lifecycle` | the rules of a bucket, and the time by which they run |
 //! | `read::scan` | the keys of a bucket in S3's order |
 //! | `read::find`, `read::filter`, [`glob`] | searches, their conditions, and name patterns |
-//! | `read::validator`, `read::subtree` | the tags with which a client validates cached attributes and entire subtrees |
+//! | `read::dir` | a directory in a response, and the tag that validates its subtree |
+//! | `read::validator` | the tag with which a client validates cached attributes |
 //! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
 //! | [`delegation`] | leases on subtrees, for the caches of clients |
 //! | `peer`, `cluster::heartbeat` | the messages between nodes |
@@ -132,14 +133,15 @@ pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
     PeerResponse, RaftMessage, RelayReport, SearchStep,
 };
+pub use read::dir::{DirInfo, SubtreeTag};
 pub use read::filter::{Filter, Matcher, SizeTest};
 pub use read::find::{FindItem, FindPage, FindPosition, FindRequest};
 pub use read::glob;
 pub use read::in_snapshot::{InSnapshot, snapshot_of};
 pub use read::info::{
-    Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
-    GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Page, Resolved,
-    RingHealth, RouteInfo,
+    Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport, GroupInfo,
+    HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Page, Resolved, RingHealth,
+    RouteInfo,
 };
 pub use read::lifecycle::LifecycleInfo;
 pub use read::lock_query::{ListedKind, ListedLease, LockInfo, LockPage, LockQuery, LockResponse};
@@ -147,7 +149,6 @@ pub use read::routes::{ROUTE_PATHS_MAX, RouteQuery};
 pub use read::scan::{
     ScanEntry, ScanItem, ScanMode, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };
-pub use read::subtree::SubtreeTag;
 pub use read::ticket::{
     OpenFile, Proof, ReadTicket, RenewalTicket, SeenAt, Signed, VersionRef, WriteTicket,
 };

@@ -22,7 +22,7 @@ use dfs_core::types::{
 };
 use dfs_proto::{
     AttrChanges, Body, DirInfo, EntryInfo, LockToken, LockTokens, Mutation, Op, OpOutput, OpResult,
-    Removal, SnapshotOp, SnapshotStep, SubtreeTag, Target, Write,
+    Removal, SnapshotOp, SnapshotStep, Target, Write,
 };
 use dfs_store::{KeyspaceRead, RecordChange, VisitRecord};
 use std::collections::BTreeMap;
@@ -519,7 +519,7 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
         let [view] = owners[..] else {
             panic!("{} shards have {next}", owners.len());
         };
-        let EntryInfo::Dir(mut dir) = read::stat(view, &next).unwrap() else {
+        let EntryInfo::Dir(dir) = read::stat(view, &next).unwrap() else {
             for file in read::versions(view, &next).unwrap() {
                 let found = read::resolve(view, &next, Some(file.version)).unwrap();
                 let list = file
@@ -541,14 +541,12 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
             }
             continue;
         };
-        // The validator depends on the shard boundaries.
-        dir.attrs.extensions.take::<SubtreeTag>();
-        dir.set_without_ranges(None);
+        let own = (dir.own_policy(), dir.origin(), dir.has_markers());
         let version = exact.then_some(dir.version);
         let xattrs = read::xattrs(view, &next);
         let keep = read::settings_at(view, &next).unwrap().keep_versions;
         lines.push(format!(
-            "{} {version:?} {xattrs:?} keeps {keep}",
+            "{} {own:?} {version:?} {xattrs:?} keeps {keep}",
             attrs(&dir.attrs)
         ));
         let mut trash = Vec::from_iter(

@@ -42,14 +42,7 @@ pub(super) fn apply(
             tree.reset(path);
             if is_known_after(grant, &attrs, Kind::Dir, changes) {
                 let stats = RecursiveStats::default();
-                tree.set_empty_dir(
-                    path,
-                    DirInfo {
-                        attrs,
-                        version: UNVERSIONED,
-                        stats,
-                    },
-                );
+                tree.set_empty_dir(path, DirInfo::new(attrs, UNVERSIONED, stats));
             }
             change_parent(tree, path, Some(reported.ctime));
             count_dirs(tree, path, 1);

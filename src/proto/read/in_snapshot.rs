@@ -1,7 +1,7 @@
 //! The fields by which a response says which snapshot it comes from. A name can be removed and used
 //! again, so the path alone does not tell. None of them is stored.
 
-use crate::read::info::{DirInfo, Page};
+use crate::read::info::Page;
 use dfs_core::types::{Attrs, DirTag, DirVersion, Extension, FileId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
@@ -34,25 +34,5 @@ impl Page {
     /// Returns the snapshot that the page was read from; `None` as for [`snapshot_of`].
     pub fn snapshot(&self) -> Option<SnapshotId> {
         self.dir.version.0.checked_sub(SNAPSHOT_BIT).map(SnapshotId)
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-struct BehindJunction;
-
-impl Extension for BehindJunction {
-    const TAG: u16 = 105;
-}
-
-impl DirInfo {
-    /// Returns whether this directory of a snapshot was the root of a child shard at that time. The
-    /// stats of its ancestors then count only its junction.
-    pub fn is_behind_junction(&self) -> bool {
-        self.attrs.extensions.contains::<BehindJunction>()
-    }
-
-    /// Makes [`is_behind_junction`](Self::is_behind_junction) true.
-    pub fn set_behind_junction(&mut self) {
-        self.attrs.extensions.set(&BehindJunction);
     }
 }

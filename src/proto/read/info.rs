@@ -1,11 +1,12 @@
 //! Response data of reads: entries, listings and status. Plain data.
 
+use crate::read::dir::DirInfo;
 use crate::read::ticket::{Proof, ReadTicket};
 use bytes::Bytes;
 use dfs_core::types::{
-    Attrs, ChunkHash, ClusterId, ClusterIncarnation, DfsPath, DirTag, DirVersion, Extension,
-    Extensions, Extent, FeatureLevel, FileId, FileInfo, Gid, GroupId, Kind, Name, NodeId,
-    RecursiveStats, ShardTime, Uid, WallTime, Xattrs,
+    Attrs, ChunkHash, ClusterId, ClusterIncarnation, DfsPath, DirTag, Extensions, Extent,
+    FeatureLevel, FileId, FileInfo, Gid, GroupId, Kind, Name, NodeId, ShardTime, Uid, WallTime,
+    Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -26,76 +27,6 @@ impl Page {
     /// Returns the name after which the next page starts.
     pub fn last_name(&self) -> Option<&Name> {
         self.entries.last().map(|(name, _)| name)
-    }
-}
-
-/// The attributes of a directory.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DirInfo {
-    pub attrs: Attrs,
-    pub version: DirVersion,
-    pub stats: RecursiveStats,
-}
-
-/// Marks a directory in a response whose `stats` are withheld. Never stored.
-#[derive(Serialize, Deserialize)]
-struct StatsWithheld;
-
-impl Extension for StatsWithheld {
-    const TAG: u16 = 101;
-}
-
-/// Marks a directory in a response that leaves out its name ranges, and names its shard. Never stored.
-#[derive(Serialize, Deserialize)]
-struct WithoutRanges(GroupId);
-
-impl Extension for WithoutRanges {
-    const TAG: u16 = 122;
-}
-
-impl DirInfo {
-    /// Returns the directory's shard if the totals, times and version leave out its name ranges.
-    /// A `Stat` of the single path includes them.
-    pub fn without_ranges(&self) -> Option<GroupId> {
-        self.attrs
-            .extensions
-            .get()
-            .map(|WithoutRanges(shard)| shard)
-    }
-
-    /// Sets the result of [`Self::without_ranges`].
-    pub fn set_without_ranges(&mut self, shard: Option<GroupId>) {
-        match shard {
-            Some(shard) => self.attrs.extensions.set(&WithoutRanges(shard)),
-            None => drop(self.attrs.extensions.take::<WithoutRanges>()),
-        }
-    }
-
-    /// Clears `stats`, for a user who may not read and search the directory.
-    pub fn withhold_stats(&mut self) {
-        self.stats = RecursiveStats::default();
-        self.attrs.extensions.set(&StatsWithheld);
-    }
-
-    /// Returns whether the user may read and search the directory. If not, `stats` is zero.
-    pub fn is_readable(&self) -> bool {
-        self.attrs.extensions.get::<StatsWithheld>().is_none()
-    }
-
-    /// Returns the link count of POSIX, two more than the number of subdirectories, if the totals
-    /// tell it. They count the directories at all depths.
-    pub fn links(&self) -> Option<u32> {
-        let below = self.stats.dirs.saturating_add(self.stats.junctions);
-        (below <= 1 && self.is_readable() && self.without_ranges().is_none())
-            .then(|| 2 + below as u32)
-    }
-
-    /// Returns the validator of this state of the directory.
-    pub fn tag(&self) -> DirTag {
-        DirTag {
-            id: self.attrs.id,
-            version: self.version,
-        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The queries and results of reads, and the tickets for chunk access.
 
+pub(crate) mod dir;
 pub(crate) mod filter;
 pub(crate) mod find;
 pub mod glob;
@@ -9,6 +10,5 @@ pub(crate) mod lifecycle;
 pub(crate) mod lock_query;
 pub(crate) mod routes;
 pub(crate) mod scan;
-pub(crate) mod subtree;
 pub(crate) mod ticket;
 pub(crate) mod validator;

@@ -17,7 +17,7 @@ use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
 use dfs_core::types::{
     ChunkHash, DfsPath, DirTag, DirVersion, FileId, Inode, Name, NameRange, ShardTime,
 };
-use dfs_proto::{DeletedInfo, Effect, EntryInfo, SubtreeTag};
+use dfs_proto::{DeletedInfo, Effect, EntryInfo};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -199,7 +199,7 @@ impl UserView<'_> {
         for (at, inode) in dirs {
             let mut dir = dir_info(user, header.group, inode, dir_record(view, inode)?);
             if has_writer {
-                dir.attrs.extensions.take::<SubtreeTag>();
+                dir.set_subtree_tag(None);
             }
             page[at].1 = EntryInfo::Dir(dir);
         }

@@ -157,7 +157,7 @@ impl<'a> UserView<'a> {
                 let mut dir = dir_info(user, header.group, inode, record);
                 // The validator would not cover queued changes.
                 if has_writer_below(self.view, &header, path)? {
-                    dir.attrs.extensions.take::<SubtreeTag>();
+                    dir.set_subtree_tag(None);
                 }
                 Ok(EntryInfo::Dir(dir))
             }
@@ -340,15 +340,13 @@ pub(super) fn dir_info(
     let origin = record.origin;
     let has_ranges = record.division().ranges > 0;
     let has_markers = record.version_stats().markers > 0;
-    let mut dir = DirInfo {
-        stats: record.shown_stats(),
-        version: record.version,
-        attrs: record.into_shown_attrs(),
-    };
-    if !user.may(&dir.attrs, READ | SEARCH) {
+    let stats = record.shown_stats();
+    let version = record.version;
+    let mut dir = DirInfo::new(record.into_shown_attrs(), version, stats);
+    if user.may(&dir.attrs, READ | SEARCH) {
+        dir.set_subtree_tag(tag);
+    } else {
         dir.withhold_stats();
-    } else if let Some(tag) = tag {
-        dir.attrs.extensions.set(&tag);
     }
     dir.set_own_policy(policy);
     dir.attrs.extensions.set_or_remove(&quota);

@@ -74,15 +74,15 @@ pub(crate) fn link(target: &'static [u8]) -> EntryInfo {
 }
 
 pub(crate) fn dir() -> EntryInfo {
-    EntryInfo::Dir(DirInfo {
-        attrs: attrs(2, 0o755),
-        version: DirVersion(9),
-        stats: RecursiveStats {
+    EntryInfo::Dir(DirInfo::new(
+        attrs(2, 0o755),
+        DirVersion(9),
+        RecursiveStats {
             entries: 3,
             bytes: 1_024,
             ..RecursiveStats::default()
         },
-    })
+    ))
 }
 
 fn line(name: &str, info: &EntryInfo, style: LineStyle) -> String {

@@ -218,9 +218,5 @@ fn snapshots_dir_info(mut attrs: Attrs, roots: &[(Name, DirInfo)]) -> DirInfo {
     // The version changes with the listing. 53 bits are exact in every JSON parser.
     let hash = ChunkHash::of(&codec::encode(&roots)).0;
     let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"));
-    DirInfo {
-        attrs,
-        version: DirVersion(hash >> 11),
-        stats,
-    }
+    DirInfo::new(attrs, DirVersion(hash >> 11), stats)
 }

@@ -56,12 +56,8 @@ fn the_encoding_of_listings_is_stable() {
 
 #[test]
 fn the_encoding_of_the_fields_of_a_directory_is_stable() {
-    let mut dir = DirInfo {
-        attrs: super::values::attrs(),
-        version: DirVersion(1),
-        stats: Default::default(),
-    };
-    dir.attrs.extensions.set(&SubtreeTag([2; 16]));
+    let mut dir = DirInfo::new(super::values::attrs(), DirVersion(1), Default::default());
+    dir.set_subtree_tag(Some(SubtreeTag([2; 16])));
     dir.attrs.extensions.set(&InSnapshot(SnapshotId(3)));
     dir.set_behind_junction();
     dir.set_own_policy(Policy {

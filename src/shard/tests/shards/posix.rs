@@ -7,7 +7,7 @@ use dfs_core::error::Reason;
 use dfs_core::types::Precondition::Absent;
 use dfs_core::types::Replacement::{Exchange, Never, Posix};
 use dfs_core::types::{Attrs, FileId, Replacement};
-use dfs_proto::{AttrChanges, Located, Op, PosixOptions, Removal, SubtreeTag};
+use dfs_proto::{AttrChanges, Located, Op, PosixOptions, Removal};
 
 fn mv(from: &str, to: &str) -> Op {
     rename(from, to, Never)
@@ -29,10 +29,7 @@ impl ShardSet {
 
     fn attrs_at(&self, at: &str) -> Attrs {
         let info = read::stat(&self.state(self.owner(&path(at))), &path(at));
-        let mut attrs = info.unwrap().attrs().unwrap().clone();
-        // The validator depends on the shard boundaries.
-        attrs.extensions.take::<SubtreeTag>();
-        attrs
+        info.unwrap().attrs().unwrap().clone()
     }
 
     /// Makes more changes than the first step of a search reads.

@@ -17,9 +17,7 @@ use dfs_core::types::Replacement::Never;
 use dfs_core::types::{Attrs, ETag, FileId, Policy, Quota, Timestamp, Versioning};
 use dfs_proto::delegation::DelegationMode::{Read, Write};
 use dfs_proto::delegation::{DELEGATION_TTL_MS, DelegationGrant, HolderId, QueuedBatch, Stamp};
-use dfs_proto::{
-    AttrChanges, EntryInfo, LockScope, Op, PosixOptions, RangeMode, Removal, SubtreeTag,
-};
+use dfs_proto::{AttrChanges, EntryInfo, LockScope, Op, PosixOptions, RangeMode, Removal};
 
 /// Builds a batch of holder 1. Each operation comes with the offset of its file id in the range.
 fn queued(
@@ -167,7 +165,10 @@ fn requests_that_change_nothing_wait_for_a_writer_too() {
 #[test]
 fn a_read_conflicts_if_it_could_see_queued_changes() {
     let mut set = tree(&[]);
-    let has_tag = |set: &ShardSet, dir| attrs_of(set, dir).extensions.contains::<SubtreeTag>();
+    let has_tag = |set: &ShardSet, dir| {
+        let info = read::stat(&set.state(FIRST), &path(dir)).unwrap();
+        matches!(info, EntryInfo::Dir(dir) if dir.subtree_tag().is_some())
+    };
     set.delegate("/b/d", 1, Write).unwrap();
     assert!(!has_tag(&set, "/b") && has_tag(&set, "/b/d2"));
     for (at, depth, holder, is_blocked) in [
