@@ -15,7 +15,7 @@ use dfs_core::limits::{
 use dfs_core::types::{
     Ack, ClusterId, ClusterIncarnation, Compression, DirTag, DirVersion, Epoch, FeatureLevel,
     FileId, FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy,
-    ReadLevel, Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
+    ReadLevel, Redundancy, Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
 };
 use dfs_proto::delegation::HolderId;
 use dfs_proto::join_secret::JoinFrame;
@@ -350,6 +350,8 @@ fn namespace_responses() -> Vec<ClientResponse> {
     let effect = Effect::Reserved {
         dir: Inode::ROOT,
         origin: ORIGIN,
+        redundancy: Redundancy::DEFAULT,
+        compression: Compression::Off,
         chunk_bytes: 1 << 24,
     };
     let results = vec![

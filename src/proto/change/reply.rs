@@ -54,6 +54,9 @@ pub enum Effect {
         origin: Origin,
         /// The size in which to cut the content.
         chunk_bytes: u64,
+        /// How to store the chunks.
+        redundancy: Redundancy,
+        compression: Compression,
     },
     Removed {
         /// How long the entry can be undeleted, in milliseconds. [`Effect::KEPT_FOREVER`]: it has a
@@ -75,14 +78,6 @@ pub enum Effect {
     ChangedAt(Timestamp),
     /// The snapshot that was created or removed.
     Snapshot(SnapshotAttrs),
-    /// `Reserved` in a directory whose redundancy or compression is not the default.
-    ReservedWith {
-        dir: Inode,
-        origin: Origin,
-        chunk_bytes: u64,
-        redundancy: Redundancy,
-        compression: Compression,
-    },
     /// `Written`, for an object in a versioned tree. Since version 0.29, like the next.
     WrittenVersion {
         size: u64,
@@ -101,23 +96,6 @@ pub enum Effect {
 impl Effect {
     /// The time in the trash that is reported for a file behind a delete marker.
     pub const KEPT_FOREVER: u64 = u64::MAX;
-
-    /// Converts `ReservedWith` to `Reserved`. Returns any other effect as it is.
-    pub fn without_storage(self) -> Effect {
-        match self {
-            Effect::ReservedWith {
-                dir,
-                origin,
-                chunk_bytes,
-                ..
-            } => Effect::Reserved {
-                dir,
-                origin,
-                chunk_bytes,
-            },
-            other => other,
-        }
-    }
 }
 
 /// The attributes that a change can affect. The ctime of a new entry is also its time of creation,

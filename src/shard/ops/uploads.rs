@@ -20,8 +20,7 @@ use crate::versioning::tree;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    Compression, DfsPath, ETag, Extensions, Extent, Inode, Kind, OverwriteRule, Precondition,
-    Redundancy, UploadId,
+    DfsPath, ETag, Extensions, Extent, Inode, Kind, OverwriteRule, Precondition, UploadId,
 };
 use dfs_proto::{Effect, OpOutput, Origin, Staged, UploadRef};
 
@@ -69,7 +68,7 @@ pub(crate) fn reserve_at(
     let old = stored.as_ref().map(|stored| &stored.raw);
     set_row(batch, key, old, Some(&row), None)?;
     let header = batch.header();
-    let effect = Effect::ReservedWith {
+    let effect = Effect::Reserved {
         dir: location.parent,
         origin: Origin {
             shard: header.group,
@@ -79,9 +78,6 @@ pub(crate) fn reserve_at(
         redundancy: settings.redundancy,
         compression: settings.compression,
     };
-    if settings.redundancy == Redundancy::DEFAULT && settings.compression == Compression::Off {
-        return Ok(output(effect.without_storage()));
-    }
     Ok(output(effect))
 }
 

@@ -77,19 +77,13 @@ impl Uploader {
         let ticket = sent.tickets.pop();
         let unexpected = || invalid_response("a reservation");
         let effect = sent.into_single()?.1.effect;
-        let (redundancy, compression) = match effect {
-            Effect::ReservedWith {
-                redundancy,
-                compression,
-                ..
-            } => (redundancy, compression),
-            _ => (Redundancy::DEFAULT, Compression::Off),
-        };
         let Effect::Reserved {
             dir,
             origin,
             chunk_bytes: chunk_bytes @ 1..=CHUNK_BYTES_MAX,
-        } = effect.without_storage()
+            redundancy,
+            compression,
+        } = effect
         else {
             return Err(unexpected());
         };

@@ -71,7 +71,7 @@ fn a_reservation_names_the_redundancy() {
     let output = shard.op(reserve("/d/new", 1, Precondition::Absent));
     assert!(matches!(
         output.effect,
-        Effect::ReservedWith {
+        Effect::Reserved {
             redundancy: CODE,
             ..
         }
