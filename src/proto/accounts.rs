@@ -87,11 +87,11 @@ pub enum AccountRequest {
         id: String,
         secret: SecretKey,
     },
-    /// Only for administrators. From 0.28.
+    /// Only for administrators.
     ImportKey(Box<ImportedKey>),
-    /// Returns the CA from which clients should have their certificates. From 0.31.
+    /// Returns the CA from which clients should have their certificates.
     CurrentCa,
-    /// Has that CA certify the caller's new key, given as a request (DER, PKCS #10). From 0.31.
+    /// Has that CA certify the caller's new key, given as a request (DER, PKCS #10).
     Reissue(Bytes),
 }
 

@@ -104,28 +104,28 @@ pub enum AdminRequest {
     Events(events::EventQuery),
     /// A request about node names, the impact of a change, or the cluster's settings.
     Control(control::ControlRequest),
-    /// Returns the owners and holders of a file's replicas and fragments. From 0.25 on.
+    /// Returns the owners and holders of a file's replicas and fragments.
     LocateFragments(DfsPath),
-    /// Changes the quota of a user. From 0.27 on.
+    /// Changes the quota of a user.
     SetUserQuota {
         user: String,
         change: QuotaChange,
     },
-    /// Returns a page of the groups of the status, from this one on. From 0.27 on.
+    /// Returns a page of the groups of the status, from this one on.
     ShardPage(GroupId),
-    /// Makes the names of a directory from `at` to the end of their range a shard. From 0.27 on.
+    /// Makes the names of a directory from `at` to the end of their range a shard.
     SplitRange {
         path: DfsPath,
         at: Name,
     },
-    /// Merges the empty range that owns the name `at` into its parent shard. From 0.27 on.
+    /// Merges the empty range that owns the name `at` into its parent shard.
     MergeRange {
         path: DfsPath,
         at: Name,
     },
-    /// Registers a join secret. Succeeds if it is registered. From 0.31 on.
+    /// Registers a join secret. Succeeds if it is registered.
     AddJoinSecret(ProofKey),
-    /// Shows or rotates the CA. From 0.31 on.
+    /// Shows or rotates the CA.
     Ca(CaRequest),
 }
 

@@ -1,5 +1,5 @@
-//! The rotation of the cluster's CA: its state in the cluster view, and its messages. All of it needs
-//! feature level 0.31. Append variants, never reorder.
+//! The rotation of the cluster's CA: its state in the cluster view, and its messages. Append
+//! variants, never reorder.
 
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};

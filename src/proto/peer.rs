@@ -221,12 +221,12 @@ pub enum PeerRequest {
     Events(EventQuery),
     /// A part of the count of space, for `dfs df`.
     Space(SpaceQuery),
-    /// Asks for the receiver's faults, and has it ping these nodes. Since version 0.22.
+    /// Asks for the receiver's faults, and has it ping these nodes.
     Faults {
         #[serde(deserialize_with = "codec::at_most::<_, _, PINGED_NODES_MAX>")]
         ping: Vec<NodeId>,
     },
-    /// Has a shard's leader run one part of `FsckCursor::Detached`. Since version 0.24.
+    /// Has a shard's leader run one part of `FsckCursor::Detached`.
     FsckDetached {
         group: GroupId,
         from: Option<ChunkHash>,
@@ -255,7 +255,7 @@ pub enum PeerRequest {
         len: u32,
         source: NodeId,
     },
-    /// Has a shard's leader scan the policies of its directories, from this one on. Since 0.25.
+    /// Has a shard's leader scan the policies of its directories, from this one on.
     PolicyRedundancies {
         group: GroupId,
         from: Inode,
@@ -266,7 +266,7 @@ pub enum PeerRequest {
         offset: u32,
         len: u32,
     },
-    /// Reports that the receiver's parity does not match its chunk of this length. Since 0.25.
+    /// Reports that the receiver's parity does not match its chunk of this length.
     WrongParity(FragmentId, u32),
     /// Returns which of these chunks are referenced, as of some time after this request arrived.
     /// Sent to the group's leader.
@@ -286,7 +286,7 @@ pub enum PeerRequest {
         #[serde(deserialize_with = "codec::at_most::<_, _, LOST_CHUNKS_MAX>")]
         chunks: Vec<ChunkId>,
     },
-    /// `PutFragment` for a replica that the receiver also forwards to `next`. Since version 0.26.
+    /// `PutFragment` for a replica that the receiver also forwards to `next`.
     RelayFragment {
         fragment: FragmentId,
         len: u32,
@@ -302,7 +302,7 @@ pub enum PeerRequest {
         change: RangeChange,
         user: Uid,
     },
-    /// Like `Join`, with the channel binding of the joiner's connection. Since version 0.31.
+    /// Like `Join`, with the channel binding of the joiner's connection.
     JoinWithSecret(Box<join_secret::Request>, [u8; 32]),
     /// A request about the CA.
     Ca(crate::ca::CaPeerRequest),

@@ -221,7 +221,7 @@ impl DfsPath {
     }
 
     /// Returns whether this path is within the limits only because `/.snap/NAME` does not count.
-    /// Versions before 0.24 cannot decode such a path, so it must never be stored.
+    /// Such a path must never be stored.
     pub fn exceeds_live_limits(&self) -> bool {
         self.is_snapshot_path() && (self.0.len() > PATH_BYTES_MAX || self.depth() > DEPTH_MAX)
     }

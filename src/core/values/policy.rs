@@ -61,7 +61,7 @@ impl Policy {
                 .is_none_or(DefaultRetention::is_valid)
     }
 
-    /// Returns whether it sets the redundancy or the compression, which needs dfs 0.25.
+    /// Returns whether it sets the redundancy or the compression.
     pub fn sets_storage(&self) -> bool {
         self.redundancy.is_some() || self.compression.is_some()
     }

@@ -23,7 +23,7 @@ pub enum ControlRequest {
         /// Only check the change.
         dry_run: bool,
     },
-    /// Has every member count its requests for a while. Needs no quorum. From 0.31 on, like the next.
+    /// Has every member count its requests for a while. Needs no quorum.
     Top(TopQuery),
     /// Returns the receiver's history of the cluster's load. Needs no quorum.
     LoadHistory,

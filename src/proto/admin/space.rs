@@ -34,7 +34,7 @@ pub enum SpaceRequest {
     /// Waits briefly for the running GC cycles, and returns what the latest cycles have freed.
     Freed,
     /// Returns the quotas of the directories on a path, the nearest first. Sent to the leader of its
-    /// shard. This and the next two exist from 0.27 on.
+    /// shard.
     Quotas(DfsPath),
     /// Lists the quotas at and below a directory, in its own shard. Sent to that shard's leader.
     QuotasBelow { path: DfsPath, from: Option<Bytes> },
@@ -208,15 +208,15 @@ pub enum SpaceQuery {
     /// As [`SpaceRequest::Freed`], for the receiver alone.
     Freed,
     /// Like `Shard`, for what the shard retains for snapshots. The answer lists all of that under
-    /// [`Holder::Released`]. Sent from feature level 0.24 on.
+    /// [`Holder::Released`].
     Retained {
         group: GroupId,
         cursor: WalkCursor,
         sampling: Sampling,
     },
-    /// Returns what the receiver stores of each redundancy. Sent from feature level 0.25 on.
+    /// Returns what the receiver stores of each redundancy.
     Stored,
-    /// Reports the usage of quotas to the root leader. Sent from feature level 0.27 on.
+    /// Reports the usage of quotas to the root leader.
     Usage(UsageReport),
 }
 

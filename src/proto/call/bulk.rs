@@ -1,4 +1,4 @@
-//! The calls that concern many shards or many nodes at once. They need feature level 0.27.
+//! The calls that concern many shards or many nodes at once.
 
 use crate::admin::load::{Busiest, TopQuery};
 use crate::call::table::{PeerCall, calls};
@@ -21,7 +21,6 @@ calls! {
     HeartbeatsFrom { first: NodeId } -> (Vec<(NodeId, u64, NodeHeartbeat)>, Option<NodeId>) {
         Heartbeats(page, next) => (page, next),
     }
-    /// Needs feature level 0.31.
     SampleLoad(query: TopQuery) -> Busiest { Load(busiest) => *busiest }
 }
 

@@ -1,4 +1,4 @@
-//! The calls between nodes that rotate the CA. They need feature level 0.31.
+//! The calls between nodes that rotate the CA.
 
 use crate::ca::{CaPeerRequest, CaPeerResponse, CaRequest, CaStatus, Reissued};
 use crate::call::table::{PeerCall, calls};

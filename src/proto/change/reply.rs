@@ -78,7 +78,7 @@ pub enum Effect {
     ChangedAt(Timestamp),
     /// The snapshot that was created or removed.
     Snapshot(SnapshotAttrs),
-    /// `Written`, for an object in a versioned tree. Since version 0.29, like the next.
+    /// `Written`, for an object in a versioned tree.
     WrittenVersion {
         size: u64,
         chunks: u64,

@@ -156,7 +156,7 @@ pub struct NodeHeartbeat {
 }
 
 /// Numbers the list of replicas in a [`NodeHeartbeat`], so that the next one can have only the
-/// changes. Since version 0.27.
+/// changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaDelta {
     /// Unique within the node's incarnation.

@@ -1,5 +1,5 @@
 //! The messages of a node that has a join secret instead of a token, accepted only on `dfs-join/3`.
-//! Since version 0.31. docs/design/security/join-secret.md describes the protocol.
+//! docs/design/security/join-secret.md describes the protocol.
 
 use crate::cluster::join::{JoinKind, JoinRequest, Joined, REQUEST_BYTES_MAX};
 use dfs_core::codec;

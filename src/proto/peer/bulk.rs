@@ -41,7 +41,7 @@ pub enum BulkRequest {
     LocationsSince { cursor: LocationCursor },
     /// Returns a page of the latest heartbeats, from this node on. Sent to the root leader.
     HeartbeatsFrom { first: NodeId },
-    /// Counts the requests of the receiver's clients for a while. From 0.31 on.
+    /// Counts the requests of the receiver's clients for a while.
     SampleLoad(TopQuery),
 }
 

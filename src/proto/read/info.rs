@@ -327,7 +327,7 @@ pub enum FsckCursor {
         /// Resume with the references to this chunk; `None`: start with the shard's records.
         from: Option<ChunkHash>,
     },
-    /// Check a name range of the directory, with `from` as in `Detached`. Since version 0.27.
+    /// Check a name range of the directory, with `from` as in `Detached`.
     Range {
         shard: GroupId,
         from: Option<ChunkHash>,

@@ -30,7 +30,7 @@ pub enum LockQuery {
     },
     /// Asks the shard that has the entries of `dir` for one of its locks in or below `top`.
     Below { dir: DfsPath, top: DfsPath },
-    /// Returns a page of a shard's leases at or below `top`. From 0.31 on.
+    /// Returns a page of a shard's leases at or below `top`.
     List {
         shard: GroupId,
         top: DfsPath,
