@@ -232,14 +232,14 @@ mod tests {
     #[test]
     fn a_node_may_be_as_old_as_the_oldest_member() {
         use NodeState::{Draining, Member, Removed};
-        let all = [("0.21.0", Removed), ("0.22.2", Draining), ("1.0.0", Member)];
+        let all = [("1.1.0", Removed), ("1.2.2", Draining), ("2.0.0", Member)];
         for (version, good) in [
-            ("0.21.0", false),
-            ("0.22.1", true),
-            ("0.22.2", true),
-            ("0.22.2-rc1", true),
-            ("0.23.0", true),
-            ("1.2.0", true),
+            ("1.1.0", false),
+            ("1.2.1", true),
+            ("1.2.2", true),
+            ("1.2.2-rc1", true),
+            ("1.3.0", true),
+            ("2.2.0", true),
             ("unknown", false),
         ] {
             assert_eq!(is_admitted(version, &all), good, "{version}");

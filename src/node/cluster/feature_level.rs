@@ -5,16 +5,16 @@ use crate::cluster::component::Cluster;
 use crate::replica::group::Group;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{Feature, FeatureLevel, ReadLevel};
+use dfs_core::types::{Feature, FeatureLevel};
 use dfs_proto::{NodeInfo, NodeState};
+use dfs_shard::STATE_MACHINE_VERSION;
 use dfs_shard::schema::command::Command;
-use dfs_shard::{STATE_MACHINE_VERSION, read};
 
 impl Cluster {
     /// Returns the level of the oldest node that has not been removed. Nothing above it may enter a
     /// log: that node would stop at an entry that it cannot decode.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
-        level_of(&self.view().cluster.nodes)
+        level_of(&self.view().cluster.nodes).min(FeatureLevel::current())
     }
 
     /// Checks that all nodes have a feature. Call it before the feature's first message or log entry.
@@ -41,13 +41,10 @@ impl Cluster {
             && level_of(&view.cluster.nodes) >= FeatureLevel::current()
     }
 
-    /// Raises a shard's state machine version once all nodes are upgraded.
+    /// Raises a shard's state machine version to this build's, once all nodes are upgraded. A repeat
+    /// changes nothing.
     pub(crate) async fn upgrade_state_machine(&self, shard: &Group) -> Result<()> {
-        if !self.is_upgraded() {
-            return Ok(());
-        }
-        let header = shard.read(ReadLevel::Linearizable, |view| read::header(view));
-        if header.await?.state_machine < STATE_MACHINE_VERSION {
+        if self.is_upgraded() {
             let command = codec::encode(&Command::StateMachine(STATE_MACHINE_VERSION));
             shard.raft.propose(command.into()).await?;
         }
@@ -63,10 +60,10 @@ pub(crate) fn ensure_nodes_supported(nodes: &[NodeInfo]) -> Result<()> {
     older_than(FeatureLevel::OLDEST, nodes).map_or(Ok(()), |old| Err(Error::too_old(old)))
 }
 
-/// Returns the level of a cluster of these nodes; at most that of this build.
+/// Returns the level of a cluster of these nodes: that of the oldest.
 pub(crate) fn level_of(nodes: &[NodeInfo]) -> FeatureLevel {
     let levels = not_removed(nodes).map(|info| FeatureLevel::of(&info.version));
-    levels.fold(FeatureLevel::current(), Ord::min)
+    levels.min().unwrap_or(FeatureLevel::OLDEST)
 }
 
 /// Describes the first node that is below a level.

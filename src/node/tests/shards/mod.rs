@@ -6,6 +6,7 @@ mod cross_shard;
 mod delegations;
 mod depth_limit;
 mod division;
+mod feature_levels;
 mod in_doubt;
 mod leases;
 mod many;
