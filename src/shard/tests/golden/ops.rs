@@ -3,7 +3,7 @@
 use super::values::{ETAG, POLICY, S3_CHECKSUM, extents, name, time, xattrs};
 use super::{golden_by_version, golden_variants, leases, posix, snapshot_ops};
 use crate::testing::path;
-use dfs_core::error::{Invalid, Reason, WatchEnd};
+use dfs_core::error::{Code, Invalid, Reason, WatchEnd};
 use dfs_core::types::{
     ChunkHash, Compression, FileId, FileVersion, Gid, GroupId, Inode, Kind, OpSeq, Precondition,
     Redundancy, Replacement, Revision, Special, Uid, UploadId,
@@ -203,6 +203,8 @@ fn result_encoding_is_stable() {
             dir: Inode(3),
             origin,
             chunk_bytes: 6,
+            redundancy: Redundancy { data: 4, parity: 2 },
+            compression: Compression::Zstd,
         },
         Effect::Removed { trash_ms: 7 },
         Effect::Leased {
@@ -213,17 +215,10 @@ fn result_encoding_is_stable() {
         posix::attrs(),
         Effect::ChangedAt(time(1)),
         snapshot_ops::effect(),
-        Effect::ReservedWith {
-            dir: Inode(3),
-            origin,
-            chunk_bytes: 6,
-            redundancy: Redundancy { data: 4, parity: 2 },
-            compression: Compression::Zstd,
-        },
         super::versioning::WRITTEN,
         super::versioning::REMOVED,
     ];
-    golden_by_version("effects", [5, 6, 6, 8, 8, 8, 9, 10, 10, 10], effects);
+    golden_variants("effects", effects);
     let results: Vec<OpResult> = vec![
         Ok(OpOutput {
             etag: ETAG,
@@ -260,45 +255,37 @@ fn reason_encoding_is_stable() {
         I::Snapshot,
     ];
     golden_by_version("invalid", [10, 13, 16, 16, 16, 16], invalid);
-    let first = [reasons_of_operations(), reasons_of_requests()].concat();
-    let second = [&first[..], &reasons_of_version_2()].concat();
-    let added = [
-        Reason::ObjectsUnsupported,
-        Reason::NoSuchMultipartUpload,
-        Reason::InvalidPart { number: 1 },
-    ];
-    let third = [&second[..], &added].concat();
-    let fourth = [&third[..], &[Reason::PosixUnsupported, Reason::StalePath]].concat();
-    let added = [
-        Reason::OverBudget,
-        Reason::Deferred,
-        Reason::TooManyUserShards { max: 1 },
-    ];
-    let sixth = [&fourth[..], &added].concat();
-    // This one has a file but no state machine version, so later files are numbered one too high.
-    let unstored = [&sixth[..], &[Reason::UnknownRequest]].concat();
-    let seventh = [unstored.clone(), snapshot_ops::reasons()].concat();
-    let eighth = vec![Reason::OnlyAdminSetsRedundancy, Reason::OnlyOwnerRewrites];
-    let eighth = [seventh.clone(), eighth].concat();
-    let ninth = [
-        &eighth[..],
-        &super::quotas::reasons(),
-        &super::ranges::REASONS,
+    let reasons = [
+        vec![Reason::Unknown(Code::Denied), Reason::UnknownRequest],
+        reasons_of_operations(),
+        reasons_of_requests(),
+        reasons_of_version_2(),
+        vec![
+            Reason::NoSuchMultipartUpload,
+            Reason::InvalidPart { number: 1 },
+            Reason::StalePath,
+            Reason::OverBudget,
+            Reason::Deferred,
+            Reason::TooManyUserShards { max: 1 },
+        ],
+        snapshot_ops::reasons(),
+        vec![Reason::OnlyAdminSetsRedundancy, Reason::OnlyOwnerRewrites],
+        super::quotas::reasons(),
+        super::ranges::REASONS.to_vec(),
+        vec![
+            super::versioning::REASON,
+            Reason::CannotLink,
+            Reason::SeparatesLinks,
+        ],
+        super::delegations::REASONS.to_vec(),
     ]
     .concat();
-    let tenth = [&ninth[..], &[super::versioning::REASON]].concat();
-    let links = [Reason::CannotLink, Reason::SeparatesLinks];
-    let counts = [
-        &first, &second, &third, &fourth, &fourth, &sixth, &unstored, &seventh, &eighth, &ninth,
-        &tenth,
-    ]
-    .map(Vec::len);
-    golden_by_version(
-        "reasons",
-        counts,
-        [&tenth[..], &links, &super::delegations::REASONS].concat(),
-    );
+    golden_variants("reasons", reasons.into_iter().map(Detail).collect());
 }
+
+/// A reason without its code and length, which starts with the position of its variant.
+#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Detail(#[serde(with = "Reason")] Reason);
 
 fn reasons_of_version_2() -> Vec<Reason> {
     let holder = Uid(2);
@@ -330,7 +317,6 @@ fn reasons_of_version_2() -> Vec<Reason> {
         Reason::InvalidTtl,
         Reason::TooManyLeases { max: 4 },
         Reason::OnlyAdminForcesUnlock,
-        Reason::LeasesUnsupported,
         Reason::ReadRevoked,
         Reason::OpenFileLost,
         Reason::Watch(WatchEnd::Trimmed),
