@@ -42,7 +42,7 @@ class Tenant:
         return self.cluster.start_raw("PUT", target, headers=headers, key=self.key)
 
     def start_copy(self, operation):
-        """Returns the socket of a copy that has begun to read."""
+        """Returns the socket of a copy that has started to read."""
         until(lambda: not is_reading(self.cluster), "earlier reads have ended")
         connection = self.send_copy(operation, "holes")
         until(lambda: is_reading(self.cluster), "the copy reads")
