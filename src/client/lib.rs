@@ -120,7 +120,6 @@
 //! | `rpc/` | `Rpc`: sends a request to the right shard or node, and retries it safely |
 //! | `conn/` | the connection pool: dialling, leader lookup, liveness |
 //! | `state/` | routes, sessions, chunk locations, read watermarks and batches |
-//! | `cancellation` | [`Cancellation`]: stops long work without dropping a change |
 //! | `options`, `report`, `error` | arguments, results and error classes |
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
@@ -129,7 +128,6 @@
 #![warn(missing_docs)]
 
 pub mod admin;
-mod cancellation;
 mod client;
 mod conn;
 mod delegation;
@@ -155,7 +153,6 @@ mod upload;
 mod version;
 
 pub use admin::rewrite::{RewriteOptions, RewriteReport};
-pub use cancellation::Cancellation;
 pub use client::{Admin, Client, Files, Fs, Locks, Objects, Ops, Snapshots, Versions};
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
@@ -178,6 +175,7 @@ pub use local::{names, remove_part_files};
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
 pub use object::{KeyPage, MultipartRef};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
+pub use options::cancellation::Cancellation;
 pub use options::configured::load_identity;
 pub use options::in_flight::{InFlightChanges, PendingChange};
 pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds, ScanOptions};

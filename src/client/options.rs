@@ -1,5 +1,6 @@
 //! The options that callers pass to the client: endpoints, timeouts and operation ids.
 
+pub(crate) mod cancellation;
 pub(crate) mod configured;
 pub(crate) mod in_flight;
 
