@@ -1,5 +1,5 @@
 //! Tests the namespace through its commands: one file per feature, random histories against a
-//! model, and golden bytes of the stored formats.
+//! model, a golden history, and golden bytes of the stored formats.
 
 mod access;
 mod attrs;
@@ -7,6 +7,7 @@ mod content_support;
 mod corruption;
 mod files;
 mod golden;
+mod golden_history;
 mod lease_support;
 mod leases;
 mod listings;

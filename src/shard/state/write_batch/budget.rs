@@ -35,6 +35,12 @@ impl WriteBatch<'_> {
         self.meter.total.get()
     }
 
+    /// Returns the part of that work which depends on how records are encoded.
+    #[cfg(test)]
+    pub(crate) fn work_for_sizes(&self) -> u64 {
+        self.meter.for_sizes.get()
+    }
+
     /// Starts the budget of a request, a transaction step or a maintenance task.
     pub(crate) fn start_budget(&mut self) {
         debug_assert!(!self.meter.is_paused, "invariant 1: work is not charged");

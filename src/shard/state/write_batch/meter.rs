@@ -32,6 +32,9 @@ pub(super) struct Meter {
     /// The total above which reads fail.
     pub interrupt_above: Option<u64>,
     pub is_paused: bool,
+    /// The part of the total that was charged for the sizes of records.
+    #[cfg(test)]
+    pub for_sizes: Cell<u64>,
 }
 
 impl Meter {
@@ -41,8 +44,18 @@ impl Meter {
         }
     }
 
+    /// Charges units that depend on how a record is encoded.
+    fn charge_size(&self, units: u64) {
+        self.charge(units);
+        #[cfg(test)]
+        if !self.is_paused {
+            self.for_sizes.set(self.for_sizes.get() + units);
+        }
+    }
+
     pub fn charge_read(&self, bytes: usize) -> Result<()> {
-        self.charge(READ_COST + (bytes / READ_BYTES_PER_UNIT) as u64);
+        self.charge(READ_COST);
+        self.charge_size((bytes / READ_BYTES_PER_UNIT) as u64);
         self.check()
     }
 
@@ -50,7 +63,8 @@ impl Meter {
         debug_assert!(!self.is_paused, "all replicas stage the same records");
         let units = (bytes / STAGED_BYTES_PER_UNIT) as u64;
         self.for_bytes += units;
-        self.charge(STAGE_COST + units);
+        self.charge(STAGE_COST);
+        self.charge_size(units);
     }
 
     /// Charges an access to a directory. `charged_to` is the last budget that has paid for it.

@@ -445,31 +445,22 @@ impl ShardSet {
         let parent = self.owner(RouteKey::entry(&path(at)));
         let reattachment = merge::plan(&self.state(parent), &path(at));
         let reattachment = reattachment.map_err(|why| why.reason.unwrap())?;
-        let mut frozen = Vec::new();
-        let mut is_frozen = self
-            .freeze(parent, reattachment.clone(), &mut frozen)
-            .map(drop);
-        let keeps_path =
-            |why: Rejection| matches!(why.reason, Reason::LockedBelow | RETAINED_BELOW);
-        if is_frozen.is_err_and(keeps_path) && frozen.is_empty() {
-            let shard = reattachment.shard;
-            let user = self.client.user.uid;
-            let step = TxnStep::FreezeForMerge(Box::new(Freeze {
-                coordinator: parent,
-                user,
-                reattachment,
-            }));
-            is_frozen = self.step(shard, step).map(|output| match output {
-                TxnOutput::Frozen { participant, .. } => frozen.push(participant),
-                other => panic!("not frozen: {other:?}"),
+        let shard = reattachment.shard;
+        let step = TxnStep::FreezeForMerge(Box::new(Freeze {
+            coordinator: parent,
+            user: self.client.user.uid,
+            reattachment,
+        }));
+        let TxnOutput::Frozen { participant, .. } = self.step(shard, step)? else {
+            panic!("not frozen");
+        };
+        let merged = self
+            .copy_child(parent, at, participant)
+            .and_then(|command| {
+                before_commit(self)?;
+                self.apply(parent, &Command::Merge(command)).requests[0][0].map(drop)
             });
-        }
-        let merged = is_frozen.and_then(|()| {
-            let command = self.copy_child(parent, at, frozen[0])?;
-            before_commit(self)?;
-            self.apply(parent, &Command::Merge(command)).requests[0][0].map(drop)
-        });
-        self.resolve(parent, &frozen);
+        self.resolve(parent, &[participant]);
         merged
     }
 

@@ -67,6 +67,17 @@ pub struct ShardSet {
     shards: BTreeMap<GroupId, Replicas>,
     /// Builds requests, and has the time of all shards.
     pub client: TestShard,
+    pub totals: Totals,
+}
+
+/// Sums over the commands of all shards.
+#[derive(Default)]
+pub struct Totals {
+    pub work: u64,
+    /// The part of `work` that depends on how records are encoded.
+    pub work_for_sizes: u64,
+    /// What maintenance tasks have dropped.
+    pub dropped: u64,
 }
 
 /// Returns the policy of `/`.
@@ -85,6 +96,7 @@ impl ShardSet {
             tree: MemKeyspace::default(),
             shards: BTreeMap::new(),
             client: TestShard::new(policy()),
+            totals: Totals::default(),
         };
         let records = set.client.keyspace.0.clone().into_iter();
         set.add(FIRST, records.map(|(key, row)| (key, Some(row))).collect());
@@ -164,7 +176,7 @@ impl ShardSet {
             let mut batch = WriteBatch::new(&view).unwrap();
             let output = apply(&mut batch, command).unwrap();
             (
-                (output, batch.work()),
+                (output, batch.work(), batch.work_for_sizes()),
                 batch.take_split_off(),
                 view.to_stored(batch.finish()).unwrap(),
             )
@@ -182,7 +194,11 @@ impl ShardSet {
             self.add(group, records);
             self.install_raft_snapshot(shard);
         }
-        output.0
+        let (output, work, work_for_sizes) = output;
+        self.totals.work += work;
+        self.totals.work_for_sizes += work_for_sizes;
+        self.totals.dropped += output.tasks.iter().map(|task| task.dropped).sum::<u64>();
+        output
     }
 
     /// Asserts that all replicas are consistent, and that those of a shard have the same records.
