@@ -174,7 +174,7 @@ impl Shares {
         run: impl FnOnce(&mut WriteBatch<'_>) -> Result<T>,
     ) -> Result<Option<T>> {
         let used = self.0.entry(user).or_default();
-        if *used >= USER_ENTRY_WORK_MAX && batch.header().has_isolation() {
+        if *used >= USER_ENTRY_WORK_MAX {
             return Ok(None);
         }
         let before = batch.work();

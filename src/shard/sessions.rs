@@ -430,9 +430,6 @@ fn drop_oldest(
 /// Evicts the oldest large rows. A split copies all rows while writers wait, so their size needs a
 /// bound.
 pub(crate) fn trim_for_split(batch: &mut WriteBatch<'_>) -> Result<()> {
-    if !batch.header().trims_replies() {
-        return Ok(());
-    }
     let table = keys::table(keys::SESSION_SLOTS);
     let mut large = Vec::new();
     batch.scan(&table, keys::after(&table).as_deref(), &mut |key, row| {

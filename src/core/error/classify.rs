@@ -51,7 +51,6 @@ impl Reason {
             | R::FileTooLarge
             | R::XattrsTooLarge { .. }
             | R::Invalid(_)
-            | R::TooManyDirs
             | R::TooDeep
             | R::DepthUnknown
             | R::TooManyShards { .. }

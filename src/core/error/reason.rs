@@ -121,7 +121,6 @@ pub enum Reason {
     Invalid(Invalid),
     /// Another operation of the same atomic batch was rejected.
     NotExecuted,
-    TooManyDirs,
     /// The request's writes would rewrite too many extents for one step.
     TooManyExtents,
     /// The slot has seen a later request.

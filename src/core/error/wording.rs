@@ -262,7 +262,6 @@ fn message(reason: Reason, path: Option<&str>) -> String {
             );
         }
         R::Deferred => "the operation has not been executed yet",
-        R::TooManyDirs => "the request would create too many directories",
         R::TooManyExtents => "the request would rewrite too many extents",
         R::StaleSequence { last } => {
             return format!("an older request of this session (the last one was number {last})");
@@ -430,7 +429,6 @@ fn hint(reason: Reason) -> Option<String> {
         R::Versioning(why) => why.hint(),
         R::OtherUsersSession => "start a new session",
         R::OverBudget => "nothing was changed; split it into smaller requests",
-        R::TooManyDirs => "create fewer directories in one request",
         R::TooManyExtents => "change fewer large files in one request",
         R::OpIdReused => "use a new id for a new operation",
         R::SessionExpired => "check whether it took effect before you repeat it with a new id",

@@ -26,7 +26,7 @@ impl Coordinator {
         prepared: &PreparedTxns,
     ) -> Result<(), Obstacle> {
         let removed = removed_shards(prepared);
-        if removed.is_empty() || !shard.applied_header()?.has_isolation() {
+        if removed.is_empty() {
             return Ok(());
         }
         let mut queries = Vec::new();

@@ -37,9 +37,6 @@ impl Coordinator {
         request: &Request,
     ) -> Result<Vec<WriteBarrier>> {
         let mut barriers = Vec::new();
-        if !shard.applied_header()?.has_isolation() {
-            return Ok(barriers);
-        }
         for (owner, paths) in self.outgoing_paths(shard.id, request) {
             let id = self.env.rng.u64();
             barriers.push(WriteBarrier {

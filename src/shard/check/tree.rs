@@ -279,8 +279,7 @@ impl Check<'_> {
         let inode = dir.inode;
         let stored = dir.stored;
         let computed = dir.computed;
-        // A sum that wrapped before state machine version 6 has lost its carry.
-        if computed.stats != stored.stats || computed.bytes_high < stored.bytes_high {
+        if computed.stats != stored.stats || computed.bytes_high != stored.bytes_high {
             self.problem(format!(
                 "directory {inode} stores {:?}, but its entries add up to {:?}",
                 stored.stats, computed.stats

@@ -57,7 +57,7 @@ pub(crate) fn apply(
 }
 
 /// Tries a step at shard time `now`. Returns its outcome if it changes nothing, and so needs no log
-/// entry. That is always so before state machine version 12.
+/// entry.
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.
@@ -232,8 +232,7 @@ fn objection(
             is_write || it.mode == DelegationMode::Write
         }
     });
-    if !header.has_delegations()
-        || header.time < record.penalty_until
+    if header.time < record.penalty_until
         || header.delegation_counts().total() >= DELEGATIONS_MAX
         || record.delegations >= USER_DELEGATIONS_MAX
         || conflicts

@@ -24,7 +24,7 @@ pub(crate) fn admit(
     wall: Timestamp,
 ) -> StepResult<Vec<Stamp>> {
     let mutation = &request.mutation;
-    if !mutation.extensions.contains::<QueuedBatch>() || !batch.header().has_delegations() {
+    if !mutation.extensions.contains::<QueuedBatch>() {
         return Ok(Vec::new());
     }
     let QueuedBatch { token, mut stamps } = mutation.extensions.get().ok_or(MALFORMED)?;

@@ -228,9 +228,6 @@ pub(crate) fn drop_if_due(batch: &mut WriteBatch<'_>, key: &Bytes) -> Result<boo
 
 /// Empties the table, for a recovery.
 pub(crate) fn clear(batch: &mut WriteBatch<'_>) -> Result<()> {
-    if !batch.header().has_delegations() {
-        return Ok(());
-    }
     let table = keys::table(keys::DELEGATIONS);
     for (key, value) in batch.collect(&table, &table, usize::MAX)? {
         if key.starts_with(&ROWS) {

@@ -62,7 +62,7 @@ pub(crate) fn target_entry(
 ) -> StepResult<EntryLocation> {
     let location = resolve::target_entry(batch, entry)?;
     search(caller, &location)?;
-    if location.depth() > DEPTH_MAX && batch.header().has_isolation() {
+    if location.depth() > DEPTH_MAX {
         return reject(Reason::TooDeep);
     }
     Ok(location)
@@ -244,8 +244,8 @@ pub(crate) fn deletion_to_restore(
         let may = user.admin
             || found.row.user == Some(user.uid)
             || permissions(batch, &found.row.entry)?.is_some_and(|entry| user.owns(entry));
-        if may || !batch.header().has_isolation() {
-            return ensure(caller, may, Reason::NotOwnerOrRemover).map(|()| found);
+        if may {
+            return Ok(found);
         }
         let older = trash::newest(batch, location, Some(&found))?;
         found = older.ok_or(Reason::NotOwnerOrRemover)?;

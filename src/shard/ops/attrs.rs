@@ -53,7 +53,7 @@ pub(crate) fn set_policy(
     set: &Policy,
     reset: bool,
 ) -> StepResult<OpOutput> {
-    if !set.is_valid() || set.sets_storage() && !batch.header().has_redundancies() {
+    if !set.is_valid() {
         return reject(Reason::Invalid(Invalid::Policy));
     }
     let (location, found) = find_subject(batch, caller, path, Precondition::Any)?;

@@ -88,7 +88,6 @@ pub(crate) fn create(
 ) -> StepResult<Entry> {
     resolve::check_name(&location.name)?;
     access::write_parent(caller, location)?;
-    batch.charge_dir()?;
     let inode = batch.next_inode()?;
     let mut record = DirRecord {
         parent: location.parent,

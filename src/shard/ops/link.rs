@@ -21,7 +21,7 @@ pub(crate) fn link(
 ) -> StepResult<OpOutput> {
     let (source, found) = rename::find_source(batch, caller, from)?;
     let file = found.entry.file().ok_or(Reason::IsDir)?;
-    if !batch.header().has_links() || !links::is_beside(batch, &source, from, to) {
+    if !links::is_beside(batch, &source, from, to) {
         return reject(Reason::CannotLink);
     }
     let target = free_name(batch, caller, to).map_err(OpError::at_target)?;

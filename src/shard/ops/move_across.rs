@@ -35,9 +35,7 @@ const LINKED: u64 = 0;
 /// Starts a request.
 pub(crate) fn begin(batch: &mut WriteBatch<'_>, request: &Request) {
     batch.reattachment_log = ReattachmentLog::new(request.cross_shard.not_empty.clone());
-    if batch.header().has_isolation() {
-        batch.reattachment_log.child_trash = request.mutation.extensions.get().unwrap_or_default();
-    }
+    batch.reattachment_log.child_trash = request.mutation.extensions.get().unwrap_or_default();
     batch.reattachment_log.revision = batch.header().revision;
 }
 

@@ -61,9 +61,6 @@ pub(crate) fn ensure_dir_fits(
             continue;
         }
         for table in [keys::ENTRIES, keys::DELETED, keys::UPLOADS] {
-            if table == keys::UPLOADS && !batch.header().has_isolation() {
-                continue;
-            }
             let prefix = keys::rows_of(table, dir);
             let limit = batch.names_left() + 1;
             let rows = batch.collect(&prefix, &prefix, limit)?;

@@ -52,7 +52,6 @@ pub(crate) fn survivor(
     op: &Op,
 ) -> StepResult<Option<Effect>> {
     let path = match op {
-        _ if !batch.header().has_links() => return Ok(None),
         Op::Remove { path, .. } => path,
         Op::Rename {
             to,

@@ -263,7 +263,7 @@ pub(crate) fn set_row(
     stats_until: Option<Inode>,
 ) -> Result<()> {
     let dir = keys::inode_of(&key)?;
-    if old.is_none() && batch.header().has_isolation() {
+    if old.is_none() {
         batch.raise_reach(dir, Reach::default().behind(&keys::name_of(&key)?))?;
     }
     let mut delta = DirDelta::checksum(checksum::replace(batch, key, old, new.map(encode))?);

@@ -275,7 +275,7 @@ impl Writer<'_> {
             Body::Rewrite { .. } => reject(Reason::Invalid(Invalid::Payload)),
             Body::Edit(edits) => Ok(NewContent::Regular {
                 draft: self.edit(batch, records, edits)?,
-                packing: Packing::of_edits(batch.header(), self.caller, self.current(), edits),
+                packing: Packing::of_edits(self.caller, self.current(), edits),
                 hash: None,
             }),
         }

@@ -175,9 +175,6 @@ pub(super) fn after_rename(
 
 /// Applies `TxnStep::EnterQuotas`. If the transaction aborts, a later update drops the unused rows.
 pub(crate) fn enter(batch: &mut WriteBatch<'_>, quotas: &[(Inode, Usage)]) -> Result<()> {
-    if !batch.header().has_quotas() {
-        return Ok(());
-    }
     for (dir, elsewhere) in quotas {
         let id = QuotaId::Dir(*dir);
         let mut row = batch.quota_row(id)?;

@@ -45,14 +45,10 @@ pub(crate) fn within_quotas<T>(
         );
         boundary::after_rename(batch, moved)?;
     }
-    if is_checked(batch, caller) {
+    if caller.checked {
         check(batch, op, half)?;
     }
     Ok(output)
-}
-
-fn is_checked(batch: &WriteBatch<'_>, caller: &Caller<'_>) -> bool {
-    caller.checked && batch.header().has_quotas()
 }
 
 fn check(batch: &mut WriteBatch<'_>, op: &Op, half: Option<&Move>) -> StepResult<()> {
@@ -88,7 +84,7 @@ pub(crate) fn ensure_upload_fits(
     location: &EntryLocation,
     size: u64,
 ) -> StepResult<()> {
-    if !is_checked(batch, caller) || !may_limit(batch, location) {
+    if !caller.checked || !may_limit(batch, location) {
         return Ok(());
     }
     let replaced = match resolve::find(batch, location.parent, &location.name)? {

@@ -19,8 +19,6 @@ const OWNERS_MAX: usize = 20_000;
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
     pub incarnation: ClusterIncarnation,
-    /// The shard's state machine version has quotas.
-    pub is_enabled: bool,
     pub owner_counts: Option<OwnerCounts>,
     /// The shard's part of each quota that may span shards. Empty if it is removed.
     pub usage: BTreeMap<QuotaId, Usage>,
@@ -80,7 +78,6 @@ pub fn survey(view: &dyn KeyspaceRead) -> Result<Survey> {
     let batch = &mut WriteBatch::new(view)?;
     let mut survey = Survey {
         incarnation: batch.header().incarnation,
-        is_enabled: batch.header().has_quotas(),
         owner_counts: batch.header().owner_counts(),
         rows: batch.quota_rows()?,
         ..Survey::default()

@@ -10,7 +10,6 @@ use dfs_core::types::{QuotaId, ShardTime, Uid, Usage};
 /// Applies a task, also while the shard is frozen or removed.
 pub(crate) fn apply(batch: &mut WriteBatch<'_>, task: &QuotaTask) -> Result<MaintenanceProgress> {
     match task {
-        _ if !batch.header().has_quotas() => {}
         QuotaTask::CountOwners => start_counting(batch)?,
         QuotaTask::Update(updates) => updates.iter().try_for_each(|it| update(batch, it))?,
         QuotaTask::Correct {

@@ -358,7 +358,6 @@ impl<'a> Search<'a> {
         let is_too_small = filter
             .size
             .is_some_and(|test| stats.bytes < test.bytes_min())
-            && self.header.has_isolation()
             && dir.subtree_fields().bytes_high == 0;
         (candidates == 0 || is_too_old || is_too_small) && self.can_use_totals(inode, dir)
     }

@@ -2,7 +2,6 @@
 
 use crate::read::metered::Metered;
 use crate::read::paths::dir_path;
-use crate::read::policy::settings_in;
 use crate::read::records::{header, stats};
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
@@ -118,10 +117,9 @@ fn describe(
         None => {
             let id = key.last_chunk().copied().map(UploadId);
             let id = id.ok_or_else(|| corrupt_record("the key of an upload is too short"))?;
-            match row.extensions.get() {
-                Some(GrantedTtl(ttl_ms)) => (id, None, ttl_ms),
-                None => (id, None, settings_in(view, dir)?.upload_ttl_ms),
-            }
+            let missing = || corrupt_record("an upload has no time to live");
+            let GrantedTtl(ttl_ms) = row.extensions.get().ok_or_else(missing)?;
+            (id, None, ttl_ms)
         }
     };
     // A rename above it can make the path too long. The upload still holds space.

@@ -29,8 +29,7 @@ pub enum Command {
     /// Merges a child shard into this one. The output has the form of a proposal with one
     /// operation.
     Merge(Merge),
-    /// Like `Split`, for these names of the shard's root. This command and the next need state machine
-    /// version 9.
+    /// Like `Split`, for these names of the shard's root.
     SplitRange(Split, NameRange),
     /// Like `Merge`, for an empty name range.
     MergeRange(Box<MergeRange>),
@@ -126,10 +125,10 @@ pub enum MaintenanceTask {
     DropHistory { rows: Vec<Bytes>, records: u32 },
     /// Gives up what no snapshot needs of up to `records` of the retained rows with these keys.
     ReleaseRetained { rows: Vec<Bytes>, records: u32 },
-    /// Updates the quota table. Since state machine version 9.
+    /// Updates the quota table.
     Quotas(QuotaTask),
     /// Clears `VersionHistory::may_be_locked` in the entries and marker rows with these keys, if all
-    /// their locks have ended. Since state machine version 11.
+    /// their locks have ended.
     ClearRetentions(Vec<Bytes>),
 }
 

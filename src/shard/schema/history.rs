@@ -1,6 +1,5 @@
-//! Pure: what state machine version 2 stores for watchers, beyond the [`ChangeRow`]s: a suffix of
-//! each row, and the junction log. Both describe the tree as of a revision, which its present records
-//! cannot.
+//! Pure: what a shard stores for watchers, beyond the [`ChangeRow`]s: a suffix of each row, and the
+//! junction log. Both describe the tree as of a revision, which its present records cannot.
 
 use crate::schema::records::{ChangeRow, LoggedChange};
 use dfs_core::codec;
@@ -101,13 +100,12 @@ impl ChangeRow {
         Ok(codec::decode_start(value)?.0)
     }
 
-    /// Decodes a value of the changelog. A row of state machine version 1 has no details.
+    /// Decodes a value of the changelog.
     ///
     /// # Errors
     /// `corrupt`.
-    pub fn decode_with_details(value: &[u8]) -> Result<(ChangeRow, Option<ChangeDetails>)> {
+    pub fn decode_with_details(value: &[u8]) -> Result<(ChangeRow, ChangeDetails)> {
         let (row, rest) = codec::decode_start(value)?;
-        let details = (!rest.is_empty()).then(|| codec::decode(rest));
-        Ok((row, details.transpose()?))
+        Ok((row, codec::decode(rest)?))
     }
 }

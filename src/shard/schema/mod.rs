@@ -35,5 +35,5 @@ pub mod snapshot_home;
 pub mod snapshots;
 pub mod steps;
 pub mod txn_record;
-mod version;
+pub(crate) mod version;
 pub mod versioning;

@@ -67,7 +67,7 @@ pub enum Record {
     },
     /// The advisory locks of the file whose versions precede.
     RangeLocks(Box<ExportedRanges>),
-    /// The other names of the file whose versions precede. Since state machine version 12.
+    /// The other names of the file whose versions precede.
     Links {
         dir: Inode,
         name: Name,

@@ -154,7 +154,7 @@ pub(crate) fn of_root(link: Option<&ParentLink>, root: Inode, limits: Quota) -> 
 impl DirRecord {
     /// Returns the usage below the directory, in its own shard.
     pub(crate) fn usage(&self) -> Usage {
-        let high = i128::from(self.subtree_fields().bytes_high.max(0));
+        let high = i128::from(self.subtree_fields().bytes_high);
         Usage {
             bytes: (high << 64) | i128::from(self.stats.bytes),
             entries: self.stats.entries.saturating_sub(self.division().ranges) as i64,

@@ -1,4 +1,4 @@
-//! Pure: the records of a directory that is divided by name range, from state machine version 9 on.
+//! Pure: the records of a directory that is divided by name range.
 //! `docs/design/metadata/name-ranges.md` explains how they work together.
 
 use crate::schema::keys;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// `apply` raises this constant and the package version, and takes effect only if
 /// [`Header::state_machine`] has reached it. The leader raises that through the log once all nodes
 /// support it.
-pub const STATE_MACHINE_VERSION: u32 = 12;
+pub const STATE_MACHINE_VERSION: u32 = 13;
 
 /// The shard's own state. One record, changed by every command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -233,12 +233,11 @@ impl DirRecord {
     }
 }
 
-/// The extension field of a directory that describes its subtree, from state machine version 6 on.
+/// The extension field of a directory that describes its subtree.
 /// It does not count in the record's own hash, and clients never get it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubtreeFields {
-    /// The upper 64 bits of the sum whose lower bits are `stats.bytes`. Negative only if that had
-    /// wrapped under an earlier version.
+    /// The upper 64 bits of the sum whose lower bits are `stats.bytes`.
     pub bytes_high: i64,
     /// No deletion in the subtree is due later. It never decreases.
     pub trash_due: ShardTime,
@@ -363,7 +362,7 @@ pub struct Upload {
 
 /// The extension field of a native upload's row: the time to live, in milliseconds, that its last
 /// request was granted. With the expiry it gives the time of that request, even if the policy has
-/// changed since. Absent before state machine version 5.
+/// changed since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantedTtl(pub u64);
 
@@ -405,7 +404,7 @@ pub struct SessionSlotRow {
 }
 
 /// One changelog row for watchers. It describes what happened and where, as of that time. Its value
-/// may have a suffix, so read it with [`ChangeRow::decode`].
+/// has a suffix, so read it with [`ChangeRow::decode`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRow {
     pub time: ShardTime,
@@ -456,7 +455,7 @@ pub enum LoggedChange {
     Recovered {
         after: Revision,
     },
-    /// The entry left for another shard. State machine version 1 records `Removed` instead.
+    /// The entry left for another shard.
     MovedOut {
         /// Its new absolute path.
         to: String,

@@ -1,5 +1,5 @@
 //! Pure: the records that only the home shard of a directory's snapshots stores, and the log entries
-//! that create and drop snapshots. All need state machine version 7.
+//! that create and drop snapshots.
 
 use crate::schema::cross_shard::Participant;
 use crate::schema::snapshots::SnapshotRow;

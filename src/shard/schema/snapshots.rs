@@ -1,5 +1,5 @@
-//! Pure: the records that every shard of a directory snapshot stores, from state machine version 7
-//! on. `docs/design/metadata/snapshots.md` explains how they work together.
+//! Pure: the records that every shard of a directory snapshot stores.
+//! `docs/design/metadata/snapshots.md` explains how they work together.
 
 use crate::schema::records::{Header, Released};
 use dfs_core::codec;

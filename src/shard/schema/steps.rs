@@ -126,14 +126,13 @@ pub enum TxnStep {
     /// `Freeze`, for a merge of a shard that has locks. They keep their paths, so they are no reason
     /// to reject it.
     FreezeForMerge(Box<Freeze>),
-    /// Work on directory snapshots. Since state machine version 7.
+    /// Work on directory snapshots.
     Snapshot(Box<SnapshotTask>),
-    /// `Freeze`, for the merge of a name range. Since state machine version 9.
+    /// `Freeze`, for the merge of a name range.
     FreezeRangeForMerge(Box<Freeze>),
     /// Tells a frozen shard the usage elsewhere of the directory quotas that it is about to enter.
-    /// Needs feature level 0.27.
     EnterQuotas(Vec<(Inode, Usage)>),
-    /// Since state machine version 12.
+    /// Changes the delegation table.
     Delegation(Box<DelegationStep>),
 }
 

@@ -148,11 +148,11 @@ pub(crate) fn apply(
         } else {
             changed_visible_xattrs(&old, change)?
         };
-        if batch.header().has_isolation() && !caller.user.owns(&before) {
+        if !caller.user.owns(&before) {
             keep_owner_xattrs(kind, &old, change, &mut new)?;
         }
         // A rollback or a sync replaces all attributes, also with an administrator's rights.
-        if batch.header().has_bucket_documents() && matches!(**change, XattrChange::Replace(_)) {
+        if matches!(**change, XattrChange::Replace(_)) {
             keep_xattrs(&old, &mut new, Xattrs::is_bucket_document);
         }
         if new != old {

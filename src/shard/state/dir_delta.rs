@@ -120,10 +120,10 @@ impl DirDelta {
         self.bytes_high.wrapping_add(overflows.into())
     }
 
-    /// Applies the delta to one directory's record. Without `keeps_carry`, its bytes wrap.
-    pub fn add_to(&self, record: &mut DirRecord, keeps_carry: bool) {
+    /// Applies the delta to one directory's record.
+    pub fn add_to(&self, record: &mut DirRecord) {
         let carry = self.carry(record.stats);
-        if keeps_carry && carry != 0 {
+        if carry != 0 {
             record.edit_subtree_fields(|it| it.bytes_high = it.bytes_high.wrapping_add(carry));
         }
         if self.versions != VersionStats::default() {

@@ -154,9 +154,6 @@ pub(crate) fn with_new_ctime(
     entry: &Entry,
 ) -> Result<Entry> {
     let mut entry = entry.clone();
-    if !batch.header().has_isolation() {
-        return Ok(entry);
-    }
     match &mut entry {
         Entry::File { file, .. } => {
             file.attrs.ctime = stamp.wall;

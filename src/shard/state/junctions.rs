@@ -217,7 +217,7 @@ fn steps_to_child(
 ) -> Result<Option<Vec<PathStep>>> {
     // The row of a merged or purged shard stays here even if its directory is split off. Only some
     // replicas have the records of that directory, so reading them would make their charges differ.
-    if batch.header().has_isolation() && batch.get(&keys::to_destroy(shard))?.is_some() {
+    if batch.get(&keys::to_destroy(shard))?.is_some() {
         return Ok(None);
     }
     if child.names.is_some() {

@@ -156,7 +156,7 @@ pub(crate) fn erase(
     let row = keys::version(inode, erased.version.min(left.version));
     checksum::set_content(batch, row, None)?;
     let mut next_write = number_after(current.version, current);
-    if erased.version.next() == next_write && batch.header().has_isolation() {
+    if erased.version.next() == next_write {
         // Rule 4.
         next_write = next_write.next();
     }

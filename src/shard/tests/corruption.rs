@@ -123,7 +123,7 @@ fn recompute(shard: &mut TestShard, inode: Inode) -> DirDelta {
             DirRow::Upload(_) => delta.stats.uploads += 1,
         }
     }
-    delta.add_to(&mut record, true);
+    delta.add_to(&mut record);
     shard.keyspace.0.insert(keys::dir(inode), encode(&record));
     DirDelta::of_dir(&record)
 }

@@ -4,6 +4,7 @@ use crate::apply::{apply, apply_bytes};
 use crate::schema::command::{Command, MaintenanceTask};
 use crate::schema::keys;
 use crate::schema::records::STATE_MACHINE_VERSION;
+use crate::schema::version::STATE_MACHINE_VERSION_MIN;
 use crate::state::subtree::{TABLES, next_keys};
 use crate::state::write_batch::WriteBatch;
 use crate::testing::{TestShard, admin, mkdir, put, remove, set_attrs, set_policy, undelete};
@@ -294,12 +295,14 @@ fn rejected_operation_does_not_affect_the_others_in_its_request() {
 }
 
 #[test]
-fn nothing_is_applied_to_a_shard_below_the_version_of_0_21() {
-    let mut shard = TestShard::default();
-    shard.edit_header(|header| header.state_machine = 4);
-    let error = WriteBatch::new(&shard.keyspace).err().unwrap();
-    assert!(
-        error.message.contains("too old"),
-        "{error}"
-    );
+fn nothing_is_applied_to_a_shard_of_an_unsupported_version() {
+    for (version, expected) in [
+        (STATE_MACHINE_VERSION_MIN - 1, "too old"),
+        (STATE_MACHINE_VERSION + 1, "supports only up to"),
+    ] {
+        let mut shard = TestShard::default();
+        shard.edit_header(|header| header.state_machine = version);
+        let error = WriteBatch::new(&shard.keyspace).err().unwrap();
+        assert!(error.message.contains(expected), "{error}");
+    }
 }

@@ -6,9 +6,9 @@ use crate::testing::{TestShard, admin, ann, write};
 use crate::tests::content_support::{CHUNK, append, chunks, data, hash, keeping, replace};
 use crate::{apply, read};
 use dfs_core::error::Reason;
-use dfs_core::limits::{BATCH_ITEMS_MAX, GIB, GROUP_BYTES, RELEASE_DELAY_MS};
+use dfs_core::limits::{GIB, GROUP_BYTES, RELEASE_DELAY_MS};
 use dfs_core::types::{ChunkHash, Extent, Precondition, Uid};
-use dfs_proto::{Body, Edit, Op, PosixOptions, is_rejected};
+use dfs_proto::{Body, Edit, Op, PosixOptions};
 
 fn overwrite(chunk: u64, with: u64) -> Edit {
     Edit::Write {
@@ -160,24 +160,4 @@ fn cost_of_an_append_stays_flat() {
     assert_eq!(shard.page_ids("/f").len(), 17);
     assert_eq!(shard.extents("/f", None), chunks(0..4_097));
     shard.check();
-}
-
-/// A small request can ask for many rewrites, and it is applied in one step.
-#[test]
-fn extents_that_a_request_opens_are_limited_in_version_5() {
-    let mut shard = TestShard::default();
-    shard.edit_header(|header| header.state_machine = 5);
-    shard.op(replace(
-        "/f",
-        data(chunks(0..32 * 256)),
-        Precondition::Absent,
-    ));
-    // Each of these opens every page, and is then rejected.
-    let edits = (0..32).map(|page| overwrite(page * 256 + 1, 0));
-    let costly = shard.edit("/f", edits.chain([Edit::Truncate(1)]).collect());
-    let request = shard.request(vec![costly.clone(); BATCH_ITEMS_MAX / 4]);
-    let results = shard.send(request);
-    assert!(is_rejected(&results[62], Reason::UnalignedEdit));
-    assert!(is_rejected(&results[63], Reason::TooManyExtents));
-    shard.rejected_with(costly, Reason::UnalignedEdit);
 }

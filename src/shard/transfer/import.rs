@@ -212,7 +212,7 @@ impl Importer<'_> {
         };
         let own = self.slot(batch, &position(name))?;
         let found = resolve::find(batch, own.dir, name)?.ok_or(MALFORMED)?;
-        if found.entry.is_linked() || !batch.header().has_links() {
+        if found.entry.is_linked() {
             return reject(Reason::PreparationOutdated);
         }
         if found.entry.file().is_none()

@@ -74,7 +74,7 @@ pub(super) fn freeze(
     if loses_path {
         object_lock::ensure_none_below(batch, wall, root)?;
     }
-    if reattachment.to.is_none() && batch.header().has_snapshots() && home::is_protected(batch)? {
+    if reattachment.to.is_none() && home::is_protected(batch)? {
         return reject(Reason::HasSnapshots);
     }
     ensure_no_intent_below(batch, root)?;
@@ -181,7 +181,7 @@ pub(super) fn finish(
         }
         // As in `entries::with_new_ctime`. The shard cannot tell whether its root was undeleted or
         // an ancestor, and a needless ctime is the harmless error.
-        if batch.header().has_isolation() && (frozen.was_removed || reattachment.unlinks_root()) {
+        if frozen.was_removed || reattachment.unlinks_root() {
             record.attrs.ctime = wall;
         }
         let hash = batch.set_dir(root, Some(record))?;

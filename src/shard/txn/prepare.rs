@@ -143,12 +143,10 @@ fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> Step
             }
         }
     }
-    if batch.header().has_links() {
-        for (dir, name) in names.clone() {
-            if let Some(found) = resolve::find(batch, dir, &name)? {
-                let others = found.entry.other_names(batch, dir)?;
-                names.extend(others.into_iter().map(|other| (dir, other)));
-            }
+    for (dir, name) in names.clone() {
+        if let Some(found) = resolve::find(batch, dir, &name)? {
+            let others = found.entry.other_names(batch, dir)?;
+            names.extend(others.into_iter().map(|other| (dir, other)));
         }
     }
     if prepared.locks_root {

@@ -83,8 +83,6 @@ pub fn plan(
 /// The state of a shard, as far as it concerns snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotState {
-    /// Its state machine version has snapshots.
-    pub is_supported: bool,
     /// It takes part in an undecided transaction, or is removed.
     pub has_intents: bool,
     /// A snapshot covers it.
@@ -103,7 +101,6 @@ pub fn state(view: &dyn KeyspaceRead) -> Result<SnapshotState> {
     let batch = &mut WriteBatch::new(view)?;
     let root = batch.header().root;
     Ok(SnapshotState {
-        is_supported: batch.header().has_snapshots(),
         has_intents: has_intents(view)?,
         has_rows: batch.header().snapshot_summary().newest > 0,
         is_empty: batch.dir(root)?.stats.entries == 0 && !home::is_home(view)?,
@@ -135,9 +132,6 @@ pub(super) fn apply(
     task: &SnapshotTask,
     wall: Timestamp,
 ) -> StepResult<TxnOutput> {
-    if !batch.header().has_snapshots() {
-        return reject(Reason::PreparationOutdated);
-    }
     match task {
         SnapshotTask::Freeze(request) => return freeze(batch, request),
         SnapshotTask::RunSchedule(run) => schedules::run(batch, run, wall)?,
@@ -246,9 +240,7 @@ fn purge_live_tree(batch: &mut WriteBatch<'_>, wall: Timestamp) -> StepResult<()
         home::remove(batch, &name, &snapshot)?;
     }
     home::put_record(batch, &HomeRecord::default());
-    if batch.header().has_name_ranges() {
-        range_rows::purge(batch)?;
-    }
+    range_rows::purge(batch)?;
     let root = resolve::root_dir(batch)?;
     let at = batch.header().time;
     let revision = batch.header().revision;

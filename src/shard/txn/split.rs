@@ -190,7 +190,7 @@ pub(super) fn commit(
         return reject(Reason::PreparationOutdated);
     }
     // Snapshots tell the age of a record by its id, so the child must not issue lower ones.
-    if batch.header().has_snapshots() && request.new.ids.next < batch.header().ids.next {
+    if request.new.ids.next < batch.header().ids.next {
         return reject(Reason::PreparationOutdated);
     }
     let access = Access::tree(request.path.clone(), AccessKind::Change);

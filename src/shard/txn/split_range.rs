@@ -88,7 +88,7 @@ fn validate(
     let mut rest = batch.layout()?;
     let is_own = names.start.is_some() && rest.intervals().iter().any(|it| it.covers(names));
     let is_part = !rest.cut(names).is_empty() && !rest.segments.is_empty();
-    if !is_own || !is_part || !batch.header().has_name_ranges() {
+    if !is_own || !is_part {
         return reject(Reason::PreparationOutdated);
     }
     if locks::find(batch, root, None)?.is_some() {
@@ -285,6 +285,6 @@ fn root_of_range(parent: &DirRecord, dir: Inode, totals: DirDelta) -> DirRecord 
     record.attrs.extensions = Extensions::default();
     record.edit_subtree_fields(|it| it.trash_due = parent.subtree_fields().trash_due);
     record.checksum = attrs_hash(dir, &mut record);
-    totals.add_to(&mut record, true);
+    totals.add_to(&mut record);
     record
 }

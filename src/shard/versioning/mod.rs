@@ -7,8 +7,7 @@
 //!    the entire tree or by a purge.
 //! 3. A locked version is not erased, and keeps its path. So it is never in the trash, and
 //!    maintenance need not look for it.
-//! 4. Outside versioned trees, no function here charges the work budget. Replicas of older builds
-//!    apply the same operations.
+//! 4. Outside versioned trees, no function here charges the work budget.
 //!
 //! - `chain`: reads and changes the versions of one name, in either kind of row.
 //! - `markers`: stores marker rows.

@@ -171,7 +171,6 @@ impl<'a> Watcher<'a> {
         } else if path.is_empty() {
             Some(DfsPath::root())
         } else {
-            // Before state machine version 6, a file could be committed beyond the depth limit.
             DfsPath::try_from(path).ok()
         };
         End { relation, shown }

@@ -68,7 +68,6 @@ pub fn changes(
             return Err(missing_row(revision));
         }
         let (row, details) = ChangeRow::decode_with_details(value)?;
-        let details = details.ok_or_else(|| ended(WatchEnd::Trimmed))?;
         // The item of a split says which shard joins, and the children of a merged range are followed
         // already.
         let changes_boundary = matches!(

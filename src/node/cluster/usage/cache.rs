@@ -91,7 +91,7 @@ impl UsageCache {
             return Vec::new();
         }
         let uncounted = self.shards.iter().filter(|(_, Tracked { survey, .. })| {
-            survey.is_enabled && !survey.owner_counts.is_some_and(|counts| counts.is_exact())
+            !survey.owner_counts.is_some_and(|counts| counts.is_exact())
         });
         uncounted.map(|(shard, _)| *shard).collect()
     }

@@ -256,9 +256,7 @@ fn check_other_names(
     caller: &Caller<'_>,
     location: &EntryLocation,
 ) -> StepResult<()> {
-    if batch.header().has_links()
-        && let Some(entry) = entry_at(batch, location)?
-    {
+    if let Some(entry) = entry_at(batch, location)? {
         let has_token = |lease: &Lease| {
             let mut tokens = caller.tokens.iter();
             tokens.any(|token| lease.is_named_by(caller.user.uid, token))

@@ -115,9 +115,7 @@ impl Subject {
                 access::require(caller, &file.attrs, WRITE)
             }
             _ => match &entry {
-                Some(entry) if !is_renewal && batch.header().has_isolation() => {
-                    access::unlink(batch, caller, location, entry)
-                }
+                Some(entry) if !is_renewal => access::unlink(batch, caller, location, entry),
                 _ => access::write_parent(caller, location),
             },
         }

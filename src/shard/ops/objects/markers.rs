@@ -135,9 +135,7 @@ fn set_key(
     {
         record.origin = DirOrigin::Plain;
     }
-    if batch.header().has_isolation() {
-        replace_metadata(batch, caller, &mut record.attrs, metadata)?;
-    }
+    replace_metadata(batch, caller, &mut record.attrs, metadata)?;
     let id = record.attrs.id;
     let is_changed = attrs::change_dir(batch, caller, location, inode, record)?;
     Ok(Entry::Dir { inode, id }.output(attrs::effect(is_changed)))

@@ -46,12 +46,7 @@ pub(crate) fn prune_dirs(
                 let pruned = prune_upward(batch, wall, inode)?;
                 guard.check_changes(batch).map(|()| pruned)
             };
-            // An attempt resets the limits of the task, which earlier versions did not.
-            progress.dropped += if batch.header().delegation_counts().total() > 0 {
-                batch.attempt(prune)?.unwrap_or(0)
-            } else {
-                prune_upward(batch, wall, inode)?
-            };
+            progress.dropped += batch.attempt(prune)?.unwrap_or(0);
         }
     }
     Ok(progress)

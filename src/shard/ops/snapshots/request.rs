@@ -66,9 +66,6 @@ pub(crate) fn authorize(
     caller: &Caller<'_>,
     op: &SnapshotOp,
 ) -> StepResult<Entry> {
-    if !batch.header().has_snapshots() {
-        return reject(Reason::UnknownRequest);
-    }
     ensure_attached(batch)?;
     validate(&op.step)?;
     let (_, found) = find_subject(batch, caller, &op.path, Precondition::Any)?;

@@ -1,6 +1,6 @@
 //! Pure: reads drafts from a write batch, and stores them as blobs, pages and indexes.
 
-use crate::schema::records::{Header, Page, PageIndex, Released, Upload, encode};
+use crate::schema::records::{Page, PageIndex, Released, Upload, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::draft::edit::{Draft, Packing, PageSource, Part};
@@ -30,12 +30,7 @@ impl PageSource for WriteBatch<'_> {
 impl Packing {
     /// Returns the packing for edits of `file`. A program that overwrites the middle of a file through
     /// a mount is likely to do so again.
-    pub fn of_edits(
-        header: &Header,
-        caller: &Caller<'_>,
-        file: Option<&FileInfo>,
-        edits: &[Edit],
-    ) -> Packing {
+    pub fn of_edits(caller: &Caller<'_>, file: Option<&FileInfo>, edits: &[Edit]) -> Packing {
         let size = file.map_or(0, |file| file.size);
         let is_within = |edit: &Edit| match edit {
             Edit::Write { offset, data } => {
@@ -44,7 +39,7 @@ impl Packing {
             }
             Edit::Append(_) | Edit::Truncate(_) => false,
         };
-        if header.has_small_pages() && caller.posix.is_some() && edits.iter().any(is_within) {
+        if caller.posix.is_some() && edits.iter().any(is_within) {
             Packing::Small
         } else {
             Packing::Amortized

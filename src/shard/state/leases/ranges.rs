@@ -32,18 +32,14 @@ pub(crate) fn find(view: &dyn KeyspaceRead, entry: &Entry) -> Result<Option<Lock
 
 /// Returns the holders whose leases on a file have not expired.
 pub(crate) fn holders(batch: &WriteBatch<'_>, entry: &Entry) -> Result<Vec<RangeHolder>> {
-    let mut holders = find(batch, entry)?.map_or(Vec::new(), |file| file.holders);
+    let mut holders = claimants(batch, entry)?;
     holders.retain(|holder| holder.lease.is_live(batch.header().time));
     Ok(holders)
 }
 
 /// Like [`holders`], with those that may reclaim an expired lease. No two of them conflict.
 pub(crate) fn claimants(batch: &WriteBatch<'_>, entry: &Entry) -> Result<Vec<RangeHolder>> {
-    if batch.header().keeps_expired_ranges() {
-        Ok(find(batch, entry)?.map_or(Vec::new(), |file| file.holders))
-    } else {
-        holders(batch, entry)
-    }
+    Ok(find(batch, entry)?.map_or(Vec::new(), |file| file.holders))
 }
 
 /// Replaces the holders of the file at a location.
@@ -119,11 +115,8 @@ pub(crate) fn hash_below(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<u6
 
 /// Returns the records of the files below a directory, also of those in the trash. Unlike a search
 /// of the table, its cost does not depend on the locks of other files. `None`: the tree is too large
-/// to be copied in one piece, or the shard is below state machine version 6.
+/// to be copied in one piece.
 fn rows_of_small_tree(batch: &WriteBatch<'_>, top: Inode) -> Result<Option<Vec<(Bytes, Bytes)>>> {
-    if !batch.header().has_isolation() {
-        return Ok(None);
-    }
     let mut rows = Vec::new();
     let mut dirs = vec![top];
     let mut names_left = MOVED_NAMES_MAX;

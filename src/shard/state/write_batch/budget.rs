@@ -1,5 +1,5 @@
 //! Pure: the work budget, to which a write batch charges every record that it reads or stages.
-//! `docs/design/cluster/request-bounds.md` has the rules. It is enforced from state machine version 6 on.
+//! `docs/design/cluster/request-bounds.md` has the rules.
 //!
 //! 1. The charges are the same on every replica. Each budget starts as if all caches were empty,
 //!    and reads that only some replicas make are [`uncharged`](WriteBatch::uncharged).
@@ -103,7 +103,7 @@ impl WriteBatch<'_> {
     /// Returns whether work that a later log entry can resume should pause.
     pub(crate) fn is_slice_used(&self) -> bool {
         let slice = SLICE + self.meter.for_bytes.min(SLICE_BYTE_UNITS);
-        self.header.has_isolation() && self.work() - self.meter.start >= slice
+        self.work() - self.meter.start >= slice
     }
 
     /// Runs an operation, and rejects it with `Reason::OverBudget` if the budget does not suffice.
@@ -113,9 +113,6 @@ impl WriteBatch<'_> {
         run: impl FnOnce(&mut Self) -> Result<Result<T, Rejection>>,
     ) -> Result<Result<T, Rejection>> {
         debug_assert!(self.attempts > 0 && self.meter.interrupt_above.is_none());
-        if !self.header.has_isolation() {
-            return run(self);
-        }
         self.meter.interrupt_above = Some(self.limit() + OVERDRAFT);
         let result = run(self);
         self.meter.interrupt_above = None;

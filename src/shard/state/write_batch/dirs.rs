@@ -168,7 +168,7 @@ impl WriteBatch<'_> {
 
     /// Like [`raise_reach`](Self::raise_reach), for the latest time at which a deletion is due.
     pub(crate) fn raise_trash_due(&mut self, from: Inode, due: ShardTime) -> Result<()> {
-        if !self.header.has_isolation() || due <= self.header.time {
+        if due <= self.header.time {
             return Ok(());
         }
         let mut at = from;
@@ -218,13 +218,12 @@ impl WriteBatch<'_> {
         snapshot: u64,
         mut visit: impl FnMut(Inode, &mut DirRecord),
     ) -> Result<()> {
-        let keeps_carry = self.header.has_isolation();
         let mut at = walk.from;
         for _ in 0..WALK_MAX {
             let dir = self.for_change(at, snapshot)?;
             let record = dir.record.as_mut().ok_or_else(|| missing_dir(at))?;
             visit(at, record);
-            delta.add_to(record, keeps_carry);
+            delta.add_to(record);
             dir.dirty = true;
             if at == walk.to {
                 return Ok(());

@@ -73,10 +73,6 @@ pub struct WriteBatch<'v> {
     /// move while an intent is below them.
     intent_dirs: Option<Arc<BTreeSet<Inode>>>,
     meter: Meter,
-    /// Directories that the current request has created.
-    dirs_created: u64,
-    /// Stored extents that the current request has read in order to rewrite or compare them.
-    extents_opened: usize,
     /// Names that the current request has read to check path limits.
     names_measured: usize,
     /// The shard's path has changed.
@@ -116,8 +112,6 @@ impl<'v> WriteBatch<'v> {
             intents: has_intents(view)?,
             intent_dirs: None,
             meter: Meter::default(),
-            dirs_created: 0,
-            extents_opened: 0,
             names_measured: 0,
             view,
             layout: Layout::read(view, &header)?,
@@ -222,8 +216,6 @@ impl<'v> WriteBatch<'v> {
     ) -> Result<T> {
         if self.attempts == 0 {
             self.undo.clear();
-            self.dirs_created = 0;
-            self.extents_opened = 0;
             self.names_measured = 0;
             self.usage_log.reset();
         }

@@ -1,12 +1,12 @@
-//! Tests that one user cannot mislead or block another. Each rule is tried with state machine
-//! version 5 too, which must still apply a log as dfs 0.21 does.
+//! Tests that one user cannot mislead or block another.
 
+use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::cross_shard::ChildTrash;
 use crate::schema::keys;
 use crate::schema::records::SubtreeFields;
 use crate::testing::{
-    TestShard, admin, ann, bob, mkdir, mkdir_all, path, put, remove, rename, set_policy, undelete,
+    TestShard, ann, bob, mkdir, mkdir_all, path, put, remove, rename, set_policy, undelete,
 };
 use crate::tests::access::{chmod, purge};
 use crate::tests::attrs::{set_xattr, xattr};
@@ -14,30 +14,16 @@ use crate::tests::content_support::{data, replace};
 use crate::tests::lease_support::{acquire, lease};
 use crate::tests::namespace::shard_with;
 use crate::tests::objects::{on_key, put_object};
-use crate::{read, watch};
 use dfs_core::codec::golden;
 use dfs_core::error::Reason;
 use dfs_core::limits::{FILE_BYTES_MAX, GRACE_MS_DEFAULT};
 use dfs_core::types::Precondition::{Absent, Supersede};
 use dfs_core::types::Replacement::{Never, Posix};
 use dfs_core::types::{Extensions, Extent, GroupId, Policy, ShardTime, Xattrs};
-use dfs_proto::watch::WatchScope;
 use dfs_proto::{Effect, EntryRef, LockScope, ObjectStep, Op, Removal, Target, XattrChange};
 
 const ACL: &str = "system.posix_acl_access";
 const MONTH_MS: u64 = 30 * GRACE_MS_DEFAULT;
-
-fn at_version(shard: &TestShard, version: u32) -> TestShard {
-    let mut shard = shard.clone();
-    shard.edit_header(|header| header.state_machine = version);
-    shard
-}
-
-#[track_caller]
-fn newly_rejected(shard: &mut TestShard, op: Op, reason: Reason) {
-    at_version(shard, 5).op(op.clone());
-    shard.rejected_with(op, reason);
-}
 
 #[test]
 fn only_the_owner_changes_an_acl_or_the_settings_of_a_bucket() {
@@ -53,7 +39,7 @@ fn only_the_owner_changes_an_acl_or_the_settings_of_a_bucket() {
         set_xattr("/b/f", ACL, 2),
         xattr("/b/f", XattrChange::Remove(ACL.into())),
     ] {
-        newly_rejected(&mut shard, op, Reason::NotOwner);
+        shard.rejected_with(op, Reason::NotOwner);
     }
     let all = [ACL, "system.nfs4_acl", "user.text"].map(|name| (name.into(), "bob".into()));
     for op in [
@@ -92,7 +78,7 @@ fn a_sticky_directory_protects_a_subdirectory_from_locks() {
     shard.op(chmod("/tmp", 0o1777));
     shard.user = bob();
     let lock = lease(acquire("/tmp/ann", LockScope::Name, 1));
-    newly_rejected(&mut shard, lock, Reason::StickyDir);
+    shard.rejected_with(lock, Reason::StickyDir);
     shard.hold(acquire("/tmp/free", LockScope::Name, 2));
 }
 
@@ -105,7 +91,6 @@ fn a_later_deletion_by_another_user_does_not_block_an_undelete() {
         shard.op(remove("/f", Removal::File));
     }
     shard.user = ann();
-    at_version(&shard, 5).rejected_with(undelete("/f"), Reason::NotOwnerOrRemover);
     shard.op(undelete("/f"));
     assert_eq!(shard.text("/f"), "ann");
 }
@@ -120,14 +105,14 @@ fn an_upload_is_not_moved_beyond_the_limits_of_a_path() {
         let mut shard = shard_with(&["/up/", &format!("{below}/")]);
         let upload = shard.start_upload(&format!("/up{long}"), 1);
         let op = rename("/up", &format!("{below}/up"), Never);
-        newly_rejected(&mut shard, op.clone(), reason);
+        shard.rejected_with(op.clone(), reason);
         shard.op(Op::Abort(upload));
         shard.op(op);
     }
 }
 
 #[test]
-fn no_file_is_committed_beyond_the_depth_limit_and_a_watch_passes_an_old_one() {
+fn no_file_is_committed_beyond_the_depth_limit() {
     let mut shard = TestShard::default();
     let deep = "/d".repeat(255);
     shard.op(mkdir_all(&deep));
@@ -138,22 +123,7 @@ fn no_file_is_committed_beyond_the_depth_limit_and_a_watch_passes_an_old_one() {
             name: path("/f").name().unwrap(),
         });
     }
-    shard.rejected_with(op.clone(), Reason::TooDeep);
-
-    let mut old = at_version(&shard, 5);
-    let after = old.header().revision;
-    old.op(op);
-    old.mkdir("/z");
-    let scope = WatchScope {
-        path: path("/"),
-        recursive: true,
-    };
-    let page = watch::changes(&old.keyspace, &admin(), &scope, after).unwrap();
-    let paths = page
-        .items
-        .into_iter()
-        .filter_map(|item| Some(item.change?.path));
-    assert_eq!(Vec::from_iter(paths), [path("/z")]);
+    shard.rejected_with(op, Reason::TooDeep);
 }
 
 fn sparse(at: &str) -> Op {
@@ -188,20 +158,9 @@ fn a_total_size_saturates_and_becomes_exact_again() {
     );
 }
 
-#[test]
-fn a_total_that_wrapped_before_the_upgrade_is_right_once_it_fits() {
-    let mut old = at_version(&shard_with(&["/file"]), 5);
-    old.op(sparse("/1"));
-    old.op(sparse("/2"));
-    assert_eq!(old.dir("/").stats.bytes, 3);
-    let mut shard = at_version(&old, 6);
-    shard.op(purge("/1"));
-    assert_eq!(shard.dir("/").stats.bytes, FILE_BYTES_MAX + 5);
-}
-
 /// Returns a shard in which `/b/d/f` is in the trash for a month, and all else would be for a day.
-fn with_long_trash(version: u32) -> TestShard {
-    let mut shard = at_version(&shard_with(&["/b/", "/other/"]), version);
+fn with_long_trash() -> TestShard {
+    let mut shard = shard_with(&["/b/", "/other/"]);
     let trash_for = |ms| {
         set_policy(
             "/b",
@@ -245,15 +204,13 @@ fn no_removal_of_a_directory_cuts_the_trash_time_below_it() {
             remove("/other", Removal::Tree),
         ],
     ] {
-        for version in [5, 6] {
-            let mut shard = with_long_trash(version);
-            let due = shard.time + MONTH_MS;
-            for op in &ops {
-                shard.op(op.clone());
-            }
-            assert_eq!(has_trash_at(&mut shard, due - 1), version == 6, "{ops:?}");
-            assert!(!has_trash_at(&mut shard, due), "{ops:?}");
+        let mut shard = with_long_trash();
+        let due = shard.time + MONTH_MS;
+        for op in &ops {
+            shard.op(op.clone());
         }
+        assert!(has_trash_at(&mut shard, due - 1), "{ops:?}");
+        assert!(!has_trash_at(&mut shard, due), "{ops:?}");
     }
 }
 
@@ -261,7 +218,7 @@ fn no_removal_of_a_directory_cuts_the_trash_time_below_it() {
 fn a_removal_reports_the_longer_time_and_a_purge_ignores_it() {
     for (op, trash_ms) in [(remove("/b", Removal::Tree), MONTH_MS), (purge("/b"), 0)] {
         assert_eq!(
-            with_long_trash(6).op(op).effect,
+            with_long_trash().op(op).effect,
             Effect::Removed { trash_ms }
         );
     }

@@ -378,7 +378,6 @@ fn reasons_of_requests() -> Vec<Reason> {
         Reason::OtherUsersSession,
         Reason::Invalid(Invalid::Mode),
         Reason::NotExecuted,
-        Reason::TooManyDirs,
         Reason::TooManyExtents,
         Reason::StaleSequence { last: OpSeq(5) },
         Reason::OpIdReused,

@@ -108,7 +108,6 @@ fn the_encoding_of_queries_between_shards_is_stable() {
     ];
     let responses = vec![
         Response::SnapshotState(SnapshotState {
-            is_supported: true,
             has_intents: false,
             has_rows: true,
             is_empty: false,

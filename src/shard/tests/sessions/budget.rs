@@ -74,9 +74,6 @@ fn an_atomic_batch_over_the_budget_changes_nothing() {
     assert!(results.iter().any(|it| is_rejected(it, Reason::OverBudget)));
     assert!(work < REQUEST_WORK_MAX * 11 / 10, "{work}");
     assert_eq!(shard.visible(), before);
-
-    shard.edit_header(|header| header.state_machine = 5);
-    assert!(cost(&mut shard, costly_ops("/f", 500)) > REQUEST_WORK_MAX);
 }
 
 #[test]

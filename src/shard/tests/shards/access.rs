@@ -1,11 +1,11 @@
 //! Tests that permissions hold across shard boundaries, and do not depend on them.
 
-use crate::read;
 use crate::schema::command::Command;
 use crate::testing::{admin, ann, bob, mkdir, mkdir_all, put, remove, rename, set_attrs};
 use crate::tests::access::{chmod, purge};
 use crate::tests::attrs::chown;
 use crate::tests::shards::shard_set::ShardSet;
+use crate::{STATE_MACHINE_VERSION, WriteBatch, apply};
 use dfs_core::error::{Code, Reason};
 use dfs_core::types::Precondition::Absent;
 use dfs_core::types::Replacement::{Exchange, Never, Posix};
@@ -124,13 +124,15 @@ fn participant_checks_when_it_prepares_and_modes_wait_for_the_decision() {
 fn version_is_not_raised_between_prepare_and_commit() {
     let mut set = ShardSet::with(&[], &["/s"]);
     let shard = set.at("/s");
-    set.edit_header(shard, |header| header.state_machine = 5);
     let pending = set.prepare(vec![mkdir("/x"), mkdir("/s/x")], true).unwrap();
-    let raise = |set: &mut ShardSet| {
-        set.apply(shard, &Command::StateMachine(6));
-        read::header(&set.state(shard)).unwrap().state_machine
+    let raise = |set: &ShardSet| {
+        let view = set.state(shard);
+        let mut batch = WriteBatch::new(&view).unwrap();
+        batch.header_mut().state_machine -= 1;
+        apply(&mut batch, &Command::StateMachine(STATE_MACHINE_VERSION)).unwrap();
+        batch.header().state_machine
     };
-    assert_eq!(raise(&mut set), 5);
+    assert_eq!(raise(&set), STATE_MACHINE_VERSION - 1);
     assert!(set.complete(&pending).iter().all(Result::is_ok));
-    assert_eq!(raise(&mut set), 6);
+    assert_eq!(raise(&set), STATE_MACHINE_VERSION);
 }

@@ -202,13 +202,10 @@ fn a_guessed_id_tells_no_name_that_the_user_may_not_list() {
 }
 
 #[test]
-fn an_entry_that_gets_a_name_gets_a_ctime_from_version_6_on() {
+fn an_entry_that_gets_a_name_gets_a_ctime() {
     let layouts: [&[&str]; 4] = [&[], &["/b"], &["/b", "/a/d"], &["/a/d/below"]];
-    for (shards, version) in layouts.into_iter().flat_map(|it| [(it, 5), (it, 6)]) {
+    for shards in layouts {
         let mut set = ShardSet::with(&["/a/d/below", "/b"], shards);
-        for shard in set.ids() {
-            set.edit_header(shard, |header| header.state_machine = version);
-        }
         set.op(put("/a/f", "x", Absent));
         let below = set.attrs_at("/a/d/below");
         let run = |set: &mut ShardSet, ops: &[Op], moves: &[(&str, &str)]| {
@@ -220,7 +217,7 @@ fn an_entry_that_gets_a_name_gets_a_ctime_from_version_6_on() {
             set.check();
             for ((_, to), before) in moves.iter().zip(before) {
                 let after = set.attrs_at(to);
-                assert_eq!(after.ctime > before.ctime, version == 6, "{shards:?} {to}");
+                assert!(after.ctime > before.ctime, "{shards:?} {to}");
                 assert_eq!(after.mtime, before.mtime);
             }
         };

@@ -291,11 +291,6 @@ fn invalid_snapshot_operations_are_rejected() {
         assert_eq!(rejection(&mut set, op), reason);
     }
     set.op(forced(base.attrs.id));
-    set.edit_header(set.at("/h"), |header| header.state_machine = 6);
-    assert_eq!(
-        rejection(&mut set, create_snapshot("/h", "s")),
-        Reason::UnknownRequest
-    );
 }
 
 #[test]

@@ -2,8 +2,6 @@
 
 use crate::read;
 use crate::schema::command::{MaintenanceTask, Principal};
-use crate::schema::keys;
-use crate::schema::records::ChangeRow;
 use crate::schema::steps::{RecoveryStep, TxnStep};
 use crate::testing::{
     TestShard, admin, bob, mkdir_all, path, put, remove, rename, set_attrs, undelete,
@@ -337,24 +335,6 @@ fn a_replica_that_is_behind_the_watcher_does_not_deny_it() {
     };
     assert_eq!(reason(newest), Some(Reason::NoReadPermission));
     assert_eq!(reason(newest.next()), Some(Reason::Watch(WatchEnd::Future)));
-}
-
-#[test]
-fn a_change_row_of_version_1_is_history_that_is_gone() {
-    let mut shard = crate::testing::TestShard::default();
-    shard.mkdir("/w");
-    let row = shard
-        .keyspace
-        .0
-        .get_mut(&keys::change(Revision(1)))
-        .unwrap();
-    *row = crate::schema::records::encode(&ChangeRow::decode(row).unwrap());
-    let scope = WatchScope {
-        path: path("/"),
-        recursive: false,
-    };
-    let older = changes(&shard.keyspace, &admin(), &scope, Revision(0));
-    assert_eq!(older.unwrap_err().code, Code::HistoryGone);
 }
 
 const WATCHED: &str = "/p/w";

@@ -56,14 +56,6 @@ fn only_an_administrator_sets_or_resets_a_redundancy() {
 }
 
 #[test]
-fn version_7_rejects_a_redundancy() {
-    let mut shard = shard_with_file();
-    shard.user = admin();
-    shard.edit_header(|header| header.state_machine = 7);
-    shard.rejected_with(set_policy("/d", coded()), Reason::Invalid(Invalid::Policy));
-}
-
-#[test]
 fn a_reservation_names_the_redundancy() {
     let mut shard = shard_with_file();
     shard.user = admin();

@@ -28,7 +28,7 @@ fn a_subtree_with_shards_or_intents_is_not_delegated() {
 }
 
 #[test]
-fn only_a_readable_directory_of_an_upgraded_shard_is_delegated() {
+fn only_a_readable_directory_is_delegated() {
     let mut set = tree(&[]);
     let long = "/long-name".repeat(41);
     set.op(mkdir_all(&long));
@@ -37,8 +37,6 @@ fn only_a_readable_directory_of_an_upgraded_shard_is_delegated() {
     for dir in ["/b/d", "/b/d/sub", "/out", "/missing", "/.snap", &long] {
         assert_eq!(set.delegate(dir, 1, Read), None, "{dir}");
     }
-    set.edit_header(FIRST, |header| header.state_machine = 11);
-    assert_eq!(set.delegate("/b", 1, Read), None);
 }
 
 #[test]
