@@ -244,6 +244,7 @@ fn batch_steps(tokens: Vec<LockToken>) -> Vec<TxnStep> {
             .map(|op| (op, None))
             .collect(),
         not_empty: Default::default(),
+        tokens,
     };
     // The transaction gets one of the shard's next ids.
     let next = read::header(sample_shard())
@@ -254,7 +255,7 @@ fn batch_steps(tokens: Vec<LockToken>) -> Vec<TxnStep> {
         txn,
         decision: Decision::Commit { id: txn, fence: 1 },
     });
-    let prepare = TxnStep::prepare(Box::new(prepare), tokens);
+    let prepare = TxnStep::Prepare(Box::new(prepare));
     std::iter::once(prepare).chain(finish).collect()
 }
 

@@ -149,9 +149,7 @@ fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutpu
 /// Returns the user against whose share of a log entry a step counts.
 fn charged_user(step: &TxnStep) -> Option<Uid> {
     match step {
-        TxnStep::Prepare(prepare) | TxnStep::PrepareWithTokens(prepare, _) => {
-            Some(prepare.user.uid)
-        }
+        TxnStep::Prepare(prepare) => Some(prepare.user.uid),
         TxnStep::Delegation(step) => match &**step {
             DelegationStep::Request(user, DelegationRequest::Acquire { .. }) => Some(user.uid),
             _ => None,

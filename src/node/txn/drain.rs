@@ -74,12 +74,10 @@ impl Drop for DrainGuard {
 
 fn takes_intent(step: &TxnStep, dir: Option<&DfsPath>) -> bool {
     match step {
-        TxnStep::Prepare(prepare) | TxnStep::PrepareWithTokens(prepare, _) => {
+        TxnStep::Prepare(prepare) => {
             dir.is_none_or(|dir| prepare.ops.iter().any(|(op, _)| is_within(op, dir)))
         }
-        TxnStep::Freeze(_) | TxnStep::FreezeForMerge(_) | TxnStep::FreezeRangeForMerge(_) => {
-            dir.is_none()
-        }
+        TxnStep::Freeze(_) => dir.is_none(),
         _ => false,
     }
 }

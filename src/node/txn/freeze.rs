@@ -11,7 +11,7 @@ use dfs_core::types::{DfsPath, GroupId, NameRange, Uid};
 use dfs_root::RootCommand;
 use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
 use dfs_shard::schema::records::ParentLink;
-use dfs_shard::schema::steps::{Freeze, TxnOutput, TxnStep};
+use dfs_shard::schema::steps::{Freeze, FreezePurpose, TxnOutput, TxnStep};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,7 +49,7 @@ impl Coordinator {
             ensure_freezable(prepared.waiting.len() + level.len())?;
             level.iter().try_for_each(|(_, it)| ensure_valid_path(it))?;
             let freezes = level.drain(..).map(|(top, reattachment)| async move {
-                let frozen = self.freeze(shard.id, user, reattachment, TxnStep::Freeze);
+                let frozen = self.freeze(shard.id, user, reattachment, FreezePurpose::Reattach);
                 (top, frozen.await)
             });
             let mut not_empty = BTreeMap::new();
@@ -95,12 +95,13 @@ impl Coordinator {
         coordinator: GroupId,
         user: Uid,
         reattachment: Reattachment,
-        step: fn(Box<Freeze>) -> TxnStep,
+        purpose: FreezePurpose,
     ) -> Result<(Waiting, Vec<Reattachment>)> {
-        let step = step(Box::new(Freeze {
+        let step = TxnStep::Freeze(Box::new(Freeze {
             coordinator,
             user,
             reattachment: reattachment.clone(),
+            purpose,
         }));
         let TxnOutput::Frozen {
             participant,

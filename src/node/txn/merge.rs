@@ -10,7 +10,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, Revision, TxnId, Uid};
 use dfs_shard::schema::command::Command;
 use dfs_shard::schema::cross_shard::{Participant, Staging};
-use dfs_shard::schema::steps::{Merge, TxnStep};
+use dfs_shard::schema::steps::{FreezePurpose, Merge, TxnStep};
 use dfs_shard::transfer::export::Cursor;
 use dfs_shard::transfer::renumber::Renumbering;
 use dfs_shard::txn::call;
@@ -38,14 +38,9 @@ impl Coordinator {
         let plan = move |view: &GroupView| merge::plan(view, &target);
         let reattachment = shard.read(ReadLevel::Linearizable, plan).await?;
         let leadership = shard.proposer.leadership();
-        let freeze = |step: fn(_) -> _| self.freeze(group, user, reattachment.clone(), step);
-        let frozen = match freeze(TxnStep::Freeze).await {
-            // Only then is it certain that all replicas know the other step.
-            Err(error) if error.is(Reason::LockedBelow) || error.is_retained() => {
-                freeze(TxnStep::FreezeForMerge).await
-            }
-            frozen => frozen,
-        };
+        let frozen = self
+            .freeze(group, user, reattachment, FreezePurpose::Merge)
+            .await;
         let (frozen, _) = frozen.map_err(|error| as_merge_error(error).at(&path))?;
         let child = frozen.participant;
         let mut prepared = PreparedTxns::default();

@@ -10,7 +10,7 @@ use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
 use crate::txn::transfer::Parts;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::Ack;
-use dfs_proto::{LockToken, LockTokens, Op, OpResult};
+use dfs_proto::{LockTokens, Op, OpResult};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::{Move, Reattachment, Role};
 use dfs_shard::schema::steps::{Prepare, TxnOutput, TxnStep};
@@ -104,8 +104,9 @@ impl Coordinator {
                 pinned_at: None,
                 ops: ops.collect(),
                 not_empty: request.cross_shard.not_empty.clone(),
+                tokens: tokens.clone(),
             });
-            let step = TxnStep::prepare(prepare, tokens.clone());
+            let step = TxnStep::Prepare(prepare);
             async move {
                 let response = self.send_before_decision(participant, step, STEP_TIMEOUT);
                 (indexes, response.await)
@@ -144,7 +145,6 @@ impl Coordinator {
         &self,
         shard: &Group,
         mut prepare: Box<Prepare>,
-        tokens: Vec<LockToken>,
     ) -> Result<TxnStepResult> {
         let ops: Vec<Op> = prepare.ops.iter().map(|(op, _)| op.clone()).collect();
         self.cluster
@@ -164,7 +164,7 @@ impl Coordinator {
                 .confirm_for_request(shard, chunks, Ack::default());
             prepare.pinned_at = confirmed.await?;
         }
-        let step = TxnStep::prepare(prepare, tokens);
+        let step = TxnStep::Prepare(prepare);
         shard
             .proposer
             .propose_step(Some(leadership), step, items)

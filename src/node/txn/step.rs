@@ -193,7 +193,7 @@ impl Coordinator {
     ) -> Result<TxnStepResult> {
         let shard = self.replicas.shard(group)?;
         self.replicas.ensure_leader(group)?;
-        if let TxnStep::Stage(_) | TxnStep::Prepare(_) | TxnStep::PrepareWithTokens(..) = step {
+        if let TxnStep::Stage(_) | TxnStep::Prepare(_) = step {
             self.replicas.ensure_leader_has_space(&shard.raft)?;
         }
         if self.drains.rejects(group, &step) {
@@ -210,10 +210,7 @@ impl Coordinator {
                 return Box::pin(self.execute_delegation_step(&shard, *step)).await;
             }
             TxnStep::Prepare(prepare) => {
-                return (self.prepare_as_participant(&shard, prepare, Vec::new())).await;
-            }
-            TxnStep::PrepareWithTokens(prepare, tokens) => {
-                return self.prepare_as_participant(&shard, prepare, tokens).await;
+                return self.prepare_as_participant(&shard, prepare).await;
             }
             TxnStep::Stage(ref stage) => {
                 weight_of(stage.piece.records.len(), stage.piece.weight() as u64)

@@ -118,18 +118,8 @@ pub enum TxnStep {
     Forget(TxnId),
     /// A step of a recovery from a lost quorum.
     Recover(Box<RecoveryStep>),
-    /// `Prepare`, for a request that has lock tokens.
-    PrepareWithTokens(
-        Box<Prepare>,
-        #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_TOKENS_MAX>")] Vec<LockToken>,
-    ),
-    /// `Freeze`, for a merge of a shard that has locks. They keep their paths, so they are no reason
-    /// to reject it.
-    FreezeForMerge(Box<Freeze>),
     /// Work on directory snapshots.
     Snapshot(Box<SnapshotTask>),
-    /// `Freeze`, for the merge of a name range.
-    FreezeRangeForMerge(Box<Freeze>),
     /// Tells a frozen shard the usage elsewhere of the directory quotas that it is about to enter.
     EnterQuotas(Vec<(Inode, Usage)>),
     /// Changes the delegation table.
@@ -202,18 +192,6 @@ impl From<SnapshotTask> for TxnStep {
     }
 }
 
-impl TxnStep {
-    /// Returns the step that prepares operations. Without tokens it is the one that every build
-    /// knows.
-    pub fn prepare(prepare: Box<Prepare>, tokens: Vec<LockToken>) -> TxnStep {
-        if tokens.is_empty() {
-            TxnStep::Prepare(prepare)
-        } else {
-            TxnStep::PrepareWithTokens(prepare, tokens)
-        }
-    }
-}
-
 /// What a recovery from a lost quorum changes in a shard. A step that no longer fits the state
 /// changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -283,6 +261,9 @@ pub struct Prepare {
     pub ops: Vec<(Op, Option<Move>)>,
     /// As [`CrossShard::not_empty`](crate::schema::cross_shard::CrossShard::not_empty).
     pub not_empty: BTreeMap<GroupId, u64>,
+    /// The lock tokens of the request.
+    #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_TOKENS_MAX>")]
+    pub tokens: Vec<LockToken>,
 }
 
 /// A request to freeze a shard while its parent link is changed.
@@ -293,6 +274,19 @@ pub struct Freeze {
     /// The user who makes the change.
     pub user: Uid,
     pub reattachment: Reattachment,
+    pub purpose: FreezePurpose,
+}
+
+/// Why a shard is frozen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FreezePurpose {
+    /// It gets another parent link, or is removed.
+    Reattach,
+    /// It is merged into its parent. Its locks and locked versions keep their paths, so they are no
+    /// reason to reject that.
+    Merge,
+    /// Like `Merge`, for a name range, which must hold nothing.
+    MergeRange,
 }
 
 /// The output of a transaction step.

@@ -6,7 +6,7 @@ use crate::schema::command::CHUNK_PIN_MS;
 use crate::schema::keys;
 use crate::schema::records::encode;
 use crate::schema::reject::StepResult;
-use crate::schema::steps::{Decision, TxnOutput, TxnStep};
+use crate::schema::steps::{Decision, FreezePurpose, TxnOutput, TxnStep};
 use crate::schema::txn_record::{EXPORT_RETENTION_MS, Transaction};
 use crate::sessions;
 use crate::state::intents::ensure_attached;
@@ -30,13 +30,11 @@ pub(crate) fn apply_step(
 fn dispatch(batch: &mut WriteBatch<'_>, step: &TxnStep, wall: Timestamp) -> StepResult<TxnOutput> {
     match step {
         TxnStep::Stage(request) => return import::stage(batch, request),
-        TxnStep::Prepare(request) => return prepare::prepare(batch, request, &[], wall),
-        TxnStep::PrepareWithTokens(request, tokens) => {
-            return prepare::prepare(batch, request, tokens, wall);
+        TxnStep::Prepare(request) => return prepare::prepare(batch, request, wall),
+        TxnStep::Freeze(request) if request.purpose == FreezePurpose::MergeRange => {
+            return merge_range::freeze(batch, request, wall);
         }
-        TxnStep::Freeze(request) => return freeze::freeze(batch, request, false, wall),
-        TxnStep::FreezeForMerge(request) => return freeze::freeze(batch, request, true, wall),
-        TxnStep::FreezeRangeForMerge(request) => return merge_range::freeze(batch, request, wall),
+        TxnStep::Freeze(request) => return freeze::freeze(batch, request, wall),
         TxnStep::Snapshot(task) => return snapshot::apply(batch, task, wall),
         TxnStep::Delegation(step) => return delegations::apply(batch, step, wall),
         TxnStep::Resolve(txn) => return Ok(TxnOutput::Resolved(resolve(batch, *txn)?)),

@@ -26,7 +26,7 @@ use crate::schema::history::OwnJunction;
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, LoggedChange, ParentLink, encode};
 use crate::schema::reject::{StepResult, reject};
-use crate::schema::steps::{AccessKind, Freeze, Principal, TxnOutput};
+use crate::schema::steps::{AccessKind, Freeze, FreezePurpose, Principal, TxnOutput};
 use crate::schema::txn_record::{Frozen, Transaction};
 use crate::state::caller::Caller;
 use crate::state::changelog::{self, junction_log};
@@ -42,11 +42,10 @@ use crate::versioning::{object_lock, tree};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DirOrigin, GroupId, Timestamp, TxnId};
 
-/// Applies `TxnStep::Freeze` or, with `is_merge`, `TxnStep::FreezeForMerge`.
+/// Applies `TxnStep::Freeze`.
 pub(super) fn freeze(
     batch: &mut WriteBatch<'_>,
     request: &Freeze,
-    is_merge: bool,
     wall: Timestamp,
 ) -> StepResult<TxnOutput> {
     let reattachment = &request.reattachment;
@@ -60,7 +59,8 @@ pub(super) fn freeze(
     }
     let root = batch.header().root;
     let paths = [&link, &reattachment.to].map(|link| link.as_ref().map(ParentLink::prefix));
-    let loses_path = link.is_some() && paths[0] != paths[1] && !is_merge;
+    let loses_path =
+        link.is_some() && paths[0] != paths[1] && request.purpose == FreezePurpose::Reattach;
     if loses_path {
         locks::ensure_none_below(batch, root)?;
     }

@@ -5,8 +5,7 @@
 //! # Protocol
 //! The parent's leader coordinates.
 //!
-//! 1. `TxnStep::Freeze` to the child, as for a removal. The child no longer changes. If it
-//!    rejects that because of its locks, `TxnStep::FreezeForMerge`.
+//! 1. `TxnStep::Freeze` to the child, which then no longer changes.
 //! 2. `TxnStep::Stage` to the parent, once per piece of the child's tree, and then
 //!    `TxnStep::AdoptSlots` for its session slots.
 //! 3. `Command::Merge`: the staged tree replaces the junction. This entry is the commit point.

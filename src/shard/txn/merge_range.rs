@@ -1,6 +1,6 @@
 //! Pure: merges an empty name range into its parent shard, whose leader coordinates.
 //!
-//! 1. `TxnStep::FreezeRangeForMerge` to the range, which verifies that it holds nothing.
+//! 1. `TxnStep::Freeze` to the range, which verifies that it holds nothing.
 //! 2. `TxnStep::Freeze` to the ranges that were split off it. They become children of the parent.
 //! 3. `TxnStep::AdoptSlots` to the parent, as in the [`merge`](super::merge) of a directory.
 //! 4. `Command::MergeRange` is the commit point. The range is then destroyed like any removed shard.
@@ -101,7 +101,7 @@ fn has_trash(batch: &WriteBatch<'_>) -> Result<bool> {
     Ok(found)
 }
 
-/// Applies `TxnStep::FreezeRangeForMerge`.
+/// Applies `TxnStep::Freeze` to a range that is being merged.
 pub(super) fn freeze(
     batch: &mut WriteBatch<'_>,
     request: &Freeze,
@@ -109,7 +109,7 @@ pub(super) fn freeze(
 ) -> StepResult<TxnOutput> {
     ensure_unused(batch)?;
     range_rows::begin_merge(batch)?;
-    freeze::freeze(batch, request, true, wall)
+    freeze::freeze(batch, request, wall)
 }
 
 /// Applies `Command::MergeRange`.

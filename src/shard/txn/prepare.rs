@@ -40,14 +40,13 @@ use crate::transfer::staging::{self, STAGING_TTL_MS};
 use crate::txn::trial::{self, Trial};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{DfsPath, Inode, Name, Timestamp, TxnId};
-use dfs_proto::{LockToken, Op};
+use dfs_proto::Op;
 use std::collections::BTreeSet;
 
 /// Applies `TxnStep::Prepare`.
 pub(super) fn prepare(
     batch: &mut WriteBatch<'_>,
     request: &Prepare,
-    tokens: &[LockToken],
     wall: Timestamp,
 ) -> StepResult<TxnOutput> {
     let time = batch.header().time;
@@ -65,7 +64,7 @@ pub(super) fn prepare(
     let ids = batch.header().ids;
     let next_ids = batch.header().next_ids;
     let caller = Caller {
-        tokens,
+        tokens: &request.tokens,
         ..Caller::new(&request.user, wall).checked()
     };
     let mut guard = Guard::new(batch, &request.user, Sender::Transaction);

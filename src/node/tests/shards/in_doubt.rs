@@ -25,6 +25,7 @@ async fn lock_name(shard: &Group) -> TxnId {
         pinned_at: None,
         ops: vec![(mkdir("/x"), None)],
         not_empty: Default::default(),
+        tokens: Vec::new(),
     }));
     match shard.proposer.propose_step(None, prepare, 0).await {
         Ok(Ok(TxnOutput::Prepared { participant, .. })) => participant.unwrap().txn,

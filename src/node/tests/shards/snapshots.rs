@@ -78,6 +78,7 @@ async fn lock_name(node: &Node, at: &str) -> Option<(GroupId, TxnId)> {
         pinned_at: None,
         ops: vec![(mkdir(at), None)],
         not_empty: Default::default(),
+        tokens: Vec::new(),
     }));
     let shard = node.replicas.shard_of(&path(at)).ok()?.id;
     match node.coordinator.execute_txn_step(shard, step).await {

@@ -12,7 +12,7 @@ use dfs_core::types::{DfsPath, GroupId, Name, NameRange, ReadLevel, RouteKey, Ui
 use dfs_proto::{RangeChange, call};
 use dfs_shard::schema::command::Command;
 use dfs_shard::schema::cross_shard::Reattachment;
-use dfs_shard::schema::steps::{Access, AccessKind, MergeRange, RangeState, TxnStep};
+use dfs_shard::schema::steps::{Access, AccessKind, FreezePurpose, MergeRange, RangeState};
 use dfs_shard::txn::call::{self as shard_call, QueryCall};
 use dfs_shard::txn::{merge_range, split_range};
 use std::sync::Arc;
@@ -186,7 +186,7 @@ impl Coordinator {
         let reattachment = shard.read(ReadLevel::Linearizable, plan).await?;
         let leadership = shard.proposer.leadership();
         let (frozen, children) = self
-            .freeze(shard.id, user, reattachment, TxnStep::FreezeRangeForMerge)
+            .freeze(shard.id, user, reattachment, FreezePurpose::MergeRange)
             .await?;
         let txn = frozen.participant.txn;
         let mut prepared = PreparedTxns::default();

@@ -14,7 +14,8 @@ use crate::schema::payload::{
 };
 use crate::schema::records::{IdRange, PageIndex};
 use crate::schema::steps::{
-    Decision, Freeze, Merge, MergeRange, NewShard, Prepare, RecoveryStep, Split, Stage, TxnStep,
+    Decision, Freeze, FreezePurpose, Merge, MergeRange, NewShard, Prepare, RecoveryStep, Split,
+    Stage, TxnStep,
 };
 use crate::schema::txn_record::{Committed, Frozen, Prepared, Transaction};
 use crate::testing::{path, undelete};
@@ -221,18 +222,20 @@ fn step_encoding_is_stable() {
         pinned_at: Some(ShardTime(2)),
         ops: vec![(undelete("/a"), Some(half()))],
         not_empty: [(GroupId(3), 4)].into(),
+        tokens: vec![leases::token()],
     };
     let freeze = Freeze {
         coordinator: GroupId(3),
         user: Uid(4),
         reattachment: reattachment(),
+        purpose: FreezePurpose::Merge,
     };
     let steps = vec![
         TxnStep::Stage(Box::new(stage)),
         TxnStep::Discard(Staging(1)),
         TxnStep::AdoptSlots(Box::new(slots)),
-        TxnStep::Prepare(Box::new(prepare.clone())),
-        TxnStep::Freeze(Box::new(freeze.clone())),
+        TxnStep::Prepare(Box::new(prepare)),
+        TxnStep::Freeze(Box::new(freeze)),
         TxnStep::Finish {
             txn: TxnId(2),
             decision: COMMIT,
@@ -240,10 +243,7 @@ fn step_encoding_is_stable() {
         TxnStep::Resolve(TxnId(3)),
         TxnStep::Forget(TxnId(4)),
         TxnStep::Recover(Box::new(RecoveryStep::Detach(GroupId(5)))),
-        TxnStep::PrepareWithTokens(Box::new(prepare), vec![leases::token()]),
-        TxnStep::FreezeForMerge(Box::new(freeze.clone())),
         snapshot_home::step(),
-        TxnStep::FreezeRangeForMerge(Box::new(freeze)),
         TxnStep::EnterQuotas(vec![(Inode(2), Usage::of_entry(3))]),
         crate::schema::steps::DelegationStep::Revoke.into(),
     ];
@@ -266,7 +266,13 @@ fn step_encoding_is_stable() {
         RecoveryStep::SalvageImports(TxnId(6)),
     ];
     golden_variants("recovery-steps", recovery_steps);
-    golden_by_version("steps", [9, 11, 11, 11, 11, 11, 12, 12, 14, 14, 14], steps);
+    golden_variants("steps", steps);
+    let purposes = vec![
+        FreezePurpose::Reattach,
+        FreezePurpose::Merge,
+        FreezePurpose::MergeRange,
+    ];
+    golden_variants("freeze-purposes", purposes);
     golden_variants("decisions", vec![Decision::Abort, COMMIT]);
     golden_variants(
         "roles",

@@ -221,6 +221,7 @@ fn shard_keeps_its_path_while_a_mkdir_of_its_root_is_prepared() {
         pinned_at: None,
         ops: vec![(mkdir_all("/s"), None)],
         not_empty: Default::default(),
+        tokens: Vec::new(),
     }));
     let Ok(TxnOutput::Prepared { participant, .. }) = set.step(shard, prepare) else {
         panic!("not prepared");

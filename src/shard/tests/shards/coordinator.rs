@@ -5,7 +5,9 @@ use crate::schema::command::{Command, Request};
 use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Reattachment, Role};
 use crate::schema::payload::Piece;
 use crate::schema::records::IdRange;
-use crate::schema::steps::{Decision, Freeze, Merge, NewShard, Prepare, Split, TxnOutput, TxnStep};
+use crate::schema::steps::{
+    Decision, Freeze, FreezePurpose, Merge, NewShard, Prepare, Split, TxnOutput, TxnStep,
+};
 use crate::testing::{mkdir_all, path};
 use crate::tests::content_support::reserve;
 use crate::tests::shards::shard_set::ShardSet;
@@ -313,6 +315,7 @@ impl ShardSet {
         let ops = part
             .iter()
             .map(|(at, half)| (mutation.ops[*at].clone(), half.clone()));
+        let LockTokens(tokens) = mutation.extensions.get().unwrap_or_default();
         let prepare = Box::new(Prepare {
             coordinator: pending.coordinator,
             user: user.clone(),
@@ -320,9 +323,9 @@ impl ShardSet {
             pinned_at: None,
             ops: ops.collect(),
             not_empty: cross_shard.not_empty.clone(),
+            tokens,
         });
-        let LockTokens(tokens) = mutation.extensions.get().unwrap_or_default();
-        let step = TxnStep::prepare(prepare, tokens);
+        let step = TxnStep::Prepare(prepare);
         let TxnOutput::Prepared {
             participant,
             results,
@@ -364,6 +367,7 @@ impl ShardSet {
             coordinator,
             user,
             reattachment: reattachment.clone(),
+            purpose: FreezePurpose::Reattach,
         }));
         let TxnOutput::Frozen {
             participant,
@@ -446,10 +450,11 @@ impl ShardSet {
         let reattachment = merge::plan(&self.state(parent), &path(at));
         let reattachment = reattachment.map_err(|why| why.reason.unwrap())?;
         let shard = reattachment.shard;
-        let step = TxnStep::FreezeForMerge(Box::new(Freeze {
+        let step = TxnStep::Freeze(Box::new(Freeze {
             coordinator: parent,
             user: self.client.user.uid,
             reattachment,
+            purpose: FreezePurpose::Merge,
         }));
         let TxnOutput::Frozen { participant, .. } = self.step(shard, step)? else {
             panic!("not frozen");

@@ -10,7 +10,7 @@ use crate::schema::command::Command;
 use crate::schema::cross_shard::Reattachment;
 use crate::schema::keys;
 use crate::schema::ranges::Layout;
-use crate::schema::steps::{Freeze, MergeRange, RecoveryStep, TxnOutput, TxnStep};
+use crate::schema::steps::{Freeze, FreezePurpose, MergeRange, RecoveryStep, TxnOutput, TxnStep};
 use crate::state::subtree::next_keys;
 use crate::state::transactions::shards_in_transit;
 use crate::testing::*;
@@ -67,11 +67,12 @@ impl ShardSet {
             coordinator: parent,
             user,
             reattachment,
+            purpose: FreezePurpose::MergeRange,
         });
         let TxnOutput::Frozen {
             participant,
             children,
-        } = self.step(shard, TxnStep::FreezeRangeForMerge(freeze))?
+        } = self.step(shard, TxnStep::Freeze(freeze))?
         else {
             panic!("not frozen");
         };
