@@ -13,7 +13,7 @@ use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, DirOrigin, GroupId};
 use dfs_proto::{ObjectStep, Op, PathRole, Rejection};
 use dfs_shard::schema::command::Request;
-use dfs_shard::schema::cross_shard::Reattachment;
+use dfs_shard::schema::cross_shard::{Blocker, Reattachment};
 use dfs_shard::txn::call;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ impl Coordinator {
         &self,
         request: &Request,
         frozen: &mut [Reattachment],
-    ) -> Result<BTreeMap<GroupId, u64>> {
+    ) -> Result<BTreeMap<GroupId, Blocker>> {
         let mut must_stay = BTreeMap::new();
         for op in &request.mutation.ops {
             let Some(top) = op.facts().cleared else {
@@ -91,7 +91,9 @@ impl Coordinator {
             }
             for (reattachment, _) in tree {
                 reattachment.require_empty = true;
-                must_stay.extend((entries > 0).then_some((reattachment.shard, entries)));
+                if entries > 0 {
+                    must_stay.insert(reattachment.shard, Blocker::Entries(entries));
+                }
             }
         }
         Ok(must_stay)

@@ -6,10 +6,10 @@ use crate::txn::drain::{DRAIN_TIMEOUT, needs_drain};
 use crate::txn::finish::{PreparedTxns, Waiting, join_bounded};
 use crate::txn::plan::Obstacle;
 use crate::txn::step::{must_retry, unexpected_response};
-use dfs_core::error::{Error, Reason, Result};
+use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, GroupId, NameRange, Uid};
 use dfs_root::RootCommand;
-use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
+use dfs_shard::schema::cross_shard::{Blocker, Reattachment};
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::{Freeze, FreezePurpose, TxnOutput, TxnStep};
 use std::collections::BTreeMap;
@@ -60,20 +60,10 @@ impl Coordinator {
                         prepared.waiting.push(frozen);
                         level.extend(children.into_iter().map(|child| (top, child)));
                     }
-                    Err(Error {
-                        reason: Some(Reason::NotEmpty { entries }),
-                        ..
-                    }) => drop(not_empty.insert(top, entries)),
-                    Err(error) if error.is(Reason::LockedBelow) => {
-                        not_empty.insert(top, CrossShard::HAS_LOCKS);
-                    }
-                    Err(error) if error.is(Reason::HasSnapshots) => {
-                        not_empty.insert(top, CrossShard::HAS_SNAPSHOTS);
-                    }
-                    Err(error) if error.is_retained() => {
-                        not_empty.insert(top, CrossShard::HAS_RETAINED);
-                    }
-                    Err(error) => failed = Some(error),
+                    Err(error) => match error.reason.and_then(Blocker::of) {
+                        Some(blocker) => _ = not_empty.insert(top, blocker),
+                        None => failed = Some(error),
+                    },
                 }
             }
             if let Some(error) = failed {

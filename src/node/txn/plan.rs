@@ -8,7 +8,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::ATOMIC_BATCH_SHARDS_MAX;
 use dfs_core::types::{DfsPath, GroupId, Replacement, RouteKey};
 use dfs_proto::{Mutation, Op, OpResult, PathRole, Rejection};
-use dfs_shard::schema::cross_shard::Reattachment;
+use dfs_shard::schema::cross_shard::{Blocker, Reattachment};
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::txn::lookup::{self, has_at_or_below};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,9 +38,8 @@ pub(super) fn first_denial(
 #[derive(Debug)]
 pub(super) enum Obstacle {
     Failed(Error),
-    /// These child shards, which it would remove as empty directories, have that many entries.
-    /// Or it would change their paths, and they are marked as having locks or snapshots.
-    NotEmpty(BTreeMap<GroupId, u64>),
+    /// It would remove or move these child shards, whose contents forbid that.
+    NotEmpty(BTreeMap<GroupId, Blocker>),
     /// These operations must not be executed.
     Denied(Denials),
     /// Its operations depend on each other across the boundary of the shard at this path.

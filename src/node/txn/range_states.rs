@@ -5,6 +5,7 @@ use crate::txn::finish::join_bounded;
 use crate::txn::step::must_retry;
 use dfs_core::error::Result;
 use dfs_core::types::GroupId;
+use dfs_shard::schema::cross_shard::Blocker;
 use dfs_shard::schema::steps::RangeState;
 use dfs_shard::txn::call;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -19,17 +20,19 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 impl Coordinator {
     /// Raises the numbers of an `Obstacle::NotEmpty`, each of which is from the first shard that has
     /// refused, to the entries of all ranges. A number stays if a range does not respond soon.
-    pub(super) async fn count_all_ranges(&self, not_empty: &mut BTreeMap<GroupId, u64>) {
+    pub(super) async fn count_all_ranges(&self, not_empty: &mut BTreeMap<GroupId, Blocker>) {
         let read = |shard| async move {
             let state = self.send_query(shard, call::RangeState(None)).await?;
             state.map_err(must_retry)
         };
         let mut counts = Vec::new();
-        for (top, entries) in not_empty {
+        for (top, blocker) in not_empty {
+            let Blocker::Entries(entries) = blocker else {
+                continue;
+            };
             counts.push(async move {
                 let states = read_range_states(*top, read).await.unwrap_or_default();
                 let total: u64 = states.iter().map(|it| it.root.shown_stats().entries).sum();
-                // The marks for locks and snapshots exceed any total.
                 *entries = total.max(*entries);
             });
         }

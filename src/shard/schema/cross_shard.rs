@@ -5,6 +5,7 @@
 use crate::schema::payload::ChildJunction;
 use crate::schema::records::ParentLink;
 use dfs_core::codec;
+use dfs_core::error::Reason;
 use dfs_core::limits::PARTICIPANTS_MAX;
 use dfs_core::types::{Extension, FileId, GroupId, Inode, TxnId};
 use dfs_proto::{OpResult, Rejection};
@@ -21,20 +22,11 @@ pub struct CrossShard {
     pub participants: Vec<Participant>,
     /// The [`Reattachment::digest`] of the child shards that were frozen for this shard's operations.
     pub reattachments: u64,
-    /// Child shards that an operation needs empty, but that were found to have this many entries.
-    /// [`CrossShard::HAS_LOCKS`] instead of a number marks one that must keep its path, and
-    /// [`CrossShard::HAS_SNAPSHOTS`] one that must not be removed. 0: it has only delete markers.
-    pub not_empty: BTreeMap<GroupId, u64>,
+    /// The child shards that an operation cannot remove or move, with what the leader found in them.
+    pub not_empty: BTreeMap<GroupId, Blocker>,
 }
 
 impl CrossShard {
-    /// In `not_empty`: a lock is held in the shard, or in one below it.
-    pub const HAS_LOCKS: u64 = u64::MAX;
-    /// In `not_empty`: the root of the shard, or of one below it, has snapshots or schedules.
-    pub const HAS_SNAPSHOTS: u64 = u64::MAX - 1;
-    /// In `not_empty`: the shard, or one below it, has a locked version and must keep its path.
-    pub const HAS_RETAINED: u64 = u64::MAX - 2;
-
     /// Returns the role of the operation at `index`, unless this shard executes it alone.
     pub fn role(&self, index: usize) -> Option<&Role> {
         self.roles.get(&u32::try_from(index).ok()?)
@@ -43,6 +35,32 @@ impl CrossShard {
     /// Returns the id that the change rows of all shards carry for this request.
     pub fn txn(&self) -> Option<TxnId> {
         self.participants.first().map(|first| first.txn)
+    }
+}
+
+/// What a child shard, or one below it, has that keeps it in its place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Blocker {
+    /// This many entries, although it must be empty. 0: it has only delete markers.
+    Entries(u64),
+    /// A lock, which must keep its path.
+    Locks,
+    /// Snapshots or schedules of its root, which must not be removed.
+    Snapshots,
+    /// A locked version, which must keep its path.
+    LockedVersions,
+}
+
+impl Blocker {
+    /// Returns what a shard has that rejects its freeze for this reason, if its contents are the cause.
+    pub fn of(reason: Reason) -> Option<Blocker> {
+        match reason {
+            Reason::NotEmpty { entries } => Some(Blocker::Entries(entries)),
+            Reason::LockedBelow => Some(Blocker::Locks),
+            Reason::HasSnapshots => Some(Blocker::Snapshots),
+            Reason::Versioning(why) if why.is_retained() => Some(Blocker::LockedVersions),
+            _ => None,
+        }
     }
 }
 

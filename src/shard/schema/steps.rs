@@ -1,7 +1,7 @@
 //! Pure: the commands for splits and merges, and the steps of cross-shard transactions, as they are
 //! sent between shards and stored in their logs.
 
-use crate::schema::cross_shard::{Move, Participant, Reattachment, Staging};
+use crate::schema::cross_shard::{Blocker, Move, Participant, Reattachment, Staging};
 use crate::schema::delegations::Depth;
 use crate::schema::payload::{ChildJunction, Piece, SessionSlots};
 use crate::schema::records::{DirRecord, IdRange, ParentLink};
@@ -260,7 +260,7 @@ pub struct Prepare {
     #[serde(deserialize_with = "codec::at_most::<_, _, ATOMIC_BATCH_OPS_MAX>")]
     pub ops: Vec<(Op, Option<Move>)>,
     /// As [`CrossShard::not_empty`](crate::schema::cross_shard::CrossShard::not_empty).
-    pub not_empty: BTreeMap<GroupId, u64>,
+    pub not_empty: BTreeMap<GroupId, Blocker>,
     /// The lock tokens of the request.
     #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_TOKENS_MAX>")]
     pub tokens: Vec<LockToken>,

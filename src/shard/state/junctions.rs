@@ -6,7 +6,7 @@
 //! at the start. The request commits only if exactly those shards are frozen for exactly that
 //! change.
 
-use crate::schema::cross_shard::{CrossShard, Reattachment};
+use crate::schema::cross_shard::{Blocker, Reattachment};
 use crate::schema::keys;
 use crate::schema::payload::ChildJunction;
 use crate::schema::records::{
@@ -50,8 +50,12 @@ pub(crate) fn before_dir_change(batch: &mut WriteBatch<'_>, dir: Inode) -> StepR
 pub(crate) fn require_empty(batch: &mut WriteBatch<'_>, shard: GroupId) -> StepResult<()> {
     match batch.reattachment_log.not_empty.get(&shard) {
         None => {}
-        Some(&(0 | CrossShard::HAS_RETAINED)) => return reject(VersioningReason::HasVersions),
-        Some(&entries) => return reject(Reason::NotEmpty { entries }),
+        Some(Blocker::Entries(0) | Blocker::LockedVersions) => {
+            return reject(VersioningReason::HasVersions);
+        }
+        Some(&Blocker::Entries(entries)) => return reject(Reason::NotEmpty { entries }),
+        Some(Blocker::Locks) => return reject(Reason::LockedBelow),
+        Some(Blocker::Snapshots) => return reject(Reason::HasSnapshots),
     }
     batch.reattachment_log.assumed_empty.insert(shard);
     Ok(())
@@ -60,17 +64,21 @@ pub(crate) fn require_empty(batch: &mut WriteBatch<'_>, shard: GroupId) -> StepR
 /// Rejects the removal of an entry if a shard at or below it has refused its freeze because of its
 /// snapshots.
 pub(crate) fn ensure_no_snapshots(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepResult<()> {
-    if has_refused(batch, entry, CrossShard::HAS_SNAPSHOTS)? {
+    if has_refused(batch, entry, Blocker::Snapshots)? {
         return reject(Reason::HasSnapshots);
     }
     Ok(())
 }
 
-/// Returns whether a shard at or below an entry has refused its freeze with this mark of
-/// [`CrossShard::not_empty`]. Reads nothing unless some shard has.
-pub(crate) fn has_refused(batch: &mut WriteBatch<'_>, entry: &Entry, mark: u64) -> Result<bool> {
+/// Returns whether a shard at or below an entry has refused its freeze because of this blocker.
+/// Reads nothing unless some shard has.
+pub(crate) fn has_refused(
+    batch: &mut WriteBatch<'_>,
+    entry: &Entry,
+    blocker: Blocker,
+) -> Result<bool> {
     let mut refused = batch.reattachment_log.not_empty.clone();
-    refused.retain(|_, found| *found == mark);
+    refused.retain(|_, found| *found == blocker);
     Ok(match *entry {
         Entry::Junction { shard, .. } => refused.contains_key(&shard),
         Entry::Dir { inode, .. } if !refused.is_empty() => {

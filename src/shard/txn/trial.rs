@@ -5,7 +5,7 @@ use crate::ops::leases::tokens_of;
 use crate::ops::move_across;
 use crate::read::{self, LookupResult};
 use crate::schema::command::Request;
-use crate::schema::cross_shard::{Reattachment, Role};
+use crate::schema::cross_shard::{Blocker, Reattachment, Role};
 use crate::schema::keys;
 use crate::schema::records::IdRange;
 use crate::schema::reject::aborts_request;
@@ -54,7 +54,7 @@ pub(super) fn run(
     batch: &mut WriteBatch<'_>,
     count: usize,
     atomic: bool,
-    not_empty: &BTreeMap<GroupId, u64>,
+    not_empty: &BTreeMap<GroupId, Blocker>,
     mut run_op: impl FnMut(&mut WriteBatch<'_>, usize) -> Result<OpResult>,
 ) -> Result<(Trial, UnusedIds)> {
     let mut trial = Trial::default();

@@ -3,7 +3,7 @@
 //! The latest version of a name tells whether any may be locked, and directories count those names.
 //! Where the count is not 0, the versions themselves decide. So a lock ends without a log entry.
 
-use crate::schema::cross_shard::CrossShard;
+use crate::schema::cross_shard::Blocker;
 use crate::schema::keys;
 use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
@@ -124,7 +124,7 @@ pub(crate) fn ensure_none_in(
     {
         return reject(lock);
     }
-    if junctions::has_refused(batch, entry, CrossShard::HAS_RETAINED)? {
+    if junctions::has_refused(batch, entry, Blocker::LockedVersions)? {
         return reject(VersioningReason::RetainedBelow);
     }
     Ok(())

@@ -9,7 +9,7 @@
 
 use crate::ops::leases::subject::{Subject, entry_at};
 use crate::ops::objects;
-use crate::schema::cross_shard::{CrossShard, Move};
+use crate::schema::cross_shard::{Blocker, Move};
 use crate::schema::leases::Lease;
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
@@ -343,7 +343,7 @@ fn check_unlink(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, path: &DfsPath)
     let found = &batch.reattachment_log.not_empty;
     if children
         .iter()
-        .any(|shard| found.get(shard) == Some(&CrossShard::HAS_LOCKS))
+        .any(|shard| found.get(shard) == Some(&Blocker::Locks))
     {
         reject(Reason::LockedBelow)
     } else {

@@ -4,7 +4,7 @@ use crate::ops::objects::versions::Selected;
 use crate::ops::objects::{markers, paths, versions};
 use crate::ops::write::{self, NewObject};
 use crate::ops::{access, remove, uploads};
-use crate::schema::cross_shard::CrossShard;
+use crate::schema::cross_shard::Blocker;
 use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
@@ -190,7 +190,7 @@ fn delete_bucket(
         Entry::Junction { .. } => 0,
     };
     junctions::ensure_no_snapshots(batch, &found.entry)?;
-    if junctions::has_refused(batch, &found.entry, CrossShard::HAS_RETAINED)? {
+    if junctions::has_refused(batch, &found.entry, Blocker::LockedVersions)? {
         return reject(VersioningReason::HasVersions);
     }
     let entries = own.saturating_add(paths::known_entries_in_shards(batch, &found.entry)?);

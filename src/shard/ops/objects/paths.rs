@@ -6,6 +6,7 @@
 //!    goes to the trash itself, so what was deleted in it can still be restored.
 
 use crate::ops::{access, dirs, remove};
+use crate::schema::cross_shard::Blocker;
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
@@ -148,7 +149,11 @@ pub(super) fn known_entries_in_shards(
         Entry::File { .. } => Vec::new(),
     };
     let found = &batch.reattachment_log.not_empty;
-    let entries = shards.iter().filter_map(|shard| found.get(shard).copied());
-    // A shard that has refused its freeze for another operation may have only delete markers.
-    Ok(entries.max().map_or(0, |entries| entries.max(1)))
+    let blockers = shards.iter().filter_map(|shard| found.get(shard));
+    // A shard that has refused its freeze for another operation may have no entries.
+    let entries = blockers.map(|blocker| match *blocker {
+        Blocker::Entries(entries) => entries.max(1),
+        Blocker::Locks | Blocker::Snapshots | Blocker::LockedVersions => 1,
+    });
+    Ok(entries.max().unwrap_or(0))
 }

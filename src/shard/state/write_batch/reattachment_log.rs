@@ -1,6 +1,6 @@
 //! Pure: what one request has done to the child shards, as noted by `state::junctions`.
 
-use crate::schema::cross_shard::ChildTrash;
+use crate::schema::cross_shard::{Blocker, ChildTrash};
 use crate::schema::records::ParentLink;
 use dfs_core::types::GroupId;
 use dfs_core::types::Revision;
@@ -16,15 +16,15 @@ pub(crate) struct ReattachmentLog {
     pub(crate) before: BTreeMap<GroupId, Option<ParentLink>>,
     /// The shards that were removed on the assumption that they are empty.
     pub(crate) assumed_empty: BTreeSet<GroupId>,
-    /// The shards for which the leader has found that assumption wrong, with their entries.
-    pub(crate) not_empty: BTreeMap<GroupId, u64>,
+    /// The shards that must stay in their place, as the leader has found.
+    pub(crate) not_empty: BTreeMap<GroupId, Blocker>,
     /// What the leader has found in the trash of the shards that are removed.
     pub(crate) child_trash: ChildTrash,
 }
 
 impl ReattachmentLog {
     /// Returns the log for the start of a request.
-    pub fn new(not_empty: BTreeMap<GroupId, u64>) -> ReattachmentLog {
+    pub fn new(not_empty: BTreeMap<GroupId, Blocker>) -> ReattachmentLog {
         ReattachmentLog {
             not_empty,
             ..ReattachmentLog::default()

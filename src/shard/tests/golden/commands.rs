@@ -6,7 +6,7 @@ use super::values::{PAGE, extensions, file, name, time};
 use super::{golden, golden_by_version, golden_variants, leases, ranges};
 use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
 use crate::schema::cross_shard::{
-    CrossShard, Incoming, Move, Participant, Reattachment, Role, Staging,
+    Blocker, CrossShard, Incoming, Move, Participant, Reattachment, Role, Staging,
 };
 use crate::schema::payload::{
     Deletion, ExportedDir, ExportedRanges, ExportedVersion, Piece, Record, SessionSlots,
@@ -82,7 +82,7 @@ fn request() -> Request {
             roles: [(7, Role::Move(half()))].into(),
             participants: vec![PARTICIPANT],
             reattachments: 8,
-            not_empty: [(GroupId(9), 10)].into(),
+            not_empty: [(GroupId(9), Blocker::Entries(10))].into(),
         },
     }
 }
@@ -221,7 +221,7 @@ fn step_encoding_is_stable() {
         atomic: false,
         pinned_at: Some(ShardTime(2)),
         ops: vec![(undelete("/a"), Some(half()))],
-        not_empty: [(GroupId(3), 4)].into(),
+        not_empty: [(GroupId(3), Blocker::Entries(4))].into(),
         tokens: vec![leases::token()],
     };
     let freeze = Freeze {
@@ -273,6 +273,13 @@ fn step_encoding_is_stable() {
         FreezePurpose::MergeRange,
     ];
     golden_variants("freeze-purposes", purposes);
+    let blockers = vec![
+        Blocker::Entries(1),
+        Blocker::Locks,
+        Blocker::Snapshots,
+        Blocker::LockedVersions,
+    ];
+    golden_variants("blockers", blockers);
     golden_variants("decisions", vec![Decision::Abort, COMMIT]);
     golden_variants(
         "roles",

@@ -2,7 +2,6 @@
 
 use super::values::{ETAG, POLICY, file, name, time};
 use super::{golden, golden_variants};
-use crate::schema::cross_shard::CrossShard;
 use crate::schema::versioning::{NEVER, VersionStats, marker_key};
 use crate::testing::path;
 use dfs_core::error::{Reason, VersioningReason};
@@ -98,10 +97,7 @@ fn versioning_record_encoding_is_stable() {
         locked: 6,
     });
     let key = marker_key(Inode(1), &name("n"));
-    golden(
-        "versioning-rows",
-        &(key, NEVER, fields, CrossShard::HAS_RETAINED),
-    );
+    golden("versioning-rows", &(key, NEVER, fields));
 }
 
 #[test]

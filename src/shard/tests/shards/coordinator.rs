@@ -2,7 +2,7 @@
 //! Where a node would retry or merge shards, this gives up with a rejection.
 
 use crate::schema::command::{Command, Request};
-use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Reattachment, Role};
+use crate::schema::cross_shard::{Blocker, Incoming, Move, Participant, Reattachment, Role};
 use crate::schema::payload::Piece;
 use crate::schema::records::IdRange;
 use crate::schema::steps::{
@@ -15,15 +15,13 @@ use crate::transfer::export::Cursor;
 use crate::transfer::renumber::Renumbering;
 use crate::txn::query::{Exported, Query, Response, respond};
 use crate::txn::{merge, split, trial};
-use dfs_core::error::{Code, Reason, VersioningReason};
+use dfs_core::error::{Code, Reason};
 use dfs_core::limits::MOVED_BYTES_MAX;
 use dfs_core::types::{
     DfsPath, GroupId, NodeId, Precondition, Replacement, ReplicaId, RouteKey, UploadId,
 };
 use dfs_proto::{Effect, EntryRef, LockTokens, Op, OpOutput, OpResult, Rejection, UploadRef};
 use std::collections::{BTreeMap, BTreeSet};
-
-const RETAINED_BELOW: Reason = Reason::Versioning(VersioningReason::RetainedBelow);
 
 pub type Outcome<T> = Result<T, Rejection>;
 
@@ -184,13 +182,10 @@ impl ShardSet {
                 reattachment,
                 &mut prepared.participants,
             );
-            let found = match frozen.as_ref().map_err(|why| why.reason) {
-                Err(Reason::NotEmpty { entries }) => Some(entries),
-                Err(Reason::HasSnapshots) => Some(CrossShard::HAS_SNAPSHOTS),
-                Err(Reason::LockedBelow) => Some(CrossShard::HAS_LOCKS),
-                Err(RETAINED_BELOW) => Some(CrossShard::HAS_RETAINED),
-                _ => None,
-            };
+            let found = frozen
+                .as_ref()
+                .err()
+                .and_then(|why| Blocker::of(why.reason));
             prepared.not_empty.extend(found.map(|it| (shard, it)));
             for reattachment in frozen?.into_iter().filter(Reattachment::unlinks_root) {
                 let is_purge = (ops.iter()).any(|op| matches!(op, Op::Remove { purge: true, .. }));
