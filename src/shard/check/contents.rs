@@ -8,6 +8,7 @@ use crate::check::Check;
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{OldVersion, Page, PageIndex, Released, Upload, encode};
+use crate::schema::versioning::is_locked_at;
 use crate::state::{pages, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -20,9 +21,16 @@ use std::fmt::Display;
 
 impl Check<'_> {
     /// Checks all versions of a file that is reachable from the root.
-    pub(super) fn file(&mut self, inode: Inode, old_versions: u32, file: &FileInfo) -> Result<()> {
+    pub(super) fn file(
+        &mut self,
+        inode: Inode,
+        old_versions: u32,
+        file: &FileInfo,
+        in_trash: bool,
+    ) -> Result<()> {
         self.id_in_use(inode.0);
         self.version(inode, file, None)?;
+        self.object_lock(inode, file, in_trash);
         if u64::from(old_versions) >= file.version.0 {
             self.problem(format!(
                 "file {inode} counts more old versions than it has had"
@@ -43,9 +51,20 @@ impl Check<'_> {
                 self.problem(format!("{what} stores the ETag {}", old.file.etag()));
             }
             self.version(inode, &old.file, Some(next.as_ref().unwrap_or(file)))?;
+            self.object_lock(inode, &old.file, in_trash);
             next = Some(old.file);
         }
         Ok(())
+    }
+
+    /// Reports a locked version that a purge would erase.
+    fn object_lock(&mut self, inode: Inode, file: &FileInfo, in_trash: bool) {
+        if in_trash && is_locked_at(file, self.time) {
+            let number = file.version;
+            self.problem(format!(
+                "version {number} of file {inode} is locked, but in the trash"
+            ));
+        }
     }
 
     /// Checks an upload and the pages that it has staged.

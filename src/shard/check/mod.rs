@@ -24,7 +24,8 @@
 //! 6. every lock is in a reachable directory, and the leases match their counts and checksum;
 //! 7. all history belongs to a reachable or retained directory, and the snapshot rows match their
 //!    index and the header (`snapshots`);
-//! 8. the index of quotas and the counters of owners match the tree (`quotas`).
+//! 8. the index of quotas and the counters of owners match the tree (`quotas`);
+//! 9. no locked version is in the trash.
 //!
 //! This file scans the tree tables and checks the header. `tree` walks the directories, `contents`
 //! checks the records of files, and `tally` compares the two traversals. `unique_ids`,
@@ -47,7 +48,7 @@ use crate::schema::records::{Header, IdRange, Reference, decode};
 use crate::state::junctions::is_reconciled;
 use crate::state::subtree::{SubtreeIter, TABLES, is_content};
 use dfs_core::error::Result;
-use dfs_core::types::{Inode, Revision};
+use dfs_core::types::{Inode, Revision, ShardTime};
 use dfs_proto::FsckReport;
 use dfs_store::KeyspaceRead;
 use dfs_store::record::record_hash;
@@ -70,6 +71,7 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
         view,
         root: header.root,
         revision: header.revision,
+        time: header.time,
         unused_ids: header.next_ids.into_iter().chain([header.ids]).collect(),
         report: FsckReport::default(),
         problems_omitted: 0,
@@ -113,6 +115,7 @@ struct Check<'v> {
     view: &'v dyn KeyspaceRead,
     root: Inode,
     revision: Revision,
+    time: ShardTime,
     unused_ids: Vec<IdRange>,
     report: FsckReport,
     problems_omitted: u64,

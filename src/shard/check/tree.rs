@@ -19,11 +19,31 @@ use dfs_store::record::record_hash;
 /// takes a few hundred bytes, at every tree level.
 const SUBDIRS_AHEAD_MAX: usize = 64;
 
+/// Where an entry is, by its own row and those of its ancestors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Live,
+    /// Behind a delete marker, or in a copy from or for another shard.
+    Hidden,
+    /// A user has removed it or an ancestor.
+    Trash,
+}
+
+impl Place {
+    /// Returns the place of a row's entry, given that of its directory.
+    fn of_row(self, row: &Deleted) -> Place {
+        if self != Place::Trash && (row.is_hidden() || row.is_marker()) {
+            Place::Hidden
+        } else {
+            Place::Trash
+        }
+    }
+}
+
 /// A directory whose records are being read.
 struct Dir {
     inode: Inode,
-    /// Neither the directory nor any ancestor is deleted.
-    live: bool,
+    place: Place,
     /// The fields of its record that describe its subtree.
     stored: DirDelta,
     /// The bounds that its record has for the paths below it.
@@ -37,7 +57,7 @@ struct Dir {
 }
 
 impl Dir {
-    fn new(inode: Inode, live: bool, record: &mut DirRecord) -> Dir {
+    fn new(inode: Inode, place: Place, record: &mut DirRecord) -> Dir {
         let ranges = DirDelta::of_ranges(record.division().ranges);
         let mut computed = ranges.plus(DirDelta::checksum(attrs_hash(inode, record)));
         computed.newest.mtime = record.attrs.mtime;
@@ -47,7 +67,7 @@ impl Dir {
             .map(|table| keys::rows_of(*table, inode));
         Dir {
             inode,
-            live,
+            place,
             stored: DirDelta {
                 stats: record.stats,
                 bytes_high: record.subtree_fields().bytes_high,
@@ -70,7 +90,7 @@ impl Check<'_> {
         let Some(mut root) = self.dir_record(self.root)? else {
             return Ok(());
         };
-        let mut open = vec![self.enter_dir(self.root, true, &mut root)?];
+        let mut open = vec![self.enter_dir(self.root, Place::Live, &mut root)?];
         while let Some(dir) = open.last_mut() {
             if self.dirs_reached > self.dirs_stored {
                 self.problem("directories form a cycle or are linked in two places".to_owned());
@@ -89,14 +109,14 @@ impl Check<'_> {
     }
 
     /// Counts a directory that the walk has reached.
-    fn enter_dir(&mut self, inode: Inode, live: bool, record: &mut DirRecord) -> Result<Dir> {
+    fn enter_dir(&mut self, inode: Inode, place: Place, record: &mut DirRecord) -> Result<Dir> {
         self.tally.reached(&keys::dir(inode));
         self.dirs_reached += 1;
         self.id_in_use(inode.0);
-        self.report.dirs += u64::from(live);
+        self.report.dirs += u64::from(place == Place::Live);
         self.xattrs(record.attrs.xattrs)?;
         self.history(inode)?;
-        let mut dir = Dir::new(inode, live, record);
+        let mut dir = Dir::new(inode, place, record);
         dir.computed.stats.leases = self.locks_by_dir.remove(&inode).unwrap_or(0);
         Ok(dir)
     }
@@ -134,12 +154,13 @@ impl Check<'_> {
         self.deletions += u64::from(is_deletion_key(key));
         let decoded = keys::name_of(key).and_then(|name| Ok((name, DirRow::decode(key, value)?)));
         let added = match decoded {
-            Ok((name, DirRow::Entry(entry))) => self.entry(dir, &name, &entry, dir.live)?,
+            Ok((name, DirRow::Entry(entry))) => self.entry(dir, &name, &entry, dir.place)?,
             Ok((name, DirRow::Deleted(row))) => {
                 if row.is_marker() || is_marker_key(key) {
                     self.marker(dir.inode, &name, key, &row)?;
                 }
-                DirDelta::of_deletion(&row, self.entry(dir, &name, &row.entry, false)?.checksum)
+                let place = dir.place.of_row(&row);
+                DirDelta::of_deletion(&row, self.entry(dir, &name, &row.entry, place)?.checksum)
             }
             Ok((name, DirRow::Upload(upload))) => {
                 self.upload(dir.inode, &name, key, &upload)?;
@@ -175,14 +196,21 @@ impl Check<'_> {
 
     /// Checks an entry that is linked in `dir` as `name`, or was before its deletion. Returns what
     /// it and its subtree add to the directory.
-    fn entry(&mut self, dir: &mut Dir, name: &Name, entry: &Entry, live: bool) -> Result<DirDelta> {
+    fn entry(
+        &mut self,
+        dir: &mut Dir,
+        name: &Name,
+        entry: &Entry,
+        place: Place,
+    ) -> Result<DirDelta> {
         match entry {
-            Entry::Dir { .. } => return self.subdirectory(dir, name, entry, live),
+            Entry::Dir { .. } => return self.subdirectory(dir, name, entry, place),
             Entry::File {
                 inode,
                 old_versions,
                 file,
             } => {
+                let live = place == Place::Live;
                 self.report.files += u64::from(live);
                 // A purge drops the names in a removed directory one by one.
                 if live && (entry.is_linked() || entry.next_link().is_some()) {
@@ -190,7 +218,7 @@ impl Check<'_> {
                 }
                 if entry.owns_records() {
                     self.report.versions += if live { u64::from(*old_versions) } else { 0 };
-                    self.file(*inode, *old_versions, file)?;
+                    self.file(*inode, *old_versions, file, place == Place::Trash)?;
                 }
             }
             Entry::Junction { shard, .. } => self.junction(dir.inode, *shard)?,
@@ -250,7 +278,7 @@ impl Check<'_> {
         dir: &mut Dir,
         name: &Name,
         entry: &Entry,
-        live: bool,
+        place: Place,
     ) -> Result<DirDelta> {
         let inode = entry.inode();
         let Some(mut record) = self.dir_record(inode)? else {
@@ -261,7 +289,7 @@ impl Check<'_> {
             self.problem(format!("directory {inode} has another id than its entry"));
         }
         if record.parent == dir.inode && record.name.as_ref() == Some(name) {
-            dir.subdirs.push(self.enter_dir(inode, live, &mut record)?);
+            dir.subdirs.push(self.enter_dir(inode, place, &mut record)?);
         } else {
             // The walk enters it from the parent that its record names, if it is linked there.
             self.problem(format!(

@@ -20,6 +20,7 @@ use crate::state::snapshots::retained;
 use crate::state::subtree::{DIR_ROWS, DirRow};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::bypass::Bypass;
 use crate::state::{checksum, entries, leases, resolve, versions};
 use crate::versioning::markers;
 use bytes::Bytes;
@@ -39,9 +40,11 @@ pub(crate) fn purge(
 ) -> Result<MaintenanceProgress> {
     let mut budget = Budget::new(records);
     for key in rows {
-        if let Some(deletion) = take_due(batch, key, now)?
-            && !purge_tree(batch, deletion, &mut budget)?
-        {
+        let Some(deletion) = take_due(batch, key, now)? else {
+            continue;
+        };
+        let bypass = deletion.row.is_hidden().then_some(Bypass::Copies);
+        if !batch.with_bypass(bypass, |batch| purge_tree(batch, deletion, &mut budget))? {
             return Ok(budget.progress(true));
         }
     }

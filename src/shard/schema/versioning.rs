@@ -6,7 +6,7 @@
 use crate::schema::keys;
 use crate::schema::records::{Deleted, DirRecord, Entry};
 use bytes::Bytes;
-use dfs_core::types::{Extension, Inode, Kind, Name, ShardTime};
+use dfs_core::types::{Extension, FileInfo, Inode, Kind, Name, ShardTime};
 use serde::{Deserialize, Serialize};
 
 /// The sequence number in the key of a marker row, which no deletion reaches.
@@ -27,6 +27,12 @@ pub(crate) fn is_marker_key(key: &[u8]) -> bool {
 /// Returns whether a key is that of a row which counts in `Header::deletions`.
 pub(crate) fn is_deletion_key(key: &[u8]) -> bool {
     key.starts_with(&[keys::DELETED]) && !is_marker_key(key)
+}
+
+/// Returns whether a version is locked at a shard time, whatever the wall clock shows. That clock can
+/// go back, so only this can tell afterwards that a version should not have been removed.
+pub(crate) fn is_locked_at(file: &FileInfo, time: ShardTime) -> bool {
+    file.has_legal_hold() || file.retention().is_some_and(|it| time < it.elapses)
 }
 
 impl Deleted {

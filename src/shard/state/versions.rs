@@ -315,6 +315,10 @@ fn release_owned(
     owned: Owned,
     until: ShardTime,
 ) -> Result<()> {
+    debug_assert!(
+        batch.may_drop(file),
+        "versioning invariant 3: a locked version of file {inode} is dropped"
+    );
     for blob in owned.blobs {
         if file.attrs.xattrs == Some(blob) {
             retained::give_up_xattrs(batch, blob)?;

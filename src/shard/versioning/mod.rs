@@ -6,7 +6,8 @@
 //! 2. Versions neither enter nor leave a versioned tree by a rename, and go to the trash only with
 //!    the entire tree or by a purge.
 //! 3. A locked version is not erased, and keeps its path. So it is never in the trash, and
-//!    maintenance need not look for it.
+//!    maintenance need not look for it. `dfs fsck` verifies that, and debug builds assert it
+//!    wherever a version is dropped.
 //! 4. Outside versioned trees, no function here charges the work budget.
 //!
 //! - `chain`: reads and changes the versions of one name, in either kind of row.

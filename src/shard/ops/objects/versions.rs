@@ -9,6 +9,7 @@ use crate::state::permission::{READ, WRITE};
 use crate::state::resolve::EntryLocation;
 use crate::state::snapshots::retained;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::bypass::Bypass;
 use crate::state::{attrs, blobs, leases, resolve, versions};
 use crate::versioning::chain::{ChainRow, VersionChain};
 use crate::versioning::{markers, object_lock, supersede, tree};
@@ -65,7 +66,9 @@ pub(super) fn apply(
             bypass_governance,
         } => {
             selected.authorize_erasure(batch, caller)?;
-            selected.erase(batch, caller, precondition, bypass_governance)
+            batch.with_bypass(bypass_governance.then_some(Bypass::Governance), |batch| {
+                selected.erase(batch, caller, precondition, bypass_governance)
+            })
         }
         VersionStep::Expire {
             state,

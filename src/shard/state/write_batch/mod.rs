@@ -12,9 +12,10 @@
 //! The other files add caches to it (`cached`, `dirs`, `paths`, `intent_cache`), allocate ids
 //! (`ids`), save earlier values for snapshots (`history`), and bound the work of a request (`budget`,
 //! `meter`, `work_limits`). `usage` and `usage_log` count what quotas limit, and `delegation_log`
-//! collects recalls.
+//! collects recalls. `bypass` tells which locked versions may be dropped.
 
 pub(crate) mod budget;
+pub(crate) mod bypass;
 mod cached;
 pub(crate) mod delegation_log;
 mod dirs;
@@ -73,6 +74,8 @@ pub struct WriteBatch<'v> {
     /// move while an intent is below them.
     intent_dirs: Option<Arc<BTreeSet<Inode>>>,
     meter: Meter,
+    /// Which locked versions may be dropped now; `None`: none.
+    bypass: Option<bypass::Bypass>,
     /// Names that the current request has read to check path limits.
     names_measured: usize,
     /// The shard's path has changed.
@@ -112,6 +115,7 @@ impl<'v> WriteBatch<'v> {
             intents: has_intents(view)?,
             intent_dirs: None,
             meter: Meter::default(),
+            bypass: None,
             names_measured: 0,
             view,
             layout: Layout::read(view, &header)?,

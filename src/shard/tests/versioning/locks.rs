@@ -1,13 +1,15 @@
 //! The rules of Object Lock.
 
 use super::support::*;
-use crate::read;
 use crate::schema::keys;
+use crate::state::changelog::Stamp;
+use crate::state::{entries, resolve, trash};
 use crate::testing::*;
 use crate::tests::access::chmod;
 use crate::tests::content_support::{append, chunks, data, replace};
 use crate::tests::objects::{delete, rename_object};
 use crate::tests::shards::shard_set::{FIRST, ShardSet};
+use crate::{check, read};
 use dfs_core::error::{Reason, VersioningReason as V};
 use dfs_core::limits::RETENTION_MS_MAX;
 use dfs_core::types::Precondition::{Absent, Any, Supersede};
@@ -327,4 +329,72 @@ fn a_prepared_erasure_excludes_a_new_lock_and_survives_a_clock_that_goes_back() 
     set.client.clock_error_ms = -5;
     assert!(set.complete(&pending).iter().all(Result::is_ok));
     assert_eq!(set.tags(F), "");
+}
+
+/// Moves an entry to the trash, as an operation would that ignores Object Lock.
+fn discard_unchecked(set: &mut ShardSet, at: &str) {
+    let wall = set.client.wall();
+    set.edit(FIRST, |batch| {
+        let revision = batch.header().revision;
+        let discarded = batch.attempt(|batch| {
+            let location = resolve::locate(batch, &path(at))?.unwrap();
+            let found = resolve::find(batch, location.parent, &location.name)?.unwrap();
+            entries::set(
+                batch,
+                Stamp { revision, wall },
+                &location,
+                Some(&found),
+                None,
+            )?;
+            Ok(trash::discard(batch, &location, found.entry, ann().uid, 0)?)
+        });
+        assert_eq!(discarded, Ok(Ok(())));
+    });
+}
+
+#[test]
+fn fsck_reports_a_locked_version_in_the_trash() {
+    for (removed, has_marker) in [(F, false), ("/b", false), ("/b", true)] {
+        let mut set = tree(retaining(Governance), &[]);
+        set.op(put_locked(F, "held", HELD));
+        set.add_version(F, "no longer retained");
+        set.client.time += PERIOD;
+        set.add_version(F, "retained");
+        if has_marker {
+            set.op(delete(F, Any, None));
+        }
+        set.check();
+        let file = set.stat_version(F, None).unwrap().attrs.id;
+        discard_unchecked(&mut set, removed);
+        let problem =
+            |number| format!("version {number} of file {file} is locked, but in the trash");
+        assert_eq!(
+            check::check(&set.state(FIRST)).unwrap().problems,
+            [3, 1].map(problem)
+        );
+    }
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "a locked version")]
+fn purging_a_locked_version_fails_an_assertion() {
+    let mut set = tree(retaining(Governance), &[]);
+    set.add_version(F, "retained");
+    discard_unchecked(&mut set, "/b");
+    set.run_maintenance(true);
+}
+
+#[test]
+fn an_aborted_merge_drops_its_copy_of_a_locked_version() {
+    let mut set = tree(retaining(Compliance), &["/b/d"]);
+    set.op(put_locked(F, "a", HELD));
+    let give_up = |_: &mut ShardSet| Err(Reason::ShardFrozen.into());
+    assert!(set.merge_with("/b/d", give_up).is_err());
+    let deletions = |set: &ShardSet| read::header(&set.state(FIRST)).unwrap().deletions;
+    assert_eq!(deletions(&set), 1);
+    set.client.time += RETENTION_MS_MAX;
+    set.collect_everything();
+    assert_eq!(deletions(&set), 0);
+    assert_eq!(set.tags(F), "a");
 }
